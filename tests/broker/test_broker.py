@@ -1,4 +1,4 @@
-"""The broker: what acknowledged means, who gets what again, and every bound of a queue."""
+"""The broker: acknowledgements, redelivery and queue limits."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from ztransport.topics import Topics
 FIVE = [b"%d" % number for number in range(5)]
 
 
-async def test_what_is_published_is_pushed_in_order_with_its_offset() -> None:
+async def test_published_messages_are_delivered_in_order_after_the_start_offset() -> None:
     async with roles.served() as (_, peer):
         await roles.publish(peer, b"jobs", FIVE[:2])
         async with peer.open_stream("subscribe", b"jobs") as stream:
@@ -39,7 +39,7 @@ async def test_every_subscriber_gets_every_message() -> None:
         assert await roles.take(other, 1) == [b"o"]
 
 
-async def test_a_message_leaves_when_every_subscriber_has_acknowledged_it() -> None:
+async def test_a_message_is_deleted_once_every_subscriber_has_acknowledged_it() -> None:
     topics = Topics()
     partition = topics.partition(b"jobs", {})
     async with roles.served(topics) as (_, peer):
@@ -71,7 +71,7 @@ async def test_partitions_are_chosen_by_key_or_number() -> None:
                 await roles.offset_of(stream)
                 stream.finish()
                 found.append(await roles.drained(stream))
-        # CRC-32 modulo 4, as any other implementation has it.
+        # Partitions are CRC-32 of the key modulo 4, which other implementations can reproduce.
         assert found == EXPECTED_BY_PARTITION
 
 
@@ -90,7 +90,7 @@ EXPECTED_BY_PARTITION = [[b"d", b"f"], [b"b"], [b"e"], [b"a", b"c"]]
         (b"jobs", {"partition": b"9" * 10}),
     ],
 )
-async def test_a_topic_or_partition_that_is_none_is_rejected(
+async def test_an_invalid_topic_or_partition_is_rejected(
     topic: bytes, metadata: dict[str, bytes]
 ) -> None:
     async with roles.served(Topics(partitions=4)) as (_, peer):
@@ -102,7 +102,7 @@ async def test_a_topic_or_partition_that_is_none_is_rejected(
             await peer.request("publish", b"x", metadata={"topic": topic, **metadata})
 
 
-async def test_a_topic_at_the_limits_of_its_name_and_their_number() -> None:
+async def test_topics_are_accepted_up_to_the_name_length_and_count_limits() -> None:
     async with roles.served(Topics(topics_max=2)) as (_, peer):
         await roles.publish(peer, b"x" * 255, [b"1"])
         await roles.publish(peer, b"y", [b"1"])
@@ -112,7 +112,7 @@ async def test_a_topic_at_the_limits_of_its_name_and_their_number() -> None:
 
 
 @pytest.mark.parametrize("by_bytes", [False, True])
-async def test_a_queue_at_its_bounds(by_bytes: bool) -> None:
+async def test_a_queue_accepts_messages_up_to_its_limit_and_then_reports_overloaded(by_bytes: bool) -> None:
     bound = {"queue_bytes_max": 10} if by_bytes else {"queue_messages_max": 5}
     messages = [b"%02d" % number for number in range(6)]
     for count in (4, 5):
@@ -136,14 +136,14 @@ async def test_a_queue_at_its_bounds(by_bytes: bool) -> None:
         await roles.publish(peer, b"jobs", messages[5:])
 
 
-async def test_a_message_larger_than_a_queue_is_refused_and_harms_none() -> None:
+async def test_a_message_larger_than_the_queue_is_refused_and_the_queue_stays_usable() -> None:
     async with roles.served(Topics(queue_bytes_max=8)) as (_, peer):
         with pytest.raises(zt.Overloaded):
             await roles.publish(peer, b"jobs", [b"x" * 9])
         await roles.publish(peer, b"jobs", [b"x" * 8])
 
 
-async def test_one_message_by_request_is_answered_with_its_offset() -> None:
+async def test_a_publish_request_returns_the_messages_offset() -> None:
     async with roles.served() as (broker, peer):
         broker.node.handle("double", lambda message: message.payload * 2)
         assert await peer.request("double", b"ab") == b"abab"
@@ -152,7 +152,7 @@ async def test_one_message_by_request_is_answered_with_its_offset() -> None:
             assert OFFSET.unpack(reply) == (expected,)
 
 
-async def test_what_was_acknowledged_outlives_the_publishers_connection() -> None:
+async def test_acknowledged_messages_survive_the_publishers_disconnect() -> None:
     async with roles.broker() as broker:
         async with roles.client(broker.node.address) as publisher:
             stream = publisher.open_stream("publish", b"jobs")
@@ -172,7 +172,7 @@ async def test_what_was_acknowledged_outlives_the_publishers_connection() -> Non
     assert kept == FIVE[: len(kept)]
 
 
-async def test_a_new_subscriber_gets_again_what_a_lost_one_had_not_acknowledged() -> None:
+async def test_messages_that_a_lost_subscriber_had_not_acknowledged_are_redelivered() -> None:
     topics = Topics()
     partition = topics.partition(b"jobs", {})
     async with roles.served(topics) as (broker, peer):
@@ -193,7 +193,7 @@ async def test_a_new_subscriber_gets_again_what_a_lost_one_had_not_acknowledged(
             assert await roles.take(again, 3) == FIVE[2:]
 
 
-async def test_a_stop_delivers_what_is_queued_and_ends_the_streams() -> None:
+async def test_broker_shutdown_delivers_queued_messages_and_ends_streams() -> None:
     stop = trio.Event()
 
     async def serve(task_status: trio.TaskStatus[str | None]) -> None:
@@ -217,7 +217,7 @@ async def test_a_stop_delivers_what_is_queued_and_ends_the_streams() -> None:
             assert await roles.drained(subscription) == FIVE
 
 
-async def test_a_stop_leaves_what_nobody_takes_to_the_next_broker() -> None:
+async def test_undelivered_messages_remain_for_the_next_broker_on_the_same_topics() -> None:
     topics = Topics()
     async with roles.served(topics) as (_, peer):
         await roles.publish(peer, b"jobs", FIVE)
@@ -229,7 +229,7 @@ async def test_a_stop_leaves_what_nobody_takes_to_the_next_broker() -> None:
         assert await roles.take(stream, 5) == FIVE
 
 
-async def test_a_draining_broker_takes_nothing_new() -> None:
+async def test_a_draining_broker_refuses_publishes_and_subscriptions() -> None:
     async with roles.served() as (broker, peer):
         await broker.drain(0)
         with pytest.raises(zt.ShuttingDown):
@@ -240,7 +240,7 @@ async def test_a_draining_broker_takes_nothing_new() -> None:
                     await stream.__anext__()
 
 
-async def test_a_subscriber_without_credit_is_cut_off_and_the_others_go_on() -> None:
+async def test_a_subscriber_without_credit_is_cut_off_and_others_keep_receiving() -> None:
     messages = [b"%d" % number for number in range(200)]
     async with (
         roles.broker(credit_timeout=0) as broker,
@@ -278,12 +278,12 @@ async def test_a_subscriber_that_holds_a_full_queue_is_cut_off() -> None:
             await anext(batches)
 
 
-def test_a_slow_subscriber_stays_and_resumes_behind_what_it_finished() -> None:
+def test_a_slow_subscriber_stays_while_it_progresses_and_keeps_its_offset_when_cut_off() -> None:
     clock = MockClock()
 
     async def main() -> None:
         async with roles.broker() as broker, roles.client(broker.node.address) as peer:
-            # The last message has no credit until all others are taken.
+            # The last message gets no credit until all the others are consumed.
             await roles.publish(peer, b"jobs", [b"m"] * 20 + [bytes(1 << 20)])
             partition = broker.topics.partition(b"jobs", {})
             async with peer.open_stream("subscribe", b"jobs") as stream:
@@ -299,7 +299,7 @@ def test_a_slow_subscriber_stays_and_resumes_behind_what_it_finished() -> None:
     trio.run(main, clock=clock)
 
 
-def test_a_subscriber_is_cut_off_when_its_time_is_over_and_not_before() -> None:
+def test_a_subscriber_is_cut_off_exactly_at_the_credit_timeout() -> None:
     clock = MockClock()
 
     async def main() -> None:
@@ -329,7 +329,7 @@ def test_a_subscriber_is_cut_off_when_its_time_is_over_and_not_before() -> None:
     trio.run(main, clock=clock)
 
 
-async def test_subscribers_of_a_partition_at_their_limit() -> None:
+async def test_subscribers_beyond_subscriptions_max_are_refused_until_one_leaves() -> None:
     async with (
         roles.served(Topics(subscriptions_max=2)) as (_, peer),
         peer.open_stream("subscribe", b"jobs") as first,
@@ -346,10 +346,9 @@ async def test_subscribers_of_a_partition_at_their_limit() -> None:
             assert await roles.offset_of(third) == 0
 
 
-# Regression: Topics that nobody published to counted towards a broker's limit until it restarted.
 
 
-async def test_names_that_only_subscribers_used_leave_room_for_new_topics() -> None:
+async def test_topics_that_only_subscribers_used_do_not_count_towards_topics_max() -> None:
     topics = Topics(topics_max=2)
     async with roles.served(topics) as (_, peer):
         for number in range(4):
@@ -362,7 +361,7 @@ async def test_names_that_only_subscribers_used_leave_room_for_new_topics() -> N
             await peer.request("publish", b"1", metadata={"topic": b"third"})
 
 
-def test_a_topic_is_kept_for_its_users_and_its_messages() -> None:
+def test_a_topic_is_kept_only_while_it_is_in_use_or_has_messages() -> None:
     topics = Topics(queue_bytes_max=1)
     with topics.using(b"jobs", {}) as ours:
         with topics.using(b"jobs", {}) as theirs:
@@ -379,11 +378,11 @@ def test_a_topic_is_kept_for_its_users_and_its_messages() -> None:
     assert topics.partition(b"other", {}) is kept
 
 
-def test_topics_whose_messages_were_all_taken_filled_a_broker() -> None:
+def test_fully_consumed_topics_are_freed_and_offsets_keep_increasing() -> None:
     topics = Topics(topics_max=1)
     for number, name in enumerate((b"session-1", b"session-2", b"session-1")):
         with topics.using(name, {}) as partition, partition.subscribe() as subscription:
-            assert partition.begin == number, "offsets go on"
+            assert partition.begin == number, "offsets must not restart"
             partition.append([b"1"])
             partition.acknowledge(subscription, partition.end)
         assert list(topics) == []

@@ -1,4 +1,4 @@
-"""The gateway: who gets what, what it sheds, and that a connection of either side may be lost."""
+"""The gateway: routing, load shedding, and the loss of clients and brokers."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ FIVE = [b"%d" % number for number in range(5)]
 async def behind_a_gateway(
     topics: Topics | None = None, **settings: int
 ) -> AsyncIterator[tuple[zt.Node, zt.Peer]]:
-    """A broker's node, and a client's peer that stands for the gateway before it."""
+    """Yield a broker's node, and a client's peer handle for a gateway in front of it."""
     async with (
         roles.broker(topics) as broker,
         roles.gateway(broker.node.address, **settings) as gateway,
@@ -33,7 +33,7 @@ async def behind_a_gateway(
         yield broker.node, peer
 
 
-async def test_requests_pass_with_payload_metadata_and_fault() -> None:
+async def test_the_gateway_forwards_payloads_metadata_and_errors() -> None:
     async with behind_a_gateway() as (broker, peer):
 
         def handler(message: zt.Message) -> bytes:
@@ -51,7 +51,7 @@ async def test_requests_pass_with_payload_metadata_and_fault() -> None:
             await peer.request("nobody", b"")
 
 
-async def test_who_gives_up_is_heard_behind_the_gateway() -> None:
+async def test_cancellation_propagates_through_the_gateway_to_the_broker() -> None:
     async with behind_a_gateway() as (broker, peer):
         started, cancelled = trio.Event(), trio.Event()
 
@@ -70,16 +70,16 @@ async def test_who_gives_up_is_heard_behind_the_gateway() -> None:
         await cancelled.wait()
 
 
-def answer(name: bytes) -> Callable[[zt.Message], bytes]:
+def replying(name: bytes) -> Callable[[zt.Message], bytes]:
     return lambda _: name
 
 
-async def test_a_key_leads_to_the_same_broker_always() -> None:
+async def test_every_gateway_routes_a_key_to_the_same_broker() -> None:
     async with AsyncExitStack() as stack:
         addresses = []
         for name in (b"0", b"1", b"2"):
             broker = await stack.enter_async_context(roles.broker())
-            broker.node.handle("who", answer(name))
+            broker.node.handle("who", replying(name))
             addresses.append(broker.node.address)
         settings = {"partitions": 7}
         first, second = [
@@ -102,7 +102,7 @@ async def test_a_key_leads_to_the_same_broker_always() -> None:
             await peers[0].request("who", b"", metadata={"partition": b"7"})
 
 
-async def test_what_is_published_and_pushed_passes_through() -> None:
+async def test_publish_and_subscribe_streams_work_through_a_gateway() -> None:
     async with (
         behind_a_gateway() as (_, peer),
         peer.open_stream("subscribe", b"jobs") as stream,
@@ -123,7 +123,7 @@ async def test_streams_go_to_the_partition_of_their_key() -> None:
         assert [partition.read(0, 9) for partition in kept] == [[b"m", b"0"], [b"m", b"1"]]
 
 
-async def test_a_message_is_acknowledged_when_the_client_has_it_not_the_gateway() -> None:
+async def test_a_message_is_acknowledged_by_the_client_and_not_by_the_gateway() -> None:
     topics = Topics()
     partition = topics.partition(b"jobs", {})
     async with behind_a_gateway(topics) as (_, peer):
@@ -141,7 +141,7 @@ async def test_a_message_is_acknowledged_when_the_client_has_it_not_the_gateway(
             await roles.until(lambda: partition.begin == 5)
 
 
-async def test_the_refusal_of_a_full_queue_passes_with_the_exact_count() -> None:
+async def test_a_full_queue_error_passes_the_gateway_with_the_exact_acknowledged_count() -> None:
     async with behind_a_gateway(Topics(queue_messages_max=3)) as (_, peer):
         async with peer.open_stream("publish", b"jobs") as stream:
             await stream.send_many(FIVE)
@@ -152,7 +152,7 @@ async def test_the_refusal_of_a_full_queue_passes_with_the_exact_count() -> None
             await peer.request("publish", b"x", metadata={"topic": b"jobs"})
 
 
-async def test_a_broker_that_is_away_is_a_typed_error_and_harms_no_other() -> None:
+async def test_an_unreachable_broker_fails_only_its_own_partitions() -> None:
     async with (
         roles.broker() as broker,
         roles.gateway(broker.node.address, "127.0.0.1:1", partitions=2) as gateway,
@@ -170,7 +170,7 @@ async def test_a_broker_that_is_away_is_a_typed_error_and_harms_no_other() -> No
         assert await peer.request("echo", b"x", metadata={"partition": b"0"}) == b"x"
 
 
-async def test_a_broker_that_does_not_answer_delays_no_other() -> None:
+async def test_a_silent_broker_does_not_delay_connecting_to_the_others() -> None:
     patient = zt.Limits(handshake_timeout_ms=600_000)
     opened = trio.Event()
     async with roles.broker() as broker, trio.open_nursery() as nursery:
@@ -192,7 +192,7 @@ async def test_a_broker_that_does_not_answer_delays_no_other() -> None:
         await opened.wait()
 
 
-async def test_a_broker_that_comes_later_is_reached_and_one_that_refuses_harms_no_other(
+async def test_a_gateway_reconnects_to_a_late_broker_and_serves_others_meanwhile(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("ztransport.gateway.REDIAL_SECONDS", 0)
@@ -203,25 +203,25 @@ async def test_a_broker_that_comes_later_is_reached_and_one_that_refuses_harms_n
         addresses = (broker.node.address, absent)
         gateway = await stack.enter_async_context(roles.gateway(*addresses, partitions=2))
         peer = await stack.enter_async_context(roles.client(gateway.node.address))
-        broker.node.handle("who", answer(b"0"))
+        broker.node.handle("who", replying(b"0"))
         async with open_broker(absent, cluster="another", node_id="late", tls=None):
             await roles.until(lambda: isinstance(gateway.brokers.away[1], zt.WrongCluster))
         assert await peer.request("who", b"") == b"0"
         async with open_broker(absent, cluster=roles.CLUSTER, node_id="late", tls=None) as late:
-            late.node.handle("who", answer(b"1"))
+            late.node.handle("who", replying(b"1"))
             await roles.until(lambda: not gateway.brokers.away)
             assert await peer.request("who", b"", metadata={"partition": b"1"}) == b"1"
-    told = [record.getMessage() for record in caplog.records if record.name == "ztransport.gateway"]
-    assert told[-1] == f"connected to broker {absent}"
-    assert all(line.startswith(f"cannot reach broker {absent}: ") for line in told[:-1])
+    lines = [record.getMessage() for record in caplog.records if record.name == "ztransport.gateway"]
+    assert lines[-1] == f"connected to broker {absent}"
+    assert all(line.startswith(f"cannot reach broker {absent}: ") for line in lines[:-1])
 
 
-async def test_requests_beyond_what_may_wait_are_shed() -> None:
-    window, waiting = 64, 3  # One client takes half of what may wait.
-    go_on = trio.Event()
+async def test_requests_beyond_waiting_max_are_shed_as_retry_safe() -> None:
+    window, waiting = 64, 3  # One client may use half of waiting_max.
+    resume = trio.Event()
 
     async def handler(message: zt.Message) -> bytes:
-        await go_on.wait()
+        await resume.wait()
         return message.payload
 
     limits = zt.Limits(request_window_count=window)
@@ -233,24 +233,24 @@ async def test_requests_beyond_what_may_wait_are_shed() -> None:
         broker.node.handle("slow", handler)
         replies: list[bytes] = []
 
-        async def ask(payload: bytes) -> None:
+        async def send_request(payload: bytes) -> None:
             replies.append(await peer.request("slow", payload))
 
         async with trio.open_nursery() as nursery:
             for _ in range(window + waiting):
-                nursery.start_soon(ask, b"kept")
+                nursery.start_soon(send_request, b"kept")
             received = gateway.node.statistics
             await roles.until(lambda: received().received.requests.messages == window + waiting)
             for _ in range(2):
                 with pytest.raises(zt.Overloaded, match="pending_calls_max") as caught:
                     await peer.request("slow", b"shed")
                 assert caught.value.retry_safe
-            go_on.set()
+            resume.set()
         assert replies == [b"kept"] * (window + waiting)
         assert await peer.request("slow", b"again") == b"again"
 
 
-async def test_streams_beyond_what_is_relayed_are_shed() -> None:
+async def test_streams_beyond_relays_max_are_shed() -> None:
     async with (
         roles.broker() as broker,
         roles.gateway(broker.node.address, relays_max=2) as gateway,
@@ -268,7 +268,7 @@ async def test_streams_beyond_what_is_relayed_are_shed() -> None:
         assert await roles.take(first, 5) == FIVE
 
 
-async def test_a_subscriber_publishes_while_the_broker_replaces_connections() -> None:
+async def test_streams_through_a_gateway_survive_broker_connection_replacement() -> None:
     async with (
         roles.broker(limits=zt.Limits(connection_age_max_ms=100), drain_timeout=0) as broker,
         roles.gateway(broker.node.address) as gateway,
@@ -283,7 +283,7 @@ async def test_a_subscriber_publishes_while_the_broker_replaces_connections() ->
             seen.update(broker.node.peers)
 
 
-async def test_the_connection_for_streams_is_closed_when_it_is_idle(
+async def test_a_clients_broker_connection_for_streams_closes_when_idle(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("ztransport.gateway.IDLE_SECONDS", 0)
@@ -299,7 +299,7 @@ async def test_the_connection_for_streams_is_closed_when_it_is_idle(
             await roles.until(lambda: len(broker.node.peers) == 1)
 
 
-async def test_the_connection_for_streams_ends_with_its_client(
+async def test_a_clients_broker_connection_for_streams_closes_with_the_client(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("ztransport.gateway.IDLE_SECONDS", 3_600)
@@ -310,7 +310,7 @@ async def test_the_connection_for_streams_ends_with_its_client(
         await roles.until(lambda: len(broker.node.peers) == 1)
 
 
-async def test_a_client_that_is_lost_takes_its_subscription_with_it() -> None:
+async def test_a_lost_client_of_a_gateway_is_unsubscribed_at_the_broker() -> None:
     topics = Topics()
     partition = topics.partition(b"jobs", {})
     async with roles.broker(topics) as broker, roles.gateway(broker.node.address) as gateway:
@@ -323,11 +323,11 @@ async def test_a_client_that_is_lost_takes_its_subscription_with_it() -> None:
 
 
 async def test_a_stopping_gateway_finishes_requests_and_ends_streams() -> None:
-    started, go_on, stop = trio.Event(), trio.Event(), trio.Event()
+    started, resume, stop = trio.Event(), trio.Event(), trio.Event()
 
     async def handler(message: zt.Message) -> bytes:
         started.set()
-        await go_on.wait()
+        await resume.wait()
         return message.payload
 
     async with roles.broker() as broker, trio.open_nursery() as nursery:
@@ -341,20 +341,20 @@ async def test_a_stopping_gateway_finishes_requests_and_ends_streams() -> None:
         address = await nursery.start(serve)
         async with roles.client(address) as peer, trio.open_nursery() as callers:
 
-            async def ask() -> None:
+            async def send_request() -> None:
                 assert await peer.request("slow", b"finished") == b"finished"
 
-            callers.start_soon(ask)
+            callers.start_soon(send_request)
             await started.wait()
             async with peer.open_stream("subscribe", b"jobs") as stream:
                 await roles.offset_of(stream)
                 stop.set()
                 with pytest.raises(zt.ShuttingDown):
                     await stream.__anext__()
-            go_on.set()
+            resume.set()
 
 
-async def test_a_mistake_in_the_configuration_ends_the_gateway() -> None:
+async def test_a_gateway_without_brokers_or_in_the_wrong_cluster_fails_to_open() -> None:
     with pytest.raises(zt.ConfigurationError, match="address of at least one broker"):
         async with roles.gateway():
             pass
@@ -364,14 +364,13 @@ async def test_a_mistake_in_the_configuration_ends_the_gateway() -> None:
                 pass
 
 
-async def test_what_the_block_raises_leaves_it_as_it_is() -> None:
+async def test_an_exception_inside_a_gateways_block_propagates_unchanged() -> None:
     async with roles.broker() as broker:
         with pytest.raises(KeyError, match="own"):
             async with roles.gateway(broker.node.address):
                 raise KeyError("own")
 
 
-# Regression: An exception of the program's left the block of `open_gateway` without its own cause.
 
 
 def fail() -> None:
@@ -381,7 +380,7 @@ def fail() -> None:
         raise RuntimeError("no such order") from error
 
 
-def test_an_error_leaves_a_gateway_as_it_was_raised() -> None:
+def test_an_exception_inside_a_gateways_block_keeps_its_cause() -> None:
     async def main() -> None:
         async with (
             zt.open_node("127.0.0.1:0", cluster="c", node_id="a", tls=None) as broker,
@@ -396,7 +395,7 @@ def test_an_error_leaves_a_gateway_as_it_was_raised() -> None:
     assert isinstance(caught.value.__cause__, KeyError)
 
 
-def test_the_errors_of_tasks_stand_behind_the_first() -> None:
+def test_a_server_tasks_error_is_raised_with_its_exception_group_as_cause() -> None:
     async def main() -> None:
         async with serving.tasks() as tasks:
             tasks.start_soon(trio.to_thread.run_sync, fail)
@@ -406,7 +405,7 @@ def test_the_errors_of_tasks_stand_behind_the_first() -> None:
     assert isinstance(caught.value.__cause__, ExceptionGroup)
 
 
-def test_a_group_of_the_program_stays_a_group() -> None:
+def test_an_exception_group_raised_in_a_servers_block_propagates_unchanged() -> None:
     own = ExceptionGroup("two", [ValueError("a"), ValueError("b")])
 
     async def main() -> None:

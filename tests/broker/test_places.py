@@ -1,4 +1,4 @@
-"""A lost subscriber keeps its place, until it leaves or publishers need the space."""
+"""The broker keeps a lost subscriber's offset for a grace period, unless the queue fills."""
 
 import itertools
 from contextlib import ExitStack, suppress
@@ -31,7 +31,7 @@ async def consume_all(address, node_id):
 
 
 async def lose_a_subscriber(broker, address, ending="lost"):
-    """``slow`` subscribes and goes. Then ``fast`` consumes five new messages."""
+    """Let ``slow`` subscribe and end as ``ending``; then ``fast`` consumes five new messages."""
     partition = broker.topics.partition(b"jobs", {})
     async with roles.client(address, "slow") as peer:
         stream, _ = await subscribed(peer)
@@ -49,7 +49,7 @@ async def lose_a_subscriber(broker, address, ending="lost"):
 
 @pytest.mark.parametrize("is_direct", [True, False])
 @pytest.mark.parametrize("ending", ["lost", "closed", "finished"])
-async def test_only_a_lost_subscriber_keeps_its_place(is_direct, ending):
+async def test_only_a_lost_subscriber_keeps_its_offset(is_direct, ending):
     async with roles.broker() as broker, roles.gateway(broker.node.address) as gateway:
         addresses = [broker.node.address, gateway.node.address]
         partition = await lose_a_subscriber(broker, addresses[not is_direct], ending)
@@ -59,7 +59,7 @@ async def test_only_a_lost_subscriber_keeps_its_place(is_direct, ending):
         await roles.until(lambda: len(partition) == 0)
 
 
-async def test_a_gateway_that_stops_leaves_the_places_of_its_subscribers():
+async def test_subscribers_keep_their_offsets_when_their_gateway_stops():
     opened = zt.open_node(None, cluster=roles.CLUSTER, node_id="slow", tls=None)
     async with roles.broker() as broker, opened as slow:
         partition = broker.topics.partition(b"jobs", {})
@@ -71,7 +71,7 @@ async def test_a_gateway_that_stops_leaves_the_places_of_its_subscribers():
             assert await consume_all(broker.node.address, node_id) == (0, FIVE)
 
 
-def test_a_place_ends_with_the_grace_period_and_the_loss_is_logged(caplog):
+def test_a_kept_offset_expires_after_the_grace_period_and_the_loss_is_logged(caplog):
     clock = trio.testing.MockClock()
 
     async def main():
@@ -88,7 +88,7 @@ def test_a_place_ends_with_the_grace_period_and_the_loss_is_logged(caplog):
     assert "'slow' loses its place in partition 0 of 'jobs' and misses 5 messages" in caplog.text
 
 
-async def test_a_place_passes_to_the_next_broker_and_does_not_delay_the_stop():
+async def test_a_kept_offset_survives_a_broker_restart_and_does_not_delay_shutdown():
     topics = Topics()
     async with roles.broker(topics, drain_timeout=3_600) as broker:
         await lose_a_subscriber(broker, broker.node.address)
@@ -97,14 +97,14 @@ async def test_a_place_passes_to_the_next_broker_and_does_not_delay_the_stop():
 
 
 @pytest.mark.parametrize("limit", [{"queue_messages_max": 5}, {"queue_bytes_max": 5}])
-async def test_publishers_are_not_refused_for_an_absent_subscriber(limit):
+async def test_an_absent_subscribers_backlog_is_dropped_before_publishers_are_refused(limit):
     async with roles.served(Topics(**limit)) as (broker, peer):
         await lose_a_subscriber(broker, broker.node.address)
         await roles.publish(peer, b"jobs", FIVE)
         assert await consume_all(broker.node.address, "slow") == (5, FIVE)
 
 
-def test_a_topic_that_only_absent_subscribers_hold_makes_way():
+def test_a_topic_held_only_by_absent_subscribers_is_evicted_for_a_new_one():
     topics = Topics(topics_max=1)
     with topics.using(b"old", {}) as partition, partition.subscribe("slow"):
         pass
@@ -112,7 +112,7 @@ def test_a_topic_that_only_absent_subscribers_hold_makes_way():
     with topics.using(b"new", {}) as partition, partition.subscribe("slow"):
         partition.append(FIVE)
     assert list(topics) == [partition]
-    with pytest.raises(zt.LimitExceeded):  # nobody has consumed these
+    with pytest.raises(zt.LimitExceeded):  # These messages are unconsumed, so the topic stays.
         topics.partition(b"third", {})
 
 
@@ -196,14 +196,14 @@ async def test_two_subscribers_miss_nothing_through_twenty_gateway_kills():
     async with roles.broker() as broker:
         options = *PLAINTEXT, "--broker", broker.node.address
         for kill in range(21):
-            async with trio.open_nursery() as tasks, talking("gateway", *options) as (_, said):
-                # The first to return reads all that is queued before the second is back.
+            async with trio.open_nursery() as tasks, talking("gateway", *options) as (_, ready):
+                # The first subscriber to reconnect reads the whole queue before the second does.
                 for name in sorted(received, reverse=bool(kill % 2)):
-                    await tasks.start(consume, said["address"], name)
+                    await tasks.start(consume, ready["address"], name)
                     await roles.until(lambda name=name: acknowledged <= received[name])
                 goal = len(acknowledged) + 200
                 for _ in range(8):
-                    tasks.start_soon(publish, said["address"])
+                    tasks.start_soon(publish, ready["address"])
                 await roles.until(lambda goal=goal: len(acknowledged) >= goal)
                 # Whatever the subscribers' timing is, these are queued when the gateway dies.
                 last = [b"%d" % next(numbers) for _ in range(50)]

@@ -1,4 +1,4 @@
-"""The queue of a partition against a model of it, under random use."""
+"""A partition's queue, checked against a model under random operations."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ STEPS = st.lists(
 
 
 class Model:
-    """All that was ever taken, and who has acknowledged how much of it."""
+    """Records every accepted message, and each present subscriber's acknowledged offset."""
 
     def __init__(self) -> None:
         self.partition = Partition(MESSAGES_MAX, BYTES_MAX, SUBSCRIPTIONS_MAX)
@@ -63,7 +63,7 @@ class Model:
 
 
 @given(STEPS)
-def test_a_partition_keeps_what_is_still_needed_and_nothing_else(
+def test_a_partition_keeps_exactly_the_unacknowledged_messages_within_its_limits(
     steps: list[tuple[str, Any]],
 ) -> None:
     model = Model()

@@ -1,4 +1,4 @@
-"""Memberships on both faces, with real sockets on loopback: everything waits for an event."""
+"""Native gossip membership on every backend, with real sockets on loopback."""
 
 from __future__ import annotations
 
@@ -23,12 +23,12 @@ from ztransport.cluster import _base as membership
 
 KEY = bytes(range(32))
 NEXT_KEY = bytes(range(1, 33))
-# Rounds by the tenth of a second, and still ten of them until a starved member is dead.
-BRISK = ztransport.ClusterSettings(
+# Probes every 100 ms, but with a failure timeout of 10 s, so that a busy machine kills no member.
+FAST_PROBES = ztransport.ClusterSettings(
     gossip_interval_ms=50, probe_interval_ms=100, probe_timeout_ms=50, failure_timeout_ms=10_000
 )
-# For a member that does die.
-QUICK = replace(BRISK, failure_timeout_ms=300)
+# For tests in which a member must be declared dead.
+FAST_FAILURE = replace(FAST_PROBES, failure_timeout_ms=300)
 transports = pytest.mark.parametrize("transport", ["udp", "tcp"])
 
 VICTIM = """
@@ -43,47 +43,47 @@ trio.run(main)
 
 @asynccontextmanager
 async def member(face: Face, name: str, *seeds: Any, **settings: Any) -> AsyncIterator[Any]:
-    """A member of the tests' cluster; seeds are members."""
+    """Open a node and join it to the test cluster. ``seeds`` are other open members."""
     tls = settings.pop("tls", None)
     chosen = {"key": KEY, "seeds": [seed.node.address for seed in seeds], **settings}
     opened = open_node(face, node_id=name, tls=tls)
     async with opened as node, face.zt.open_cluster(node, **chosen) as cluster:
-        HEARD[cluster] = Heard(cluster.events())
+        EVENT_LOGS[cluster] = EventLog(cluster.events())
         yield cluster
 
 
 @dataclass
-class Heard:
-    """The events of one cluster, and those that no test has asked for yet."""
+class EventLog:
+    """A member's event iterator, and the events read from it that no test has consumed."""
 
     events: Any
-    unasked: list[Any] = field(default_factory=list)
+    unconsumed: list[Any] = field(default_factory=list)
 
 
-HEARD: WeakKeyDictionary[Any, Heard] = WeakKeyDictionary()
+EVENT_LOGS: WeakKeyDictionary[Any, EventLog] = WeakKeyDictionary()
 
 
-async def heard(cluster: Any, kind: str, name: str) -> Any:
-    """The member as of the next event of this kind about it, in the past or to come."""
-    told = HEARD[cluster]
+async def next_event(cluster: Any, kind: str, name: str) -> Any:
+    """Consume the first event of this kind about ``name``, waiting if needed; return its member."""
+    log = EVENT_LOGS[cluster]
     while True:
-        for event in told.unasked:
+        for event in log.unconsumed:
             if (event.kind, event.member.name) == (kind, name):
-                told.unasked.remove(event)
+                log.unconsumed.remove(event)
                 return event.member
-        told.unasked.append(await anext(told.events))
+        log.unconsumed.append(await anext(log.events))
 
 
-async def heard_of_change(cluster: Any, name: str, properties: dict[str, bytes]) -> None:
-    """Wait until a member is known to have these properties, by whatever event it was told."""
-    told = HEARD[cluster]
+async def wait_for_properties(cluster: Any, name: str, properties: dict[str, bytes]) -> None:
+    """Wait until ``cluster`` sees these properties on ``name``, through any kind of event."""
+    log = EVENT_LOGS[cluster]
     while (name, properties) not in ((one.name, dict(one.properties)) for one in cluster.members):
-        told.unasked.append(await anext(told.events))
+        log.unconsumed.append(await anext(log.events))
 
 
-async def until(face: Face, true: Callable[[], bool]) -> None:
-    """Let others run until something is so that no event tells."""
-    while not true():
+async def until(face: Face, condition: Callable[[], bool]) -> None:
+    """Yield to other tasks until a condition holds for which there is no event."""
+    while not condition():
         await face.checkpoint()
 
 
@@ -103,23 +103,23 @@ def test_three_members_join_and_converge(face: Face, transport: str, authority: 
     async def main() -> None:
         a = member(face, "a", properties={"role": "broker"}, **chosen)
         async with a as a, member(face, "b", a, **chosen) as b, member(face, "c", b, **chosen) as c:
-            await heard(a, "joined", "c")
+            await next_event(a, "joined", "c")
             for cluster in (a, b, c):
                 await cluster.converged()
                 assert names(cluster) == ["a", "b", "c"]
-            seen = await heard(c, "joined", "a")
+            seen = await next_event(c, "joined", "a")
             assert seen.address == a.node.address
             assert (seen.state, seen.is_present) == ("alive", True)
             assert dict(seen.properties) == {"role": b"broker"}
             assert seen == a.own
-            # Where members are slow, probes of the others take to connections too.
+            # UDP members may use TCP too, as a fallback for slow probes, so only TCP is checked.
             assert transport == "udp" or c.statistics().streams > 0
 
     face.run(main)
 
 
 @every_face
-def test_a_member_that_finds_nobody_says_what_to_check(
+def test_a_member_that_reaches_no_seed_logs_what_to_check(
     face: Face, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(membership, "ALONE_SECONDS", 0)
@@ -137,10 +137,10 @@ def test_a_member_that_finds_nobody_says_what_to_check(
 @every_face
 @transports
 @pytest.mark.parametrize("profile", ["standard", "spiffe"])
-def test_members_whose_certificates_hold_no_address_can_be_dialled(
+def test_members_can_be_dialled_although_their_certificates_have_no_ip_address(
     face: Face, transport: str, profile: str, authority: Authority
 ) -> None:
-    """As in Kubernetes: they name hosts, or SPIFFE ids."""
+    """As in Kubernetes, the certificates contain only host names or SPIFFE ids."""
     leaf = authority.issue(["localhost" if profile == "standard" else "spiffe://cluster/member"])
     tls = ztransport.TLSConfig(
         certificate_chain=leaf.chain_pem,
@@ -156,11 +156,11 @@ def test_members_whose_certificates_hold_no_address_can_be_dialled(
             chosen["seeds"] = [f"localhost:{port}"]
             async with member(face, "b", **chosen) as b, member(face, "c", **chosen) as c:
                 for name in ("a", "c"):
-                    seen = await heard(b, "joined", name)
+                    seen = await next_event(b, "joined", name)
                     peer = await b.node.connect(seen.address)
                     assert peer.node_id == name
                 a.update_properties({"role": "gateway"})
-                await heard_of_change(c, "a", {"role": b"gateway"})
+                await wait_for_properties(c, "a", {"role": b"gateway"})
                 await b.node.connect(a.node.address)
 
     face.run(main)
@@ -168,7 +168,7 @@ def test_members_whose_certificates_hold_no_address_can_be_dialled(
 
 @every_face
 @transports
-def test_only_datagrams_need_a_udp_socket(face: Face, transport: str) -> None:
+def test_only_the_udp_transport_binds_a_udp_socket(face: Face, transport: str) -> None:
     async def main() -> None:
         async with member(face, "a", transport=transport) as a:
             port = int(a.node.address.rpartition(":")[2])
@@ -183,35 +183,35 @@ def test_only_datagrams_need_a_udp_socket(face: Face, transport: str) -> None:
 
 
 @every_face
-def test_both_transports_form_one_cluster(face: Face) -> None:
+def test_udp_and_tcp_members_form_one_cluster(face: Face) -> None:
     async def main() -> None:
-        # The last one knows only a seed that takes no datagrams.
+        # Member c uses UDP, but its only seed accepts only TCP.
         a, udp = member(face, "a", transport="udp"), {"transport": "udp"}
         async with a as a, member(face, "b", a, transport="tcp") as b:
             async with member(face, "c", b, **udp) as c:
                 for cluster, others in ((a, "bc"), (b, "ac"), (c, "ab")):
                     for name in others:
-                        await heard(cluster, "joined", name)
+                        await next_event(cluster, "joined", name)
                 b.update_properties({"kind": "connections"})
-                await heard_of_change(c, "b", {"kind": b"connections"})
+                await wait_for_properties(c, "b", {"kind": b"connections"})
                 c.update_properties({"kind": "datagrams"})
-                await heard_of_change(b, "c", {"kind": b"datagrams"})
-            await heard(b, "left", "c")
+                await wait_for_properties(b, "c", {"kind": b"datagrams"})
+            await next_event(b, "left", "c")
 
     face.run(main)
 
 
 @every_face
 @transports
-def test_leaving_is_told_and_final(face: Face, transport: str) -> None:
+def test_a_leave_is_announced_and_closes_the_membership(face: Face, transport: str) -> None:
     async def main() -> None:
         a = member(face, "a", transport=transport)
         async with a as a, member(face, "b", a, transport=transport) as b:
-            await heard(a, "joined", "b")
-            await heard(b, "joined", "a")
+            await next_event(a, "joined", "b")
+            await next_event(b, "joined", "a")
             own = b.events()
             await b.leave()
-            await heard(a, "left", "b")
+            await next_event(a, "left", "b")
             assert names(a) == ["a"]
             with pytest.raises(_errors.Closed):
                 b.update_properties({})
@@ -226,38 +226,38 @@ def test_leaving_is_told_and_final(face: Face, transport: str) -> None:
 
 @every_face
 @transports
-def test_a_member_that_leaves_as_soon_as_it_is_known_is_heard(face: Face, transport: str) -> None:
+def test_a_leave_right_after_joining_is_still_announced(face: Face, transport: str) -> None:
     async def main() -> None:
         async with member(face, "a", transport=transport) as a:
             async with member(face, "b", a, transport=transport):
-                # It may know nobody yet: the answer to its introduction is on its way.
-                await heard(a, "joined", "b")
-            await heard(a, "left", "b")
+                # Member b may know no other member yet: the reply to its join is in flight.
+                await next_event(a, "joined", "b")
+            await next_event(a, "left", "b")
             assert names(a) == ["a"]
 
     face.run(main)
 
 
 @every_face
-def test_a_cancelled_block_still_leaves(face: Face) -> None:
+def test_a_cancelled_membership_still_announces_its_leave(face: Face) -> None:
     async def main() -> None:
         left = face.Event()
 
         async def short_lived(a: Any, joined: Any) -> None:
             async with member(face, "b", a) as b:
-                await heard(b, "joined", "a")
+                await next_event(b, "joined", "a")
                 joined.set()
                 await face.sleep_forever()
 
         async def watch(a: Any) -> None:
-            await heard(a, "left", "b")
+            await next_event(a, "left", "b")
             left.set()
 
         async with member(face, "a") as a, face.tasks() as tasks:
             joined = face.Event()
             cancel = tasks.start(lambda: short_lived(a, joined))
             await joined.wait()
-            await heard(a, "joined", "b")
+            await next_event(a, "joined", "b")
             tasks.start(lambda: watch(a))
             await face.checkpoint()
             cancel()
@@ -267,16 +267,16 @@ def test_a_cancelled_block_still_leaves(face: Face) -> None:
 
 
 @every_face
-def test_a_killed_member_has_failed(face: Face) -> None:
+def test_a_killed_member_is_reported_as_failed(face: Face) -> None:
     async def main() -> None:
-        async with member(face, "a", settings=QUICK) as a:
+        async with member(face, "a", settings=FAST_FAILURE) as a:
             command = [sys.executable, "-c", VICTIM, a.node.address]
             with subprocess.Popen(command) as victim:  # noqa: ASYNC220
                 try:
-                    await heard(a, "joined", "victim")
+                    await next_event(a, "joined", "victim")
                 finally:
                     victim.kill()
-            failed = await heard(a, "failed", "victim")
+            failed = await next_event(a, "failed", "victim")
             assert failed.state == "dead"
             assert names(a) == ["a"]
             assert a.statistics().deaths >= 1
@@ -285,10 +285,10 @@ def test_a_killed_member_has_failed(face: Face) -> None:
 
 
 @every_face
-def test_properties_are_told(face: Face) -> None:
+def test_property_updates_reach_other_members_and_are_size_limited(face: Face) -> None:
     async def main() -> None:
         async with member(face, "a") as a, member(face, "b", a) as b:
-            await heard(b, "joined", "a")
+            await next_event(b, "joined", "a")
             a.update_properties({"text": "ä", "bytes": b"\0\xff"})
             await a.update_properties({"text": "ö", "bytes": b"\0\xff"})
             events = b.events()
@@ -327,12 +327,12 @@ def test_properties_are_told(face: Face) -> None:
         ({"seeds": ["127.0.0.1:0"]}, "host:port"),
         ({"seeds": ["unix:/tmp/x"]}, "host:port"),
         ({"seeds": ["127.0.0.1:1"] * 65}, "0 to 64"),
-        # Zeebe's own protocol takes this.
+        # Only Zeebe's membership protocol allows this value.
         ({"settings": ztransport.ClusterSettings(probe_timeout_ms=1_001)}, "choose 1 to 1000"),
         ({"settings": ztransport.ClusterSettings(sync_interval_ms=99)}, "choose 100 to 86400000"),
     ],
 )
-def test_what_cannot_be_is_refused(face: Face, chosen: dict[str, Any], words: str) -> None:
+def test_invalid_open_cluster_arguments_are_rejected(face: Face, chosen: dict[str, Any], words: str) -> None:
     async def main() -> None:
         with pytest.raises(_errors.ConfigurationError, match=words):
             async with member(face, "a", **chosen):
@@ -342,7 +342,7 @@ def test_what_cannot_be_is_refused(face: Face, chosen: dict[str, Any], words: st
 
 
 @every_face
-def test_a_member_listens_on_one_address_and_is_one_member(face: Face) -> None:
+def test_a_membership_needs_a_specific_listen_address_and_its_own_node(face: Face) -> None:
     async def main() -> None:
         refused = pytest.raises(_errors.ConfigurationError)
         for address in (None, "0.0.0.0:0"):
@@ -379,7 +379,7 @@ def test_a_membership_ends_with_its_node(face: Face, protocol: str) -> None:
 
 
 @every_face
-def test_a_taken_udp_port_is_refused_with_what_to_do(face: Face) -> None:
+def test_a_udp_port_in_use_is_reported_with_the_remedy(face: Face) -> None:
     async def main() -> None:
         async with open_node(face) as node:
             host, port = str(node.address).rsplit(":", 1)
@@ -395,7 +395,7 @@ def test_a_taken_udp_port_is_refused_with_what_to_do(face: Face) -> None:
 
 
 @every_face
-def test_who_has_left_is_told_so(face: Face) -> None:
+def test_using_a_membership_after_leave_raises_closed(face: Face) -> None:
     async def main() -> None:
         async with member(face, "a") as a:
             await a.leave()
@@ -405,7 +405,7 @@ def test_who_has_left_is_told_so(face: Face) -> None:
                 a.update_properties({})
             with left:
                 a.rotate_key(NEXT_KEY)
-        # Its node is gone as well now, and it is told the same.
+        # The error is the same after the node has closed too.
         with left:
             a.update_properties({})
 
@@ -413,7 +413,7 @@ def test_who_has_left_is_told_so(face: Face) -> None:
 
 
 @every_face
-def test_after_the_end_there_is_nothing_to_count(face: Face) -> None:
+def test_membership_statistics_raise_closed_after_the_block_ends(face: Face) -> None:
     async def main() -> None:
         async with member(face, "a") as a:
             rotation = a.rotate_key(NEXT_KEY)
@@ -435,12 +435,12 @@ def test_after_the_end_there_is_nothing_to_count(face: Face) -> None:
 
 
 @every_face
-def test_nothing_needs_to_be_sealed_if_one_says_so(face: Face) -> None:
+def test_sealing_none_forms_a_cluster_without_a_key_or_rotation(face: Face) -> None:
     chosen = {"key": None, "sealing": "none"}
 
     async def main() -> None:
         async with member(face, "a", **chosen) as a, member(face, "b", a, **chosen):
-            await heard(a, "joined", "b")
+            await next_event(a, "joined", "b")
             assert a.statistics().rotation is None
             with pytest.raises(_errors.ConfigurationError, match="not sealed"):
                 a.rotate_key(NEXT_KEY)
@@ -453,7 +453,7 @@ def test_nothing_needs_to_be_sealed_if_one_says_so(face: Face) -> None:
     ("chosen", "reason"),
     [({"key": NEXT_KEY}, "forged"), ({"key": None, "sealing": "none"}, "header")],
 )
-def test_who_has_not_the_key_never_joins(face: Face, chosen: dict[str, Any], reason: str) -> None:
+def test_a_member_without_the_cluster_key_never_joins(face: Face, chosen: dict[str, Any], reason: str) -> None:
     async def main() -> None:
         async with member(face, "a") as a, member(face, "b", a, **chosen) as b:
             await until(face, lambda: a.statistics().dropped.get(reason, 0) > 0)
@@ -464,12 +464,12 @@ def test_who_has_not_the_key_never_joins(face: Face, chosen: dict[str, Any], rea
 
 
 @every_face
-def test_a_rotation_names_its_laggards_and_ends_when_all_hold_the_key(face: Face) -> None:
+def test_a_key_rotation_lists_lagging_members_and_ends_when_all_have_the_key(face: Face) -> None:
     async def main() -> None:
-        a = member(face, "a", settings=BRISK)
-        async with a as a, member(face, "b", a, settings=BRISK) as b:
-            await heard(a, "joined", "b")
-            await heard(b, "joined", "a")
+        a = member(face, "a", settings=FAST_PROBES)
+        async with a as a, member(face, "b", a, settings=FAST_PROBES) as b:
+            await next_event(a, "joined", "b")
+            await next_event(b, "joined", "a")
             rotation = a.rotate_key(NEXT_KEY)
             await until(face, lambda: rotation.progress.epoch == 1)
             assert rotation.laggards == ("b",)
@@ -482,18 +482,18 @@ def test_a_rotation_names_its_laggards_and_ends_when_all_hold_the_key(face: Face
                 progress = cluster.statistics().rotation
                 assert (progress.epoch, progress.is_running) == (1, False)
             async with member(face, "c", a, key=NEXT_KEY, key_epoch=1):
-                await heard(b, "joined", "c")
-            await heard(b, "left", "c")
+                await next_event(b, "joined", "c")
+            await next_event(b, "left", "c")
             assert names(b) == ["a", "b"]
 
     face.run(main)
 
 
 @every_face
-def test_a_rotation_is_awaited_from_before_the_key_is_installed(
+def test_awaiting_a_key_rotation_waits_for_it_to_start_and_then_to_finish(
     face: Face, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The thread installs the key between two looks of who waits for the end of the rotation."""
+    """The gossip thread may install the key only after the waiter's first check."""
 
     async def main() -> None:
         async with member(face, "a") as a:
@@ -501,26 +501,27 @@ def test_a_rotation_is_awaited_from_before_the_key_is_installed(
             before = membership.RotationProgress(0, False, 2, 2, 2, ())
             running = replace(before, epoch=1, is_running=True)
             over = replace(running, is_running=False)
-            looks = iter([before, running, over])
-            monkeypatch.setattr(a, "_rotation", lambda: next(looks))
+            snapshots = iter([before, running, over])
+            monkeypatch.setattr(a, "_rotation", lambda: next(snapshots))
             monkeypatch.setattr(a, "_next_change", face.checkpoint)
             await rotation
-            assert next(looks, None) is None
+            assert next(snapshots, None) is None
 
     face.run(main)
 
 
 @every_face
-def test_g_62_who_starts_with_a_key_that_is_being_retired_is_told_which_to_take(face: Face) -> None:
-    # A dissemination takes minutes, and so long is the old key kept, and a leave told.
+def test_g_62_a_member_joining_with_a_retiring_key_gets_an_error_naming_the_new_epoch(face: Face) -> None:
+    # With this interval dissemination takes minutes. The old key is kept that long, and a leave
+    # would wait that long too.
     slow = ztransport.ClusterSettings(gossip_interval_ms=60_000)
     patient: dict[str, Any] = {"settings": slow, "leave_timeout": 0.0}
 
     async def main() -> None:
         a = member(face, "a", **patient)
         async with a as a, member(face, "b", a, **patient) as b:
-            await heard(a, "joined", "b")
-            await heard(b, "joined", "a")
+            await next_event(a, "joined", "b")
+            await next_event(b, "joined", "a")
             rotation = a.rotate_key(NEXT_KEY)
             b.rotate_key(NEXT_KEY)
             await until(face, lambda: rotation.progress.epoch == 1 and rotation.progress.ready == 2)
@@ -529,20 +530,20 @@ def test_g_62_who_starts_with_a_key_that_is_being_retired_is_told_which_to_take(
                     await c.converged()
             assert rotation.progress.is_running
             async with member(face, "c", a, key=NEXT_KEY, key_epoch=1):
-                await heard(a, "joined", "c")
+                await next_event(a, "joined", "c")
 
     face.run(main)
 
 
 @every_face
-def test_a_loop_that_stands_still_is_poor_health_and_no_death(face: Face) -> None:
+def test_a_blocked_event_loop_lowers_local_health_but_kills_no_member(face: Face) -> None:
     async def main() -> None:
-        a = member(face, "a", settings=BRISK)
-        async with a as a, member(face, "b", a, settings=BRISK) as b:
-            await heard(a, "joined", "b")
-            await heard(b, "joined", "a")
+        a = member(face, "a", settings=FAST_PROBES)
+        async with a as a, member(face, "b", a, settings=FAST_PROBES) as b:
+            await next_event(a, "joined", "b")
+            await next_event(b, "joined", "a")
             begun = a.statistics().probes
-            # Nothing of this loop runs meanwhile, as in a handler that does not return.
+            # Block the event loop, as a handler that never returns would.
             while a.statistics().health == 0 or a.statistics().probes < begun + 5:
                 pass
             assert a.statistics().loop_lag_ms > 0
@@ -554,14 +555,14 @@ def test_a_loop_that_stands_still_is_poor_health_and_no_death(face: Face) -> Non
 
 
 @every_face
-def test_seeds_are_looked_up(face: Face) -> None:
+def test_seed_host_names_are_resolved_and_unknown_ones_skipped(face: Face) -> None:
     async def main() -> None:
         async with member(face, "a") as a, open_node(face, node_id="b") as node:
             port = a.node.address.rpartition(":")[2]
             seeds = [f"localhost:{port}", "no-such-host.invalid:1"]
             async with face.zt.open_cluster(node, key=KEY, seeds=seeds) as b:
-                HEARD[b] = Heard(b.events())
-                await heard(b, "joined", "a")
+                EVENT_LOGS[b] = EventLog(b.events())
+                await next_event(b, "joined", "a")
 
     face.run(main)
 
@@ -579,24 +580,24 @@ def test_a_membership_refuses_to_work_in_a_forked_child(face: Face) -> None:
                     code = 0
                 finally:
                     os._exit(code)
-            assert os.waitpid(child, 0)[1] == 0  # noqa: ASYNC222 - it ends at once
-            await heard(b, "joined", "a")
+            assert os.waitpid(child, 0)[1] == 0  # noqa: ASYNC222 - the child exits at once
+            await next_event(b, "joined", "a")
             a.update_properties({"who": "parent"})
-            await heard_of_change(b, "a", {"who": b"parent"})
+            await wait_for_properties(b, "a", {"who": b"parent"})
 
     face.run(main)
 
 
 @every_face
-def test_a_restarted_member_is_another_life(face: Face) -> None:
+def test_a_restarted_member_has_a_higher_generation(face: Face) -> None:
     async def main() -> None:
         async with member(face, "a") as a:
             async with member(face, "b", a) as b:
-                first = await heard(a, "joined", "b")
-                await heard(b, "joined", "a")
-            await heard(a, "left", "b")
+                first = await next_event(a, "joined", "b")
+                await next_event(b, "joined", "a")
+            await next_event(a, "left", "b")
             async with member(face, "b", a):
-                second = await heard(a, "joined", "b")
+                second = await next_event(a, "joined", "b")
             assert second.generation > first.generation
 
     face.run(main)
@@ -606,7 +607,7 @@ NAME_LOST = "another member keeps the name 'twin'.* a node_id of its own"
 
 
 async def first_to_lose_its_name(face: Face, twins: list[Any]) -> Any:
-    """That of some members whose reader of events is told so."""
+    """Return the first of the members whose event iterator raises the name conflict error."""
     lost, over = [], face.Event()
 
     async def read(twin: Any) -> None:
@@ -625,7 +626,7 @@ async def first_to_lose_its_name(face: Face, twins: list[Any]) -> Any:
 
 
 @every_face
-def test_who_joins_a_member_of_its_own_name_is_told_so_at_once(face: Face) -> None:
+def test_joining_through_a_seed_with_the_same_name_raises_a_name_conflict(face: Face) -> None:
     async def main() -> None:
         async with member(face, "twin") as a:
             with pytest.raises(_errors.ConfigurationError, match=NAME_LOST):
@@ -638,7 +639,7 @@ def test_who_joins_a_member_of_its_own_name_is_told_so_at_once(face: Face) -> No
 
 
 @every_face
-def test_of_two_members_with_one_name_one_is_told_so(face: Face) -> None:
+def test_exactly_one_of_two_members_with_the_same_name_loses_it(face: Face) -> None:
     async def main() -> None:
         hub = member(face, "hub")
         async with hub as hub, member(face, "twin", hub) as a, member(face, "twin", hub) as b:
@@ -658,7 +659,7 @@ def test_of_two_members_with_one_name_one_is_told_so(face: Face) -> None:
 
 
 @every_face
-def test_datagrams_that_are_too_long_are_counted(face: Face) -> None:
+def test_datagrams_of_invalid_length_are_dropped_and_counted(face: Face) -> None:
     async def main() -> None:
         async with member(face, "a") as a:
             host, _, port = a.node.address.rpartition(":")

@@ -1,4 +1,4 @@
-"""A member that has left is dialled only for as long as the program needs its peer."""
+"""A member that has left is redialled only while the program references its peer."""
 
 import weakref
 

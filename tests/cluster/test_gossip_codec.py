@@ -1,4 +1,4 @@
-"""The gossip codec by itself: what is encoded comes back, and nothing else is taken."""
+"""The gossip codec: valid messages round-trip, and invalid ones are rejected."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ addresses = st.one_of(
 
 
 def versioned(kind: Any, **fields: Any) -> Any:
-    """A member's message whose version is not above its incarnation."""
+    """A strategy for messages whose version does not exceed their incarnation."""
     pairs = st.tuples(incarnations, incarnations).map(sorted)
     return pairs.flatmap(
         lambda pair: st.builds(
@@ -62,12 +62,12 @@ messages = st.one_of(
 
 
 def is_mapped(message: Any) -> bool:
-    """Whether an address is an IPv4 one in IPv6's clothes, which comes back as IPv4."""
+    """Return whether the address is IPv4-mapped IPv6, which decodes as plain IPv4."""
     return isinstance(message, gossip.Alive) and "::ffff:" in message.address
 
 
 @hypothesis.given(st.lists(messages, max_size=4))
-def test_messages_come_back(given: list[Any]) -> None:
+def test_gossip_messages_round_trip(given: list[Any]) -> None:
     hypothesis.assume(not any(is_mapped(message) for message in given))
     assert gossip.decode(gossip.encode(given)) == given
 
@@ -82,7 +82,7 @@ def test_messages_come_back(given: list[Any]) -> None:
     st.sampled_from(["chacha20-poly1305", "aes-256-gcm"]),
     st.sampled_from([KEY, None]),
 )
-def test_datagrams_come_back(
+def test_sealed_datagrams_round_trip(
     given: list[Any], sender: int, counter: int, receiver: int, epoch: int, kind: Any, cipher: Any,
     key: bytes | None,
 ) -> None:  # fmt: skip
@@ -98,7 +98,7 @@ SEALED: dict[str, Any] = {"key": KEY, "cluster": "c", "receiver": 2}
 
 
 @hypothesis.given(st.integers(0, 10**6), st.integers(1, 255))
-def test_a_changed_datagram_is_refused(at: int, flip: int) -> None:
+def test_a_modified_datagram_is_rejected(at: int, flip: int) -> None:
     body = gossip.encode([gossip.Suspect(5, 1, 6, 0)])
     datagram = bytearray(gossip.seal(body, sender=1, counter=1, **SEALED))
     datagram[at % len(datagram)] ^= flip
@@ -111,7 +111,7 @@ def test_a_changed_datagram_is_refused(at: int, flip: int) -> None:
     [{"key": bytes(32)}, {"key": None}, {"cluster": "d"}, {"receiver": 3}, {"epoch": 1},
      {"cipher": "aes-256-gcm"}],
 )  # fmt: skip
-def test_a_datagram_opens_only_where_it_was_meant_to(other: dict[str, Any]) -> None:
+def test_a_datagram_opens_only_with_matching_key_cluster_receiver_epoch_and_cipher(other: dict[str, Any]) -> None:
     datagram = gossip.seal(b"", sender=1, counter=1, **SEALED)
     assert gossip.open(datagram, **SEALED).body == b""
     with pytest.raises(_errors.ProtocolError):
@@ -119,7 +119,7 @@ def test_a_datagram_opens_only_where_it_was_meant_to(other: dict[str, Any]) -> N
 
 
 @hypothesis.given(st.binary(max_size=200))
-def test_any_bytes_are_a_body_or_a_typed_error(body: bytes) -> None:
+def test_arbitrary_bytes_decode_or_raise_protocol_error(body: bytes) -> None:
     try:
         found = gossip.decode(body)
     except _errors.ProtocolError:
@@ -128,7 +128,7 @@ def test_any_bytes_are_a_body_or_a_typed_error(body: bytes) -> None:
     assert again == found
 
 
-def test_unknown_messages_are_left_out() -> None:
+def test_unknown_message_types_are_skipped() -> None:
     known = gossip.encode([gossip.Nack(1)])
     assert gossip.decode(b"\x28\x02ab" + known + b"\x7f\x00") == [gossip.Nack(1)]
 
@@ -155,22 +155,22 @@ def test_a_field_out_of_its_range_is_refused(message: Any) -> None:
         gossip.encode([message])
 
 
-def test_a_refusal_names_its_class_once() -> None:
+def test_an_encoding_error_does_not_repeat_its_class_name_in_its_message() -> None:
     for message in (gossip.Ping(-1, 2), gossip.Hello(1, "n" * 256)):
         with pytest.raises(_errors.ConfigurationError) as raised:
             gossip.encode([message])
         assert "Error" not in str(raised.value)
 
 
-def test_a_body_has_its_limit() -> None:
+def test_a_body_beyond_the_datagram_limit_is_rejected() -> None:
     digest = gossip.Digest(0, bytes(1024))
     assert len(gossip.encode([digest] * 8)) < gossip.DATAGRAM_BYTES_MAX - gossip.ENVELOPE_BYTES
     with pytest.raises(_errors.LimitExceeded):
         gossip.encode([digest] * 9)
-    room = gossip.DATAGRAM_BYTES_MAX - gossip.ENVELOPE_BYTES
-    assert len(gossip.seal(bytes(room), sender=1, counter=1, **SEALED)) == room + 34
+    capacity = gossip.DATAGRAM_BYTES_MAX - gossip.ENVELOPE_BYTES
+    assert len(gossip.seal(bytes(capacity), sender=1, counter=1, **SEALED)) == capacity + 34
     with pytest.raises(_errors.LimitExceeded):
-        gossip.seal(bytes(room + 1), sender=1, counter=1, **SEALED)
+        gossip.seal(bytes(capacity + 1), sender=1, counter=1, **SEALED)
 
 
 @pytest.mark.parametrize(
@@ -179,12 +179,12 @@ def test_a_body_has_its_limit() -> None:
      {"key": b"short"}, {"key": "text"}, {"sender": -1}, {"sender": 2**64}, {"receiver": 2**64},
      {"epoch": 256}],
 )  # fmt: skip
-def test_what_cannot_be_sealed_is_refused(wrong: dict[str, Any]) -> None:
+def test_invalid_seal_arguments_are_rejected(wrong: dict[str, Any]) -> None:
     chosen: dict[str, Any] = {**SEALED, "sender": 1, "counter": 1, **wrong}
     with pytest.raises(_errors.ConfigurationError):
         gossip.seal(b"", **chosen)
 
 
-def test_fifty_suspicions_fit_a_datagram() -> None:
+def test_fifty_suspect_messages_fit_in_a_1200_byte_datagram() -> None:
     suspicions = [gossip.Suspect(sid, 1, 7, 0) for sid in range(1, 59)]
     assert len(gossip.encode(suspicions)) + gossip.ENVELOPE_BYTES <= 1_200

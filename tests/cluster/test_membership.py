@@ -1,4 +1,4 @@
-"""What every membership shares: the roster, its readers, and Zeebe's settings."""
+"""Parts that both membership protocols share: the roster, its events, and Zeebe's settings."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from ztransport.cluster._base import Member, MemberEvents, Roster, changes, enco
 OWN = Member("own", "127.0.0.1:1", "alive", 1, 0, {})
 OTHER = Member("other", "127.0.0.1:2", "alive", 1, 0, {})
 states = st.sampled_from(["alive", "suspect", "dead", "left"])
-sights = st.builds(
+member_updates = st.builds(
     Member,
     name=st.sampled_from(["own", "b", "c", "d"]),
     address=st.just("127.0.0.1:1"),
@@ -38,7 +38,7 @@ def read(events: MemberEvents) -> list[tuple[str, str]]:
     return [(event.kind, event.member.name) for event in iter(events._take, None)]
 
 
-def test_a_reader_begins_with_who_is_there() -> None:
+def test_a_new_event_reader_starts_with_the_present_members() -> None:
     roster = Roster(OWN)
     roster.put(OTHER)
     assert read(reader(roster)) == [("joined", "other")]
@@ -61,19 +61,19 @@ def test_a_reader_begins_with_who_is_there() -> None:
         (OTHER, []),
     ],
 )
-def test_changes_have_names(now: Member, kinds: list[str]) -> None:
+def test_each_member_state_change_maps_to_its_event_kinds(now: Member, kinds: list[str]) -> None:
     assert [event.kind for event in changes(OTHER, now)] == kinds
     assert all(event.member.name == "other" for event in changes(OTHER, now))
 
 
-def test_the_end_of_a_suspicion_is_an_update() -> None:
+def test_a_refuted_suspicion_is_an_updated_event() -> None:
     suspected = replace(OTHER, state="suspect")
     assert [event.kind for event in changes(suspected, replace(OTHER, incarnation=1))] == [
         "updated"
     ]
 
 
-def test_unread_changes_of_a_member_become_one() -> None:
+def test_unread_changes_of_a_member_are_coalesced() -> None:
     roster = Roster(OWN)
     events = reader(roster)
     roster.put(OTHER)
@@ -84,10 +84,10 @@ def test_unread_changes_of_a_member_become_one() -> None:
     assert read(events) == [("failed", "other")]
     roster.put(OTHER)
     roster.put(replace(OTHER, state="left"))
-    assert read(events) == [("joined", "other"), ("left", "other")], "it came and went unread"
+    assert read(events) == [("joined", "other"), ("left", "other")], "a join and leave that were both unread"
 
 
-def test_only_so_many_that_came_and_went_are_remembered(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unread_events_of_members_that_joined_and_left_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(membership, "PASSED_MEMBERS_MAX", 2)
     roster = Roster(OWN)
     events = reader(roster)
@@ -95,15 +95,15 @@ def test_only_so_many_that_came_and_went_are_remembered(monkeypatch: pytest.Monk
         roster.put(replace(OTHER, name=name))
     for name in ("b", "c", "d"):
         roster.put(replace(OTHER, name=name, state="left"))
-    told = [("joined", "stays")]
-    told += [(kind, name) for name in ("c", "d") for kind in ("joined", "left")]
-    assert read(events) == told
+    expected = [("joined", "stays")]
+    expected += [(kind, name) for name in ("c", "d") for kind in ("joined", "left")]
+    assert read(events) == expected
     assert not events._passed
 
 
-@hypothesis.given(st.lists(st.one_of(sights, st.none()), max_size=60))
-def test_a_slow_reader_learns_how_everybody_ended_up(steps: list[Member | None]) -> None:
-    """None stands for a moment in which the reader reads."""
+@hypothesis.given(st.lists(st.one_of(member_updates, st.none()), max_size=60))
+def test_a_slow_event_reader_ends_with_the_rosters_final_state(steps: list[Member | None]) -> None:
+    """A step of None means that the reader consumes its pending events."""
     roster = Roster(OWN)
     events = reader(roster)
     present: dict[str, Member] = {}
@@ -128,7 +128,7 @@ def test_a_slow_reader_learns_how_everybody_ended_up(steps: list[Member | None])
     assert shown == {name: (m.state, m.generation, m.properties) for name, m in left.items()}
 
 
-def test_properties_are_encoded() -> None:
+def test_property_values_are_encoded_as_utf8_bytes() -> None:
     assert dict(encoded({"b": "ä", "a": b"\0"})) == {"a": b"\0", "b": "ä".encode()}
     assert dict(encoded(None)) == {}
 
@@ -136,12 +136,12 @@ def test_properties_are_encoded() -> None:
 BROKER = "ZEEBE_BROKER_CLUSTER_MEMBERSHIP_"
 
 
-def test_zeebe_settings_without_a_file_are_its_defaults() -> None:
+def test_zeebe_membership_without_a_file_gives_the_defaults() -> None:
     assert zt.zeebe_membership(None, environ={}) == zt.ClusterSettings()
 
 
 @pytest.mark.parametrize("role", ["broker", "gateway"])
-def test_zeebe_settings_come_from_the_section_of_the_role(tmp_path: Path, role: Any) -> None:
+def test_zeebe_membership_reads_the_section_of_its_role(tmp_path: Path, role: Any) -> None:
     file = tmp_path / "application.yaml"
     file.write_text(
         f"zeebe:\n  {role}:\n    cluster:\n      membership:\n"
@@ -172,13 +172,13 @@ def test_zeebe_settings_come_from_the_section_of_the_role(tmp_path: Path, role: 
      ("GOSSIPFANOUT", "-1"), ("GOSSIPFANOUT", "²"), ("NOTIFYSUSPECT", "perhaps"),
      ("SUSPECTPROBES", "9" * 5_000), ("PROBETIMEOUT", "9" * 5_000)],
 )  # fmt: skip
-def test_a_mistake_in_zeebes_settings_names_its_key(key: str, value: str) -> None:
+def test_an_unparsable_zeebe_membership_setting_is_named_in_the_error(key: str, value: str) -> None:
     with pytest.raises(zt.ConfigurationError, match=BROKER + key):
         zt.zeebe_membership(None, environ={BROKER + key: value})
 
 
 @pytest.mark.parametrize(
-    ("key", "field", "least", "greatest"),
+    ("key", "field", "minimum", "maximum"),
     [
         ("GOSSIPINTERVAL", "gossip_interval_ms", 10, 60_000),
         ("GOSSIPFANOUT", "gossip_fanout", 1, 16),
@@ -189,26 +189,26 @@ def test_a_mistake_in_zeebes_settings_names_its_key(key: str, value: str) -> Non
         ("SYNCINTERVAL", "sync_interval_ms", 10, 86_400_000),
     ],
 )
-def test_zeebes_settings_have_ranges(key: str, field: str, least: int, greatest: int) -> None:
+def test_zeebe_membership_settings_are_range_checked(key: str, field: str, minimum: int, maximum: int) -> None:
     def read(value: int) -> Any:
         return getattr(zt.zeebe_membership(None, environ={BROKER + key: str(value)}), field)
 
-    assert [read(least), read(greatest)] == [least, greatest]
-    for value in {max(least - 1, 0), greatest + 1} - {least}:
-        with pytest.raises(zt.ConfigurationError, match=f"{key}.* choose {least} to {greatest}"):
+    assert [read(minimum), read(maximum)] == [minimum, maximum]
+    for value in {max(minimum - 1, 0), maximum + 1} - {minimum}:
+        with pytest.raises(zt.ConfigurationError, match=f"{key}.* choose {minimum} to {maximum}"):
             read(value)
-        with pytest.raises(zt.ConfigurationError, match=f"{field} is {value}: choose {least} to"):
+        with pytest.raises(zt.ConfigurationError, match=f"{field} is {value}: choose {minimum} to"):
             zt.ClusterSettings(**{field: value})  # type: ignore[arg-type]
 
 
-def test_an_unknown_key_of_a_membership_is_refused(tmp_path: Path) -> None:
+def test_an_unknown_zeebe_membership_key_is_rejected(tmp_path: Path) -> None:
     file = tmp_path / "application.yaml"
     file.write_text("zeebe.broker.cluster.membership.probeTimeOuts: 1s\n")
     with pytest.raises(zt.ConfigurationError, match="probetimeouts"):
         zt.zeebe_membership(file, environ={})
 
 
-def test_the_native_protocol_takes_what_it_has_a_use_for() -> None:
+def test_cluster_settings_map_to_the_native_protocols_parameters() -> None:
     assert native(None) == {}
     chosen = native(zt.ClusterSettings(probe_timeout_ms=20, failure_timeout_ms=7_000))
     assert (chosen["probe_timeout_ms_max"], chosen["probe_timeout_ms_min"]) == (20, 20)

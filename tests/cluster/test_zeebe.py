@@ -1,4 +1,4 @@
-"""A membership that speaks Zeebe's protocol, through the faces; every member is ours."""
+"""Zeebe's membership protocol on every backend, with only ztransport members."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ BROKER = (
 
 @every_face
 @pytest.mark.parametrize("secured", [False, True], ids=["plaintext", "tls"])
-def test_members_join_change_and_leave(face: Face, secured: bool, authority: Authority) -> None:
+def test_zeebe_members_join_update_properties_and_leave(face: Face, secured: bool, authority: Authority) -> None:
     tls = None
     if secured:
         leaf = authority.issue(["127.0.0.1", "localhost"])
@@ -102,10 +102,10 @@ def test_a_member_that_is_killed_is_suspected_and_removed(face: Face) -> None:
 
 
 @every_face
-def test_what_others_send_is_refused_and_counted(face: Face) -> None:
+def test_malformed_zeebe_membership_messages_are_refused_and_counted(face: Face) -> None:
     async def main() -> None:
-        async with member(face, "a") as a, open_node(face, None, node_id="x") as stranger:
-            peer = await stranger.connect(a.own.address, protocol="zeebe")
+        async with member(face, "a") as a, open_node(face, None, node_id="x") as outsider:
+            peer = await outsider.connect(a.own.address, protocol="zeebe")
             for subject in ("probe", "probe-request", "sync"):
                 with pytest.raises(face.zt.HandlerFailure, match="malformed"):
                     await peer.request(f"atomix-membership-{subject}", b"\x26\xff\xff\xff\xff\x07")
@@ -122,12 +122,12 @@ def test_what_others_send_is_refused_and_counted(face: Face) -> None:
 
 
 @every_face
-def test_after_a_leave_nothing_goes_on(face: Face) -> None:
+def test_a_zeebe_membership_refuses_calls_and_requests_after_leave(face: Face) -> None:
     async def main() -> None:
         async with (
             member(face, "a") as a,
             member(face, "b", a.own.address) as b,
-            open_node(face, None, node_id="x") as stranger,
+            open_node(face, None, node_id="x") as outsider,
         ):
             await b.converged()
             events = b.events()
@@ -138,7 +138,7 @@ def test_after_a_leave_nothing_goes_on(face: Face) -> None:
                 b.update_properties({})
             with pytest.raises(face.zt.Closed):
                 await b.converged()
-            peer = await stranger.connect(b.own.address, protocol="zeebe")
+            peer = await outsider.connect(b.own.address, protocol="zeebe")
             with pytest.raises(face.zt.HandlerFailure, match="has left"):
                 await peer.request("atomix-membership-sync", b"")
             with pytest.raises(face.zt.NotSupported):
@@ -148,7 +148,7 @@ def test_after_a_leave_nothing_goes_on(face: Face) -> None:
 
 
 @every_face
-def test_what_cannot_be(face: Face) -> None:
+def test_invalid_zeebe_membership_arguments_are_rejected(face: Face) -> None:
     async def refused(match: str, address: str | None = "127.0.0.1:0", **chosen: Any) -> None:
         protocols = chosen.pop("protocols", BOTH)
         async with open_node(face, address, node_id="a", protocols=protocols) as node:
@@ -173,7 +173,7 @@ def test_what_cannot_be(face: Face) -> None:
 
 
 @every_face
-def test_a_taken_udp_port_is_refused_with_what_to_do(face: Face) -> None:
+def test_a_udp_port_in_use_is_reported_with_the_remedy(face: Face) -> None:
     async def main() -> None:
         async with open_node(face, node_id="a", protocols=BOTH) as node:
             port = int(node.address.rpartition(":")[2])
@@ -188,7 +188,7 @@ def test_a_taken_udp_port_is_refused_with_what_to_do(face: Face) -> None:
 
 
 @pytest.mark.parametrize("value", [b"", b"AAAA", b"not base 64", BROKER[:40]])
-def test_a_broker_info_that_is_none(value: bytes) -> None:
+def test_a_malformed_broker_info_property_raises_protocol_error(value: bytes) -> None:
     with pytest.raises(zt.ProtocolError, match="brokerInfo"):
         zt.broker_info({"brokerInfo": value})
     assert zt.broker_info({}) is None

@@ -32,7 +32,7 @@ EFFECTIVE = {
     "redial_base_ms": 0,
     "redial_cap_ms": 0,
 }
-"""Each with a value out of its range."""
+"""These limits still take effect. Each has an out-of-range value here."""
 
 
 def python(*arguments):
@@ -57,19 +57,19 @@ def test_an_unknown_module_of_the_benchmark_is_not_found():
         importlib.import_module("ztransport.bench.nothing")
 
 
-def test_without_the_benchmark_its_import_says_how_to_install_it():
+def test_importing_the_benchmark_when_it_is_missing_explains_how_to_install_it():
     done = python(
         "-c", "import sys; sys.modules['ztransport_bench'] = None; import ztransport.bench"
     )
     assert "`pip install . ./bench`" in done.stderr
 
 
-def test_the_package_runs_as_its_command():
+def test_python_dash_m_ztransport_runs_the_command():
     assert python("-m", "ztransport", "--version").stdout == f"ztransport {zt.__version__}\n"
 
 
 @pytest.mark.parametrize("name", IGNORED)
-def test_a_limit_without_a_meaning_warns_its_caller_and_changes_nothing(name):
+def test_a_deprecated_limit_warns_and_has_no_effect(name):
     with pytest.warns(DeprecationWarning, match=f"{name} .* connection_bytes_max") as caught:
         limits = zt.Limits(**{name: 1})
     assert [warning.filename for warning in caught] == [__file__]
@@ -77,7 +77,7 @@ def test_a_limit_without_a_meaning_warns_its_caller_and_changes_nothing(name):
 
 
 @pytest.mark.parametrize(("name", "value"), EFFECTIVE.items())
-async def test_the_other_limits_reach_the_engine(name, value):
+async def test_retained_limits_are_still_validated_by_the_engine(name, value):
     with pytest.raises(zt.ConfigurationError, match=name):
         async with zt.open_node(
             None, cluster="c", node_id="n", tls=None, limits=zt.Limits(**{name: value})
@@ -106,6 +106,6 @@ async def test_a_small_output_buffer_stops_a_sender_sooner():
     assert await accepted(small) < await accepted(zt.Limits())
 
 
-def test_the_extras_exist_and_name_no_unregistered_package():
+def test_legacy_extras_exist_and_do_not_depend_on_a_ztransport_package():
     extras = tomllib.loads(tree.text_of("pyproject.toml"))["project"]["optional-dependencies"]
     assert all("ztransport" not in " ".join(extras[name]) for name in ("certs", "cli", "proxies"))

@@ -19,7 +19,7 @@ TIMEOUT_S = 240
 
 @pytest.mark.slow
 @pytest.mark.parametrize("program", PROGRAMS, ids=lambda path: f"{path.parent.name}/{path.stem}")
-def test_a_program_of_a_release_succeeds(program, tmp_path_factory):
+def test_a_program_written_for_a_release_still_succeeds(program, tmp_path_factory):
     variables = {name: one for name, one in os.environ.items() if not name.startswith(SETTINGS)}
     variables["PATH"] = os.pathsep.join([str(Path(sys.executable).parent), variables["PATH"]])
     log = tmp_path_factory.mktemp("log") / "output"
@@ -36,5 +36,5 @@ def test_a_program_of_a_release_succeeds(program, tmp_path_factory):
     with suppress(subprocess.TimeoutExpired):
         process.wait(TIMEOUT_S)
     with suppress(ProcessLookupError):
-        os.killpg(process.pid, signal.SIGKILL)  # with the servers that it has started
+        os.killpg(process.pid, signal.SIGKILL)  # Also ends the servers that it started.
     assert process.wait() == 0, log.read_text(errors="replace")

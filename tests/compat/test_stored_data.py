@@ -45,7 +45,7 @@ def ztransport(*words):
 
 @contextmanager
 def server(folder, authority, *words):
-    """Run a server with new certificates in `folder`/pki; give the line that it prints first."""
+    """Run a server with new certificates in `folder`/pki, and yield its first line as JSON."""
     (folder / "pki").mkdir()
     (folder / "users").chmod(0o600)
     authority.write(folder / "pki")
@@ -58,7 +58,7 @@ def server(folder, authority, *words):
             process.kill()
 
 
-def test_an_audit_log_verifies_until_it_is_changed(stored, expected):
+def test_a_stored_audit_log_verifies_until_it_is_modified(stored, expected):
     key = (stored / "audit.pub").read_text().strip()
     verify = ("audit", "verify", stored / "audit", "--key", key)
     done = ztransport(*verify, "--checkpoint", stored / "kept.checkpoint")
@@ -69,7 +69,7 @@ def test_an_audit_log_verifies_until_it_is_changed(stored, expected):
     assert ztransport(*verify).returncode != 0
 
 
-async def test_users_log_in(stored, expected):
+async def test_users_of_a_stored_users_file_can_log_in(stored, expected):
     (stored / "users").chmod(0o600)
     passwords = Passwords(stored / "users")
     for name, password in expected["users"].items():
@@ -77,7 +77,7 @@ async def test_users_log_in(stored, expected):
         assert await passwords.find(name, "wrong") is None
 
 
-def test_access_rules_decide_the_same(stored, expected):
+def test_stored_access_rules_decide_as_in_their_release(stored, expected):
     access = Access(stored / "rules.toml")
     for name, method, resource, allowed, *more in expected["rules"]:
         facts = {k: frozenset(v) if isinstance(v, list) else v for k, v in dict(*more).items()}
@@ -87,7 +87,7 @@ def test_access_rules_decide_the_same(stored, expected):
 
 
 @since_4f754d6
-def test_a_closed_audit_log_shows_missing_files_and_added_lines(stored, expected):
+def test_a_stored_closed_audit_log_reveals_missing_files_and_added_lines(stored, expected):
     key = (stored / "audit.pub").read_text().strip()
     verify = ("audit", "verify", stored / "audit", "--key", key)
     against_newest = (*verify, "--checkpoint", stored / expected["closed_audit"])
@@ -102,7 +102,7 @@ def test_a_closed_audit_log_shows_missing_files_and_added_lines(stored, expected
 
 
 @since_4f754d6
-def test_an_audit_key_gives_its_verifier_key(stored, expected):
+def test_a_stored_audit_key_format_yields_its_verifier_key(stored, expected):
     private = Ed25519PrivateKey.generate()
     public = b"\x01" + private.public_key().public_bytes_raw()
     identifier = hashlib.sha256(b"edge\n" + public).hexdigest()[:8]
@@ -114,7 +114,7 @@ def test_an_audit_key_gives_its_verifier_key(stored, expected):
 
 
 @since_4f754d6
-def test_a_brokers_configuration_sets_its_name_rules_and_limits(stored, expected, authority):
+def test_a_stored_broker_configuration_sets_the_same_name_rules_and_limits(stored, expected, authority):
     wanted = expected["broker"]
 
     def client(name):
@@ -143,7 +143,7 @@ def test_a_brokers_configuration_sets_its_name_rules_and_limits(stored, expected
 
 
 @since_4f754d6
-def test_an_edges_configuration_and_token_keys_issue_the_same_tokens(stored, expected, authority):
+def test_a_stored_edge_configuration_and_token_keys_issue_the_same_tokens(stored, expected, authority):
     wanted = expected["edge"]
     document = json.loads((stored / "token-keys.template.json").read_text())
     for key, age_s in zip(document["keys"], (600, 60), strict=True):
@@ -153,7 +153,7 @@ def test_an_edges_configuration_and_token_keys_issue_the_same_tokens(stored, exp
     keys.write_text(json.dumps(document))
     form = "grant_type=client_credentials&client_id={}&client_secret={}".format(*wanted["client"])
     with socket.socket() as upstream:
-        upstream.bind(("127.0.0.1", 0))  # it does not listen: an edge starts without its upstream
+        upstream.bind(("127.0.0.1", 0))  # Never listens: an edge starts without its upstream.
         address = f"127.0.0.1:{upstream.getsockname()[1]}"
         words = ("edge", "--config", "edge.toml", "--upstream", address)
         with server(stored, authority, *words) as ready:
@@ -171,14 +171,14 @@ def test_an_edges_configuration_and_token_keys_issue_the_same_tokens(stored, exp
 
 
 def subset(found, wanted):
-    """What `found` has at the keys of `wanted`, at every depth."""
+    """Return ``found`` restricted to the keys of ``wanted``, recursively."""
     if not isinstance(wanted, dict):
         return found
     return {key: subset(found[key], one) for key, one in wanted.items()}
 
 
 @since_4f754d6
-def test_a_benchmark_file_describes_the_same_run(stored, expected):
+def test_a_stored_benchmark_file_describes_the_same_run(stored, expected):
     config, record = stored / "benchmark.toml", stored / "record"
     done = ztransport("bench", "run", "--config", config, "--directory", record)
     assert done.returncode in (0, 3), done.stderr  # 3: the machine was busy
@@ -186,7 +186,7 @@ def test_a_benchmark_file_describes_the_same_run(stored, expected):
     assert subset(manifest, expected["benchmark"]) == expected["benchmark"]
 
 
-def test_a_benchmark_record_opens_whole_and_reports(tmp_path):
+def test_a_stored_benchmark_record_loads_completely_and_produces_a_report(tmp_path):
     record = shutil.copytree(HERE / "record-b3e305a", tmp_path / "record")
     lines = [json.loads(line) for line in (record / "windows.jsonl").read_text().splitlines()]
     runs = load(record)

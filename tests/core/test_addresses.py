@@ -1,4 +1,4 @@
-"""IPv6 zones, and advertised addresses with port 0."""
+"""Addresses: IPv6 zones, advertised port 0, invalid host names and name resolution."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def open_blocking(address, **settings):
 
 
 @needs_ipv6
-def test_zones_work_by_name_by_index_and_from_name_resolution():
+def test_ipv6_zones_work_by_interface_name_by_index_and_from_dns():
     setup = 'ip link set lo up && ip address add fe80::1/64 dev lo nodad && exec "$@"'
     isolated = ["unshare", "--map-root-user", "--net", "sh", "-c", setup, "sh"]
     if not shutil.which("unshare") or subprocess.run([*isolated, "true"]).returncode:
@@ -56,7 +56,7 @@ def test_zones_work_by_name_by_index_and_from_name_resolution():
     subprocess.run([*isolated, sys.executable, "-c", LINK_LOCAL], check=True, timeout=60)
 
 
-def test_an_unknown_zone_is_refused_with_the_known_ones():
+def test_unknown_ipv6_zone_error_lists_the_available_interfaces():
     with open_blocking(None) as node:
         for use in (node.connect, node.listen):
             with pytest.raises(zt.ConfigurationError, match="not a network interface here.* lo"):
@@ -79,8 +79,7 @@ def test_a_node_without_a_port_does_not_advertise_port_0():
         assert client.connect(server.address).request("who", b"") == b"None"
 
 
-# Regression: A host name that no resolver takes ended the program, or left its caller waiting for
-# ever.
+# Host names with an empty or overlong label, which IDNA cannot encode.
 
 
 NAMES = (".svc", "a..b", f"{'x' * 64}.example")
@@ -88,7 +87,7 @@ NAMES = (".svc", "a..b", f"{'x' * 64}.example")
 
 @every_face
 @pytest.mark.parametrize("host", NAMES)
-def test_a_name_that_cannot_be_encoded_is_no_connection(face: Face, host: str) -> None:
+def test_an_unencodable_host_name_fails_to_connect_and_leaves_the_node_usable(face: Face, host: str) -> None:
     async def main() -> None:
         async with open_node(face) as node:
             node.handle("echo", lambda message: message.payload)
@@ -103,13 +102,13 @@ def test_a_name_that_cannot_be_encoded_is_no_connection(face: Face, host: str) -
 
 
 @every_face
-def test_a_member_at_such_a_name_harms_no_other(face: Face) -> None:
+def test_a_member_that_advertises_an_unencodable_host_name_breaks_no_other_member(face: Face) -> None:
     async def main() -> None:
         async with member(face, "a") as a:
             a.node.handle("echo", lambda message: message.payload)
             async with member(face, "b", a.own.address, advertise="a..b:26502"):
                 await until(a, "joined", "b")
-                # Rumours about this member go to itself too: there they are lost.
+                # Gossip datagrams for b cannot be addressed, and are counted as unsent.
                 while not a.statistics().dropped.get("unsent"):
                     await face.checkpoint()
                 peer = await a.node.connect(a.node.address)
@@ -120,7 +119,7 @@ def test_a_member_at_such_a_name_harms_no_other(face: Face) -> None:
 
 
 class BothFamilies(trio.abc.HostnameResolver):
-    """Knows every name by an IPv6 and an IPv4 address, in this order."""
+    """Resolves every name to an IPv6 address first and an IPv4 address second."""
 
     async def getaddrinfo(
         self, _: Any, port: Any, family: int = 0, kind: int = 0, *__: int
@@ -132,7 +131,7 @@ class BothFamilies(trio.abc.HostnameResolver):
         raise NotImplementedError
 
 
-async def test_a_datagram_goes_to_an_address_of_its_sockets_family() -> None:
+async def test_a_gossip_datagram_uses_the_resolved_address_of_its_sockets_ip_family() -> None:
     failures: list[Exception] = []
     trio.socket.set_custom_hostname_resolver(BothFamilies())
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as receiver:
@@ -149,30 +148,28 @@ async def test_a_datagram_goes_to_an_address_of_its_sockets_family() -> None:
         assert receiver.recv(100) == b"rumour"
 
 
-# Regression: A node's own name was looked up in the loop: nothing else ran until the name server
-# answered.
 
 
 def use_slow_look_ups(face: Face, monkeypatch: pytest.MonkeyPatch) -> tuple[Any, Any]:
-    """Let look-ups wait until the second event is set; they set the first one."""
-    asked, go_on = face.Event(), face.Event()
+    """Block DNS lookups. Return an event that a lookup sets, and one that releases it."""
+    lookup_started, resume = face.Event(), face.Event()
 
     async def look_up(_: str, port: int) -> list[Any]:
-        asked.set()
-        await go_on.wait()
+        lookup_started.set()
+        await resume.wait()
         return [(0, 0, 0, "", ("127.0.0.1", port))]
 
     for driver in (_trio, _asyncio):
         monkeypatch.setattr(driver, "look_up", look_up)
-    return asked, go_on
+    return lookup_started, resume
 
 
 @every_face
-def test_others_go_on_while_a_listener_is_looked_up(
+def test_resolving_a_listen_address_does_not_block_the_event_loop(
     face: Face, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def main() -> None:
-        asked, go_on = use_slow_look_ups(face, monkeypatch)
+        lookup_started, resume = use_slow_look_ups(face, monkeypatch)
         async with open_node(face) as node, face.tasks() as tasks:
             node.handle("echo", lambda message: message.payload)
             peer = await node.connect(node.address)
@@ -184,20 +181,20 @@ def test_others_go_on_while_a_listener_is_looked_up(
                     opened.set()
 
             tasks.start(open_by_name)
-            await asked.wait()
+            await lookup_started.wait()
             assert await peer.request("echo", b"on") == b"on"
-            go_on.set()
+            resume.set()
             await opened.wait()
 
     face.run(main)
 
 
 @every_face
-def test_others_go_on_while_an_advertised_name_is_looked_up(
+def test_resolving_an_advertised_name_does_not_block_the_event_loop(
     face: Face, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def main() -> None:
-        asked, go_on = use_slow_look_ups(face, monkeypatch)
+        lookup_started, resume = use_slow_look_ups(face, monkeypatch)
         async with open_node(face, advertise="localhost:9") as node, face.tasks() as tasks:
             node.handle("echo", lambda message: message.payload)
             peer = await node.connect(node.address)
@@ -208,9 +205,9 @@ def test_others_go_on_while_an_advertised_name_is_looked_up(
                     joined.set()
 
             tasks.start(join)
-            await asked.wait()
+            await lookup_started.wait()
             assert await peer.request("echo", b"on") == b"on"
-            go_on.set()
+            resume.set()
             await joined.wait()
 
     face.run(main)

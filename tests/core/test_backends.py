@@ -1,4 +1,4 @@
-"""One import serves every event loop."""
+"""The package works on Trio, asyncio and uvloop, and follows each loop's clock and lifetime."""
 
 from __future__ import annotations
 
@@ -31,19 +31,18 @@ from tests.support.backends import (
 from ztransport.certs import Authority
 
 
-def test_the_module_for_asyncio_has_the_same_names() -> None:
+def test_ztransport_aio_exports_the_same_objects_as_ztransport() -> None:
     assert ztransport.aio.__all__ == ztransport.__all__
     for name in ztransport.__all__:
         assert getattr(ztransport.aio, name) is getattr(ztransport, name)
 
 
-def test_a_program_for_asyncio_does_not_import_trio() -> None:
+def test_importing_ztransport_does_not_import_trio() -> None:
     program = "import sys, ztransport; sys.exit('trio' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", program]).returncode == 0
 
 
-# Regression: A program ended while a daemon thread ran its loop: one time in ten the process
-# crashed.
+# Exits while a daemon thread is still running an event loop with requests in flight.
 
 
 PROGRAM = """
@@ -66,28 +65,26 @@ up.wait()
 TIMES = 20
 
 
-def test_a_busy_daemon_thread_lets_the_program_end() -> None:
+def test_interpreter_exits_cleanly_while_a_daemon_thread_runs_a_node() -> None:
     for _ in range(TIMES):
         done = subprocess.run([sys.executable, "-c", PROGRAM], capture_output=True, check=False)
         assert (done.returncode, done.stderr) == (0, b"")
 
 
-# Regression: Under asyncio a second cancellation cut a drain short, and a key that hung kept the
-# process.
 
 
-both_loops = pytest.mark.parametrize("face", [AsyncioFace(), UvloopFace()], ids=["std", "uvloop"])
+asyncio_loops = pytest.mark.parametrize("face", [AsyncioFace(), UvloopFace()], ids=["std", "uvloop"])
 
 
-@both_loops
-def test_a_drain_outlasts_any_number_of_cancellations(face: AsyncioFace) -> None:
+@asyncio_loops
+def test_repeated_asyncio_cancellation_does_not_cut_a_drain_short(face: AsyncioFace) -> None:
     async def main() -> None:
-        started, go_on = asyncio.Event(), asyncio.Event()
+        started, resume = asyncio.Event(), asyncio.Event()
         listens: asyncio.Future[str] = asyncio.get_running_loop().create_future()
 
         async def slow(_: Any) -> bytes:
             started.set()
-            await go_on.wait()
+            await resume.wait()
             return b"done"
 
         async def serve() -> None:
@@ -106,7 +103,7 @@ def test_a_drain_outlasts_any_number_of_cancellations(face: AsyncioFace) -> None
                 await asyncio.sleep(0)
                 await asyncio.sleep(0)
             assert not server.done()
-            go_on.set()
+            resume.set()
             assert await call == b"done"
         with pytest.raises(asyncio.CancelledError):
             await server
@@ -114,20 +111,20 @@ def test_a_drain_outlasts_any_number_of_cancellations(face: AsyncioFace) -> None
     face.run(main)
 
 
-@both_loops
-@pytest.mark.parametrize("question", [1, 2], ids=["open", "reload"])
-def test_a_key_function_that_hangs_keeps_no_program(
-    face: AsyncioFace, question: int, authority: Authority
+@asyncio_loops
+@pytest.mark.parametrize("hanging_call", [1, 2], ids=["open", "reload"])
+def test_a_hanging_private_key_callback_does_not_prevent_process_exit(
+    face: AsyncioFace, hanging_call: int, authority: Authority
 ) -> None:
     leaf = authority.issue(["127.0.0.1"])
-    go_on, asked, asking = threading.Event(), 0, threading.Event()
+    resume, calls, is_hanging = threading.Event(), 0, threading.Event()
 
     def fetch() -> bytes:
-        nonlocal asked
-        asked += 1
-        if asked == question:
-            asking.set()
-            go_on.wait(10)
+        nonlocal calls
+        calls += 1
+        if calls == hanging_call:
+            is_hanging.set()
+            resume.wait(10)
         return leaf.key_pem
 
     async def use() -> None:
@@ -137,21 +134,21 @@ def test_a_key_function_that_hangs_keeps_no_program(
 
     async def main() -> None:
         using = asyncio.create_task(use())
-        await asyncio.to_thread(asking.wait)
+        await asyncio.to_thread(is_hanging.wait)
         using.cancel()
         await asyncio.wait([using])
 
     face.run(main)
-    assert not go_on.is_set()
-    # The interpreter waits for the others.
+    assert not resume.is_set()
+    # The interpreter would wait for a non-daemon thread at exit.
     left = [thread for thread in threading.enumerate() if thread.name == "ztransport-tls"]
     assert [thread.daemon for thread in left] == [True]
-    go_on.set()
+    resume.set()
     left[0].join()
 
 
-@both_loops
-def test_a_node_that_is_left_open_ends_with_its_loop(
+@asyncio_loops
+def test_a_node_left_open_ends_with_its_loop_without_an_async_generator_warning(
     face: AsyncioFace, caplog: pytest.LogCaptureFixture
 ) -> None:
     left_open = []
@@ -168,8 +165,6 @@ def test_a_node_that_is_left_open_ends_with_its_loop(
     assert "asynchronous generator" not in caplog.text
 
 
-# Regression: Every loop that ended left its engine's poller and timer behind, until no descriptor
-# was free.
 
 
 DESCRIPTORS = Path("/proc/self/fd")
@@ -187,14 +182,13 @@ def test_a_loop_that_ends_closes_its_descriptors(face: Face) -> None:
         gc.collect()
         return len(list(DESCRIPTORS.iterdir()))
 
-    left_open()  # Without the GIL, the garbage of earlier tests may outlast one collection.
+    left_open()  # Warm-up: without the GIL, earlier tests' garbage may survive one collection.
     assert left_open() == left_open()
 
 
-# Regression: Under a test's clock a request waited for its answer beyond its own time-out.
 
 
-def test_a_call_times_out_on_the_clock_of_the_test() -> None:
+def test_request_timeouts_follow_trios_mock_clock() -> None:
     async def slow(message: zt.Message) -> bytes:
         await trio.sleep(int(message.payload))
         return message.payload
@@ -223,7 +217,7 @@ class JumpingLoop(asyncio.SelectorEventLoop):
         return super().time() + self.skipped
 
 
-def test_a_call_times_out_on_the_clock_of_an_asyncio_loop() -> None:
+def test_request_timeouts_follow_the_asyncio_loops_clock() -> None:
     loop = JumpingLoop()
 
     async def slow(_: zt.Message) -> None:
@@ -243,13 +237,11 @@ def test_a_call_times_out_on_the_clock_of_an_asyncio_loop() -> None:
         runner.run(main())
 
 
-# Regression: `import ztransport` under asyncio failed with "Cannot be used outside of a run
-# context".
 
 
 @every_face
 @pytest.mark.parametrize("module", [ztransport, ztransport.aio])
-def test_both_names_work_on_every_loop(face: Face, module: ModuleType) -> None:
+def test_ztransport_and_ztransport_aio_both_work_on_every_backend(face: Face, module: ModuleType) -> None:
     async def main() -> None:
         async with module.open_node("127.0.0.1:0", cluster="c", node_id="a", tls=None) as node:
             node.handle("echo", lambda message: message.payload)
@@ -258,14 +250,13 @@ def test_both_names_work_on_every_loop(face: Face, module: ModuleType) -> None:
     face.run(main)
 
 
-def test_outside_of_a_loop_the_error_says_where_a_node_lives() -> None:
+def test_opening_a_node_outside_an_event_loop_names_the_supported_loops() -> None:
     opening = ztransport.open_node(None, cluster="c", node_id="a", tls=None)
     with pytest.raises(ztransport.NotSupported, match="a running loop of asyncio or Trio"):
         opening.__aenter__().send(None)
 
 
-# Regression: Under Trio a task that sent on and on let nobody else run, and noticed no
-# cancellation.
+# A sending loop must yield and notice a cancellation before it has sent this many messages.
 
 
 SENT_MAX = 10_000
@@ -273,22 +264,22 @@ SENT_MAX = 10_000
 
 def one_by_one(peer: zt.Peer) -> Callable[[], Awaitable[None]]:
     async def send() -> None:
-        await peer.send("news", b"x")
+        await peer.send("events", b"x")
 
     return send
 
 
 def all_at_once(peer: zt.Peer) -> Callable[[], Awaitable[None]]:
     async def send() -> None:
-        await peer.send_many("news", [b"x"] * 1_000)
+        await peer.send_many("events", [b"x"] * 1_000)
 
     return send
 
 
 @pytest.mark.parametrize("sender", [one_by_one, all_at_once])
-async def test_others_run_and_a_cancellation_is_noticed(sender: Any) -> None:
+async def test_a_send_loop_yields_to_other_tasks_and_can_be_cancelled(sender: Any) -> None:
     async with pair(TrioFace()) as (server, peer):
-        server.handle("news", lambda _: None)
+        server.handle("events", lambda _: None)
         send = sender(peer)
 
         async def cancel_soon(scope: trio.CancelScope) -> None:
@@ -299,11 +290,11 @@ async def test_others_run_and_a_cancellation_is_noticed(sender: Any) -> None:
                 nursery.start_soon(cancel_soon, scope)
                 while True:
                     await send()
-        # The peer's window alone would have stopped it much later.
+        # Flow control alone would have blocked the sender much later.
         assert peer.statistics().sent.sends.messages < SENT_MAX
 
 
-async def test_a_stream_lets_others_run() -> None:
+async def test_a_stream_send_loop_yields_to_other_tasks_and_can_be_cancelled() -> None:
     async with pair(TrioFace()) as (server, peer):
 
         async def read(stream: zt.Stream) -> None:
@@ -323,7 +314,7 @@ async def test_a_stream_lets_others_run() -> None:
             assert stream.sent_count < SENT_MAX
 
 
-async def test_what_does_not_wait_stops_for_room_alone() -> None:
+async def test_send_many_nowait_is_not_limited_by_the_time_slice() -> None:
     async with pair(TrioFace()) as (server, peer):
 
         async def read(stream: zt.Stream) -> None:
@@ -332,5 +323,5 @@ async def test_what_does_not_wait_stops_for_room_alone() -> None:
 
         server.handle_stream("rows", read)
         async with peer.open_stream("rows") as stream:
-            # Much more than 0.1 ms.
+            # Sending these takes far longer than the time slice of 0.1 ms.
             assert stream.send_many_nowait([b"x"] * 20_000) == 20_000

@@ -1,4 +1,4 @@
-"""A node logs it when its event loop was blocked for long enough to cost connections."""
+"""A node warns when its event loop was blocked long enough to risk liveness timeouts."""
 
 import time
 
@@ -8,7 +8,7 @@ import trio
 import ztransport as zt
 from tests.support.backends import TrioFace, every_face, open_node
 
-IMPATIENT = zt.Limits(liveness_timeout_ms=300, ping_interval_ms=100)
+SHORT_LIVENESS = zt.Limits(liveness_timeout_ms=300, ping_interval_ms=100)
 
 
 def block(message):
@@ -21,11 +21,11 @@ async def block_in_a_task(message):
 
 @every_face
 @pytest.mark.parametrize("handler", [block, block_in_a_task])
-def test_the_node_whose_peer_is_impatient_logs_the_remedy(face, handler, caplog):
+def test_a_node_blocked_beyond_its_peers_liveness_timeout_logs_the_remedy(face, handler, caplog):
     async def main():
         async with (
             open_node(face, node_id="server") as server,
-            open_node(face, None, node_id="client", limits=IMPATIENT) as client,
+            open_node(face, None, node_id="client", limits=SHORT_LIVENESS) as client,
         ):
             server.handle("work", handler)
             peer = await client.connect(server.address)
@@ -39,7 +39,7 @@ def test_the_node_whose_peer_is_impatient_logs_the_remedy(face, handler, caplog)
 
 
 @pytest.mark.slow
-async def test_a_grpc_server_logs_seconds_of_blocking_and_not_of_idling(caplog):
+async def test_a_grpc_server_warns_of_a_blocked_loop_but_not_of_an_idle_one(caplog):
     import grpc
 
     async with open_node(TrioFace(), protocols=("zt/1", "grpc")) as server:

@@ -67,7 +67,7 @@ def test_a_contiguous_buffer_arrives_as_its_bytes_on_every_path(face):
     ],
     ids=["column", "objects", "records with objects", "dates"],
 )
-async def test_an_array_that_cannot_be_sent_gets_its_remedy(payload, kind, remedy):
+async def test_an_unsendable_array_raises_an_error_with_the_remedy(payload, kind, remedy):
     async with pair(AsyncioFace()) as (_, peer):
         with pytest.raises(kind, match=remedy):
             await peer.request("echo", payload)
@@ -75,7 +75,7 @@ async def test_an_array_that_cannot_be_sent_gets_its_remedy(payload, kind, remed
             peer.send_nowait("note", payload)
 
 
-async def test_a_buffer_is_free_to_change_when_its_send_returns():
+async def test_a_buffer_may_be_modified_once_send_returns():
     async with pair(AsyncioFace()) as (server, peer):
         inbox, buffer = server.subscribe("note"), bytearray(b"a" * 200_000)
         await peer.send("note", buffer)
@@ -83,8 +83,8 @@ async def test_a_buffer_is_free_to_change_when_its_send_returns():
         assert (await anext(inbox)).payload == b"a" * 200_000
 
 
-async def test_a_buffer_without_credit_is_not_read():
-    """Reading fresh memory faults its pages in, at least once for each huge page."""
+async def test_a_send_refused_for_lack_of_credit_does_not_copy_its_buffer():
+    """A copy would show as page faults: untouched memory faults at least once per huge page."""
     size = 64 << 20
     limits = zt.Limits(message_bytes_max=size, connection_bytes_max=4 * size)
 

@@ -1,4 +1,4 @@
-"""One call is one context, and what a handler raises reaches its caller as it was meant."""
+"""Each call runs in its own contextvars context, and exception groups reach callers correctly."""
 
 import asyncio
 import contextvars
@@ -18,7 +18,7 @@ TENANT = contextvars.ContextVar("tenant", default=b"nobody")
 
 @pytest.fixture
 def logged(caplog, monkeypatch):
-    """The tenant in whose context each failure was logged."""
+    """Return a function that waits for the next error record, and returns its TENANT value."""
     tenants = queue.SimpleQueue()
 
     def note(record):
@@ -33,11 +33,11 @@ def logged(caplog, monkeypatch):
 @every_face
 @pytest.mark.parametrize("wraps", [False, True])
 @pytest.mark.parametrize("tenant", [b"ann", b"opener"])
-def test_a_plain_decorator_and_its_async_handler_share_a_context(face, wraps, tenant):
+def test_a_sync_decorator_and_its_async_handler_share_a_context(face, wraps, tenant):
     async def whose(token):
         await face.checkpoint()
         seen = TENANT.get()
-        TENANT.reset(token)  # Raises in any other context.
+        TENANT.reset(token)  # Raises ValueError if the token was created in another context.
         return seen
 
     def decorated(message):
@@ -73,7 +73,7 @@ def test_a_wrapping_decorator_runs_in_the_task_of_its_handler(face):
     face.run(main)
 
 
-def test_a_task_factory_without_a_context_keeps_the_variables_of_a_decorator():
+def test_context_variables_set_by_a_decorator_survive_a_custom_task_factory():
     async def whose():
         return TENANT.get()
 
@@ -158,7 +158,7 @@ GROUPS = {
 
 @every_face
 @pytest.mark.parametrize(("make", "expected"), GROUPS.values(), ids=GROUPS)
-def test_only_a_group_of_exactly_one_of_our_errors_is_unwrapped(face, make, expected, caplog):
+def test_an_exception_group_is_unwrapped_only_if_it_holds_a_single_ztransport_error(face, make, expected, caplog):
     def fail(_):
         raise make()
 
@@ -182,7 +182,7 @@ def test_only_a_group_of_exactly_one_of_our_errors_is_unwrapped(face, make, expe
     assert failures == ([ExceptionGroup] * 3 if expected is zt.HandlerFailure else [])
 
 
-def test_a_group_of_one_of_our_errors_is_unwrapped_in_a_thread():
+def test_a_group_with_a_single_ztransport_error_is_unwrapped_in_a_handler_thread():
     def fail(_):
         raise group(zt.Rejected(404, "no"))
 
@@ -193,7 +193,7 @@ def test_a_group_of_one_of_our_errors_is_unwrapped_in_a_thread():
 
 
 @every_face
-def test_a_group_that_leaves_the_programs_own_blocks_stays_whole(face):
+def test_an_exception_group_raised_inside_async_with_propagates_unchanged(face):
     raised = group(zt.Rejected(404, "no"))
 
     async def main():

@@ -1,4 +1,4 @@
-"""Nothing is lost or falsely acknowledged, whatever applications do."""
+"""Model-based test: no sequence of API calls loses or falsely acknowledges a message."""
 
 import pytest
 
@@ -8,5 +8,5 @@ from tests.delivery_model.backends import BACKENDS
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("seed", "backend"), list(enumerate(BACKENDS)))
-def test_nodes_behave_like_the_model(seed, backend):
+def test_random_api_calls_match_the_delivery_model(seed, backend):
     machine.run(backend, seed, examples=40)

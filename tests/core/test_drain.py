@@ -45,11 +45,11 @@ def test_a_drain_waits_for_the_handlers_of_one_way_messages(face, has_sender_lef
 @every_face
 def test_a_one_way_handler_can_send_to_other_peers_during_the_drain(face):
     async def main():
-        began, may_go_on = face.Event(), face.Event()
+        began, may_continue = face.Event(), face.Event()
 
         async def store(message):
             began.set()
-            await may_go_on.wait()
+            await may_continue.wait()
             await database.send("insert", message.payload)
 
         async with open_node(face) as other, pair(face) as (server, peer):
@@ -59,7 +59,7 @@ def test_a_one_way_handler_can_send_to_other_peers_during_the_drain(face):
             await peer.send("store", b"event")
             await began.wait()
             assert not await server.drain(0.05)
-            may_go_on.set()
+            may_continue.set()
             assert await server.drain(HANG_SECONDS)
             assert (await anext(inserted)).payload == b"event"
 
@@ -68,7 +68,7 @@ def test_a_one_way_handler_can_send_to_other_peers_during_the_drain(face):
 
 @every_face
 @pytest.mark.parametrize("drain_timeout", [0, 0.05])
-def test_a_close_logs_the_messages_that_it_leaves(face, drain_timeout, caplog):
+def test_closing_a_node_logs_its_unfinished_and_unread_one_way_messages(face, drain_timeout, caplog):
     async def main():
         async with pair(face, drain_timeout=drain_timeout) as (server, peer):
             server.handle("hang", lambda _: face.sleep_forever())

@@ -1,4 +1,4 @@
-"""Nodes and streams inside a framework, which opens and closes them without blocks."""
+"""Nodes and streams opened and closed without ``async with``, as frameworks need."""
 
 import asyncio
 import errno
@@ -67,7 +67,7 @@ def test_an_awaited_node_serves_without_references_and_ends_with_its_loop(face):
 
 @under_asyncio
 @pytest.mark.parametrize("steps", [1, 2, 3])
-def test_a_cancelled_opening_leaves_nothing(face, steps):
+def test_cancelling_an_awaited_open_node_leaves_no_task_behind(face, steps):
     async def main():
         before = asyncio.all_tasks()
         opening = asyncio.ensure_future(open_node(face))
@@ -81,7 +81,7 @@ def test_a_cancelled_opening_leaves_nothing(face, steps):
     face.run(main)
 
 
-async def test_trio_is_told_to_use_the_block():
+async def test_awaiting_open_node_under_trio_is_refused_in_favour_of_async_with():
     with pytest.raises(zt.NotSupported, match="async with"):
         await open_node(TrioFace())
 
@@ -99,7 +99,7 @@ def test_a_port_in_use_is_an_os_error_with_its_errno(face):
     face.run(main)
 
 
-async def test_all_that_cannot_be_bound_is_one_kind_of_error():
+async def test_every_bind_failure_raises_the_same_os_error_subclass():
     kinds = set()
     async with open_node(TrioFace()) as node:
         for address in (node.address, "empty..label:0", "unix:/no/such/folder/socket"):
@@ -159,7 +159,7 @@ def test_an_awaited_stream_is_open_until_either_side_closes_it(face):
     face.run(main)
 
 
-async def test_each_side_knows_its_own_address():
+async def test_local_address_of_a_connection_is_the_other_sides_remote_address():
     async with pair(TrioFace()) as (server, peer):
         server.handle("ends", lambda m: f"{m.peer.address} {m.peer.local_address}".encode())
         assert await peer.request("ends", b"") == f"{peer.local_address} {server.address}".encode()
@@ -167,7 +167,7 @@ async def test_each_side_knows_its_own_address():
 
 @every_face
 @pytest.mark.parametrize("idle", ["sleep", "spin"])
-def test_a_node_without_an_idle_strategy_takes_that_of_its_loop(face, idle):
+def test_a_node_without_an_idle_strategy_shares_the_existing_engine_of_its_loop(face, idle):
     async def main():
         async with open_node(face, idle=idle) as first, open_node(face) as second:
             assert second.engine is first.engine

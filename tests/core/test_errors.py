@@ -19,21 +19,20 @@ from tests.support.backends import Face, every_face, open_node, pair
 from ztransport import broker, sync
 from ztransport.metrics import Collector
 
-# Regression: Errors named a limit that had nothing to do with the mistake, or no setting at all.
 
 
 @every_face
 @pytest.mark.parametrize("subject", ["", "a" * 256])
-def test_a_subject_of_a_wrong_length_is_named(face: Face, subject: str) -> None:
+def test_an_empty_or_overlong_subject_error_states_the_allowed_length(face: Face, subject: str) -> None:
     async def main() -> None:
         async with pair(face) as (_, peer):
-            said = f"a subject has 1 to 255 bytes, not {len(subject)}"
+            expected_text = f"a subject has 1 to 255 bytes, not {len(subject)}"
             for call in (peer.request, peer.send, peer.send_many, peer.request_many):
-                with pytest.raises(face.zt.ConfigurationError, match=said):
+                with pytest.raises(face.zt.ConfigurationError, match=expected_text):
                     await call(subject, [b""] if call.__name__.endswith("many") else b"")
-            with pytest.raises(face.zt.ConfigurationError, match=said):
+            with pytest.raises(face.zt.ConfigurationError, match=expected_text):
                 peer.send_nowait(subject, b"")
-            with pytest.raises(face.zt.ConfigurationError, match=said):
+            with pytest.raises(face.zt.ConfigurationError, match=expected_text):
                 async with peer.open_stream(subject):
                     pass
 
@@ -55,7 +54,7 @@ def test_a_message_above_the_limit_names_the_setting(face: Face) -> None:
 
 
 @every_face
-def test_the_error_of_a_request_says_which_it_was(face: Face) -> None:
+def test_a_request_error_names_the_subject_peer_and_timeout(face: Face) -> None:
     async def sleep(_: Any) -> None:
         await face.sleep_forever()
 
@@ -67,14 +66,14 @@ def test_the_error_of_a_request_says_which_it_was(face: Face) -> None:
                 await peer.request("orders", b"", timeout=0.01)
             with pytest.raises(face.zt.NoHandler, match=rf"request 'order' {where}5.0\)") as none:
                 await peer.request("order", b"")
-            # What a gateway passes on is the text alone.
+            # Gateways forward only `text`, so it must not include the local call's context.
             assert none.value.text == "no handler for order"
 
     face.run(main)
 
 
 @every_face
-def test_all_reasons_why_a_node_cannot_listen_are_of_one_type(face: Face, tmp_path: Path) -> None:
+def test_every_listen_failure_is_a_configuration_error_with_a_remedy(face: Face, tmp_path: Path) -> None:
     async def main() -> None:
         with socket.create_server(("127.0.0.1", 0)) as taken:
             for address in (
@@ -105,14 +104,14 @@ def test_quotes_in_an_error_have_no_backslashes(face: Face) -> None:
     face.run(main)
 
 
-def test_the_page_of_acknowledge_says_what_it_counts() -> None:
+def test_acknowledge_docstring_explains_that_the_count_is_cumulative() -> None:
     from ztransport import Stream
 
     assert "counted from the first" in " ".join((Stream.acknowledge.__doc__ or "").split())
 
 
 @pytest.mark.parametrize(
-    ("settings", "said"),
+    ("settings", "expected_text"),
     [
         ({"address": 5}, "address is a str, not 5"),
         ({"cluster": None}, "cluster is a str, not None"),
@@ -125,10 +124,10 @@ def test_the_page_of_acknowledge_says_what_it_counts() -> None:
         ({"handler_budget_ms": 0.5}, r"handler_budget_ms is a whole number, not 0\.5"),
     ],
 )
-def test_a_setting_of_a_wrong_type_is_named(settings: Any, said: str) -> None:
+def test_an_invalid_node_setting_is_named_in_the_error(settings: Any, expected_text: str) -> None:
     chosen = {"address": None, "cluster": "c", "node_id": "n", "tls": None, **settings}
     for module in (ztransport, sync):
-        with pytest.raises(ztransport.ConfigurationError, match=said):
+        with pytest.raises(ztransport.ConfigurationError, match=expected_text):
             module.open_node(**chosen)
 
 
@@ -146,7 +145,7 @@ def check_wrong_arguments(node: Any) -> None:
 
 
 @every_face
-def test_a_wrong_argument_is_named(face: Face) -> None:
+def test_an_invalid_handler_or_subscription_argument_is_named_in_the_error(face: Face) -> None:
     async def main() -> None:
         async with open_node(face) as node:
             check_wrong_arguments(node)
@@ -154,13 +153,13 @@ def test_a_wrong_argument_is_named(face: Face) -> None:
     face.run(main)
 
 
-def test_a_wrong_argument_of_a_blocking_node_is_named() -> None:
+def test_an_invalid_argument_of_a_sync_node_is_named_in_the_error() -> None:
     with sync.open_node(None, cluster="c", node_id="n", tls=None) as node:
         check_wrong_arguments(node)
 
 
 @every_face
-def test_a_stream_handler_may_be_a_plain_function(face: Face) -> None:
+def test_a_stream_handler_may_be_a_synchronous_function(face: Face) -> None:
     async def serve(_: Any, stream: Any) -> None:
         await stream.send(b"row")
 
@@ -177,7 +176,7 @@ def test_a_stream_handler_may_be_a_plain_function(face: Face) -> None:
 
 
 @every_face
-def test_wrong_metadata_is_blamed_by_its_key(face: Face) -> None:
+def test_a_metadata_type_error_names_the_offending_key(face: Face) -> None:
     wrong = (
         ({"a": "b"}, r'metadata\["a"\] is bytes, not text'),
         ({"a": 5}, r'metadata\["a"\] is bytes, not int'),
@@ -187,42 +186,42 @@ def test_wrong_metadata_is_blamed_by_its_key(face: Face) -> None:
 
     async def main() -> None:
         async with pair(face) as (_, peer):
-            for metadata, said in wrong:
-                with pytest.raises(TypeError, match=said):
+            for metadata, expected_text in wrong:
+                with pytest.raises(TypeError, match=expected_text):
                     await peer.request("orders", b"", metadata=metadata)
 
     face.run(main)
 
 
-def names(error: BaseException, call: str, node: Any) -> bool:
-    """Whether an error says which call it ended, and with whom."""
+def names_call(error: BaseException, call: str, node: Any) -> bool:
+    """Return whether the error's message names the failed call and the peer."""
     assert isinstance(error, ztransport.Error)
     assert error.peer == f"{node.address} (node server)"
     return f"({call} to <Peer server at {node.address}>" in str(error)
 
 
 @every_face
-def test_every_call_is_named_by_its_error(face: Face) -> None:
+def test_errors_of_batches_sends_and_streams_name_the_call_and_the_peer(face: Face) -> None:
     large = bytes(face.zt.Limits().message_bytes_max + 1)
 
     async def main() -> None:
         async with pair(face) as (server, peer):
             for error in await peer.request_many("order", [b"", large]):
-                assert names(error, "request 'order'", server)
+                assert names_call(error, "request 'order'", server)
                 assert str(error).endswith("timeout=5.0)")
             with pytest.raises(face.zt.LimitExceeded) as caught:
                 await peer.send("order", large)
-            assert names(caught.value, "send 'order'", server)
+            assert names_call(caught.value, "send 'order'", server)
             with pytest.raises(face.zt.NoHandler) as caught:
                 async with peer.open_stream("rows") as stream:
                     await anext(stream)
-            assert names(caught.value, "stream 'rows'", server)
+            assert names_call(caught.value, "stream 'rows'", server)
 
     face.run(main)
 
 
 @every_face
-def test_a_lost_connection_is_told_from_a_lack_of_room(face: Face) -> None:
+def test_would_block_distinguishes_missing_credit_from_a_missing_connection(face: Face) -> None:
     limits = face.zt.Limits(subject_window_count=256)
 
     async def read(stream: Any) -> None:
@@ -239,21 +238,21 @@ def test_a_lost_connection_is_told_from_a_lack_of_room(face: Face) -> None:
                 await peer.send_many("order", [b""] * limits.subject_window_count)
                 with pytest.raises(face.zt.WouldBlock, match="no flow-control credit") as caught:
                     peer.send_nowait("order", b"")
-                assert names(caught.value, "send 'order'", server)
+                assert names_call(caught.value, "send 'order'", server)
                 assert subscription.subject == "order"
                 stream = await peer.open_stream("rows").__aenter__()
             with pytest.raises((face.zt.ConnectionLost, face.zt.ShuttingDown)) as caught:
                 await anext(stream)
-            assert names(caught.value, "stream 'rows'", server)
+            assert names_call(caught.value, "stream 'rows'", server)
             with pytest.raises(face.zt.WouldBlock, match="there is no connection") as caught:
                 peer.send_nowait("order", b"")
-            assert names(caught.value, "send 'order'", server)
+            assert names_call(caught.value, "send 'order'", server)
 
     face.run(main)
 
 
 @every_face
-def test_an_error_says_what_to_do(face: Face) -> None:
+def test_request_errors_carry_a_remedy_separate_from_their_text(face: Face) -> None:
     async def sleep(_: Any) -> None:
         await face.sleep_forever()
 
@@ -277,7 +276,7 @@ def test_an_error_says_what_to_do(face: Face) -> None:
 
 
 @every_face
-def test_the_limit_of_streams_is_not_called_that_of_subjects(face: Face) -> None:
+def test_opening_too_many_streams_names_streams_max(face: Face) -> None:
     limits = face.zt.Limits(streams_max=4)
 
     async def sleep(_: Any) -> None:
@@ -295,7 +294,7 @@ def test_the_limit_of_streams_is_not_called_that_of_subjects(face: Face) -> None
     face.run(main)
 
 
-def test_a_collector_outside_of_a_loop_says_where_to_make_it() -> None:
+def test_creating_a_metrics_collector_outside_a_loop_explains_the_remedy() -> None:
     with (
         sync.open_node(None, cluster="c", node_id="n", tls=None) as node,
         pytest.raises(ztransport.NotSupported, match="make it inside `async with"),
@@ -306,13 +305,13 @@ def test_a_collector_outside_of_a_loop_says_where_to_make_it() -> None:
 
 
 @every_face
-def test_a_time_out_that_the_server_notices_first_is_a_time_out(face: Face) -> None:
-    """It was a `HandlerFailure`. The server says "cancelled", which is code 8 of W-41."""
+def test_a_cancelled_fault_from_the_server_raises_deadline_exceeded(face: Face) -> None:
+    """A server that notices the deadline first replies "cancelled" (code 8, clause W-41)."""
 
     def cancelled(_: Any) -> None:
-        told = face.zt.HandlerFailure("cancelled")
-        told.fault_code = 8
-        raise told
+        fault = face.zt.HandlerFailure("cancelled")
+        fault.fault_code = 8
+        raise fault
 
     async def main() -> None:
         async with pair(face) as (server, peer):
@@ -323,11 +322,10 @@ def test_a_time_out_that_the_server_notices_first_is_a_time_out(face: Face) -> N
     face.run(main)
 
 
-# Regression: A time-out of `nan` meant "wait for ever", or ended a command in a traceback.
 
 
 @every_face
-def test_nan_is_refused_wherever_seconds_are_given(face: Face) -> None:
+def test_nan_is_rejected_for_every_timeout_argument(face: Face) -> None:
     async def main() -> None:
         async with pair(face) as (server, peer):
             for call in (
@@ -348,22 +346,20 @@ def test_nan_is_refused_wherever_seconds_are_given(face: Face) -> None:
     face.run(main)
 
 
-def test_a_command_names_the_option(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_nan_timeout_option_is_a_usage_error_that_names_the_setting(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as ended:
         broker.main(["--cluster", "c", "--plaintext", "--drain-timeout", "nan"])
     assert ended.value.code == 2
     assert "drain_timeout is a number of seconds, not nan" in capsys.readouterr().err
 
 
-# Regression: A `Rejected` that was pickled or copied arrived without its peer, its remedy and its
-# notes.
 
 
 CLASSES = [one for _, one in inspect.getmembers(zt, inspect.isclass) if issubclass(one, zt.Error)]
 
 
 @pytest.mark.parametrize("kind", CLASSES)
-def test_an_error_keeps_its_fields(kind: type[zt.Error]) -> None:
+def test_an_error_keeps_its_fields_when_pickled_or_copied(kind: type[zt.Error]) -> None:
     error = zt.Rejected(7, "no") if kind is zt.Rejected else kind("no")
     error.peer, error.cause, error.remedy, error.retry = "a:1", "why", "what to do", "unknown"
     error.add_note("a note")

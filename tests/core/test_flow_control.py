@@ -1,4 +1,4 @@
-"""Flow control as users meet it: true acknowledgements, ordered waits and named limits."""
+"""Flow control through the public API: acknowledgements, blocked senders and fairness."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ async def until(face, condition):
 @every_face
 @pytest.mark.parametrize("way", ["raise", "aclose", "break"])
 @pytest.mark.parametrize("taken", [1, 7, 10])
-def test_leaving_acknowledges_only_what_was_finished(face, way, taken):
+def test_closing_a_stream_acknowledges_only_fully_processed_messages(face, way, taken):
     counts = []
 
     async def dispatch(stream):
@@ -78,7 +78,7 @@ async def test_a_handler_that_leaves_input_unread_still_delivers_its_output(has_
 
 @every_face
 @pytest.mark.parametrize(("size", "count"), [(100, 20_000), (4 << 20, 6)])
-def test_a_commit_may_be_larger_than_any_window(face, size, count):
+def test_a_single_acknowledgement_may_cover_more_than_the_flow_control_window(face, size, count):
     async def store(stream):
         stream.acknowledge(sum([len(batch) async for batch in stream.batches(hold=True)]))
 
@@ -95,7 +95,7 @@ def test_a_commit_may_be_larger_than_any_window(face, size, count):
 
 
 @every_face
-def test_what_handlers_hold_delays_only_new_handlers(face):
+def test_exceeding_handler_bytes_max_delays_new_handlers_but_not_running_ones(face):
     taken = {}
 
     async def store(stream):
@@ -121,7 +121,7 @@ def test_what_handlers_hold_delays_only_new_handlers(face):
 
 
 @every_face
-def test_waiting_senders_go_in_order_and_cancelled_ones_send_nothing(face):
+def test_blocked_senders_resume_in_order_and_cancelled_ones_send_nothing(face):
     async def main():
         async with pair(face) as (server, peer), face.tasks() as tasks:
             messages, began, ended = server.subscribe("log"), [], []
@@ -165,7 +165,7 @@ async def test_a_waiting_sender_is_woken_only_a_few_times():
 
 
 @every_face
-def test_senders_on_more_subjects_than_there_are_numbers_all_go_on(face):
+def test_sends_on_more_subjects_than_subjects_max_are_all_delivered(face):
     async def main():
         async with pair(face, limits=zt.Limits(subjects_max=16)) as (server, peer):
             seen = set()
@@ -221,7 +221,7 @@ def test_timeouts_bound_the_wait_for_a_connection(face):
     face.run(main)
 
 
-def test_long_waits_are_counted_and_logged_once(caplog):
+def test_long_flow_control_waits_are_counted_and_logged_once_per_limit(caplog):
     face = AsyncioFace()
     expected = {"connection_bytes_max": 3, "request_window_count": 2}
 
@@ -247,7 +247,7 @@ def test_long_waits_are_counted_and_logged_once(caplog):
 
 
 @every_face
-def test_a_task_that_computes_still_writes_its_messages_and_acknowledgements(face):
+def test_a_cpu_bound_task_still_flushes_its_messages_and_acknowledgements(face):
     compute = partial(time.sleep, 0.02)
 
     async def main():
@@ -311,7 +311,7 @@ def test_a_second_reader_is_refused_until_the_first_is_cancelled(face):
     face.run(main)
 
 
-async def test_closing_a_subscription_again_leaves_its_successor_alone():
+async def test_closing_a_subscription_twice_does_not_affect_its_replacement():
     async with pair(TrioFace()) as (server, peer):
         async with server.subscribe("log") as old:
             await peer.send("log", b"unread")
@@ -328,8 +328,6 @@ def test_the_reference_lists_every_limit():
     assert [one.name for one in dataclasses.fields(zt.Limits) if f"`{one.name}`" not in page] == []
 
 
-# Regression: Long polls, or streams that nobody read, took the whole window or memory of a
-# connection.
 
 
 WINDOW = 64
@@ -337,7 +335,7 @@ MESSAGE = bytes(60_000)
 
 
 @every_face
-def test_many_waiting_requests_on_one_subject_delay_no_other(face: Face) -> None:
+def test_long_polls_on_one_subject_do_not_block_requests_on_another(face: Face) -> None:
     async def main() -> None:
         has_job = face.Event()
 
@@ -366,7 +364,7 @@ def test_many_waiting_requests_on_one_subject_delay_no_other(face: Face) -> None
 
 
 @every_face
-def test_streams_that_nobody_reads_hold_little_and_stop_nobody(face: Face) -> None:
+def test_unread_streams_buffer_a_bounded_amount_and_block_no_other_traffic(face: Face) -> None:
     async def main() -> None:
         limits = face.zt.Limits(message_bytes_max=65_536, connection_bytes_max=4 << 20)
 
@@ -408,12 +406,10 @@ def test_streams_that_nobody_reads_hold_little_and_stop_nobody(face: Face) -> No
     face.run(main)
 
 
-# Regression: The first messages of unread streams took the room that was kept for streams with a
-# reader.
 
 
 @every_face
-def test_a_reader_gets_the_longest_messages_beside_unread_streams(face: Face) -> None:
+def test_maximum_size_messages_reach_a_reader_despite_unread_streams(face: Face) -> None:
     async def count(stream: zt.Stream) -> None:
         await stream.send(b"%d" % sum([len(message) async for message in stream]))
 
@@ -437,7 +433,7 @@ def test_a_reader_gets_the_longest_messages_beside_unread_streams(face: Face) ->
 
 
 class Feeds:
-    """Sends on each stream, without end, messages of the size that it was opened with."""
+    """Serves endless streams. A stream's opening payload is the size of its messages."""
 
     def __init__(self, server: zt.Node) -> None:
         self.sent = 0
@@ -467,7 +463,7 @@ UNREAD = [(1_000, 50), (60_000, 200), (1 << 20, 50), (4 << 20, 5)]
 
 @every_face
 @pytest.mark.parametrize(("size", "count"), UNREAD)
-def test_a_download_begins_beside_unread_downloads(face: Face, size: int, count: int) -> None:
+def test_a_download_proceeds_despite_unread_downloads_on_its_connection(face: Face, size: int, count: int) -> None:
     async def main() -> None:
         async with pair(face, drain_timeout=0) as (server, peer), AsyncExitStack() as streams:
             Feeds(server)
@@ -479,8 +475,8 @@ def test_a_download_begins_beside_unread_downloads(face: Face, size: int, count:
 
 
 @every_face
-def test_readers_that_keep_a_long_message_leave_room_for_short_ones(face: Face) -> None:
-    # Sixteen of them, with the 256 bytes that each counts more, would leave under 5 KiB.
+def test_readers_that_hold_large_messages_leave_credit_for_small_ones(face: Face) -> None:
+    # With 256 bytes of overhead each, sixteen such messages would leave under 5 KiB of credit.
     size = (1 << 20) - 544
 
     async def main() -> None:
@@ -504,7 +500,7 @@ def test_readers_that_keep_a_long_message_leave_room_for_short_ones(face: Face) 
 
 
 @pytest.mark.parametrize(("size", "count"), [*UNREAD, (60_000, 1_024)])
-def test_a_client_of_a_gateway_holds_up_no_other(size: int, count: int) -> None:
+def test_unread_streams_of_one_gateway_client_do_not_block_another_client(size: int, count: int) -> None:
     async def main() -> None:
         async with (
             open_node(TrioFace(), drain_timeout=0) as broker,
@@ -527,7 +523,7 @@ async def _echo(stream: zt.Stream) -> None:
 
 @every_face
 @pytest.mark.parametrize(("size", "count"), [(4 << 20, 8), (100_000, 400)])
-def test_sides_that_keep_a_message_while_they_send_go_on(face: Face, size: int, count: int) -> None:
+def test_many_concurrent_echo_streams_with_large_messages_do_not_deadlock(face: Face, size: int, count: int) -> None:
     async def main() -> None:
         async with pair(face) as (server, peer), face.tasks() as tasks:
 
@@ -547,7 +543,7 @@ def test_sides_that_keep_a_message_while_they_send_go_on(face: Face, size: int, 
 
 
 @every_face
-def test_several_short_messages_pass_beside_unread_streams(face: Face) -> None:
+def test_small_stream_messages_are_delivered_despite_unread_streams(face: Face) -> None:
     async def main() -> None:
         async with pair(face, drain_timeout=0) as (server, peer), AsyncExitStack() as streams:
             Feeds(server)
@@ -562,7 +558,7 @@ def test_several_short_messages_pass_beside_unread_streams(face: Face) -> None:
 
 
 @every_face
-def test_the_least_bound_keeps_room_for_the_longest_message(face: Face) -> None:
+def test_minimum_connection_bytes_max_reserves_credit_for_a_maximum_size_message(face: Face) -> None:
     least = zt.Limits(connection_bytes_max=16 << 20)
 
     async def main() -> None:

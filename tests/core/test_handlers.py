@@ -39,7 +39,7 @@ def test_handlers_are_set_by_decorators(face: Face) -> None:
 
 
 @every_face
-def test_a_removed_handler_answers_no_more(face: Face) -> None:
+def test_a_removed_handler_no_longer_receives_requests(face: Face) -> None:
     async def main() -> None:
         async with pair(face) as (server, peer):
             server.handle("a", lambda _: b"own")
@@ -55,7 +55,7 @@ def test_a_removed_handler_answers_no_more(face: Face) -> None:
 
 
 @every_face
-def test_a_removed_stream_handler_serves_no_more(face: Face) -> None:
+def test_removing_a_stream_handler_refuses_new_streams_and_keeps_open_ones(face: Face) -> None:
     async def main() -> None:
         async with pair(face) as (server, peer):
 
@@ -78,7 +78,7 @@ def test_a_removed_stream_handler_serves_no_more(face: Face) -> None:
 
 
 @every_face
-def test_what_is_not_there_cannot_be_removed(face: Face) -> None:
+def test_removing_an_unregistered_handler_is_an_error(face: Face) -> None:
     async def main() -> None:
         async with pair(face) as (server, _):
             for remove in (
@@ -92,8 +92,6 @@ def test_what_is_not_there_cannot_be_removed(face: Face) -> None:
     face.run(main)
 
 
-# Regression: A plain function that returned a coroutine was taken as a handler, and each call of it
-# failed.
 
 
 async def work(message: Any, number: int = 1) -> bytes:
@@ -104,7 +102,7 @@ async def work(message: Any, number: int = 1) -> bytes:
 @pytest.mark.parametrize(
     "handler", [lambda message: work(message, 2), functools.partial(work, number=2)]
 )
-def test_a_plain_function_may_return_an_awaitable(face: Face, handler: Any) -> None:
+def test_a_synchronous_handler_may_return_an_awaitable(face: Face, handler: Any) -> None:
     async def main() -> None:
         async with pair(face) as (server, peer):
             server.handle("work", handler)
@@ -115,7 +113,7 @@ def test_a_plain_function_may_return_an_awaitable(face: Face, handler: Any) -> N
 
 
 @every_face
-def test_its_one_way_messages_are_consumed_when_it_ends(face: Face) -> None:
+def test_one_way_credit_is_returned_when_a_handlers_awaitable_finishes(face: Face) -> None:
     limits = face.zt.Limits(subject_window_count=256)
     count = 3 * limits.subject_window_count
 
@@ -137,7 +135,7 @@ def test_its_one_way_messages_are_consumed_when_it_ends(face: Face) -> None:
 
 
 @every_face
-def test_it_is_cancelled_when_its_caller_gives_up(face: Face) -> None:
+def test_a_handlers_returned_awaitable_is_cancelled_with_its_request(face: Face) -> None:
     async def main() -> None:
         began, ended = face.Event(), face.Event()
 
@@ -158,12 +156,10 @@ def test_it_is_cancelled_when_its_caller_gives_up(face: Face) -> None:
     face.run(main)
 
 
-# Regression: `handle("orders", None)` was taken, and a prefix got subjects that belong to the
-# package.
 
 
 @every_face
-def test_what_cannot_be_called_is_refused(face: Face) -> None:
+def test_a_handler_that_is_not_callable_is_rejected(face: Face) -> None:
     async def main() -> None:
         async with pair(face) as (server, _):
             for method in (server.handle, server.handle_prefix, server.handle_stream):
@@ -175,7 +171,7 @@ def test_what_cannot_be_called_is_refused(face: Face) -> None:
 
 
 @every_face
-def test_no_prefix_takes_reserved_subjects(face: Face) -> None:
+def test_prefix_handlers_never_receive_reserved_subjects(face: Face) -> None:
     seen: list[str] = []
 
     def note(message: Any) -> None:
@@ -195,27 +191,27 @@ def test_no_prefix_takes_reserved_subjects(face: Face) -> None:
     assert seen == ["orders"]
 
 
-# Regression: A node listened before its program could set a handler, and told callers that there
-# was none.
+# A node accepts connections before the program can register handlers. The next tests cover the
+# grace period in which early calls wait instead of failing with NoHandler.
 
 
 @every_face
-def test_a_call_and_a_stream_wait_for_the_first_handler(face: Face) -> None:
+def test_early_requests_and_streams_wait_for_handlers_to_be_registered(face: Face) -> None:
     async def main() -> None:
         async with pair(face) as (server, peer), face.tasks() as tasks:
-            answers = []
+            replies = []
 
-            async def ask() -> None:
-                answers.append(await peer.request("echo", b"early"))
+            async def send_request() -> None:
+                replies.append(await peer.request("echo", b"early"))
 
             async def read() -> None:
                 async with peer.open_stream("rows") as stream:
-                    answers.extend([row async for row in stream])
+                    replies.extend([row async for row in stream])
 
             async def rows(stream: zt.Stream) -> None:
                 await stream.send(b"row")
 
-            for early in (ask, read):
+            for early in (send_request, read):
                 tasks.start(early)
             while peer.statistics().requests_in_flight < 1 or not peer.statistics().streams_open:
                 await face.checkpoint()
@@ -223,37 +219,37 @@ def test_a_call_and_a_stream_wait_for_the_first_handler(face: Face) -> None:
                 await face.checkpoint()
             server.handle("echo", lambda message: message.payload)
             server.handle_stream("rows", rows)
-            while len(answers) < 2:
+            while len(replies) < 2:
                 await face.checkpoint()
-            assert sorted(answers) == [b"early", b"row"]
+            assert sorted(replies) == [b"early", b"row"]
 
     face.run(main)
 
 
 @every_face
-def test_a_call_waits_for_its_own_handler(face: Face) -> None:
+def test_an_early_request_keeps_waiting_when_another_subject_gets_a_handler(face: Face) -> None:
     async def main() -> None:
         async with pair(face) as (server, peer), face.tasks() as tasks:
-            answers = []
+            replies = []
 
-            async def ask() -> None:
-                answers.append(await peer.request("second", b"early"))
+            async def send_request() -> None:
+                replies.append(await peer.request("second", b"early"))
 
-            tasks.start(ask)
+            tasks.start(send_request)
             while not server.peers[0].statistics().requests_running:
                 await face.checkpoint()
             server.handle("first", lambda _: b"not this one")
             await face.checkpoint()
             server.handle("second", lambda message: message.payload)
-            while not answers:
+            while not replies:
                 await face.checkpoint()
-            assert answers == [b"early"]
+            assert replies == [b"early"]
 
     face.run(main)
 
 
 @every_face
-def test_nobody_waits_for_a_handler_that_is_not_to_come(
+def test_requests_fail_with_no_handler_after_the_startup_grace_period(
     face: Face, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def main() -> None:
@@ -269,17 +265,17 @@ def test_nobody_waits_for_a_handler_that_is_not_to_come(
 
 
 @every_face
-def test_a_call_does_not_wait_longer_than_the_node(face: Face) -> None:
+def test_a_drain_fails_requests_that_still_wait_for_a_handler(face: Face) -> None:
     async def main() -> None:
         async with pair(face) as (server, peer), face.tasks() as tasks:
             ended = face.Event()
 
-            async def ask() -> None:
+            async def send_request() -> None:
                 with pytest.raises(zt.NoHandler):
                     await peer.request("echo", b"", timeout=None)
                 ended.set()
 
-            tasks.start(ask)
+            tasks.start(send_request)
             while not server.peers[0].statistics().requests_running:
                 await face.checkpoint()
             assert await server.drain(3_600)
@@ -289,7 +285,7 @@ def test_a_call_does_not_wait_longer_than_the_node(face: Face) -> None:
 
 
 @every_face
-def test_one_way_messages_wait_in_order_and_outlive_their_sender(
+def test_early_one_way_messages_keep_their_order_and_outlive_their_sender(
     face: Face, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(_node, "FIRST_HANDLER_SECONDS", 3_600.0)
@@ -311,11 +307,10 @@ def test_one_way_messages_wait_in_order_and_outlive_their_sender(
     face.run(main)
 
 
-# Regression: A connection took a fixed number of subjects in its life, and no new one from then on.
 
 
 @every_face
-def test_a_connection_takes_new_subjects_for_as_long_as_it_lives(face: Face) -> None:
+def test_a_connection_can_use_more_than_subjects_max_subjects_over_time(face: Face) -> None:
     async def main() -> None:
         noted, all_noted = [], face.Event()
 

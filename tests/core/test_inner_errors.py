@@ -1,4 +1,4 @@
-"""What a caller learns when a call that its handler made has failed."""
+"""The error that a caller receives when a nested call made by its handler fails."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def overloaded(_):
 @pytest.mark.parametrize("outer_call", [request, stream])
 @pytest.mark.parametrize("inner_call", [request, stream])
 @pytest.mark.parametrize("choice", [None, "expose_errors", "passed_on"])
-async def test_the_inner_text_is_sent_only_by_choice(outer_call, inner_call, choice, caplog):
+async def test_a_nested_calls_error_text_reaches_the_caller_only_by_opt_in(outer_call, inner_call, choice, caplog):
     async def handler(_):
         try:
             await inner_call(await server.connect(inner.address), "work")
@@ -51,7 +51,7 @@ async def test_the_inner_text_is_sent_only_by_choice(outer_call, inner_call, cho
 
 
 @pytest.mark.parametrize("address", ["unix:/nowhere/inner", "inner..test:1"])
-async def test_an_unreachable_inner_address_is_not_sent(address):
+async def test_the_address_of_a_failed_nested_connect_is_hidden_from_the_caller(address):
     async with pair(TrioFace()) as (server, peer):
         server.handle("work", lambda _: server.connect(address))
         with pytest.raises(zt.ConnectionLost) as raised:
@@ -60,7 +60,7 @@ async def test_an_unreachable_inner_address_is_not_sent(address):
 
 
 @pytest.mark.parametrize("call", [request, stream])
-async def test_a_handlers_configuration_error_is_not_sent(call, caplog):
+async def test_a_handlers_configuration_error_is_logged_and_hidden_from_the_caller(call, caplog):
     async with pair(TrioFace()) as (server, peer):
         serve(server, "work", lambda _: server.connect("inner.example"))
         with pytest.raises(zt.HandlerFailure) as raised:
@@ -69,8 +69,6 @@ async def test_a_handlers_configuration_error_is_not_sent(call, caplog):
     assert "inner.example" in caplog.text
 
 
-# Regression: A handler's own call failed: its caller was told that a retry is safe, and nothing was
-# logged.
 
 
 def ledger_overloaded(_: zt.Message) -> None:
@@ -80,7 +78,7 @@ def ledger_overloaded(_: zt.Message) -> None:
 @every_face
 @pytest.mark.parametrize("relays", [False, True])
 @pytest.mark.parametrize("kind", [zt.Overloaded, zt.ConnectionLost])
-def test_only_a_handler_that_relays_has_not_started(
+def test_a_nested_failure_is_retry_safe_only_if_the_handler_marks_it_passed_on(
     face: Face, relays: bool, kind: type[zt.Error], tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def main() -> None:

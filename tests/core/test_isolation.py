@@ -24,7 +24,6 @@ from tests.support.backends import (
     pair,
 )
 
-# Regression: What one handler raised, or the log of it, ended the work for everybody else.
 
 
 class StoreGoneError(Exception):
@@ -32,7 +31,7 @@ class StoreGoneError(Exception):
 
 
 @every_face
-def test_a_handler_that_fails_while_it_is_cancelled_harms_nobody(
+def test_a_handler_that_raises_during_cancellation_is_logged_and_the_node_keeps_serving(
     face: Face, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def main() -> None:
@@ -72,9 +71,9 @@ def test_a_handler_that_fails_while_it_is_cancelled_harms_nobody(
 
 
 @every_face
-def test_a_log_filter_that_raises_ends_nothing(face: Face, monkeypatch: pytest.MonkeyPatch) -> None:
-    told: list[Any] = []
-    monkeypatch.setattr(sys, "unraisablehook", told.append)
+def test_a_log_filter_that_raises_does_not_stop_the_node(face: Face, monkeypatch: pytest.MonkeyPatch) -> None:
+    unraisable: list[Any] = []
+    monkeypatch.setattr(sys, "unraisablehook", unraisable.append)
 
     def refuse(_: logging.LogRecord) -> bool:
         raise LookupError
@@ -96,10 +95,10 @@ def test_a_log_filter_that_raises_ends_nothing(face: Face, monkeypatch: pytest.M
         face.run(main)
     finally:
         logger.removeFilter(refuse)
-    assert [one.exc_type for one in told] == [LookupError]
+    assert [one.exc_type for one in unraisable] == [LookupError]
 
 
-def test_a_cancelled_future_is_a_handlers_failure() -> None:
+def test_awaiting_a_cancelled_future_fails_only_that_handlers_request() -> None:
     face = AsyncioFace()
 
     async def main() -> None:
@@ -112,15 +111,15 @@ def test_a_cancelled_future_is_a_handlers_failure() -> None:
         async with pair(face) as (server, peer):
             server.handle("gone", wait)
             server.handle("echo", lambda message: message.payload)
-            asked = [peer.request("gone", b""), *(peer.request("echo", b"on") for _ in range(3))]
-            first, *others = await asyncio.gather(*asked, return_exceptions=True)
+            requests = [peer.request("gone", b""), *(peer.request("echo", b"on") for _ in range(3))]
+            first, *others = await asyncio.gather(*requests, return_exceptions=True)
             assert type(first) is face.zt.HandlerFailure
             assert others == [b"on"] * 3
 
     face.run(main)
 
 
-def test_a_start_that_is_cancelled_ends_as_cancelled() -> None:
+def test_opening_a_node_in_a_cancelled_scope_raises_cancelled() -> None:
     face = TrioFace()
 
     async def main() -> None:
@@ -187,13 +186,12 @@ async def main():
     ],
     ids=["trio", "asyncio"],
 )
-def test_a_handler_that_has_the_last_node_lets_the_program_end(words: dict[str, str]) -> None:
+def test_a_program_exits_while_a_handler_holds_its_last_open_node(words: dict[str, str]) -> None:
     program = [sys.executable, "-c", HOLDS_A_NODE.format(**words)]
     assert subprocess.run(program, timeout=HANG_SECONDS).returncode == 0
 
 
-# Regression: A plain handler that ran the event loop inside itself kept the program at full load
-# for ever.
+# A synchronous handler in this program re-enters the event loop, which nest_asyncio permits.
 
 
 PROGRAM = """
@@ -218,33 +216,31 @@ asyncio.run(main())
 """
 
 
-def test_its_caller_and_its_author_are_told() -> None:
+def test_a_handler_that_reenters_the_event_loop_fails_with_a_remedy() -> None:
     program = [sys.executable, "-c", PROGRAM]
     ended = subprocess.run(program, timeout=HANG_SECONDS, capture_output=True, text=True)
     assert "cannot run the event loop: make it an `async def`" in ended.stdout
     assert "goes on" in ended.stdout
 
 
-# Regression: What one request had put into a context variable was there for the next caller's
-# handler.
 
 
 user: ContextVar[str] = ContextVar("user", default="nobody")
 service: ContextVar[str] = ContextVar("service", default="none")
 
 
-def answer(message: Any) -> bytes:
+def swap_user(message: Any) -> bytes:
     before = f"{service.get()} {user.get()}"
     if message.payload:
         user.set(message.payload.decode())
     return before.encode()
 
 
-async def answer_later(message: Any) -> bytes:
-    return answer(message)
+async def swap_user_async(message: Any) -> bytes:
+    return swap_user(message)
 
 
-async def answer_stream(stream: Any) -> None:
+async def swap_user_on_stream(stream: Any) -> None:
     async for payload in stream:
         before = user.get()
         user.set(payload.decode())
@@ -252,8 +248,8 @@ async def answer_stream(stream: Any) -> None:
 
 
 @every_face
-@pytest.mark.parametrize("handler", [answer, answer_later])
-def test_each_handler_begins_with_the_variables_of_its_node(face: Face, handler: Any) -> None:
+@pytest.mark.parametrize("handler", [swap_user, swap_user_async])
+def test_each_handler_starts_with_the_context_variables_from_when_its_node_opened(face: Face, handler: Any) -> None:
     async def main() -> None:
         service.set("orders")
         async with pair(face) as (server, peer):
@@ -268,10 +264,10 @@ def test_each_handler_begins_with_the_variables_of_its_node(face: Face, handler:
 
 
 @every_face
-def test_each_stream_has_variables_of_its_own(face: Face) -> None:
+def test_each_stream_handler_has_its_own_context_variables(face: Face) -> None:
     async def main() -> None:
         async with pair(face) as (server, peer):
-            server.handle_stream("who", answer_stream)
+            server.handle_stream("who", swap_user_on_stream)
             for name in (b"alice", b"bob"):
                 async with peer.open_stream("who") as stream:
                     await stream.send(name)
@@ -283,8 +279,8 @@ def test_each_stream_has_variables_of_its_own(face: Face) -> None:
 
 
 @every_face
-@pytest.mark.parametrize("handler", [answer, answer_later])
-def test_each_node_of_a_loop_has_variables_of_its_own(face: Face, handler: Any) -> None:
+@pytest.mark.parametrize("handler", [swap_user, swap_user_async])
+def test_each_node_of_a_loop_has_its_own_context_variables(face: Face, handler: Any) -> None:
     async def main() -> None:
         service.set("first")
         async with open_node(face, node_id="a") as a:
@@ -302,12 +298,10 @@ def test_each_node_of_a_loop_has_variables_of_its_own(face: Face, handler: Any) 
     face.run(main)
 
 
-# Regression: A task that left its block closed the peer of others, and cancellations met the next
-# handler.
 
 
 @every_face
-def test_who_leaves_a_pooled_peer_leaves_it_to_the_others(face: Face) -> None:
+def test_a_pooled_peer_stays_open_until_its_last_async_with_block_exits(face: Face) -> None:
     async def main() -> None:
         async with open_node(face) as server, open_node(face, None, node_id="client") as client:
             server.handle("echo", lambda message: message.payload)
@@ -321,7 +315,7 @@ def test_who_leaves_a_pooled_peer_leaves_it_to_the_others(face: Face) -> None:
     face.run(main)
 
 
-def test_a_cancellation_that_a_handler_kept_is_not_for_the_next(
+def test_a_cancellation_swallowed_by_one_handler_does_not_affect_the_next(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     face = AsyncioFace()
@@ -354,12 +348,11 @@ def test_a_cancellation_that_a_handler_kept_is_not_for_the_next(
     assert "the handler of 'fails' failed: CancelledError" in caplog.text
 
 
-# Regression: Events that were due on an idle connection were handed out as those of the next one.
 
 
 @every_face
 @pytest.mark.parametrize(("size", "count"), [(40_000, 3), (5_000, 20)])
-def test_uploads_that_end_together_all_end(face: Face, size: int, count: int) -> None:
+def test_concurrent_uploads_that_finish_together_all_complete(face: Face, size: int, count: int) -> None:
     async def store(stream: zt.Stream) -> None:
         await roles.drained(stream)
 

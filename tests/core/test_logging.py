@@ -1,4 +1,4 @@
-"""What a node logs by itself."""
+"""The log records that a node emits, and their rate limiting."""
 
 from __future__ import annotations
 
@@ -14,12 +14,10 @@ import ztransport
 from tests.support.backends import Face, TrioFace, every_face, open_node, pair
 from ztransport._log import CLOSED, KINDS_MAX, Log
 
-# Regression: Of two handlers that failed within a second one was logged, and messages could vanish
-# unseen.
 
 
-class Later:
-    """Calls what is to be called after an interval when the test says so."""
+class ManualTimer:
+    """A fake timer whose scheduled callbacks run when the test calls ``end_interval``."""
 
     def __init__(self) -> None:
         self.calls: list[tuple[Callable[..., None], tuple[object, ...]]] = []
@@ -41,7 +39,7 @@ def fail(kind: type[Exception]) -> Exception:
 
 
 @every_face
-def test_each_bug_is_logged_with_its_traceback(
+def test_each_distinct_handler_failure_is_logged_once_with_its_traceback(
     face: Face, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def pay(_: Any) -> None:
@@ -61,40 +59,40 @@ def test_each_bug_is_logged_with_its_traceback(
     face.run(main)
     shown = [record.exc_info[0] for record in caplog.records if record.exc_info]
     assert shown == [KeyError, ZeroDivisionError]
-    # The end of the node does not take away how many there were.
+    # Closing the node flushes the count of suppressed records.
     assert "the handler of 'pay' failed: ZeroDivisionError (2 more like this)" in caplog.messages
 
 
-def test_what_was_left_out_is_counted_when_the_interval_ends(
+def test_suppressed_log_lines_are_counted_when_the_interval_ends(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    later = Later()
-    log = Log(later)
+    timer = ManualTimer()
+    log = Log(timer)
     for _ in range(10):
         log.failed("pay", fail(ValueError))
     log.failed("pay", fail(KeyError))
     log.failed("ship", fail(ValueError))
     first = [f"the handler of {name}" for name in ("'pay' failed: ValueError",)]
     assert len(caplog.messages) == 3
-    later.end_interval()
+    timer.end_interval()
     assert caplog.messages[3:] == [f"{first[0]} (9 more like this)"]
     log.failed("pay", fail(ValueError))
     assert len(caplog.messages) == 4, "a line of this kind was written just now"
-    later.end_interval()
-    later.end_interval()
+    timer.end_interval()
+    timer.end_interval()
     assert caplog.messages[4:] == [f"{first[0]} (1 more like this)"]
-    assert not later.calls, "a quiet log asks for nothing"
+    assert not timer.calls, "an idle log schedules no timer"
 
 
-def test_peers_cannot_fill_the_log_with_names(caplog: pytest.LogCaptureFixture) -> None:
-    log = Log(Later())
+def test_peers_cannot_flood_the_log_with_distinct_subjects(caplog: pytest.LogCaptureFixture) -> None:
+    log = Log(ManualTimer())
     for number in range(10 * KINDS_MAX):
         log.untaken(f"orders/{number}", "a")
     assert len(caplog.messages) == KINDS_MAX + 1
 
 
 @every_face
-def test_a_subject_that_nobody_takes_is_logged(
+def test_messages_on_an_unhandled_subject_are_logged_once(
     face: Face, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def main() -> None:
@@ -111,7 +109,7 @@ def test_a_subject_that_nobody_takes_is_logged(
 
 
 @every_face
-def test_connections_that_come_and_go_are_logged(
+def test_connects_disconnects_and_redials_are_logged(
     face: Face, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.INFO, "ztransport.connections")
@@ -129,19 +127,19 @@ def test_connections_that_come_and_go_are_logged(
                 assert await peer.request("echo", b"on") == b"on"
 
     face.run(main)
-    told = [f"{record.levelname} {record.getMessage()}" for record in caplog.records]
-    # What a draining node tells may come after the next connection.
-    assert told.count(f"INFO client: connected with server at {addresses[0]}") == 2
+    lines = [f"{record.levelname} {record.getMessage()}" for record in caplog.records]
+    # A draining node may log after the next connection is up, so the order is not checked.
+    assert lines.count(f"INFO client: connected with server at {addresses[0]}") == 2
     assert any(
-        f"WARNING client: lost server at {addresses[0]} and redials" in line for line in told
+        f"WARNING client: lost server at {addresses[0]} and redials" in line for line in lines
     )
-    assert sum("INFO server: connected with client at " in line for line in told) == 2
+    assert sum("INFO server: connected with client at " in line for line in lines) == 2
     lost = f"WARNING client: cannot reach server at {addresses[0]}, and redials in "
-    assert any(line.startswith(lost) for line in told)
+    assert any(line.startswith(lost) for line in lines)
 
 
-def test_the_end_of_a_killed_peer_is_not_called_orderly(caplog: pytest.LogCaptureFixture) -> None:
-    log = Log(Later())
+def test_a_close_without_a_known_cause_is_not_logged_as_graceful(caplog: pytest.LogCaptureFixture) -> None:
+    log = Log(ManualTimer())
     with caplog.at_level(logging.INFO, "ztransport.connections"):
         log.lost("client", "server at 127.0.0.1:9000", None, 20)
         log.left("client", "server at 127.0.0.1:9000", None)
@@ -150,7 +148,7 @@ def test_the_end_of_a_killed_peer_is_not_called_orderly(caplog: pytest.LogCaptur
 
 
 @every_face
-def test_a_peer_that_is_waited_for_is_told(face: Face, caplog: pytest.LogCaptureFixture) -> None:
+def test_connect_with_wait_logs_that_the_peer_is_unreachable(face: Face, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO, "ztransport.connections")
 
     async def main() -> None:
@@ -173,8 +171,8 @@ def test_a_peer_that_is_waited_for_is_told(face: Face, caplog: pytest.LogCapture
     assert any(line.startswith("client: cannot reach 127.0.0.1:") for line in caplog.messages)
 
 
-def test_two_bugs_that_end_in_one_library_are_two(caplog: pytest.LogCaptureFixture) -> None:
-    log = Log(Later())
+def test_the_same_library_exception_from_two_call_sites_is_logged_twice(caplog: pytest.LogCaptureFixture) -> None:
+    log = Log(ManualTimer())
     with pytest.raises(json.JSONDecodeError) as first:
         json.loads("")
     with pytest.raises(json.JSONDecodeError) as second:
@@ -193,12 +191,10 @@ def test_an_unreachable_peer_is_one_warning_for_each_reason_and_outage(caplog):
     assert [line.split()[-1] for line in caplog.messages] == 2 * ["refused", "expired"]
 
 
-# Regression: A one-way message whose handler raised an error of the package's own vanished without
-# a word.
 
 
 @pytest.mark.parametrize("is_async", [False, True])
-async def test_the_error_is_counted_and_logged(
+async def test_a_ztransport_error_in_a_one_way_handler_is_counted_and_logged(
     is_async: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
     ended = trio.Event()

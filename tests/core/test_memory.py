@@ -20,12 +20,11 @@ from tests.support import h2
 from tests.support.backends import CLUSTER, AsyncioFace, Face, every_face, open_node, pair
 from ztransport._backends.safe_mode import is_safe_mode
 
-# Regression: A client that asked for much and read nothing made a server hold all of its answers.
 
 
 REQUESTS = 500
 CALLS = 1_000
-ANSWER = bytes(60 << 10)
+LARGE_REPLY = bytes(60 << 10)
 LIMITS = zt.Limits(message_bytes_max=64 << 10, connection_bytes_max=4 << 20)
 SERVER: dict[str, Any] = {
     "node_id": "server",
@@ -35,11 +34,12 @@ SERVER: dict[str, Any] = {
 }
 PAGE = "shop.Orders/Wait"
 INITIAL_WINDOW_SIZE = 4
-TURNS = 50
-# Of each 32 the last may begin when its share of the limit is almost unread; 32 more may have begun
-# just before. The rest is in the buffers of the system.
-# Without task reuse, the 32 requests of one more turn are read before the first are answered.
-BEGUN_MAX = 170 + 32 * is_safe_mode()
+ITERATIONS = 50
+# The most handlers that may start for a client that reads nothing. Requests are admitted in groups
+# of 32: the last group may start when unread replies are just below their share of the limit, and
+# one more group just before it. The remaining replies fit in the kernel's socket buffers. Without
+# task reuse (safe mode), another group is read before the first replies are sent.
+STARTED_MAX = 170 + 32 * is_safe_mode()
 
 
 def _zt() -> bytes:
@@ -63,28 +63,28 @@ def _grpc(window: int = 65_535) -> bytes:
     return h2.PREFACE + settings + credit + b"".join(calls)
 
 
-ASKED = {"zt/1": _zt(), "zeebe": _zeebe(), "grpc": _grpc(), "grpc, wide windows": _grpc(1 << 30)}
+REQUEST_BYTES = {"zt/1": _zt(), "zeebe": _zeebe(), "grpc": _grpc(), "grpc, wide windows": _grpc(1 << 30)}
 
 
-def _ask_without_reading(address: str, protocol: str) -> socket.socket:
+def _request_without_reading(address: str, protocol: str) -> socket.socket:
     host, port = address.rsplit(":", 1)
     client = socket.socket()
     client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4_096)
     client.connect((host, int(port)))
-    client.sendall(ASKED[protocol])
+    client.sendall(REQUEST_BYTES[protocol])
     return client
 
 
 @every_face
 @pytest.mark.parametrize("is_async", [False, True])
-@pytest.mark.parametrize("protocol", ASKED)
-def test_who_does_not_read_gets_no_more_answers(face: Face, protocol: str, is_async: bool) -> None:
+@pytest.mark.parametrize("protocol", REQUEST_BYTES)
+def test_a_server_stops_handling_requests_of_a_client_that_reads_no_replies(face: Face, protocol: str, is_async: bool) -> None:
     begun = 0
 
     def page(_: Any) -> bytes:
         nonlocal begun
         begun += 1
-        return ANSWER
+        return LARGE_REPLY
 
     async def page_in_a_task(message: Any) -> bytes:
         return page(message)
@@ -97,16 +97,16 @@ def test_who_does_not_read_gets_no_more_answers(face: Face, protocol: str, is_as
             server.handle(PAGE, page_in_a_task if is_async else page)
             server.handle("echo", lambda message: message.payload)
             peer = await other.connect(server.address)
-            with _ask_without_reading(server.address, protocol):
-                for _ in range(TURNS):
+            with _request_without_reading(server.address, protocol):
+                for _ in range(ITERATIONS):
                     await peer.request("echo", b"")
-                assert 0 < begun <= BEGUN_MAX
+                assert 0 < begun <= STARTED_MAX
 
     face.run(main)
 
 
-async def _ask_at_once(address: str, protocol: Any) -> Any:
-    """How many calls end, for a client that reads."""
+async def _request_concurrently(address: str, protocol: Any) -> Any:
+    """Send CALLS concurrent requests, and return their replies or exceptions."""
     calls = range(CALLS)
     if protocol == "grpc":
         import grpc
@@ -116,35 +116,35 @@ async def _ask_at_once(address: str, protocol: Any) -> Any:
             return await asyncio.gather(*(call(b"") for _ in calls), return_exceptions=True)
     async with open_node(AsyncioFace(), None) as client:
         peer = await client.connect(address, protocol=protocol)
-        asked = (peer.request(PAGE, b"", timeout=None) for _ in calls)
-        return await asyncio.gather(*asked, return_exceptions=True)
+        requests = (peer.request(PAGE, b"", timeout=None) for _ in calls)
+        return await asyncio.gather(*requests, return_exceptions=True)
 
 
 @pytest.mark.parametrize("protocol", SERVER["protocols"])
-def test_requests_that_waited_for_a_reader_are_all_answered(protocol: str) -> None:
+def test_requests_delayed_by_reply_backpressure_are_all_answered(protocol: str) -> None:
     async def main() -> None:
         async with open_node(AsyncioFace(), **SERVER) as server:
-            server.handle(PAGE, lambda _: ANSWER)
-            assert set(await _ask_at_once(server.address, protocol)) == {ANSWER}
+            server.handle(PAGE, lambda _: LARGE_REPLY)
+            assert set(await _request_concurrently(server.address, protocol)) == {LARGE_REPLY}
 
     AsyncioFace().run(main)
 
 
 @pytest.mark.parametrize("protocol", SERVER["protocols"])
-def test_answers_that_come_together_all_reach_a_reader(protocol: str) -> None:
+def test_a_burst_of_deferred_replies_all_reach_the_caller(protocol: str) -> None:
     replies: list[zt.Reply] = []
 
-    def answer_all_with_the_last(message: zt.Message) -> None:
+    def reply_to_all_at_last_request(message: zt.Message) -> None:
         replies.append(message.defer())
         if len(replies) == CALLS:
             for reply in replies:
-                reply.send(ANSWER)
+                reply.send(LARGE_REPLY)
 
     async def main() -> None:
         async with open_node(AsyncioFace(), **SERVER) as server:
-            server.handle(PAGE, answer_all_with_the_last)
-            ends = await _ask_at_once(server.address, protocol)
-        assert set(ends) == {ANSWER}
+            server.handle(PAGE, reply_to_all_at_last_request)
+            ends = await _request_concurrently(server.address, protocol)
+        assert set(ends) == {LARGE_REPLY}
 
     AsyncioFace().run(main)
 
@@ -154,8 +154,8 @@ def test_a_caller_that_reads_nothing_is_disconnected_after_write_stall_ms() -> N
 
     async def main() -> None:
         async with open_node(AsyncioFace(), limits=limits) as server, asyncio.timeout(8):
-            server.handle(PAGE, lambda _: ANSWER)
-            with _ask_without_reading(server.address, "zt/1"):
+            server.handle(PAGE, lambda _: LARGE_REPLY)
+            with _request_without_reading(server.address, "zt/1"):
                 while not server.statistics().closed:
                     await server.peers_changed()
             assert server.statistics().closed == {"slow_consumer": 1}
@@ -163,23 +163,21 @@ def test_a_caller_that_reads_nothing_is_disconnected_after_write_stall_ms() -> N
     AsyncioFace().run(main)
 
 
-# Regression: Handlers and answers for clients that had gone kept their places, until nobody else
-# got one.
 
 
 async def leave(stream: Any) -> None:
-    """Give the stream up."""
+    """Do nothing, so that leaving the ``async with`` block resets the stream."""
 
 
 async def finish(stream: Any) -> None:
-    """Say that this side sends nothing, and read what comes until the connection is lost."""
+    """Half-close the stream, then close its connection."""
     stream.finish()
     await stream.peer.aclose()
 
 
 @every_face
 @pytest.mark.parametrize("go", [leave, finish])
-def test_a_stream_handler_that_waits_for_something_else_ends_with_its_client(
+def test_an_idle_stream_handler_is_cancelled_when_its_client_disconnects(
     face: Face, go: Any
 ) -> None:
     async def main() -> None:
@@ -204,29 +202,29 @@ def test_a_stream_handler_that_waits_for_something_else_ends_with_its_client(
 
 
 async def clean_up(face: Face, stream: Any) -> None:
-    """Use the stream, and learn that the client is gone."""
+    """Read until the client's disconnect raises an error."""
     with pytest.raises(face.zt.Error):
         async for _ in stream:
             pass
 
 
 async def store(_: Face, stream: Any) -> None:
-    """Take all that the client wanted to send."""
+    """Read the client's complete input."""
     assert [chunk async for chunk in stream] == [b"order"]
 
 
 @every_face
 @pytest.mark.parametrize("begin", [clean_up, store])
-def test_a_stream_handler_that_has_work_left_goes_on_without_its_client(
+def test_a_stream_handler_that_has_read_to_the_end_outlives_its_client(
     face: Face, begin: Any
 ) -> None:
     async def main() -> None:
-        working, go_on, done = face.Event(), face.Event(), face.Event()
+        working, resume, done = face.Event(), face.Event(), face.Event()
 
         async def take(stream: Any) -> None:
             await begin(face, stream)
             working.set()
-            await go_on.wait()
+            await resume.wait()
             done.set()
 
         async with pair(face) as (server, other), open_node(face, None) as client:
@@ -244,7 +242,7 @@ def test_a_stream_handler_that_has_work_left_goes_on_without_its_client(
                 await server.peers_changed()
             for _ in range(10):
                 await other.request("echo", b"")
-            go_on.set()
+            resume.set()
             await done.wait()
 
     face.run(main)
@@ -252,7 +250,7 @@ def test_a_stream_handler_that_has_work_left_goes_on_without_its_client(
 
 @every_face
 @pytest.mark.parametrize("is_async", [False, True])
-def test_a_deferred_answer_frees_its_place_when_the_caller_gives_up(
+def test_cancelling_a_request_frees_its_slot_despite_a_deferred_reply(
     face: Face, is_async: bool
 ) -> None:
     async def main() -> None:
@@ -282,15 +280,13 @@ def test_a_deferred_answer_frees_its_place_when_the_caller_gives_up(
     face.run(main)
 
 
-# Regression: What had failed was kept for ever: a request, a handler or a stream, with payload and
-# loop.
 
 
 DESCRIPTORS = Path("/proc/self/fd")
 
 
 class Marker:
-    """Lives as long as the frame it was made in, or what else holds it."""
+    """An object whose weak reference shows whether the frame that created it was freed."""
 
 
 Failing = Callable[[Face, Any, Any, list[weakref.ref[Marker]]], Awaitable[None]]
@@ -303,12 +299,12 @@ def _mark(marks: list[weakref.ref[Marker]]) -> Marker:
 
 
 async def refused(face: Face, server: Any, peer: Any, marks: list[weakref.ref[Marker]]) -> None:
-    async def ask() -> None:
+    async def send_request() -> None:
         _marker = _mark(marks)
         await peer.request("nobody handles it", b"")
 
     with pytest.raises(face.zt.NoHandler):
-        await ask()
+        await send_request()
 
 
 async def timed_out(face: Face, server: Any, peer: Any, marks: list[weakref.ref[Marker]]) -> None:
@@ -324,13 +320,13 @@ async def timed_out(face: Face, server: Any, peer: Any, marks: list[weakref.ref[
 
     server.handle("work", work)
 
-    async def ask() -> None:
+    async def send_request() -> None:
         _marker = _mark(marks)
         await peer.request("work", b"", timeout=0.001)
 
-    while not started.is_set():  # The time may pass before the handler has begun.
+    while not started.is_set():  # The deadline may pass before the handler starts.
         with pytest.raises(face.zt.DeadlineExceeded):
-            await ask()
+            await send_request()
     await ended.wait()
 
 
@@ -347,12 +343,12 @@ async def given_up(face: Face, server: Any, peer: Any, marks: list[weakref.ref[M
 
     server.handle("work", work)
 
-    async def ask() -> None:
+    async def send_request() -> None:
         _marker = _mark(marks)
         await peer.request("work", b"")
 
     async with face.tasks() as tasks:
-        cancel = tasks.start(ask)
+        cancel = tasks.start(send_request)
         await started.wait()
         cancel()
     await ended.wait()
@@ -394,14 +390,14 @@ async def unreachable(face: Face, server: Any, peer: Any, marks: list[weakref.re
 
 @every_face
 @pytest.mark.parametrize("fail", [refused, timed_out, given_up, left_early, unreachable])
-def test_what_failed_is_freed_at_both_ends(face: Face, fail: Failing) -> None:
+def test_the_frames_of_a_failed_call_are_freed_on_both_sides(face: Face, fail: Failing) -> None:
     async def main() -> None:
         marks: list[weakref.ref[Marker]] = []
         async with pair(face) as (server, peer):
             server.handle("done", lambda _: None)
             await fail(face, server, peer, marks)
             while [mark for mark in marks if mark() is not None]:
-                # What was cancelled ends in its own task.
+                # A cancelled handler unwinds in its own task, so let the loop run.
                 await peer.request("done", b"")
                 gc.collect()
         assert marks or fail is unreachable
@@ -425,17 +421,17 @@ def test_a_loop_in_which_something_failed_closes_its_descriptors(face: Face, fai
 
 
 @every_face
-def test_a_request_that_failed_lets_go_of_its_payload(face: Face) -> None:
+def test_a_failed_request_releases_its_payload(face: Face) -> None:
     async def main() -> None:
         payload = bytes(100_000)
         async with pair(face) as (_, peer):
 
-            async def ask(sent: bytes) -> None:
+            async def send_request(sent: bytes) -> None:
                 with pytest.raises(face.zt.NoHandler):
                     await peer.request("nobody handles it", sent)
 
             before = sys.getrefcount(payload)
-            await ask(payload)
+            await send_request(payload)
             gc.collect()
             assert sys.getrefcount(payload) == before
 
@@ -443,7 +439,7 @@ def test_a_request_that_failed_lets_go_of_its_payload(face: Face) -> None:
 
 
 @every_face
-def test_a_cancelled_handler_is_freed_without_the_collector(face: Face) -> None:
+def test_a_cancelled_handler_is_freed_without_the_garbage_collector(face: Face) -> None:
     async def main() -> None:
         marks: list[weakref.ref[Marker]] = []
         async with pair(face) as (server, peer):

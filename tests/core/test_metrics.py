@@ -1,4 +1,4 @@
-"""What Prometheus scrapes, with its own client and from its own thread."""
+"""The Prometheus collector, scraped with prometheus_client from another thread."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ Samples = dict[tuple[str, ...], float]
 
 
 def parsed(text: str) -> Samples:
-    """Values by name and by the values of labels, in the order of the names of these."""
+    """Parse a scrape into values keyed by (metric name, label values sorted by label name)."""
     families = text_string_to_metric_families(text)
     samples = [sample for family in families for sample in family.samples]
     found = {(each.name, *each.labels.values()): each.value for each in samples}
@@ -28,7 +28,7 @@ def parsed(text: str) -> Samples:
     return found
 
 
-def test_another_thread_scrapes_a_registry() -> None:
+def test_a_sync_nodes_metrics_can_be_scraped_from_another_thread() -> None:
     with zt.open_node("127.0.0.1:0", cluster="tests", node_id="server", tls=None) as node:
         node.handle("echo", lambda message: message.payload)
         node.connect(node.address).request("echo", b"12345")
@@ -39,7 +39,7 @@ def test_another_thread_scrapes_a_registry() -> None:
     assert samples["ztransport_messages_total", "received", "requests", "server"] == 1
     assert samples["ztransport_message_bytes_total", "sent", "replies", "server"] == 5
     assert samples["ztransport_peer_requests_in_flight", "server", "server"] == 0
-    # The node is closed, and the registry goes on.
+    # A closed node has no samples, and scraping the registry still works.
     assert parsed(generate_latest(registry).decode()) == {}
 
 
@@ -73,7 +73,7 @@ def scrape(port: int) -> str:
 
 
 @every_face
-def test_a_busy_loop_serves_its_last_values(face, monkeypatch):
+def test_scraping_a_blocked_loop_returns_its_last_values_and_their_age(face, monkeypatch):
     monkeypatch.setattr("ztransport.metrics.SCRAPE_TIMEOUT_SECONDS", 0.05)
 
     async def main():

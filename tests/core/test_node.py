@@ -1,4 +1,4 @@
-"""Nodes: opened, connected, drained, closed, and looked at."""
+"""Nodes: opening, connecting, draining, closing and statistics."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from ztransport.testing import loopback_cluster
 @pytest.mark.parametrize(
     "host", ["127.0.0.1", pytest.param("[::1]", marks=needs_ipv6), "localhost"]
 )
-def test_nodes_listen_and_dial(face: Face, host: str) -> None:
+def test_a_node_listens_and_connects_over_ipv4_ipv6_and_host_names(face: Face, host: str) -> None:
     async def main() -> None:
         async with open_node(face, f"{host}:0", node_id="server") as node:
             node.handle("echo", lambda message: message.payload)
@@ -41,7 +41,7 @@ def test_nodes_listen_and_dial(face: Face, host: str) -> None:
 
 @needs_ipv6
 @every_face
-def test_a_node_on_every_address_serves_both_families(face: Face) -> None:
+def test_listening_on_the_ipv6_wildcard_accepts_ipv4_and_ipv6(face: Face) -> None:
     async def main() -> None:
         async with open_node(face, "[::]:0") as node:
             port = node.address.rpartition(":")[2]
@@ -52,7 +52,7 @@ def test_a_node_on_every_address_serves_both_families(face: Face) -> None:
 
 
 @every_face
-def test_unix_sockets(face: Face, tmp_path: Path) -> None:
+def test_a_unix_socket_serves_requests_and_is_removed_on_close(face: Face, tmp_path: Path) -> None:
     async def main() -> None:
         path = tmp_path / "s"
         async with open_node(face, f"unix:{path}") as node:
@@ -81,7 +81,7 @@ def test_a_node_that_only_dials_has_no_address(face: Face) -> None:
 
 
 @every_face
-def test_what_is_advertised_can_be_chosen(face: Face) -> None:
+def test_peers_see_the_configured_advertised_address(face: Face) -> None:
     async def main() -> None:
         async with pair(face, advertise="broker.example:26500") as (_, peer):
             assert peer.advertised_address == "broker.example:26500"
@@ -90,7 +90,7 @@ def test_what_is_advertised_can_be_chosen(face: Face) -> None:
 
 
 @every_face
-def test_a_pooled_address_gives_one_peer(face: Face) -> None:
+def test_connecting_twice_to_an_address_returns_the_same_pooled_peer(face: Face) -> None:
     async def main() -> None:
         async with open_node(face) as server, open_node(face, None) as client:
             first = await client.connect(server.address)
@@ -104,7 +104,7 @@ def test_a_pooled_address_gives_one_peer(face: Face) -> None:
 
 
 @every_face
-def test_nobody_listens(face: Face) -> None:
+def test_connecting_to_a_closed_port_raises_retry_safe_connect_failed(face: Face) -> None:
     async def main() -> None:
         async with open_node(face) as gone:
             address = gone.address
@@ -119,7 +119,7 @@ def test_nobody_listens(face: Face) -> None:
 
 
 @every_face
-def test_an_unknown_host_and_a_bad_address(face: Face) -> None:
+def test_an_unknown_host_fails_to_connect_and_a_malformed_address_is_rejected(face: Face) -> None:
     async def main() -> None:
         async with open_node(face, None) as client:
             with pytest.raises(face.zt.ConnectFailed):
@@ -143,7 +143,7 @@ def test_another_cluster_is_refused_on_both_sides(face: Face) -> None:
 
 
 @every_face
-def test_a_port_in_use_is_said_at_once(face: Face) -> None:
+def test_opening_a_node_on_a_port_in_use_raises(face: Face) -> None:
     async def main() -> None:
         async with open_node(face) as node:
             with pytest.raises(face.zt.ConfigurationError):
@@ -154,7 +154,7 @@ def test_a_port_in_use_is_said_at_once(face: Face) -> None:
 
 
 @every_face
-def test_closing_a_peer_ends_it_for_good(face: Face) -> None:
+def test_a_closed_peer_stays_closed_and_rejects_every_call(face: Face) -> None:
     async def main() -> None:
         async with open_node(face) as server, open_node(face, None) as client:
             peer = await client.connect(server.address)
@@ -184,7 +184,7 @@ def test_closing_a_peer_ends_it_for_good(face: Face) -> None:
 
 
 @every_face
-def test_a_lost_server_is_dialled_again_and_calls_wait(face: Face) -> None:
+def test_a_lost_server_is_redialled_while_calls_wait(face: Face) -> None:
     async def main() -> None:
         async with open_node(face, None) as client:
             async with open_node(face, node_id="first") as server:
@@ -195,10 +195,10 @@ def test_a_lost_server_is_dialled_again_and_calls_wait(face: Face) -> None:
             while peer.is_up:
                 await face.checkpoint()
             async with face.tasks() as tasks:
-                answers: list[bytes] = []
+                replies: list[bytes] = []
 
                 async def call() -> None:
-                    answers.append(await peer.request("who", b"", timeout=15))
+                    replies.append(await peer.request("who", b"", timeout=15))
 
                 tasks.start(call)
                 await face.checkpoint()
@@ -207,7 +207,7 @@ def test_a_lost_server_is_dialled_again_and_calls_wait(face: Face) -> None:
                     await peer.send("log", b"waits for the connection")
                     assert await peer.request("who", b"", timeout=15) == b"second"
                     assert peer.node_id == "second"
-            assert answers == [b"second"]
+            assert replies == [b"second"]
             assert peer.statistics().redials >= 1
 
     face.run(main)
@@ -229,7 +229,7 @@ def test_calls_to_a_lost_server_end_at_their_deadline(face: Face) -> None:
 
 
 @every_face
-def test_a_lost_peer_is_returned_at_once(face: Face) -> None:
+def test_connect_returns_a_disconnected_pooled_peer_without_waiting(face: Face) -> None:
     async def main() -> None:
         async with open_node(face, None) as client:
             async with open_node(face) as server:
@@ -242,10 +242,10 @@ def test_a_lost_peer_is_returned_at_once(face: Face) -> None:
 
 
 @every_face
-def test_draining_finishes_what_runs_and_takes_nothing_new(face: Face) -> None:
+def test_a_drain_finishes_running_requests_and_refuses_new_connections(face: Face) -> None:
     async def main() -> None:
         started, may_end = face.Event(), face.Event()
-        answers: list[bytes] = []
+        replies: list[bytes] = []
 
         async def handler(message: Any) -> bytes:
             started.set()
@@ -257,7 +257,7 @@ def test_draining_finishes_what_runs_and_takes_nothing_new(face: Face) -> None:
             peer = await client.connect(server.address, pooled=False)
 
             async def call() -> None:
-                answers.append(await peer.request("s", b""))
+                replies.append(await peer.request("s", b""))
 
             async def drain() -> None:
                 assert await server.drain(timeout=15)
@@ -270,13 +270,13 @@ def test_draining_finishes_what_runs_and_takes_nothing_new(face: Face) -> None:
                 with pytest.raises(face.zt.ConnectFailed):
                     await client.connect(server.address, pooled=False)
                 may_end.set()
-            assert answers == [b"finished"]
+            assert replies == [b"finished"]
 
     face.run(main)
 
 
 @every_face
-def test_a_drain_is_bounded(face: Face) -> None:
+def test_a_drain_returns_false_when_its_timeout_expires(face: Face) -> None:
     async def main() -> None:
         started = face.Event()
 
@@ -305,7 +305,7 @@ def test_a_drain_is_bounded(face: Face) -> None:
 
 
 @every_face
-def test_exceptions_of_the_block_leave_it_as_they_are(face: Face) -> None:
+def test_an_exception_inside_a_nodes_block_propagates_unchanged(face: Face) -> None:
     class Own(Exception):
         pass
 
@@ -345,7 +345,7 @@ def test_a_cancelled_block_closes_its_node(face: Face) -> None:
 
 
 @every_face
-def test_a_closed_node_says_so(face: Face) -> None:
+def test_using_a_closed_node_raises_closed(face: Face) -> None:
     async def main() -> None:
         async with open_node(face) as node:
             peer = await node.connect(node.address)
@@ -390,7 +390,7 @@ def test_a_loop_can_be_used_again_after_its_last_node(face: Face) -> None:
 
 @every_face
 @pytest.mark.parametrize("idle", ["adaptive", "sleep", "spin"])
-def test_calls_one_by_one_under_every_idle_strategy(face: Face, idle: str) -> None:
+def test_sequential_requests_work_under_every_idle_strategy(face: Face, idle: str) -> None:
     async def main() -> None:
         async with open_node(face, idle=idle) as node:
             node.handle("echo", lambda message: message.payload)
@@ -402,7 +402,7 @@ def test_calls_one_by_one_under_every_idle_strategy(face: Face, idle: str) -> No
 
 
 @every_face
-def test_statistics_are_frozen_and_count(face: Face) -> None:
+def test_statistics_count_traffic_and_are_immutable(face: Face) -> None:
     async def main() -> None:
         async with pair(face) as (server, peer):
             server.handle("echo", lambda message: message.payload)
@@ -423,7 +423,7 @@ def test_statistics_are_frozen_and_count(face: Face) -> None:
 @pytest.mark.parametrize(
     ("name", "value"), [("message_bytes_max", 1), ("ping_interval_ms", 10**9), ("linger_ms", -1)]
 )
-def test_limits_out_of_range_are_named(face: Face, name: str, value: int) -> None:
+def test_an_out_of_range_limit_is_named_in_the_error(face: Face, name: str, value: int) -> None:
     async def main() -> None:
         with pytest.raises(face.zt.ConfigurationError, match=name):
             async with open_node(face, limits=face.zt.Limits(**{name: value})):
@@ -443,12 +443,12 @@ def test_arguments_of_a_wrong_type_are_named(wrong: dict[str, Any]) -> None:
         ztransport.open_node(None, **chosen)
 
 
-def test_the_documented_limits_are_the_engines() -> None:
+def test_python_limit_defaults_equal_the_engines() -> None:
     assert ztransport.Limits().by_name() == _ztransport.limit_defaults()
 
 
 @every_face
-def test_subjects_are_bounded(face: Face) -> None:
+def test_empty_overlong_and_reserved_subjects_are_rejected(face: Face) -> None:
     async def main() -> None:
         async with pair(face) as (server, peer):
             server.handle("s" * 255, lambda _: b"longest")
@@ -485,7 +485,7 @@ def test_a_node_refuses_to_work_in_a_forked_child(face: Face) -> None:
 
 
 @every_face
-def test_a_node_refuses_another_thread(face: Face) -> None:
+def test_using_a_peer_from_another_thread_raises_wrong_thread(face: Face) -> None:
     async def main() -> None:
         async with pair(face) as (_, peer):
             raised: list[BaseException] = []
@@ -505,8 +505,8 @@ def test_a_node_refuses_another_thread(face: Face) -> None:
 
 
 @every_face
-def test_every_kind_of_async_callable_is_known(face: Face) -> None:
-    class Answers:
+def test_async_callable_objects_and_partials_work_as_handlers(face: Face) -> None:
+    class CallableHandler:
         async def __call__(self, message: Any) -> bytes:
             return bytes(message.payload)
 
@@ -515,7 +515,7 @@ def test_every_kind_of_async_callable_is_known(face: Face) -> None:
 
     async def main() -> None:
         async with pair(face) as (server, peer):
-            server.handle("object", Answers())
+            server.handle("object", CallableHandler())
             server.handle("partial", functools.partial(with_name, b"partial"))
             assert await peer.request("object", b"object") == b"object"
             assert await peer.request("partial", b"") == b"partial"
@@ -523,21 +523,21 @@ def test_every_kind_of_async_callable_is_known(face: Face) -> None:
     face.run(main)
 
 
-def answer_with(name: bytes, _: object) -> bytes:
+def reply_with(name: bytes, _: object) -> bytes:
     return name
 
 
-async def test_a_loopback_cluster_for_users_tests() -> None:
+async def test_loopback_cluster_opens_nodes_that_reach_each_other() -> None:
     async with loopback_cluster(["a", "b", "c"]) as nodes:
         for node in nodes:
-            node.handle("who", functools.partial(answer_with, node.node_id.encode()))
+            node.handle("who", functools.partial(reply_with, node.node_id.encode()))
         for node in nodes:
             peer = await nodes[0].connect(node.address)
             assert await peer.request("who", b"") == node.node_id.encode()
 
 
 @every_face
-def test_a_handler_may_use_the_engine_it_runs_in(face: Face) -> None:
+def test_a_sync_handler_may_call_node_and_peer_methods(face: Face) -> None:
     async def main() -> None:
         async with pair(face) as (server, peer):
             subscription = server.subscribe("log")
@@ -557,7 +557,7 @@ def test_a_handler_may_use_the_engine_it_runs_in(face: Face) -> None:
     face.run(main)
 
 
-def test_the_trio_scope_around_a_call_has_the_last_word() -> None:
+def test_the_earlier_of_trio_scope_and_request_timeout_decides_the_exception() -> None:
     face = TrioFace()
 
     async def main() -> None:
@@ -583,7 +583,7 @@ def test_the_trio_scope_around_a_call_has_the_last_word() -> None:
     face.run(main)
 
 
-def test_a_scope_set_between_two_calls_travels_with_the_second() -> None:
+def test_a_trio_deadline_set_between_two_requests_propagates_with_the_second() -> None:
     face = TrioFace()
 
     async def main() -> None:
@@ -601,7 +601,7 @@ def test_a_scope_set_between_two_calls_travels_with_the_second() -> None:
     face.run(main)
 
 
-def test_under_trio_a_fatal_exception_in_a_sync_handler_ends_the_blocks() -> None:
+def test_a_base_exception_in_a_sync_handler_propagates_out_of_open_node_under_trio() -> None:
     class Fatal(BaseException):
         pass
 
@@ -641,7 +641,7 @@ for _ in range(2):
 """
 
 
-def test_nodes_that_have_closed_do_not_disturb_a_fork() -> None:
+def test_a_fork_after_nodes_have_closed_inherits_no_socket_and_reports_no_error() -> None:
     command = [sys.executable, "-W", "ignore", "-c", FORK_AFTER_A_NODE_HAS_CLOSED]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
     assert (done.returncode, done.stderr) == (0, "")

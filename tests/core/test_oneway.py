@@ -1,4 +1,4 @@
-"""One-way messages: subscriptions, handlers, room and credit."""
+"""One-way messages: subscriptions, handlers and flow control."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def test_payloads_arrive_in_order(face: Face) -> None:
 
 
 @every_face
-def test_messages_arrive_whole(face: Face) -> None:
+def test_a_one_way_message_carries_its_subject_metadata_and_peer(face: Face) -> None:
     async def main() -> None:
         async with pair(face) as (server, peer):
             subscription = server.subscribe("log")
@@ -61,7 +61,7 @@ def test_messages_arrive_whole(face: Face) -> None:
 
 
 @every_face
-def test_messages_come_one_by_one(face: Face) -> None:
+def test_iterating_a_subscription_yields_single_messages_in_order(face: Face) -> None:
     async def main() -> None:
         async with pair(face) as (server, peer):
             subscription = server.subscribe("log")
@@ -77,7 +77,7 @@ def test_messages_come_one_by_one(face: Face) -> None:
 
 
 @every_face
-def test_payload_readers_lose_messages_for_good(face: Face) -> None:
+def test_a_subscription_read_as_payloads_can_no_longer_yield_messages(face: Face) -> None:
     async def main() -> None:
         async with pair(face) as (server, peer):
             subscription = server.subscribe("log")
@@ -142,7 +142,7 @@ def test_a_waiting_reader_ends_with_its_subscription(face: Face) -> None:
 
 
 @every_face
-def test_readers_end_with_their_node(face: Face) -> None:
+def test_iterating_a_subscription_ends_when_its_node_closes(face: Face) -> None:
     async def main() -> None:
         async with open_node(face) as node:
             subscription = node.subscribe("log")
@@ -153,7 +153,7 @@ def test_readers_end_with_their_node(face: Face) -> None:
 
 @every_face
 @pytest.mark.parametrize("is_async", [False, True])
-def test_without_a_subscriber_the_handler_gets_them(face: Face, is_async: bool) -> None:
+def test_one_way_messages_go_to_the_handler_if_there_is_no_subscription(face: Face, is_async: bool) -> None:
     async def main() -> None:
         seen: list[bytes] = []
         done = face.Event()
@@ -193,7 +193,7 @@ def test_a_handler_that_fails_a_one_way_message_is_counted(face: Face) -> None:
 
 
 @every_face
-def test_without_anybody_they_are_counted_and_give_credit_back(face: Face) -> None:
+def test_unroutable_messages_are_counted_and_return_their_credit(face: Face) -> None:
     async def main() -> None:
         async with pair(face, limits=face.zt.Limits(**WINDOW)) as (server, peer):
             server.handle("echo", lambda message: message.payload)
@@ -205,7 +205,7 @@ def test_without_anybody_they_are_counted_and_give_credit_back(face: Face) -> No
 
 
 @every_face
-def test_a_slow_reader_stops_its_sender_and_nobody_else(face: Face) -> None:
+def test_a_slow_subscriber_blocks_only_sends_on_its_own_subject(face: Face) -> None:
     async def main() -> None:
         async with pair(face, limits=face.zt.Limits(**WINDOW)) as (server, peer):
             subscription = server.subscribe("slow")
@@ -234,7 +234,7 @@ def test_a_slow_reader_stops_its_sender_and_nobody_else(face: Face) -> None:
 
 
 @every_face
-def test_what_exceeds_the_buffer_is_kept_and_stops_the_senders(face: Face) -> None:
+def test_a_full_subscription_buffer_drops_nothing_and_blocks_its_senders(face: Face) -> None:
     async def main() -> None:
         limits = face.zt.Limits(message_bytes_max=65_536, connection_bytes_max=4 << 20)
         async with open_node(face, limits=limits) as server:
@@ -257,7 +257,7 @@ def test_what_exceeds_the_buffer_is_kept_and_stops_the_senders(face: Face) -> No
 
 
 @every_face
-def test_two_readers_at_once_are_refused(face: Face) -> None:
+def test_a_second_concurrent_reader_of_a_subscription_is_rejected(face: Face) -> None:
     async def main() -> None:
         async with pair(face) as (server, _):
             subscription = server.subscribe("log")
@@ -277,7 +277,7 @@ def test_two_readers_at_once_are_refused(face: Face) -> None:
 
 
 @every_face
-def test_a_cancelled_reader_has_taken_nothing(face: Face) -> None:
+def test_a_cancelled_subscription_read_loses_no_message(face: Face) -> None:
     async def main() -> None:
         async with pair(face) as (server, peer):
             subscription = server.subscribe("log")
@@ -305,8 +305,6 @@ def test_a_message_larger_than_the_limit_is_refused(face: Face) -> None:
     face.run(main)
 
 
-# Regression: One-way messages that were still under way when their sender left in order never
-# arrived.
 
 
 COUNT = 3_000
@@ -320,7 +318,7 @@ def _security(authority: certs.Authority) -> TLSConfig:
 @every_face
 @pytest.mark.parametrize("way", ["leave", "drain", "close the peer"])
 @pytest.mark.parametrize("is_encrypted", [False, True])
-def test_whoever_leaves_in_order_loses_nothing(
+def test_a_graceful_shutdown_delivers_every_sent_message(
     face: Face, way: str, is_encrypted: bool, authority: certs.Authority
 ) -> None:
     tls = _security(authority) if is_encrypted else None
@@ -345,7 +343,7 @@ def test_whoever_leaves_in_order_loses_nothing(
 
 
 @every_face
-def test_a_subscription_that_is_not_read_has_its_messages(face: Face) -> None:
+def test_a_senders_drain_completes_while_the_subscription_is_still_unread(face: Face) -> None:
     async def main() -> None:
         async with open_node(face, node_id="broker") as broker:
             inbox = broker.subscribe("event")
@@ -358,7 +356,7 @@ def test_a_subscription_that_is_not_read_has_its_messages(face: Face) -> None:
     face.run(main)
 
 
-async def test_a_drain_tells_what_was_not_confirmed() -> None:
+async def test_a_drain_reports_unconfirmed_one_way_messages() -> None:
     peers: list[Any] = []
     async with zt.open_node(
         "127.0.0.1:0", cluster=CLUSTER, node_id="server", tls=None, drain_timeout=0
@@ -374,6 +372,6 @@ async def test_a_drain_tells_what_was_not_confirmed() -> None:
             return raw
 
         with await trio.to_thread.run_sync(register):
-            await peers[0].send_many("news", [b"x"] * 3)
+            await peers[0].send_many("events", [b"x"] * 3)
             assert not await node.drain(0.01)
             assert node.statistics().unconfirmed == 3

@@ -25,7 +25,7 @@ from ztransport.metrics import Collector
 pytestmark = pytest.mark.slow
 
 LARGE = bytes(100_000)
-"""Long enough that the engine keeps a reference to it instead of a copy."""
+"""Large enough that the engine borrows the payload instead of copying it."""
 
 
 def run_program(program, *arguments):
@@ -39,7 +39,7 @@ def run_program(program, *arguments):
 @pytest.mark.skipif(not IS_FREE_THREADED, reason="this Python always has the GIL")
 def test_no_import_turns_the_gil_on():
     names = [module.name for module in pkgutil.walk_packages(zt.__path__, "ztransport.")]
-    # The servicers' modules import grpcio, which asks for the GIL.
+    # The servicer modules import grpcio, which re-enables the GIL.
     names = [name for name in names if "__main__" not in name and ".grpc._" not in name]
     assert "ztransport.edge.tokens" in names
     program = f"import sys, {', '.join(names)}; print(sys._is_gil_enabled())"
@@ -68,7 +68,7 @@ def test_loops_share_a_port_and_one_tls_configuration(authority):
         try:
             listening.wait(HANG_SECONDS)
             with zt.sync.open_node(None, cluster="c", node_id="client", tls=tls) as client:
-                # The chance that the kernel leaves out one of three loops is 3 * (2/3) ** 60.
+                # The chance that SO_REUSEPORT skips one of three loops is 3 * (2/3) ** 60.
                 peers = [client.connect(address, pooled=False) for _ in range(60)]
                 for number, peer in enumerate(peers):
                     payloads = [b"%d %d" % (number, each) for each in range(20)] + [LARGE]
@@ -81,7 +81,7 @@ def test_loops_share_a_port_and_one_tls_configuration(authority):
     assert served == {face.name for face in FACES}
 
 
-def test_loops_open_fail_and_close_while_garbage_is_collected():
+def test_parallel_loops_work_while_another_thread_collects_garbage():
     ended = []
 
     async def fail(_message):
@@ -118,7 +118,7 @@ def test_loops_open_fail_and_close_while_garbage_is_collected():
 
 
 @every_face
-def test_every_reply_that_other_threads_drop_fails_its_call(face):
+def test_a_deferred_reply_dropped_in_another_thread_fails_its_request(face):
     replies, count = queue.SimpleQueue(), 500
 
     async def main():
@@ -140,7 +140,7 @@ def test_every_reply_that_other_threads_drop_fails_its_call(face):
 
 
 @every_face
-def test_other_threads_read_properties_and_are_refused_the_rest(face):
+def test_other_threads_may_read_properties_but_not_call_methods(face):
     shared, over = queue.SimpleQueue(), threading.Event()
 
     async def main():
@@ -168,7 +168,7 @@ def test_other_threads_read_properties_and_are_refused_the_rest(face):
     in_parallel(partial(face.run, main), read, read)
 
 
-def test_one_collector_has_the_nodes_of_all_loops(monkeypatch):
+def test_one_metrics_collector_covers_nodes_of_several_loops(monkeypatch):
     monkeypatch.setattr("ztransport.metrics.SCRAPE_TIMEOUT_SECONDS", HANG_SECONDS)
     nodes, opened, over = [], threading.Barrier(len(FACES)), threading.Event()
     registry, registered = CollectorRegistry(), threading.Event()
@@ -221,7 +221,7 @@ for _ in range(30):
 """
 
 
-def test_a_child_keeps_no_socket_of_loops_that_were_busy_during_the_fork():
+def test_a_child_forked_while_loops_are_busy_inherits_no_socket():
     run_program(BUSY_LOOPS + FORKS)
 
 

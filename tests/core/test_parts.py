@@ -1,4 +1,4 @@
-"""Units of several buffers on a stream."""
+"""``send_parts`` and ``receive_parts``: a list of buffers sent on a stream as one unit."""
 
 import random
 import struct
@@ -15,11 +15,11 @@ from ztransport._core.parts import CHUNK_BYTES, END, HEAD, MAGIC, PARTS_MAX
 
 TRIO = TrioFace()
 LARGE = 40 << 20
-"""More than any flow-control window."""
+"""A size in bytes that exceeds every flow-control window."""
 
 
 @asynccontextmanager
-async def ends(face=TRIO, **settings):
+async def stream_ends(face=TRIO, **settings):
     """Yield both ends of a stream."""
     accepted, has_begun, has_ended = [], face.Event(), face.Event()
 
@@ -49,10 +49,10 @@ def random_units():
 
 
 @every_face
-def test_units_of_any_shape_arrive_whole_among_ordinary_messages(face):
+def test_multipart_units_of_any_shape_arrive_intact_between_ordinary_messages(face):
     async def main():
         smallest = zt.Limits(message_bytes_max=64 << 10)
-        async with ends(face, limits=smallest) as (sender, receiver), face.tasks() as tasks:
+        async with stream_ends(face, limits=smallest) as (sender, receiver), face.tasks() as tasks:
 
             async def send():
                 for unit in random_units():
@@ -71,11 +71,11 @@ def test_units_of_any_shape_arrive_whole_among_ordinary_messages(face):
     face.run(main)
 
 
-async def test_arrays_arrive_in_the_callers_memory():
+async def test_receive_parts_fills_the_arrays_that_allocate_returns():
     matrix = np.arange(60_000.0).reshape(200, 300)
     sent = [matrix, matrix.T, np.array(7, ">i2"), np.empty((0, 3))]
     targets = [np.empty(array.shape, array.dtype) for array in sent]
-    async with ends() as (sender, receiver), trio.open_nursery() as nursery:
+    async with stream_ends() as (sender, receiver), trio.open_nursery() as nursery:
         nursery.start_soon(sender.send_parts, sent)
         unused = iter(targets)
         parts = await receiver.receive_parts(allocate=lambda _: next(unused))
@@ -83,9 +83,9 @@ async def test_arrays_arrive_in_the_callers_memory():
     assert all(map(np.array_equal, targets, sent))
 
 
-async def test_neither_side_holds_a_second_copy():
+async def test_a_multipart_transfer_makes_no_second_copy_of_its_data():
     source, target = np.ones(2 * LARGE, "u1"), np.zeros(2 * LARGE, "u1")
-    async with ends() as (sender, receiver), trio.open_nursery() as nursery:
+    async with stream_ends() as (sender, receiver), trio.open_nursery() as nursery:
         tracemalloc.start()
         try:
             nursery.start_soon(sender.send_parts, [source])
@@ -97,8 +97,8 @@ async def test_neither_side_holds_a_second_copy():
     assert peak < 16 << 20
 
 
-async def test_the_format_is_stable():
-    async with ends() as (sender, receiver):
+async def test_the_multipart_wire_format_is_stable():
+    async with stream_ends() as (sender, receiver):
         await sender.send_parts([b"ab", b"c"])
         assert await anext(receiver) == b"ZTP\1" + struct.pack("<IQQQ", 2, 3, 2, 1) + b"abc"
         await sender.send_parts([bytes(CHUNK_BYTES)])
@@ -107,7 +107,7 @@ async def test_the_format_is_stable():
 
 
 async def test_a_unit_beyond_bytes_max_is_refused_on_both_sides_before_any_allocation():
-    async with ends() as (sender, receiver), trio.open_nursery() as nursery:
+    async with stream_ends() as (sender, receiver), trio.open_nursery() as nursery:
 
         async def send():
             with pytest.raises(zt.LimitExceeded, match="bytes_max"):
@@ -137,8 +137,8 @@ def header(count, total, *sizes):
     ],
     ids=["empty", "plain", "many", "sum", "long", "short", "no end", "mixed"],
 )
-async def test_what_is_no_complete_unit_raises_and_resets(messages, kind):
-    async with ends() as (sender, receiver):
+async def test_a_malformed_multipart_unit_raises_and_resets_the_stream(messages, kind):
+    async with stream_ends() as (sender, receiver):
         await sender.send_many(messages)
         sender.finish()
         with pytest.raises(kind):
@@ -147,9 +147,9 @@ async def test_what_is_no_complete_unit_raises_and_resets(messages, kind):
 
 
 @every_face
-def test_a_cancelled_sender_resets_the_stream(face):
+def test_cancelling_send_parts_resets_the_stream(face):
     async def main():
-        async with ends(face) as (receiver, sender), face.tasks() as tasks:
+        async with stream_ends(face) as (receiver, sender), face.tasks() as tasks:
             cancel = tasks.start(lambda: sender.send_parts([bytes(LARGE)]))
 
             def allocate(size):
@@ -164,8 +164,8 @@ def test_a_cancelled_sender_resets_the_stream(face):
     face.run(main)
 
 
-async def test_a_cancelled_receiver_resets_the_stream_only_inside_a_unit():
-    async with ends() as (sender, receiver):
+async def test_cancelling_receive_parts_resets_the_stream_only_in_the_middle_of_a_unit():
+    async with stream_ends() as (sender, receiver):
         with trio.move_on_after(0.01):
             await receiver.receive_parts()
         assert not receiver.is_closed
@@ -178,9 +178,9 @@ async def test_a_cancelled_receiver_resets_the_stream_only_inside_a_unit():
 
 
 @every_face
-def test_units_of_several_tasks_do_not_mix(face):
+def test_concurrent_send_parts_calls_do_not_interleave(face):
     async def main():
-        async with ends(face) as (sender, receiver), face.tasks() as tasks:
+        async with stream_ends(face) as (sender, receiver), face.tasks() as tasks:
             units = [[bytes([number]) * size] for number, size in enumerate([3 << 20, 5] * 4)]
             for unit in units:
                 tasks.start(lambda unit=unit: sender.send_parts(unit))
@@ -189,8 +189,8 @@ def test_units_of_several_tasks_do_not_mix(face):
     face.run(main)
 
 
-async def test_a_message_in_the_middle_of_a_unit_fails_both_sides():
-    async with ends() as (receiver, sender), trio.open_nursery() as nursery:
+async def test_a_plain_send_during_send_parts_fails_both_sides():
+    async with stream_ends() as (receiver, sender), trio.open_nursery() as nursery:
 
         async def send():
             with pytest.raises(zt.ConfigurationError, match="another task sent"):
@@ -213,16 +213,16 @@ async def test_a_message_in_the_middle_of_a_unit_fails_both_sides():
         ([b"a", np.zeros((3, 3), "u1")[:, 1]], BufferError, "ascontiguousarray"),
     ],
 )
-async def test_wrong_parts_are_refused_before_anything_is_sent(parts, kind, text):
-    async with ends() as (sender, _):
+async def test_invalid_parts_are_rejected_before_anything_is_sent(parts, kind, text):
+    async with stream_ends() as (sender, _):
         with pytest.raises(kind, match=text):
             await sender.send_parts(parts)
         assert (sender.sent_count, sender.is_closed) == (0, False)
 
 
 @pytest.mark.parametrize("allocate", [bytes, np.empty, lambda _: None])
-async def test_memory_that_does_not_fit_a_part_is_refused(allocate):
-    async with ends() as (sender, receiver):
+async def test_allocate_must_return_a_writable_buffer_of_the_exact_size(allocate):
+    async with stream_ends() as (sender, receiver):
         await sender.send_parts([b"abc"])
         with pytest.raises(zt.ConfigurationError, match="writable.* exactly 3 bytes"):
             await receiver.receive_parts(allocate=allocate)

@@ -1,4 +1,4 @@
-"""Who is connected, and how a program finds those that it needs."""
+"""Peer handles: listing them, waiting for them, and closing their connections."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.support.backends import Face, TrioFace, every_face, open_node, pair
 
 
 @every_face
-def test_a_node_lists_who_is_connected(face: Face) -> None:
+def test_node_peers_lists_the_connected_peers(face: Face) -> None:
     async def main() -> None:
         async with pair(face) as (server, peer):
             assert [one.node_id for one in server.peers] == ["client"]
@@ -32,7 +32,7 @@ def test_a_node_lists_who_is_connected(face: Face) -> None:
 
 
 @every_face
-def test_a_program_waits_for_its_peers(face: Face) -> None:
+def test_peers_changed_wakes_a_task_as_peers_connect(face: Face) -> None:
     async def main() -> None:
         async with open_node(face) as server, face.tasks() as tasks, AsyncExitStack() as stack:
             enough = face.Event()
@@ -54,9 +54,9 @@ def test_a_program_waits_for_its_peers(face: Face) -> None:
 
 
 @every_face
-def test_who_waits_for_peers_ends_with_the_node(face: Face) -> None:
+def test_peers_changed_raises_closed_when_the_node_closes(face: Face) -> None:
     async def main() -> None:
-        told: list[type[Exception]] = []
+        raised: list[type[Exception]] = []
         async with face.tasks() as tasks, open_node(face) as node:
 
             async def wait() -> None:
@@ -64,17 +64,17 @@ def test_who_waits_for_peers_ends_with_the_node(face: Face) -> None:
                     while True:
                         await node.peers_changed()
                 except zt.Error as error:
-                    told.append(type(error))
+                    raised.append(type(error))
 
             tasks.start(wait)
             await face.checkpoint()
-        assert told == [zt.Closed]
+        assert raised == [zt.Closed]
 
     face.run(main)
 
 
 @every_face
-def test_a_peer_is_waited_for(face: Face, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_connect_with_wait_retries_until_the_server_listens(face: Face, monkeypatch: pytest.MonkeyPatch) -> None:
     async def main() -> None:
         refused = face.Event()
 
@@ -88,12 +88,12 @@ def test_a_peer_is_waited_for(face: Face, monkeypatch: pytest.MonkeyPatch) -> No
         async with open_node(face, None, node_id="client") as client, face.tasks() as tasks:
             found = face.Event()
 
-            async def ask() -> None:
+            async def send_request() -> None:
                 peer = await client.connect(address, wait=10)
                 assert await peer.request("echo", b"there") == b"there"
                 found.set()
 
-            tasks.start(ask)
+            tasks.start(send_request)
             await refused.wait()
             async with open_node(face, None) as late:
                 late.handle("echo", lambda message: message.payload)
@@ -104,7 +104,7 @@ def test_a_peer_is_waited_for(face: Face, monkeypatch: pytest.MonkeyPatch) -> No
 
 
 @every_face
-def test_what_waiting_cannot_mend_is_raised_at_once(face: Face) -> None:
+def test_connect_with_wait_raises_permanent_errors_immediately(face: Face) -> None:
     async def main() -> None:
         async with open_node(face) as server, open_node(face, None, cluster="other") as client:
             with pytest.raises(zt.WrongCluster):
@@ -128,22 +128,20 @@ def test_a_peer_is_closed_at_the_end_of_its_block(face: Face) -> None:
     face.run(main)
 
 
-# Regression: The connection of a peer that nobody could use any more stayed open until its node
-# ended.
 
 
 @every_face
-def test_the_connection_of_a_dropped_peer_is_closed(face: Face) -> None:
+def test_dropping_the_last_reference_to_an_unpooled_peer_closes_its_connection(face: Face) -> None:
     async def main() -> None:
         async with open_node(face) as server, open_node(face, None, node_id="client") as client:
             server.handle("echo", lambda message: message.payload)
 
-            async def ask() -> bytes:
+            async def send_request() -> bytes:
                 peer = await client.connect(server.address, pooled=False)
                 return await peer.request("echo", b"x")  # type: ignore[no-any-return]
 
             for _ in range(20):
-                assert await ask() == b"x"
+                assert await send_request() == b"x"
             while client.statistics().connections or server.statistics().connections:
                 await face.checkpoint()
             assert client.statistics().closed == {"closed": 20}
@@ -152,7 +150,7 @@ def test_the_connection_of_a_dropped_peer_is_closed(face: Face) -> None:
 
 
 @every_face
-def test_a_peer_in_use_stays_connected(face: Face) -> None:
+def test_a_peer_stays_connected_while_it_is_pooled_or_referenced(face: Face) -> None:
     async def main() -> None:
         async with open_node(face) as server, open_node(face, None, node_id="client") as client:
             server.handle("echo", lambda message: message.payload)
@@ -164,7 +162,7 @@ def test_a_peer_in_use_stays_connected(face: Face) -> None:
             gc.collect()
             assert await callers[0].request("echo", b"x") == b"x"
             assert await stream.peer.request("echo", b"x") == b"x"
-            pooled = weak_address(await client.connect(server.address))
+            pooled = address_of(await client.connect(server.address))
             assert client.statistics().connections == 2
             del stream
             while client.statistics().connections == 2:
@@ -176,8 +174,8 @@ def test_a_peer_in_use_stays_connected(face: Face) -> None:
     face.run(main)
 
 
-def weak_address(peer: Any) -> str:
-    """Take what the test needs of a peer, and not the peer."""
+def address_of(peer: Any) -> str:
+    """Return the peer's address, so that the caller keeps no reference to the peer."""
     return str(peer.address)
 
 

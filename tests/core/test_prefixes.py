@@ -1,4 +1,4 @@
-"""Prefix handlers against the plain rule: the longest prefix wins."""
+"""Property test of prefix handlers: the longest matching prefix wins."""
 
 from hypothesis import given, settings
 from hypothesis import strategies as st

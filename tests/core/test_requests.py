@@ -1,4 +1,4 @@
-"""Requests: every way to answer one, and every way it can fail."""
+"""Requests: the ways to reply, and the ways to fail."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.support.backends import Face, TrioFace, every_face, open_node, pair, 
 
 
 @every_face
-def test_a_sync_handler_answers(face: Face) -> None:
+def test_a_sync_handlers_return_value_is_the_reply(face: Face) -> None:
     async def main() -> None:
         async with pair(face) as (server, peer):
             server.handle("echo", lambda message: message.payload)
@@ -34,7 +34,7 @@ def test_payloads_of_every_size_arrive(face: Face, size: int) -> None:
 
 
 @every_face
-def test_anything_bytes_like_is_taken_and_copied(face: Face) -> None:
+def test_bytes_like_payloads_are_accepted_and_other_types_rejected(face: Face) -> None:
     async def main() -> None:
         async with pair(face) as (server, peer):
             server.handle("array", lambda message: bytearray(message.payload))
@@ -53,7 +53,7 @@ def test_anything_bytes_like_is_taken_and_copied(face: Face) -> None:
 
 
 @every_face
-def test_a_message_tells_what_it_is(face: Face) -> None:
+def test_a_request_carries_its_subject_metadata_deadline_and_peer(face: Face) -> None:
     seen: list[Any] = []
 
     def handler(message: Any) -> None:
@@ -85,7 +85,7 @@ def test_metadata_that_cannot_be_encoded_is_refused(face: Face) -> None:
 
 
 @every_face
-def test_a_peer_that_only_dials_can_be_asked(face: Face) -> None:
+def test_a_server_can_send_requests_to_a_client_that_does_not_listen(face: Face) -> None:
     callers: list[Any] = []
 
     async def main() -> None:
@@ -100,7 +100,7 @@ def test_a_peer_that_only_dials_can_be_asked(face: Face) -> None:
 
 
 @every_face
-def test_exact_subjects_win_over_prefixes_and_long_over_short(face: Face) -> None:
+def test_exact_subjects_win_over_prefixes_and_longer_prefixes_over_shorter(face: Face) -> None:
     async def main() -> None:
         async with pair(face) as (server, peer):
             server.handle_prefix("a.", lambda _: b"short")
@@ -116,7 +116,7 @@ def test_exact_subjects_win_over_prefixes_and_long_over_short(face: Face) -> Non
 
 
 @every_face
-def test_no_handler(face: Face) -> None:
+def test_a_request_without_a_handler_raises_retry_safe_no_handler(face: Face) -> None:
     async def main() -> None:
         async with pair(face) as (_, peer):
             with pytest.raises(face.zt.NoHandler, match="nobody") as caught:
@@ -128,7 +128,7 @@ def test_no_handler(face: Face) -> None:
 
 @every_face
 @pytest.mark.parametrize("is_async", [False, True])
-def test_what_a_handler_raises_reaches_the_caller(face: Face, is_async: bool) -> None:
+def test_handler_exceptions_reach_the_caller_as_typed_errors(face: Face, is_async: bool) -> None:
     zt = face.zt
     raised = {
         "reject": zt.Reject(7, "no stock"),
@@ -163,7 +163,7 @@ def test_what_a_handler_raises_reaches_the_caller(face: Face, is_async: bool) ->
 
 
 @every_face
-def test_callers_learn_what_was_raised_only_when_asked_for(face: Face) -> None:
+def test_expose_errors_sends_the_exception_text_to_the_caller(face: Face) -> None:
     def handler(message: Any) -> bytes:
         raise ValueError("told")
 
@@ -212,7 +212,7 @@ def test_a_relayed_error_keeps_code_and_retry_class(face: Face) -> None:
 
 
 @every_face
-def test_rejection_codes_are_bounded(face: Face) -> None:
+def test_rejection_codes_outside_the_valid_range_are_refused(face: Face) -> None:
     face.zt.Reject(0)
     for code in (-1, 61_440):
         with pytest.raises(face.zt.ConfigurationError):
@@ -220,7 +220,7 @@ def test_rejection_codes_are_bounded(face: Face) -> None:
 
 
 @every_face
-def test_a_batch_comes_back_in_order_with_errors_in_place(face: Face) -> None:
+def test_request_many_returns_replies_in_order_with_errors_in_place(face: Face) -> None:
     def handler(message: Any) -> bytes:
         if message.payload == b"bad":
             raise face.zt.Reject(1, "bad")
@@ -240,7 +240,7 @@ def test_a_batch_comes_back_in_order_with_errors_in_place(face: Face) -> None:
 
 
 @every_face
-def test_calls_beyond_what_may_wait_are_refused_and_safe_to_repeat(face: Face) -> None:
+def test_requests_beyond_pending_calls_max_raise_retry_safe_overloaded(face: Face) -> None:
     window, waiting = 64, 2
     limits = face.zt.Limits
 
@@ -258,7 +258,7 @@ def test_calls_beyond_what_may_wait_are_refused_and_safe_to_repeat(face: Face) -
                 payloads = [b"%d" % number for number in range(window + waiting + 1)]
                 replies = payloads.copy()
 
-                async def ask(number: int) -> None:
+                async def send_request(number: int) -> None:
                     try:
                         replies[number] = await peer.request("s", payloads[number])
                     except face.zt.Error as error:
@@ -267,7 +267,7 @@ def test_calls_beyond_what_may_wait_are_refused_and_safe_to_repeat(face: Face) -
 
                 async with face.tasks() as tasks:
                     for number in range(len(payloads)):
-                        tasks.start(partial(ask, number))
+                        tasks.start(partial(send_request, number))
                 replies.sort(key=lambda reply: isinstance(reply, Exception))
                 assert set(replies[:-1]) < set(payloads)
                 assert isinstance(replies[-1], face.zt.Overloaded)
@@ -278,10 +278,10 @@ def test_calls_beyond_what_may_wait_are_refused_and_safe_to_repeat(face: Face) -
 
 
 @pytest.mark.parametrize("limit", [{"pending_calls_max": 2}, {"pending_bytes_max": 2_000}])
-async def test_batches_may_be_larger_than_the_queue(limit: dict[str, int]) -> None:
+async def test_request_many_may_exceed_the_pending_call_limits(limit: dict[str, int]) -> None:
     face, payloads = TrioFace(), [(b"%d" % number).ljust(1_000) for number in range(500)]
 
-    async def ask() -> None:
+    async def send_request() -> None:
         assert await peer.request_many("s", payloads, timeout=None) == payloads
 
     async with (
@@ -291,12 +291,12 @@ async def test_batches_may_be_larger_than_the_queue(limit: dict[str, int]) -> No
     ):
         server.handle("s", lambda message: message.payload)
         peer = await client.connect(server.address)
-        tasks.start(ask)
-        tasks.start(ask)
+        tasks.start(send_request)
+        tasks.start(send_request)
 
 
 @every_face
-def test_what_a_batch_cannot_send_is_an_error_in_its_place(face: Face) -> None:
+def test_an_oversized_payload_in_request_many_fails_only_its_own_entry(face: Face) -> None:
     async def main() -> None:
         async with pair(face) as (server, peer):
             server.handle("s", lambda message: message.payload)
@@ -310,7 +310,7 @@ def test_what_a_batch_cannot_send_is_an_error_in_its_place(face: Face) -> None:
 
 
 @every_face
-def test_async_handlers_answer_in_any_order(face: Face) -> None:
+def test_a_slow_async_handler_does_not_delay_later_replies(face: Face) -> None:
     async def main() -> None:
         first_may_end = face.Event()
         order: list[bytes] = []
@@ -444,7 +444,7 @@ def test_cancelling_a_batch_cancels_all_of_it(face: Face, count: int) -> None:
 
 
 @every_face
-def test_what_is_cancelled_before_its_task_starts_is_answered(face: Face) -> None:
+def test_requests_cancelled_before_their_handlers_start_free_their_slots(face: Face) -> None:
     async def main() -> None:
         async def handler(message: Any) -> None:
             await face.sleep_forever()
@@ -499,7 +499,7 @@ def test_handlers_are_cancelled_when_their_caller_is_gone(face: Face) -> None:
 
 
 @every_face
-def test_a_deferred_reply_is_given_exactly_once(face: Face) -> None:
+def test_a_deferred_reply_can_be_sent_only_once(face: Face) -> None:
     async def main() -> None:
         replies: list[Any] = []
         deferred = face.Event()
@@ -514,7 +514,7 @@ def test_a_deferred_reply_is_given_exactly_once(face: Face) -> None:
         async with pair(face) as (server, peer), face.tasks() as tasks:
             server.handle("s", handler)
 
-            async def answer() -> None:
+            async def send_reply() -> None:
                 await deferred.wait()
                 replies[0].send(b"later")
                 with pytest.raises(face.zt.AlreadyAnswered):
@@ -522,7 +522,7 @@ def test_a_deferred_reply_is_given_exactly_once(face: Face) -> None:
                 with pytest.raises(face.zt.AlreadyAnswered):
                     replies[0].fault(1, "again")
 
-            tasks.start(answer)
+            tasks.start(send_reply)
             assert await peer.request("s", b"") == b"later"
 
     face.run(main)
@@ -589,7 +589,7 @@ def test_forwarding_relays_replies_faults_and_metadata(face: Face) -> None:
 
 
 @every_face
-def test_forwarding_to_a_peer_that_is_gone_fails_typed(face: Face) -> None:
+def test_forwarding_to_a_closed_peer_raises_connection_lost(face: Face) -> None:
     async def main() -> None:
         async with open_node(face) as back, open_node(face) as gateway:
             upstream = await gateway.connect(back.address, pooled=False)
@@ -604,7 +604,7 @@ def test_forwarding_to_a_peer_that_is_gone_fails_typed(face: Face) -> None:
 
 
 @every_face
-def test_a_cancelled_call_is_cancelled_behind_a_gateway_too(face: Face) -> None:
+def test_cancellation_propagates_through_a_gateway_to_the_handler(face: Face) -> None:
     async def main() -> None:
         started, cancelled = face.Event(), face.Event()
 
@@ -635,7 +635,7 @@ def test_a_cancelled_call_is_cancelled_behind_a_gateway_too(face: Face) -> None:
 
 
 @every_face
-def test_a_slow_sync_handler_is_counted_by_name(face: Face) -> None:
+def test_a_slow_sync_handler_is_counted_by_subject(face: Face) -> None:
     async def main() -> None:
         async with pair(face, handler_budget_ms=0) as (server, peer):
             server.handle("busy", lambda _: bytes(sum(range(50_000)) % 2))

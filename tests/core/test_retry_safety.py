@@ -1,4 +1,4 @@
-"""Once a handler was entered, only the handler can say that a retry is safe."""
+"""Once a handler has started, only the handler can declare its failure safe to retry."""
 
 import pickle
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -22,7 +22,7 @@ through = pytest.mark.parametrize("gateway", [False, True], ids=["direct", "gate
 
 
 def created(name, module):
-    """An error that claims not to have started, as code in ``module`` creates it."""
+    """Create an error with ``retry="not_started"`` as if code in ``module`` had created it."""
     arguments = (7, "no") if name == "Rejected" else ("no",)
     scope = {"__name__": module, "kind": CLASSES[name], "arguments": arguments}
     return eval("kind(*arguments, retry='not_started')", scope)
@@ -62,7 +62,7 @@ async def serving(kind, work, gateway):
 
 @through
 @pytest.mark.parametrize("kind", HANDLERS)
-async def test_an_error_is_safe_only_if_the_handler_made_it_or_passed_it_on(kind, gateway):
+async def test_an_error_is_retry_safe_only_if_the_handler_created_it_or_marked_it_passed_on(kind, gateway):
     def work(message):
         name, origin = message.payload.decode().split()
         error = created(name, "shop" if origin == "own" else "ztransport.cluster")
@@ -79,10 +79,10 @@ async def test_an_error_is_safe_only_if_the_handler_made_it_or_passed_it_on(kind
 
 @through
 @pytest.mark.parametrize("kind", HANDLERS)
-async def test_real_failures_after_the_work_are_not_safe(kind, gateway):
+async def test_library_errors_after_a_handler_has_started_are_not_retry_safe(kind, gateway):
     def work(message):
         match message.payload:
-            case b"trailers":  # only gRPC has them
+            case b"trailers":  # Fails, because only gRPC has trailers.
                 message.set_trailers({"a": b"b"})
             case b"setting":
                 zt.Limits(streams_max=-1)
@@ -97,7 +97,7 @@ async def test_real_failures_after_the_work_are_not_safe(kind, gateway):
 
 @pytest.mark.parametrize("protocol", ["zt/1", "zeebe"])
 @pytest.mark.parametrize("inner", ["rejects", "missing"])
-async def test_a_nested_calls_error_is_not_safe(protocol, inner):
+async def test_a_nested_calls_error_is_not_retry_safe(protocol, inner):
     def rejects(_):
         raise zt.Rejected(7, "later", retry="not_started")
 
@@ -114,7 +114,7 @@ async def test_a_nested_calls_error_is_not_safe(protocol, inner):
     assert (direct.retry_safe, nested.retry_safe) == (True, False)
 
 
-async def test_a_handler_that_cannot_forward_has_not_started():
+async def test_a_forward_that_could_not_be_sent_is_retry_safe():
     async with zt.open_node(roles.LOOPBACK, node_id="n", **SETTINGS) as node:
         gone = await node.connect(node.address, pooled=False)
         await gone.aclose()
@@ -124,7 +124,7 @@ async def test_a_handler_that_cannot_forward_has_not_started():
 
 
 @pytest.mark.parametrize("module", ["shop", "ztransport.cluster"])
-def test_an_error_keeps_its_origin_through_a_process_pool(module):
+def test_pickling_an_error_preserves_whether_it_is_retry_safe_after_a_handler(module):
     for name in CLASSES:
         error = created(name, module)
         copy = pickle.loads(pickle.dumps(error))

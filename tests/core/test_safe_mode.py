@@ -1,4 +1,4 @@
-"""``ZTRANSPORT_SAFE_MODE``. `make test` also runs all of this folder with it."""
+"""Safe mode (``ZTRANSPORT_SAFE_MODE``). `make test` also runs this whole folder in it."""
 
 import sys
 
@@ -20,7 +20,7 @@ def test_safe_mode_uses_only_the_public_functions_of_trio(monkeypatch):
         trio.lowlevel.reschedule(task)
 
     def look_up(task, name):
-        # The extension has no frame, so its caller's stands for it.
+        # Native code has no frame, so its accesses are attributed to its Python caller.
         if name.startswith("_") and sys._getframe(1).f_globals["__name__"].startswith("ztransport"):
             private.append(name)
         return object.__getattribute__(task, name)
@@ -52,7 +52,7 @@ def test_safe_mode_uses_only_the_public_functions_of_trio(monkeypatch):
 
 
 @every_face
-def test_a_value_that_is_not_a_switch_is_refused(face, monkeypatch):
+def test_an_invalid_safe_mode_value_is_rejected(face, monkeypatch):
     monkeypatch.setenv("ZTRANSPORT_SAFE_MODE", "maybe")
 
     async def main():

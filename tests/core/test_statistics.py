@@ -1,4 +1,4 @@
-"""Statistics are plain data that a person can read."""
+"""Statistics are plain dataclasses with a compact repr."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import ztransport.sync as zt
 from ztransport.statistics import Count, SlowHandler, Traffic
 
 
-def test_what_is_0_is_not_shown() -> None:
+def test_statistics_repr_omits_zero_fields() -> None:
     sent = Traffic(requests=Count(messages=2, bytes=10), pings=1)
     slow = {"orders": SlowHandler(count=1, max_ms=60.5)}
     counted = zt.NodeStatistics(connections=1, sent=sent, slow_handlers=slow)
@@ -24,7 +24,7 @@ def test_what_is_0_is_not_shown() -> None:
     assert repr(zt.PeerStatistics()) == "PeerStatistics()"
 
 
-def test_they_are_plain_data() -> None:
+def test_statistics_are_frozen_dataclasses_that_convert_to_json() -> None:
     with zt.open_node("127.0.0.1:0", cluster="tests", node_id="n", tls=None) as node:
         node.handle("echo", lambda message: message.payload)
         peer = node.connect(node.address)

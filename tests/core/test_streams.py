@@ -1,4 +1,4 @@
-"""Streams: both ways, with credit, ends and acknowledgement."""
+"""Streams: bidirectional messages, flow control, closing and acknowledgements."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.support.backends import Face, every_face, open_node, pair
 
 
 async def send_forever(stream: Any) -> None:
-    """Send one message after the other, each when the one before was consumed."""
+    """Send messages forever, waiting for each one's acknowledgement."""
     while True:
         await stream.send(b"x")
         await stream.acknowledged(stream.sent_count)
@@ -24,7 +24,7 @@ async def discard(stream):
 
 
 @every_face
-def test_messages_go_both_ways(face: Face) -> None:
+def test_a_stream_carries_messages_in_both_directions(face: Face) -> None:
     async def echo(stream: Any) -> None:
         await stream.send(b"opened with " + stream.payload)
         async for chunk in stream:
@@ -44,7 +44,7 @@ def test_messages_go_both_ways(face: Face) -> None:
 
 
 @every_face
-def test_a_stream_tells_what_it_is(face: Face) -> None:
+def test_a_stream_carries_its_subject_payload_metadata_and_peer(face: Face) -> None:
     seen: list[Any] = []
 
     async def handler(stream: Any) -> None:
@@ -62,7 +62,7 @@ def test_a_stream_tells_what_it_is(face: Face) -> None:
 
 
 @every_face
-def test_batches_carry_everything_in_order(face: Face) -> None:
+def test_stream_batches_yield_every_message_in_order(face: Face) -> None:
     sent = [b"%d" % number for number in range(5_000)]
 
     async def handler(stream: Any) -> None:
@@ -82,7 +82,7 @@ def test_batches_carry_everything_in_order(face: Face) -> None:
 
 
 @every_face
-def test_a_reader_that_does_not_read_stops_the_sender(face: Face) -> None:
+def test_an_unread_stream_blocks_its_sender_until_it_is_read(face: Face) -> None:
     async def main() -> None:
         blocked = face.Event()
 
@@ -115,14 +115,14 @@ def test_a_reader_that_does_not_read_stops_the_sender(face: Face) -> None:
 @every_face
 def test_acknowledgement_is_cumulative_and_prompt(face: Face) -> None:
     async def main() -> None:
-        go_on = face.Event()
+        resume = face.Event()
 
         async def handler(stream: Any) -> None:
             taken = 0
             async for _ in stream:
                 taken += 1
                 if taken == 3:
-                    await go_on.wait()
+                    await resume.wait()
 
         async with pair(face) as (server, peer):
             server.handle_stream("jobs", handler)
@@ -132,7 +132,7 @@ def test_acknowledgement_is_cumulative_and_prompt(face: Face) -> None:
                 await stream.acknowledged(1)
                 await stream.send_many([b"2", b"3"])
                 await stream.acknowledged(0)
-                go_on.set()
+                resume.set()
                 await stream.acknowledged(3)
                 assert (stream.acknowledged_count, stream.sent_count) == (3, 3)
                 stream.finish()
@@ -142,7 +142,7 @@ def test_acknowledgement_is_cumulative_and_prompt(face: Face) -> None:
 
 
 @every_face
-def test_nobody_serves_the_subject(face: Face) -> None:
+def test_a_stream_without_a_handler_raises_no_handler(face: Face) -> None:
     async def main() -> None:
         async with pair(face) as (_, peer):
             stream = peer.open_stream("nobody")
@@ -154,7 +154,7 @@ def test_nobody_serves_the_subject(face: Face) -> None:
 
 
 @every_face
-def test_what_a_stream_handler_raises_resets_the_stream(face: Face) -> None:
+def test_a_stream_handlers_exception_resets_the_stream_with_a_typed_error(face: Face) -> None:
     async def handler(stream: Any) -> None:
         await stream.send(b"first")
         async for chunk in stream:
@@ -240,7 +240,7 @@ def test_a_finished_side_cannot_send(face: Face) -> None:
 
 
 @every_face
-def test_a_stream_is_used_inside_its_block_only(face: Face) -> None:
+def test_a_stream_cannot_be_used_before_it_is_opened(face: Face) -> None:
     async def main() -> None:
         async with pair(face) as (_, peer):
             stream = peer.open_stream("jobs")
@@ -280,7 +280,7 @@ def test_streams_end_with_their_connection(face: Face) -> None:
 
 
 @every_face
-def test_the_peer_learns_that_a_handler_has_left(face: Face) -> None:
+def test_sending_on_a_stream_fails_after_its_handler_has_returned(face: Face) -> None:
     async def handler(stream: Any) -> None:
         await stream.__anext__()
 
@@ -296,7 +296,7 @@ def test_the_peer_learns_that_a_handler_has_left(face: Face) -> None:
 
 
 @every_face
-def test_many_streams_at_once(face: Face) -> None:
+def test_concurrent_streams_keep_their_messages_apart(face: Face) -> None:
     async def handler(stream: Any) -> None:
         async for chunk in stream:
             await stream.send(stream.payload + chunk)
@@ -320,9 +320,9 @@ def test_many_streams_at_once(face: Face) -> None:
 
 
 @every_face
-def test_what_is_held_is_acknowledged_by_hand(face: Face) -> None:
+def test_messages_read_with_hold_are_acknowledged_explicitly(face: Face) -> None:
     async def main() -> None:
-        held, go_on = face.Event(), face.Event()
+        held, resume = face.Event(), face.Event()
 
         async def handler(stream: Any) -> None:
             taken = 0
@@ -331,7 +331,7 @@ def test_what_is_held_is_acknowledged_by_hand(face: Face) -> None:
                 if taken == 10:
                     stream.acknowledge(4)
                     held.set()
-                    await go_on.wait()
+                    await resume.wait()
                     with pytest.raises(face.zt.ConfigurationError, match="10 were taken"):
                         stream.acknowledge(11)
                     for count in (4, 3, 10, 10):
@@ -344,7 +344,7 @@ def test_what_is_held_is_acknowledged_by_hand(face: Face) -> None:
                 await held.wait()
                 await stream.acknowledged(4)
                 assert stream.acknowledged_count == 4
-                go_on.set()
+                resume.set()
                 await stream.acknowledged(10)
                 stream.finish()
                 assert [chunk async for chunk in stream] == []
@@ -353,7 +353,7 @@ def test_what_is_held_is_acknowledged_by_hand(face: Face) -> None:
 
 
 @every_face
-def test_what_is_held_keeps_the_window_closed(face: Face) -> None:
+def test_held_messages_return_no_credit_until_acknowledged(face: Face) -> None:
     async def main() -> None:
         taken: list[bytes] = []
         full = face.Event()
@@ -381,7 +381,7 @@ def test_what_is_held_keeps_the_window_closed(face: Face) -> None:
 
 
 @every_face
-def test_a_stream_left_with_messages_held_is_reset_and_lies_about_none(face: Face) -> None:
+def test_a_handler_that_returns_with_held_messages_resets_without_acknowledging_them(face: Face) -> None:
     async def handler(stream: Any) -> None:
         async for _ in stream.batches(hold=True):
             return
@@ -399,7 +399,7 @@ def test_a_stream_left_with_messages_held_is_reset_and_lies_about_none(face: Fac
 
 
 @every_face
-def test_what_was_acknowledged_before_a_refusal_is_known_exactly(face: Face) -> None:
+def test_acknowledged_count_is_exact_after_a_handler_error(face: Face) -> None:
     async def handler(stream: Any) -> None:
         async for _ in stream.batches(hold=True):
             stream.acknowledge(2)
@@ -418,17 +418,17 @@ def test_what_was_acknowledged_before_a_refusal_is_known_exactly(face: Face) -> 
 
 
 @every_face
-def test_sending_as_many_as_there_is_room_for(face: Face) -> None:
+def test_send_many_nowait_sends_as_many_messages_as_credit_allows(face: Face) -> None:
     sent = [b"%d" % number for number in range(200)]
 
     async def main() -> None:
         async def handler(stream: Any) -> None:
-            count, rooms = 0, 0
+            count, waits = 0, 0
             while count < len(sent):
                 count += stream.send_many_nowait(sent[count:])
-                rooms += 1
+                waits += 1
                 await stream.wait_room()
-            assert rooms > 1
+            assert waits > 1
 
         async with open_node(face) as server:
             server.handle_stream("jobs", handler)
@@ -442,7 +442,7 @@ def test_sending_as_many_as_there_is_room_for(face: Face) -> None:
 
 
 @every_face
-def test_a_callback_gets_each_new_count_inside_its_block(face: Face, caplog) -> None:
+def test_on_acknowledged_reports_each_new_count_while_its_block_is_open(face: Face, caplog) -> None:
     counts = []
 
     def note(count):
@@ -476,15 +476,15 @@ def test_a_callback_gets_each_new_count_inside_its_block(face: Face, caplog) -> 
 
 
 @every_face
-def test_acknowledgements_are_told_however_late_one_asks(face: Face) -> None:
+def test_acknowledgements_iterator_starts_with_the_current_count(face: Face) -> None:
     async def main() -> None:
-        go_on = face.Event()
+        resume = face.Event()
 
         async def handler(stream: Any) -> None:
             async for batch in stream.batches(hold=True):
                 stream.acknowledge(1)
                 if b"2" in batch:
-                    await go_on.wait()
+                    await resume.wait()
                     stream.acknowledge(2)
 
         async with pair(face) as (server, peer):
@@ -495,7 +495,7 @@ def test_acknowledgements_are_told_however_late_one_asks(face: Face) -> None:
                 counts = stream.acknowledgements()
                 assert await counts.__anext__() == 1
                 await stream.send(b"2")
-                go_on.set()
+                resume.set()
                 assert await counts.__anext__() == 2
 
     face.run(main)

@@ -1,4 +1,4 @@
-"""Async handlers share tasks where none suspends, and cannot tell."""
+"""Async handlers that do not suspend share tasks, and cannot observe the reuse."""
 
 import asyncio
 import contextvars
@@ -25,7 +25,7 @@ BURST = [b"%d" % number for number in range(300)]
 
 @pytest.fixture
 def spawned(monkeypatch):
-    """Counts the tasks of the pool, without touching them."""
+    """Record every task that the handler pool spawns, without holding a reference to it."""
     workers = []
     for loop in (on_asyncio.Loop, on_trio.Loop):
 
@@ -65,13 +65,13 @@ def test_a_burst_of_short_handlers_runs_in_order_in_few_tasks(face, spawned):
 @every_face
 def test_handlers_that_wait_for_each_other_all_run(face):
     async def main():
-        arrived, everybody = [], face.Event()
+        arrived, all_arrived = [], face.Event()
 
         async def meet(message):
             arrived.append(message.payload)
             if len(arrived) == len(BURST):
-                everybody.set()
-            await everybody.wait()
+                all_arrived.set()
+            await all_arrived.wait()
             return message.payload
 
         async with pair(face) as (server, peer):
@@ -104,7 +104,7 @@ def test_each_request_of_a_burst_has_its_own_context(face, suspends):
 
 
 @pytest.mark.skipif(is_safe_mode(), reason="no task is reused")
-async def test_trio_changes_the_context_without_a_pass_of_its_loop(spawned):
+async def test_trio_switches_handler_contexts_without_an_extra_loop_iteration(spawned):
     passes = set()
 
     async def note(message):
@@ -123,7 +123,7 @@ async def test_trio_changes_the_context_without_a_pass_of_its_loop(spawned):
 
 
 @pytest.mark.parametrize("payload", [b"fail", b"thread", b"timeout", b"foreign"])
-async def test_a_handler_after_a_change_of_context_is_an_ordinary_task(
+async def test_a_trio_handler_in_a_reused_task_can_fail_time_out_and_use_threads(
     caplog, monkeypatch, payload
 ):
     @types.coroutine
@@ -191,7 +191,7 @@ def test_a_failure_or_a_cancellation_ends_only_its_own_request(face, sets_variab
 
 
 def call_in_every_way(face, handler, prepare=lambda: None):
-    """Call a handler singly and in a burst, once the pool has idle tasks. Returns the count."""
+    """Call a handler singly and in a burst, once the pool has idle tasks. Return the call count."""
 
     async def echo(message):
         return message.payload
@@ -214,7 +214,7 @@ def call_in_every_way(face, handler, prepare=lambda: None):
 @every_face
 @pytest.mark.parametrize("suspends", [False, True])
 @pytest.mark.parametrize("kind", [set, weakref.WeakSet])
-def test_a_task_that_a_handler_refers_to_serves_no_other_call(face, kind, suspends):
+def test_a_task_that_a_handler_keeps_a_reference_to_is_not_reused(face, kind, suspends):
     tasks = kind()
 
     async def keep(_):
@@ -227,7 +227,7 @@ def test_a_task_that_a_handler_refers_to_serves_no_other_call(face, kind, suspen
 
 
 @every_face
-def test_the_name_that_a_handler_gives_its_task_is_not_inherited(face):
+def test_a_task_name_set_by_one_handler_is_not_seen_by_the_next(face):
     async def rename(_):
         task = current_task(face)
         if face.name == "trio":
@@ -241,7 +241,7 @@ def test_the_name_that_a_handler_gives_its_task_is_not_inherited(face):
 
 
 @asyncio_faces
-def test_an_attribute_of_a_task_is_not_inherited(face):
+def test_a_task_attribute_set_by_one_handler_is_not_seen_by_the_next(face):
     async def mark(_):
         assert not hasattr(asyncio.current_task(), "user")
         asyncio.current_task().user = "ann"
@@ -250,7 +250,7 @@ def test_an_attribute_of_a_task_is_not_inherited(face):
 
 
 @asyncio_faces
-def test_a_done_callback_runs_after_its_own_call(face):
+def test_a_task_done_callback_added_by_a_handler_runs_when_that_call_ends(face):
     noted, done = itertools.count(), []
 
     async def note(_):
@@ -299,7 +299,7 @@ def test_a_trio_instrument_sees_a_task_for_each_call():
 
 
 @every_face
-def test_a_check_that_fails_its_trial_turns_reuse_off(face, spawned, monkeypatch):
+def test_task_reuse_is_disabled_if_its_self_check_fails(face, spawned, monkeypatch):
     monkeypatch.setattr(reuse, "_is_watchable", {})
     monkeypatch.setattr(reuse, "getweakrefcount", lambda _: 0)
 
@@ -311,7 +311,7 @@ def test_a_check_that_fails_its_trial_turns_reuse_off(face, spawned, monkeypatch
 
 @asyncio_faces
 @pytest.mark.parametrize("is_idle", [False, True])
-def test_a_job_outlives_a_task_that_is_cancelled_before_it_runs(face, is_idle):
+def test_a_message_is_still_handled_if_its_pool_task_is_cancelled_before_it_runs(face, is_idle):
     async def echo(message):
         return message.payload
 
@@ -327,7 +327,7 @@ def test_a_job_outlives_a_task_that_is_cancelled_before_it_runs(face, is_idle):
             server.handle("cancel", cancel_others)
             for _ in range(3 * is_idle):
                 await peer.request("echo", b"")
-            for _ in range(10):  # All but the first of a burst arrive in one turn.
+            for _ in range(10):  # All but the first message of a burst arrive in one loop iteration.
                 peer.send_nowait("echo", b"")
                 peer.send_nowait("cancel", b"")
             assert await peer.request("echo", b"served") == b"served"

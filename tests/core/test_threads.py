@@ -10,12 +10,10 @@ import pytest
 import ztransport as zt
 from tests.support.backends import Face, every_face, pair
 
-# Regression: A reply whose last reference went in another thread left its caller waiting for the
-# time-out.
 
 
 @every_face
-def test_a_caller_learns_of_a_reply_that_a_thread_forgot(face: Face) -> None:
+def test_a_deferred_reply_dropped_in_another_thread_raises_handler_failure(face: Face) -> None:
     def forget(message: zt.Message) -> None:
         work = [message.defer()]
         thread = threading.Thread(target=work.clear)
@@ -32,20 +30,18 @@ def test_a_caller_learns_of_a_reply_that_a_thread_forgot(face: Face) -> None:
     face.run(main)
 
 
-# Regression: A thread that used a node made the loop's own thread be refused, which ended every
-# node.
 
 
 @every_face
-def test_the_loop_goes_on_while_a_thread_is_refused(
+def test_the_loop_keeps_running_while_another_thread_raises_wrong_thread(
     face: Face, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    refusing, go_on, raised = threading.Event(), threading.Event(), []
+    refusing, resume, raised = threading.Event(), threading.Event(), []
     make = face.zt.WrongThread.__init__
 
     def make_slowly(error: Any, *arguments: Any) -> None:
         refusing.set()
-        go_on.wait(10)
+        resume.wait(10)
         make(error, *arguments)
 
     monkeypatch.setattr(face.zt.WrongThread, "__init__", make_slowly)
@@ -66,7 +62,7 @@ def test_the_loop_goes_on_while_a_thread_is_refused(
                 refusing.wait()
                 assert await peer.request("echo", b"on") == b"on"
             finally:
-                go_on.set()
+                resume.set()
                 thread.join()
 
     face.run(main)
@@ -74,12 +70,12 @@ def test_the_loop_goes_on_while_a_thread_is_refused(
 
 
 @every_face
-def test_a_thread_takes_nothing_that_is_for_the_loop(face: Face) -> None:
+def test_a_read_from_the_wrong_thread_consumes_no_message(face: Face) -> None:
     async def main() -> None:
         async with pair(face) as (server, peer):
-            inbox = server.subscribe("news")
+            inbox = server.subscribe("events")
             server.handle("done", lambda _: None)
-            await peer.send("news", b"first")
+            await peer.send("events", b"first")
             await peer.request("done", b"")
             refused = []
 

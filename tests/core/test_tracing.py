@@ -1,4 +1,4 @@
-"""Spans as OpenTelemetry's own SDK records them."""
+"""Tracing, checked with the OpenTelemetry SDK's in-memory exporter."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def by_kind(recorded: InMemorySpanExporter) -> dict[SpanKind, ReadableSpan]:
     return {span.kind: span for span in recorded.get_finished_spans()}
 
 
-def assert_linked(client: ReadableSpan, server: ReadableSpan) -> None:
+def assert_parent_of(client: ReadableSpan, server: ReadableSpan) -> None:
     assert server.parent is not None
     assert client.context is not None
     assert server.parent.span_id == client.context.span_id
@@ -44,24 +44,24 @@ def test_a_handler_runs_in_the_trace_of_its_caller(
 ) -> None:
     seen = []
 
-    def plain(message: Any) -> bytes:
+    def sync_handler(message: Any) -> bytes:
         seen.append((trace.get_current_span().get_span_context().span_id, message.metadata))
         return b"done"
 
-    async def waiting(message: Any) -> bytes:
+    async def async_handler(message: Any) -> bytes:
         await face.checkpoint()
-        return plain(message)
+        return sync_handler(message)
 
     async def main() -> None:
         async with pair(face) as (server, peer):
-            server.handle("orders", waiting if is_async else plain)
+            server.handle("orders", async_handler if is_async else sync_handler)
             assert await peer.request("orders", payload=b"", metadata={"own": b"1"}) == b"done"
 
     face.run(main)
     spans = by_kind(recorded)
     client, server = spans[SpanKind.CLIENT], spans[SpanKind.SERVER]
     assert client.name == server.name == "orders"
-    assert_linked(client, server)
+    assert_parent_of(client, server)
     assert server.context is not None
     [(span_id, metadata)] = seen
     assert span_id == server.context.span_id
@@ -69,7 +69,7 @@ def test_a_handler_runs_in_the_trace_of_its_caller(
 
 
 @every_face
-def test_a_stream_is_a_span_until_it_is_left(face: Face, recorded: InMemorySpanExporter) -> None:
+def test_a_streams_span_lasts_until_the_stream_is_closed(face: Face, recorded: InMemorySpanExporter) -> None:
     async def double(stream: Any) -> None:
         async for number in stream:
             await stream.send(number * 2)
@@ -91,7 +91,7 @@ def test_a_stream_is_a_span_until_it_is_left(face: Face, recorded: InMemorySpanE
     face.run(main)
     spans = {(span.name, span.kind): span for span in recorded.get_finished_spans()}
     client, server = spans["double", SpanKind.CLIENT], spans["double", SpanKind.SERVER]
-    assert_linked(client, server)
+    assert_parent_of(client, server)
     assert spans["nothing", SpanKind.CLIENT].status.status_code is StatusCode.ERROR
 
 
@@ -103,17 +103,17 @@ def test_handlers_in_threads_and_errors_are_traced(recorded: InMemorySpanExporte
 
     with zt.open_node("127.0.0.1:0", cluster="tests", node_id="n", tls=None) as node:
         node.handle("refuse", refuse)
-        told = node.subscribe("told")
+        events = node.subscribe("told")
         with pytest.raises(zt.Rejected):
             node.connect(node.address).request("refuse", b"")
-        assert "traceparent" in next(told).metadata
+        assert "traceparent" in next(events).metadata
     spans = by_kind(recorded)
-    assert_linked(spans[SpanKind.CLIENT], spans[SpanKind.SERVER])
-    assert_linked(spans[SpanKind.SERVER], spans[SpanKind.PRODUCER])
+    assert_parent_of(spans[SpanKind.CLIENT], spans[SpanKind.SERVER])
+    assert_parent_of(spans[SpanKind.SERVER], spans[SpanKind.PRODUCER])
     assert spans[SpanKind.CLIENT].status.status_code is StatusCode.ERROR
 
 
-def test_nothing_is_traced_after_the_end() -> None:
+def test_no_trace_context_is_sent_without_instrumentation() -> None:
     with zt.open_node("127.0.0.1:0", cluster="tests", node_id="n", tls=None) as node:
         node.handle("metadata", lambda message: b",".join(message.metadata.values()))
         assert node.connect(node.address).request("metadata", b"") == b""
@@ -121,7 +121,7 @@ def test_nothing_is_traced_after_the_end() -> None:
 
 @every_face
 @pytest.mark.parametrize("is_async", [False, True])
-def test_a_handler_has_the_baggage_of_its_caller_alone(face, is_async, recorded):
+def test_a_handler_sees_only_its_own_callers_baggage(face, is_async, recorded):
     def tenant(_):
         return (baggage.get_baggage("tenant") or "").encode()
 

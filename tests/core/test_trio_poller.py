@@ -20,7 +20,7 @@ def is_hooked():
 
 
 async def exercise(*, hooked):
-    """Requests, one-way messages, timeouts and Trio's own I/O, all in one run."""
+    """Run requests, one-way messages, timeouts and Trio's own I/O, with or without the hook."""
     tasks, cancelled = [], trio.Event()
 
     async def hang(_):
@@ -63,7 +63,7 @@ def test_the_installed_trio_is_hooked_while_a_node_is_open():
 
 
 @pytest.mark.parametrize("change", ["renamed", "replaced"])
-def test_another_trio_gets_the_fallback(change, monkeypatch):
+def test_a_trio_with_different_internals_uses_the_fallback_poller(change, monkeypatch):
     if change == "renamed":
         monkeypatch.delattr(_io_epoll, "EpollIOManager")
     else:
@@ -71,9 +71,9 @@ def test_another_trio_gets_the_fallback(change, monkeypatch):
     FACE.run(lambda: exercise(hooked=False))
 
 
-def test_a_trio_that_does_not_call_the_hooks_gets_the_fallback(monkeypatch):
+def test_a_trio_that_ignores_the_io_hook_uses_the_fallback_poller(monkeypatch):
     class Runner(_run.Runner):
-        """Its loop keeps the manager that it began with."""
+        """A Trio runner that ignores attempts to replace its I/O manager."""
 
         def __setattr__(self, name, value):
             if name != "io_manager" or not hasattr(self, name):
@@ -83,7 +83,7 @@ def test_a_trio_that_does_not_call_the_hooks_gets_the_fallback(monkeypatch):
     FACE.run(lambda: exercise(hooked=False))
 
 
-def test_guest_mode_gets_the_fallback():
+def test_trio_guest_mode_uses_the_fallback_poller():
     async def host():
         loop, done = asyncio.get_running_loop(), asyncio.Future()
         trio.lowlevel.start_guest_run(
@@ -97,7 +97,7 @@ def test_guest_mode_gets_the_fallback():
     asyncio.run(host())
 
 
-def test_a_scope_that_expires_in_the_same_pass_as_its_call_has_the_last_word():
+def test_a_trio_scope_wins_over_a_request_timeout_in_the_same_loop_iteration():
     async def stall():
         time.sleep(0.1)  # noqa: ASYNC251
 

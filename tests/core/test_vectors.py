@@ -1,4 +1,4 @@
-"""The golden transcripts of tests/vectors, read from Python and held against a real node."""
+"""Replays the golden transcripts of tests/vectors against a real node."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ STEPS = {"role", "in", "claim", "end", "time", "do", "done", "event", "error", "
 
 
 def transcript(name: str) -> list[tuple[str, str]]:
-    """The lines of one transcript as (word, rest), comments left out."""
+    """Return a transcript's lines as (keyword, rest), without comments."""
     text = (Path(__file__).parents[1] / "vectors" / f"{name}.txt").read_text(encoding="utf-8")
     lines = (line.partition(" ") for line in text.splitlines() if not line.startswith("#"))
     return [(word, rest) for word, _, rest in lines]
 
 
 def unpack(text: str) -> bytes:
-    """Bytes of a line: hexadecimal pieces, `-` for none, `00*3` for a repeated byte."""
+    """Decode a line's bytes: hexadecimal pieces, `-` for none, `00*3` for a repeated byte."""
     pieces = (piece.partition("*") for piece in text.split() if piece != "-")
     return b"".join(bytes.fromhex(digits) * int(count or 1) for digits, _, count in pieces)
 
@@ -41,23 +41,23 @@ def test_every_transcript_is_well_formed(path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["acceptor", "wrong_cluster", "bad_preface"])
-async def test_a_node_says_what_the_transcript_says(name: str) -> None:
+async def test_a_nodes_handshake_bytes_match_the_transcript(name: str) -> None:
     lines = transcript(name)
-    said = b"".join(unpack(rest) for word, rest in lines if word == "in")
-    answer = b"".join(unpack(rest) for word, rest in lines if word == "out")
+    outgoing = b"".join(unpack(rest) for word, rest in lines if word == "in")
+    reply = b"".join(unpack(rest) for word, rest in lines if word == "out")
     async with zt.open_node(
         "127.0.0.1:0", cluster="orders", node_id="node-b", advertise="127.0.0.1:7000", tls=None
     ) as node:
         host, _, port = node.address.rpartition(":")
         stream = await trio.open_tcp_stream(host, int(port))
         async with stream:
-            await stream.send_all(said)
+            await stream.send_all(outgoing)
             got = b""
-            while len(got) < len(answer):
-                chunk = await stream.receive_some(len(answer) - len(got))
+            while len(got) < len(reply):
+                chunk = await stream.receive_some(len(reply) - len(got))
                 assert chunk, f"the node ended after {got.hex()}"
                 got += chunk
-            assert got == answer
+            assert got == reply
 
 
 ZEEBE = "zeebe-cluster"
@@ -65,7 +65,7 @@ BOTH: tuple[Literal["zt/1", "zeebe"], ...] = ("zt/1", "zeebe")
 
 
 async def receive(stream: trio.SocketStream, length: int) -> bytes:
-    """Exactly so many bytes."""
+    """Receive exactly ``length`` bytes."""
     got = b""
     while len(got) < length:
         chunk = await stream.receive_some(length - len(got))
@@ -74,28 +74,28 @@ async def receive(stream: trio.SocketStream, length: int) -> bytes:
     return got
 
 
-async def replay(stream: trio.SocketStream, lines: list[tuple[str, str]], said: str) -> None:
-    """Say the lines of one side, and hold what comes against those of the other."""
-    heard = "out" if said == "in" else "in"
+async def replay(stream: trio.SocketStream, lines: list[tuple[str, str]], outgoing: str) -> None:
+    """Send the lines whose keyword is ``outgoing``, and expect those of the other direction."""
+    incoming = "out" if outgoing == "in" else "in"
     for word, rest in lines:
-        if word == said:
+        if word == outgoing:
             await stream.send_all(unpack(rest))
-        elif word == heard:
+        elif word == incoming:
             expected = unpack(rest)
             assert await receive(stream, len(expected)) == expected, rest
 
 
 def first_replies(lines: list[tuple[str, str]]) -> list[bytes]:
-    """What the application answers, request by request; a second answer to one is left out."""
-    said = [rest.split() for word, rest in lines if word == "do" and rest.startswith("reply")]
+    """Return the transcript's first reply payload for each request, ignoring duplicates."""
+    outgoing = [rest.split() for word, rest in lines if word == "do" and rest.startswith("reply")]
     found: dict[str, bytes] = {}
-    for _, id_, payload in said:
+    for _, id_, payload in outgoing:
         found.setdefault(id_, unpack(payload))
     return list(found.values())
 
 
 @pytest.mark.parametrize("name", ["zeebe_acceptor", "zeebe_acceptor_v1"])
-async def test_our_listener_says_what_a_real_zeebe_says(name: str) -> None:
+async def test_zeebe_listener_bytes_match_the_recorded_zeebe_transcript(name: str) -> None:
     lines = transcript(name)
     replies = iter(first_replies(lines))
     async with zt.open_node(
@@ -115,7 +115,7 @@ async def test_our_listener_says_what_a_real_zeebe_says(name: str) -> None:
 
 
 def until_a_deadline(lines: list[tuple[str, str]]) -> list[tuple[str, str]]:
-    """The lines before the first request with a deadline, which only a virtual clock reaches."""
+    """Return the lines before the first request with a deadline, which needs a virtual clock."""
     for number, (word, rest) in enumerate(lines):
         if word == "do" and rest.startswith("request") and rest.split()[3] != "-":
             return lines[:number]
@@ -128,26 +128,26 @@ FAULTS: dict[str, Callable[[], type[zt.Error]]] = {
 }
 
 
-async def ask(peer: zt.Peer, lines: list[tuple[str, str]]) -> int:
-    """Ask what the transcript's application asks; how many requests that were."""
+async def send_requests(peer: zt.Peer, lines: list[tuple[str, str]]) -> int:
+    """Send the transcript's requests, check their results, and return their count."""
     done = {
         rest.split()[1]: rest.split() for word, rest in lines if word == "event" and " " in rest
     }
     subjects = [rest.split()[1] for _, rest in lines if rest.startswith("subject ")]
-    asked = [rest.split() for word, rest in lines if word == "do" and rest.startswith("request")]
-    for _, subject, token, _, payload in asked:
+    requests = [rest.split() for word, rest in lines if word == "do" and rest.startswith("request")]
+    for _, subject, token, _, payload in requests:
         kind, _, detail = done[token][:3]
         if kind == "reply":
-            answer = await peer.request(subjects[int(subject) - 1], unpack(payload))
-            assert answer == unpack(detail)
+            reply = await peer.request(subjects[int(subject) - 1], unpack(payload))
+            assert reply == unpack(detail)
         else:
             with pytest.raises(FAULTS[detail]()):
                 await peer.request(subjects[int(subject) - 1], unpack(payload))
-    return len(asked)
+    return len(requests)
 
 
 @pytest.mark.parametrize(("name", "requests"), [("zeebe_dialer", 4), ("zeebe_dialer_v1", 1)])
-async def test_our_dialer_says_what_a_real_zeebe_says(name: str, requests: int) -> None:
+async def test_zeebe_dialer_bytes_match_the_recorded_zeebe_transcript(name: str, requests: int) -> None:
     lines = until_a_deadline(transcript(name))
     (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
     host, port = listener.socket.getsockname()[:2]
@@ -168,40 +168,39 @@ async def test_our_dialer_says_what_a_real_zeebe_says(name: str, requests: int) 
             node_id="a",
             advertise=advertise,
             tls=None,
-            limits=zt.Limits(zeebe_heartbeat_interval_ms=0),  # Zeebe 8.5 offers none
+            limits=zt.Limits(zeebe_heartbeat_interval_ms=0),  # Zeebe 8.5 has no heartbeats.
             drain_timeout=0,
         ) as node,
         trio.open_nursery() as nursery,
     ):
         nursery.start_soon(serve)
         peer = await node.connect(f"{host}:{port}", pooled=False, protocol="zeebe")
-        assert await ask(peer, lines) == requests
+        assert await send_requests(peer, lines) == requests
         await over.wait()
         nursery.cancel_scope.cancel()
 
 
-# Regression: A request in the same write as the greeting was taken and never handed out.
 
 
 CLUSTER = "tests"
 
 
-def _ask_with_the_greeting(target: Target) -> bytes:
+def _request_with_hello(target: Target) -> bytes:
     with Raw(dial(target), None) as raw:
         opening = wire.PREFACE + wire.hello(CLUSTER) + wire.subject(1, "echo")
         raw.send(opening + wire.request(1, wire.request_id(1, 0), b"first"))
-        answer = raw.expect(wire.REPLY).body
+        reply = raw.expect(wire.REPLY).body
         raw.say_goodbye()
         raw.end()
-        return answer
+        return reply
 
 
 @pytest.mark.parametrize("is_async", [False, True])
-async def test_a_request_behind_the_greeting_is_answered(is_async: bool) -> None:
+async def test_a_request_in_the_same_write_as_hello_is_answered(is_async: bool) -> None:
     async def echo(message: zt.Message) -> bytes:
         return message.payload
 
     async with zt.open_node("127.0.0.1:0", cluster=CLUSTER, node_id="server", tls=None) as node:
         node.handle("echo", echo if is_async else lambda message: message.payload)
         target = Target(node.address, CLUSTER)
-        assert await trio.to_thread.run_sync(_ask_with_the_greeting, target) == b"first"
+        assert await trio.to_thread.run_sync(_request_with_hello, target) == b"first"

@@ -13,7 +13,7 @@ from tests.support.backends import AsyncioFace, TrioFace, UvloopFace, every_face
 BACKLOG = [b"%d" % number for number in range(200)]
 
 WORK_SECONDS = 0.012
-"""Longer than a time slice, and than a tick of the coarse clock."""
+"""Longer than a time slice and than one tick of the coarse clock."""
 
 
 async def subscription(server, peer):
@@ -114,7 +114,7 @@ def test_a_loop_that_never_has_to_wait_can_be_cancelled(face, prepare):
 
 @every_face
 @pytest.mark.parametrize("prepare", [subscription, stream])
-def test_a_reader_that_is_cancelled_as_it_yields_loses_nothing(face, prepare):
+def test_a_reader_cancelled_while_yielding_loses_no_message(face, prepare):
     async def main():
         read = []
 
@@ -154,8 +154,8 @@ def test_asyncio_tasks_that_each_send_once_keep_their_order(face):
 
 
 @pytest.mark.parametrize("kind", ["request", "batch", "group"])
-def test_an_expired_scope_wins_over_the_timeout_that_it_has_caused(kind):
-    """The process stalls inside a turn, after Trio has last looked at its deadlines."""
+def test_an_expired_trio_scope_wins_over_the_request_timeout_derived_from_it(kind):
+    """The handler blocks the process after Trio has last checked its deadlines."""
 
     async def main():
         async with (

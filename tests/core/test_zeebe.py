@@ -1,4 +1,4 @@
-"""Zeebe's protocol through the faces, ztransport on both sides."""
+"""Zeebe's messaging protocol on every backend, with ztransport on both sides."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ ADDRESS = b"\x00\x01a\x00\x00\x00\x01"
 
 @asynccontextmanager
 async def pair(face: Face, **settings: Any) -> AsyncIterator[tuple[Any, Any]]:
-    """A node that listens, and the peer another node has dialled it as with Zeebe's protocol."""
+    """Yield a server node, and a client's peer handle connected with Zeebe's protocol."""
     compression = settings.get("zeebe_compression", "none")
     client_node = open_node(face, None, node_id="client", zeebe_compression=compression)
     async with open_node(face, protocols=BOTH, **settings) as server, client_node as client:
@@ -34,15 +34,15 @@ async def pair(face: Face, **settings: Any) -> AsyncIterator[tuple[Any, Any]]:
 
 @every_face
 @pytest.mark.parametrize("compression", ["none", "gzip", "snappy"])
-def test_requests_of_every_size(face: Face, compression: str) -> None:
+def test_zeebe_requests_work_up_to_the_size_limit_with_every_compression(face: Face, compression: str) -> None:
     async def main() -> None:
         async with pair(face, zeebe_compression=compression) as (server, peer):
             server.handle("echo", lambda message: message.payload)
             for size in (0, 1, 20_000, 4 << 20):
                 payload = seeded_bytes(size)
                 assert await peer.request("echo", payload) == payload
-            answers = await peer.request_many("echo", [b"%d" % n for n in range(1_000)])
-            assert answers == [b"%d" % n for n in range(1_000)]
+            replies = await peer.request_many("echo", [b"%d" % n for n in range(1_000)])
+            assert replies == [b"%d" % n for n in range(1_000)]
             with pytest.raises(face.zt.LimitExceeded):
                 await peer.request("echo", bytes((4 << 20) + 1))
 
@@ -50,7 +50,7 @@ def test_requests_of_every_size(face: Face, compression: str) -> None:
 
 
 @every_face
-def test_one_address_serves_both_protocols(face: Face) -> None:
+def test_one_listener_serves_both_zt1_and_zeebe(face: Face) -> None:
     async def main() -> None:
         async with pair(face) as (server, peer):
             seen = []
@@ -75,7 +75,7 @@ def test_one_address_serves_both_protocols(face: Face) -> None:
 
 
 @every_face
-def test_failures_are_typed(face: Face) -> None:
+def test_zeebe_request_failures_raise_typed_errors(face: Face) -> None:
     async def main() -> None:
         async with pair(face) as (server, peer):
 
@@ -102,7 +102,7 @@ def test_failures_are_typed(face: Face) -> None:
 
 
 @every_face
-def test_what_zeebe_lacks_is_refused(face: Face) -> None:
+def test_metadata_streams_and_reverse_requests_are_not_supported_over_zeebe(face: Face) -> None:
     async def main() -> None:
         async with pair(face) as (server, peer):
             peers = []
@@ -148,7 +148,7 @@ def test_one_way_messages_reach_a_subscription_or_a_handler(face: Face) -> None:
 
 
 @every_face
-def test_a_slow_subscription_holds_the_sender_back(face: Face) -> None:
+def test_a_slow_subscription_blocks_a_zeebe_sender(face: Face) -> None:
     async def main() -> None:
         limits = face.zt.Limits(
             message_bytes_max=65_536, zeebe_message_bytes_max=65_536, connection_bytes_max=4 << 20
@@ -176,7 +176,7 @@ def test_a_slow_subscription_holds_the_sender_back(face: Face) -> None:
 
 
 @every_face
-def test_over_tls(face: Face, authority: Authority) -> None:
+def test_zeebe_works_over_tls_without_alpn(face: Face, authority: Authority) -> None:
     async def main() -> None:
         leaf = authority.issue(["127.0.0.1"])
         server_tls = ztransport.TLSConfig(
@@ -204,8 +204,7 @@ def test_over_tls(face: Face, authority: Authority) -> None:
 
 
 @every_face
-def test_a_mismatch_is_found_at_once(face: Face, authority: Authority) -> None:
-    """T9, and what becomes of a Zeebe dialer at a door that does not take it."""
+def test_a_zeebe_dialer_detects_tls_protocol_and_cluster_mismatches(face: Face, authority: Authority) -> None:
 
     async def main() -> None:
         leaf = authority.issue(["127.0.0.1"])
@@ -231,7 +230,7 @@ def test_a_mismatch_is_found_at_once(face: Face, authority: Authority) -> None:
 
 
 @pytest.mark.parametrize("face", FACES[:1], ids=["trio"])
-def test_a_protocol_is_named_right(face: Face) -> None:
+def test_invalid_protocol_and_compression_names_are_rejected(face: Face) -> None:
     async def main() -> None:
         for wrong in ({"protocols": ("zeebe",)}, {"protocols": ("zt/1", "amqp")}):
             with pytest.raises(face.zt.ConfigurationError, match="zt/1"):
@@ -248,16 +247,16 @@ def test_a_protocol_is_named_right(face: Face) -> None:
 
 
 @pytest.mark.parametrize("pieces", [1, 2, 3, 5])
-async def test_a_handshake_may_come_in_pieces_with_a_request_behind_it(pieces: int) -> None:
+async def test_a_fragmented_zeebe_handshake_followed_by_a_request_is_accepted(pieces: int) -> None:
     async with open_node(FACES[0], protocols=BOTH, advertise="b:2") as node:
         node.handle("echo", lambda message: message.payload)
         host, _, port = node.address.rpartition(":")
-        said = HANDSHAKE + ADDRESS + b"\x01\x01\x01x\x00\x04echo"
+        data = HANDSHAKE + ADDRESS + b"\x01\x01\x01x\x00\x04echo"
         expected = HANDSHAKE + b"\x00\x01b\x00\x00\x00\x02" + b"\x02\x01\x01x\x00"
         async with await trio.open_tcp_stream(host, int(port)) as stream:
             stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, True)
-            for start in range(0, len(said), pieces):
-                await stream.send_all(said[start : start + pieces])
+            for start in range(0, len(data), pieces):
+                await stream.send_all(data[start : start + pieces])
             got = b""
             while len(got) < len(expected):
                 chunk = await stream.receive_some()
@@ -267,28 +266,28 @@ async def test_a_handshake_may_come_in_pieces_with_a_request_behind_it(pieces: i
 
 
 @pytest.mark.parametrize(
-    "said",
+    "data",
     [b"GET / HTTP/1.1\r\n\r\n", b"SSH-2.0-x\r\n", b"\x00" * 16],
     ids=["http", "ssh", "zeros"],
 )
-async def test_t8_strangers_are_turned_away(said: bytes) -> None:
+async def test_unknown_protocols_are_closed_as_bad_preface(data: bytes) -> None:
     async with open_node(FACES[0], protocols=BOTH) as node:
         host, _, port = node.address.rpartition(":")
         async with await trio.open_tcp_stream(host, int(port)) as stream:
-            await stream.send_all(said)
+            await stream.send_all(data)
             while await stream.receive_some():
                 pass
         assert node.statistics().closed["bad_preface"] == 1
 
 
-@pytest.mark.parametrize("said", [b"", HANDSHAKE[:1], HANDSHAKE[:5]], ids=["none", "one", "five"])
-async def test_t1_t2_t3_a_handshake_that_does_not_come_is_cut(said: bytes) -> None:
+@pytest.mark.parametrize("data", [b"", HANDSHAKE[:1], HANDSHAKE[:5]], ids=["none", "one", "five"])
+async def test_a_missing_or_partial_zeebe_handshake_times_out(data: bytes) -> None:
     limits = ztransport.Limits(hello_timeout_ms=50)
     async with open_node(FACES[0], protocols=BOTH, limits=limits) as node:
         host, _, port = node.address.rpartition(":")
         async with await trio.open_tcp_stream(host, int(port)) as stream:
-            if said:
-                await stream.send_all(said)
+            if data:
+                await stream.send_all(data)
             while await stream.receive_some():
                 pass
         statistics = node.statistics()
@@ -296,8 +295,8 @@ async def test_t1_t2_t3_a_handshake_that_does_not_come_is_cut(said: bytes) -> No
         assert statistics.handshaking == 0
 
 
-# Regression: Messages that waited in the socket for room were lost when their Zeebe sender went
-# away.
+# Zeebe's protocol has no credit, so backpressure leaves messages in the socket. The next tests
+# check that those messages survive their sender's disconnect.
 
 
 WINDOW = 256
@@ -321,7 +320,7 @@ def _send(address: str) -> socket.socket:
 
 @every_face
 @pytest.mark.parametrize("taken_before", [0, 1])
-def test_a_subscription_gets_all_that_had_arrived(face: Face, taken_before: int) -> None:
+def test_a_subscription_gets_every_message_received_before_a_connection_reset(face: Face, taken_before: int) -> None:
     async def main() -> None:
         async with _server(face) as server, server.subscribe("events") as events:
             with _send(server.address):
@@ -333,7 +332,7 @@ def test_a_subscription_gets_all_that_had_arrived(face: Face, taken_before: int)
 
 
 @every_face
-def test_answers_that_cannot_leave_do_not_stop_a_handler(face: Face) -> None:
+def test_a_handler_gets_every_message_although_its_replies_cannot_be_written(face: Face) -> None:
     got: list[bytes] = []
 
     async def main() -> None:
@@ -348,7 +347,7 @@ def test_answers_that_cannot_leave_do_not_stop_a_handler(face: Face) -> None:
 
 
 @every_face
-def test_handlers_that_make_no_room_do_not_keep_the_connection(face: Face) -> None:
+def test_stuck_handlers_are_cancelled_when_their_backpressured_zeebe_sender_is_gone(face: Face) -> None:
     async def main() -> None:
         cancelled = face.Event()
 
@@ -369,7 +368,7 @@ def test_handlers_that_make_no_room_do_not_keep_the_connection(face: Face) -> No
 
 
 @every_face
-def test_a_sender_that_cannot_wait_any_longer_says_so(
+def test_a_drain_timeout_logs_zeebe_messages_that_may_be_lost(
     face: Face, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def main() -> None:
@@ -386,7 +385,7 @@ def test_a_sender_that_cannot_wait_any_longer_says_so(
 
 
 @every_face
-def test_async_handlers_finish_the_messages_of_a_sender_that_left_in_order(face: Face) -> None:
+def test_async_handlers_finish_after_their_zeebe_sender_shuts_down_gracefully(face: Face) -> None:
     got: list[bytes] = []
 
     async def main() -> None:
@@ -412,7 +411,7 @@ def test_async_handlers_finish_the_messages_of_a_sender_that_left_in_order(face:
 
 
 @every_face
-def test_a_stuck_handler_does_not_keep_a_sender_that_left_in_order(face: Face) -> None:
+def test_a_stuck_handler_keeps_a_closed_zeebe_connection_only_until_retire_timeout(face: Face) -> None:
     async def stuck(_: zt.Message) -> None:
         await face.sleep_forever()
 

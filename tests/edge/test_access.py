@@ -1,4 +1,4 @@
-"""The table of rules: what it grants, what it refuses, and mistakes in its file."""
+"""The edge's access rules: grants, denials, reloading and errors in the rules file."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def table(tmp_path: Path) -> Path:
         (Caller("anonymous", "client", "token"), f"{GATEWAY}/Topology", "", False),
     ],
 )
-def test_a_rule_grants_what_it_says(
+def test_rules_match_on_caller_method_and_resource(
     table: Path, caller: Caller, method: str, resource: str, is_allowed: bool
 ) -> None:
     rules = Access(table)
@@ -64,7 +64,7 @@ def test_a_rule_grants_what_it_says(
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "expected_text"),
     [
         ('[[allow]]\ncallers="a"\ncalls="CompleteJbo"', "rule 1: there is no call 'CompleteJbo'"),
         ('[[allow]]\ncallers="a"\ncalls="CompleteJbo"', "did you mean CompleteJob?"),
@@ -81,23 +81,23 @@ def test_a_rule_grants_what_it_says(
         ("[[allow", "access.toml is not valid TOML: "),
     ],
 )
-def test_a_mistake_is_told_with_its_place(tmp_path: Path, text: str, said: str) -> None:
+def test_a_rules_file_error_names_its_location_and_remedy(tmp_path: Path, text: str, expected_text: str) -> None:
     (path := tmp_path / "access.toml").write_text(text)
     with pytest.raises(zt.ConfigurationError) as raised:
         Access(path)
-    assert said in str(raised.value)
+    assert expected_text in str(raised.value)
     with pytest.raises(zt.ConfigurationError, match="No such file"):
         Access(tmp_path / "none.toml")
 
 
-def test_a_caller_cannot_choose_what_a_decision_is_called_for_the_rules() -> None:
-    """The message is as Zeebe's clients write it: the id is field 2, the variables are field 3."""
+def test_a_decisions_resource_name_is_its_id_and_never_its_variables() -> None:
+    """As in Zeebe's clients, the decision id is field 2 and the variables are field 3."""
     message = b"\x12\x06secret" + b"\x1a\x04open"
     assert zeebe.subject_of(f"{GATEWAY}/EvaluateDecision", message) == zeebe.Subject("secret")
 
 
-def test_a_name_beside_a_key_does_not_count() -> None:
-    """Field 1 is the key of a process or decision, field 2 the name. The key may mean another."""
+def test_a_resource_name_is_ignored_if_the_request_also_has_a_definition_key() -> None:
+    """The key (field 1) may refer to a different definition than the name (field 2)."""
     both = b"\x08\x07" + b"\x12\x04open"
     for name, message in (
         ("EvaluateDecision", both),
@@ -107,7 +107,7 @@ def test_a_name_beside_a_key_does_not_count() -> None:
         assert zeebe.subject_of(f"{GATEWAY}/{name}", message) == zeebe.Subject("")
 
 
-def test_a_file_that_changes_is_read_again(
+def test_a_changed_rules_file_is_reloaded_and_a_broken_one_keeps_the_old_rules(
     table: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(watched, "LOOK_SECONDS", -1.0)
@@ -120,7 +120,7 @@ def test_a_file_that_changes_is_read_again(
 
     write('[[allow]]\ncallers = "worker"\ncalls = "Cancel*"')
     assert rules.allows(WORKER, method)
-    # Who writes a file in place empties it first.
+    # An in-place write truncates the file first, so a fresh empty file must not apply yet.
     monkeypatch.setattr(watched, "WRITTEN_SECONDS", 60.0)
     write("")
     assert rules.allows(WORKER, method)
@@ -134,7 +134,7 @@ def test_a_file_that_changes_is_read_again(
     assert "has no rules, so it allows no call" in caplog.text
 
 
-def test_only_a_star_has_a_meaning_in_a_name() -> None:
+def test_star_is_the_only_wildcard_in_rule_patterns() -> None:
     def may(name: str, call: str, resource: str) -> bool:
         rule = Rule(callers=("ci[1]",), calls=("CompleteJob",), resources=("paid?*",))
         return rule.allows(Caller(name, "client", "token"), f"{GATEWAY}/{call}", resource)
@@ -144,7 +144,7 @@ def test_only_a_star_has_a_meaning_in_a_name() -> None:
     assert not may("ci[1]", "CompleteJob", "paid! yes")
 
 
-def test_names_without_end_take_no_memory() -> None:
+def test_long_distinct_resource_names_do_not_grow_the_decision_cache() -> None:
     rules = Access((Rule(callers=("worker",), calls=("*",), resources=("*x",)),))
     tracemalloc.start()
     for number in range(100):
@@ -153,7 +153,7 @@ def test_names_without_end_take_no_memory() -> None:
     tracemalloc.stop()
 
 
-async def test_a_refusal_names_who_and_what(caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_denial_names_the_caller_method_and_resource(caplog: pytest.LogCaptureFixture) -> None:
     async def identify(call: Call, proceed: Proceed) -> bytes:
         if "name" in call.metadata:
             call.caller = Caller(call.metadata["name"].decode(), "client", "token")
@@ -179,7 +179,7 @@ async def test_a_refusal_names_who_and_what(caplog: pytest.LogCaptureFixture) ->
             ship = zeebe.CompleteJobRequest(jobKey=(1 << 51) + 10)
             code, text = client.refused("CompleteJob", ship, **named)
             assert text.startswith("worker may not call CompleteJob for 'ship': ")
-            # The rule lets it through: the example's broker knows no process of this job.
+            # The rule allows this call; the example broker then fails on the unknown process.
             pay = zeebe.CompleteJobRequest(jobKey=(1 << 51) + 9)
             assert client.refused("CompleteJob", pay, **named)[0] is grpc.StatusCode.UNKNOWN
 
@@ -191,8 +191,8 @@ async def test_a_refusal_names_who_and_what(caplog: pytest.LogCaptureFixture) ->
         assert "would be refused: Topology needs credentials" in caplog.text
 
 
-async def test_a_job_that_is_asked_for_too_early_keeps_its_type() -> None:
-    """Somebody who tries keys must not take the jobs behind them from their workers."""
+async def test_probing_a_job_key_before_the_job_exists_does_not_block_its_completion() -> None:
+    """Caching the miss would let anyone who guesses keys deny those jobs to their workers."""
     rules = (Rule(callers=("anonymous",), calls=("CompleteJob",), resources=("pay",)),)
     async with cluster(access=Access(rules)) as (broker, _, client):
         for key in (-(1 << 63), -1, (1 << 51) + 9, (1 << 63) - 1):
@@ -205,8 +205,8 @@ async def test_a_job_that_is_asked_for_too_early_keeps_its_type() -> None:
         assert await in_thread(client.ask, "CompleteJob", done) == b""
 
 
-async def test_a_worker_whose_broker_is_away_is_told_to_come_again() -> None:
-    """After a refusal it would give up a job that it may complete."""
+async def test_completing_a_job_while_its_broker_is_down_is_unavailable_and_not_denied() -> None:
+    """After a denial, the worker would abandon a job that it is allowed to complete."""
     rules = (Rule(callers=("anonymous",), calls=("CompleteJob",), resources=("pay",)),)
     async with edge("127.0.0.1:9", access=Access(rules)) as (_, client):
         job = zeebe.CompleteJobRequest(jobKey=(1 << 51) + 9)

@@ -1,4 +1,4 @@
-"""The audit log of an edge: a line for each call, and every change is found."""
+"""The edge's audit log records every call, and verification detects every modification."""
 
 from __future__ import annotations
 
@@ -50,13 +50,12 @@ def text_of(folder: Path) -> str:
 
 
 def open_count(folder: Path) -> int:
-    """Files of a folder that this process has open, and the folder."""
+    """Count this process's open descriptors for the folder and the files in it."""
     found = [path.readlink() for path in Path("/proc/self/fd").iterdir() if path.is_symlink()]
     return sum(path.is_relative_to(folder) for path in found)
 
 
-async def test_every_call_has_its_line(folder: Path, key: SigningKey) -> None:
-    """Through a real edge, with a client and a broker."""
+async def test_an_edge_audits_successful_failed_and_denied_calls_without_secrets(folder: Path, key: SigningKey) -> None:
 
     def place(message: zt.Message) -> bytes:
         if message.payload == b"too much":
@@ -70,11 +69,11 @@ async def test_every_call_has_its_line(folder: Path, key: SigningKey) -> None:
         return await proceed(call)
 
     def calls(client: Client) -> None:
-        shown = [("authorization", f"Bearer {SECRET}")]
-        assert client.call("shop.Orders/Place", b"tea", metadata=shown) == b"done"
-        client.refusal("shop.Orders/Place", b"too much", metadata=shown)
+        credentials = [("authorization", f"Bearer {SECRET}")]
+        assert client.call("shop.Orders/Place", b"tea", metadata=credentials) == b"done"
+        client.refusal("shop.Orders/Place", b"too much", metadata=credentials)
         client.refusal("shop.Orders/Place", b"tea")
-        client.refusal("shop.Orders/Burn", b"tea", metadata=shown)
+        client.refusal("shop.Orders/Burn", b"tea", metadata=credentials)
 
     rules = Access((Rule(callers=("payments",), calls=("shop.Orders/Place",)),))
     async with (
@@ -111,7 +110,7 @@ async def test_every_call_has_its_line(folder: Path, key: SigningKey) -> None:
     assert run("verify", folder, "--key", key.verifier).startswith("unchanged: 6 lines, from 2")
 
 
-async def test_a_line_says_who_did_what(folder: Path) -> None:
+async def test_an_audit_line_has_all_fields_and_a_truncated_resource(folder: Path) -> None:
     async with a_peer() as peer, opened(folder) as log:
         await log(call_of(peer, resource='pay"}\n{"' + "é" * 9999), succeed)
         await log(call_of(peer, "ActivateJobs", is_idle=True), succeed)
@@ -133,7 +132,7 @@ async def test_a_line_says_who_did_what(folder: Path) -> None:
     }
 
 
-async def test_a_call_that_fails_has_the_status_that_its_client_gets(folder: Path) -> None:
+async def test_a_failed_call_is_audited_with_the_status_that_its_client_gets(folder: Path) -> None:
     failures = {
         "ABORTED": zt.ConnectionLost("gone"),
         "UNKNOWN": ValueError(SECRET),
@@ -146,10 +145,10 @@ async def test_a_call_that_fails_has_the_status_that_its_client_gets(folder: Pat
     assert [line["status"] for line in lines_of(folder)] == list(failures)
 
 
-async def test_a_call_that_was_given_up_has_its_line(folder: Path) -> None:
+async def test_cancelled_and_timed_out_calls_are_audited(folder: Path) -> None:
     async def wait(call: Call) -> bytes:
         scope.cancel()
-        async with trio.open_nursery() as nursery:  # ends with a group of exceptions
+        async with trio.open_nursery() as nursery:  # Raises the cancellation as an exception group.
             nursery.start_soon(trio.sleep_forever)
             await trio.sleep_forever()
         raise AssertionError
@@ -162,15 +161,15 @@ async def test_a_call_that_was_given_up_has_its_line(folder: Path) -> None:
     assert statuses == ["CANCELLED", "CANCELLED", "DEADLINE_EXCEEDED"]
 
 
-async def test_checkpoints_come_by_themselves(folder: Path, key: SigningKey) -> None:
+async def test_checkpoints_are_written_automatically(folder: Path, key: SigningKey) -> None:
     async with a_peer() as peer, opened(folder) as log:
         await log(call_of(peer), succeed)
         while not verify(folder, key.verifier).signed:
             await trio.lowlevel.checkpoint()
 
 
-def test_the_tree_is_that_of_rfc_6962() -> None:
-    """Known answers of the first implementation of Certificate Transparency."""
+def test_merkle_tree_roots_match_the_rfc_6962_test_vectors() -> None:
+    """The vectors come from the reference implementation of Certificate Transparency."""
     leaves = [
         "",
         "00",
@@ -210,7 +209,7 @@ CHANGES: dict[str, Callable[[list[bytes]], list[bytes]]] = {
 
 
 @pytest.mark.parametrize("change", CHANGES.values(), ids=CHANGES)
-async def test_every_change_is_found(
+async def test_any_modification_of_the_log_fails_verification_and_reopening(
     change: Callable[[list[bytes]], list[bytes]], folder: Path, key: SigningKey
 ) -> None:
     await write(folder, 8)
@@ -223,7 +222,7 @@ async def test_every_change_is_found(
             pass
 
 
-async def test_the_changed_part_is_named(
+async def test_verification_names_the_range_of_lines_that_was_changed(
     folder: Path, key: SigningKey, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     clock = iter(range(10**18, 10**19, 10**9 // 4))
@@ -238,7 +237,7 @@ async def test_the_changed_part_is_named(
         verify(folder, key.verifier)
 
 
-async def test_a_log_without_its_checkpoint_is_not_signed_again(
+async def test_a_log_without_its_checkpoint_fails_verification_and_reopening(
     folder: Path, key: SigningKey
 ) -> None:
     await write(folder, 2)
@@ -252,7 +251,7 @@ async def test_a_log_without_its_checkpoint_is_not_signed_again(
 
 @pytest.mark.slow
 @pytest.mark.tools
-async def test_go_finds_the_same(folder: Path, key: SigningKey) -> None:
+async def test_gos_sumdb_library_verifies_the_log_and_detects_changes(folder: Path, key: SigningKey) -> None:
     program = built("sumdb") / "sumdb"
     await write(folder, 100)
     path = folder / "000001.jsonl"
@@ -275,7 +274,7 @@ async def test_go_finds_the_same(folder: Path, key: SigningKey) -> None:
     assert check(key) == "of 100 lines 99 are there\n"
 
 
-async def test_a_log_that_was_put_back_is_found_by_a_kept_checkpoint(
+async def test_a_rolled_back_log_is_detected_with_an_externally_kept_checkpoint(
     folder: Path, key: SigningKey
 ) -> None:
     await write(folder, 5)
@@ -291,7 +290,7 @@ async def test_a_log_that_was_put_back_is_found_by_a_kept_checkpoint(
 
 
 @pytest.mark.slow
-async def test_a_log_of_many_files(folder: Path, key: SigningKey) -> None:
+async def test_a_rotated_log_verifies_unless_a_middle_file_is_missing_or_misplaced(folder: Path, key: SigningKey) -> None:
     async with (
         a_peer() as peer,
         opened(folder, file_bytes_max=2_000) as log,
@@ -300,13 +299,13 @@ async def test_a_log_of_many_files(folder: Path, key: SigningKey) -> None:
         for _ in range(100):
             nursery.start_soon(log, call_of(peer), succeed)
             await log.save()
-        assert open_count(folder) <= 3  # the folder, a file and the one before
+        assert open_count(folder) <= 3  # The folder, the current file and the previous one.
     assert [line["sequence"] for line in lines_of(folder)] == list(range(1, 101))
     paths = files_of(folder)
     assert len(paths) > 5
     assert run("verify", folder, "--key", key.verifier).startswith("unchanged: 100 lines, ")
     assert verify(paths[2], key.verifier).signed == len(paths[2].read_bytes().splitlines())
-    paths[0].unlink()  # old files may go
+    paths[0].unlink()  # The oldest files may be deleted.
     assert verify(folder, key.verifier).signed < 100
     for suffix in ("jsonl", "checkpoint"):
         paths[2].with_suffix(f".{suffix}").replace(paths[4].with_suffix(f".{suffix}"))
@@ -316,8 +315,8 @@ async def test_a_log_of_many_files(folder: Path, key: SigningKey) -> None:
         verify(paths[4], key.verifier)
 
 
-async def test_a_killed_edge_loses_nothing(folder: Path, key: SigningKey) -> None:
-    """What is in the files while it runs is what a killed one leaves."""
+async def test_a_log_left_by_a_killed_edge_is_recovered_and_continued(folder: Path, key: SigningKey) -> None:
+    """A copy of the folder taken while the log is open is what a killed process would leave."""
     async with a_peer() as peer:
         async with opened(folder, file_bytes_max=2_000) as log:
             for number in range(12):
@@ -325,23 +324,23 @@ async def test_a_killed_edge_loses_nothing(folder: Path, key: SigningKey) -> Non
                 if number == 5:
                     await log.save()
                     early = shutil.copy(folder / "000001.checkpoint", folder.parent)
-            await log.save()  # begins another file
+            await log.save()  # Rotates to a new file.
             await log(call_of(peer), succeed)
             left = shutil.copytree(folder, folder.parent / "left")
-        shutil.copy(early, left)  # as if killed before the end of the first file was signed
+        shutil.copy(early, left)  # As if killed before the first file's end was signed.
         with (left / "000002.jsonl").open("a") as file:
-            file.write('{"time":"2026-')  # as a power failure may leave it
+            file.write('{"time":"2026-')  # A partial line, as after a power failure.
         async with opened(left) as log:
             await log(call_of(peer), succeed)
     found = lines_of(left)
     assert [line["sequence"] for line in found] == list(range(1, 15))
     assert found[-1]["lost"] == 1
-    said = run("verify", left, "--key", key.verifier)
-    assert said.startswith("unchanged: 14 lines, ")
-    assert said.endswith("; without a line, because it could not be written: 1 call")
+    output = run("verify", left, "--key", key.verifier)
+    assert output.startswith("unchanged: 14 lines, ")
+    assert output.endswith("; without a line, because it could not be written: 1 call")
 
 
-async def test_two_edges_do_not_write_one_log(folder: Path) -> None:
+async def test_a_second_writer_of_an_audit_log_is_refused(folder: Path) -> None:
     async with opened(folder):
         with pytest.raises(zt.ConfigurationError, match="another process writes the audit log"):
             async with opened(folder):
@@ -359,7 +358,7 @@ async def refusal(log: AuditLog, call: Call, proceed: Proceed) -> zt.Rejected | 
 
 
 @pytest.mark.parametrize("more_bytes", [0, 1, 100, 300])
-async def test_a_full_disk_refuses_calls(more_bytes: int, folder: Path, key: SigningKey) -> None:
+async def test_calls_are_refused_while_the_audit_disk_is_full(more_bytes: int, folder: Path, key: SigningKey) -> None:
     done = 0
 
     async def count(call: Call) -> bytes:
@@ -384,7 +383,7 @@ async def test_a_full_disk_refuses_calls(more_bytes: int, folder: Path, key: Sig
     assert verify(folder, key.verifier).signed == done
 
 
-async def test_calls_go_on_without_a_log_and_their_number_is_known(
+async def test_on_failure_continue_serves_calls_and_counts_the_lost_lines(
     folder: Path,
     key: SigningKey,
     monkeypatch: pytest.MonkeyPatch,
@@ -409,7 +408,7 @@ async def test_calls_go_on_without_a_log_and_their_number_is_known(
     assert f"is written again; {found[-1]['lost']} lines are lost" in last.getMessage()
 
 
-async def test_lines_that_cannot_be_signed_refuse_calls_too(folder: Path, key: SigningKey) -> None:
+async def test_calls_are_refused_while_a_checkpoint_cannot_be_written(folder: Path, key: SigningKey) -> None:
     async with a_peer() as peer, opened(folder) as log:
         (folder / "000001.new").mkdir()
         await log(call_of(peer), succeed)
@@ -422,7 +421,7 @@ async def test_lines_that_cannot_be_signed_refuse_calls_too(folder: Path, key: S
     assert verify(folder, key.verifier).signed == 2
 
 
-async def test_a_next_file_that_cannot_begin_leaves_nothing_open(folder: Path) -> None:
+async def test_a_failed_log_rotation_refuses_calls_and_leaks_no_descriptor(folder: Path) -> None:
     async with a_peer() as peer, opened(folder, file_bytes_max=1) as log:
         (folder / "000002.jsonl").write_text("from elsewhere\n")
         await log(call_of(peer), succeed)
@@ -436,7 +435,7 @@ async def test_a_next_file_that_cannot_begin_leaves_nothing_open(folder: Path) -
     assert [line["sequence"] for line in lines_of(folder)] == [1, 2]
 
 
-async def test_a_deleted_log_is_noticed(folder: Path, caplog: pytest.LogCaptureFixture) -> None:
+async def test_deleting_the_open_log_file_refuses_further_calls(folder: Path, caplog: pytest.LogCaptureFixture) -> None:
     async with a_peer() as peer, opened(folder) as log:
         (folder / "000001.jsonl").unlink()
         await log(call_of(peer), succeed)
@@ -446,7 +445,7 @@ async def test_a_deleted_log_is_noticed(folder: Path, caplog: pytest.LogCaptureF
     assert "it was deleted while the edge wrote it: restart the edge" in caplog.text
 
 
-def test_a_key_is_made_once(tmp_path: Path) -> None:
+def test_audit_key_command_creates_a_key_once_and_then_reuses_it(tmp_path: Path) -> None:
     path = tmp_path / "audit.key"
     verifier = run("key", path, "--name", "edge-1")
     assert verifier.startswith("edge-1+")
@@ -458,7 +457,7 @@ def test_a_key_is_made_once(tmp_path: Path) -> None:
         run("key", tmp_path / "other", "--name", "edge 2")
 
 
-async def test_what_is_no_key_or_no_log_is_said(folder: Path, key: SigningKey) -> None:
+async def test_invalid_audit_keys_and_missing_logs_are_reported_with_a_remedy(folder: Path, key: SigningKey) -> None:
     other = SigningKey("edge-1", Ed25519PrivateKey.generate()).verifier
     await write(folder, 2)
     with pytest.raises(LogChanged, match="was changed, or signed with another key than edge-1"):

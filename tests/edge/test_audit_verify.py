@@ -26,7 +26,7 @@ def restore(folder, files):
 
 
 async def history(folder, count):
-    """Write a log of several files, and return its backups from that time."""
+    """Write a log of several files, and return a snapshot from before each call."""
     backups = []
     async with a_peer() as peer, opened(folder, file_bytes_max=700) as log:
         for _ in range(count):
@@ -74,7 +74,7 @@ def changed(rng, files, backups):
 
 
 @pytest.mark.parametrize("count", [9, 10], ids=["empty last file", "used last file"])
-def test_no_change_to_a_finished_log_verifies(folder, key, count):
+def test_random_modifications_of_a_closed_log_all_fail_verification(folder, key, count):
     backups = trio.run(history, folder, count) + trio.run(history, folder.parent / "twin", count)
     files = snapshot(folder)
     shutil.copy(max(folder.glob("*.checkpoint")), kept := folder.parent / "kept")
@@ -106,7 +106,7 @@ def test_a_line_added_after_a_shutdown_is_not_signed_at_the_next_start(folder):
         trio.run(write, folder, 2)
 
 
-def test_a_log_with_checkpoints_of_version_0_1_is_checked_and_continued(folder, key):
+def test_a_log_with_version_0_1_checkpoints_is_verified_and_continued(folder, key):
     def without_state(files):
         return {name: text.split("— edge-1/state".encode())[0] for name, text in files.items()}
 

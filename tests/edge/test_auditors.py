@@ -1,4 +1,4 @@
-"""What an auditor asks of the log: who created what, from where, by which rule, and why not."""
+"""The audit log's details: created entities, client addresses, rules and denial reasons."""
 
 import json
 import shutil
@@ -35,7 +35,7 @@ async def refuse(log, call, count):
             await log(call, deny)
 
 
-async def test_a_line_has_the_keys_and_ids_of_the_reply(upstream, folder):
+async def test_an_audit_line_has_the_keys_and_ids_from_the_reply(upstream, folder):
     deployed = zeebe.DeployResourceResponse(key=5)
     process = deployed.deployments.add().process
     process.bpmnProcessId, process.version, process.processDefinitionKey = "order", 2, 7
@@ -58,7 +58,7 @@ async def test_a_line_has_the_keys_and_ids_of_the_reply(upstream, folder):
     assert (message["result"], message["reply"]) == ("SUCCESS", "UNREADABLE")
 
 
-async def test_a_line_has_its_rule_or_the_reason_for_its_refusal(upstream, folder):
+async def test_an_audit_line_has_the_matching_rule_or_the_denial_reason(upstream, folder):
     rules = Rule(callers="a", calls="*"), Rule(callers="anonymous", calls="Topology", name="open")
     chosen = {"access": Access(rules), "authentication": Authentication([])}
     async with opened(folder) as log, edge(upstream.address, audit=log, **chosen) as (_, client):
@@ -81,7 +81,7 @@ async def test_a_line_has_its_rule_or_the_reason_for_its_refusal(upstream, folde
         (("10.0.0.1",), "192.0.2.66", None),
     ],
 )
-async def test_only_a_trusted_proxy_reports_the_address(upstream, folder, peers, header, audited):
+async def test_the_client_address_is_taken_only_from_a_trusted_proxy(upstream, folder, peers, header, audited):
     proxied = Authentication([], proxies=[Proxy(peers=peers, address_header="x-forwarded-for")])
     async with (
         opened(folder) as log,
@@ -93,21 +93,21 @@ async def test_only_a_trusted_proxy_reports_the_address(upstream, folder, peers,
     assert {dict(sent)["x-forwarded-for"] for _, sent in upstream.calls} == {audited or "127.0.0.1"}
 
 
-async def test_one_workers_log_does_not_pass_for_anothers(folder, key):
+async def test_one_workers_audit_log_does_not_verify_as_another_workers(folder, key):
     first, second = folder / "worker-1", folder / "worker-2"
     async with a_peer() as peer, AuditLog(first, folder.parent / "audit.key", worker=1) as log:
         await log(call_of(peer), succeed)
     shutil.copytree(first, second)
     assert "signed by worker 1" in run("verify", first, "--key", key.verifier)
-    for asked in ([second], [folder], [second / "000001.jsonl"], [first, "--worker=2"]):
+    for arguments in ([second], [folder], [second / "000001.jsonl"], [first, "--worker=2"]):
         with pytest.raises(LogChanged, match="of worker 1, not of worker 2"):
-            run("verify", *asked, "--key", key.verifier)
+            run("verify", *arguments, "--key", key.verifier)
     with pytest.raises(zt.ConfigurationError, match="not of worker 2"):
         async with AuditLog(second, folder.parent / "audit.key", worker=2):
             pass
 
 
-async def test_a_workers_log_without_its_number_continues(folder, key):
+async def test_a_log_written_without_a_worker_number_can_be_continued_with_one(folder, key):
     own, secret = folder / "worker-2", folder.parent / "audit.key"
     async with a_peer() as peer:
         async with AuditLog(own, secret, file_bytes_max=1) as log:
@@ -124,7 +124,7 @@ async def test_a_workers_log_without_its_number_continues(folder, key):
         assert (found.signed, found.worker) == (4, 2)
 
 
-async def test_a_flood_of_refused_calls_is_counted_and_hides_nobody(folder, key):
+async def test_a_flood_of_denied_calls_is_summarised_without_hiding_authenticated_callers(folder, key):
     async with a_peer() as peer, opened(folder) as log:
         for number in range(3_000):
             address = {"client_address": f"192.0.2.{number % 100}"}
@@ -145,14 +145,14 @@ async def test_a_flood_of_refused_calls_is_counted_and_hides_nobody(folder, key)
     )
 
 
-def test_a_source_has_its_own_budget_which_refills():
+def test_each_source_address_has_its_own_refilling_budget_for_denial_lines():
     refusals, size = _refusals.Refusals(), _refusals.SOURCE.burst_bytes // 2
     assert [refusals.admit("a", "", size, 0) for _ in range(3)] == [True, True, False]
     assert refusals.admit("b", "", size, 0)
     assert refusals.admit("a", "", size, size / _refusals.SOURCE.bytes_per_second)
 
 
-async def test_refused_calls_leave_the_last_space_to_allowed_ones(folder, monkeypatch):
+async def test_on_a_nearly_full_disk_denials_are_only_counted_and_allowed_calls_are_logged(folder, monkeypatch):
     class Nearly:
         f_blocks, f_bavail, f_frsize = 1_000, 99, 4_096
 
@@ -175,7 +175,7 @@ _VALUES = st.recursive(
 
 
 @given(_VALUES)
-def test_any_detail_is_one_line_of_json_in_ascii(value):
+def test_any_audit_detail_is_encoded_as_one_line_of_ascii_json(value):
     call = call_of(SimpleNamespace(address=None), resource="x" * 513 + "\ud800")
     body = audit_fields(call, "SUCCESS", "OK", 0, {"detail": value})
     assert body.decode("ascii").isprintable()

@@ -39,7 +39,7 @@ __all__ = ["idp", "shared_idp"]
 UNAUTHENTICATED, UNAVAILABLE = "UNAUTHENTICATED", "UNAVAILABLE"
 
 
-async def test_a_token_names_its_client(idp: IdentityProvider) -> None:
+async def test_a_valid_token_identifies_its_client(idp: IdentityProvider) -> None:
     async with edge(Authentication([tokens(idp)])) as dial:
         client = dial()
         for name in ("worker", "deployer"):
@@ -50,8 +50,8 @@ async def test_a_token_names_its_client(idp: IdentityProvider) -> None:
         assert await client.caller() == " anonymous none"
 
 
-async def test_bad_tokens_are_unauthenticated(idp: IdentityProvider) -> None:
-    """Every text says what is wrong, and none holds the token."""
+async def test_invalid_tokens_are_refused_as_unauthenticated(idp: IdentityProvider) -> None:
+    """Each error states the cause, and none contains the token."""
     good, own = idp.token(), ECKey.import_key(idp.keys[0])
     head, body, signature = good.split(".")
     unsigned = encoded(b'{"alg":"none","typ":"at+jwt"}')
@@ -82,13 +82,13 @@ async def test_bad_tokens_are_unauthenticated(idp: IdentityProvider) -> None:
             assert (code, expected in text) == (UNAUTHENTICATED, True), (expected, text)
             assert len(header) < 20 or header[7:] not in text
         assert await client.caller(f"Bearer {good}") == "worker client token"
-        # Time mends this one, and a client must not give up.
+        # This token becomes valid later, so the status must invite a retry.
         code, text = await client.refusal(forged(idp, own, nbf=now + 60))
         assert (code, "not valid yet" in text) == (UNAVAILABLE, True)
 
 
-async def test_types_and_names_are_a_choice(idp: IdentityProvider) -> None:
-    """Keycloak's tokens say JWT, and a person's have a name of their own."""
+async def test_token_type_and_name_claims_are_configurable(idp: IdentityProvider) -> None:
+    """Keycloak's tokens have the type JWT, and name a person in a separate claim."""
     key = ECKey.import_key(idp.keys[0])
     now = int(time.time())
     claims = {"iss": idp.issuer, "aud": ["account", AUDIENCE], "azp": "web", "exp": now + 60}
@@ -105,7 +105,7 @@ async def test_types_and_names_are_a_choice(idp: IdentityProvider) -> None:
         assert (code, "typ is 'jwt'" in text) == (UNAUTHENTICATED, True)
 
 
-async def test_two_providers_side_by_side(
+async def test_tokens_are_accepted_from_each_configured_issuer_and_no_other(
     idp: IdentityProvider, authority: Authority, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     other = IdentityProvider(tmp_path_factory.mktemp("other"), authority, idp.keys)
@@ -116,16 +116,16 @@ async def test_two_providers_side_by_side(
             for provider_ in (idp, other):
                 header = f"Bearer {provider_.token()}"
                 assert await dial().caller(header) == "worker client token"
-            # Even with the same keys, another issuer's tokens are not taken.
+            # Another issuer's tokens are refused even if it uses the same keys.
             assert (await dial_one().refusal(header))[0] == UNAUTHENTICATED
     finally:
         other.stop()
 
 
-async def test_keys_change_and_the_provider_goes_away(
+async def test_known_keys_keep_working_through_key_rotation_and_a_provider_outage(
     idp: IdentityProvider, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """What is known goes on; what may be new is UNAVAILABLE, so that no worker ends for good."""
+    """A key that may be new gets UNAVAILABLE, because workers exit on UNAUTHENTICATED."""
     monkeypatch.setattr(provider, "RETRY_SECONDS", math.inf)
     idp.restart(signing_key("old"))
     old, later = f"Bearer {idp.token('worker')}", f"Bearer {idp.token('deployer')}"
@@ -134,7 +134,7 @@ async def test_keys_change_and_the_provider_goes_away(
         assert await client.caller(old) == "worker client token"
         idp.restart(signing_key("new"), idp.keys[0])
         new = f"Bearer {idp.token('worker')}"
-        # The keys were just fetched: nobody asks again at once, and a client has to come again.
+        # The keys were just fetched and refetching is rate-limited, so the client must retry.
         assert (await client.refusal(new))[0] == UNAVAILABLE
         monkeypatch.setattr(provider, "RETRY_SECONDS", 0.0)
         assert await client.caller(new) == "worker client token"
@@ -148,7 +148,7 @@ async def test_keys_change_and_the_provider_goes_away(
         assert (await client.refusal(unknown))[0] == UNAUTHENTICATED
 
 
-async def test_a_withdrawn_key_ends(idp: IdentityProvider, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_tokens_of_a_withdrawn_signing_key_are_refused(idp: IdentityProvider, monkeypatch: pytest.MonkeyPatch) -> None:
     idp.restart(signing_key("stolen"))
     header = f"Bearer {idp.token()}"
     monkeypatch.setattr("ztransport.edge.tokens.KEYS_SECONDS", 0.0)
@@ -161,10 +161,9 @@ async def test_a_withdrawn_key_ends(idp: IdentityProvider, monkeypatch: pytest.M
         assert (code, "get a new token" in text) == (UNAUTHENTICATED, True)
 
 
-async def test_unknown_keys_do_not_flood_the_provider(
+async def test_unknown_key_ids_do_not_flood_the_provider_with_fetches(
     idp: IdentityProvider, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """However many tokens name keys that nobody has, the provider is asked once in a while."""
     monkeypatch.setattr(provider, "RETRY_SECONDS", math.inf)
     idp.restart(signing_key("first"))
     authentication = tokens(idp)
@@ -189,10 +188,9 @@ async def test_unknown_keys_do_not_flood_the_provider(
     idp.start()
 
 
-async def test_a_provider_that_never_answers(
+async def test_calls_waiting_for_a_silent_provider_time_out_and_can_be_cancelled(
     idp: IdentityProvider, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """A call that waits for it ends; so do all others that wait, and a caller may give up."""
     monkeypatch.setattr(provider, "FETCH_SECONDS", 0.3)
     header = f"Bearer {idp.token()}".encode()
     silent = await trio.open_tcp_listeners(0, host="127.0.0.1")
@@ -212,8 +210,8 @@ async def _is_unavailable(authenticator: Tokens, header: bytes) -> None:
         await authenticator.authenticate(Shown(header, None))
 
 
-async def test_a_stream_ends_with_its_token(idp: IdentityProvider) -> None:
-    """With UNAVAILABLE: clients open it again then, as they do not after UNAUTHENTICATED."""
+async def test_a_stream_ends_when_its_token_expires(idp: IdentityProvider) -> None:
+    """The status is UNAVAILABLE, after which clients reopen it, unlike UNAUTHENTICATED."""
     header = f"Bearer {idp.token()}"
     claims = json.loads(base64.urlsafe_b64decode(header.split(".")[1] + "=="))
     near_the_end = tokens(idp, leeway=0, clock=lambda: claims["exp"] - 0.3)
@@ -223,7 +221,7 @@ async def test_a_stream_ends_with_its_token(idp: IdentityProvider) -> None:
         assert (code, "open it again" in text) == (UNAVAILABLE, True)
 
 
-async def test_bound_tokens_and_certificates(idp: IdentityProvider, authority: Authority) -> None:
+async def test_certificates_identify_callers_and_a_bound_token_needs_its_certificate(idp: IdentityProvider, authority: Authority) -> None:
     own, other = (authority.issue([f"spiffe://a/{name}", "pay.example"]) for name in "xy")
     header = f"Bearer {idp.token('bound', leaf=own)}"
     async with edge(Authentication([tokens(idp), Certificates()]), authority) as dial:
@@ -235,12 +233,12 @@ async def test_bound_tokens_and_certificates(idp: IdentityProvider, authority: A
         host = dial(authority.issue(["pay.example", "b.example"]))
         assert await host.caller() == "pay.example client certificate"
         assert await dial(authority.issue(["10.0.0.1"])).caller() == " anonymous none"
-        # A bad token is not mended by a good certificate.
+        # A valid certificate does not excuse an invalid token.
         assert (await dial(own).refusal("Bearer nonsense"))[0] == UNAUTHENTICATED
 
 
-def written(leaf: Leaf) -> dict[str, str]:
-    """A certificate as nginx, RFC 9440 and Envoy write it."""
+def certificate_headers(leaf: Leaf) -> dict[str, str]:
+    """Encode a client certificate in the header formats of nginx, RFC 9440 and Envoy."""
     pem = leaf.chain_pem.partition(b"-----END CERTIFICATE-----\n")
     text = quote(pem[0] + pem[1], safe="")
     der = b"".join(pem[0].splitlines()[1:]).decode()
@@ -248,7 +246,7 @@ def written(leaf: Leaf) -> dict[str, str]:
     return {"nginx": text, "rfc9440": f":{der}:", "envoy": envoy}
 
 
-async def test_a_trusted_proxy_speaks_for_its_clients(
+async def test_identity_headers_are_accepted_only_from_a_trusted_proxy(
     idp: IdentityProvider, authority: Authority
 ) -> None:
     client = authority.issue(["spiffe://a/x"])
@@ -259,16 +257,16 @@ async def test_a_trusted_proxy_speaks_for_its_clients(
     )
     own = authority.issue(["proxy.example"])
     async with edge(Authentication(chain, proxies=[by_name]), authority) as dial:
-        trusted, stranger = dial(own), dial(authority.issue(["stranger.example"]))
+        trusted, untrusted = dial(own), dial(authority.issue(["untrusted.example"]))
         assert await trusted.caller(x_identity="ada", tenant="a") == "ada client token tenant"
         assert await trusted.caller() == " anonymous none"
-        for text in written(client).values():
+        for text in certificate_headers(client).values():
             assert await trusted.caller(x_client_cert=text) == "spiffe://a/x client certificate"
             assert await trusted.caller(header, x_client_cert=text) == "bound client token"
-            assert (await stranger.refusal(header, x_client_cert=text))[0] == UNAUTHENTICATED
+            assert (await untrusted.refusal(header, x_client_cert=text))[0] == UNAUTHENTICATED
         assert (await trusted.refusal(header))[0] == UNAUTHENTICATED
-        named = await stranger.caller(x_identity="ada", x_client_cert=text)
-        assert named == "stranger.example client certificate"
+        named = await untrusted.caller(x_identity="ada", x_client_cert=text)
+        assert named == "untrusted.example client certificate"
         for wrong in ({"x_identity": "eve,ada"}, {"x_client_cert": "nonsense"}):
             code, text = await trusted.refusal(**wrong)
             assert (code, "the proxy sent" in text) == (UNAVAILABLE, True)
@@ -282,25 +280,25 @@ async def test_a_trusted_proxy_speaks_for_its_clients(
         (("10.0.0.0/8", "::1", "unix"), " anonymous none"),
     ],
 )
-async def test_a_proxy_is_known_by_its_address(peers: tuple[str, ...], expected: str) -> None:
+async def test_a_proxy_can_be_trusted_by_ip_address_or_network(peers: tuple[str, ...], expected: str) -> None:
     proxy = Proxy(peers=peers, identity_header="x-identity", proof="password")
     async with edge(Authentication([], proxies=[proxy])) as dial:
         assert await dial().caller(x_identity="ada") == expected
 
 
-async def test_a_proxy_on_the_same_machine(tmp_path_factory: pytest.TempPathFactory) -> None:
+async def test_a_proxy_can_be_trusted_by_unix_socket(tmp_path_factory: pytest.TempPathFactory) -> None:
     address = f"unix:{tmp_path_factory.mktemp('s')}/edge"
     proxy = Proxy(peers=("unix",), identity_header="x-identity")
     async with edge(Authentication([], proxies=[proxy]), address=address) as dial:
         assert await dial().caller(x_identity="ada") == "ada client token"
 
 
-async def test_the_start_says_what_is_wrong(
+async def test_startup_check_rejects_misconfiguration_and_warns_of_transient_problems(
     idp: IdentityProvider,
     tmp_path_factory: pytest.TempPathFactory,
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    """A mistake ends the start with one line; what may pass by itself is one warning."""
+    """Errors and warnings are one line each."""
     empty = tmp_path_factory.mktemp("trust") / "empty.pem"
     empty.touch()
     port = idp.port
@@ -351,7 +349,7 @@ async def test_the_start_says_what_is_wrong(
         partial(Proxy, peers=("10.0.0.1",), identity_header="X-Identity"),
     ],
 )
-def test_what_can_never_be_safe_is_refused(make: partial[object]) -> None:
+def test_unsafe_token_and_proxy_settings_are_rejected(make: partial[object]) -> None:
     with pytest.raises(zt.ConfigurationError):
         make()
 
@@ -367,10 +365,10 @@ ISSUER = "https://login.example"
 
 @settings(max_examples=300, deadline=None)
 @given(header=JSON, claims=JSON, good=st.booleans(), raw=st.binary(max_size=20))
-def test_no_header_breaks_the_reader(
+def test_no_malformed_authorization_header_crashes_token_parsing(
     header: object, claims: object, good: bool, raw: bytes
 ) -> None:
-    """Whatever a client sends, it is refused or not known, and never a bug."""
+    """Any input is rejected or left to another authenticator; nothing else is raised."""
     if good and isinstance(header, dict) and isinstance(claims, dict):
         header |= {"alg": "ES256", "typ": "at+jwt"}
         claims = {"iss": ISSUER, "aud": "a", "exp": time.time() + 60, **claims}

@@ -1,4 +1,4 @@
-"""Physical tenants, assigned tenants, leases and jobs of unknown type."""
+"""Features of recent Zeebe versions: physical tenants, assigned tenants and job leases."""
 
 import grpc
 import pytest
@@ -34,15 +34,15 @@ def selecting(*names):
     return {"metadata": [(zeebe.PHYSICAL_TENANT, name) for name in names]}
 
 
-async def test_a_confined_caller_needs_a_grant_for_a_physical_tenant(upstream, folder):
+async def test_a_tenant_restricted_caller_needs_a_grant_for_a_physical_tenant(upstream, folder):
     granted = Rule(callers="worker", calls="*", tenants="shop", physical_tenants="eu-*")
-    asked = "CreateProcessInstance", zeebe.CreateProcessInstanceRequest(tenantId="shop")
+    arguments = "CreateProcessInstance", zeebe.CreateProcessInstanceRequest(tenantId="shop")
     async with opened(folder) as log, guarded(upstream, SHOP, granted, audit=log) as (_, client):
         for name in ("default", "eu-1"):
-            await in_thread(lambda name=name: client.ask(*asked, **selecting(name)))
-        code, text = await in_thread(lambda: client.refused(*asked, **selecting("bank")))
+            await in_thread(lambda name=name: client.ask(*arguments, **selecting(name)))
+        code, text = await in_thread(lambda: client.refused(*arguments, **selecting("bank")))
         assert (code, "physical tenant 'bank'" in text) == (Code.PERMISSION_DENIED, True)
-        code, _ = await in_thread(lambda: client.refused(*asked, **selecting("eu-1", "bank")))
+        code, _ = await in_thread(lambda: client.refused(*arguments, **selecting("eu-1", "bank")))
         assert code == Code.INVALID_ARGUMENT
     assert [dict(sent)[zeebe.PHYSICAL_TENANT] for _, sent in upstream.calls] == ["default", "eu-1"]
     ends = [line for line in lines_of(folder) if line["status"]][:3]
@@ -50,7 +50,7 @@ async def test_a_confined_caller_needs_a_grant_for_a_physical_tenant(upstream, f
     assert found == [("default", 1), ("eu-1", 2), ("bank", None)]
 
 
-def test_a_rule_without_tenants_opens_no_physical_tenant_to_a_confined_caller():
+def test_a_rule_without_tenants_grants_no_physical_tenant_to_a_restricted_caller():
     cancel = Rule(callers="worker", calls="CancelProcessInstance")
     assert Access([cancel]).allows(WORKER, CANCEL, physical_tenant="bank")
     assert Access([cancel, SHOP]).allows(WORKER, CANCEL)
@@ -59,22 +59,22 @@ def test_a_rule_without_tenants_opens_no_physical_tenant_to_a_confined_caller():
     assert Access([everything, SHOP]).allows(WORKER, CANCEL, physical_tenant="bank")
 
 
-def test_a_rule_for_a_physical_tenant_does_not_open_the_default_one():
+def test_a_rule_for_a_physical_tenant_does_not_grant_the_default_one():
     access = Access([Rule(callers="worker", calls="*", physical_tenants="bank")])
     assert access.allows(WORKER, CREATE, physical_tenant="bank")
     assert not access.allows(WORKER, CREATE)
 
 
-def test_the_check_command_knows_physical_tenants_and_unknown_jobs(tmp_path):
+def test_access_check_command_supports_physical_tenants_and_unknown_jobs(tmp_path):
     (rules := tmp_path / "rules").write_text(
         '[[allow]]\ncallers = "a"\ncalls = "*"\ntenants = "t"\nunknown_jobs = true\nname = "jobs"'
     )
-    asked = "access", "check", rules, "a", "FailJob", "--tenant", "t"
-    assert run(*asked).exit_code == 0
-    assert run(*asked, "--physical-tenant", "bank").exit_code == 1
+    arguments = "access", "check", rules, "a", "FailJob", "--tenant", "t"
+    assert run(*arguments).exit_code == 0
+    assert run(*arguments, "--physical-tenant", "bank").exit_code == 1
 
 
-async def test_a_rule_denies_known_jobs_of_other_types_and_allows_unknown_ones(upstream, caplog):
+async def test_unknown_jobs_rule_allows_unknown_jobs_but_not_known_jobs_of_other_types(upstream, caplog):
     rules = (
         Rule(callers="worker", calls="ActivateJobs"),
         Rule(callers="worker", calls="*", resources="pay", unknown_jobs=True),
@@ -87,8 +87,8 @@ async def test_a_rule_denies_known_jobs_of_other_types_and_allows_unknown_ones(u
         for number in (1, 3):
             await in_thread(client.ask, "CompleteJob", complete(jobKey=number))
         for more in ({}, selecting("made-up")):
-            asked = "CompleteJob", complete(jobKey=2)
-            code, _ = await in_thread(lambda: client.refused(*asked, **more))  # noqa: B023
+            arguments = "CompleteJob", complete(jobKey=2)
+            code, _ = await in_thread(lambda: client.refused(*arguments, **more))  # noqa: B023
             assert code == Code.PERMISSION_DENIED
         by_key = zeebe.CreateProcessInstanceRequest(processDefinitionKey=7)
         code, _ = await in_thread(client.refused, "CreateProcessInstance", by_key)
@@ -96,12 +96,12 @@ async def test_a_rule_denies_known_jobs_of_other_types_and_allows_unknown_ones(u
     assert "unknown type" not in caplog.text
 
 
-def test_unknown_jobs_is_a_switch():
+def test_unknown_jobs_must_be_a_boolean():
     with pytest.raises(zt.ConfigurationError, match="unknown_jobs"):
         Rule(callers="a", calls="*", unknown_jobs="false")
 
 
-def test_physical_tenants_may_use_the_same_key():
+def test_job_keys_are_tracked_separately_per_physical_tenant():
     known = KnownJobs()
     known.learn(1, "pay")
     known.learn(1, "ship", physical_tenant="bank")
@@ -120,7 +120,7 @@ def test_physical_tenants_may_use_the_same_key():
     ],
 )
 @pytest.mark.parametrize("name", ["ActivateJobs", "StreamActivatedJobs"])
-async def test_assigned_tenants_are_those_of_the_rules(upstream, name, tenants, named, sent):
+async def test_the_assigned_tenant_filter_is_replaced_by_the_tenants_of_the_rules(upstream, name, tenants, named, sent):
     kind, seen = getattr(zeebe, f"{name}Request"), []
     upstream.methods[name] = lambda requests, _: iter([seen.extend(requests) or b""])
     request = kind(type="pay", tenantFilter=1, tenantIds=named)
@@ -130,7 +130,7 @@ async def test_assigned_tenants_are_those_of_the_rules(upstream, name, tenants, 
     assert found == ([sent] if sent else [])
 
 
-async def test_conditions_are_evaluated_in_the_callers_tenant(upstream):
+async def test_evaluate_conditional_is_restricted_to_the_callers_tenants(upstream):
     request = zeebe.class_of("EvaluateConditionalRequest")
     async with guarded(upstream, SHOP) as (_, client):
         await in_thread(client.ask, "EvaluateConditional", request(tenantId="shop"))
@@ -138,7 +138,7 @@ async def test_conditions_are_evaluated_in_the_callers_tenant(upstream):
     assert code == Code.PERMISSION_DENIED
 
 
-async def test_a_returned_job_has_its_lease(upstream):
+async def test_a_job_returned_to_the_upstream_carries_its_lease_token(upstream):
     failed = []
     upstream.methods["FailJob"] = lambda requests, _: iter([failed.extend(requests) or b""])
     job = zeebe.ActivatedJob(key=1, tenantId="bank", jobLeaseToken="lease")
@@ -150,7 +150,7 @@ async def test_a_returned_job_has_its_lease(upstream):
     assert failed[0].endswith(b"\x32\x05lease")  # field 6
 
 
-def test_a_decision_reads_only_the_callers_rules(monkeypatch):
+def test_an_access_decision_evaluates_only_the_callers_rules(monkeypatch):
     rules = [Rule(callers=(f"app-{n}", f"team-{n}-*"), calls="*") for n in range(1_000)]
     rules += [Rule(callers="*", groups=f"group-{n}", calls="*") for n in range(1_000)]
     access, read, is_for = Access(rules), [], Rule._is_for
@@ -162,7 +162,7 @@ def test_a_decision_reads_only_the_callers_rules(monkeypatch):
 
 
 @pytest.mark.parametrize("method", [b"GET", b"POST"])
-async def test_a_rest_client_is_told_how_to_switch(upstream, method):
+async def test_a_rest_client_gets_instructions_for_switching_to_grpc(upstream, method):
     fields = {b":method": method, b":scheme": b"http", b":path": b"/v2/topology"}
     block = b"".join(h2.literal(*field) for field in fields.items())
     request = h2.PREFACE + h2.frame(h2.SETTINGS, 0, 0)

@@ -1,4 +1,4 @@
-"""The edge: calls of Zeebe's clients, workers that wait, and brokers that come and go."""
+"""The edge in front of brokers: Zeebe client calls, job long polling and broker outages."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ async def test_a_process_runs_from_its_deployment_to_its_last_job() -> None:
         assert broker.active == {}
 
 
-async def test_polls_end_when_their_time_is_over() -> None:
+async def test_a_long_poll_returns_no_jobs_when_its_timeout_expires() -> None:
     async with cluster() as (_, __, client):
         assert await in_thread(jobs_of, client.polling(-1)) == []
         assert await in_thread(jobs_of, client.polling(1)) == []
@@ -53,7 +53,7 @@ async def test_polls_end_when_their_time_is_over() -> None:
         assert code is Code.INVALID_ARGUMENT
 
 
-async def test_each_of_many_jobs_goes_to_one_of_many_workers() -> None:
+async def test_each_job_is_delivered_to_exactly_one_worker() -> None:
     async with cluster() as (_, __, client):
 
         def work() -> None:
@@ -72,7 +72,7 @@ async def test_each_of_many_jobs_goes_to_one_of_many_workers() -> None:
         await in_thread(work)
 
 
-async def test_thousands_of_waiting_workers_stop_nobody() -> None:
+async def test_thousands_of_waiting_workers_do_not_block_other_calls() -> None:
     async with cluster() as (_, __, client):
 
         def work() -> None:
@@ -87,57 +87,60 @@ async def test_thousands_of_waiting_workers_stop_nobody() -> None:
         await in_thread(work)
 
 
-async def test_a_job_on_its_way_to_a_worker_that_went_goes_to_the_next() -> None:
+async def test_a_job_activated_for_a_disconnected_worker_goes_to_the_next_worker() -> None:
     async with roles.broker() as node:
         jobs = JobBroker(node.node)
-        asked, answered = trio.Event(), trio.Event()
+        requested, released = trio.Event(), trio.Event()
 
         async def activate(message: zt.Message) -> bytes:
-            answer: bytes = jobs.ActivateJobs(message)
-            if zeebe.ActivateJobsResponse.FromString(answer).jobs and not asked.is_set():
-                asked.set()
-                await answered.wait()
-            return answer
+            response: bytes = jobs.ActivateJobs(message)
+            if zeebe.ActivateJobsResponse.FromString(response).jobs and not requested.is_set():
+                requested.set()
+                await released.wait()
+            return response
 
         node.node.handle(f"{zeebe.SERVICE}/ActivateJobs", activate)
         async with edge(node.node.address) as (_, client):
             jobs.offer(zeebe.ActivatedJob(key=(1 << 51) + 1, type="pay", retries=3), 0)
             gone = client.polling(30_000)
-            await asked.wait()
+            await requested.wait()
             gone.cancel()
             with pytest.raises(grpc.RpcError):
                 await in_thread(jobs_of, gone)
-            answered.set()
+            released.set()
             [job] = await in_thread(jobs_of, client.polling(10_000))
             assert (job.key, job.retries) == ((1 << 51) + 1, 3)
 
 
 @asynccontextmanager
-async def half_frozen() -> AsyncIterator[tuple[list[trio.Event], list[Any], ZeebeClient]]:
-    """Two brokers of which the first does not answer: its calls, both of them, and a client."""
+async def brokers_with_one_frozen() -> AsyncIterator[tuple[list[trio.Event], list[Any], ZeebeClient]]:
+    """Run two brokers, the first of which never replies to ActivateJobs.
+
+    Yields an event for each request to the frozen broker, both brokers, and a client.
+    """
     async with roles.broker() as one, roles.broker(node_id="broker-2") as other:
-        brokers, asked = [JobBroker(one.node), JobBroker(other.node, 2)], [trio.Event()]
+        brokers, requested = [JobBroker(one.node), JobBroker(other.node, 2)], [trio.Event()]
         thawed = trio.Event()
 
         async def freeze(_: zt.Message) -> bytes:
-            asked[-1].set()
-            asked.append(trio.Event())
+            requested[-1].set()
+            requested.append(trio.Event())
             await thawed.wait()
             return b""
 
         one.node.handle(f"{zeebe.SERVICE}/ActivateJobs", freeze)
         async with edge(one.node.address, other.node.address, partitions=2) as (_, client):
-            yield asked, brokers, client
+            yield requested, brokers, client
             thawed.set()
 
 
-async def test_a_broker_that_does_not_answer_keeps_one_worker_waiting(
+async def test_an_unresponsive_broker_delays_only_one_waiting_worker(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(jobs_of_edge, "ASK_SECONDS", 60.0)
-    async with half_frozen() as (asked, brokers, client):
+    async with brokers_with_one_frozen() as (requested, brokers, client):
         stuck = client.polling(30_000)
-        await asked[0].wait()
+        await requested[0].wait()
         others = [client.polling(15_000) for _ in range(5)]
         for key in range(1, 6):
             for number, broker in enumerate(brokers, 1):
@@ -145,21 +148,21 @@ async def test_a_broker_that_does_not_answer_keeps_one_worker_waiting(
                 broker.offer(job, 0)
         for poll in others:
             assert len(await in_thread(jobs_of, poll)) == 1
-        assert len(asked) == 2, "others were sent to the broker that does not answer"
+        assert len(requested) == 2, "other polls went to the frozen broker"
         stuck.cancel()
 
 
-async def test_a_lone_worker_finds_the_broker_that_answers(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Also if it never waits for as long as a broker may take."""
+async def test_a_single_worker_gets_jobs_from_the_responsive_broker(monkeypatch: pytest.MonkeyPatch) -> None:
+    """This must hold even if each poll is shorter than the timeout for a broker's reply."""
     monkeypatch.setattr(jobs_of_edge, "ASK_SECONDS", 0.5)
-    async with half_frozen() as (_, brokers, client):
+    async with brokers_with_one_frozen() as (_, brokers, client):
         brokers[1].offer(zeebe.ActivatedJob(key=(2 << 51) + 1, type="pay", retries=3), 0)
         polls = [await in_thread(jobs_of, client.polling(200)) for _ in range(9)]
         assert sum(map(len, polls)) == 1
 
 
-async def test_a_message_that_is_published_again_meets_the_first_one() -> None:
-    """Its partition must not change, or a process starts twice. It may have no correlation key."""
+async def test_a_republished_message_reaches_the_same_partition_and_is_deduplicated() -> None:
+    """Otherwise a process could start twice. The correlation key may be empty."""
     async with roles.broker() as one, roles.broker(node_id="broker-2") as other:
         for number, broker in enumerate((one, other), 1):
             JobBroker(broker.node, number)
@@ -175,7 +178,7 @@ async def test_a_message_that_is_published_again_meets_the_first_one() -> None:
                     assert code is Code.ALREADY_EXISTS
 
 
-async def test_jobs_that_do_not_fit_into_one_answer_come_with_the_next() -> None:
+async def test_jobs_that_exceed_one_response_come_with_the_next_poll() -> None:
     async with cluster() as (broker, _, client):
         for key in range(1, 7):
             job = zeebe.ActivatedJob(key=(1 << 51) + key, type="pay", variables="x" * 900_000)
@@ -184,17 +187,17 @@ async def test_jobs_that_do_not_fit_into_one_answer_come_with_the_next() -> None
             assert len(await in_thread(jobs_of, client.polling(10_000, most=10))) == 3
 
 
-async def test_nonsense_from_a_broker_ends_the_call_and_not_the_edge() -> None:
+async def test_a_malformed_broker_reply_fails_only_its_call() -> None:
     async with roles.broker() as broker:
-        answer = zeebe.ActivateJobsResponse(jobs=[b"\xff"]).SerializeToString()
-        broker.node.handle(f"{zeebe.SERVICE}/ActivateJobs", lambda _: answer)
+        response = zeebe.ActivateJobsResponse(jobs=[b"\xff"]).SerializeToString()
+        broker.node.handle(f"{zeebe.SERVICE}/ActivateJobs", lambda _: response)
         async with edge(broker.node.address) as (_, client):
             for wait_ms in (10_000, -1):
                 assert await in_thread(failing, client.polling(wait_ms)) is Code.INTERNAL
             await in_thread(client.ask, "Topology")
 
 
-async def test_a_node_that_asks_for_jobs_without_a_stream_is_refused() -> None:
+async def test_job_activation_as_a_unary_zt1_request_is_refused() -> None:
     async with cluster() as (_, opened, __), roles.client(opened.node.address) as peer:
         for name in ("ActivateJobs", "StreamActivatedJobs"):
             with pytest.raises(zt.Rejected, match="answers on a stream") as raised:
@@ -202,8 +205,8 @@ async def test_a_node_that_asks_for_jobs_without_a_stream_is_refused() -> None:
             assert raised.value.code == Status.UNIMPLEMENTED
 
 
-async def test_brokers_hear_who_asks_for_jobs() -> None:
-    """A broker may have jobs for one caller and none for another, who waits for the same type."""
+async def test_job_requests_to_brokers_carry_the_callers_name() -> None:
+    """A broker may have jobs for one caller and none for another that polls the same type."""
 
     async def identify(call: Call, proceed: Proceed) -> bytes:
         call.caller = Caller(call.metadata["name"].decode(), "client", "token")
@@ -214,8 +217,8 @@ async def test_brokers_hear_who_asks_for_jobs() -> None:
         def activate(message: zt.Message) -> bytes:
             job = zeebe.ActivatedJob(key=(1 << 51) + 1, type="pay").SerializeToString()
             jobs = [job] if message.metadata["caller"] == b"ada" else []
-            answer: bytes = zeebe.ActivateJobsResponse(jobs=jobs).SerializeToString()
-            return answer
+            response: bytes = zeebe.ActivateJobsResponse(jobs=jobs).SerializeToString()
+            return response
 
         broker.node.handle(f"{zeebe.SERVICE}/ActivateJobs", activate)
         async with edge(broker.node.address, authentication=identify) as (_, client):
@@ -224,7 +227,7 @@ async def test_brokers_hear_who_asks_for_jobs() -> None:
             waiting.cancel()
 
 
-async def test_an_edge_that_stops_ends_polls_and_has_streams_opened_again() -> None:
+async def test_shutdown_ends_polls_with_ok_and_job_streams_with_unavailable() -> None:
     ended: dict[str, grpc.StatusCode] = {}
     begun = {"ActivateJobs": trio.Event(), "StreamActivatedJobs": trio.Event()}
 
@@ -236,7 +239,7 @@ async def test_an_edge_that_stops_ends_polls_and_has_streams_opened_again() -> N
         ended[name] = await in_thread(failing, call)
 
     async with trio.open_nursery() as nursery, cluster(interceptors=[note]) as (_, opened, __):
-        # That of `cluster` is closed with the edge, which would end the calls as well.
+        # A separate client: that of `cluster` closes with the edge, which would end the calls too.
         client = ZeebeClient(opened.node.address)
         nursery.start_soon(end, "poll", client.polling(30_000))
         nursery.start_soon(end, "stream", client.streaming())
@@ -246,11 +249,11 @@ async def test_an_edge_that_stops_ends_polls_and_has_streams_opened_again() -> N
     assert ended == {"poll": Code.OK, "stream": Code.UNAVAILABLE}
 
 
-async def test_a_broker_that_is_away_is_told_from_one_that_went_during_the_call() -> None:
+async def test_a_down_broker_gives_unavailable_and_one_lost_during_the_call_aborted() -> None:
     async with edge("127.0.0.1:9") as (_, client):
         code, text = await in_thread(client.refused, "CreateProcessInstance")
         assert code is Code.UNAVAILABLE, text
-        # With ABORTED, workers of pyzeebe would end for good.
+        # pyzeebe's workers would exit on ABORTED.
         assert await in_thread(failing, client.polling(-1)) is Code.UNAVAILABLE
     begun = trio.Event()
     async with trio.open_nursery() as nursery, trio.open_nursery() as serving:
@@ -273,8 +276,8 @@ async def test_a_broker_that_is_away_is_told_from_one_that_went_during_the_call(
         nursery.cancel_scope.cancel()
 
 
-async def test_workers_wait_for_a_broker_that_is_not_there_yet() -> None:
-    """Meanwhile they cost nothing: the edge asks for them again when the broker is there."""
+async def test_polls_wait_for_a_broker_that_starts_later() -> None:
+    """Waiting polls need no task each: the edge requests their jobs once the broker is up."""
     settings: dict[str, Any] = {"cluster": roles.CLUSTER, "node_id": "broker", "tls": None}
     async with open_broker(roles.LOOPBACK, **settings) as first:
         address = first.node.address or ""
@@ -292,9 +295,9 @@ async def test_workers_wait_for_a_broker_that_is_not_there_yet() -> None:
                 assert len(await in_thread(jobs_of, poll)) == 1
 
 
-async def test_a_poll_whose_time_is_over_asks_no_other_broker() -> None:
-    """News that came during each answer kept a poll asking for ever."""
-    asked = []
+async def test_an_expired_poll_queries_no_further_broker() -> None:
+    """A wake-up during each broker request must not keep the poll running forever."""
+    requested = []
     async with (
         roles.broker() as one,
         roles.broker(node_id="broker-2") as other,
@@ -302,7 +305,7 @@ async def test_a_poll_whose_time_is_over_asks_no_other_broker() -> None:
     ):
 
         def activate(message: zt.Message) -> bytes:
-            asked.append(message.subject)
+            requested.append(message.subject)
             for wait in opened._jobs._waits:
                 wait.cancel()
             return b""
@@ -310,29 +313,29 @@ async def test_a_poll_whose_time_is_over_asks_no_other_broker() -> None:
         for broker in (one, other):
             broker.node.handle(f"{zeebe.SERVICE}/ActivateJobs", activate)
         assert await in_thread(jobs_of, client.polling(15_000)) == []
-    assert len(asked) == 1
+    assert len(requested) == 1
 
 
-async def test_an_edge_ends_while_a_broker_does_not_answer(
+async def test_an_edge_shuts_down_cleanly_while_a_broker_is_unresponsive(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    asked = trio.Event()
+    requested = trio.Event()
 
     async def activate(_: zt.Message) -> None:
-        asked.set()
+        requested.set()
         await trio.sleep_forever()
 
     async with roles.broker(drain_timeout=0) as broker:
         broker.node.handle(f"{zeebe.SERVICE}/ActivateJobs", activate)
         async with edge(broker.node.address, drain_timeout=0) as (_, client):
             poll = client.polling(15_000)
-            await asked.wait()
+            await requested.wait()
         await in_thread(failing, poll)
         await trio.testing.wait_all_tasks_blocked()
     assert "Traceback" not in caplog.text
 
 
-async def test_interceptors_see_calls_in_order_and_may_answer() -> None:
+async def test_interceptors_run_in_order_and_may_reply_or_reject() -> None:
     seen: list[tuple[str, str, str]] = []
 
     async def first(call: Call, proceed: Proceed) -> bytes:
@@ -359,7 +362,7 @@ async def test_interceptors_see_calls_in_order_and_may_answer() -> None:
     ]
 
 
-async def test_other_services_are_passed_on_and_callers_cannot_be_forged() -> None:
+async def test_other_services_are_forwarded_without_a_forged_caller_header() -> None:
     async with roles.broker() as broker:
 
         def place(message: zt.Message) -> bytes:
@@ -369,18 +372,18 @@ async def test_other_services_are_passed_on_and_callers_cannot_be_forged() -> No
         broker.node.handle("shop.Orders/Place", place)
         async with edge(broker.node.address) as (_, client):
             headers = (("tenant", "a"), ("caller", "admin"))
-            answer = await in_thread(
+            response = await in_thread(
                 lambda: client.call("shop.Orders/Place", b"!", metadata=headers)
             )
-            assert answer == b"[('tenant', b'a')]!"
+            assert response == b"[('tenant', b'a')]!"
 
 
-async def test_the_topology_is_that_of_the_membership() -> None:
+async def test_topology_lists_only_brokers_that_are_cluster_members() -> None:
     async with roles.broker() as broker, edge(broker.node.address) as (opened, client):
 
         async def shown() -> list[int]:
-            answer = await in_thread(client.ask, "Topology")
-            return [found.nodeId for found in zeebe.TopologyResponse.FromString(answer).brokers]
+            response = await in_thread(client.ask, "Topology")
+            return [found.nodeId for found in zeebe.TopologyResponse.FromString(response).brokers]
 
         seeds = [broker.node.address]
         async with zt.open_cluster(opened.node, seeds=seeds, sealing="none") as membership:
@@ -392,7 +395,7 @@ async def test_the_topology_is_that_of_the_membership() -> None:
                 assert await shown() == [0]
             while len(membership.members) > 1:
                 await membership._changed()
-            # It is connected still, but no member any more.
+            # The broker is still connected, but is no longer a member.
             assert await shown() == []
             opened.membership = None
             assert await shown() == [0]

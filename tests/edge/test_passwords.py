@@ -28,12 +28,11 @@ def users(*arguments: str | Path, typed: str = "") -> Result:
     return CliRunner().invoke(cli.app, ["users", *map(str, arguments)], input=typed)
 
 
-def shown(name: str, password: str) -> Shown:
+def credentials(name: str, password: str) -> Shown:
     return Shown(basic(name, password).encode(), None)
 
 
-async def test_a_file_of_users(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Set, change and remove a user while the edge runs."""
+async def test_changes_to_the_users_file_apply_while_the_edge_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watched, "LOOK_SECONDS", 0.0)
     monkeypatch.setattr(watched, "WRITTEN_SECONDS", 0.0)
     file = tmp_path / "users"
@@ -53,7 +52,7 @@ async def test_a_file_of_users(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
             code, text = await client.refusal(basic(name, password))
             assert code == UNAUTHENTICATED
             texts.add(text)
-        assert len(texts) == 1, "the text tells which names exist"
+        assert len(texts) == 1, "the error reveals which names exist"
         for header in ("Basic !", "Basic YQ==", "Basic /w=="):
             assert "send base64" in (await client.refusal(header))[1]
         assert users("set", file, "ada", typed="second\n").exit_code == 0
@@ -64,10 +63,9 @@ async def test_a_file_of_users(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
         assert await client.caller(basic("bob", "other")) == "bob user password"
 
 
-async def test_a_broken_file(
+async def test_a_broken_users_file_fails_startup_but_later_keeps_the_loaded_users(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """At the start it is an error; later the edge goes on with what it knows, and says so once."""
     monkeypatch.setattr(watched, "LOOK_SECONDS", 0.0)
     monkeypatch.setattr(watched, "WRITTEN_SECONDS", 0.0)
     file = tmp_path / "users"
@@ -85,16 +83,16 @@ async def test_a_broken_file(
         Passwords(file)
     file.chmod(0o600)
     authenticator = Passwords(file)
-    assert await authenticator.authenticate(shown("ada", "pw"))
+    assert await authenticator.authenticate(credentials("ada", "pw"))
     file.unlink()
     for _ in range(3):
-        assert await authenticator.authenticate(shown("ada", "pw"))
+        assert await authenticator.authenticate(credentials("ada", "pw"))
     (line,) = caplog.messages
     assert "what it held before stays in force" in line
 
 
-async def test_equal_headers_cost_one_hash(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A client that begins with many calls at once is checked once or twice, not for each."""
+async def test_concurrent_calls_with_the_same_password_share_their_hash_check(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A client that starts with many calls causes at most CHECKS_MAX hashes, not one each."""
     file = tmp_path / "users"
     users("set", file, "ada", typed="pw\n")
     authenticator, count = Passwords(file), 0
@@ -108,7 +106,7 @@ async def test_equal_headers_cost_one_hash(tmp_path: Path, monkeypatch: pytest.M
     monkeypatch.setattr(authenticator, "_is_right", counted)
 
     async def call() -> None:
-        assert await authenticator.authenticate(shown("ada", "pw"))
+        assert await authenticator.authenticate(credentials("ada", "pw"))
 
     async with trio.open_nursery() as nursery:
         for _ in range(200):
@@ -116,7 +114,7 @@ async def test_equal_headers_cost_one_hash(tmp_path: Path, monkeypatch: pytest.M
     assert 1 <= count <= passwords.CHECKS_MAX
 
 
-async def test_a_flood_of_wrong_passwords_is_bounded(
+async def test_password_checks_beyond_the_queue_limit_are_refused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(passwords, "WAITING_MAX", 3)
@@ -126,7 +124,7 @@ async def test_a_flood_of_wrong_passwords_is_bounded(
 
     async def call(number: int) -> None:
         try:
-            outcomes.append(await authenticator.authenticate(shown("eve", f"guess {number}")))
+            outcomes.append(await authenticator.authenticate(credentials("eve", f"guess {number}")))
         except zt.Rejected as refusal:
             outcomes.append(refusal.code)
 
@@ -137,7 +135,7 @@ async def test_a_flood_of_wrong_passwords_is_bounded(
     assert outcomes.count(8) == 15
 
 
-async def test_who_guesses_passwords_keeps_nobody_else_out() -> None:
+async def test_password_guessing_on_one_connection_does_not_block_other_users() -> None:
     class Slow(Basic):
         accepts = "names and passwords"
 
@@ -148,7 +146,7 @@ async def test_who_guesses_passwords_keeps_nobody_else_out() -> None:
             return (name, 60.0) if password == "right" else None
 
         async def check(self) -> None:
-            """Nothing can be wrong here."""
+            """This authenticator has no configuration to check."""
 
     guessed = trio.Event()
     async with edge(Authentication([Slow()])) as dial:
@@ -164,7 +162,7 @@ async def test_who_guesses_passwords_keeps_nobody_else_out() -> None:
             future.cancel()
 
 
-def test_the_command_refuses_in_one_line(tmp_path: Path) -> None:
+def test_users_command_errors_are_one_line_with_exit_code_2(tmp_path: Path) -> None:
     file = tmp_path / "users"
     command = [*COMMAND, "users"]
     for arguments, typed, expected in (
@@ -183,7 +181,7 @@ def test_the_command_refuses_in_one_line(tmp_path: Path) -> None:
         assert done.stderr.count("\n") == 1
 
 
-def test_commands_at_the_same_time_lose_nothing(tmp_path: Path) -> None:
+def test_concurrent_users_commands_lose_no_update(tmp_path: Path) -> None:
     file, names = tmp_path / "users", [f"user{number}" for number in range(6)]
     command = [*COMMAND, "users", "set", str(file)]
     running = [
@@ -196,7 +194,7 @@ def test_commands_at_the_same_time_lose_nothing(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("scheme", ["ldap", "ldaps"])
-async def test_a_directory(
+async def test_ldap_bind_authenticates_users_and_survives_a_directory_outage(
     scheme: str, slapd: Slapd, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     url = f"{scheme}://localhost:{slapd.ports[scheme == 'ldaps']}"
@@ -234,8 +232,8 @@ async def test_a_directory(
         assert (await client.refusal(basic("ada", "another")))[0] == UNAUTHENTICATED
 
 
-async def test_a_file_before_a_directory(slapd: Slapd, tmp_path: Path) -> None:
-    """Programs have passwords in the file, people in the directory."""
+async def test_a_users_file_and_an_ldap_directory_can_be_combined(slapd: Slapd, tmp_path: Path) -> None:
+    """A typical setup: programs have passwords in the file, people in the directory."""
     file = tmp_path / "users"
     users("set", file, "worker", typed="own\n")
     url = f"ldaps://localhost:{slapd.ports[1]}"
@@ -250,7 +248,7 @@ async def test_a_file_before_a_directory(slapd: Slapd, tmp_path: Path) -> None:
     ("url", "user_dn"),
     [("https://a", "uid={name}"), ("ldaps://", "uid={name}"), ("ldaps://a", "uid=name")],
 )
-def test_a_directory_that_cannot_be_meant(url: str, user_dn: str) -> None:
+def test_an_invalid_ldap_url_or_user_dn_is_rejected(url: str, user_dn: str) -> None:
     with pytest.raises(zt.ConfigurationError, match="write"):
         Directory(url, user_dn)
 
@@ -261,20 +259,20 @@ def searching(slapd: Slapd, **choices: object) -> Directory:
 
 
 @pytest.mark.parametrize("account", [{}, {"bind_dn": None, "bind_password": None}])
-async def test_search_then_bind_finds_names_and_groups(slapd: Slapd, account: dict) -> None:
+async def test_ldap_search_then_bind_finds_names_and_groups(slapd: Slapd, account: dict) -> None:
     either = "(|(uid={name})(mail={name})(sn={name}))"
     found = searching(slapd, user_filter=either, name_attribute="uid", **account)
     await found.check()
     for login in ("GRACE", "g@example.org"):
-        caller = (await found.authenticate(shown(login, "e=mc²"))).caller
+        caller = (await found.authenticate(credentials(login, "e=mc²"))).caller
         assert (caller.name, caller.groups) == ("grace", {"ops"})
-    assert not (await found.authenticate(shown("ada", "pw"))).caller.groups
+    assert not (await found.authenticate(credentials("ada", "pw"))).caller.groups
     for login, password in ("grace", "pw"), ("ad*", "pw"), ("x)(uid=ada", "pw"), ("L", "pw"):
-        assert await found.authenticate(shown(login, password)) is None
+        assert await found.authenticate(credentials(login, password)) is None
 
 
 @pytest.mark.parametrize(
-    ("mistake", "said"),
+    ("mistake", "expected_text"),
     [
         ({"bind_password": "wrong"}, "check bind_password"),
         ({"user_base": f"ou=none,{DOMAIN}"}, "noSuchObject"),
@@ -282,6 +280,6 @@ async def test_search_then_bind_finds_names_and_groups(slapd: Slapd, account: di
         ({"user_filter": "(uid={name}"}, "check its base and filter"),
     ],
 )
-async def test_a_wrong_search_stops_the_start(slapd: Slapd, mistake: dict, said: str) -> None:
-    with pytest.raises(zt.ConfigurationError, match=said):
+async def test_an_invalid_ldap_search_fails_the_startup_check(slapd: Slapd, mistake: dict, expected_text: str) -> None:
+    with pytest.raises(zt.ConfigurationError, match=expected_text):
         await searching(slapd, **mistake).check()

@@ -25,7 +25,8 @@ PAGE = Path(__file__).parents[2] / "docs/guide/edge-providers.md"
 KEY = RSAKey.generate_key(2048, {"kid": "one"})
 ISSUER = "https://id.example"
 
-# The header typ, an access token's claims, what an ID token has instead, and the caller.
+# Per provider: the `typ` header, an access token's claims, the claims that differ in an ID token,
+# and the expected caller.
 SHAPES = {
     "Keycloak": (
         "JWT",
@@ -80,7 +81,7 @@ def publish(path, *keys):
     return f"file:{path}"
 
 
-def shown(claims, kind="at+jwt", key=KEY, **header):
+def bearer(claims, kind="at+jwt", key=KEY, **header):
     header = {"alg": "RS256", "kid": "one", **header} | ({"typ": kind} if kind else {})
     claims = {"iss": ISSUER, "exp": int(time.time()) + 60} | claims
     registry = jws.JWSRegistry(algorithms=[header["alg"]], strict_check_header=False)
@@ -89,7 +90,7 @@ def shown(claims, kind="at+jwt", key=KEY, **header):
 
 
 def recipe(name):
-    """The options of a recipe, as the command's parser hands them on."""
+    """Parse a documented recipe's options as the command line parser would."""
     block = re.search(
         rf"^## {name}\n.*?^```text\n(.*?)^```", PAGE.read_text(), re.MULTILINE | re.DOTALL
     )
@@ -105,19 +106,19 @@ def recipe(name):
 
 
 @pytest.mark.parametrize("name", SHAPES)
-async def test_a_recipe_accepts_access_tokens_and_no_id_tokens(name, jwks):
+async def test_each_provider_recipe_accepts_access_tokens_and_refuses_id_tokens(name, jwks):
     kind, claims, of_id_token, expected = SHAPES[name]
     settings = Settings(CALLERS, recipe(name) | {"jwks_url": jwks})
     authentication, _ = authentication_of(settings)
     await authentication.check()
     claims = claims | {"iss": settings["issuer"]}
-    caller = (await authentication._prove(shown(claims, kind))).caller
+    caller = (await authentication._prove(bearer(claims, kind))).caller
     assert {field: getattr(caller, field) for field in expected} == expected
     with pytest.raises(zt.Rejected, match="code 16"):
-        await authentication._prove(shown(claims | of_id_token, kind))
+        await authentication._prove(bearer(claims | of_id_token, kind))
 
 
-def test_the_options_have_the_librarys_defaults():
+def test_command_option_defaults_equal_the_librarys():
     expected = {
         "token_type": tokens.TYPES,
         "token_algorithm": tokens.ALGORITHMS,
@@ -144,37 +145,37 @@ def test_the_options_have_the_librarys_defaults():
         ("a", {"required_claims": {"token_use": ""}}),
     ],
 )
-def test_going_without_an_audience_is_explicit(audience, choices):
+def test_omitting_the_audience_check_must_be_explicit_and_unambiguous(audience, choices):
     with pytest.raises(zt.ConfigurationError):
         Tokens(ISSUER, audience, **choices)
 
 
-async def test_another_type_is_refused_with_the_option_that_allows_it(jwks):
+async def test_an_unexpected_token_type_error_names_the_option_that_allows_it(jwks):
     with pytest.raises(zt.Rejected, match="--token-type"):
-        await Tokens(ISSUER, "a", jwks_url=jwks).authenticate(shown({"aud": "a"}, "JWT"))
+        await Tokens(ISSUER, "a", jwks_url=jwks).authenticate(bearer({"aud": "a"}, "JWT"))
 
 
-async def test_keys_may_share_a_name_or_be_replaced_under_it(tmp_path, monkeypatch):
+async def test_signing_keys_may_share_a_key_id_or_be_replaced_under_it(tmp_path, monkeypatch):
     monkeypatch.setattr(provider, "RETRY_SECONDS", 0.0)
     second, third = (ECKey.generate_key("P-256", {"kid": "one"}) for _ in range(2))
     accepting = Tokens(ISSUER, ("a", "b"), jwks_url=publish(tmp_path / "jwks", KEY, second))
     claims = {"aud": "b", "sub": "ada"}
-    assert await accepting.authenticate(shown(claims, x5c=["A" * 2_000]))
-    assert await accepting.authenticate(shown(claims, key=second, alg="ES256"))
+    assert await accepting.authenticate(bearer(claims, x5c=["A" * 2_000]))
+    assert await accepting.authenticate(bearer(claims, key=second, alg="ES256"))
     publish(tmp_path / "jwks", third)
-    assert await accepting.authenticate(shown(claims, key=third, alg="ES256"))
+    assert await accepting.authenticate(bearer(claims, key=third, alg="ES256"))
     with pytest.raises(zt.Rejected, match="signature is wrong"):
-        await accepting.authenticate(shown(claims, key=second, alg="ES256"))
+        await accepting.authenticate(bearer(claims, key=second, alg="ES256"))
 
 
 @pytest.mark.filterwarnings("ignore:Key size")
-async def test_an_rsa_key_has_at_least_2048_bits(tmp_path, caplog):
+async def test_rsa_signing_keys_below_2048_bits_are_refused(tmp_path, caplog):
     weak = RSAKey.generate_key(2040, {"kid": "weak"})
     claims = {"aud": "a", "sub": "ada"}
     accepting = Tokens(ISSUER, "a", jwks_url=publish(tmp_path / "jwks", KEY, weak))
-    assert await accepting.authenticate(shown(claims))
+    assert await accepting.authenticate(bearer(claims))
     with pytest.raises(zt.Rejected, match="fewer than 2,048 bits") as raised:
-        await accepting.authenticate(shown(claims, key=weak, kid="weak"))
+        await accepting.authenticate(bearer(claims, key=weak, kid="weak"))
     assert raised.value.code == Status.UNAUTHENTICATED
     assert "the key 'weak' is refused" in caplog.text
     with pytest.raises(zt.ConfigurationError, match="fewer than 2,048 bits"):
@@ -192,14 +193,14 @@ async def test_an_rsa_key_has_at_least_2048_bits(tmp_path, caplog):
         ("9007199254740993", (1 << 53) + 1, 1 << 53),
     ],
 )
-async def test_tomls_values_match_their_claims(jwks, tmp_path, written, good, bad):
+async def test_toml_booleans_and_numbers_match_equal_claim_values(jwks, tmp_path, written, good, bad):
     options = {"issuer": ISSUER, "audience": "a", "jwks_url": jwks}
     options["required_claim"] = tomllib.loads(f"x = {written}")
     authentication, _ = authentication_of(Settings(CALLERS, options))
     claims = {"aud": "a", "sub": "ada", "groups": [good]}
-    caller = (await authentication._prove(shown(claims | {"x": good}))).caller
+    caller = (await authentication._prove(bearer(claims | {"x": good}))).caller
     with pytest.raises(zt.Rejected, match="its claim x lacks"):
-        await authentication._prove(shown(claims | {"x": bad}))
+        await authentication._prove(bearer(claims | {"x": bad}))
     (tmp_path / "rules").write_text(f'[[allow]]\ngroups = [{written}]\ncalls = "*/*"')
     assert Access(tmp_path / "rules").allows(caller, "a.B/C")
 

@@ -1,4 +1,4 @@
-"""Withdrawn rights reach open streams, guesses starve nobody, and actions have audit lines."""
+"""Revocation of open streams, limits on password guessing, and audit lines for jobs."""
 
 import json
 import math
@@ -59,12 +59,12 @@ def users(tmp_path):
 
 @asynccontextmanager
 async def fetching(header, **settings):
-    """A job stream whose first job the broker holds back until ``release`` is set."""
-    found = SimpleNamespace(asked=trio.Event(), release=trio.Event(), returned=[])
+    """Open a job stream whose first job the broker holds back until ``release`` is set."""
+    found = SimpleNamespace(requested=trio.Event(), release=trio.Event(), returned=[])
     jobs = [zeebe.ActivatedJob(key=JOB, type="pay", retries=3).SerializeToString()]
 
     async def activate(_):
-        found.asked.set()
+        found.requested.set()
         await found.release.wait()
         return zeebe.ActivateJobsResponse(jobs=[jobs.pop()] if jobs else []).SerializeToString()
 
@@ -80,13 +80,13 @@ async def fetching(header, **settings):
             request = zeebe.StreamActivatedJobsRequest(type="pay").SerializeToString()
             method = client.channel.unary_stream(f"/{STREAM}")
             found.stream = method(request, metadata=[("authorization", header)], timeout=20)
-            await found.asked.wait()
+            await found.requested.wait()
             yield found
 
 
 @asynccontextmanager
 async def revoking(header, status, **settings):
-    """What the block does must end a job stream that is open and idle."""
+    """Assert that the block's action ends an open, idle job stream with ``status``."""
     async with fetching(header, **settings) as worker:
         worker.release.set()
         await in_thread(next, worker.stream)
@@ -95,7 +95,7 @@ async def revoking(header, status, **settings):
 
 
 @pytest.mark.parametrize("text", ["", f"ada:{hashed('new')}"], ids=["removed", "changed"])
-async def test_a_users_stream_ends(users, text):
+async def test_removing_a_user_or_changing_the_password_ends_their_stream(users, text):
     login = Authentication([Passwords(users)])
     async with revoking(basic("ada", "own"), "UNAUTHENTICATED", authentication=login):
         users.write_text(text)
@@ -115,12 +115,12 @@ async def test_a_withdrawn_signing_key_ends_its_stream(idp, monkeypatch):
         idp.restart(signing_key("next"))
 
 
-async def test_the_last_key_can_be_withdrawn(idp, monkeypatch):
+async def test_an_empty_key_set_revokes_all_tokens(idp, monkeypatch):
     login = tokens(idp, jwks_url=f"{idp.issuer}/jwks")
     first, second = (Shown(f"Bearer {idp.token()}".encode(), None) for _ in range(2))
     assert await login.authenticate(first)
     monkeypatch.setattr(provider, "KEYS_SECONDS", 0.0)
-    # The real provider does not start without a key.
+    # The real provider cannot start without a key, so its response is replaced.
     monkeypatch.setattr(provider.Provider, "_get", lambda *_: {"keys": []})
     for shown in (second, first):
         with pytest.raises(zt.Rejected):
@@ -150,7 +150,7 @@ def ldap(slapd):
     return directory.Directory(url, f"uid={{name}},{DOMAIN}", trust=slapd.trust)
 
 
-async def test_people_of_a_directory_stay_apart_and_can_be_removed(slapd, monkeypatch):
+async def test_ldap_users_with_similar_names_stay_distinct_and_deletion_ends_a_stream(slapd, monkeypatch):
     monkeypatch.setattr(directory, "REMEMBERED_SECONDS", 0.0)
     admin = ldap3.Connection(f"ldap://127.0.0.1:{slapd.ports[0]}", DOMAIN, "admin", auto_bind=True)
     for name in ("weiss", "weiß"):
@@ -164,7 +164,7 @@ async def test_people_of_a_directory_stay_apart_and_can_be_removed(slapd, monkey
 
 
 @pytest.mark.parametrize("order", [1, -1])
-async def test_a_directory_cannot_take_over_a_name_of_the_file(slapd, users, order):
+async def test_an_ldap_user_cannot_take_over_a_name_from_the_users_file(slapd, users, order):
     login = Authentication([Passwords(users), ldap(slapd)][::order])
     async with edge_identities.edge(login) as dial:
         for name in ("ada", " ADA"):
@@ -172,7 +172,7 @@ async def test_a_directory_cannot_take_over_a_name_of_the_file(slapd, users, ord
         assert await dial().caller(basic("ada", "own")) == "ada user password"
 
 
-async def test_jobs_fetched_for_a_removed_user_go_back(users, folder, monkeypatch):
+async def test_jobs_fetched_for_a_removed_user_are_returned_to_the_broker(users, folder, monkeypatch):
     monkeypatch.setattr(revocation, "CHECK_SECONDS", math.inf)
     login = Authentication([Passwords(users)])
     async with (
@@ -185,7 +185,7 @@ async def test_jobs_fetched_for_a_removed_user_go_back(users, folder, monkeypatc
     assert [line["result"] for line in lines_of(folder)] == ["STARTED", "RETURNED", "DENIED"]
 
 
-async def test_jobs_have_their_line_and_other_users_may_change(users, folder):
+async def test_delivered_jobs_are_audited_and_removing_another_user_keeps_the_stream(users, folder):
     login = Authentication([Passwords(users)])
     async with (
         opened(folder) as log,
@@ -201,7 +201,7 @@ async def test_jobs_have_their_line_and_other_users_may_change(users, folder):
     assert lines_of(folder)[-1]["result"] == "CLOSED"
 
 
-async def test_no_job_is_delivered_while_the_log_is_full(folder):
+async def test_no_job_is_delivered_while_the_audit_disk_is_full(folder):
     async with opened(folder) as log, fetching("", audit=log) as worker:
         with full_disk(folder / "000001.jsonl", 0):
             worker.release.set()
@@ -209,7 +209,7 @@ async def test_no_job_is_delivered_while_the_log_is_full(folder):
         await roles.until(lambda: worker.returned == [(JOB, 3)])
 
 
-async def test_a_line_says_who_does_what_before_the_broker_has_the_call(idp, folder):
+async def test_the_started_audit_line_is_written_before_the_broker_gets_the_call(idp, folder):
     token = forged(idp, ECKey.import_key(idp.keys[0]), sub="ada")
     deployment = zeebe.DeployResourceRequest(tenantId="eu", resources=[{"name": "a.bpmn"}])
     login = Authentication([tokens(idp)])
@@ -228,7 +228,7 @@ async def test_a_line_says_who_does_what_before_the_broker_has_the_call(idp, fol
             assert json.loads(await in_thread(ask, name, request))[-1].items() >= expected.items()
 
 
-async def test_a_failed_login_names_only_known_users(users, folder):
+async def test_a_failed_login_is_audited_with_its_name_only_if_the_user_exists(users, folder):
     login = Authentication([Passwords(users)])
     async with opened(folder) as log, cluster(authentication=login, audit=log) as (_, _, client):
         for name in ("ada", "hunter2"):
@@ -252,7 +252,7 @@ def test_a_failed_reload_is_retried(users):
     assert ([file.look() for _ in range(3)], file.content) == ([False, True, False], "new")
 
 
-async def test_guesses_from_many_connections_starve_nobody(users, monkeypatch):
+async def test_password_guesses_from_many_connections_do_not_starve_valid_logins(users, monkeypatch):
     monkeypatch.setattr(attempts, "INTERVAL_SECONDS", 3600.0)
     login, checked = Passwords(users), []
     is_right = login._is_right
@@ -272,7 +272,7 @@ async def test_guesses_from_many_connections_starve_nobody(users, monkeypatch):
     assert len(checked) == attempts.BURST + 1 + 2
 
 
-async def test_job_types_are_forgotten_with_their_broker():
+async def test_cached_job_types_are_dropped_when_the_brokers_stream_ends():
     kind, streams = b"pay", []
 
     async def available(_):

@@ -1,4 +1,4 @@
-"""Rules against a reference model, and settings of the edge that could let the wrong caller in."""
+"""Access rules checked against a reference model, and validation of security settings."""
 
 import itertools
 import json
@@ -40,7 +40,7 @@ def model(rule, caller, method, resource):
     return who and what and fits(resource, resources) and fits(caller.source or "", sources)
 
 
-def a_rule(rng):
+def random_rule(rng):
     return {
         field: rng.choice([rng.choice(patterns), rng.sample(patterns, rng.randrange(4))])
         for field, patterns in PATTERNS.items()
@@ -54,15 +54,15 @@ def write(path, *rules):
     return path
 
 
-def test_rules_decide_as_the_model_does(tmp_path):
+def test_random_rules_decide_like_the_reference_model(tmp_path):
     granted = 0
     for seed in range(200):
         rng = random.Random(seed)
-        rules = [a_rule(rng) for _ in range(rng.randrange(5))]
+        rules = [random_rule(rng) for _ in range(rng.randrange(5))]
         access = Access(write(tmp_path / "r", *rules) if seed % 2 else [Rule(**r) for r in rules])
-        for asked in itertools.product([ANONYMOUS, *CALLERS], METHODS, ["", "a", "ab"]):
-            expected = any(model(rule, *asked) for rule in rules)
-            assert access.allows(*asked) == expected, (seed, rules, asked)
+        for query in itertools.product([ANONYMOUS, *CALLERS], METHODS, ["", "a", "ab"]):
+            expected = any(model(rule, *query) for rule in rules)
+            assert access.allows(*query) == expected, (seed, rules, query)
             granted += expected
     assert granted > 1_000
 
@@ -87,7 +87,7 @@ def test_rules_decide_as_the_model_does(tmp_path):
         partial(Proxy, peers=("127.0.0.1:80",), identity_header="x-identity"),
     ],
 )
-def test_a_setting_that_is_not_understood_is_refused(make):
+def test_an_invalid_access_or_authentication_setting_is_rejected(make):
     with pytest.raises(zt.ConfigurationError):
         make()
 
@@ -107,20 +107,20 @@ def test_a_grant_that_can_never_match_is_a_warning(caplog, fields, warns):
     assert ("can never match" in caplog.text) == warns
 
 
-def test_the_command_names_the_rule(tmp_path):
+def test_access_check_command_names_the_matching_rule(tmp_path):
     second = {"callers": "a*", "calls": "*Job", "resources": "pay", "sources": "file"}
     file = write(tmp_path / "r", {"callers": "anonymous", "calls": "Topology"}, second)
-    for words, code, said in (
+    for words, code, expected_text in (
         ("anonymous Topology", 0, "allowed by rule 1: "),
         ("ada FailJob pay --source file", 0, "allowed by rule 2: "),
         ("ada FailJob pay", 1, "one does with --source file"),
         ("ada FailJob ship --source file", 1, "denied: no rule matches\n"),
     ):
         done = run("access", "check", file, *words.split())
-        assert (done.exit_code, said in done.stdout) == (code, True), done.stdout
+        assert (done.exit_code, expected_text in done.stdout) == (code, True), done.stdout
 
 
-async def test_a_caller_without_a_right_learns_nothing_about_jobs():
+async def test_an_unauthorised_caller_cannot_tell_whether_a_job_exists():
     async with cluster(access=Access(())) as (broker, _, client):
         key = (1 << 51) + 1
         broker.active[key] = zeebe.ActivatedJob(type="secret"), 0

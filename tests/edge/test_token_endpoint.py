@@ -50,7 +50,7 @@ def make_issuer(tmp_path):
 
 @asynccontextmanager
 async def serving(issuer, context=None, tls=None, **choices):
-    """An endpoint, and a function that sends it a request and returns status, body and headers."""
+    """Yield an endpoint, and a request function that returns status, body and headers."""
 
     def exchange(method, path, body, headers):
         if context is None:
@@ -59,8 +59,8 @@ async def serving(issuer, context=None, tls=None, **choices):
             connection = http.client.HTTPSConnection(endpoint.address, context=context)
         with closing(connection):
             connection.request(method, path, body, headers)
-            with connection.getresponse() as answer:
-                return answer.status, json.load(answer), answer.headers
+            with connection.getresponse() as response:
+                return response.status, json.load(response), response.headers
 
     async def request(body=None, path="/oauth/token", **headers):
         body = urlencode(body) if isinstance(body, dict) else body
@@ -96,12 +96,12 @@ LATIN_1 = "Basic " + base64.b64encode(f"worker:{SECRET}".encode("latin-1")).deco
         (GRANT, {"authorization": LATIN_1}),
     ],
 )
-async def test_each_form_of_request_gets_a_token(make_issuer, body, headers):
+async def test_every_client_credentials_encoding_gets_a_token(make_issuer, body, headers):
     async with serving(issuer := make_issuer()) as (_, request):
-        status, answer, sent = await request(body, **headers)
-    assert (status, answer["token_type"], answer["expires_in"]) == (200, "Bearer", 600)
+        status, response, sent = await request(body, **headers)
+    assert (status, response["token_type"], response["expires_in"]) == (200, "Bearer", 600)
     assert sent["Cache-Control"] == "no-store"
-    caller = (await issuer.authenticate(bearer(answer["access_token"]))).caller
+    caller = (await issuer.authenticate(bearer(response["access_token"]))).caller
     assert (caller.name, caller.proof, caller.source) == ("worker", "token", "file")
     assert not caller.scopes
 
@@ -125,14 +125,14 @@ async def test_each_form_of_request_gets_a_token(make_issuer, body, headers):
     ],
     ids=lambda value: str(value)[:30],
 )
-async def test_bad_requests(make_issuer, body, headers, status, error, caplog):
+async def test_invalid_token_requests_get_the_matching_oauth_error(make_issuer, body, headers, status, error, caplog):
     async with serving(make_issuer()) as (_, request):
-        found, answer, _ = await request(body, **headers)
-    assert (found, answer["error"]) == (status, error)
+        found, response, _ = await request(body, **headers)
+    assert (found, response["error"]) == (status, error)
     assert not caplog.records
 
 
-async def test_over_tls_its_tokens_verify_by_discovery(make_issuer, authority, tmp_path):
+async def test_issued_tokens_verify_through_oidc_discovery_over_tls(make_issuer, authority, tmp_path):
     (trust := tmp_path / "ca.pem").write_bytes(authority.certificate_pem)
     tls = config(authority.issue(LOOPBACK), trust=(trust,), client_auth="required")
     context = ssl.create_default_context(cafile=trust)
@@ -146,7 +146,7 @@ async def test_over_tls_its_tokens_verify_by_discovery(make_issuer, authority, t
     assert (tmp_path / "keys").stat().st_mode & 0o777 == 0o600
 
 
-async def test_guesses_and_floods_are_limited(make_issuer, monkeypatch):
+async def test_secret_guesses_and_request_floods_are_rate_limited(make_issuer, monkeypatch):
     monkeypatch.setattr(server, "REQUESTS_BURST", 8)
     monkeypatch.setattr(server, "REQUESTS_PER_SECOND", 0.001)
     monkeypatch.setattr(trio, "current_time", lambda: 0.0)
@@ -160,7 +160,7 @@ async def test_guesses_and_floods_are_limited(make_issuer, monkeypatch):
         assert {(await request(FORM))[0] for _ in range(10)} == {200}
 
 
-async def test_no_token_without_an_audit_line(make_issuer, folder):
+async def test_no_token_is_issued_without_an_audit_line(make_issuer, folder):
     async with opened(folder) as log, serving(make_issuer(), audit=log) as (_, request):
         token = (await request(FORM))[1]["access_token"]
         await request(FORM | {"client_secret": "wrong"})
@@ -174,7 +174,7 @@ async def test_no_token_without_an_audit_line(make_issuer, folder):
     assert not any(secret in str(lines) for secret in (token, SECRET, "wrong"))
 
 
-async def test_a_token_ends_with_its_time_or_its_clients_secret(make_issuer, tmp_path):
+async def test_a_token_is_refused_after_expiry_tampering_or_a_change_of_its_clients_secret(make_issuer, tmp_path):
     issuer = make_issuer()
     token, _ = issuer.issue("worker", "https://edge")
     assert "expired" in await refusal(make_issuer(clock=lambda: time.time() + 631), token)
@@ -186,7 +186,7 @@ async def test_a_token_ends_with_its_time_or_its_clients_secret(make_issuer, tmp
     assert "revoked" in await refusal(issuer, token)
 
 
-async def test_key_rotation(make_issuer, tmp_path):
+async def test_key_rotation_publishes_a_key_before_using_it_and_revoke_invalidates_tokens(make_issuer, tmp_path):
     now = [time.time() + 1]
     issuer, other_edge = make_issuer(clock=lambda: now[0]), make_issuer()
 
@@ -262,17 +262,17 @@ async def test_workers_that_start_together_all_get_tokens(make_issuer):
     assert statuses == [b"200"] * 300
 
 
-async def test_a_proxy_reports_who_asks_for_a_token(make_issuer, folder):
+async def test_a_token_request_is_audited_with_the_address_from_a_trusted_proxy(make_issuer, folder):
     proxies = [Proxy(peers=("127.0.0.1",), address_header="x-real-ip")]
     async with (
         opened(folder) as log,
-        serving(make_issuer(), audit=log, proxies=proxies) as (_, ask),
+        serving(make_issuer(), audit=log, proxies=proxies) as (_, request),
     ):
-        await ask(FORM, x_real_ip="192.0.2.1")
+        await request(FORM, x_real_ip="192.0.2.1")
     assert lines_of(folder)[0]["client_address"] == "192.0.2.1"
 
 
-def test_keys_may_be_writable_by_the_edges_own_group_only(make_issuer, tmp_path, caplog):
+def test_a_group_writable_key_file_warns_and_a_world_writable_one_is_rejected(make_issuer, tmp_path, caplog):
     run("tokens", "create", tmp_path / "keys")
     (tmp_path / "keys").chmod(0o660)
     make_issuer()

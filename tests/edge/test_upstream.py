@@ -1,4 +1,4 @@
-"""An edge in front of gRPC servers: what passes, and what happens when they fail."""
+"""The edge in front of gRPC servers: what it forwards, and how it handles their failures."""
 
 import socket
 import threading
@@ -37,16 +37,16 @@ async def wait_for_health(client, status):
 
 @KNOWN_AND_UNKNOWN
 @pytest.mark.parametrize("size", [0, 3_000_000])
-async def test_a_unary_call_passes_with_its_metadata(upstream, method, size):
+async def test_a_unary_call_is_forwarded_with_its_metadata_and_deadline(upstream, method, size):
     seen = {}
 
-    def answer(requests, context):
+    def respond(requests, context):
         seen["left"] = context.time_remaining()
         context.send_initial_metadata((("zone", "a"), ("zone", "b")))
         context.set_trailing_metadata((("cost-bin", b"\0\xff"),))
         yield from requests
 
-    upstream.methods["Topology"] = answer
+    upstream.methods["Topology"] = respond
     sent = (("tag", "1"), ("tag", "2"), ("trace-bin", b"\0,"), ("trace-bin", b"\1"))
     async with edge(upstream.address) as (_, client):
         call = client.channel.unary_unary(f"/{method}").with_call
@@ -59,7 +59,7 @@ async def test_a_unary_call_passes_with_its_metadata(upstream, method, size):
 
 
 @KNOWN_AND_UNKNOWN
-async def test_every_status_passes_unchanged_and_nothing_is_repeated(upstream, method):
+async def test_every_upstream_status_is_forwarded_unchanged_and_never_retried(upstream, method):
     codes = [code for code in Code if code != Code.OK]
     details = (("grpc-status-details-bin", b"\x08\x05"),)
 
@@ -78,7 +78,7 @@ async def test_every_status_passes_unchanged_and_nothing_is_repeated(upstream, m
     assert len(upstream.calls) == len(codes)
 
 
-async def test_streams_pass_both_ways_and_the_server_may_speak_first(upstream):
+async def test_bidirectional_streams_are_forwarded_and_the_server_may_send_first(upstream):
     def greet(requests, context):
         yield b"hello"
         yield b"".join(requests)
@@ -108,7 +108,7 @@ async def test_an_upstream_may_end_a_call_while_its_client_still_sends(upstream)
 
 
 @KNOWN_AND_UNKNOWN
-async def test_early_headers_pass_and_a_cancellation_reaches_the_upstream(upstream, method):
+async def test_early_headers_are_forwarded_and_cancellation_reaches_the_upstream(upstream, method):
     upstream.methods["Topology"] = upstream.hang
     async with edge(upstream.address) as (_, client):
         call = client.channel.unary_stream(f"/{method}")(b"")
@@ -118,14 +118,14 @@ async def test_early_headers_pass_and_a_cancellation_reaches_the_upstream(upstre
 
 
 async def settled(count):
-    """Wait until a growing count has stopped."""
+    """Wait until a counter stops growing, and return its value."""
     before = -1
     while before != (before := count()) or not before:  # noqa: ASYNC110
         await trio.sleep(0.4)
     return before
 
 
-async def test_a_client_that_does_not_read_slows_its_call_and_no_other(upstream):
+async def test_a_client_that_does_not_read_blocks_only_its_own_call(upstream):
     sent = []
 
     def flood(requests, context):
@@ -143,7 +143,7 @@ async def test_a_client_that_does_not_read_slows_its_call_and_no_other(upstream)
         call.cancel()
 
 
-async def test_an_upstream_that_does_not_read_slows_the_client(upstream):
+async def test_an_upstream_that_does_not_read_applies_backpressure_to_the_client(upstream):
     sent = []
 
     def requests():
@@ -159,7 +159,7 @@ async def test_an_upstream_that_does_not_read_slows_the_client(upstream):
         call.cancel()
 
 
-async def test_a_reply_above_the_limit_names_it(upstream):
+async def test_an_oversized_upstream_reply_names_message_bytes_max(upstream):
     upstream.methods["Big"] = lambda *_: iter([bytes(70_000)])
     async with edge(upstream.address, limits=zt.Limits(message_bytes_max=65_536)) as (_, client):
         code, text = await in_thread(client.refusal, "a.B/Big")
@@ -180,7 +180,7 @@ async def as_zoe(call, proceed):
         ({"upstream_authorization": "own", "forward_credentials": True}, ["Bearer client"]),
     ],
 )
-async def test_credentials_go_on_only_if_configured(upstream, settings, expected):
+async def test_client_credentials_are_forwarded_only_if_configured(upstream, settings, expected):
     sent = (("authorization", "Bearer client"), ("caller", "root"))
     async with edge(upstream.address, authentication=as_zoe, **settings) as (_, client):
         await in_thread(partial(client.call, ECHO, metadata=sent))
@@ -189,7 +189,7 @@ async def test_credentials_go_on_only_if_configured(upstream, settings, expected
     assert [value for name, value in seen if name == "caller"] == ["zo%C3%AB"]
 
 
-async def test_the_edges_token_is_reloaded_and_proxy_headers_end_here(upstream, tmp_path):
+async def test_the_upstream_token_is_reloaded_and_proxy_headers_are_stripped(upstream, tmp_path):
     (token := tmp_path / "token").write_text("first\n")
     proxies = [Proxy(peers=("10.0.0.1",), identity_header="x-identity")]
     chosen = {"authentication": Authentication([], proxies=proxies)}
@@ -207,7 +207,7 @@ async def test_the_edges_token_is_reloaded_and_proxy_headers_end_here(upstream, 
 
 
 @pytest.mark.parametrize("method", ["a.B/../c.D/E", "a.B/%43", "a.B/C?d", "a.B//C"])
-async def test_a_path_that_could_be_read_in_two_ways_is_not_forwarded(upstream, method):
+async def test_an_ambiguous_method_path_is_not_forwarded(upstream, method):
     async with edge(upstream.address) as (_, client):
         assert (await in_thread(client.refusal, method))[0] == Code.UNIMPLEMENTED
     assert not upstream.calls
@@ -238,7 +238,7 @@ async def test_upstreams_share_the_load_and_one_that_is_down_is_skipped(upstream
     assert f"upstream {other.address} is unreachable (connection refused): start it" in caplog.text
 
 
-async def test_an_upstreams_stream_limit_holds_up_no_call():
+async def test_an_upstreams_concurrent_stream_limit_blocks_no_call():
     with Upstream(max_concurrent_streams=2) as server:
         server.methods["Hang"] = server.hang
         async with edge(server.address) as (_, client):
@@ -249,7 +249,7 @@ async def test_an_upstreams_stream_limit_holds_up_no_call():
                 call.cancel()
 
 
-async def test_connections_that_reach_their_age_are_replaced_unnoticed():
+async def test_upstream_connections_that_reach_their_maximum_age_are_replaced_without_errors():
     with Upstream(max_connection_age_ms=150) as server:
         async with edge(server.address) as (_, client):
             end, count = time.monotonic() + 0.8, 0
@@ -259,7 +259,7 @@ async def test_connections_that_reach_their_age_are_replaced_unnoticed():
     assert len(server.calls) == count
 
 
-async def test_after_a_lost_connection_only_repeatable_calls_are_unavailable(upstream):
+async def test_a_lost_upstream_connection_is_unavailable_only_for_calls_that_are_safe_to_retry(upstream):
     upstream.methods["CompleteJob"] = upstream.methods["Hang"] = upstream.hang
     expected = {
         f"{zeebe.SERVICE}/CompleteJob": Code.ABORTED,
@@ -275,7 +275,7 @@ async def test_after_a_lost_connection_only_repeatable_calls_are_unavailable(ups
             assert {name: await in_thread(failing, calls[name]) for name in calls} == expected
 
 
-async def test_a_frozen_upstream_is_skipped_until_it_answers(upstream, monkeypatch):
+async def test_a_frozen_upstream_is_marked_down_until_it_responds(upstream, monkeypatch):
     monkeypatch.setattr(health, "CHECK_SECONDS", 0.05)
     monkeypatch.setattr(health, "REPLY_SECONDS", 0.3)
     with TcpRelay(endpoint(upstream.address)) as relay:
@@ -289,7 +289,7 @@ async def test_a_frozen_upstream_is_skipped_until_it_answers(upstream, monkeypat
 
 @KNOWN_AND_UNKNOWN
 @pytest.mark.parametrize(
-    ("answer", "code"),
+    ("respond", "code"),
     [
         (Request.reset, Code.UNAVAILABLE),
         (lambda request: request.reset(2), Code.INTERNAL),
@@ -299,8 +299,8 @@ async def test_a_frozen_upstream_is_skipped_until_it_answers(upstream, monkeypat
     ],
     ids=["refused", "reset", "goaway", "closed", "bad gateway"],
 )
-async def test_unavailable_means_that_the_upstream_did_nothing(method, answer, code):
-    with scripted(answer) as (address, requests):
+async def test_unavailable_is_returned_only_if_the_upstream_did_not_process_the_call(method, respond, code):
+    with scripted(respond) as (address, requests):
         async with edge(address) as (_, client):
             found, _ = await in_thread(
                 client.refusal, method.replace("Topology", "FailJob"), b"\x08\1"
@@ -310,7 +310,7 @@ async def test_unavailable_means_that_the_upstream_did_nothing(method, answer, c
 
 
 @KNOWN_AND_UNKNOWN
-async def test_a_call_that_an_upstream_has_not_processed_goes_to_another(upstream, method):
+async def test_a_call_that_an_upstream_did_not_process_is_retried_on_another(upstream, method):
     with scripted(lambda request: request.goaway(is_processed=False)) as (retiring, requests):
         async with edge(retiring, upstream.address) as (_, client):
             for _ in range(4):
@@ -319,12 +319,12 @@ async def test_a_call_that_an_upstream_has_not_processed_goes_to_another(upstrea
 
 
 @KNOWN_AND_UNKNOWN
-async def test_long_headers_and_an_oversized_status_fail_alone(method):
-    def answer(request):
+async def test_oversized_headers_or_trailers_fail_only_their_own_call(method):
+    def respond(request):
         is_long = request.body.endswith(b"\2")
         return request.echo({b"grpc-status": b"9", b"a-bin": b"A" * 200_000} if is_long else {})
 
-    with scripted(answer, b"\0\6" + (8_192).to_bytes(4)) as (address, requests):
+    with scripted(respond, b"\0\6" + (8_192).to_bytes(4)) as (address, requests):
         async with edge(address) as (_, client):
             with pytest.raises(grpc.RpcError) as raised:
                 await in_thread(partial(client.call, method, metadata=(("a", "x" * 9_000),)))
@@ -337,7 +337,7 @@ async def test_long_headers_and_an_oversized_status_fail_alone(method):
 
 
 @pytest.mark.parametrize("lost", ["upstream", "edge"])
-async def test_a_stream_with_a_reply_is_unavailable_when_it_is_cut(upstream, lost):
+async def test_an_interrupted_stream_is_unavailable_after_a_response_and_aborted_before_one(upstream, lost):
     def watch(requests, context):
         yield b"first"
         while context.is_active():
@@ -381,7 +381,7 @@ async def test_an_upstream_that_is_not_serving_gets_calls_only_if_no_other_can(u
     assert f"upstream {upstream.address} reports NOT_SERVING" in caplog.text
 
 
-async def test_each_address_of_a_name_gets_calls(upstream, monkeypatch):
+async def test_calls_are_balanced_over_all_addresses_of_an_upstream_name(upstream, monkeypatch):
     port, real = upstream.address.rpartition(":")[2], socket.getaddrinfo
 
     def resolve(host, *more, **named):
@@ -407,7 +407,7 @@ async def problem_of(address, **settings):
         return problem
 
 
-async def test_tls_to_an_upstream_and_the_remedy_for_each_mistake(authority, upstream):
+async def test_upstream_tls_works_and_each_misconfiguration_names_its_remedy(authority, upstream):
     trusting = zt.TLSConfig(trust=(authority.certificate_pem,))
     other = zt.TLSConfig(trust=(certs.create_authority("other").certificate_pem,))
     assert "--dial plaintext" in await problem_of(upstream.address, upstream_tls=trusting)
@@ -427,27 +427,27 @@ async def test_tls_to_an_upstream_and_the_remedy_for_each_mistake(authority, ups
 
 
 @pytest.mark.parametrize(
-    ("greeting", "said"),
+    ("banner", "expected_text"),
     [
         (b"HTTP/1.1 400 Bad Request\r\n\r\n", "speaks HTTP/1, not gRPC"),
         (b"SSH-2.0-OpenSSH_9.2\r\n", "speaks another protocol"),
         (b"", "does not answer"),
     ],
 )
-async def test_another_protocol_is_named(greeting, said):
+async def test_an_upstream_that_is_not_grpc_is_reported_with_the_cause(banner, expected_text):
     async def serve(stream):
-        await stream.send_all(greeting)
+        await stream.send_all(banner)
         await trio.sleep_forever()
 
     async with trio.open_nursery() as tasks:
         (listener,) = await tasks.start(partial(trio.serve_tcp, serve, 0, host="127.0.0.1"))
         address = f"127.0.0.1:{listener.socket.getsockname()[1]}"
-        limits = zt.Limits() if greeting else zt.Limits(handshake_timeout_ms=200)
-        assert said in await problem_of(address, limits=limits)
+        limits = zt.Limits() if banner else zt.Limits(handshake_timeout_ms=200)
+        assert expected_text in await problem_of(address, limits=limits)
         tasks.cancel_scope.cancel()
 
 
-async def test_a_closed_port_is_named():
+async def test_a_closed_upstream_port_is_reported_as_connection_refused():
     with socket.socket() as unused:
         unused.bind(("127.0.0.1", 0))
         assert "connection refused" in await problem_of(f"127.0.0.1:{unused.getsockname()[1]}")

@@ -65,7 +65,7 @@ async def test_a_rule_without_resources_completes_any_job(upstream, caplog):
     assert "unknown type" not in caplog.text
 
 
-async def test_job_types_end_when_all_upstreams_are_gone(upstream):
+async def test_learned_job_types_are_forgotten_when_all_upstreams_are_down(upstream):
     async with guarded(upstream, TYPED) as (running, client):
         upstream.offer(1)
         await in_thread(jobs_of, client.polling(0))
@@ -75,7 +75,7 @@ async def test_job_types_end_when_all_upstreams_are_gone(upstream):
         assert code == Code.PERMISSION_DENIED
 
 
-async def test_no_call_passes_without_a_rule_and_each_has_its_lines(upstream, folder):
+async def test_every_zeebe_call_needs_a_rule_and_is_audited(upstream, folder):
     names = sorted(zeebe.CALLS)
     upstream.methods.clear()
     allowed = Rule(callers="worker", calls=(*names, f"{zeebe.SERVICE}/Newer"))
@@ -94,7 +94,7 @@ async def test_no_call_passes_without_a_rule_and_each_has_its_lines(upstream, fo
     assert by_result["STARTED"] == by_result["SUCCESS"] == upstream.names == [*names, "Newer"]
 
 
-async def test_a_rule_for_a_tenant(upstream):
+async def test_a_tenant_rule_allows_calls_only_for_that_tenant(upstream):
     create, poll = zeebe.CreateProcessInstanceRequest, zeebe.ActivateJobsRequest
     deploy = zeebe.DeployResourceRequest
     async with guarded(upstream, Rule(groups="eu", calls="*", tenants="a")) as (_, client):
@@ -107,14 +107,14 @@ async def test_a_rule_for_a_tenant(upstream):
             ("CreateProcessInstance", create(tenantId="b")),
             ("CreateProcessInstance", create()),
             ("ActivateJobs", poll(tenantIds=["a", "b"])),
-            ("DeployProcess", deploy(tenantId="a")),  # a gateway ignores this field
+            ("DeployProcess", deploy(tenantId="a")),  # A gateway ignores this field.
             ("CancelProcessInstance", COMPLETE(jobKey=1)),
             ("CompleteJob", COMPLETE(jobKey=2)),
         ):
             assert (await in_thread(client.refused, name, request))[0] == Code.PERMISSION_DENIED
         assert len(upstream.calls) == 4
 
-        upstream.offer(2, tenant="b")  # as from a gateway that chooses tenants itself
+        upstream.offer(2, tenant="b")  # As from a gateway that chooses the tenants itself.
         _, text = await in_thread(client.refused, "ActivateJobs", poll(tenantIds=["a"]))
         assert "in the tenant 'b'" in text
         await until(lambda: upstream.names[-1] == "FailJob")
@@ -137,19 +137,19 @@ def test_all_fields_of_a_rule_must_match(fields, is_allowed):
     assert not access.allows(Caller("worker", "client", "token"), zeebe.TOPOLOGY)
 
 
-def test_a_rule_names_somebody():
+def test_a_rule_must_specify_callers_groups_roles_or_scopes():
     with pytest.raises(zt.ConfigurationError, match="callers, groups, roles or scopes"):
         Rule(calls="*")
 
 
-def test_the_check_command_knows_tenants_and_roles(tmp_path, caplog):
+def test_access_check_command_supports_tenants_and_roles(tmp_path, caplog):
     (rules := tmp_path / "rules").write_text(
         '[[allow]]\nroles = "ops"\ncalls = ["DeployResource", "SetVariables"]\ntenants = "a"'
     )
-    asked = "access", "check", rules, "ada", "DeployResource"
-    assert run(*asked, "--role", "ops", "--tenant", "a").exit_code == 0
-    assert run(*asked, "--role", "ops").exit_code == 1
-    assert run(*asked, "--tenant", "a").exit_code == 1
+    arguments = "access", "check", rules, "ada", "DeployResource"
+    assert run(*arguments, "--role", "ops", "--tenant", "a").exit_code == 0
+    assert run(*arguments, "--role", "ops").exit_code == 1
+    assert run(*arguments, "--tenant", "a").exit_code == 1
     assert "SetVariables has no tenant and can never match" in caplog.text
 
 
@@ -165,7 +165,7 @@ async def test_a_withdrawn_rule_ends_streams(upstream, tmp_path):
         await until(upstream.cancelled.is_set)
 
 
-async def test_an_expired_token_invites_no_retry_of_a_forwarded_call(upstream):
+async def test_token_expiry_aborts_a_forwarded_call_but_lets_job_streams_reconnect(upstream):
     class Expiring:
         async def authenticate(self, _):
             return Proven(WORKER, trio.current_time() + 0.3)
@@ -177,7 +177,7 @@ async def test_an_expired_token_invites_no_retry_of_a_forwarded_call(upstream):
         assert await in_thread(failing, jobs) == Code.UNAVAILABLE
 
 
-async def test_no_job_passes_without_an_audit_line(upstream, folder):
+async def test_no_job_is_delivered_without_an_audit_line(upstream, folder):
     failed = []
     upstream.methods["FailJob"] = lambda requests, _: iter([failed.extend(requests) or b""])
     async with opened(folder) as log, edge(upstream.address, audit=log) as (running, client):
@@ -196,7 +196,7 @@ async def test_no_job_passes_without_an_audit_line(upstream, folder):
     assert "Topology" not in upstream.names
 
 
-async def test_workers_are_sent_elsewhere_at_shutdown(upstream):
+async def test_release_workers_ends_polls_with_ok_and_job_streams_with_unavailable(upstream):
     async with edge(upstream.address) as (running, client):
         poll, stream = client.polling(0), client.streaming()
         await until(lambda: len(upstream.calls) == 2)

@@ -43,7 +43,7 @@ def test_requests_go_to_the_least_busy_peer_and_keys_to_their_owner(face):
 
 
 @every_face
-def test_a_refusal_is_retried_elsewhere_and_a_peer_that_keeps_refusing_is_avoided(face):
+def test_overloaded_is_retried_on_another_peer_and_repeated_refusals_eject(face):
     async def main():
         async with replicas(face) as (group, a, _, _):
             a.handle("who", raising(zt.Overloaded))
@@ -55,7 +55,7 @@ def test_a_refusal_is_retried_elsewhere_and_a_peer_that_keeps_refusing_is_avoide
     face.run(main)
 
 
-async def test_a_subject_that_only_one_peer_handles_costs_no_budget_and_no_health():
+async def test_no_handler_retries_cost_no_retry_budget_and_eject_no_peer():
     async with replicas(TRIO) as (group, a, _, _):
         a.handle("new", lambda _: b"ok")
         assert {await group.request("new", b"") for _ in range(100)} == {b"ok"}
@@ -67,7 +67,7 @@ async def test_a_subject_that_only_one_peer_handles_costs_no_budget_and_no_healt
 
 @pytest.mark.parametrize("idempotent", [False, True])
 @pytest.mark.parametrize("error", [lambda: zt.Rejected(404), KeyError], ids=["rejected", "bug"])
-async def test_a_handler_that_has_failed_is_not_run_again(error, idempotent):
+async def test_a_request_whose_handler_failed_is_not_retried(error, idempotent):
     async with replicas(TRIO) as (group, *nodes):
         calls = []
         for node in nodes:
@@ -90,7 +90,7 @@ async def test_retries_do_not_multiply_an_overload():
         assert sum(each.retries_denied for each in group.statistics().values()) > 500
 
 
-async def test_a_lone_peer_is_tried_again_after_a_pause():
+async def test_a_groups_only_peer_is_retried_after_a_pause():
     async with replicas(TRIO, "a") as (group, a):
 
         def refuse_once(_):
@@ -135,7 +135,7 @@ async def test_an_error_is_not_retry_safe_if_an_earlier_attempt_may_have_run():
 
 
 @every_face
-def test_a_peer_that_times_out_is_avoided_and_gets_its_share_back(face):
+def test_a_peer_that_times_out_is_ejected_and_later_readmitted(face):
     async def main():
         async with replicas(face) as (group, a, _, _):
             key = await key_of(group, a)
@@ -152,8 +152,8 @@ def test_a_peer_that_times_out_is_avoided_and_gets_its_share_back(face):
 
 
 @every_face
-@pytest.mark.parametrize("answer", [b"b", zt.Rejected], ids=["reply", "rejection"])
-def test_a_backup_answers_for_a_silent_peer_whose_handler_is_cancelled(face, answer):
+@pytest.mark.parametrize("expected", [b"b", zt.Rejected], ids=["reply", "rejection"])
+def test_a_hedged_request_replaces_a_silent_peers_attempt_and_cancels_it(face, expected):
     async def main():
         async with replicas(face, "ab") as (group, a, b):
             key, cancelled = await key_of(group, a), face.Event()
@@ -165,13 +165,13 @@ def test_a_backup_answers_for_a_silent_peer_whose_handler_is_cancelled(face, ans
                     cancelled.set()
 
             a.handle("who", hang)
-            if answer is zt.Rejected:
+            if expected is zt.Rejected:
                 b.handle("who", raising(lambda: zt.Rejected(404)))
             try:
                 outcome = await group.request("who", b"", key=key, idempotent=True, timeout=1)
             except zt.Rejected as error:
                 outcome = type(error)
-            assert outcome == answer
+            assert outcome == expected
             await cancelled.wait()
             assert group.statistics()[a.address].state == "ejected"
 
@@ -179,7 +179,7 @@ def test_a_backup_answers_for_a_silent_peer_whose_handler_is_cancelled(face, ans
 
 
 @every_face
-def test_a_slow_first_attempt_keeps_its_deadline_and_cancels_its_backup(face):
+def test_a_slow_first_attempt_can_still_win_and_cancels_the_hedged_one(face):
     async def main():
         async with replicas(face, "ab") as (group, a, b):
             key, began, cancelled = await key_of(group, a), face.Event(), face.Event()
@@ -204,7 +204,7 @@ def test_a_slow_first_attempt_keeps_its_deadline_and_cancels_its_backup(face):
     face.run(main)
 
 
-def test_timeouts_follow_a_mock_clock():
+def test_group_timeouts_follow_a_mock_clock():
     clock = trio.testing.MockClock()
 
     async def main():
@@ -299,7 +299,7 @@ def test_requests_beyond_the_quorum_finish_even_if_the_group_closes(face):
 
 
 @every_face
-def test_messages_are_spread_or_follow_their_key_or_reach_all(face):
+def test_group_sends_are_balanced_routed_by_key_or_broadcast(face):
     async def main():
         async with replicas(face) as (group, *nodes):
             got = Counter()
@@ -319,7 +319,7 @@ def test_messages_are_spread_or_follow_their_key_or_reach_all(face):
 
 
 @every_face
-def test_a_peer_without_credit_holds_up_no_message_for_the_others(face):
+def test_a_peer_without_credit_does_not_block_sends_to_other_peers(face):
     async def main():
         async with replicas(face, "ab") as (group, a, b):
             key, unread, got = await key_of(group, a), a.subscribe("note", buffer_bytes_max=0), []
@@ -343,7 +343,7 @@ def test_a_peer_without_credit_holds_up_no_message_for_the_others(face):
 
 
 @every_face
-def test_streams_go_to_the_peer_with_the_fewest(face):
+def test_new_streams_go_to_the_peer_with_the_fewest_open_streams(face):
     async def main():
         async with replicas(face) as (group, *nodes), AsyncExitStack() as stack:
 
@@ -367,7 +367,7 @@ def test_streams_go_to_the_peer_with_the_fewest(face):
 
 
 @every_face
-def test_wrong_arguments_reach_the_caller_and_harm_no_peer(face):
+def test_invalid_arguments_raise_in_the_caller_and_eject_no_peer(face):
     async def main():
         async with replicas(face) as (group, *_):
             for call in (group.request, group.request_all, group.send, group.send_all):

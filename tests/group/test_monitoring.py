@@ -1,4 +1,4 @@
-"""A group in metrics and traces."""
+"""A group's Prometheus metrics and trace spans."""
 
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
@@ -35,7 +35,7 @@ async def test_each_open_group_of_a_node_has_metrics_by_peer():
         assert sample("calls_total", "stores", node.address) is None
 
 
-async def test_the_handlers_of_a_call_are_children_of_its_span():
+async def test_handler_spans_are_children_of_the_group_calls_span():
     provider, spans = TracerProvider(), InMemorySpanExporter()
     provider.add_span_processor(SimpleSpanProcessor(spans))
     tracing.instrument(provider)

@@ -1,4 +1,4 @@
-"""Replicas in processes that crash and freeze: those of examples/replicated_store.py."""
+"""Groups against replica processes of examples/replicated_store.py that crash and freeze."""
 
 import os
 import signal
@@ -20,7 +20,7 @@ COMMAND = [sys.executable, str(tree.ROOT / "examples/replicated_store.py")]
 
 class Replicas:
     def __init__(self, stack):
-        # The whole of 127.0.0.0/8 is this machine's, so these ports are free.
+        # All of 127.0.0.0/8 is loopback, so an address derived from the pid has free ports.
         host = f"127.{os.getpid() // 250 % 250 + 1}.{os.getpid() % 250 + 1}.250"
         self.addresses = [f"{host}:{port}" for port in (9001, 9002, 9003)]
         self.options = {"env": {**os.environ, "REPLICAS": ",".join(self.addresses)}, "text": True}
@@ -51,7 +51,7 @@ def replicas():
         yield Replicas(stack)
 
 
-def test_the_store_keeps_its_values_while_a_majority_runs(replicas):
+def test_the_replicated_store_keeps_its_values_while_a_majority_runs(replicas):
     assert replicas.run("put", "colour", "red") == ""
     replicas.kill(0)
     assert replicas.run("put", "colour", "green") == ""

@@ -27,7 +27,7 @@ def owners(balancer, now=0):
     return [balancer.pick(now, key).name for key in KEYS]
 
 
-def test_idle_peers_take_turns_and_a_busy_one_is_passed_over():
+def test_idle_peers_are_picked_round_robin_and_a_busy_one_is_skipped():
     balancer, a, _, _ = connected("abc")
     assert shares(balancer, 0) == {"a": 10, "b": 10, "c": 10}
     a.running = 1
@@ -47,11 +47,11 @@ def test_keys_spread_evenly_and_only_those_of_a_lost_peer_move(count):
     assert owners(balancer) == before
 
 
-def test_the_owners_of_keys_are_the_same_in_every_version():
+def test_key_to_peer_assignment_is_stable_across_versions():
     assert "".join(owners(connected("abc")[0])[:24]) == "aaabaabaabbaccbbabcccbba"
 
 
-def test_a_timeout_ejects_at_once_and_other_failures_only_in_a_row():
+def test_one_timeout_ejects_a_peer_but_other_failures_must_be_consecutive():
     balancer, a, b, _ = connected("abc")
     assert balancer.failed(a, 0, is_timeout=True)
     for _ in range(2):
@@ -61,19 +61,19 @@ def test_a_timeout_ejects_at_once_and_other_failures_only_in_a_row():
     assert set(shares(balancer, 0)) == set(owners(balancer)) == {"c"}
 
 
-def test_an_ejected_peer_needs_a_probe_its_period_and_a_trial():
+def test_an_ejected_peer_returns_after_a_probe_the_ejection_period_and_a_trial_call():
     balancer, a, _ = connected("ab")
     balancer.failed(a, 0, is_timeout=True)
     assert "a" not in shares(balancer, 100)
     a.is_responsive = True
-    balancer.succeeded(a)  # A late reply.
+    balancer.succeeded(a)  # A late reply does not end the ejection.
     assert "a" not in shares(balancer, 0.99)
     assert shares(balancer, 1)["a"] == 1
     balancer.succeeded(a)
     assert shares(balancer, 1)["a"] == 15
 
 
-def test_a_trial_is_for_a_key_that_the_peer_owns():
+def test_a_keyed_trial_call_goes_to_an_ejected_peer_only_for_a_key_it_owns():
     balancer, a, _, _ = connected("abc")
     before = owners(balancer)
     balancer.failed(a, 0, is_timeout=True)
@@ -83,7 +83,7 @@ def test_a_trial_is_for_a_key_that_the_peer_owns():
     assert after.index("a") == before.index("a")
 
 
-def test_each_failed_trial_doubles_the_period_up_to_a_limit():
+def test_each_failed_trial_call_doubles_the_ejection_period_up_to_a_limit():
     balancer, a, _ = connected("ab")
     balancer.failed(a, 0, is_timeout=True)
     trials = []
@@ -95,7 +95,7 @@ def test_each_failed_trial_doubles_the_period_up_to_a_limit():
     assert trials == [1, 3, 7, 15, 15 + EJECTION_SECONDS_MAX, 15 + 2 * EJECTION_SECONDS_MAX]
 
 
-def test_a_trial_without_an_outcome_is_repeated():
+def test_a_trial_call_without_an_outcome_is_repeated_after_another_period():
     balancer, a, _ = connected("ab")
     balancer.failed(a, 0, is_timeout=True)
     a.is_responsive = True
@@ -103,14 +103,14 @@ def test_a_trial_without_an_outcome_is_repeated():
 
 
 @pytest.mark.parametrize(("count", "left"), [(1, 1), (2, 1), (3, 1), (4, 2), (9, 3), (10, 4)])
-def test_a_third_of_the_peers_stays_in_service(count, left):
+def test_ejection_leaves_at_least_a_third_of_the_peers_in_service(count, left):
     balancer, *endpoints = connected(map(str, range(count)))
     for endpoint in endpoints:
         balancer.failed(endpoint, 0, is_timeout=True)
     assert len(shares(balancer, 0)) == left
 
 
-def test_when_the_last_peer_fails_too_those_that_answer_probes_return():
+def test_when_the_last_healthy_peer_fails_ejected_peers_that_answer_probes_return():
     balancer, slow, frozen, last = connected("abc")
     balancer.failed(slow, 0, is_timeout=True)
     balancer.failed(frozen, 0, is_timeout=True)
@@ -119,7 +119,7 @@ def test_when_the_last_peer_fails_too_those_that_answer_probes_return():
     assert set(shares(balancer, 0)) == {"a", "c"}
 
 
-def test_a_silent_peer_gets_no_retry_but_serves_if_it_is_the_only_one():
+def test_an_ejected_peer_gets_no_retries_but_serves_if_it_is_the_only_one():
     balancer, a, b = connected("ab")
     balancer.failed(a, 0, is_timeout=True)
     assert balancer.pick(0, None, [b]) is None
@@ -128,13 +128,13 @@ def test_a_silent_peer_gets_no_retry_but_serves_if_it_is_the_only_one():
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_whatever_happens_a_connected_peer_is_picked_if_there_is_one(seed):
+def test_the_balancer_picks_a_connected_peer_after_any_sequence_of_events(seed):
     choose = random.Random(seed).choice
     balancer, *endpoints = connected("abcde")
     for step in range(1_000):
         now, endpoint = step / 10, choose(endpoints)
-        match choose(["link", "reply", "failure", "timeout", "probe"]):
-            case "link":
+        match choose(["connection", "reply", "failure", "timeout", "probe"]):
+            case "connection":
                 (balancer.disconnected if endpoint.is_connected else balancer.connected)(endpoint)
             case "reply":
                 balancer.succeeded(endpoint)
@@ -151,7 +151,7 @@ def retries(budget, now):
     return sum(budget.withdraw(now) for _ in range(1_000))
 
 
-def test_the_budget_is_a_reserve_and_a_fifth_of_the_calls():
+def test_the_retry_budget_is_a_reserve_plus_a_fifth_of_the_calls():
     budget = RetryBudget(0)
     assert retries(budget, 0) == RETRIES_RESERVE
     budget.calls += 50
@@ -180,12 +180,12 @@ def test_the_budget_is_a_reserve_and_a_fifth_of_the_calls():
         (zt.Closed(), False, "never", "never"),
     ],
 )
-def test_only_what_is_safe_is_retried(error, is_connected, once, idempotent):
+def test_retry_cost_depends_on_the_error_and_on_idempotence(error, is_connected, once, idempotent):
     facts = {"is_connected": is_connected, "has_run": False}
     assert retry_cost(error, idempotent=False, **facts) == once
     assert retry_cost(error, idempotent=True, **facts) == idempotent
 
 
-def test_a_request_that_loses_one_peer_after_another_pays_for_its_retries():
+def test_retrying_after_a_second_lost_peer_consumes_retry_budget():
     lost = zt.ConnectionLost()
     assert retry_cost(lost, idempotent=True, is_connected=False, has_run=True) == "budget"

@@ -1,4 +1,4 @@
-"""How a group finds, loses and lets go of its peers."""
+"""How a group discovers its peers, follows changes, and closes."""
 
 import asyncio
 import socket
@@ -18,7 +18,7 @@ TRIO = TrioFace()
 
 @pytest.fixture
 def dns(monkeypatch):
-    """The addresses of ``store.test``. Without any, it does not resolve."""
+    """The mutable address list of ``store.test``. While it is empty, the name does not resolve."""
     addresses, look_up = [], socket.getaddrinfo
 
     def getaddrinfo(host, port, family=0, kind=0, protocol=0, flags=0):
@@ -45,7 +45,7 @@ async def on_one_port(stack, *tls):
     return f"store.test:{port}", *nodes
 
 
-async def test_a_name_is_followed_and_keeps_its_addresses_when_it_stops_resolving(dns, caplog):
+async def test_a_group_follows_dns_and_keeps_its_last_addresses_when_resolution_fails(dns, caplog):
     async with open_node(TRIO, None) as client, AsyncExitStack() as stack:
         name, a, b = await on_one_port(stack, None, None)
         async with zt.open_group(client, name) as group:
@@ -86,7 +86,7 @@ async def test_a_removed_address_finishes_its_calls_and_streams_and_is_then_clos
             assert await who(group) == {"b"}
 
 
-async def test_the_addresses_of_a_name_are_verified_by_that_name(dns, authority):
+async def test_resolved_addresses_are_verified_against_the_host_name(dns, authority):
     right, wrong = (config(authority.issue([name])) for name in ("store.test", "127.0.0.3"))
     trusting = zt.TLSConfig(trust=(authority.certificate_pem,))
     async with open_node(TRIO, None, tls=trusting) as client, AsyncExitStack() as stack:
@@ -98,7 +98,7 @@ async def test_the_addresses_of_a_name_are_verified_by_that_name(dns, authority)
 
 
 @every_face
-def test_a_group_follows_the_members_that_where_selects(face, caplog):
+def test_a_group_follows_the_cluster_members_that_match_its_where_filter(face, caplog):
     async def main():
         async with AsyncExitStack() as stack:
             seeds = []
@@ -128,7 +128,7 @@ def test_a_group_follows_the_members_that_where_selects(face, caplog):
 
 
 @every_face
-def test_without_a_peer_calls_wait_and_then_name_the_error_of_each(face):
+def test_calls_without_a_usable_peer_wait_and_then_report_each_peers_error(face):
     async def main():
         async with (
             open_node(face, cluster="other") as other,
@@ -152,7 +152,7 @@ def test_without_a_peer_calls_wait_and_then_name_the_error_of_each(face):
 
 @every_face
 @pytest.mark.parametrize("closed", ["group", "node"])
-def test_closing_ends_the_calls_that_wait(face, closed):
+def test_closing_a_group_or_its_node_fails_waiting_calls(face, closed):
     async def main():
         async with open_node(face, None) as client, face.tasks() as tasks:
             group = await zt.open_group(client, ["unix:/nowhere"])
@@ -165,7 +165,7 @@ def test_closing_ends_the_calls_that_wait(face, closed):
     face.run(main)
 
 
-def test_a_closed_group_leaves_no_task_and_no_connection_even_with_a_dial_that_hangs():
+def test_closing_a_group_leaves_no_task_or_connection_even_during_a_hanging_dial():
     face = AsyncioFace()
 
     async def main():
@@ -208,7 +208,7 @@ async def test_messages_that_were_queued_arrive_after_the_group_is_closed():
         (["a:1"], {"name": 3}, "name is a str"),
     ],
 )
-async def test_a_wrong_source_is_refused_with_its_remedy(source, options, text):
+async def test_an_invalid_group_source_is_rejected_with_its_remedy(source, options, text):
     async with open_node(TRIO, None) as client:
         with pytest.raises(zt.ConfigurationError, match=text):
             zt.open_group(client, source, **options)

@@ -80,7 +80,7 @@ def test_a_stream_delivers_its_messages_before_its_status(face, upstream):
     face.run(main)
 
 
-def test_threads_make_requests_and_streams(upstream):
+def test_the_sync_api_makes_grpc_requests_and_streams(upstream):
     upstream.methods["Echo"] = with_metadata
     with ztransport.sync.open_node(None, cluster="c", node_id="n", tls=None) as node:
         peer = node.connect(upstream.address, protocol="grpc")
@@ -97,7 +97,7 @@ def test_threads_make_requests_and_streams(upstream):
                 assert (list(stream), stream.trailers) == ([b"x"], TRAILERS)
 
 
-async def test_only_a_payload_that_is_given_is_a_message(upstream):
+async def test_open_stream_sends_an_initial_message_only_if_a_payload_is_given(upstream):
     async with client(upstream.address) as peer:
         for payloads in ((), (b"",)):
             async with peer.open_stream(ECHO, *payloads) as stream:
@@ -156,7 +156,7 @@ async def test_a_sender_learns_that_the_server_has_ended_the_call(upstream):
         assert [each async for each in stream] == [bytes(100_000)]
 
 
-async def test_a_stream_that_nobody_reads_holds_up_only_itself(upstream):
+async def test_an_unread_grpc_stream_blocks_only_itself(upstream):
     sent = []
 
     def flood(requests, context):
@@ -204,14 +204,14 @@ async def test_calls_beyond_the_servers_stream_limit_wait():
     assert max(peaks) <= 2
 
 
-async def test_headers_at_the_servers_limit_pass_and_longer_ones_fail_alone():
+async def test_headers_at_the_servers_limit_are_sent_and_larger_ones_fail_locally():
     with scripted(Request.echo, b"\0\6" + (1_000).to_bytes(4)) as (address, requests):
         fixed = (":methodPOST", ":schemehttp", f":authority{address}", f":path/{ECHO}")
         fixed += ("tetrailers", "content-typeapplication/grpc", "k")
         size = 1_000 - sum(len(each) + 32 for each in fixed)
         async with open_node(TrioFace(), None) as node:
             peer = await node.connect(address, protocol="grpc")
-            with trio.CancelScope(shield=True):  # Without the test's deadline, which is a header.
+            with trio.CancelScope(shield=True):  # Keep the test's deadline from adding a header.
                 with pytest.raises(zt.LimitExceeded, match="less metadata") as raised:
                     await peer.request(ECHO, b"x", metadata={"k": b"v" * (size + 1)}, timeout=None)
                 await peer.request(ECHO, b"x", metadata={"k": b"v" * size}, timeout=None)
@@ -219,12 +219,12 @@ async def test_headers_at_the_servers_limit_pass_and_longer_ones_fail_alone():
 
 
 @pytest.mark.parametrize("size", [70_000, 3_000_000])
-async def test_an_oversized_status_fails_alone(size):
-    def answer(request):
+async def test_an_oversized_status_fails_only_its_own_call(size):
+    def respond(request):
         name = request.body[5:]
         return request.echo({b"grpc-status": b"9", name: b"A" * size} if b"-" in name else {})
 
-    with scripted(answer) as (address, requests):
+    with scripted(respond) as (address, requests):
         async with client(address) as peer:
             names = [b"grpc-message", b"grpc-status-details-bin", b"other"]
             message, details, other = await peer.request_many(ECHO, names, timeout=30)
@@ -233,7 +233,7 @@ async def test_an_oversized_status_fails_alone(size):
     assert {each.connection for each in requests} == {1}
 
 
-async def test_messages_beyond_the_limit_fail_alone(upstream):
+async def test_an_oversized_message_fails_only_its_own_call(upstream):
     upstream.methods["Big"] = lambda *_: iter([bytes(65_537)])
     async with client(upstream.address, limits=zt.Limits(message_bytes_max=65_536)) as peer:
         for method, size, is_safe in ((ECHO, 65_537, True), ("a.B/Big", 0, False)):
@@ -244,7 +244,7 @@ async def test_messages_beyond_the_limit_fail_alone(upstream):
 
 
 @pytest.mark.parametrize("count", [0, 2])
-async def test_a_request_needs_exactly_one_reply(upstream, count):
+async def test_a_unary_call_with_zero_or_two_replies_fails_as_internal(upstream, count):
     upstream.methods["Some"] = lambda *_: iter([b"x"] * count)
     async with client(upstream.address) as peer:
         with pytest.raises(zt.Rejected) as raised:
@@ -252,7 +252,7 @@ async def test_a_request_needs_exactly_one_reply(upstream, count):
     assert (raised.value.code, raised.value.retry) == (Status.INTERNAL, "unknown")
 
 
-async def test_what_grpc_cannot_carry_is_refused(upstream):
+async def test_one_way_sends_and_invalid_paths_or_metadata_are_not_supported_over_grpc(upstream):
     async with client(upstream.address) as peer:
         for call in (
             peer.send(ECHO, b""),
@@ -277,13 +277,13 @@ async def test_tls_verifies_the_server_and_presents_a_certificate(authority):
                 await node.connect(server.address, protocol="grpc", server_name="other.example")
 
 
-async def test_a_listener_of_another_protocol_is_named():
+async def test_connecting_to_a_non_grpc_listener_raises_protocol_error():
     async with open_node(TrioFace()) as node:
         with pytest.raises(zt.ProtocolError, match="not gRPC"):
             await node.connect(node.address, protocol="grpc")
 
 
-async def test_a_server_that_stops_answering_is_given_up():
+async def test_an_unresponsive_grpc_server_hits_the_liveness_timeout():
     thawed = threading.Event()
     limits = zt.Limits(grpc_liveness_timeout_ms=1_000)
     with scripted(lambda _: thawed.wait() and None) as (address, _):

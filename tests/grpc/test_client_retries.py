@@ -1,4 +1,4 @@
-"""A client repeats only what a gRPC server has not processed (gRFC A6), alone and in a group."""
+"""Peers and groups retry only calls that a gRPC server has not processed (gRFC A6)."""
 
 from contextlib import asynccontextmanager
 
@@ -39,8 +39,8 @@ async def opened(kind, *addresses):
 
 
 def first_then_echo(first):
-    answers = iter([first])
-    return lambda request: next(answers, Request.echo)(request)
+    responders = iter([first])
+    return lambda request: next(responders, Request.echo)(request)
 
 
 def unprocessed_goaway(request):
@@ -50,7 +50,7 @@ def unprocessed_goaway(request):
 @every_call
 @every_caller
 @pytest.mark.parametrize("refuse", [Request.reset, unprocessed_goaway])
-async def test_a_call_that_was_not_processed_is_repeated(kind, call, refuse):
+async def test_an_unprocessed_call_is_retried(kind, call, refuse):
     with scripted(first_then_echo(refuse)) as (address, requests):
         async with opened(kind, address) as caller:
             assert await call(caller) == b"ab"
@@ -71,7 +71,7 @@ async def test_a_call_that_was_not_processed_is_repeated(kind, call, refuse):
     ],
     ids=["closed", "reset", "begun and refused", "begun and goaway", "unavailable"],
 )
-async def test_a_call_that_may_have_been_processed_is_not_repeated(kind, call, fail):
+async def test_a_call_that_may_have_been_processed_is_not_retried(kind, call, fail):
     with scripted(first_then_echo(fail)) as (address, requests):
         async with opened(kind, address) as caller:
             with pytest.raises(zt.Error) as raised:
@@ -80,7 +80,7 @@ async def test_a_call_that_may_have_been_processed_is_not_repeated(kind, call, f
 
 
 @every_call
-async def test_a_server_that_keeps_refusing_gets_a_call_twice(call):
+async def test_a_refused_call_is_retried_only_once(call):
     with scripted(Request.reset) as (address, requests):
         async with opened("peer", address) as peer:
             with pytest.raises(zt.Overloaded) as raised:
@@ -89,11 +89,11 @@ async def test_a_server_that_keeps_refusing_gets_a_call_twice(call):
 
 
 @every_call
-async def test_an_unpooled_peer_fails_as_retry_safe_while_its_streams_go_on(call):
-    def answer(request):
+async def test_after_goaway_an_unpooled_peer_fails_new_calls_as_retry_safe_and_keeps_its_streams(call):
+    def response(request):
         return request.begin() if request.stream == 1 else unprocessed_goaway(request)
 
-    with scripted(answer) as (address, requests):
+    with scripted(response) as (address, requests):
         async with opened("unpooled", address) as peer, peer.open_stream(ECHO, b"x") as watch:
             watch.finish()
             await watch.wait_headers()
@@ -140,10 +140,10 @@ async def test_no_call_fails_or_runs_twice_while_connections_are_retired(kind):
     assert len(server.calls) == 6 * 150
 
 
-@pytest.mark.parametrize("answer", [None, "refuse"])
-async def test_a_group_avoids_only_a_server_that_says_it_is_not_serving(answer):
+@pytest.mark.parametrize("response", [None, "refuse"])
+async def test_a_group_ejects_only_a_server_that_reports_not_serving(response):
     with Upstream() as one, Upstream() as other:
-        one.health, other.health = answer, b"\x08\x02"
+        one.health, other.health = response, b"\x08\x02"
         async with opened("group", one.address, other.address) as group:
             for _ in range(4):
                 await as_request(group)

@@ -1,4 +1,4 @@
-"""A servicer's context in other tasks and threads, and the end of its call."""
+"""A servicer's context: use from other tasks and threads, aborts and cancellation."""
 
 import asyncio
 import queue
@@ -26,7 +26,7 @@ def chat(channel):
 
 
 @on_asyncio
-def test_an_abort_leaves_before_the_servicer_returns(kind):
+def test_an_abort_reaches_the_client_before_the_servicer_returns(kind):
     seen = threading.Event()
 
     async def linger(request, context):
@@ -79,7 +79,7 @@ def test_another_thread_ends_a_call_whose_servicer_waits(kind, code):
 
 
 @pytest.mark.parametrize("kind", OURS)
-def test_a_client_that_reads_nothing_stops_the_thread_and_a_cancel_ends_it(kind):
+def test_a_client_that_does_not_read_blocks_the_servicer_thread_until_cancel(kind):
     contexts, progress, ended = queue.Queue(), queue.Queue(), threading.Event()
 
     def flood(request, context):
@@ -101,18 +101,18 @@ def test_a_client_that_reads_nothing_stops_the_thread_and_a_cancel_ends_it(kind)
         call.cancel()
 
 
-def test_a_thread_sees_the_cancellation_that_its_servicer_has_caught():
+def test_a_thread_sees_a_cancellation_that_its_servicer_has_caught():
     begun, seen = threading.Event(), queue.Queue()
 
     async def solve(request, context):
-        def ask():
+        def read_context():
             return context.cancelled(), context.done(), context.time_remaining() > 0
 
-        seen.put(await asyncio.to_thread(ask))
+        seen.put(await asyncio.to_thread(read_context))
         begun.set()
         with suppress(asyncio.CancelledError):
             await asyncio.Event().wait()
-        seen.put(await asyncio.to_thread(ask))
+        seen.put(await asyncio.to_thread(read_context))
 
     with offering("server", solve) as channel:
         call = unary(channel)
@@ -122,7 +122,7 @@ def test_a_thread_sees_the_cancellation_that_its_servicer_has_caught():
 
 
 @on_asyncio
-def test_the_requests_of_a_second_task_end_with_a_cancellation(kind):
+def test_a_second_tasks_request_iterator_ends_when_the_call_is_cancelled(kind):
     seen, readers = queue.Queue(), []
 
     async def talk(requests, context):
@@ -146,11 +146,11 @@ def test_the_requests_of_a_second_task_end_with_a_cancellation(kind):
     ("kind", "is_async"),
     [("server", True), ("trio", True), *((kind, False) for kind in (*OURS, "grpc.server"))],
 )
-def test_a_callback_runs_after_the_response_has_left(kind, is_async, streams):
-    answered, in_time = threading.Event(), queue.Queue()
+def test_a_done_callback_runs_after_the_response_is_sent(kind, is_async, streams):
+    responded, in_time = threading.Event(), queue.Queue()
 
     def wait():
-        in_time.put(answered.wait(TIMEOUT_S))
+        in_time.put(responded.wait(TIMEOUT_S))
 
     async def with_task(_, context):
         context.add_done_callback(lambda _: wait())
@@ -163,7 +163,7 @@ def test_a_callback_runs_after_the_response_has_left(kind, is_async, streams):
     make = grpc.stream_unary_rpc_method_handler if streams else grpc.unary_unary_rpc_method_handler
     with offering(kind, make(with_task if is_async else with_thread)) as channel:
         assert unary(channel).result() == b"done"
-        answered.set()
+        responded.set()
         assert in_time.get(timeout=TIMEOUT_S)
 
 
@@ -197,7 +197,7 @@ def test_a_rich_status_of_any_length_can_be_read(length):
         await context.abort_with_status(rpc_status.to_status(sent))
 
     with offering("server", refuse) as channel:
-        # Above its limit, the client refuses a random share of the calls.
+        # Above its soft metadata limit, grpcio rejects a random share of calls.
         for call in [unary(channel) for _ in range(200)]:
             status = rpc_status.from_call(call)
             assert (status.code, [each.value for each in status.details]) == (3, [detail.value])

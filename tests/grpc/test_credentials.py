@@ -60,7 +60,7 @@ def who(_, context):
 
 @contextmanager
 def secured(stack, *arguments):
-    """Yield a function that calls as a client with this certificate."""
+    """Run a TLS server, and yield a function that calls it with a given client certificate."""
     make_server, make_credentials = STACKS[stack]
 
     def call(own=(), trust=CA, name="localhost"):
@@ -99,7 +99,7 @@ def test_one_self_signed_ca_may_be_server_and_issuer(stack):
 
 @on_both
 @pytest.mark.parametrize("is_old", [False, True])
-def test_mutual_tls_refuses_whom_the_roots_do_not_verify(stack, is_old):
+def test_mutual_tls_refuses_clients_that_the_roots_do_not_verify(stack, is_old):
     expired, leaf = issue("expired", is_ca=True, days=-1), issue("leaf", CA, is_old=True)
     roots = CA.certificate + expired.certificate
     below_leaf = issue("eve", leaf, is_old=is_old)
@@ -117,14 +117,14 @@ def test_mutual_tls_refuses_whom_the_roots_do_not_verify(stack, is_old):
 
 
 @on_both
-def test_roots_alone_ask_for_no_certificate(stack):
+def test_root_certificates_alone_do_not_request_a_client_certificate(stack):
     with secured(stack, [SERVER], CA.certificate) as call:
         for own in ((), issue("ada", CA)):
             assert pickle.loads(call(own).result())[1:] == (None, None)
 
 
 @on_both
-def test_the_server_name_chooses_among_several_pairs(stack):
+def test_sni_selects_among_several_key_pairs(stack):
     pairs = [SERVER, issue("b", CA, names=[x509.DNSName("*.b.test")]), issue("c.test", CA)]
     with secured(stack, pairs) as call:
         codes = [call(name=name).code() for name in ("localhost", "a.b.test", "c.test", "d.test")]
@@ -132,7 +132,7 @@ def test_the_server_name_chooses_among_several_pairs(stack):
 
 
 @pytest.mark.parametrize("uris", [["spiffe://shop/ada"], ["spiffe://shop/a", "spiffe://shop/b"]])
-def test_the_auth_context_is_that_of_grpcio(uris):
+def test_auth_context_equals_grpcios(uris):
     names = [
         x509.RFC822Name("ada@shop.test"),
         *map(x509.UniformResourceIdentifier, uris),
@@ -148,7 +148,7 @@ def test_the_auth_context_is_that_of_grpcio(uris):
     assert ("peer_spiffe_id" in seen[1][0][0]) == (len(uris) == 1)
 
 
-def test_an_expired_certificate_of_the_server_is_a_warning(caplog):
+def test_an_expired_server_certificate_logs_a_warning(caplog):
     with secured("ztransport", [issue("localhost", CA, days=-1)]) as call:
         assert call().code() == Code.UNAVAILABLE
     assert "has expired" in caplog.text
@@ -161,11 +161,11 @@ def test_incomplete_credentials_are_refused(stack, arguments):
         STACKS[stack][1](*arguments)
 
 
-def test_no_key_appears_in_the_repr():
+def test_server_credentials_repr_omits_the_private_key():
     assert "PRIVATE" not in repr(zt.grpc.ssl_server_credentials([SERVER, SERVER]))
 
 
-def test_the_error_for_grpcios_credentials_keeps_mutual_tls():
+def test_passing_grpcio_credentials_raises_advice_that_preserves_mutual_tls():
     advice = r"ztransport\.grpc\.ssl_server_credentials.*same arguments.*require_client_auth"
     with pytest.raises(zt.ConfigurationError, match=advice):
         zt.grpc.server().add_secure_port("127.0.0.1:0", grpc.ssl_server_credentials([SERVER]))

@@ -34,7 +34,7 @@ async def started(method=echo, make=zt.grpc.server, **arguments):
         await server.stop(None)
 
 
-def test_an_option_without_effect_is_a_warning_at_the_callers_line():
+def test_an_unsupported_option_warns_at_the_callers_line():
     options = [("grpc.keepalive_time_ms", 1), ("grpc.http2.bdp_probe", 0), (b"other", "x")]
     with pytest.warns(UserWarning, match=r": grpc\.http2\.bdp_probe, other\. ") as caught:
         zt.grpc.server(options=options)
@@ -44,22 +44,22 @@ def test_an_option_without_effect_is_a_warning_at_the_callers_line():
 @pytest.mark.parametrize(
     "option", [("grpc.max_send_message_length", "1MB"), ("grpc.authorization_policy_provider", 1)]
 )
-def test_a_bad_value_or_a_missing_protection_is_refused_by_name(option):
+def test_an_invalid_value_or_unsupported_security_option_is_rejected_by_name(option):
     with pytest.raises(zt.ConfigurationError, match=option[0]):
         zt.grpc.server(options=[option])
 
 
-def test_the_former_name_of_the_receive_limit_counts():
+def test_the_legacy_max_message_length_option_sets_the_receive_limit():
     async def main():
         async with started(options=[("grpc.max_message_length", 5 << 20)]) as (_, call):
             assert await call(bytes((5 << 20) + 1)).code() == Code.RESOURCE_EXHAUSTED
-            assert "larger than max" in await call(bytes(5 << 20)).details()  # For the client.
+            assert "larger than max" in await call(bytes(5 << 20)).details()  # Client's limit.
 
     asyncio.run(main())
 
 
 @pytest.mark.parametrize("limit", [2_000, 60_000])
-def test_metadata_has_the_limit_of_its_option(limit):
+def test_max_metadata_size_option_limits_request_metadata(limit):
     async def main():
         async with started(options=[("grpc.max_metadata_size", limit)]) as (_, call):
             assert await call(b"", metadata=[("k", "v" * (limit - 500))]).code() == Code.OK
@@ -68,7 +68,7 @@ def test_metadata_has_the_limit_of_its_option(limit):
     asyncio.run(main())
 
 
-def test_a_disabled_compression_is_refused():
+def test_a_disabled_compression_algorithm_is_refused():
     async def main():
         options = [("grpc.compression_enabled_algorithms_bitset", 0b011)]
         async with started(options=options) as (_, call):
@@ -97,7 +97,7 @@ def test_an_idle_connection_is_replaced_without_failing_a_call():
 
 @pytest.mark.parametrize("direction", ["receive", "send"])
 @pytest.mark.parametrize("limit", [100, 100_000])
-def test_message_limits(direction, limit):
+def test_max_message_length_options_are_enforced_exactly(direction, limit):
     async def main():
         async with started(options=[(f"grpc.max_{direction}_message_length", limit)]) as (_, call):
             assert await call(bytes(limit)) == bytes(limit)
@@ -106,7 +106,7 @@ def test_message_limits(direction, limit):
     asyncio.run(main())
 
 
-def test_usual_options_and_a_request_beyond_the_default_memory():
+def test_options_allow_a_40_mib_request_and_limit_concurrent_streams():
     options = [
         ("grpc.max_receive_message_length", -1),
         ("grpc.max_concurrent_streams", 2),
@@ -119,9 +119,9 @@ def test_usual_options_and_a_request_beyond_the_default_memory():
     async def measure(request, _):
         running.append(None)
         await asyncio.sleep(0.01)
-        answer = b"%d %d" % (len(request), len(running))
+        response = b"%d %d" % (len(request), len(running))
         running.pop()
-        return answer
+        return response
 
     async def main():
         async with started(measure, options=options) as (_, call):
@@ -132,7 +132,7 @@ def test_usual_options_and_a_request_beyond_the_default_memory():
 
 
 @pytest.mark.parametrize("compression", [grpc.Compression.Gzip, grpc.Compression.Deflate])
-def test_responses_are_compressed_unless_the_servicer_objects(compression):
+def test_responses_are_compressed_unless_the_servicer_disables_it(compression):
     async def zeros(request, context):
         if request == b"skip":
             context.disable_next_message_compression()
@@ -150,7 +150,7 @@ def test_responses_are_compressed_unless_the_servicer_objects(compression):
 
 
 @pytest.mark.parametrize("make", [grpc.aio.server, zt.grpc.server])
-def test_stop_lets_calls_finish_within_the_grace(make):
+def test_stop_lets_calls_finish_within_the_grace_period(make):
     async def main():
         begun, release = asyncio.Event(), asyncio.Event()
 
@@ -172,7 +172,7 @@ def test_stop_lets_calls_finish_within_the_grace(make):
     asyncio.run(main())
 
 
-def test_a_second_stop_shortens_the_grace_and_aborts():
+def test_a_second_stop_shortens_the_grace_period_and_aborts_calls():
     async def main():
         begun = asyncio.Event()
 
@@ -189,7 +189,7 @@ def test_a_second_stop_shortens_the_grace_and_aborts():
     asyncio.run(main())
 
 
-def test_tls_plaintext_and_unix_ports_at_once(authority, tmp_path_factory):
+def test_one_server_serves_tls_plaintext_and_unix_sockets_at_once(authority, tmp_path_factory):
     trust, own = authority.certificate_pem, authority.issue(["worker-1"])
     tls = config(authority.issue(LOOPBACK), trust=(trust,), client_auth="required")
     path = tmp_path_factory.mktemp("u") / "s"
@@ -243,8 +243,8 @@ def test_a_port_listens_as_soon_as_it_is_added(make):
     asyncio.run(main())
 
 
-def test_either_wildcard_stands_for_both_families(monkeypatch):
-    """With a stand-in for the socket, because tests listen only on loopback."""
+def test_either_wildcard_address_listens_on_both_ip_families(monkeypatch):
+    """The listener is a stub, because tests listen only on loopback."""
     monkeypatch.setattr(_ports, "Listener", lambda address, _: SimpleNamespace(address=address))
     for address in ("0.0.0.0:7", "[::]:7"):
         listeners, port = _ports.listen(address, reuse_port=False)
@@ -274,7 +274,7 @@ def test_stop_does_not_wait_for_a_servicer_that_ignores_its_cancellation():
     asyncio.run(main())
 
 
-def test_an_exception_is_logged_and_its_text_can_be_withheld(caplog):
+def test_expose_errors_false_logs_the_exception_and_hides_its_text(caplog):
     async def fail(*_):
         raise ValueError("a secret")
 
@@ -288,7 +288,7 @@ def test_an_exception_is_logged_and_its_text_can_be_withheld(caplog):
 
 
 @pytest.mark.parametrize("kind", ["server", "trio", "sync_server"])
-def test_a_thread_learns_that_its_client_is_gone(kind, caplog):
+def test_a_servicer_thread_is_notified_when_its_client_cancels(kind, caplog):
     ended, called_back = threading.Event(), threading.Event()
 
     def chat(requests, context):

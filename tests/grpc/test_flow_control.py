@@ -1,4 +1,4 @@
-"""Windows, admission and memory, with a real client on one connection."""
+"""gRPC flow control, admission and memory limits, with a real client on one connection."""
 
 import asyncio
 import socket
@@ -34,7 +34,7 @@ async def until(condition):
 
 @pytest.mark.parametrize("compression", [None, grpc.Compression.Gzip])
 @pytest.mark.parametrize(("count", "size"), [(300, 100_000), (24, 1_000_000)])
-def test_a_burst_waits_within_the_limit_and_small_calls_pass(count, size, compression):
+def test_a_burst_of_large_requests_stays_within_the_memory_limit_and_small_calls_proceed(count, size, compression):
     async def main():
         release, held = asyncio.Event(), []
 
@@ -59,7 +59,7 @@ def test_a_burst_waits_within_the_limit_and_small_calls_pass(count, size, compre
     asyncio.run(main())
 
 
-def test_a_stream_that_is_read_passes_unread_ones():
+def test_a_stream_that_is_read_proceeds_despite_unread_ones():
     async def main():
         release = asyncio.Event()
 
@@ -81,7 +81,7 @@ def test_a_stream_that_is_read_passes_unread_ones():
     asyncio.run(main())
 
 
-def test_calls_pass_downloads_that_nobody_reads():
+def test_calls_proceed_despite_unread_downloads():
     async def main():
         async def download(stream):
             for _ in range(100):
@@ -105,8 +105,8 @@ def test_calls_pass_downloads_that_nobody_reads():
     asyncio.run(main())
 
 
-def test_a_lone_upload_needs_at_most_eight_round_trips():
-    """A relay holds the server's bytes until the client has nothing more to send."""
+def test_a_single_3_mb_upload_needs_at_most_eight_round_trips():
+    """A relay counts them by holding the server's bytes until the client stops sending."""
     round_trips = 0
 
     async def main():
@@ -144,7 +144,7 @@ def test_a_lone_upload_needs_at_most_eight_round_trips():
     asyncio.run(main())
 
 
-def test_streams_beyond_streams_max_wait_for_their_turn():
+def test_streams_beyond_streams_max_are_queued():
     async def main():
         running, most = 0, 0
 
@@ -165,7 +165,7 @@ def test_streams_beyond_streams_max_wait_for_their_turn():
     asyncio.run(main())
 
 
-def test_compression_that_is_too_good_is_slowed_down_and_not_refused():
+def test_highly_compressed_requests_are_throttled_but_not_refused():
     async def main():
         async with connected(**SMALL) as (node, channel):
             node.handle("t/Put", lambda message: b"%d" % len(message.payload))
@@ -186,7 +186,7 @@ def test_compression_that_is_too_good_is_slowed_down_and_not_refused():
         ({"write_stall_ms": 200}, "slow_consumer"),
     ],
 )
-def test_keepalive_and_stall_times_can_be_set(limits, reason):
+def test_liveness_and_write_stall_timeouts_apply_to_grpc_connections(limits, reason):
     async def main():
         async def download(stream):
             for _ in range(100 * (reason != "peer_silent")):

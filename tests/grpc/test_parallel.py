@@ -1,4 +1,4 @@
-"""Servicers' threads and their loop. On a free-threaded Python they run in parallel."""
+"""Servicer threads and their event loop, which run in parallel on free-threaded Python."""
 
 from functools import partial
 
@@ -12,7 +12,7 @@ from tests.support.threads import in_parallel
 pytestmark = [pytest.mark.slow, pytest.mark.parametrize("kind", ["sync_server", "server", "trio"])]
 
 
-def test_streams_that_outrun_their_loop_arrive_whole(kind):
+def test_streams_produced_faster_than_the_loop_sends_them_arrive_intact(kind):
     messages = [b"%1000d" % number for number in range(1_000)]
 
     def download(channel):
@@ -22,7 +22,7 @@ def test_streams_that_outrun_their_loop_arrive_whole(kind):
         assert in_parallel(*3 * [partial(download, channel)]) == 3 * [messages]
 
 
-def test_each_of_many_short_calls_gets_a_thread(kind):
+def test_concurrent_short_calls_each_get_their_own_response(kind):
     def call(channel, thread):
         method = channel.unary_unary("/t.T/M")
         for number in range(150):

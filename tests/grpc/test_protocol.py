@@ -30,9 +30,9 @@ def client(node):
     client.channel.close()
 
 
-def test_a_method_has_exactly_one_path(node, client):
+def test_a_path_with_a_query_fragment_or_extra_slash_reaches_no_handler(node, client):
     node.handle_prefix("", lambda _: b"reached")
-    # The second time a path comes from HPACK's table.
+    # In the second round, each path comes from the HPACK dynamic table.
     for method in ("/a.B/C", "a.B/C?x", "a.B/C?", "a.B/C#x", "a.B/C#") * 2:
         assert client.refusal(method)[0] == Code.UNIMPLEMENTED, method
         assert client.call("a.B/C", metadata=[("page", "/a#b")]) == b"reached"
@@ -46,7 +46,7 @@ def test_an_unknown_stream_is_unimplemented_before_its_first_message(node, clien
     requests.put(None)
 
 
-def test_one_handler_serves_all_methods(node, client):
+def test_an_empty_stream_prefix_handler_serves_all_other_methods(node, client):
     def any_method(stream):
         stream.set_headers([("k", value) for key, value in stream.metadata_pairs if key == "k"])
         return stream.subject.encode() + b"".join(stream)
@@ -78,8 +78,8 @@ def test_a_failed_call_keeps_its_status_headers_and_details(node, client):
     assert list(call.trailing_metadata()) == [("grpc-status-details-bin", bytes(3_000))]
 
 
-def test_the_program_sets_the_health(node, client):
-    shop = b"\x10\x01\x0a\x04shop\x1d\0\0\0\0"  # with fields that are unknown
+def test_set_health_overrides_the_status_for_check_and_watch(node, client):
+    shop = b"\x10\x01\x0a\x04shop\x1d\0\0\0\0"  # The service name between two unknown fields.
     watch = client.channel.unary_stream("/grpc.health.v1.Health/Watch")(b"", timeout=TIMEOUT_S)
     assert next(watch) == NOT_SERVING
     node.handle("shop/Place", lambda _: b"")

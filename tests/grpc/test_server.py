@@ -1,4 +1,4 @@
-"""gRPC clients through the faces: a real one, grpcio, calls the handlers of a node."""
+"""A node's own handlers, called by a real grpcio client on every backend."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ Result = TypeVar("Result")
 
 
 async def in_thread(face: Face, function: Callable[[], Result]) -> Result:
-    """Run the blocking client beside the loop of the server."""
+    """Run a blocking client function in a thread, so that the server's loop keeps running."""
     if face.name == "trio":
         return await trio.to_thread.run_sync(function)
     return await asyncio.to_thread(function)
@@ -34,7 +34,7 @@ async def in_thread(face: Face, function: Callable[[], Result]) -> Result:
 
 @asynccontextmanager
 async def serving(face: Face, **settings: Any) -> AsyncIterator[tuple[Any, Client]]:
-    """A node that takes gRPC clients, and one of them."""
+    """Yield a node that accepts gRPC, and a client for it."""
     async with open_node(face, protocols=BOTH, **settings) as node:
         client = Client(node.address)
         try:
@@ -44,7 +44,7 @@ async def serving(face: Face, **settings: Any) -> AsyncIterator[tuple[Any, Clien
 
 
 @every_face
-def test_unary_calls_of_every_size(face: Face) -> None:
+def test_unary_calls_work_up_to_the_size_limit(face: Face) -> None:
     async def main() -> None:
         async with serving(face) as (node, client):
             node.handle("shop.Orders/Echo", lambda message: message.payload)
@@ -53,7 +53,7 @@ def test_unary_calls_of_every_size(face: Face) -> None:
                 for size in (0, 1, 20_000, 300_000, (4 << 20) - 5, 4 << 20):
                     payload = seeded_bytes(size)
                     assert client.call("shop.Orders/Echo", payload) == payload
-                # More than any budget for frames without content: clients send some with each call.
+                # Clients send empty frames with each call; those must not exhaust the flood budget.
                 for _ in range(2_000):
                     client.call("shop.Orders/Echo")
 
@@ -64,8 +64,7 @@ def test_unary_calls_of_every_size(face: Face) -> None:
 
 
 @every_face
-def test_many_calls_at_a_time(face: Face) -> None:
-    """Long messages wait for each other, and calls that wait stop nobody."""
+def test_many_concurrent_uploads_and_long_polls_block_no_other_call(face: Face) -> None:
 
     async def main() -> None:
         async with serving(face) as (node, client):
@@ -95,7 +94,7 @@ def test_many_calls_at_a_time(face: Face) -> None:
 
 
 @every_face
-def test_every_failure_has_its_status(face: Face) -> None:
+def test_each_handler_error_maps_to_its_grpc_status(face: Face) -> None:
     async def main() -> None:
         async with serving(face) as (node, client):
             errors: dict[bytes, Exception] = {
@@ -113,8 +112,8 @@ def test_every_failure_has_its_status(face: Face) -> None:
             node.handle("shop.Orders/Fail", fail)
 
             def calls() -> None:
-                told = {name: client.refusal("shop.Orders/Fail", name) for name in errors}
-                assert told == {
+                statuses = {name: client.refusal("shop.Orders/Fail", name) for name in errors}
+                assert statuses == {
                     b"not found": (Code.NOT_FOUND, "no café"),
                     b"own code": (Code.UNKNOWN, "of our own"),
                     b"not allowed": (Code.PERMISSION_DENIED, "not you"),
@@ -139,7 +138,7 @@ def test_every_failure_has_its_status(face: Face) -> None:
 
 
 @every_face
-def test_deadlines_and_cancelling_end_the_handler(face: Face) -> None:
+def test_deadlines_and_client_cancellation_cancel_the_handler(face: Face) -> None:
     async def main() -> None:
         async with serving(face) as (node, client):
             begun, ended = threading.Event(), threading.Semaphore(0)
@@ -174,8 +173,8 @@ def test_deadlines_and_cancelling_end_the_handler(face: Face) -> None:
 
 
 @every_face
-def test_what_runs_when_the_node_closes_is_told_why(face: Face) -> None:
-    """Only what may be begun again elsewhere is UNAVAILABLE: clients repeat that."""
+def test_calls_still_running_when_the_node_closes_are_aborted(face: Face) -> None:
+    """UNAVAILABLE would be wrong: clients retry it, and these calls have already started."""
 
     async def main() -> None:
         begun = threading.Semaphore(0)
@@ -204,7 +203,7 @@ def test_what_runs_when_the_node_closes_is_told_why(face: Face) -> None:
 
 
 @every_face
-def test_metadata_both_ways(face: Face) -> None:
+def test_handlers_receive_metadata_and_send_headers_and_trailers(face: Face) -> None:
     async def main() -> None:
         async with serving(face) as (node, client):
             seen: list[dict[str, bytes]] = []
@@ -247,14 +246,14 @@ def test_metadata_both_ways(face: Face) -> None:
 
 
 def end_of(call: Any) -> tuple[grpc.StatusCode, str]:
-    """How a stream fails that gives nothing more."""
+    """Return the status and details of a stream that must fail on its next read."""
     with pytest.raises(grpc.RpcError):
         next(call)
     return call.code(), call.details()
 
 
 @every_face
-def test_streams_of_every_kind(face: Face) -> None:
+def test_client_server_and_bidirectional_streams_carry_messages_and_errors(face: Face) -> None:
     async def main() -> None:
         async with serving(face) as (node, client):
 
@@ -283,13 +282,13 @@ def test_streams_of_every_kind(face: Face) -> None:
             def calls() -> None:
                 large = seeded_bytes(1 << 20).upper()
                 messages = [b"a", b"", large, *[b"b"] * 2_000]
-                answers = client.converse("shop.Orders/Shout", *messages)
-                assert answers == [message.upper() for message in messages]
+                responses = client.converse("shop.Orders/Shout", *messages)
+                assert responses == [message.upper() for message in messages]
                 assert client.converse("shop.Orders/Sum", *[large] * 9) == [b"%d" % (9 << 20)]
                 refused = client.channel.unary_stream("/shop.Orders/Refuse")(b"")
                 assert next(refused) == b"one"
                 assert end_of(refused) == (Code.ABORTED, "enough")
-                # Clients repeat what was not begun.
+                # UNAVAILABLE lets clients retry a call that did not start.
                 lost = client.channel.unary_stream("/shop.Orders/Reach")(b"")
                 assert end_of(lost) == (Code.UNAVAILABLE, "the store is away")
 
@@ -299,7 +298,7 @@ def test_streams_of_every_kind(face: Face) -> None:
 
 
 @every_face
-def test_packed_messages(face: Face) -> None:
+def test_gzip_requests_are_accepted_and_decompression_bombs_refused(face: Face) -> None:
     async def main() -> None:
         async with serving(face) as (node, client):
             node.handle("shop.Orders/Echo", lambda message: message.payload)
@@ -320,7 +319,7 @@ def test_packed_messages(face: Face) -> None:
 
 
 @every_face
-def test_the_health_check_is_there(face: Face) -> None:
+def test_the_health_check_service_is_built_in(face: Face) -> None:
     async def main() -> None:
         async with serving(face) as (node, client):
             node.handle("shop.Orders/Echo", lambda message: message.payload)
@@ -338,29 +337,29 @@ def test_the_health_check_is_there(face: Face) -> None:
 
 
 @every_face
-def test_a_health_watch_tells_each_change_until_the_node_leaves(face: Face) -> None:
+def test_health_watch_reports_each_change_until_the_node_drains(face: Face) -> None:
     async def main() -> None:
         serving, unknown = b"\x08\x01", b"\x08\x03"
         async with open_node(face, protocols=BOTH) as node:
             node.handle("other.Service/Method", lambda _: b"")
             client = Client(node.address)
             watch = client.channel.unary_stream("/grpc.health.v1.Health/Watch")
-            told = watch(b"\x0a\x0bshop.Orders")
-            assert await in_thread(face, lambda: next(told)) == unknown
+            statuses = watch(b"\x0a\x0bshop.Orders")
+            assert await in_thread(face, lambda: next(statuses)) == unknown
             node.handle("shop.Orders/Echo", lambda _: b"")
-            assert await in_thread(face, lambda: next(told)) == serving
+            assert await in_thread(face, lambda: next(statuses)) == serving
             node.remove_handler("shop.Orders/Echo")
-            assert await in_thread(face, lambda: next(told)) == unknown
-            # It does not keep the node from ending in time.
+            assert await in_thread(face, lambda: next(statuses)) == unknown
+            # An open watch must not delay the drain.
             assert await node.drain(TIMEOUT_S)
-        assert await in_thread(face, told.code) == Code.UNAVAILABLE
+        assert await in_thread(face, statuses.code) == Code.UNAVAILABLE
         client.channel.close()
 
     face.run(main)
 
 
 @every_face
-def test_an_answer_above_the_limit_is_refused_with_its_name(face: Face) -> None:
+def test_an_oversized_reply_fails_and_names_message_bytes_max(face: Face) -> None:
     async def main() -> None:
         async with serving(face) as (node, client):
             long = bytes((4 << 20) + 1)
@@ -385,7 +384,7 @@ def test_an_answer_above_the_limit_is_refused_with_its_name(face: Face) -> None:
 
 
 @every_face
-def test_a_stream_knows_its_deadline(face: Face) -> None:
+def test_a_grpc_stream_exposes_the_clients_deadline(face: Face) -> None:
     async def main() -> None:
         async with serving(face) as (node, client):
 
@@ -400,7 +399,7 @@ def test_a_stream_knows_its_deadline(face: Face) -> None:
             def calls() -> None:
                 stream = client.channel.unary_stream("/shop.Orders/Left")
                 assert list(stream(b"")) == [b"none"]
-                # grpcio rounds up what it says.
+                # grpcio rounds the timeout up.
                 assert 3_000 < int(next(stream(b"", timeout=3_600))) < 4_000
 
             await in_thread(face, calls)
@@ -409,7 +408,7 @@ def test_a_stream_knows_its_deadline(face: Face) -> None:
 
 
 @every_face
-def test_tls_with_a_client_certificate(face: Face, authority: Authority) -> None:
+def test_mutual_tls_identifies_grpc_clients_and_refuses_anonymous_ones(face: Face, authority: Authority) -> None:
     async def main() -> None:
         trust = authority.certificate_pem
         tls = config(authority.issue(LOOPBACK), trust=(trust,), client_auth="required")
@@ -422,9 +421,9 @@ def test_tls_with_a_client_certificate(face: Face, authority: Authority) -> None
                 client = Client(node.address, credentials)
                 assert client.call("shop.Orders/Who") == b"worker-1"
                 client.channel.close()
-                stranger = Client(node.address, grpc.ssl_channel_credentials(trust))
-                assert stranger.refusal("shop.Orders/Who")[0] == Code.UNAVAILABLE
-                stranger.channel.close()
+                anonymous = Client(node.address, grpc.ssl_channel_credentials(trust))
+                assert anonymous.refusal("shop.Orders/Who")[0] == Code.UNAVAILABLE
+                anonymous.channel.close()
 
             await in_thread(face, calls)
             assert (node.statistics().plaintext_connections) == {}
@@ -433,8 +432,8 @@ def test_tls_with_a_client_certificate(face: Face, authority: Authority) -> None
 
 
 @every_face
-def test_one_port_takes_every_protocol(face: Face, authority: Authority) -> None:
-    """With TLS the protocol is told by ALPN, in plaintext by the first bytes."""
+def test_one_port_accepts_zt1_zeebe_and_grpc_with_and_without_tls(face: Face, authority: Authority) -> None:
+    """The protocol is detected by ALPN under TLS, and by the first bytes in plaintext."""
 
     async def main() -> None:
         trust = authority.certificate_pem
@@ -463,7 +462,7 @@ def test_one_port_takes_every_protocol(face: Face, authority: Authority) -> None
 
 
 @every_face
-def test_only_nodes_that_say_so_take_grpc(face: Face) -> None:
+def test_grpc_is_refused_unless_listed_in_protocols(face: Face) -> None:
     async def main() -> None:
         async with open_node(face) as node:
             node.handle("shop.Orders/Echo", lambda message: message.payload)
@@ -476,7 +475,7 @@ def test_only_nodes_that_say_so_take_grpc(face: Face) -> None:
 
 
 @every_face
-def test_a_client_cannot_be_asked(face: Face) -> None:
+def test_a_node_cannot_send_requests_to_a_grpc_client(face: Face) -> None:
     async def main() -> None:
         async with serving(face) as (node, client):
             peers: list[Any] = []
@@ -494,8 +493,7 @@ def test_a_client_cannot_be_asked(face: Face) -> None:
 
 
 @every_face
-def test_calls_that_are_passed_on(face: Face) -> None:
-    """The answer, its failure, the deadline and cancelling go through without Python."""
+def test_forwarding_grpc_calls_relays_replies_errors_deadlines_and_cancellation(face: Face) -> None:
 
     async def main() -> None:
         async with open_node(face, node_id="broker") as broker, serving(face) as (gateway, client):
@@ -555,11 +553,11 @@ RETRYING = (
         json.dumps({"methodConfig": [{"name": [{}], "retryPolicy": RETRY_POLICY}]}),
     ),
 )
-"""What a client is told in its service config to repeat calls by itself."""
+"""Channel options whose service config makes grpcio retry UNAVAILABLE calls."""
 
 
 def call_on(address: str, done: threading.Event) -> int:
-    """Make 32 calls at a time until it is over; return how many were answered."""
+    """Make 32 calls at a time until ``done`` is set, and return how many succeeded."""
     count = 0
     with grpc.insecure_channel(address, RETRYING) as channel:
         echo: Any = channel.unary_unary("/shop.Orders/Echo")
@@ -572,7 +570,7 @@ def call_on(address: str, done: threading.Event) -> int:
 
 
 @every_face
-def test_a_restart_loses_no_call(face: Face) -> None:
+def test_server_restarts_lose_no_call_of_a_retrying_client(face: Face) -> None:
     async def main() -> None:
         done, counts = threading.Event(), []
 

@@ -41,7 +41,7 @@ def rich_status():
 
 
 def act(request, context):
-    """What async and synchronous servicers do alike."""
+    """The behaviour that the async and synchronous servicers share."""
     match request.text:
         case "set code":
             context.set_trailing_metadata(TRAILERS)
@@ -161,7 +161,7 @@ def async_stub(kind):
 
 
 def ending(call):
-    """All that a client sees of a call beside its messages."""
+    """Return a call's status code, details, headers and trailers."""
     metadata = (
         tuple(map(tuple, one)) for one in (call.initial_metadata(), call.trailing_metadata())
     )
@@ -172,7 +172,7 @@ def unary(stub, text, **choices):
     return stub.Unary.future(Note(text=text), timeout=TIMEOUT_S, **choices)
 
 
-def test_all_four_kinds_of_call(stub):
+def test_unary_and_all_three_streaming_call_types_work(stub):
     notes = [Note(text="a"), Note(), Note(text="b", data=bytes(3 << 20))]
     assert [stub.Unary(note, timeout=TIMEOUT_S) for note in notes] == notes
     assert list(stub.Download(notes[0], timeout=TIMEOUT_S)) == [Note(text="first"), notes[0]]
@@ -192,7 +192,7 @@ def test_all_four_kinds_of_call(stub):
         ("metadata", (Code.OK, "", (), HEADERS)),
     ],
 )
-def test_status_and_metadata(stub, text, expected):
+def test_status_and_metadata_set_by_a_servicer_reach_the_client(stub, text, expected):
     assert ending(unary(stub, text, metadata=HEADERS)) == expected
 
 
@@ -203,7 +203,7 @@ def test_an_exception_has_the_text_that_grpcio_gives_it(stub):
     assert ending(unary(stub, "bug")) == (Code.UNKNOWN, f"{cause}: boom", (), TRAILERS)
 
 
-def test_metadata_of_the_protocol_does_not_fail_the_call(stub):
+def test_reserved_header_names_in_trailers_do_not_fail_the_call(stub):
     call = unary(stub, "content type")
     assert (call.code(), dict(call.trailing_metadata())["name"]) == (Code.OK, "a.csv")
 
@@ -226,34 +226,34 @@ def test_headers_arrive_before_the_client_writes(stub):
     assert (list(call), call.code()) == ([], Code.OK)
 
 
-def test_a_method_that_the_servicer_lacks(stub):
+def test_an_unimplemented_servicer_method_returns_unimplemented(stub):
     assert stub.Unwritten.future(Note(), timeout=TIMEOUT_S).code() == Code.UNIMPLEMENTED
 
 
-def test_the_context_knows_the_client(stub):
+def test_the_context_reports_peer_deadline_and_auth_context(stub):
     insecure = {"transport_security_type": [b"insecure"], "security_level": [b"TSI_SECURITY_NONE"]}
     assert unary(stub, "peer").result().text == repr(("ipv4:127.0.0.1", None, True, insecure))
 
 
 @on_async
-def test_requests_have_4_mib_and_responses_no_limit(kind, async_stub):
+def test_default_limits_cap_requests_at_4_mib_and_leave_responses_unlimited(kind, async_stub):
     call = async_stub.Unary.future(Note(data=bytes(4 << 20)), timeout=TIMEOUT_S)
     assert call.code() == Code.RESOURCE_EXHAUSTED
-    # A node has its own limits.
+    # Under Trio the servicer runs on a plain node, whose own limit caps responses too.
     assert unary(async_stub, "large").code() == (
         Code.RESOURCE_EXHAUSTED if kind == "trio" else Code.OK
     )
 
 
 @on_async
-def test_rich_error_details(async_stub):
+def test_rich_error_details_reach_the_client(async_stub):
     status = rpc_status.from_call(unary(async_stub, "rich"))
     assert (status.code, status.message) == (3, "bad count")
     assert status.details[0].value == VIOLATION.SerializeToString()
 
 
 @on_async
-def test_an_abort_that_is_caught_still_counts(async_stub):
+def test_an_abort_sets_the_status_even_if_the_servicer_catches_it(async_stub):
     assert ending(unary(async_stub, "swallow")) == (Code.DATA_LOSS, "lost", (), ())
 
 
@@ -287,7 +287,7 @@ def test_an_interceptor_denies_calls_or_sets_their_context(kind):
 
 
 @on_all
-def test_a_generic_handler_finds_methods_when_they_are_called(kind):
+def test_a_generic_handler_resolves_methods_at_call_time(kind):
     class Named(grpc.GenericRpcHandler):
         def service(self, details):
             if details.method.startswith("/any."):
@@ -301,7 +301,7 @@ def test_a_generic_handler_finds_methods_when_they_are_called(kind):
 
 
 @on_all
-def test_calls_beyond_the_maximum_are_refused(kind):
+def test_calls_beyond_maximum_concurrent_rpcs_are_refused(kind):
     with serving(kind, adding(Sync()), maximum_concurrent_rpcs=1) as channel:
         stub, requests = services.EchoStub(channel), queue.Queue()
         running = stub.Chat(iter(requests.get, None), timeout=TIMEOUT_S)
@@ -312,40 +312,40 @@ def test_calls_beyond_the_maximum_are_refused(kind):
 
 
 @on_all
-def test_grpcio_health_checking(kind):
+def test_grpcios_health_servicer_works_unchanged(kind):
     servicer = health.HealthServicer()
 
     def add(server):
         health_pb2_grpc.add_HealthServicer_to_server(servicer, server)
 
     with serving(kind, add) as channel:
-        stub, ask = health_pb2_grpc.HealthStub(channel), health_pb2.HealthCheckRequest
-        assert stub.Check.future(ask(service="shop"), timeout=TIMEOUT_S).code() == Code.NOT_FOUND
+        stub, request_type = health_pb2_grpc.HealthStub(channel), health_pb2.HealthCheckRequest
+        assert stub.Check.future(request_type(service="shop"), timeout=TIMEOUT_S).code() == Code.NOT_FOUND
         servicer.set("shop", health_pb2.HealthCheckResponse.NOT_SERVING)
-        assert stub.Check(ask(service="shop"), timeout=TIMEOUT_S).status == 2
-        if kind != "grpc.aio":  # It never ends the thread of a synchronous Watch.
-            watch = stub.Watch(ask(service="shop"), timeout=TIMEOUT_S)
+        assert stub.Check(request_type(service="shop"), timeout=TIMEOUT_S).status == 2
+        if kind != "grpc.aio":  # grpc.aio never ends the thread of a synchronous Watch.
+            watch = stub.Watch(request_type(service="shop"), timeout=TIMEOUT_S)
             assert next(watch).status == 2
             servicer.set("shop", health_pb2.HealthCheckResponse.SERVING)
             assert next(watch).status == 1
 
 
 @on_all
-def test_grpcio_reflection(kind):
+def test_grpcios_reflection_servicer_works_unchanged(kind):
     with serving(
         kind, lambda to: reflection.enable_server_reflection(["tests.Echo"], to)
     ) as channel:
-        ask = reflection_pb2.ServerReflectionRequest
-        questions = [ask(list_services=""), ask(file_containing_symbol="tests.Echo")]
+        request_type = reflection_pb2.ServerReflectionRequest
+        requests = [request_type(list_services=""), request_type(file_containing_symbol="tests.Echo")]
         stub = reflection_pb2_grpc.ServerReflectionStub(channel)
-        listed, described = stub.ServerReflectionInfo(iter(questions), timeout=TIMEOUT_S)
+        listed, described = stub.ServerReflectionInfo(iter(requests), timeout=TIMEOUT_S)
         assert [one.name for one in listed.list_services_response.service] == ["tests.Echo"]
         assert b"Download" in described.file_descriptor_response.file_descriptor_proto[0]
 
 
-# grpc.aio takes no synchronous interceptor.
+# grpc.aio does not accept synchronous interceptors.
 @pytest.mark.parametrize(("kind", "servicer"), [one for one in PAIRS if one != ("grpc.aio", Sync)])
-def test_opentelemetry_interceptors(kind, servicer):
+def test_opentelemetry_interceptors_record_spans(kind, servicer):
     provider, spans = TracerProvider(), InMemorySpanExporter()
     provider.add_span_processor(SimpleSpanProcessor(spans))
     interceptor = (aio_server_interceptor if servicer is Async else server_interceptor)(provider)

@@ -86,7 +86,7 @@ def test_handlers_may_be_added_after_the_start(kind):
 
 
 @on_both
-def test_every_thread_of_the_pool_takes_a_blocking_call(kind):
+def test_blocking_calls_use_every_thread_of_the_pool(kind):
     all_there = threading.Barrier(10, timeout=TIMEOUT_S)
     with offering(kind, lambda *_: b"%d" % all_there.wait(), threads=10) as channel:
         calls = [unary(channel) for _ in range(50)]
@@ -94,7 +94,7 @@ def test_every_thread_of_the_pool_takes_a_blocking_call(kind):
 
 
 @on_both
-def test_a_pool_with_its_own_submit_gets_each_call(kind):
+def test_a_thread_pool_that_overrides_submit_receives_every_call(kind):
     class Counting(ThreadPoolExecutor):
         count = 0
 
@@ -114,7 +114,7 @@ def test_a_pool_that_is_shut_down_refuses_calls_as_safe_to_retry():
 
 
 @on_both
-def test_a_cancelled_call_counts_until_its_thread_is_done(kind):
+def test_a_cancelled_call_counts_against_the_limit_until_its_thread_returns(kind):
     begun, cancelled, release = threading.Event(), threading.Event(), threading.Event()
 
     def wait(request, context):
@@ -141,8 +141,8 @@ def test_health_watchers_hold_no_thread(kind):
         health_pb2_grpc.add_HealthServicer_to_server(servicer, server)
 
     with pool, serving(kind, add, **threads) as channel:
-        stub, ask = health_pb2_grpc.HealthStub(channel), health_pb2.HealthCheckRequest()
-        watches = [stub.Watch(ask, timeout=TIMEOUT_S) for _ in range(3)]
+        stub, request = health_pb2_grpc.HealthStub(channel), health_pb2.HealthCheckRequest()
+        watches = [stub.Watch(request, timeout=TIMEOUT_S) for _ in range(3)]
         assert [next(watch).status for watch in watches] == [1] * 3
         servicer.enter_graceful_shutdown()
         assert [next(watch).status for watch in watches] == [2] * 3
@@ -192,14 +192,14 @@ def bug_while_iterating(*_):
         ),
     ],
 )
-def test_statuses_are_those_of_grpc_server(kind, method, expected):
+def test_edge_case_statuses_equal_those_of_grpc_server(kind, method, expected):
     with offering(kind, method) as channel:
         call = unary(channel)
         assert (call.code(), call.details(), call.trailing_metadata()) == expected
 
 
 @on_both
-def test_a_call_without_a_deadline_has_a_very_long_time(kind):
+def test_time_remaining_is_huge_for_a_call_without_a_deadline(kind):
     with offering(kind, lambda _, context: b"%f" % context.time_remaining()) as channel:
         assert float(unary(channel, timeout=None).result(TIMEOUT_S)) > 9e18
 
@@ -228,7 +228,7 @@ def test_interceptors_run_outside_an_event_loop_and_in_the_context_of_their_call
         assert (failed.code(), failed.details()) == (Code.UNKNOWN, "Error in service handler!")
 
 
-def test_a_failure_after_the_cancellation_is_logged(caplog):
+def test_a_servicer_exception_after_cancellation_is_logged(caplog):
     begun, cancelled = threading.Event(), threading.Event()
 
     def fail(_, context):
@@ -244,14 +244,14 @@ def test_a_failure_after_the_cancellation_is_logged(caplog):
     assert "ValueError: late True" in caplog.text
 
 
-def test_the_nodes_can_be_scraped():
+def test_sync_server_nodes_export_prometheus_metrics():
     with started("sync_server", echo) as (server, channel):
         unary(channel).result()
         families = {one.name: one for one in Collector(*server.nodes).collect()}
     assert [one.value for one in families["ztransport_grpc_calls"].samples] == [1]
 
 
-def test_what_it_cannot_do_is_refused():
+def test_sync_server_rejects_xds_and_async_interceptors():
     class Async(grpc.aio.ServerInterceptor):
         async def intercept_service(self, continuation, details): ...
 
@@ -261,7 +261,7 @@ def test_what_it_cannot_do_is_refused():
         zt.grpc.sync_server(None, interceptors=[Async()])
 
 
-def test_the_asyncio_server_in_its_place_names_it():
+def test_using_the_asyncio_server_like_grpc_server_points_to_sync_server():
     with ThreadPoolExecutor(1) as pool:
         with pytest.raises(TypeError, match="sync_server"):
             zt.grpc.server(thread_pool=pool)
@@ -297,7 +297,7 @@ server.wait_for_termination()
 """
 
 
-def test_a_process_that_exits_during_the_grace_still_responds():
+def test_a_process_that_exits_during_the_grace_period_still_responds():
     pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
     with subprocess.Popen([sys.executable, "-c", PROGRAM], text=True, **pipes) as process:
         try:

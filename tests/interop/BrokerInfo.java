@@ -17,7 +17,7 @@ final class BrokerInfo {
 
   private BrokerInfo() {}
 
-  /** What a broker of two partitions says: it leads the first and follows in the second. */
+  /** Encodes a broker that leads the first of two partitions and follows the second. */
   static String of(final int id, final long term) {
     final BrokerInfo info = new BrokerInfo();
     info.header().bytes.putInt(id).putInt(2).putInt(3).putInt(3);

@@ -8,14 +8,14 @@ import java.util.concurrent.atomic.AtomicInteger;
 import java.util.stream.Stream;
 
 /**
- * Callers of whom each calls again as soon as it is answered, until a time is over. The next call
- * leaves from the thread that brought the answer, which is the fastest way Zeebe's messaging has.
+ * Closed-loop load: each caller sends its next request as soon as it has a reply. It sends from
+ * the thread that delivered the reply, which is the fastest way to use Zeebe's messaging.
  */
 final class ClosedLoop {
-  private static final Duration PATIENCE = Duration.ofSeconds(10);
+  private static final Duration TIMEOUT = Duration.ofSeconds(10);
   private static final int CALLS_MAX = 1 << 23;
 
-  /** Loops run one after another. An array for each short window would keep the collector busy. */
+  /** Shared by consecutive loops: a new array per short window would keep the collector busy. */
   private static final long[] latencies = new long[CALLS_MAX];
 
   private final MessagingService service;
@@ -37,7 +37,7 @@ final class ClosedLoop {
     this.keepAlive = keepAlive;
   }
 
-  /** Runs so many callers for so long; count, seconds and percentiles in µs as one JSON object. */
+  /** Runs the callers for the duration. Returns count, seconds and percentiles in µs as JSON. */
   String run(final int callers, final long millis) {
     final long begin = System.nanoTime();
     end = begin + Duration.ofMillis(millis).toNanos();
@@ -69,7 +69,7 @@ final class ClosedLoop {
       return;
     }
     service
-        .sendAndReceive(to, "direct", payload, keepAlive, PATIENCE)
+        .sendAndReceive(to, "direct", payload, keepAlive, TIMEOUT)
         .whenComplete(
             (reply, error) -> {
               if (error != null) {

@@ -21,7 +21,7 @@ import java.util.TreeMap;
 /**
  * A member of the real Zeebe membership. It prints its events as JSON lines and takes commands by
  * line: {@code set KEY VALUE}, {@code broker TERM} and {@code leave}. Arguments: id, port, contact
- * points with commas, milliseconds of probe interval, probe time-out, failure time-out, gossip
+ * points with commas, milliseconds of probe interval, probe timeout, failure timeout, gossip
  * interval and sync interval with commas, and for TLS a chain and a key file.
  */
 public final class ZeebeMember {
@@ -49,8 +49,8 @@ public final class ZeebeMember {
             .setDiscoveryConfig(contacts(arguments[2]));
     cluster = new AtomixCluster(config, Version.from("8.5.8"));
     cluster.getMembershipService().getLocalMember().properties().setProperty("role", "real");
-    tellBrokerInfo(1);
-    cluster.getMembershipService().addListener(this::tell);
+    setBrokerInfo(1);
+    cluster.getMembershipService().addListener(this::printEvent);
     cluster.start().join();
     System.out.println("{\"ready\": \"127.0.0.1:" + port + "\"}");
   }
@@ -72,12 +72,12 @@ public final class ZeebeMember {
     return new BootstrapDiscoveryConfig().setNodes(nodes);
   }
 
-  private void tellBrokerInfo(final long term) {
+  private void setBrokerInfo(final long term) {
     final Properties own = cluster.getMembershipService().getLocalMember().properties();
     own.setProperty(BrokerInfo.KEY, BrokerInfo.of(id, term));
   }
 
-  private synchronized void tell(final ClusterMembershipEvent event) {
+  private synchronized void printEvent(final ClusterMembershipEvent event) {
     final Member member = event.subject();
     final StringBuilder line = new StringBuilder("{\"event\": \"").append(event.type());
     line.append("\", \"id\": \"").append(member.id().id()).append("\", \"reachable\": ");
@@ -96,7 +96,7 @@ public final class ZeebeMember {
     final Properties own = cluster.getMembershipService().getLocalMember().properties();
     switch (words[0]) {
       case "set" -> own.setProperty(words[1], words[2]);
-      case "broker" -> tellBrokerInfo(Long.parseLong(words[1]));
+      case "broker" -> setBrokerInfo(Long.parseLong(words[1]));
       case "leave" -> cluster.stop().join();
       default -> throw new IllegalArgumentException(words[0]);
     }

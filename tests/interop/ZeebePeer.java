@@ -24,12 +24,12 @@ import java.util.function.BiConsumer;
 import java.util.function.BiFunction;
 
 /**
- * A node of the real Zeebe messaging, told what to do by lines on its input, one answer line each:
+ * A node on Zeebe's real messaging classes. It reads commands from stdin and prints one line each:
  * {@code ok ...} or {@code error Class message}. Arguments: cluster, compression, and for TLS a
  * chain and a key file.
  */
 public final class ZeebePeer {
-  private static final Duration PATIENCE = Duration.ofSeconds(30);
+  private static final Duration TIMEOUT = Duration.ofSeconds(30);
 
   private final ExecutorService workers = Executors.newFixedThreadPool(4);
   private final LinkedBlockingQueue<String> consumed = new LinkedBlockingQueue<>();
@@ -68,7 +68,7 @@ public final class ZeebePeer {
         "large",
         (from, bytes) -> payload(Integer.parseInt(new String(bytes, StandardCharsets.UTF_8))));
     service.registerHandler("never", (from, bytes) -> new CompletableFuture<byte[]>());
-    // Answered on the thread that reads, which is the fastest kind of handler Zeebe has.
+    // Replies on the I/O thread, which is Zeebe's fastest kind of handler.
     service.registerHandler("direct", (from, bytes) -> CompletableFuture.completedFuture(bytes));
     final BiConsumer<Address, byte[]> consumer =
         (from, bytes) -> consumed.add(new String(bytes, StandardCharsets.UTF_8));
@@ -79,7 +79,7 @@ public final class ZeebePeer {
     service.registerHandler(subject, handler, workers);
   }
 
-  /** Bytes that do not compress well, the same for the same length. */
+  /** Returns incompressible bytes that depend only on the length. */
   private static byte[] payload(final int length) {
     final byte[] bytes = new byte[length];
     new Random(length).nextBytes(bytes);
@@ -104,24 +104,24 @@ public final class ZeebePeer {
     return reply.length + (Arrays.equals(reply, bytes) ? " equal" : " different");
   }
 
-  /** So many calls, each with a payload of its own, so many in flight; every reply is checked. */
+  /** Makes {@code count} distinct calls, {@code inFlight} at a time, and checks every reply. */
   private String many(final String to, final int count, final int inFlight) throws Exception {
-    final Semaphore room = new Semaphore(inFlight);
+    final Semaphore permits = new Semaphore(inFlight);
     final AtomicInteger right = new AtomicInteger();
     for (int index = 0; index < count; index++) {
-      room.acquire();
+      permits.acquire();
       final byte[] bytes = ("message " + index).getBytes(StandardCharsets.UTF_8);
       service
-          .sendAndReceive(Address.from(to), "echo", bytes, true, PATIENCE)
+          .sendAndReceive(Address.from(to), "echo", bytes, true, TIMEOUT)
           .whenComplete(
               (reply, error) -> {
                 if (reply != null && Arrays.equals(reply, bytes)) {
                   right.incrementAndGet();
                 }
-                room.release();
+                permits.release();
               });
     }
-    room.acquire(inFlight);
+    permits.acquire(inFlight);
     return right.get() + " right";
   }
 

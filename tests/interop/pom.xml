@@ -1,8 +1,8 @@
 <?xml version="1.0" encoding="UTF-8"?>
 <!--
-  Only names what the tests run against; scripts/interop.sh fetches it and compiles the programs beside
-  it. Of Zeebe these are sources without their dependencies, because a part of both is not open
-  source: licences.py keeps the files that are. The libraries have the versions of that Zeebe.
+  Lists the interop tests' dependencies. scripts/interop.sh fetches them and compiles the programs in
+  this folder. Zeebe is fetched as sources without its dependencies, because parts of both are not
+  open source; licences.py keeps the files that are. The library versions match that Zeebe release.
 -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>

@@ -1,6 +1,6 @@
-"""A real client of Zeebe works through an edge: it requests its own token, over TLS.
+"""A real Zeebe client works through an edge over TLS, with a token that it requests itself.
 
-`make test-all` builds it. `make edge` does the same with four others.
+`make test-all` builds the client. `make edge` runs the same session with four others.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ __all__ = ["idp", "shared_idp"]
 
 
 @pytest.mark.slow
-async def test_a_session_of_pyzeebe(idp: IdentityProvider, tmp_path: Path) -> None:
+async def test_pyzeebe_completes_a_full_session_through_the_edge(idp: IdentityProvider, tmp_path: Path) -> None:
     found = await session("pyzeebe", idp, tmp_path)
     assert found.steps == expected("pyzeebe"), found.printed
     assert found.open_jobs == 0, found.printed

@@ -1,4 +1,4 @@
-"""Real proxies in front of the edge end TLS and forward the certificates of their clients."""
+"""Real proxies in front of the edge terminate TLS and forward their clients' certificates."""
 
 from __future__ import annotations
 
@@ -111,7 +111,7 @@ def envoy(folder: Path, facts: dict[str, str]) -> list[str]:
 
 
 def documented(name: str, folder: Path, facts: dict[str, str]) -> list[str]:
-    """Write what docs/proxies shows for a proxy, with the places of this test."""
+    """Write a proxy's configuration from docs/proxies, with this test's addresses and files."""
     file = {"nginx": "nginx.conf", "envoy": "envoy.yaml"}[name]
     host, port = facts["edge"].split(":")
     login = facts["issuer"].removeprefix("https://localhost:")
@@ -140,9 +140,9 @@ def documented(name: str, folder: Path, facts: dict[str, str]) -> list[str]:
 def running(
     name: str, folder: Path, authority: Authority, address: str, issuer: str = ""
 ) -> Iterator[str]:
-    """A proxy before the edge at an address; yields its own.
+    """Run a proxy in front of the edge at ``address``, and yield the proxy's address.
 
-    With an ``issuer`` it is configured as the documentation shows.
+    With an ``issuer``, it uses the documented configuration.
     """
     with socket.socket() as free:
         free.bind(("127.0.0.1", 0))
@@ -168,10 +168,10 @@ def running(
 @pytest.mark.parametrize(
     ("name", "header"), [("nginx", "x-client-cert"), ("envoy", "x-forwarded-client-cert")]
 )
-async def test_a_bound_token_through_a_proxy(
+async def test_a_certificate_bound_token_works_through_a_proxy_only_with_its_certificate(
     name: str, header: str, idp: IdentityProvider, authority: Authority, tmp_path: Path
 ) -> None:
-    """It is good with its certificate alone, and nobody can forge that with a header."""
+    """A client cannot supply the certificate by forging the proxy's header."""
     if name in MISSING:
         pytest.skip(MISSING[name])
     own, other = (authority.issue([f"spiffe://a/{one}"]) for one in "xy")
@@ -194,8 +194,8 @@ async def test_a_bound_token_through_a_proxy(
                 client.channel.close()
 
 
-def judges(name: str, idp: IdentityProvider) -> Authentication:
-    """Who finds out about callers behind a documented proxy: Envoy, but not nginx."""
+def authentication_behind(name: str, idp: IdentityProvider) -> Authentication:
+    """Return the edge's authentication: Envoy verifies tokens itself, nginx does not."""
     if name == "nginx":
         return Authentication([Tokens(idp.issuer, AUDIENCE, trust=idp.trust)])
     return Authentication([], proxies=[Proxy(peers=("127.0.0.1",), identity_header="x-identity")])
@@ -203,17 +203,16 @@ def judges(name: str, idp: IdentityProvider) -> Authentication:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["nginx", "envoy"])
-async def test_a_documented_proxy(
+async def test_documented_proxy_configurations_admit_pyzeebe_and_refuse_forged_identities(
     name: str, idp: IdentityProvider, authority: Authority, tmp_path: Path
 ) -> None:
-    """pyzeebe works through it, and whoever shows no token, or forges a name, does not."""
     if name in MISSING:
         pytest.skip(MISSING[name])
 
     @asynccontextmanager
     async def opened(idp: IdentityProvider) -> AsyncIterator[tuple[str, Any]]:
         access = Access((Rule(callers=("worker",), calls=("*",)),))
-        async with cluster(authentication=judges(name, idp), access=access) as (broker, edge, _):
+        async with cluster(authentication=authentication_behind(name, idp), access=access) as (broker, edge, _):
             with running(name, tmp_path, authority, edge.node.address, idp.issuer) as address:
                 client = Client(address, authority, None)
                 method = client.channel.unary_unary("/gateway_protocol.Gateway/Topology")
@@ -234,7 +233,7 @@ async def test_a_documented_proxy(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["nginx", "envoy"])
-async def test_no_identity_header_of_a_client_passes_a_recipe(name, idp, authority, tmp_path):
+async def test_documented_proxy_configurations_strip_client_identity_headers(name, idp, authority, tmp_path):
     if name in MISSING:
         pytest.skip(MISSING[name])
 

@@ -50,7 +50,7 @@ def test_pyzeebe_gets_a_token_from_the_edge_and_completes_its_jobs(tmp_path):
     assert sessions.with_token_endpoint("pyzeebe", tmp_path) == ""
 
 
-def test_grpc_gos_interop_client_passes_to_its_server(tmp_path):
+def test_grpc_go_interop_cases_pass_through_the_edge(tmp_path):
     home = built("grpc-go-interop")
     with Stage(tmp_path) as stage:
         _, edge = stage.edge(*stage.tls, f"--upstream={stage.grpc_go()}", "--dial=plaintext")

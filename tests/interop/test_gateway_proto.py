@@ -1,4 +1,4 @@
-"""What the edge knows of Zeebe's protocol, compared with the newest ``gateway.proto``."""
+"""The edge's definitions of Zeebe's protocol, compared with the newest ``gateway.proto``."""
 
 import json
 
@@ -10,10 +10,10 @@ from tests.support.tools import built
 from ztransport.edge import Call, _replies, zeebe
 
 NEWER = {"UpdateJobPriority", "jobLeaseToken"}
-"""From the documentation of 8.10."""
+"""Names from Zeebe 8.10's documentation that this ``gateway.proto`` does not have yet."""
 
 WHOLE_NUMBERS = {3, 4, 5, 8, 14}
-"""Types that are varints on the wire."""
+"""Protobuf field types that are varints on the wire."""
 
 
 @pytest.fixture
@@ -26,7 +26,7 @@ def protocol(tmp_path):
 
 
 def filled(descriptor, depth=0):
-    """A message in which each text is its field's name, and each key its field's number."""
+    """Build a message whose strings are their field names, and int64s 1000 + the field number."""
     message = message_factory.GetMessageClass(descriptor)()
     for field in descriptor.fields:
         place = getattr(message, field.name)
@@ -42,7 +42,7 @@ def filled(descriptor, depth=0):
     return message
 
 
-def test_each_field_has_its_number_and_wire_type(protocol):
+def test_field_numbers_and_wire_types_match_gateway_proto(protocol):
     for name in zeebe._MESSAGES.keys() - {"KeyRequest"}:
         theirs = protocol.message_types_by_name[name].fields_by_name
         for ours in zeebe.class_of(name).DESCRIPTOR.fields:
@@ -54,7 +54,7 @@ def test_each_field_has_its_number_and_wire_type(protocol):
                 assert len(shapes) == 1, (name, ours.name)
 
 
-def test_each_call_is_known_with_its_tenant_and_its_job(protocol):
+def test_the_edge_finds_the_tenant_and_job_key_in_every_gateway_call(protocol):
     methods = protocol.services_by_name["Gateway"].methods
     assert {method.name for method in methods} == zeebe.CALLS - NEWER
     for method in methods:

@@ -1,6 +1,6 @@
-"""Real gRPC clients in Go, Java and JavaScript call the guide's server, and h2spec examines it.
+"""gRPC clients in Go, Java and JavaScript call the guide's server, and h2spec checks it.
 
-`make test-all` builds them; those whose toolchain is not there are skipped and say why.
+`make test-all` builds them. Those without a toolchain are skipped with the reason.
 """
 
 from __future__ import annotations
@@ -17,23 +17,26 @@ from tests.support.pages import BLOCK
 from tests.support.tools import ROOT, built
 
 PAGE = ROOT / "docs/guide/grpc.md"
-ANSWER_SECONDS_MAX = 50
+RUN_SECONDS_MAX = 50
 
-SHOWN = ["order 7 is packed", "order 7 is sent", "not enough coffee"]
+EXPECTED_LINES = ["order 7 is packed", "order 7 is sent", "not enough coffee"]
 FAILED_PRECONDITION = ("FAILED_PRECONDITION", "FailedPrecondition")
 
 FAILURE = re.compile(r"× (?:\d+: )?(.*)\n(?:.*\n)+?\s+Actual: (.*)")
-ANSWERED = re.compile(
+ALREADY_ENDED = re.compile(
     r"HEADERS Frame \(length:\d+, flags:0x05|DATA Frame \(length:\d+, flags:0x01|RST_STREAM Frame"
 )
-"""What h2spec sends are no calls of gRPC's. They are answered at once, some with advice in a
-body. That ends their streams, now and then before the frames that should be refused have come."""
+"""h2spec failures that are acceptable because the server had already ended the stream.
 
-REVIEWED = {
-    # What is no preface of HTTP/2 may be one of ZT/1: its fault is told before the end.
+h2spec's requests are not gRPC calls, so they get an immediate response, some with advice in a body.
+That sometimes happens before the frames that should be refused have arrived.
+"""
+
+EXPECTED_FAILURES = {
+    # A non-HTTP/2 preface may be meant as ZT/1, so a ZT/1 FAULT is sent before closing.
     "Sends invalid connection preface",
 }
-"""Other tests of h2spec that fail, and why that is right."""
+"""Other h2spec cases that fail by design."""
 
 
 @pytest.fixture(scope="module")
@@ -56,14 +59,14 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 def run(folder: Path, *command: str) -> str:
     done = subprocess.run(
-        command, cwd=folder, capture_output=True, text=True, timeout=ANSWER_SECONDS_MAX
+        command, cwd=folder, capture_output=True, text=True, timeout=RUN_SECONDS_MAX
     )
     return done.stdout + done.stderr
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["go", "java", "javascript"])
-def test_a_client_in_another_language(name: str, server: str) -> None:
+def test_clients_in_other_languages_work_with_the_guides_server(name: str, server: str) -> None:
     folder = built(name)
     command = {
         "go": ["./client"],
@@ -71,8 +74,8 @@ def test_a_client_in_another_language(name: str, server: str) -> None:
         "javascript": ["node", "client.js"],
     }[name]
     lines = run(folder, *command).splitlines()
-    assert lines[:2] == SHOWN[:2], lines
-    assert [line.split(" ", 1)[1] for line in lines[2:]] == SHOWN[2:]
+    assert lines[:2] == EXPECTED_LINES[:2], lines
+    assert [line.split(" ", 1)[1] for line in lines[2:]] == EXPECTED_LINES[2:]
     assert lines[2].startswith(FAILED_PRECONDITION)
 
 
@@ -82,9 +85,9 @@ def _jars(folder: Path) -> str:
 
 
 @pytest.mark.slow
-def test_http2_is_as_its_specification_says(server: str) -> None:
+def test_the_server_passes_h2spec_apart_from_known_exceptions(server: str) -> None:
     host, port = server.split(":")
-    told = run(built("h2spec"), "./h2spec", "-h", host, "-p", port, "-P", "/shop.Orders/Place")
-    failed = {name for name, actual in FAILURE.findall(told) if not ANSWERED.match(actual)}
-    assert re.search(r"145 tests, \d+ passed", told), told
-    assert failed <= REVIEWED, told
+    output = run(built("h2spec"), "./h2spec", "-h", host, "-p", port, "-P", "/shop.Orders/Place")
+    failed = {name for name, actual in FAILURE.findall(output) if not ALREADY_ENDED.match(actual)}
+    assert re.search(r"145 tests, \d+ passed", output), output
+    assert failed <= EXPECTED_FAILURES, output

@@ -26,7 +26,7 @@ LARGE = protos.SimpleRequest(
 ).SerializeToString()
 
 
-def asking(sent, *sizes, **fields):
+def stream_request(sent, *sizes, **fields):
     parameters = [{"size": size} for size in sizes]
     request = protos.StreamRequest(
         payload={"body": bytes(sent)}, response_parameters=parameters, **fields
@@ -67,14 +67,14 @@ async def client_streaming(caller):
 
 async def server_streaming(caller):
     method = "grpc.testing.TestService/StreamingOutputCall"
-    async with caller.open_stream(method, asking(0, *RECEIVED)) as stream:
+    async with caller.open_stream(method, stream_request(0, *RECEIVED)) as stream:
         assert await bodies(stream) == [bytes(size) for size in RECEIVED]
 
 
 async def ping_pong(caller):
     async with caller.open_stream(DUPLEX) as stream:
         for sent, size in zip(SENT, RECEIVED, strict=True):
-            await stream.send(asking(sent, size))
+            await stream.send(stream_request(sent, size))
             assert body(await anext(stream)) == bytes(size)
         assert await bodies(stream) == []
 
@@ -89,7 +89,7 @@ async def custom_metadata(caller):
     trailers = (("x-grpc-test-echo-trailing-bin", b"\xab\xab\xab"),)
     reply = await caller.request(UNARY, LARGE, metadata=headers + trailers)
     assert (reply.headers, reply.trailers) == (headers, trailers)
-    request = asking(LARGE_SENT, LARGE_RECEIVED)
+    request = stream_request(LARGE_SENT, LARGE_RECEIVED)
     async with caller.open_stream(DUPLEX, request, metadata=headers + trailers) as stream:
         assert await bodies(stream) == [bytes(LARGE_RECEIVED)]
         assert (stream.headers, stream.trailers) == (headers, trailers)
@@ -99,7 +99,7 @@ async def status_code_and_message(caller, text="test status message"):
     status = {"code": Status.UNKNOWN, "message": text}
     request = protos.SimpleRequest(response_status=status).SerializeToString()
     assert await status_of(caller.request(UNARY, request)) == (Status.UNKNOWN, text)
-    async with caller.open_stream(DUPLEX, asking(0, response_status=status)) as stream:
+    async with caller.open_stream(DUPLEX, stream_request(0, response_status=status)) as stream:
         assert await status_of(bodies(stream)) == (Status.UNKNOWN, text)
 
 
@@ -125,7 +125,7 @@ async def cancel_after_begin(caller):
 
 
 async def cancel_after_first_response(caller):
-    stream = await caller.open_stream(DUPLEX, asking(SENT[0], RECEIVED[0]))
+    stream = await caller.open_stream(DUPLEX, stream_request(SENT[0], RECEIVED[0]))
     assert body(await anext(stream)) == bytes(RECEIVED[0])
     stream.close()
     with pytest.raises(zt.Closed):
@@ -134,7 +134,7 @@ async def cancel_after_first_response(caller):
 
 async def timeout_on_sleeping_server(caller):
     with pytest.raises(zt.DeadlineExceeded):
-        async with caller.open_stream(DUPLEX, asking(SENT[0]), timeout=0.001) as stream:
+        async with caller.open_stream(DUPLEX, stream_request(SENT[0]), timeout=0.001) as stream:
             await anext(stream)
 
 
@@ -171,7 +171,7 @@ async def opened(face, kind, address):
 @every_face
 @every_caller
 @pytest.mark.parametrize("case", CASES)
-def test_the_case_passes_and_leaves_the_connection_usable(face, kind, case, address):
+def test_each_interop_case_passes_and_leaves_the_connection_usable(face, kind, case, address):
     async def main():
         async with opened(face, kind, address) as caller:
             await case(caller)
@@ -182,7 +182,7 @@ def test_the_case_passes_and_leaves_the_connection_usable(face, kind, case, addr
 
 @every_face
 @every_caller
-def test_channel_soak(face, kind, address):
+def test_channel_soak_passes_with_a_new_connection_per_call(face, kind, address):
     async def main():
         for _ in range(10):
             async with opened(face, kind, address) as caller:

@@ -1,6 +1,6 @@
-"""Handshakes with other TLS libraries, certificates at both ends, in both directions.
+"""Mutual TLS handshakes with other TLS libraries, as client and as server.
 
-What this machine lacks is skipped with the reason.
+A library that is not installed is skipped with the reason.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ KEYS: dict[str, Callable[[], Any]] = {
 
 @dataclass(frozen=True)
 class Files:
-    """A chain, its key and its authority, as files."""
+    """The paths of a chain, its key, its CA, and a PKCS#12 store of all three."""
 
     chain: Path
     key: Path
@@ -49,7 +49,7 @@ class Files:
 
     @property
     def tls(self) -> zt.TLSConfig:
-        """What a node takes of them."""
+        """A node's mutual TLS configuration with these files."""
         return zt.TLSConfig(
             certificate_chain_path=self.chain,
             private_key_path=self.key,
@@ -76,7 +76,7 @@ def certificate(name: str, key: Any, issuer: str, signer: Any, *, ca: bool) -> x
 
 @pytest.fixture(scope="session", params=KEYS)
 def files(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Files:
-    """A leaf with one kind of key."""
+    """Write a certificate and its files for each key type."""
     folder = tmp_path_factory.mktemp("handshakes")
     above, key = ec.generate_private_key(ec.SECP256R1()), KEYS[request.param]()
     root = certificate("root", above, "root", above, ca=True)
@@ -94,7 +94,7 @@ def files(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFacto
 
 
 def needs(command: str) -> str:
-    """The path of a command, or the test is skipped."""
+    """Return a command's path, or skip the test if it is not installed."""
     if (path := shutil.which(command)) is None:
         pytest.skip(f"needs the command {command}")
     return path
@@ -118,7 +118,7 @@ def openssl(role: str, port: int, files: Files) -> list[str]:
 
 @pytest.fixture(scope="session")
 def peers(tmp_path_factory: pytest.TempPathFactory) -> Callable[..., list[str]]:
-    """How to call each library's program; compiled ones are compiled once."""
+    """Return a function that builds a library's command line, compiling its peer once."""
     folder = tmp_path_factory.mktemp("peers")
 
     def command(library: str, role: str, port: int, files: Files) -> list[str]:
@@ -150,10 +150,10 @@ every_library = pytest.mark.parametrize("library", ["OpenSSL", "GnuTLS", "Go", "
 
 
 @every_library
-async def test_a_client_with_a_certificate_is_answered(
+async def test_a_node_completes_mutual_tls_with_clients_of_other_libraries(
     library: str, files: Files, peers: Callable[..., list[str]]
 ) -> None:
-    """It speaks no ZT/1 and is told so, through TLS."""
+    """The client sends no valid ZT/1, and receives the node's FAULT over TLS."""
     async with zt.open_node("127.0.0.1:0", cluster="c", node_id="n", tls=files.tls) as node:
         port = int(node.address.rpartition(":")[2])
         command = peers(library, "client", port, files)
@@ -166,7 +166,7 @@ async def test_a_client_with_a_certificate_is_answered(
 
 
 @every_library
-async def test_a_server_that_wants_a_certificate_accepts_ours(
+async def test_a_node_completes_mutual_tls_with_servers_of_other_libraries(
     library: str, files: Files, peers: Callable[..., list[str]]
 ) -> None:
     command = peers(library, "server", 0, files)
@@ -175,14 +175,14 @@ async def test_a_server_that_wants_a_certificate_accepts_ours(
     )
     assert process.stdout is not None
     try:
-        told = b""
-        while (port := re.search(rb"(?:port |ACCEPT \S+:)(\d+)\s", told)) is None:
-            told += await process.stdout.receive_some()
+        output = b""
+        while (port := re.search(rb"(?:port |ACCEPT \S+:)(\d+)\s", output)) is None:
+            output += await process.stdout.receive_some()
         async with zt.open_node(None, cluster="c", node_id="n", tls=files.tls) as node:
             with pytest.raises(zt.Error) as caught:
                 await node.connect(f"127.0.0.1:{int(port[1])}", pooled=False)
-        told += b"".join([part async for part in process.stdout])
-        assert b"accepted" in told or b"Peer certificate: CN = leaf" in told, (told, caught.value)
+        output += b"".join([part async for part in process.stdout])
+        assert b"accepted" in output or b"Peer certificate: CN = leaf" in output, (output, caught.value)
         assert not isinstance(caught.value, zt.TLSError), caught.value
     finally:
         process.kill()

@@ -1,4 +1,4 @@
-"""Libraries that keep state by task or by context see each call as their own."""
+"""Libraries that keep state per task or per context do not leak it between calls."""
 
 import asyncio
 import logging
@@ -30,7 +30,7 @@ USERS = [b"user-%d" % number for number in range(50)]
 
 
 async def call_each(peer, subject):
-    """Call singly and then in a burst, so that both idle and running tasks are on offer."""
+    """Call singly and then in a burst, so that both idle and running tasks could be reused."""
     singly = [await peer.request(subject, user) for user in USERS[:5]]
     return singly + await peer.request_many(subject, USERS[5:])
 
@@ -71,7 +71,7 @@ def test_sqlalchemy_does_not_commit_a_rejected_order_with_the_next(face, tmp_pat
 
 
 @every_face
-def test_structlog_binds_for_one_call_up_to_the_record_of_its_failure(face, caplog):
+def test_structlog_context_is_per_call_and_reaches_its_failure_log(face, caplog):
     caplog.handler.setFormatter(
         structlog.stdlib.ProcessorFormatter(
             foreign_pre_chain=[structlog.contextvars.merge_contextvars],
@@ -132,7 +132,7 @@ def test_anyio_scopes_groups_and_limiters_belong_to_one_call(face):
 
 @pytest.fixture
 def reported():
-    """The user of each event, from a Sentry client that sends nothing."""
+    """Collect the user id of each event from a Sentry client that sends nothing."""
     users = []
 
     class Keeping(sentry_sdk.Transport):
@@ -140,7 +140,7 @@ def reported():
             if event := envelope.get_event():
                 users.append(event.get("user", {}).get("id"))
 
-    # The logging integration would patch `logging` for all later tests. This is its handler.
+    # Sentry's logging integration would patch `logging` for later tests, so add only its handler.
     sentry_sdk.init(
         transport=Keeping(),
         default_integrations=False,
@@ -174,7 +174,7 @@ async def fail_in_a_task(message):
 
 @every_face
 @pytest.mark.parametrize("handler", [fail, fail_in_a_task])
-def test_the_decorator_of_the_guide_gives_each_call_a_sentry_scope(face, handler, reported):
+def test_the_documented_sentry_decorator_gives_each_call_its_own_scope(face, handler, reported):
     async def main():
         async with pair(face) as (server, peer):
             server.handle("fail", with_sentry_scope(handler))
@@ -185,7 +185,7 @@ def test_the_decorator_of_the_guide_gives_each_call_a_sentry_scope(face, handler
     assert reported == ["ann", None]
 
 
-def test_the_decorator_of_the_guide_works_in_threads(reported):
+def test_the_documented_sentry_decorator_works_in_handler_threads(reported):
     with ztransport.sync.open_node("127.0.0.1:0", cluster=CLUSTER, node_id="n", tls=None) as node:
         node.handle("fail", with_sentry_scope(fail))
         for user in (b"ann", b""):
@@ -194,7 +194,7 @@ def test_the_decorator_of_the_guide_works_in_threads(reported):
 
 
 @pytest.mark.parametrize("is_async", [False, True])
-def test_a_failed_grpc_call_has_one_span_and_one_event(is_async, reported):
+def test_a_failed_grpc_call_produces_one_span_and_one_sentry_event(is_async, reported):
     provider, spans = TracerProvider(), InMemorySpanExporter()
     provider.add_span_processor(SimpleSpanProcessor(spans))
 

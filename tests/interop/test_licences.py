@@ -1,4 +1,4 @@
-"""Nothing that is not open source gets into the build of the real Zeebe."""
+"""The interop build of Zeebe's classes contains only open-source code."""
 
 from __future__ import annotations
 
@@ -41,12 +41,12 @@ LICENCE = "<licenses><license><name>{}</name></license></licenses>"
         (APACHE, False),
     ],
 )
-def test_the_header_of_a_file_decides(text: str, usable: bool) -> None:
+def test_a_source_file_is_usable_only_with_a_sole_apache_header(text: str, usable: bool) -> None:
     assert licences.is_apache(text.encode()) == usable
 
 
-def arrive(out: Path, name: str, group: str, licence: str) -> None:
-    """A jar and its POM lie where Maven puts them. The parent's POM has a licence too."""
+def fake_download(out: Path, name: str, group: str, licence: str) -> None:
+    """Write a jar, its POM and an MIT-licensed parent POM where Maven would put them."""
     folder = out / "maven" / "repository" / group / "a" / "1"
     parent = out / "maven" / "repository" / "org/parents/p/7"
     for made in (folder, parent, out / "maven" / "jars"):
@@ -60,9 +60,9 @@ def arrive(out: Path, name: str, group: str, licence: str) -> None:
 
 
 def test_sources_are_unpacked_without_the_files_of_another_licence(tmp_path: Path) -> None:
-    arrive(tmp_path, "a-1-sources.jar", licences.VENDOR, LICENCE.format("Apache-2.0"))
-    *_, (_, licence, told) = licences.collect(tmp_path)
-    assert (licence, told) == ("Apache-2.0", "the header of each of 1 files; 1 are left out")
+    fake_download(tmp_path, "a-1-sources.jar", licences.VENDOR, LICENCE.format("Apache-2.0"))
+    *_, (_, licence, evidence) = licences.collect(tmp_path)
+    assert (licence, evidence) == ("Apache-2.0", "the header of each of 1 files; 1 are left out")
     unpacked = [file.name for file in (tmp_path / "sources").rglob("*") if file.is_file()]
     assert unpacked == ["Kept.java"]
     assert not list((tmp_path / "jars").iterdir())
@@ -74,7 +74,7 @@ def test_sources_are_unpacked_without_the_files_of_another_licence(tmp_path: Pat
 def test_a_library_has_the_licence_of_its_pom_or_of_its_parent(
     tmp_path: Path, named: str, spdx: str
 ) -> None:
-    arrive(tmp_path, "a-1.jar", "org/libraries", named)
+    fake_download(tmp_path, "a-1.jar", "org/libraries", named)
     assert licences.collect(tmp_path)[-1] == ("a-1.jar", spdx, "its POM")
     assert (tmp_path / "jars" / "a-1.jar").exists()
 
@@ -86,23 +86,21 @@ def test_a_library_has_the_licence_of_its_pom_or_of_its_parent(
         (licences.VENDOR, "Apache-2.0", "Take its sources"),
     ],
 )
-def test_a_library_that_is_not_open_source_ends_the_build(
+def test_a_library_that_is_not_open_source_fails_the_build(
     tmp_path: Path, group: str, licence: str, words: str
 ) -> None:
-    arrive(tmp_path, "a-1.jar", group, LICENCE.format(licence))
+    fake_download(tmp_path, "a-1.jar", group, LICENCE.format(licence))
     with pytest.raises(licences.NotAllowedError, match=words):
         licences.collect(tmp_path)
     assert not list((tmp_path / "jars").iterdir())
 
 
-# Regression: `make test` fetched whole modules of Zeebe and all they need, most of them not open
-# source.
 
 
 ZEEBE = "io.camunda"
 
 
-def test_only_sources_of_zeebe_are_fetched_and_nothing_that_they_need() -> None:
+def test_the_pom_fetches_only_zeebes_sources_and_none_of_their_dependencies() -> None:
     project = ET.parse(ROOT / "tests" / "interop" / "pom.xml")
     wanted = [
         one

@@ -1,7 +1,4 @@
-"""An auditor's scanner, sslyze, sees the TLS of a node that takes dialers without ALPN.
-
-`make test-all` installs it.
-"""
+"""The TLS scanner sslyze examines a node. `make test-all` installs it."""
 
 from __future__ import annotations
 
@@ -24,7 +21,7 @@ pytestmark = pytest.mark.skipif(
 
 
 async def scan(tls: zt.TLSConfig) -> dict[str, Any]:
-    """What sslyze finds at a node."""
+    """Scan a node with this configuration, and return sslyze's result."""
     async with zt.open_node("127.0.0.1:0", cluster="c", node_id="n", tls=tls) as node:
         command = [INSTALLED / "bin" / "sslyze", "--mozilla_config=disable", "--json_out=-"]
         scans = ["--tlsv1", "--tlsv1_1", "--tlsv1_2", "--tlsv1_3", "--early_data", "--resum"]
@@ -37,7 +34,7 @@ async def scan(tls: zt.TLSConfig) -> dict[str, Any]:
     return dict(found)
 
 
-def test_a_scanner_sees_tls_13_alone_where_alpn_may_be_absent() -> None:
+def test_sslyze_finds_only_tls_13_when_absent_alpn_is_accepted() -> None:
     leaf = certs.create_authority("audit").issue(["127.0.0.1"])
     chain, key = leaf.chain_pem, leaf.key_pem
     tls = zt.TLSConfig(certificate_chain=chain, private_key=key, accept_absent_alpn=True)
@@ -55,7 +52,7 @@ def test_a_scanner_sees_tls_13_alone_where_alpn_may_be_absent() -> None:
     assert not results["tls_1_3_early_data"]["result"]["supports_early_data"]
 
 
-def test_a_scanner_sees_nothing_where_alpn_is_asked_for() -> None:
+def test_sslyze_cannot_connect_when_alpn_is_required() -> None:
     leaf = certs.create_authority("audit").issue(["127.0.0.1"])
     tls = zt.TLSConfig(certificate_chain=leaf.chain_pem, private_key=leaf.key_pem)
     assert trio.run(scan, tls)["connectivity_status"] == "ERROR"

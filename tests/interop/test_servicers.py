@@ -23,7 +23,7 @@ CASES = (
     *("custom_metadata", "unimplemented_method", "unimplemented_service", "pick_first_unary"),
     *("rpc_soak", "channel_soak"),
 )
-"""All that need neither cloud credentials nor an ORCA load reporter."""
+"""All interop cases that need neither cloud credentials nor an ORCA load reporter."""
 
 CODES = {code.value[0]: code for code in grpc.StatusCode}
 

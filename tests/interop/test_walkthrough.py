@@ -1,4 +1,4 @@
-"""The walk-through of Zeebe's page once more, with a real Zeebe as one of its nodes."""
+"""Certificates from the openssl walkthrough of Zeebe's documentation, with a real Zeebe node."""
 
 from __future__ import annotations
 
@@ -24,13 +24,13 @@ def as_written(folder: Path) -> Made:
 
 
 def without_names(folder: Path) -> Made:
-    """The variant without -extfile, which some versions of openssl make version 1."""
+    """The variant without -extfile, for which some OpenSSL versions issue X.509 version 1."""
     configs = walk(folder, CERTIFICATES.replace(EXTENSION, ""))
     return [folder / "chainNodeA.pem", folder / "nodeA.key"], configs[1]
 
 
 def shared(folder: Path) -> Made:
-    """One self-signed certificate for all."""
+    """One self-signed certificate that both nodes share."""
     shell(SHARED, folder)
     files = [folder / "shared.pem", folder / "shared.key"]
     config = zt.TLSConfig(
@@ -40,7 +40,7 @@ def shared(folder: Path) -> Made:
 
 
 @pytest.mark.parametrize("make", [as_written, without_names, shared])
-async def test_what_the_page_makes_joins_a_real_zeebe(
+async def test_walkthrough_certificates_connect_a_node_with_a_real_zeebe(
     tmp_path: Path, make: Callable[[Path], Made]
 ) -> None:
     files, config = make(tmp_path)
@@ -51,7 +51,7 @@ async def test_what_the_page_makes_joins_a_real_zeebe(
             peer = await node.connect(zeebe.address, protocol="zeebe")
             assert await peer.request("echo", b"hello") == b"hello"
             assert peer.tls is not None
-            answer = await zeebe.do("call", node.address, "echo", 300, 30_000)
-            assert answer == "ok 300 equal"
+            result = await zeebe.do("call", node.address, "echo", 300, 30_000)
+            assert result == "ok 300 equal"
     finally:
         zeebe.end()

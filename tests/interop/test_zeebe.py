@@ -1,7 +1,7 @@
-"""A real Zeebe node calls us and we call it, over plaintext and TLS, with each compression.
+"""Calls to and from a real Zeebe node, over plaintext and TLS, with each compression.
 
 The other side is tests/interop/ZeebePeer.java on Zeebe's own messaging classes; `make test-all`
-builds it. Without a JDK these tests are skipped and say why.
+builds it. Without a JDK these tests are skipped with the reason.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ LARGE = zt.Limits(zeebe_message_bytes_max=32 << 20)
 
 
 def secured(authority: certs.Authority, path: Path) -> tuple[list[str], zt.TLSConfig]:
-    """Files for a Zeebe, and the configuration of one of ours that trusts it."""
+    """Return certificate files for Zeebe, and a ztransport configuration with the same CA."""
     files = [str(file) for file in authority.issue(LOOPBACK).write(path, "zeebe")]
     chain, key = authority.issue(LOOPBACK).write(path, "own")
     return files, zt.TLSConfig(certificate_chain_path=chain, private_key_path=key)
@@ -50,11 +50,11 @@ def pair(
 
 
 def incompressible(length: int) -> bytes:
-    """Bytes that hardly compress, the same for the same length."""
+    """Return incompressible bytes that depend only on the length."""
     return random.Random(length).randbytes(length)
 
 
-async def test_we_call_zeebe(pair: Pair) -> None:
+async def test_requests_to_a_real_zeebe_get_their_replies(pair: Pair) -> None:
     async with pair.open() as node:
         peer = await node.connect(pair.zeebe.address, protocol="zeebe")
         assert peer.protocol == "zeebe"
@@ -69,7 +69,7 @@ async def test_we_call_zeebe(pair: Pair) -> None:
             assert (peer.tls.version, peer.tls.alpn) == ("TLSv1.3", None)
 
 
-async def test_zeebe_calls_us(pair: Pair) -> None:
+async def test_requests_from_a_real_zeebe_get_their_replies(pair: Pair) -> None:
     async with pair.open() as node:
         senders = []
 
@@ -79,13 +79,13 @@ async def test_zeebe_calls_us(pair: Pair) -> None:
 
         node.handle("echo", echo)
         for length in (0, 1, 300, 70_000, 3 << 20):
-            answer = await pair.zeebe.do("call", node.address, "echo", length, 30_000)
-            assert answer == f"ok {length} equal"
+            result = await pair.zeebe.do("call", node.address, "echo", length, 30_000)
+            assert result == f"ok {length} equal"
         assert senders[0].advertised_address == pair.zeebe.address
         assert (senders[0].protocol, senders[0].inbound) == ("zeebe", True)
 
 
-async def test_failures_of_zeebe_are_typed(pair: Pair) -> None:
+async def test_zeebe_failures_raise_typed_errors(pair: Pair) -> None:
     async with pair.open() as node:
         peer = await node.connect(pair.zeebe.address, protocol="zeebe")
         with pytest.raises(zt.NoHandler, match="nobody") as missing:
@@ -100,22 +100,22 @@ async def test_failures_of_zeebe_are_typed(pair: Pair) -> None:
                 pass
 
 
-async def test_our_failures_are_typed_for_zeebe(pair: Pair) -> None:
+async def test_handler_failures_reach_zeebe_as_its_typed_errors(pair: Pair) -> None:
     async with pair.open() as node:
 
         def fail(message: zt.Message) -> bytes:
             raise ValueError("our handler fails")
 
         node.handle("fail", fail)
-        answer = await pair.zeebe.do("call", node.address, "nobody", 1, 30_000)
-        assert answer.startswith("error NoRemoteHandler ")
-        assert "nobody" in answer
-        answer = await pair.zeebe.do("call", node.address, "fail", 1, 30_000)
-        assert answer.startswith("error RemoteHandlerFailure ")
-        assert "our handler fails" in answer
+        result = await pair.zeebe.do("call", node.address, "nobody", 1, 30_000)
+        assert result.startswith("error NoRemoteHandler ")
+        assert "nobody" in result
+        result = await pair.zeebe.do("call", node.address, "fail", 1, 30_000)
+        assert result.startswith("error RemoteHandlerFailure ")
+        assert "our handler fails" in result
 
 
-async def test_a_slow_handler_costs_only_its_own_call(pair: Pair) -> None:
+async def test_a_timed_out_request_to_zeebe_affects_no_other_call(pair: Pair) -> None:
     async with pair.open() as node:
         peer = await node.connect(pair.zeebe.address, protocol="zeebe")
         before = node.statistics().dialled
@@ -137,7 +137,7 @@ async def test_a_slow_handler_costs_only_its_own_call(pair: Pair) -> None:
             nursery.cancel_scope.cancel()
 
 
-async def test_zeebe_gives_up_on_our_slow_handler(pair: Pair) -> None:
+async def test_a_zeebe_request_that_times_out_leaves_the_node_usable(pair: Pair) -> None:
     async with pair.open() as node:
 
         async def never(message: zt.Message) -> None:
@@ -145,12 +145,12 @@ async def test_zeebe_gives_up_on_our_slow_handler(pair: Pair) -> None:
 
         node.handle("never", never)
         node.handle("echo", lambda message: message.payload)
-        answer = await pair.zeebe.do("call", node.address, "never", 1, 50)
-        assert answer.startswith("error TimeoutException")
+        result = await pair.zeebe.do("call", node.address, "never", 1, 50)
+        assert result.startswith("error TimeoutException")
         assert await pair.zeebe.do("call", node.address, "echo", 1, 30_000) == "ok 1 equal"
 
 
-async def test_one_way_messages_keep_their_order(pair: Pair) -> None:
+async def test_one_way_messages_to_and_from_zeebe_keep_their_order(pair: Pair) -> None:
     async with pair.open() as node:
         subscription = node.subscribe("events")
         assert await pair.zeebe.do("send", node.address, "events", 100) == "ok 100 sent"
@@ -165,17 +165,17 @@ async def test_one_way_messages_keep_their_order(pair: Pair) -> None:
         assert [await pair.zeebe.do("consumed") for _ in got] == [f"ok {n.decode()}" for n in got]
 
 
-async def test_twenty_mebibytes_where_the_limit_is_raised(pair: Pair) -> None:
+async def test_twenty_mib_messages_work_both_ways_with_a_raised_limit(pair: Pair) -> None:
     async with pair.open(limits=LARGE) as node:
         node.handle("echo", lambda message: message.payload)
         peer = await node.connect(pair.zeebe.address, protocol="zeebe")
         payload = incompressible(TWENTY_MIB)
         assert await peer.request("echo", payload, timeout=50.0) == payload
-        answer = await pair.zeebe.do("call", node.address, "echo", TWENTY_MIB, 50_000)
-        assert answer == f"ok {TWENTY_MIB} equal"
+        result = await pair.zeebe.do("call", node.address, "echo", TWENTY_MIB, 50_000)
+        assert result == f"ok {TWENTY_MIB} equal"
 
 
-async def test_twenty_mebibytes_are_refused_where_it_is_not(pair: Pair) -> None:
+async def test_twenty_mib_messages_are_refused_both_ways_with_the_default_limit(pair: Pair) -> None:
     async with pair.open() as node:
         node.handle("echo", lambda message: message.payload)
         peer = await node.connect(pair.zeebe.address, protocol="zeebe")
@@ -184,13 +184,13 @@ async def test_twenty_mebibytes_are_refused_where_it_is_not(pair: Pair) -> None:
         with pytest.raises(zt.LimitExceeded, match="zeebe_message_bytes_max"):
             await peer.request("large", b"%d" % TWENTY_MIB, timeout=50.0)
         assert await peer.request("echo", b"goes on") == b"goes on"
-        answer = await pair.zeebe.do("call", node.address, "echo", TWENTY_MIB, 50_000)
-        assert answer.startswith("error RemoteHandlerFailure ")
-        assert "zeebe_message_bytes_max" in answer
+        result = await pair.zeebe.do("call", node.address, "echo", TWENTY_MIB, 50_000)
+        assert result.startswith("error RemoteHandlerFailure ")
+        assert "zeebe_message_bytes_max" in result
         assert await pair.zeebe.do("call", node.address, "echo", 1, 30_000) == "ok 1 equal"
 
 
-async def test_ten_thousand_calls_of_which_64_are_in_flight(pair: Pair) -> None:
+async def test_ten_thousand_concurrent_calls_each_way_get_the_right_replies(pair: Pair) -> None:
     calls, in_flight, right = 10_000, 64, 0
     async with pair.open() as node:
         node.handle("echo", lambda message: message.payload)
@@ -201,18 +201,18 @@ async def test_ten_thousand_calls_of_which_64_are_in_flight(pair: Pair) -> None:
             nonlocal right
             for number in numbers:
                 payload = b"call %d" % number
-                answer = await peer.request("echo", payload, timeout=50.0)
-                right += answer == payload
+                result = await peer.request("echo", payload, timeout=50.0)
+                right += result == payload
 
         async with trio.open_nursery() as nursery:
             for _ in range(in_flight):
                 nursery.start_soon(caller)
         assert right == calls
-        told = await pair.zeebe.do("many", node.address, calls, in_flight)
-        assert told == f"ok {calls} right"
+        summary = await pair.zeebe.do("many", node.address, calls, in_flight)
+        assert summary == f"ok {calls} right"
 
 
-async def test_tls_on_one_side_only_is_found_at_once(
+async def test_a_tls_mismatch_with_zeebe_fails_immediately(
     pair: Pair, authority: certs.Authority
 ) -> None:
     other = Pair(pair.zeebe, pair.compression, None)
@@ -221,29 +221,29 @@ async def test_tls_on_one_side_only_is_found_at_once(
         other.tls = zt.TLSConfig(certificate_chain=leaf.chain_pem, private_key=leaf.key_pem)
     async with other.open() as node:
         node.handle("echo", lambda message: message.payload)
-        # A plaintext Zeebe closes on a TLS hello without a word.
+        # A plaintext Zeebe closes on a ClientHello without sending anything.
         with pytest.raises((zt.TLSError, zt.ConnectionLost)):
             await node.connect(pair.zeebe.address, protocol="zeebe")
-        answer = await pair.zeebe.do("call", node.address, "echo", 1, 30_000)
-        # Which of the two depends on what its own threads see first.
-        assert answer.startswith(("error ConnectionClosed", "error DecoderException"))
+        result = await pair.zeebe.do("call", node.address, "echo", 1, 30_000)
+        # The error depends on a race between Zeebe's threads.
+        assert result.startswith(("error ConnectionClosed", "error DecoderException"))
 
 
-async def test_another_cluster_is_refused_by_both(pair: Pair) -> None:
+async def test_a_cluster_name_mismatch_is_refused_by_both_sides(pair: Pair) -> None:
     node = zt.open_node(
         "127.0.0.1:0", cluster="other", node_id="ours", tls=pair.tls, protocols=("zt/1", "zeebe")
     )
-    async with node as stranger:
+    async with node as outsider:
         with pytest.raises(zt.HandshakeTimeout, match="another cluster"):
-            await stranger.connect(pair.zeebe.address, protocol="zeebe")
-        answer = await pair.zeebe.do("call", stranger.address, "echo", 1, 30_000)
-        assert answer.startswith("error ConnectionClosed")
+            await outsider.connect(pair.zeebe.address, protocol="zeebe")
+        result = await pair.zeebe.do("call", outsider.address, "echo", 1, 30_000)
+        assert result.startswith("error ConnectionClosed")
 
 
-async def test_a_permissive_port_takes_zeebes_with_tls_and_without(
+async def test_a_permissive_port_accepts_zeebe_nodes_with_and_without_tls(
     tmp_path: Path, authority: certs.Authority
 ) -> None:
-    """Of two Zeebes one has been given TLS already; our own nodes call beside them."""
+    """A rollout midway: one Zeebe has TLS and one does not, and ZT/1 nodes call as well."""
     files, tls = secured(authority, tmp_path)
     settings: dict[str, Any] = {"cluster": CLUSTER, "drain_timeout": 0.0}
     with ExitStack() as stack:
@@ -262,9 +262,9 @@ async def test_a_permissive_port_takes_zeebes_with_tls_and_without(
         async with zt.open_node("127.0.0.1:0", node_id="ours", tls=tls, **ours, **settings) as node:
             node.handle("echo", echo)
             for zeebe in zeebes:
-                answer = await zeebe.do("call", node.address, "echo", 300, 30_000)
-                assert answer == "ok 300 equal"
-            # One of them speaks plaintext; it has no node id to be named by.
+                result = await zeebe.do("call", node.address, "echo", 300, 30_000)
+                assert result == "ok 300 equal"
+            # The plaintext Zeebe is listed by address, because its protocol has no node ids.
             ((left, count),) = node.statistics().plaintext_connections.items()
             assert (left.startswith("127.0.0.1:"), count) == (True, 1)
             for own_tls in (None, tls):
@@ -275,7 +275,7 @@ async def test_a_permissive_port_takes_zeebes_with_tls_and_without(
 
 
 @pytest.mark.parametrize("security", ["plaintext", "tls"])
-async def test_a_zeebe_that_is_killed_fails_its_calls(
+async def test_killing_zeebe_fails_the_requests_in_flight(
     tmp_path: Path, authority: certs.Authority, security: str
 ) -> None:
     files, tls = secured(authority, tmp_path) if security == "tls" else ([], None)
@@ -316,22 +316,22 @@ def start_victim() -> subprocess.Popen[str]:
     return subprocess.Popen([sys.executable, "-c", VICTIM], stdout=subprocess.PIPE, text=True)
 
 
-async def test_zeebe_learns_when_we_are_killed(tmp_path: Path) -> None:
+async def test_zeebe_gets_connection_closed_when_the_node_is_killed(tmp_path: Path) -> None:
     zeebe = start(tmp_path, "none", [])
     victim = start_victim()
     assert victim.stdout is not None
     try:
         address = (await trio.to_thread.run_sync(victim.stdout.readline)).strip()
-        answers: list[str] = []
+        results: list[str] = []
 
         async def call() -> None:
-            answers.append(await zeebe.do("call", address, "never", 1, 50_000))
+            results.append(await zeebe.do("call", address, "never", 1, 50_000))
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(call)
             assert await trio.to_thread.run_sync(victim.stdout.readline) == "asked\n"
             victim.kill()
-        assert answers[0].startswith("error ConnectionClosed")
+        assert results[0].startswith("error ConnectionClosed")
     finally:
         victim.kill()
         with victim:

@@ -1,7 +1,7 @@
-"""Real Zeebe 8.5 members and ours form one cluster, over plaintext and over TLS.
+"""Real Zeebe 8.5 members and ztransport members form one cluster, over plaintext and TLS.
 
 The other side is tests/interop/ZeebeMember.java on Zeebe's own AtomixCluster; `make test-all`
-builds it. Without a JDK these tests are skipped and say why.
+builds it. Without a JDK these tests are skipped with the reason.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from ztransport import certs
 LOOPBACK = ["127.0.0.1", "localhost"]
 SHORT: Final = zt.ClusterSettings(
     probe_interval_ms=200,
-    # A JVM that has just started is slow; whoever is dead is refused at once.
+    # A JVM is slow after it starts. Probes of a dead member are refused at once anyway.
     probe_timeout_ms=3_000,
     gossip_interval_ms=100,
     failure_timeout_ms=1_500,
@@ -31,7 +31,7 @@ SHORT: Final = zt.ClusterSettings(
 
 @pytest.fixture(params=["plaintext", "tls"])
 def files(request: pytest.FixtureRequest, authority: certs.Authority, tmp_path: Path) -> list[str]:
-    """Chain and key that all members share, as Zeebe's do; none for plaintext."""
+    """The chain and key paths that all members share, or an empty list for plaintext."""
     if (reason := missing()) is not None:
         pytest.skip(f"no real Zeebe: {reason}")
     if request.param == "plaintext":
@@ -41,7 +41,7 @@ def files(request: pytest.FixtureRequest, authority: certs.Authority, tmp_path: 
 
 @asynccontextmanager
 async def formed(tmp_path: Path, files: list[str]) -> AsyncIterator[Cast]:
-    """One cluster of two real members and ours, each of which has seen the other two."""
+    """Yield a cluster of two Zeebe members and ours, once each has seen the other two."""
     async with cast(tmp_path, SHORT, files, {"kind": "ours"}) as stage:
         first, second = stage.real
         for log, others in ((first.log, "12"), (second.log, "02")):
@@ -53,19 +53,19 @@ async def formed(tmp_path: Path, files: list[str]) -> AsyncIterator[Cast]:
         yield stage
 
 
-async def told(log: Log, **wanted: Any) -> Any:
-    """The first sight that has what is wanted."""
-    _, sight = await log.wait(**wanted)
-    return sight
+async def first_event(log: Log, **wanted: Any) -> Any:
+    """Wait for the first event in the log that has the wanted fields."""
+    _, event = await log.wait(**wanted)
+    return event
 
 
-async def test_one_cluster_forms_changes_and_is_left(tmp_path: Path, files: list[str]) -> None:
+async def test_a_mixed_cluster_propagates_joins_property_changes_and_a_leave(tmp_path: Path, files: list[str]) -> None:
     async with formed(tmp_path, files) as stage:
         first, second = stage.real
         assert [member.name for member in stage.ours.members] == ["0", "1", "2"]
         assert [member.state for member in stage.ours.members] == ["alive"] * 3
         for number, real in enumerate(stage.real):
-            seen = await told(real.log, event="MEMBER_ADDED", id="2")
+            seen = await first_event(real.log, event="MEMBER_ADDED", id="2")
             assert seen["properties"] == {"kind": "ours"}
             assert seen["address"] == stage.ours.own.address
             member = stage.ours.members[number]
@@ -81,22 +81,22 @@ async def test_one_cluster_forms_changes_and_is_left(tmp_path: Path, files: list
 
         stage.ours.update_properties({"kind": "ours", "text": "é" * 300})
         for real in stage.real:
-            seen = await told(real.log, event="METADATA_CHANGED", id="2")
+            seen = await first_event(real.log, event="METADATA_CHANGED", id="2")
             assert seen["properties"] == {"kind": "ours", "text": "é" * 300}
         await first.say("broker", 2)
         for log, word in ((second.log, "METADATA_CHANGED"), (stage.log, "updated")):
-            await told(log, event=word, id="0")
+            await first_event(log, event=word, id="0")
         info = stage.ours.members[0].broker_info
         assert info is not None
         assert info.terms == {1: 2}
 
         await stage.ours.leave()
         for real in stage.real:
-            await told(real.log, event="MEMBER_REMOVED", id="2")
+            await first_event(real.log, event="MEMBER_REMOVED", id="2")
         assert stage.ours.statistics().dropped == {}
 
 
-async def test_deaths_and_a_restart_are_seen_by_both_kinds(
+async def test_failures_and_a_restart_are_seen_by_zeebe_and_ztransport_members(
     tmp_path: Path, files: list[str]
 ) -> None:
     async with formed(tmp_path, files) as stage:
@@ -107,7 +107,7 @@ async def test_deaths_and_a_restart_are_seen_by_both_kinds(
             (stage.log, ("suspected", "failed")),
         ):
             for word in words:
-                await told(log, event=word, id="1")
+                await first_event(log, event=word, id="1")
         began = stage.log.seen[-1][0]
         await second.start(stage.nursery, SHORT, files)
         for log, word in ((first.log, "MEMBER_ADDED"), (stage.log, "joined")):
@@ -117,11 +117,11 @@ async def test_deaths_and_a_restart_are_seen_by_both_kinds(
         victim = stage.start_victim()
         try:
             for log in (first.log, second.log, stage.log):
-                await told(log, id="victim")
+                await first_event(log, id="victim")
             victim.kill()
             for real in stage.real:
-                await told(real.log, event="MEMBER_REMOVED", id="victim")
-            gone = await told(stage.log, event="failed", id="victim")
+                await first_event(real.log, event="MEMBER_REMOVED", id="victim")
+            gone = await first_event(stage.log, event="failed", id="victim")
             assert gone["member"].state == "dead"
         finally:
             victim.kill()

@@ -1,4 +1,4 @@
-"""The names of `ztransport.sync`, used from threads, processes and programs that end badly."""
+"""The blocking API, `ztransport.sync`: threads, forks and interpreter exit."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def open_node(address: str | None = "127.0.0.1:0", **settings: Any) -> zt.Node:
 
 
 def run(program: str, *, expected: int = 0) -> str:
-    """Run a program that uses ``zt``; return what it printed."""
+    """Run a program with ``ztransport.sync`` imported as ``zt``, and return its output."""
     text = f"import ztransport.sync as zt\n{program}"
     command = [sys.executable, "-X", "dev", "-W", "ignore::DeprecationWarning", "-c", text]
     ran = subprocess.run(command, capture_output=True, text=True, timeout=HANG_SECONDS, check=False)
@@ -45,11 +45,11 @@ def run(program: str, *, expected: int = 0) -> str:
     return ran.stdout
 
 
-def test_it_has_the_names_of_the_package() -> None:
+def test_sync_exports_the_names_of_the_async_package_plus_timeout() -> None:
     assert set(zt.__all__) == {*ztransport.__all__, "timeout"}
 
 
-def test_a_call_returns_what_a_plain_function_answers(node: zt.Node, peer: zt.Peer) -> None:
+def test_a_request_returns_the_handlers_reply(node: zt.Node, peer: zt.Peer) -> None:
     @node.handle("who")
     def who(message: zt.Message) -> bytes:
         return f"{message.peer.node_id} {message.metadata}".encode()
@@ -101,7 +101,7 @@ async def refuse_async(message: zt.Message) -> bytes:
     return b""
 
 
-def test_a_late_answer_is_a_deadline_exceeded(node: zt.Node, peer: zt.Peer) -> None:
+def test_a_late_reply_raises_deadline_exceeded(node: zt.Node, peer: zt.Peer) -> None:
     late = threading.Event()
     node.handle("late", lambda _: b"" if late.wait(HANG_SECONDS) else None)
     with pytest.raises(TimeoutError):
@@ -111,7 +111,7 @@ def test_a_late_answer_is_a_deadline_exceeded(node: zt.Node, peer: zt.Peer) -> N
     late.set()
 
 
-def test_a_timeout_block_ends_any_wait_and_loses_nothing(node: zt.Node, peer: zt.Peer) -> None:
+def test_a_timeout_block_interrupts_a_read_without_losing_messages(node: zt.Node, peer: zt.Peer) -> None:
     subscription = node.subscribe("events")
     with zt.timeout(HANG_SECONDS), pytest.raises(zt.DeadlineExceeded), zt.timeout(0.05):
         next(subscription)
@@ -119,7 +119,7 @@ def test_a_timeout_block_ends_any_wait_and_loses_nothing(node: zt.Node, peer: zt
     assert next(subscription).payload == b"1"
 
 
-def test_threads_wait_for_batches_of_one_subscription(node: zt.Node) -> None:
+def test_threads_waiting_on_one_subscription_each_time_out(node: zt.Node) -> None:
     subscription = node.subscribe("events")
 
     def wait_in_vain(_: int) -> None:
@@ -130,7 +130,7 @@ def test_threads_wait_for_batches_of_one_subscription(node: zt.Node) -> None:
         list(pool.map(wait_in_vain, range(THREADS)))
 
 
-def test_threads_call_at_the_same_time(node: zt.Node, peer: zt.Peer) -> None:
+def test_requests_from_many_threads_are_handled_concurrently(node: zt.Node, peer: zt.Peer) -> None:
     all_here = threading.Barrier(THREADS)
 
     def meet(message: zt.Message) -> bytes:
@@ -144,7 +144,7 @@ def test_threads_call_at_the_same_time(node: zt.Node, peer: zt.Peer) -> None:
             assert list(pool.map(lambda sent: peer.request("meet", sent), payloads)) == payloads
 
 
-def test_handlers_beyond_the_threads_wait_for_one() -> None:
+def test_handler_threads_limits_concurrent_handlers() -> None:
     busy, most, lock = 0, 0, threading.Lock()
 
     def count(message: zt.Message) -> None:
@@ -157,8 +157,8 @@ def test_handlers_beyond_the_threads_wait_for_one() -> None:
 
     with open_node(handler_threads=2) as node:
         node.handle("count", count)
-        answers = node.connect(node.address).request_many("count", [b""] * 200)
-    assert answers == [b""] * 200
+        replies = node.connect(node.address).request_many("count", [b""] * 200)
+    assert replies == [b""] * 200
     assert most <= 2
 
 
@@ -168,7 +168,7 @@ def test_a_handler_may_call_its_caller(node: zt.Node, peer: zt.Peer) -> None:
     assert peer.request("ask back", b"1") == b"1"
 
 
-def test_a_handler_that_exits_ends_only_its_call(node: zt.Node, peer: zt.Peer) -> None:
+def test_system_exit_or_stop_iteration_in_a_handler_fails_only_its_request(node: zt.Node, peer: zt.Peer) -> None:
     node.handle("exit", lambda _: sys.exit(1))
     node.handle("stop", lambda _: next(iter(())))
     for subject in ("exit", "stop"):
@@ -176,7 +176,7 @@ def test_a_handler_that_exits_ends_only_its_call(node: zt.Node, peer: zt.Peer) -
             peer.request(subject, b"")
 
 
-def test_an_answer_may_come_from_another_thread(node: zt.Node, peer: zt.Peer) -> None:
+def test_a_deferred_reply_may_be_sent_from_another_thread(node: zt.Node, peer: zt.Peer) -> None:
     replies: list[zt.Reply] = []
     deferred = threading.Event()
 
@@ -186,10 +186,10 @@ def test_an_answer_may_come_from_another_thread(node: zt.Node, peer: zt.Peer) ->
 
     node.handle("later", defer)
     with ThreadPoolExecutor(1) as pool:
-        answer = pool.submit(peer.request, "later", b"")
+        reply = pool.submit(peer.request, "later", b"")
         assert deferred.wait(HANG_SECONDS)
         replies[0].send(b"now")
-        assert answer.result(HANG_SECONDS) == b"now"
+        assert reply.result(HANG_SECONDS) == b"now"
 
 
 def test_threads_share_a_subscription(node: zt.Node, peer: zt.Peer) -> None:
@@ -210,7 +210,7 @@ def test_threads_share_a_subscription(node: zt.Node, peer: zt.Peer) -> None:
     assert sorted(taken) == sorted(sent)
 
 
-def test_programs_start_in_any_order() -> None:
+def test_connect_with_wait_reaches_a_server_that_starts_later() -> None:
     with open_node(None) as early, open_node(None) as late, ThreadPoolExecutor(1) as pool:
         address = late.listen("127.0.0.1:0")
         late.close()
@@ -227,7 +227,7 @@ def test_programs_start_in_any_order() -> None:
                     peer.request("here", b"")
 
 
-def test_messages_come_in_lists(node: zt.Node, peer: zt.Peer) -> None:
+def test_subscription_batches_yield_every_message_in_order(node: zt.Node, peer: zt.Peer) -> None:
     peer.request_many("nothing", [b""])
     with node.subscribe("events") as subscription:
         peer.send_many("events", [b"1", b"2", b"3"])
@@ -239,7 +239,7 @@ def test_messages_come_in_lists(node: zt.Node, peer: zt.Peer) -> None:
     assert taken == [b"1", b"2", b"3"]
 
 
-def test_a_stream_goes_both_ways(node: zt.Node, peer: zt.Peer) -> None:
+def test_a_sync_stream_carries_messages_in_both_directions(node: zt.Node, peer: zt.Peer) -> None:
     def upper(stream: zt.Stream) -> None:
         for message in stream:
             stream.send(message.upper())
@@ -254,7 +254,7 @@ def test_a_stream_goes_both_ways(node: zt.Node, peer: zt.Peer) -> None:
         assert list(stream) == [b"B", b"C"]
 
 
-def test_closing_ends_what_waits(node: zt.Node, peer: zt.Peer) -> None:
+def test_closing_a_peer_or_subscription_wakes_its_blocked_threads(node: zt.Node, peer: zt.Peer) -> None:
     called, over = threading.Event(), threading.Event()
 
     def wait(_: zt.Message) -> None:
@@ -273,7 +273,7 @@ def test_closing_ends_what_waits(node: zt.Node, peer: zt.Peer) -> None:
         assert messages.result(HANG_SECONDS) == []
 
 
-def test_a_member_sees_the_other() -> None:
+def test_a_sync_cluster_reports_a_joining_member() -> None:
     with open_node() as first, zt.open_cluster(first, sealing="none") as cluster:
         second = zt.open_node("127.0.0.1:0", cluster="tests", node_id="m", tls=None)
         with second, zt.open_cluster(second, seeds=[first.address], sealing="none"):
@@ -317,7 +317,7 @@ print("end")
     assert run(program) == "end\n"
 
 
-def test_what_was_sent_arrives_though_nobody_closed_the_node() -> None:
+def test_sent_messages_are_delivered_at_exit_although_the_node_was_never_closed() -> None:
     with open_node() as node:
         subscription = node.subscribe("last words")
         program = f"""
@@ -360,7 +360,7 @@ node.close()
     assert run(program) == "[0, 0, 0, 0]\n"
 
 
-# Regression: A node that had closed went on listening for as long as a forked child lived.
+# Rebinds a closed node's port while a forked child is still running.
 
 
 PROGRAM = """
@@ -377,7 +377,7 @@ zt.open_node(address, cluster="c", node_id="a", tls=None).close()
 """
 
 
-def test_the_port_is_free_while_the_child_lives() -> None:
+def test_a_forked_child_does_not_keep_a_closed_nodes_port_bound() -> None:
     subprocess.run([sys.executable, "-c", PROGRAM], check=True, timeout=60)
 
 
@@ -402,7 +402,7 @@ with zt.open_node("127.0.0.1:0", **settings) as node, zt.open_cluster(node, seed
 
 
 @pytest.mark.parametrize("membership", ["key=os.urandom(32)", "protocol='zeebe'"])
-def test_a_child_keeps_no_socket_and_the_parent_goes_on(membership):
+def test_a_forked_child_inherits_no_socket_and_the_parent_keeps_working(membership):
     subprocess.run([sys.executable, "-c", SOCKETS.format(membership)], check=True, timeout=60)
 
 
@@ -410,7 +410,7 @@ def test_a_child_keeps_no_socket_and_the_parent_goes_on(membership):
     ("settings", "warnings"),
     [({}, 0), ({"handler_threads": 16}, 1), ({"handler_threads": 1, "stream_threads": 1}, 0)],
 )
-def test_handler_threads_alone_warns_that_streams_are_not_limited(settings, warnings, caplog):
+def test_setting_only_handler_threads_warns_that_stream_threads_are_unlimited(settings, warnings, caplog):
     with zt.open_node(None, cluster="tests", node_id="n", tls=None, **settings) as node:
         node.handle("a", bytes)
         assert not caplog.text

@@ -1,4 +1,4 @@
-"""The rules that hold although threads use the engine themselves instead of asking the loop."""
+"""Ordering, flow control and signals when threads call the engine directly, not via the loop."""
 
 import contextvars
 import os
@@ -38,7 +38,7 @@ def on_signal(handler):
         signal.signal(signal.SIGUSR1, former)
 
 
-def test_sends_count_against_credit():
+def test_sync_sends_block_when_credit_is_exhausted():
     with connected(limits=zt.Limits(subject_window_count=256)) as (node, peer):
         events = node.subscribe("events")
         for number in range(256):
@@ -61,7 +61,7 @@ def test_sends_and_requests_keep_their_order():
     assert seen == list(range(1, 1_001))
 
 
-def test_a_burst_is_written_without_a_further_call():
+def test_a_burst_of_sends_is_flushed_without_a_further_call():
     arrived = queue.SimpleQueue()
     with connected() as (node, peer):
         node.handle("events", arrived.put)
@@ -72,7 +72,7 @@ def test_a_burst_is_written_without_a_further_call():
 
 
 @pytest.mark.parametrize("closed", ["peer", "node"])
-def test_closing_writes_what_was_sent(closed):
+def test_closing_a_peer_or_node_flushes_its_sent_messages(closed):
     with connected() as (node, _), client() as sender:
         events, peer = node.subscribe("events"), sender.connect(node.address)
         for number in range(1_000):
@@ -92,7 +92,7 @@ sys.stdin.read()
 """
 
 
-def test_drain_shows_that_a_send_has_failed():
+def test_drain_returns_false_for_sends_that_a_killed_receiver_never_confirmed():
     command = [sys.executable, "-c", RECEIVER]
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
     with subprocess.Popen(command, **pipes) as receiver, client() as node:
@@ -108,7 +108,7 @@ def test_drain_shows_that_a_send_has_failed():
         assert node.statistics().unconfirmed == 3
 
 
-def test_each_call_has_a_context_of_its_own():
+def test_each_handler_call_in_a_thread_has_its_own_context():
     def swap(message):
         before = CALLER.get()
         CALLER.set(message.payload)
@@ -122,35 +122,35 @@ def test_each_call_has_a_context_of_its_own():
 
 
 def test_a_call_that_times_out_before_it_gets_a_thread_never_runs():
-    began, go_on, ran = threading.Event(), threading.Event(), []
+    began, resume, ran = threading.Event(), threading.Event(), []
     limits = zt.Limits(request_window_count=64)
     with connected(handler_threads=1, limits=limits) as (node, peer), ThreadPoolExecutor() as pool:
-        node.handle("block", lambda _: began.set() or (go_on.wait(HANG_SECONDS) and b""))
+        node.handle("block", lambda _: began.set() or (resume.wait(HANG_SECONDS) and b""))
         node.handle("note", lambda message: ran.append(message.payload))
         blocked = pool.submit(peer.request, "block", b"", timeout=None)
         assert began.wait(HANG_SECONDS)
         for _ in range(3):
             late = peer.request_many("note", 63 * [b"late"], timeout=0.05)
             assert {type(reply) for reply in late} == {zt.DeadlineExceeded}
-        # It is answered after the cancellations, and only if they have freed their places.
+        # This reply follows the cancellations, and arrives only if they freed their slots.
         with pytest.raises(zt.NoHandler):
             peer.request("nothing", b"", timeout=None)
-        go_on.set()
+        resume.set()
         assert blocked.result(HANG_SECONDS) == b""
         peer.request("note", b"in time")
     assert ran == [b"in time"]
 
 
 def test_a_long_wait_for_a_handler_thread_is_logged():
-    lines, go_on = queue.SimpleQueue(), threading.Event()
+    lines, resume = queue.SimpleQueue(), threading.Event()
     with connected(handler_threads=1) as (node, peer), logging_to(lines.put):
-        node.handle("block", lambda _: go_on.wait(HANG_SECONDS) and None)
+        node.handle("block", lambda _: resume.wait(HANG_SECONDS) and None)
         peer.send_many("block", [b"", b""])
         assert "raise handler_threads" in lines.get(timeout=HANG_SECONDS)
-        go_on.set()
+        resume.set()
 
 
-def test_a_call_that_arrives_before_its_handler_runs_in_a_thread():
+def test_a_request_that_arrives_before_its_handler_is_registered_runs_in_a_handler_thread():
     with connected() as (node, peer), ThreadPoolExecutor() as pool:
         early = pool.submit(peer.request, "where", b"")
         while not (early.done() or peer.statistics().requests_in_flight):
@@ -159,7 +159,7 @@ def test_a_call_that_arrives_before_its_handler_runs_in_a_thread():
         assert early.result(HANG_SECONDS) == b"ztransport-handler"
 
 
-def test_a_signal_handler_may_call_while_its_thread_waits():
+def test_a_signal_handler_may_send_a_request_while_its_thread_waits_for_one():
     nested = queue.SimpleQueue()
     with (
         connected() as (node, peer),
@@ -167,7 +167,7 @@ def test_a_signal_handler_may_call_while_its_thread_waits():
     ):
 
         def outer(_):
-            # A signal that arrives just before the wait is handled only with the next.
+            # Repeat the signal: one that arrives just before the wait is handled only later.
             while True:
                 interrupt()
                 with suppress(queue.Empty):
@@ -178,7 +178,7 @@ def test_a_signal_handler_may_call_while_its_thread_waits():
         assert peer.request("outer", b"") == b"in"
 
 
-def test_interrupts_of_the_polling_thread_cost_other_threads_nothing():
+def test_interrupting_the_polling_thread_loses_no_reply_of_other_threads():
     is_armed, over = False, threading.Event()
 
     def raise_once():
@@ -195,11 +195,11 @@ def test_interrupts_of_the_polling_thread_cost_other_threads_nothing():
         node.handle("echo", lambda message: message.payload)
         payloads = [b"%d" % number for number in range(500)]
 
-        def storm():
+        def keep_interrupting():
             while not over.wait(0.0005):
                 interrupt()
 
-        storming = pool.submit(storm)
+        interrupting = pool.submit(keep_interrupting)
         calls = [pool.submit(lambda: [peer.request("echo", p) for p in payloads]) for _ in range(2)]
         try:
             while not all(call.done() for call in calls):
@@ -209,11 +209,11 @@ def test_interrupts_of_the_polling_thread_cost_other_threads_nothing():
                     is_armed = False
         finally:
             over.set()
-            storming.result()
+            interrupting.result()
         assert [call.result() for call in calls] == [payloads, payloads]
 
 
-def test_an_idle_node_sleeps():
+def test_an_idle_sync_node_uses_almost_no_cpu():
     def switches():
         (loop,) = (thread for thread in threading.enumerate() if thread.name == "ztransport")
         status = Path(f"/proc/self/task/{loop.native_id}/status").read_text()

@@ -1,4 +1,4 @@
-"""Timeouts, acknowledgements and the drain notice in `ztransport.sync`."""
+"""Timeouts, acknowledgements and drain notification in `ztransport.sync`."""
 
 import logging
 import queue
@@ -37,7 +37,7 @@ def test_a_send_that_times_out_has_sent_nothing(perhaps_traced):
         assert next(events).payload == b"last"
 
 
-def test_streams_time_out_and_handlers_learn_of_a_drain(perhaps_traced):
+def test_stream_sends_time_out_and_stream_handlers_observe_a_drain(perhaps_traced):
     seen = queue.SimpleQueue()
 
     def idle(stream):
@@ -61,7 +61,7 @@ def test_streams_time_out_and_handlers_learn_of_a_drain(perhaps_traced):
         assert raised.value.retry_safe
 
 
-def test_closing_through_an_exception_acknowledges_nothing():
+def test_closing_a_stream_on_an_exception_acknowledges_nothing():
     counts = queue.SimpleQueue()
 
     def dispatch(stream):
@@ -90,7 +90,7 @@ def test_a_stream_forwards_until_its_peer_has_finished():
 
 
 @pytest.mark.slow
-def test_a_long_wait_is_a_metric(caplog):
+def test_a_long_flow_control_wait_is_exported_as_a_metric(caplog):
     caplog.set_level(logging.INFO, "ztransport")
     lines, registry = queue.SimpleQueue(), CollectorRegistry()
     with ThreadPoolExecutor() as threads, connected(limits=SMALL) as (node, peer):

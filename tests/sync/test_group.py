@@ -1,4 +1,4 @@
-"""Groups, parts and lifetimes in the blocking API."""
+"""Groups, multipart messages and listener lifetimes in the blocking API."""
 
 import errno
 from concurrent.futures import ThreadPoolExecutor
@@ -44,7 +44,7 @@ def test_threads_share_a_group_that_fails_over(nodes):
         group.request("who", b"")
 
 
-def test_a_group_of_members_ends_with_its_node(nodes):
+def test_a_group_built_on_cluster_membership_closes_with_its_node(nodes):
     cluster = zt.open_cluster(nodes[0], sealing="none")
     group = zt.open_group(nodes[0], cluster, where=lambda member: member.name == "a")
     assert group.request("who", b"", key="k", idempotent=True) == b"a"
@@ -58,7 +58,7 @@ def test_a_timeout_block_bounds_the_wait_for_a_peer():
             group.request("who", b"", timeout=None)
 
 
-def test_parts_go_both_ways(nodes):
+def test_sync_streams_send_and_receive_multipart_units(nodes):
     def double(stream):
         while (parts := stream.receive_parts(allocate=lambda n: np.empty(n // 8))) is not None:
             stream.send_parts(2 * part for part in parts)

@@ -19,7 +19,7 @@ THREADS = range(6)
 
 
 def test_each_thread_gets_its_own_replies_and_errors():
-    def answer(message):
+    def echo_or_reject(message):
         if message.payload.endswith(b"7"):
             raise zt.Rejected(7, message.payload.decode())
         return message.payload
@@ -36,7 +36,7 @@ def test_each_thread_gets_its_own_replies_and_errors():
                 gc.collect(0)
 
     with connected() as (node, peer):
-        node.handle("answer", answer)
+        node.handle("answer", echo_or_reject)
         in_parallel(*(partial(call, thread) for thread in THREADS))
         assert node.statistics().received.requests.messages == 300 * len(THREADS)
 
@@ -67,7 +67,7 @@ def test_each_message_reaches_one_reader_in_the_order_of_its_sender():
             assert numbers == sorted(numbers)
 
 
-def test_the_loop_runs_while_threads_never_leave_the_engine_alone():
+def test_the_loop_is_not_starved_by_threads_that_send_continuously():
     over = threading.Event()
 
     def send():

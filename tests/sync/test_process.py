@@ -1,4 +1,4 @@
-"""Signals, and the ends of threads and processes. Each test runs a program of its own."""
+"""Signals, thread exit and process exit. Each test runs a separate program."""
 
 import subprocess
 import sys
@@ -43,7 +43,7 @@ def run(server, tmp_path):
 
 @pytest.mark.parametrize("callers", [0, 3])
 def test_a_signal_in_another_thread_interrupts_every_wait_of_the_main_thread(run, callers):
-    """Such a signal interrupts no system call, like one that arrives between two of them."""
+    """The main thread gets no EINTR, just as when a signal arrives between two system calls."""
     program = """
         signal.signal(signal.SIGINT, signal.default_int_handler)
         node = open_node()
@@ -125,7 +125,7 @@ def test_a_multiprocessing_child_delivers_its_last_messages(run, server, method,
         assert [int(next(events).payload) for _ in range(500)] == list(range(500))
 
 
-def test_a_sender_logs_what_a_lost_connection_left_unconfirmed(caplog):
+def test_a_sender_logs_messages_left_unconfirmed_by_a_lost_connection(caplog):
     program = """
 import time, ztransport as zt, trio
 async def main():

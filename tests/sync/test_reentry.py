@@ -12,7 +12,7 @@ from tests.support.blocking import connected, logging_to
 
 
 def finalize_in_loop(node, finalizer):
-    """Have the loop's thread drop the last reference to an object, as a collection there does."""
+    """Run ``finalizer`` from ``__del__`` in the loop's thread, as garbage collection may."""
 
     class Garbage:
         def __del__(self):
@@ -20,12 +20,12 @@ def finalize_in_loop(node, finalizer):
             finalizer()
 
     def forget():
-        Garbage()  # Made here: without the GIL, the thread that made an object finalizes it.
+        Garbage()  # Created here: without the GIL, the creating thread finalizes an object.
 
     node._loop.call(forget)
 
 
-def test_a_logging_handler_sends_what_the_library_logs():
+def test_a_logging_handler_may_send_the_librarys_own_log_records():
     with connected() as (node, peer):
         lines = node.subscribe("log")
         node.handle("bug", lambda _: 1 / 0)
@@ -35,7 +35,7 @@ def test_a_logging_handler_sends_what_the_library_logs():
             assert next(lines).payload == b"the handler of 'bug' failed: ZeroDivisionError"
 
 
-def test_a_finalizer_sends_and_closes_in_order():
+def test_sends_and_close_from_a_finalizer_run_in_order():
     with connected() as (node, peer):
         released, buffer = node.subscribe("released"), bytearray(b"1")
 
@@ -63,7 +63,7 @@ def echo(stream):
         stream.send(payload)
 
 
-def test_idle_streams_hold_up_neither_requests_nor_streams():
+def test_idle_streams_block_neither_requests_nor_other_streams():
     with connected(handler_threads=1) as (node, peer), ExitStack() as streams:
         node.handle_stream("echo", echo)
         node.handle("health", lambda _: b"up")
@@ -74,7 +74,7 @@ def test_idle_streams_hold_up_neither_requests_nor_streams():
         assert peer.request("health", b"") == b"up"
 
 
-def test_a_long_wait_for_a_thread_names_the_setting():
+def test_a_long_wait_for_a_stream_thread_logs_the_stream_threads_setting():
     lines = queue.SimpleQueue()
     with connected(stream_threads=1) as (node, peer), logging_to(lines.put):
         node.handle_stream("echo", echo)

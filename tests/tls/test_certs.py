@@ -1,4 +1,4 @@
-"""The development authority: what it issues is what a peer accepts, and keys stay private."""
+"""The development CA issues valid certificates and keeps their keys private."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def leaf_of(leaf: certs.Leaf) -> x509.Certificate:
     return x509.load_pem_x509_certificates(leaf.chain_pem)[0]
 
 
-def test_a_leaf_holds_its_names_and_both_usages(authority: certs.Authority) -> None:
+def test_an_issued_certificate_has_its_names_and_both_server_and_client_usage(authority: certs.Authority) -> None:
     leaf = leaf_of(authority.issue(["localhost", "127.0.0.1", "::1"]))
     names = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     assert names.get_values_for_type(x509.DNSName) == ["localhost"]
@@ -33,7 +33,7 @@ def test_a_leaf_holds_its_names_and_both_usages(authority: certs.Authority) -> N
 @pytest.mark.parametrize(
     ("kind", "expected"), [("ecdsa", ec.EllipticCurvePrivateKey), ("rsa", rsa.RSAPrivateKey)]
 )
-def test_the_key_belongs_to_the_leaf(
+def test_an_issued_key_matches_its_certificate(
     authority: certs.Authority, kind: certs.KeyKind, expected: type
 ) -> None:
     leaf = authority.issue(["localhost"], key=kind)
@@ -42,21 +42,21 @@ def test_the_key_belongs_to_the_leaf(
     assert key.public_key() == leaf_of(leaf).public_key()
 
 
-def test_the_chain_ends_in_the_authority(authority: certs.Authority) -> None:
+def test_an_issued_chain_ends_in_the_ca_certificate(authority: certs.Authority) -> None:
     chain = x509.load_pem_x509_certificates(authority.issue(["localhost"]).chain_pem)
     chain[0].verify_directly_issued_by(chain[1])
     assert chain[1] == x509.load_pem_x509_certificate(authority.certificate_pem)
     assert chain[1].extensions.get_extension_for_class(x509.BasicConstraints).value.ca
 
 
-def test_validity_can_be_chosen(authority: certs.Authority) -> None:
+def test_an_issued_certificates_validity_period_can_be_chosen(authority: certs.Authority) -> None:
     start = datetime.datetime(2020, 1, 1, tzinfo=datetime.UTC)
     end = datetime.datetime(2020, 1, 2, tzinfo=datetime.UTC)
     leaf = leaf_of(authority.issue(["localhost"], not_before=start, not_after=end))
     assert (leaf.not_valid_before_utc, leaf.not_valid_after_utc) == (start, end)
 
 
-def test_a_leaf_needs_a_name(authority: certs.Authority) -> None:
+def test_issuing_a_certificate_requires_a_name(authority: certs.Authority) -> None:
     with pytest.raises(ValueError, match="at least one"):
         authority.issue([])
 
@@ -69,5 +69,5 @@ def test_written_files_load_and_the_key_is_private(
     assert key.stat().st_mode & 0o777 == 0o600
 
 
-def test_no_key_in_a_repr(authority: certs.Authority) -> None:
+def test_a_leafs_repr_omits_its_private_key(authority: certs.Authority) -> None:
     assert "PRIVATE" not in repr(authority.issue(["localhost"]))

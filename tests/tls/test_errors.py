@@ -1,4 +1,4 @@
-"""The table of what each side sees of a refusal is what happens, on every face."""
+"""The documented table of TLS refusals matches what both sides observe, on every backend."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ from ztransport._log import Log
 
 
 @pytest.fixture(scope="module")
-def made(tmp_path_factory: pytest.TempPathFactory) -> Certificates:
+def certificates(tmp_path_factory: pytest.TempPathFactory) -> Certificates:
     return Certificates(tmp_path_factory.mktemp("refusals"))
 
 
 def check(saw: Saw, expected: str, row: Row) -> None:
-    """One side's word: a node's exception says who, why, and what to do about it."""
+    """Check one side's outcome, and that its exception has a peer, a cause and a remedy."""
     assert str(saw).strip('`"') == expected, (row.name, row.decides, saw)
     if (error := saw.error) is None:
         return
@@ -35,40 +35,40 @@ def check(saw: Saw, expected: str, row: Row) -> None:
 
 @contextmanager
 def lines() -> Iterator[list[str]]:
-    """What the logger says, line by line."""
-    said: list[str] = []
+    """Capture the messages of the ``ztransport`` logger."""
+    messages: list[str] = []
     handler, logger = logging.Handler(), logging.getLogger("ztransport")
-    handler.emit = lambda record: said.append(record.getMessage())  # type: ignore[method-assign]
+    handler.emit = lambda record: messages.append(record.getMessage())  # type: ignore[method-assign]
     logger.addHandler(handler)
     try:
-        yield said
+        yield messages
     finally:
         logger.removeHandler(handler)
 
 
 @every_face
-def test_each_side_sees_what_the_table_says(face: Face, made: Certificates) -> None:
-    for row in rows(made):
+def test_dialer_and_listener_report_each_refusal_as_tabulated(face: Face, certificates: Certificates) -> None:
+    for row in rows(certificates):
         dialer, listener = row.meet(face, row)
         check(dialer, row.dialer, row)
         check(listener, row.listener, row)
 
 
-def test_a_name_that_does_not_match_is_told_with_the_names_that_do(made: Certificates) -> None:
-    (row,) = (row for row in rows(made) if row.name == "name mismatch")
+def test_a_name_mismatch_error_lists_the_expected_and_presented_names(certificates: Certificates) -> None:
+    (row,) = (row for row in rows(certificates) if row.name == "name mismatch")
     error = row.meet(FACES[0], row)[0].error
     assert error is not None
     assert "elsewhere.example" in error.cause
     assert "127.0.0.1" in error.cause
 
 
-def test_the_documentation_shows_this_table(made: Certificates) -> None:
-    assert table(FACES[0], rows(made)) in tree.text_of("docs/reference/tls.md")
+def test_tls_reference_contains_the_observed_refusal_table(certificates: Certificates) -> None:
+    assert table(FACES[0], rows(certificates)) in tree.text_of("docs/reference/tls.md")
 
 
 def test_refusals_are_logged_at_a_bounded_rate() -> None:
     log = Log(lambda *_: None)
-    with refused_peers() as logged, lines() as said:
+    with refused_peers() as logged, lines() as messages:
         for _ in range(100):
             log.refused("n", zt.PlaintextPeer("a: it"))
         log.refused("n", zt.UntrustedIssuer("b: it"))
@@ -79,7 +79,7 @@ def test_refusals_are_logged_at_a_bounded_rate() -> None:
         zt.UntrustedIssuer,
         zt.PlaintextPeer,
     ]
-    assert said == [
+    assert messages == [
         "n: refused: PlaintextPeer: a: it",
         "n: refused: UntrustedIssuer: b: it",
         "n: refused: PlaintextPeer: a: it (99 more like this)",
@@ -87,7 +87,7 @@ def test_refusals_are_logged_at_a_bounded_rate() -> None:
     ]
 
 
-def test_every_type_of_tls_error_has_a_row(made: Certificates) -> None:
-    seen = {word for row in rows(made) for word in (row.dialer, row.listener)}
+def test_the_refusal_table_covers_every_tls_error_type(certificates: Certificates) -> None:
+    seen = {word for row in rows(certificates) for word in (row.dialer, row.listener)}
     named = {one.__name__ for one in zt.TLSError.__subclasses__()} - {"CertificateVersion"}
     assert named <= seen

@@ -1,4 +1,4 @@
-"""Every form of key file loads, or is refused with its cause."""
+"""Every key file format either loads or is rejected with its cause."""
 
 from __future__ import annotations
 
@@ -11,22 +11,22 @@ from tests.key_formats.cells import LOADS, Cell
 
 
 @pytest.mark.parametrize("cell", cells.cells(), ids=lambda cell: cell.name)
-def test_each_form_loads_or_is_refused(cell: Cell, tmp_path: Path) -> None:
+def test_each_key_format_loads_or_is_rejected_as_expected(cell: Cell, tmp_path: Path) -> None:
     outcome = cells.outcome(cell, tmp_path)
     assert cells.is_expected(cell.expected, outcome.text), outcome.text
 
 
-def test_a_file_replaced_by_rename_is_read_whole(tmp_path: Path) -> None:
+def test_a_key_file_replaced_by_rename_always_loads(tmp_path: Path) -> None:
     assert cells.replaced(tmp_path, cells.by_rename) == {LOADS}
 
 
-def test_a_file_rewritten_in_place_loads_or_is_refused(tmp_path: Path) -> None:
-    """`outcome` itself checks that each refusal has the path and no byte of the key."""
+def test_a_key_file_rewritten_in_place_loads_or_is_rejected(tmp_path: Path) -> None:
+    """`cells.outcome` asserts that each error names the path and contains no key material."""
     assert cells.replaced(tmp_path, cells.in_place)
 
 
 @pytest.mark.parametrize("mode", [0o644, 0o444])
-def test_a_key_that_others_can_read_is_a_warning(
+def test_a_world_readable_key_file_logs_a_warning(
     mode: int, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     cells.write(tmp_path, cells.p256().pem(), mode)

@@ -1,4 +1,5 @@
-"""Keys beyond the matrix of tests/key_formats: all sorts of passwords, fetched, damaged, weak."""
+"""Private keys: password sources, callbacks, and damaged or weak keys. See also tests/key_formats.
+"""
 
 from __future__ import annotations
 
@@ -39,11 +40,11 @@ def load(own: Pair, key: bytes, password: Any = None, **choices: Any) -> None:
 def refusal(own: Pair, key: bytes, password: Any = None, **choices: Any) -> str:
     with pytest.raises(zt.ConfigurationError) as raised:
         load(own, key, password, **choices)
-    said = str(raised.value) + repr(raised.value)
+    text = str(raised.value) + repr(raised.value)
     for secret in (PASSWORD.decode(), *own.secrets()[1:3]):
-        assert secret not in said
-    assert said.startswith(("private_key:", "certificate_chain:"))
-    return said
+        assert secret not in text
+    assert text.startswith(("private_key:", "certificate_chain:"))
+    return text
 
 
 def write(folder: Path, content: bytes, mode: int = 0o600) -> Path:
@@ -53,7 +54,7 @@ def write(folder: Path, content: bytes, mode: int = 0o600) -> Path:
     return path
 
 
-def test_a_password_comes_from_everywhere(
+def test_a_key_password_may_come_from_a_file_variable_string_or_callback(
     p256: Pair, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     file = tmp_path / "password"
@@ -68,12 +69,12 @@ def test_a_password_comes_from_everywhere(
 
 
 @pytest.mark.parametrize("given", ["env:ZT_TEST_NOT_SET", "file:/nonexistent/password"])
-def test_a_password_that_is_not_there_is_named(p256: Pair, given: str) -> None:
+def test_a_missing_password_source_is_named_in_the_error(p256: Pair, given: str) -> None:
     with pytest.raises(zt.ConfigurationError, match=given.split(":")[1]):
         load(p256, p256.pem(password=PASSWORD), given)
 
 
-def test_a_password_file_is_bounded(p256: Pair, tmp_path: Path) -> None:
+def test_an_empty_or_overlong_password_file_is_rejected(p256: Pair, tmp_path: Path) -> None:
     file = tmp_path / "password"
     for content in (b"", b"\n", b"x" * 4097):
         file.write_bytes(content)
@@ -81,7 +82,7 @@ def test_a_password_file_is_bounded(p256: Pair, tmp_path: Path) -> None:
             load(p256, p256.pem(password=PASSWORD), file)
 
 
-def test_certificates_and_keys_can_be_fetched(p256: Pair) -> None:
+def test_certificates_and_keys_may_come_from_callbacks(p256: Pair) -> None:
     zt.TLSConfig(
         certificate_chain=lambda: p256.chain,
         private_key=p256.pem,
@@ -89,7 +90,7 @@ def test_certificates_and_keys_can_be_fetched(p256: Pair) -> None:
     ).load()
 
 
-def test_what_a_fetching_function_raises_goes_through(p256: Pair) -> None:
+def test_an_exception_of_a_key_callback_propagates(p256: Pair) -> None:
     def fetch() -> bytes:
         raise LookupError("the vault is sealed")
 
@@ -106,7 +107,7 @@ def test_pkcs12_holds_key_and_chain(p256: Pair, tmp_path: Path) -> None:
     zt.TLSConfig(**both, private_key_password=PASSWORD).load()  # type: ignore[arg-type]
 
 
-def test_damaged_stores_open_or_are_refused(p256: Pair) -> None:
+def test_corrupted_pkcs12_stores_load_or_raise_configuration_error(p256: Pair) -> None:
     seal = PrivateFormat.PKCS12.encryption_builder().kdf_rounds(1)
     seal = seal.key_cert_algorithm(pkcs12.PBES.PBESv2SHA256AndAES256CBC)
     store = pkcs12.serialize_key_and_certificates(
@@ -133,18 +134,18 @@ def test_pbes1_and_3des_are_refused(p256: Pair, tmp_path: Path, cipher: list[str
 
 
 @needs_openssl
-def test_scrypt_opens(p256: Pair, tmp_path: Path) -> None:
+def test_a_scrypt_encrypted_key_loads(p256: Pair, tmp_path: Path) -> None:
     plain = write(tmp_path, p256.pem())
     seal = ["-in", str(plain), "-passout", f"pass:{PASSWORD.decode()}"]
     load(p256, openssl("pkcs8", "-topk8", *seal, "-scrypt"), PASSWORD)
 
 
-def test_a_key_that_asks_for_endless_work_is_refused(p256: Pair) -> None:
+def test_a_key_with_an_excessive_kdf_iteration_count_is_rejected(p256: Pair) -> None:
     assert "more work" in refusal(p256, sealed_by_pbes2((1 << 24) + 1), PASSWORD)
     assert "more work" in refusal(p256, sealed_by_pbes2(99_999_999), PASSWORD)
 
 
-def test_the_form_of_lines_does_not_matter(p256: Pair) -> None:
+def test_pem_keys_load_despite_crlf_bom_and_surrounding_text(p256: Pair) -> None:
     key = p256.pem()
     for dressed in (
         key.replace(b"\n", b"\r\n"),
@@ -173,7 +174,7 @@ def test_damaged_keys_are_refused(p256: Pair, damage: Callable[[bytes], bytes]) 
     refusal(p256, damage(p256.pem()))
 
 
-def test_dates_of_ones_own_chain_are_checked_at_start() -> None:
+def test_an_expired_or_not_yet_valid_own_certificate_is_rejected_on_load() -> None:
     now, day = datetime.datetime.now(datetime.UTC), datetime.timedelta(days=1)
     key = ec.generate_private_key(ec.SECP256R1())
     expired = pair(key, begins=now - 3 * day, ends=now - day)
@@ -193,14 +194,14 @@ def test_dates_of_ones_own_chain_are_checked_at_start() -> None:
     ],
     ids=["rsa1024", "rsa2052", "exponent3", "p192", "secp256k1"],
 )
-def test_c9_weak_keys_are_refused(key: Callable[[], Any], words: str) -> None:
+def test_weak_keys_are_rejected(key: Callable[[], Any], words: str) -> None:
     own = pair(key())
     with pytest.raises(zt.ConfigurationError, match=words):
         load(own, own.pem())
 
 
 @needs_openssl
-def test_c9_a_sha1_signature_is_refused(rsa2048: Pair, tmp_path: Path) -> None:
+def test_a_sha1_signed_certificate_is_rejected(rsa2048: Pair, tmp_path: Path) -> None:
     key = write(tmp_path, rsa2048.pem())
     old = openssl(
         "req", "-x509", "-sha1", "-new", "-key", str(key), "-subj", "/CN=node", "-days", "1"
@@ -209,12 +210,10 @@ def test_c9_a_sha1_signature_is_refused(rsa2048: Pair, tmp_path: Path) -> None:
         zt.TLSConfig(certificate_chain=old, private_key=rsa2048.pem()).load()
 
 
-# Regression: A password from the environment was taken with the newline that `echo` had put behind
-# it.
 
 
 @pytest.mark.parametrize("end", ["", "\n", "\r\n"])
-def test_a_newline_behind_a_password_is_left_out(monkeypatch: pytest.MonkeyPatch, end: str) -> None:
+def test_a_trailing_newline_in_a_password_variable_is_ignored(monkeypatch: pytest.MonkeyPatch, end: str) -> None:
     leaf = certs.create_authority("x").issue(["127.0.0.1"])
     key = serialization.load_pem_private_key(leaf.key_pem, None)
     encryption = serialization.BestAvailableEncryption(b"secret")

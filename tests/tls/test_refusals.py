@@ -1,4 +1,4 @@
-"""Who is refused, by which exception on the side that decides and by which on the other."""
+"""Certificate verification failures: the dialer's exception and the listener's close reason."""
 
 from __future__ import annotations
 
@@ -25,8 +25,8 @@ def config(leaf: Leaf, **choices: Any) -> zt.TLSConfig:
     return zt.TLSConfig(certificate_chain=leaf.chain_pem, private_key=leaf.key_pem, **choices)
 
 
-async def meet(listener: zt.TLSConfig, dialer: zt.TLSConfig) -> tuple[type | None, set[str]]:
-    """What the dialer raised, and the reasons the listener counted."""
+async def handshake(listener: zt.TLSConfig, dialer: zt.TLSConfig) -> tuple[type | None, set[str]]:
+    """Connect once. Return the dialer's exception type, and the listener's close reasons."""
     async with (
         zt.open_node("127.0.0.1:0", cluster=CLUSTER, node_id="server", tls=listener) as server,
         zt.open_node(None, cluster=CLUSTER, node_id="client", tls=dialer) as client,
@@ -38,31 +38,31 @@ async def meet(listener: zt.TLSConfig, dialer: zt.TLSConfig) -> tuple[type | Non
         return None, set(server.statistics().closed)
 
 
-async def judged(judge: zt.TLSConfig, shown: zt.TLSConfig) -> list[tuple[type | None, set[str]]]:
-    """How a judging node fares as dialer and as listener."""
-    return [await meet(shown, judge), await meet(replace(judge, client_auth="required"), shown)]
+async def verify_in_both_roles(verifier: zt.TLSConfig, presented: zt.TLSConfig) -> list[tuple[type | None, set[str]]]:
+    """Return the outcomes of a handshake with ``verifier`` as dialer, then as listener."""
+    return [await handshake(presented, verifier), await handshake(replace(verifier, client_auth="required"), presented)]
 
 
-async def test_c5_a_revoked_certificate(authority: Authority, tmp_path: Path) -> None:
+async def test_a_revoked_certificate_is_refused_by_dialer_and_listener(authority: Authority, tmp_path: Path) -> None:
     good, bad = authority.issue(LOOPBACK), authority.issue(LOOPBACK)
     crl = tmp_path / "ca.crl"
     crl.write_bytes(authority.revoke([bad]))
-    judge = config(authority.issue(LOOPBACK), crl_paths=(crl,))
+    verifier = config(authority.issue(LOOPBACK), crl_paths=(crl,))
     refused = (zt.CertificateRevoked, {"certificate_revoked"})
-    assert await judged(judge, config(bad)) == [refused, refused]
-    assert await judged(judge, config(good)) == [(None, set()), (None, set())]
+    assert await verify_in_both_roles(verifier, config(bad)) == [refused, refused]
+    assert await verify_in_both_roles(verifier, config(good)) == [(None, set()), (None, set())]
 
 
-async def test_c5_a_certificate_no_list_covers(authority: Authority, tmp_path: Path) -> None:
+async def test_a_certificate_whose_issuer_has_no_crl_is_refused(authority: Authority, tmp_path: Path) -> None:
     crl = tmp_path / "other.crl"
     crl.write_bytes(create_authority("another").revoke([]))
-    judge = config(authority.issue(LOOPBACK), crl_paths=(crl,))
-    shown = config(authority.issue(LOOPBACK))
+    verifier = config(authority.issue(LOOPBACK), crl_paths=(crl,))
+    presented = config(authority.issue(LOOPBACK))
     refused = (zt.TLSError, {"bad_certificate"})
-    assert await judged(judge, shown) == [refused, refused]
+    assert await verify_in_both_roles(verifier, presented) == [refused, refused]
 
 
-def test_c5_lists_that_cannot_be_used_are_named(authority: Authority, tmp_path: Path) -> None:
+def test_an_unusable_crl_is_rejected_with_its_path_and_cause(authority: Authority, tmp_path: Path) -> None:
     crl, leaf = tmp_path / "ca.crl", authority.issue(LOOPBACK)
     for content, words in [
         (authority.revoke([], days=-0.001), "expired at"),
@@ -75,7 +75,7 @@ def test_c5_lists_that_cannot_be_used_are_named(authority: Authority, tmp_path: 
             config(leaf, crl_paths=(crl,)).load()
 
 
-def test_c5_an_authority_without_the_right_to_revoke_is_not_heard(tmp_path: Path) -> None:
+def test_a_crl_from_a_ca_without_crl_sign_usage_is_rejected(tmp_path: Path) -> None:
     now, day = datetime.datetime.now(datetime.UTC), datetime.timedelta(days=1)
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "no lists")])
     key = ec.generate_private_key(ec.SECP256R1())
@@ -103,18 +103,18 @@ def test_c5_an_authority_without_the_right_to_revoke_is_not_heard(tmp_path: Path
         config(authority.issue(LOOPBACK), crl_paths=(crl,)).load()
 
 
-async def test_c8_a_certificate_for_the_other_role(authority: Authority) -> None:
-    judge = config(authority.issue(LOOPBACK))
+async def test_extended_key_usage_must_match_the_client_or_server_role(authority: Authority) -> None:
+    verifier = config(authority.issue(LOOPBACK))
     for_dialing = config(authority.issue(LOOPBACK, usages=["client"]))
     for_listening = config(authority.issue(LOOPBACK, usages=["server"]))
     refused, accepted = (zt.WrongKeyUsage, {"wrong_key_usage"}), (None, set[str]())
-    assert await judged(judge, for_dialing) == [refused, accepted]
-    assert await judged(judge, for_listening) == [accepted, refused]
+    assert await verify_in_both_roles(verifier, for_dialing) == [refused, accepted]
+    assert await verify_in_both_roles(verifier, for_listening) == [accepted, refused]
 
 
-async def test_c10_an_identity_that_is_not_allowed(authority: Authority) -> None:
+async def test_allowed_identities_accepts_only_matching_certificates(authority: Authority) -> None:
     uri = "spiffe://cluster/broker/1"
-    shown = config(authority.issue([*LOOPBACK, uri]))
+    presented = config(authority.issue([*LOOPBACK, uri]))
     refused, accepted = (zt.IdentityNotAllowed, {"identity_not_allowed"}), (None, set[str]())
     for patterns, outcome in [
         ((uri,), accepted),
@@ -122,41 +122,41 @@ async def test_c10_an_identity_that_is_not_allowed(authority: Authority) -> None
         (("spiffe://cluster/gateway/*",), refused),
         (("localhost", f"!{uri}"), refused),
     ]:
-        judge = config(authority.issue(LOOPBACK), allowed_identities=patterns)
-        assert await judged(judge, shown) == [outcome, outcome], patterns
+        verifier = config(authority.issue(LOOPBACK), allowed_identities=patterns)
+        assert await verify_in_both_roles(verifier, presented) == [outcome, outcome], patterns
 
 
-async def test_c10_nobody_is_on_no_list(authority: Authority) -> None:
+async def test_allowed_identities_refuses_a_client_without_a_certificate(authority: Authority) -> None:
     listener = config(authority.issue(LOOPBACK), allowed_identities=("localhost",))
-    nobody = zt.TLSConfig(trust=(authority.certificate_pem,))
+    anonymous = zt.TLSConfig(trust=(authority.certificate_pem,))
     refused = (zt.ClientCertificateRequired, {"no_client_certificate"})
-    assert await meet(listener, nobody) == refused
+    assert await handshake(listener, anonymous) == refused
 
 
 NODE_ID = {"*": "{node_id}.example", "server": "spiffe://cluster/broker/server"}
 
 
-async def test_a_node_id_must_be_borne_out_by_the_certificate(authority: Authority) -> None:
+async def test_a_node_id_must_match_the_certificates_identity(authority: Authority) -> None:
     def member(*names: str) -> zt.TLSConfig:
         return config(authority.issue([*LOOPBACK, *names]), client_auth="required")
 
     server, client = member("spiffe://cluster/broker/server"), member("client.example")
-    judging = {"node_identities": NODE_ID}
-    proven = replace(server, **judging), replace(client, **judging)  # type: ignore[arg-type]
-    assert await meet(*proven) == (None, set())
-    liar = member("another.example")
-    _, reasons = await meet(proven[0], liar)
+    checks = {"node_identities": NODE_ID}
+    verifying = replace(server, **checks), replace(client, **checks)  # type: ignore[arg-type]
+    assert await handshake(*verifying) == (None, set())
+    impostor = member("another.example")
+    _, reasons = await handshake(verifying[0], impostor)
     assert reasons == {"identity_not_allowed"}
-    assert (await meet(liar, proven[1]))[0] is zt.IdentityNotAllowed
+    assert (await handshake(impostor, verifying[1]))[0] is zt.IdentityNotAllowed
 
 
-async def test_a_false_node_id_reaches_no_handler(authority: Authority) -> None:
+async def test_a_peer_with_a_false_node_id_reaches_no_handler(authority: Authority) -> None:
     server = config(authority.issue(LOOPBACK), node_identities={"*": "{node_id}.example"})
-    liar = config(authority.issue([*LOOPBACK, "a.example"]))
+    impostor = config(authority.issue([*LOOPBACK, "a.example"]))
     served: list[bytes] = []
     async with (
         zt.open_node("127.0.0.1:0", cluster=CLUSTER, node_id="server", tls=server) as listener,
-        zt.open_node(None, cluster=CLUSTER, node_id="b", tls=liar) as dialer,
+        zt.open_node(None, cluster=CLUSTER, node_id="b", tls=impostor) as dialer,
     ):
         listener.handle("x", lambda message: served.append(message.payload))
         with suppress(zt.Error):
@@ -166,7 +166,7 @@ async def test_a_false_node_id_reaches_no_handler(authority: Authority) -> None:
     assert served == []
 
 
-async def test_roles_are_told_and_must_be_borne_out_where_that_is_asked(
+async def test_roles_are_advertised_and_checked_against_role_identities(
     authority: Authority,
 ) -> None:
     by_role = {"*": "spiffe://cluster/{role}/{node_id}"}
@@ -195,25 +195,25 @@ async def test_roles_are_told_and_must_be_borne_out_where_that_is_asked(
             pass
 
 
-async def test_c11_spiffe(authority: Authority) -> None:
+async def test_spiffe_profile_requires_exactly_one_id_in_its_own_trust_domain(authority: Authority) -> None:
     def member(*names: str) -> zt.TLSConfig:
         return config(authority.issue([*names]), profile="spiffe")
 
     ours = member("spiffe://ours/a")
     refused, accepted = (zt.IdentityNotAllowed, {"identity_not_allowed"}), (None, set[str]())
-    assert await judged(ours, member("spiffe://ours/b")) == [accepted, accepted]
+    assert await verify_in_both_roles(ours, member("spiffe://ours/b")) == [accepted, accepted]
     for names in (["spiffe://away/b"], ["spiffe://ours/b", "spiffe://ours/c"], ["localhost"]):
-        shown = config(authority.issue(names), verify_hostname=False)
-        assert await judged(ours, shown) == [refused, refused], names
+        presented = config(authority.issue(names), verify_hostname=False)
+        assert await verify_in_both_roles(ours, presented) == [refused, refused], names
 
 
-async def test_strict_nodes_of_our_own_making_meet(authority: Authority) -> None:
+async def test_development_certificates_pass_the_strict_profile(authority: Authority) -> None:
     trust = (authority.certificate_pem,)
     strict = config(authority.issue(LOOPBACK), profile="strict", trust=trust)
-    assert await judged(strict, strict) == [(None, set()), (None, set())]
+    assert await verify_in_both_roles(strict, strict) == [(None, set()), (None, set())]
 
 
-async def test_the_end_of_a_certificate_is_seen_by_handlers(authority: Authority) -> None:
+async def test_handlers_see_the_peer_certificates_expiry_time(authority: Authority) -> None:
     tls = config(authority.issue(LOOPBACK), client_auth="required")
     seen: list[Any] = []
     async with zt.open_node("127.0.0.1:0", cluster=CLUSTER, node_id="a", tls=tls) as node:
@@ -223,7 +223,7 @@ async def test_the_end_of_a_certificate_is_seen_by_handlers(authority: Authority
     assert not_after > datetime.datetime.now(datetime.UTC)
 
 
-async def test_the_systems_authorities_are_an_explicit_choice(
+async def test_system_cas_are_trusted_only_when_configured(
     authority: Authority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     bundle = tmp_path / "bundle.pem"
@@ -231,10 +231,10 @@ async def test_the_systems_authorities_are_an_explicit_choice(
     monkeypatch.setenv("SSL_CERT_FILE", str(bundle))
     monkeypatch.delenv("SSL_CERT_DIR", raising=False)
     listener = config(authority.issue(LOOPBACK))
-    unasked = config(create_authority("another").issue(LOOPBACK))
-    assert await meet(listener, zt.TLSConfig(trust=("system",))) == (None, set())
+    without_system_trust = config(create_authority("another").issue(LOOPBACK))
+    assert await handshake(listener, zt.TLSConfig(trust=("system",))) == (None, set())
     refused = (zt.UntrustedIssuer, {"untrusted_issuer"})
-    assert await meet(listener, unasked) == refused
+    assert await handshake(listener, without_system_trust) == refused
     bundle.write_bytes(authority.issue(LOOPBACK).chain_pem.split(b"-----END")[0])
     with pytest.raises(zt.ConfigurationError, match="none were found"):
         zt.TLSConfig(trust=("system",)).load()

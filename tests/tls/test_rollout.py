@@ -1,4 +1,4 @@
-"""A cluster goes from plaintext to TLS and back, one node at a time, and nobody loses a call."""
+"""A cluster moves from plaintext to TLS and back, one node at a time, without a failed call."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def tls(authority: Authority) -> ztransport.TLSConfig:
 
 
 class Member:
-    """One node of a mesh, each life of it in a task of its own; it answers, and asks the others."""
+    """A restartable echo node of a full mesh. Each run of the node has its own task."""
 
     def __init__(self, face: Face, name: str, folder: Path, tls: ztransport.TLSConfig) -> None:
         self.face, self.name, self.tls = face, name, tls
@@ -43,10 +43,10 @@ class Member:
     async def restart(self, tasks: Any, modes: dict[str, str]) -> None:
         await self.stop()
         self._end, self._ended, begun = (self.face.Event() for _ in range(3))
-        tasks.start(lambda: self._live(modes, begun))
+        tasks.start(lambda: self._run(modes, begun))
         await begun.wait()
 
-    async def _live(self, modes: dict[str, str], begun: Any) -> None:
+    async def _run(self, modes: dict[str, str], begun: Any) -> None:
         settings = {"node_id": self.name, "tls": self.tls, **modes}
         async with open_node(self.face, self.address, **settings) as self.node:
             self.node.handle("echo", lambda message: message.payload)
@@ -58,57 +58,57 @@ class Member:
         self._end.set()
         await self._ended.wait()
 
-    async def ask(self, others: list[Member], word: bytes) -> None:
+    async def call_all(self, others: list[Member], word: bytes) -> None:
         for other in others:
             peer = await self.node.connect(other.address)
             assert await peer.request("echo", word) == word
 
     @property
-    def left(self) -> dict[str, int]:
+    def plaintext_connections(self) -> dict[str, int]:
         return dict(self.node.statistics().plaintext_connections)
 
 
-async def step(face: Face, lives: Any, mesh: list[Member], modes: dict[str, str]) -> int:
-    """Restart every member in turn while the others go on asking; returns their calls."""
+async def rolling_restart(face: Face, node_tasks: Any, mesh: list[Member], modes: dict[str, str]) -> int:
+    """Restart each member in ``modes`` while the others keep calling. Return their call count."""
     calls = 0
     for member in mesh:
         others = [other for other in mesh if other is not member]
         restarted = face.Event()
 
-        async def traffic(asker: Member, done: Any = restarted) -> None:
+        async def traffic(caller: Member, done: Any = restarted) -> None:
             nonlocal calls
             while not done.is_set():
-                await asker.ask([peer for peer in mesh if peer is not asker], b"x")
+                await caller.call_all([peer for peer in mesh if peer is not caller], b"x")
                 calls += 1
                 await face.checkpoint()
 
         async with face.tasks() as tasks:
             for other in others:
                 tasks.start(partial(traffic, other))
-            await member.restart(lives, modes)
+            await member.restart(node_tasks, modes)
             restarted.set()
-        await member.ask(others, b"back")
+        await member.call_all(others, b"back")
     return calls
 
 
 @every_face
-def test_a_mesh_is_switched_and_switched_back(
+def test_a_mesh_rolls_from_plaintext_to_tls_and_back_without_a_failed_call(
     face: Face, tls: ztransport.TLSConfig, tmp_path: Path
 ) -> None:
     async def main() -> None:
         mesh = [Member(face, name, tmp_path, tls) for name in ("a", "b", "c")]
-        async with face.tasks() as lives:
+        async with face.tasks() as node_tasks:
             for member in mesh:
-                await member.restart(lives, PLAINTEXT)
+                await member.restart(node_tasks, PLAINTEXT)
             for member in mesh:
-                await member.ask([other for other in mesh if other is not member], b"x")
-            assert mesh[0].left == {"b": 2, "c": 2}
+                await member.call_all([other for other in mesh if other is not member], b"x")
+            assert mesh[0].plaintext_connections == {"b": 2, "c": 2}
             for modes in (*STEPS, *STEPS[-2::-1], PLAINTEXT):
-                assert await step(face, lives, mesh, modes) > 0
+                assert await rolling_restart(face, node_tasks, mesh, modes) > 0
                 if modes["dial"] == "tls":
-                    assert [member.left for member in mesh] == [{}, {}, {}]
+                    assert [member.plaintext_connections for member in mesh] == [{}, {}, {}]
                 else:
-                    assert all(member.left for member in mesh)
+                    assert all(member.plaintext_connections for member in mesh)
             for member in mesh:
                 await member.stop()
 
@@ -116,7 +116,7 @@ def test_a_mesh_is_switched_and_switched_back(
 
 
 @every_face
-def test_one_port_takes_both_and_counts_what_is_left(face: Face, tls: ztransport.TLSConfig) -> None:
+def test_a_permissive_listener_accepts_tls_and_plaintext_and_counts_the_plaintext(face: Face, tls: ztransport.TLSConfig) -> None:
     async def main() -> None:
         async with (
             open_node(face, tls=tls, accept="permissive", protocols=("zt/1", "zeebe")) as server,
@@ -128,9 +128,9 @@ def test_one_port_takes_both_and_counts_what_is_left(face: Face, tls: ztransport
                 peer = await node.connect(server.address, protocol=protocol)
                 assert await peer.request("echo", b"x") == b"x"
                 assert (peer.tls is None) == (node is old)
-            left = server.statistics().plaintext_connections
-            assert left.pop("old") == 1
-            assert [(name.split(":")[0], count) for name, count in left.items()] == [
+            plaintext_connections = server.statistics().plaintext_connections
+            assert plaintext_connections.pop("old") == 1
+            assert [(name.split(":")[0], count) for name, count in plaintext_connections.items()] == [
                 ("127.0.0.1", 1)
             ]
             assert new.statistics().plaintext_connections == {}
@@ -139,7 +139,7 @@ def test_one_port_takes_both_and_counts_what_is_left(face: Face, tls: ztransport
 
 
 @every_face
-def test_a_dialler_told_to_use_tls_never_falls_back(face: Face, tls: ztransport.TLSConfig) -> None:
+def test_a_tls_dialer_never_falls_back_to_plaintext(face: Face, tls: ztransport.TLSConfig) -> None:
     async def main() -> None:
         async with (
             open_node(face, tls=tls, accept="plaintext") as server,
@@ -153,7 +153,7 @@ def test_a_dialler_told_to_use_tls_never_falls_back(face: Face, tls: ztransport.
 
 
 @every_face
-def test_plaintext_has_no_identity(face: Face, tls: ztransport.TLSConfig) -> None:
+def test_a_plaintext_peer_has_no_identity_and_cannot_claim_an_authenticated_node_id(face: Face, tls: ztransport.TLSConfig) -> None:
     async def main() -> None:
         restricted = replace(tls, allowed_identities=("localhost",))
         async with (
@@ -190,7 +190,7 @@ def test_plaintext_has_no_identity(face: Face, tls: ztransport.TLSConfig) -> Non
         ({"dial": "permissive"}, True, "dial is plaintext or tls"),
     ],
 )
-def test_what_contradicts_itself_says_so(
+def test_invalid_accept_and_dial_modes_are_rejected(
     face: Face, tls: ztransport.TLSConfig, modes: dict[str, str], with_tls: bool, words: str
 ) -> None:
     async def main() -> None:
@@ -202,7 +202,7 @@ def test_what_contradicts_itself_says_so(
 
 
 @every_face
-def test_the_configuration_may_say_it_and_the_call_wins(
+def test_open_node_accept_and_dial_arguments_override_the_tls_config(
     face: Face, tls: ztransport.TLSConfig
 ) -> None:
     async def main() -> None:
@@ -216,7 +216,7 @@ def test_the_configuration_may_say_it_and_the_call_wins(
     face.run(main)
 
 
-def test_a_zeebe_file_may_say_it(tmp_path: Path, authority: Authority) -> None:
+def test_zeebe_settings_can_set_the_accept_and_dial_modes(tmp_path: Path, authority: Authority) -> None:
     authority.issue(NAMES).write(tmp_path, "node")
     (tmp_path / "application.yaml").write_text(
         "zeebe.broker.network.security:\n"
@@ -235,7 +235,7 @@ def test_a_zeebe_file_may_say_it(tmp_path: Path, authority: Authority) -> None:
     assert config.dial == "tls"
 
 
-def test_a_zeebe_file_may_bind_node_ids_and_roles(tmp_path: Path, authority: Authority) -> None:
+def test_zeebe_settings_can_set_node_and_role_identities(tmp_path: Path, authority: Authority) -> None:
     authority.issue(NAMES).write(tmp_path, "node")
     file = tmp_path / "application.yaml"
     file.write_text(

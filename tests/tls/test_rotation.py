@@ -1,4 +1,4 @@
-"""Certificates, keys, trust and lists that change while a node runs, on every face."""
+"""Rotation of certificates, keys, CAs and CRLs while a node runs, on every backend."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ DAY = datetime.timedelta(days=1)
 
 
 def issue(authority: Authority, days: int) -> Leaf:
-    """A leaf that is told from others by the day it ends on."""
+    """Issue a certificate that expires in ``days``. Tests identify it by that number."""
     return authority.issue(LOOPBACK, not_after=datetime.datetime.now(datetime.UTC) + days * DAY)
 
 
@@ -38,8 +38,8 @@ def days_left(peer: Any) -> int:
     return round(left / DAY)
 
 
-async def fresh(client: Any, server: Any) -> int:
-    """What a new handshake shows of the server, as the days its certificate has left."""
+async def served_certificate_days(client: Any, server: Any) -> int:
+    """Make a new handshake, and return the days until the server's certificate expires."""
     peer = await client.connect(server.address, pooled=False)
     days = days_left(peer)
     await peer.aclose()
@@ -52,7 +52,7 @@ async def until(face: Face, node: Any, count: str, value: int) -> None:
 
 
 @every_face
-def test_c3_files_that_are_swapped_count_for_the_next_handshake(
+def test_replaced_certificate_files_apply_to_new_handshakes_only(
     face: Face, authority: Authority, tmp_path: Path
 ) -> None:
     mount = mounted(tmp_path, issue(authority, 10), authority.certificate_pem)
@@ -65,10 +65,10 @@ def test_c3_files_that_are_swapped_count_for_the_next_handshake(
         ):
             server.handle("echo", lambda message: message.payload)
             old = await client.connect(server.address)
-            assert await fresh(client, server) == 10
+            assert await served_certificate_days(client, server) == 10
             mount.put(issue(authority, 20), authority.certificate_pem)
             await until(face, server, "tls_reloads", 1)
-            assert await fresh(client, server) == 20
+            assert await served_certificate_days(client, server) == 20
             assert days_left(old) == 10
             assert await old.request("echo", b"still here") == b"still here"
 
@@ -76,7 +76,7 @@ def test_c3_files_that_are_swapped_count_for_the_next_handshake(
 
 
 @every_face
-def test_c4_an_authority_is_added_and_taken_away(face: Face, tmp_path: Path) -> None:
+def test_a_ca_can_be_rotated_by_adding_the_new_one_and_removing_the_old(face: Face, tmp_path: Path) -> None:
     first, second = create_authority("first"), create_authority("second")
     both = first.certificate_pem + second.certificate_pem
     a = mounted(tmp_path / "a", issue(first, 10), first.certificate_pem)
@@ -92,18 +92,18 @@ def test_c4_an_authority_is_added_and_taken_away(face: Face, tmp_path: Path) -> 
                 for mount, node in ((a, server), (b, client)):
                     mount.put(issue(issuer, days), trust)
                     await node.reload_tls()
-                    assert await fresh(client, server) in {days - 10, days, 10}
-                assert await fresh(client, server) == days
+                    assert await served_certificate_days(client, server) in {days - 10, days, 10}
+                assert await served_certificate_days(client, server) == days
             b.put(issue(first, 40), both)
             await client.reload_tls()
             with pytest.raises(ztransport.UntrustedIssuer):
-                await fresh(client, server)
+                await served_certificate_days(client, server)
 
     face.run(main)
 
 
 @every_face
-def test_c3_files_that_cannot_be_used_keep_the_old_ones(
+def test_a_failed_tls_reload_keeps_the_previous_certificate(
     face: Face, authority: Authority, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     good = issue(authority, 10)
@@ -120,21 +120,21 @@ def test_c3_files_that_cannot_be_used_keep_the_old_ones(
             for _ in range(2):
                 with pytest.raises(face.zt.ConfigurationError, match="is not the key"):
                     await server.reload_tls()
-            assert await fresh(client, server) == 10
+            assert await served_certificate_days(client, server) == 10
             assert server.statistics().tls_reloads == 0
             assert server.statistics().tls_reload_failures >= 2
             warned = [one for one in caplog.records if "keeps its certificates" in one.message]
             assert len(warned) == 1
             mount.put(issue(authority, 30), authority.certificate_pem)
             await server.reload_tls()
-            assert await fresh(client, server) == 30
+            assert await served_certificate_days(client, server) == 30
 
     with caplog.at_level(logging.WARNING, "ztransport"):
         face.run(main)
 
 
 @every_face
-def test_functions_are_called_again(face: Face, authority: Authority) -> None:
+def test_reload_tls_calls_the_certificate_and_key_callbacks_again(face: Face, authority: Authority) -> None:
     held = {"leaf": issue(authority, 10)}
 
     async def main() -> None:
@@ -143,20 +143,20 @@ def test_functions_are_called_again(face: Face, authority: Authority) -> None:
             private_key=lambda: held["leaf"].key_pem,
         )
         async with open_node(face, tls=tls) as node:
-            assert await fresh(node, node) == 10
+            assert await served_certificate_days(node, node) == 10
             held["leaf"] = issue(authority, 20)
             await node.reload_tls()
-            assert await fresh(node, node) == 20
+            assert await served_certificate_days(node, node) == 20
             del held["leaf"]
             with pytest.raises(KeyError):
                 await node.reload_tls()
-            assert await fresh(node, node) == 20
+            assert await served_certificate_days(node, node) == 20
 
     face.run(main)
 
 
 @every_face
-def test_without_tls_there_is_nothing_to_reload(face: Face) -> None:
+def test_reload_tls_is_an_error_on_a_plaintext_node(face: Face) -> None:
     async def main() -> None:
         async with open_node(face) as node:
             with pytest.raises(face.zt.ConfigurationError, match="without TLS"):
@@ -166,7 +166,7 @@ def test_without_tls_there_is_nothing_to_reload(face: Face) -> None:
 
 
 @every_face
-def test_c5_a_new_list_ends_the_connections_of_the_revoked(face: Face, tmp_path: Path) -> None:
+def test_a_new_crl_closes_the_connections_of_revoked_peers(face: Face, tmp_path: Path) -> None:
     authority = create_authority("lists")
     mallory, honest = issue(authority, 10), issue(authority, 20)
     mount = mounted(tmp_path, issue(authority, 30), authority.certificate_pem)
@@ -221,28 +221,28 @@ def test_connections_are_replaced_by_age_without_failing_a_call(
             server.handle("slow", slow)
             server.handle("echo", lambda message: message.payload)
             peer = await client.connect(server.address)
-            answers = []
+            replies = []
 
-            async def ask_slowly() -> None:
-                answers.append(await peer.request("slow", b"old", timeout=None))
+            async def request_slowly() -> None:
+                replies.append(await peer.request("slow", b"old", timeout=None))
 
             async with face.tasks() as tasks:
-                tasks.start(ask_slowly)
+                tasks.start(request_slowly)
                 calls = 0
                 while peer.statistics().redials < 3:
                     calls += 1
                     assert await peer.request("echo", b"x") == b"x"
                 assert calls >= 3
                 held.set()
-            assert answers == [b"old"]
+            assert replies == [b"old"]
             assert await client.connect(server.address) is peer
 
     face.run(main)
 
 
 @every_face
-def test_streams_and_order_outlive_the_connection(face: Face, authority: Authority) -> None:
-    """A stream ends where it began; one-way messages arrive in order over the connections."""
+def test_streams_and_message_order_survive_connection_replacement(face: Face, authority: Authority) -> None:
+    """A stream stays on its original connection; one-way messages move to the new one."""
 
     async def main() -> None:
         limits = ztransport.Limits(connection_age_max_ms=50)
@@ -281,7 +281,7 @@ def test_streams_and_order_outlive_the_connection(face: Face, authority: Authori
     face.run(main)
 
 
-def test_files_are_known_by_what_they_are(authority: Authority, tmp_path: Path) -> None:
+def test_tls_file_watcher_reports_each_replacement_or_deletion_once(authority: Authority, tmp_path: Path) -> None:
     chain, key = issue(authority, 10).write(tmp_path, "node")
     tls = ztransport.TLSConfig(certificate_chain_path=chain, private_key_path=key)
     rotation = Rotation(tls)
@@ -296,16 +296,13 @@ def test_files_are_known_by_what_they_are(authority: Authority, tmp_path: Path) 
     assert rotation.look() is None
 
 
-# Regression: `make rolling` ended its members one after another while the others still called them.
-# Those calls waited for nodes that did not come back and failed at their deadlines, so that the
-# record told of failed calls where no change of the cluster had failed any.
 
 
 ALL_CONNECTIONS = 2 * (len(MEMBERS) - 1)
-"""Of each member: it dials the others and is dialled by them."""
+"""The connections of each member: one to and one from every other member."""
 
 
-def test_a_load_called_nodes_that_had_left(tmp_path: Path) -> None:
+def test_rolling_update_harness_stops_its_members_without_failing_a_call(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, age_ms=0, callers=len(MEMBERS))
     authority = create_authority("rolling")
     for number, name in enumerate(MEMBERS):

@@ -1,4 +1,4 @@
-"""TLS through the faces: what is agreed on, who is who, and how each failure is typed."""
+"""TLS sessions on every backend: negotiated parameters, identities and typed failures."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def tls_node(
 
 
 @every_face
-def test_requests_over_tls(face: Face, authority: Authority) -> None:
+def test_a_default_tls_session_carries_requests_and_reports_its_parameters(face: Face, authority: Authority) -> None:
     async def main() -> None:
         server_tls = config(authority.issue(LOOPBACK))
         client_tls = ztransport.TLSConfig(trust=(authority.certificate_pem,))
@@ -48,7 +48,7 @@ def test_requests_over_tls(face: Face, authority: Authority) -> None:
 
 
 @every_face
-def test_files_and_bytes_are_the_same(face: Face, authority: Authority, tmp_path: Path) -> None:
+def test_tls_credentials_can_be_loaded_from_files(face: Face, authority: Authority, tmp_path: Path) -> None:
     chain, key = authority.issue(LOOPBACK).write(tmp_path, "node")
     (tmp_path / "ca.pem").write_bytes(authority.certificate_pem)
     tls = ztransport.TLSConfig(
@@ -65,7 +65,7 @@ def test_files_and_bytes_are_the_same(face: Face, authority: Authority, tmp_path
 
 
 @every_face
-def test_a_key_is_opened_while_others_go_on(face: Face, authority: Authority) -> None:
+def test_loading_a_private_key_does_not_block_the_event_loop(face: Face, authority: Authority) -> None:
     leaf, opening, opened = authority.issue(LOOPBACK), threading.Event(), threading.Event()
 
     def key() -> bytes:
@@ -90,7 +90,7 @@ def test_a_key_is_opened_while_others_go_on(face: Face, authority: Authority) ->
 
 
 @every_face
-def test_mutual_tls_proves_both_sides(face: Face, authority: Authority) -> None:
+def test_mutual_tls_gives_handlers_the_clients_identity(face: Face, authority: Authority) -> None:
     async def main() -> None:
         seen: list[Any] = []
         server_tls = config(authority.issue(LOOPBACK), client_auth="required")
@@ -141,20 +141,20 @@ def test_a_dialer_without_certificate_has_no_identity(face: Face, authority: Aut
     face.run(main)
 
 
-async def refused(face: Face, server_tls: Any, client_tls: Any, expected: type) -> None:
-    """A dial that must fail with the expected class."""
+async def assert_refused(face: Face, server_tls: Any, client_tls: Any, expected: type) -> None:
+    """Assert that connecting raises ``expected``."""
     async with tls_node(face, server_tls) as server, tls_node(face, client_tls, None) as client:
         with pytest.raises(expected):
             await client.connect(server.address)
 
 
 @contextmanager
-def listening_stranger(leaf: Leaf) -> Iterator[str]:
-    """Another TLS library, which shows whatever certificate it is given; yields its address."""
+def openssl_listener(leaf: Leaf) -> Iterator[str]:
+    """Serve ``leaf`` with Python's ssl module, valid or not, and yield the address."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.set_alpn_protocols(["zt/1"])
     with tempfile.TemporaryDirectory() as folder:
-        context.load_cert_chain(*leaf.write(Path(folder), "stranger"))
+        context.load_cert_chain(*leaf.write(Path(folder), "server"))
 
     def serve(listener: socket.socket) -> None:
         connection, _ = listener.accept()
@@ -168,41 +168,41 @@ def listening_stranger(leaf: Leaf) -> Iterator[str]:
         thread.join()
 
 
-async def stranger_refused(face: Face, leaf: Leaf, tls: Any, expected: type) -> None:
-    """The same with a listener that would not open as a node."""
-    with listening_stranger(leaf) as address:
+async def assert_openssl_listener_refused(face: Face, leaf: Leaf, tls: Any, expected: type) -> None:
+    """Like ``assert_refused``, for a certificate that a node would refuse to load."""
+    with openssl_listener(leaf) as address:
         async with tls_node(face, tls, None) as client:
             with pytest.raises(expected):
                 await client.connect(address, pooled=False)
 
 
 @every_face
-def test_each_refusal_is_typed(face: Face, authority: Authority) -> None:
+def test_each_handshake_failure_raises_its_own_exception_type(face: Face, authority: Authority) -> None:
     zt = face.zt
     day = datetime.timedelta(days=1)
     now = datetime.datetime.now(datetime.UTC)
     good = config(authority.issue(LOOPBACK))
     trusting = ztransport.TLSConfig(trust=(authority.certificate_pem,))
-    stranger = ztransport.TLSConfig(trust=(create_authority("stranger").certificate_pem,))
+    other_ca = ztransport.TLSConfig(trust=(create_authority("other").certificate_pem,))
     expired = authority.issue(LOOPBACK, not_before=now - 2 * day, not_after=now - day)
     early = authority.issue(LOOPBACK, not_before=now + day, not_after=now + 2 * day)
     misnamed = config(authority.issue(["elsewhere.example"]))
     strict = config(authority.issue(LOOPBACK), client_auth="required")
 
     async def main() -> None:
-        await refused(face, good, stranger, zt.UntrustedIssuer)
-        await stranger_refused(face, expired, trusting, zt.CertificateExpired)
-        await stranger_refused(face, early, trusting, zt.CertificateNotYetValid)
-        await refused(face, misnamed, trusting, zt.NameMismatch)
-        await refused(face, strict, trusting, zt.ClientCertificateRequired)
-        await refused(face, None, trusting, zt.TLSError)
-        await refused(face, good, None, zt.Error)
+        await assert_refused(face, good, other_ca, zt.UntrustedIssuer)
+        await assert_openssl_listener_refused(face, expired, trusting, zt.CertificateExpired)
+        await assert_openssl_listener_refused(face, early, trusting, zt.CertificateNotYetValid)
+        await assert_refused(face, misnamed, trusting, zt.NameMismatch)
+        await assert_refused(face, strict, trusting, zt.ClientCertificateRequired)
+        await assert_refused(face, None, trusting, zt.TLSError)
+        await assert_refused(face, good, None, zt.Error)
 
     face.run(main)
 
 
 @every_face
-def test_the_name_check_can_be_switched_off(face: Face, authority: Authority) -> None:
+def test_verify_hostname_false_accepts_a_certificate_for_another_name(face: Face, authority: Authority) -> None:
     async def main() -> None:
         misnamed = config(authority.issue(["elsewhere.example"]))
         tls = ztransport.TLSConfig(trust=(authority.certificate_pem,), verify_hostname=False)
@@ -213,8 +213,8 @@ def test_the_name_check_can_be_switched_off(face: Face, authority: Authority) ->
 
 
 @every_face
-def test_a_listener_can_be_asked_for_another_name(face: Face, authority: Authority) -> None:
-    """Through a tunnel or a forwarded port it is not dialled by its own."""
+def test_server_name_overrides_the_name_that_the_certificate_must_match(face: Face, authority: Authority) -> None:
+    """Needed when a server is reached through a tunnel or a forwarded port."""
     trusting = ztransport.TLSConfig(trust=(authority.certificate_pem,))
 
     async def main() -> None:
@@ -262,12 +262,12 @@ def test_suites_and_groups_can_be_chosen(face: Face, authority: Authority) -> No
         {"trust": ("chain",), "cipher_suites": ("TLS_NULL",)},
     ],
 )
-def test_what_cannot_work_is_refused_before_anything_opens(choices: dict[str, Any]) -> None:
+def test_an_invalid_tls_config_is_rejected_on_load(choices: dict[str, Any]) -> None:
     with pytest.raises(ztransport.ConfigurationError):
         ztransport.TLSConfig(**choices).load()
 
 
-def test_two_sources_for_one_thing_are_refused() -> None:
+def test_conflicting_or_malformed_tls_config_arguments_are_rejected() -> None:
     with pytest.raises(ztransport.ConfigurationError, match="not both"):
         ztransport.TLSConfig(private_key_path="k", private_key=b"k")
     with pytest.raises(ztransport.ConfigurationError, match="trust is a tuple"):
@@ -276,7 +276,7 @@ def test_two_sources_for_one_thing_are_refused() -> None:
         ztransport.TLSConfig(profile="lax")  # type: ignore[arg-type]
 
 
-def test_the_key_is_never_shown(authority: Authority) -> None:
+def test_the_private_key_appears_in_no_repr_or_error(authority: Authority) -> None:
     leaf = authority.issue(LOOPBACK)
     shown = repr(config(leaf, trust=(leaf.key_pem,)))
     assert "PRIVATE" not in shown

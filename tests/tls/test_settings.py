@@ -1,4 +1,4 @@
-"""A TLS setting is understood or refused, and the commands agree with nodes."""
+"""Invalid TLS settings are rejected, and the certificate commands agree with nodes."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.support.tls import config
 from ztransport import certs
 from ztransport.certs import create_authority
 
-NEVER = [
+UNMATCHABLE_PATTERNS = [
     "10.0.0.0/24",
     "10.0.*",
     "10.0.0.07",
@@ -37,8 +37,8 @@ NEVER = [
 ]
 
 
-@pytest.mark.parametrize("pattern", NEVER)
-def test_a_pattern_that_can_never_match(authority, pattern):
+@pytest.mark.parametrize("pattern", UNMATCHABLE_PATTERNS)
+def test_an_unmatchable_identity_pattern_is_an_error_in_a_denial_and_a_warning_in_a_grant(authority, pattern):
     leaf = authority.issue("a")
     with pytest.raises(zt.ConfigurationError, match="can never match"):
         config(leaf, allowed_identities=(f"!{pattern}",)).load()
@@ -71,30 +71,30 @@ async def test_a_denied_ipv6_address_matches_in_any_spelling(authority):
         ("crl_paths", ("",)),
     ],
 )
-def test_a_value_of_the_wrong_shape_is_refused(name, value):
+def test_a_malformed_tls_config_value_is_rejected_by_field_name(name, value):
     with pytest.raises(zt.ConfigurationError, match=name):
         zt.TLSConfig(**{name: value})
 
 
 @pytest.mark.parametrize("name", [field.name for field in dataclasses.fields(zt.TLSConfig)])
-def test_a_key_in_any_field_is_never_shown(authority, name, caplog):
+def test_a_private_key_passed_in_any_config_field_is_never_printed(authority, name, caplog):
     key = authority.issue("a").key_pem.decode()
     forms = key, key.encode(), Path(key), "".join(key.splitlines()[1:-1])
     for value in (*forms, *((form,) for form in forms), {"a": key}):
-        said = ""
+        text = ""
         try:
-            said = repr(tls := zt.TLSConfig(**{name: value}))
+            text = repr(tls := zt.TLSConfig(**{name: value}))
             tls.load()
         except (zt.ConfigurationError, TypeError) as error:
-            said += repr(error)
-        assert key.splitlines()[2][:24] not in said + caplog.text
+            text += repr(error)
+        assert key.splitlines()[2][:24] not in text + caplog.text
 
 
 def test_an_iterator_of_identities_survives_a_reload():
     assert zt.TLSConfig(allowed_identities=iter(["a"])).allowed_identities == ("a",)
 
 
-def test_pem_text_is_content(authority):
+def test_a_pem_string_is_treated_as_content_and_not_as_a_path(authority):
     leaf = authority.issue("a")
     chain, key = leaf.chain_pem.decode(), leaf.key_pem.decode()
     tls = zt.TLSConfig(certificate_chain=chain, private_key=key, trust=(chain,))
@@ -103,12 +103,12 @@ def test_pem_text_is_content(authority):
     assert "BEGIN" not in repr(tls)
 
 
-def test_a_revocation_list_in_a_trust_file_is_not_ignored(authority):
+def test_a_crl_inside_a_trust_file_is_rejected_with_the_remedy(authority):
     with pytest.raises(zt.ConfigurationError, match="crl_paths"):
         zt.TLSConfig(trust=(authority.certificate_pem + authority.revoke([]),)).load()
 
 
-def test_commands_read_what_nodes_read(authority, tmp_path):
+def test_cert_commands_read_der_and_trusted_certificate_files(authority, tmp_path):
     der = ssl.PEM_cert_to_DER_cert(authority.certificate_pem.decode())
     (tmp_path / "ca.der").write_bytes(der)
     chain, key = authority.issue("a").write(tmp_path, "a")
@@ -119,7 +119,7 @@ def test_commands_read_what_nodes_read(authority, tmp_path):
     assert run("tls", "check", chain, key, "--trust", tmp_path / "ca.der").exit_code == 0
 
 
-def test_check_verifies_the_chain(tmp_path):
+def test_tls_check_command_verifies_the_certificate_chain(tmp_path):
     right, wrong = create_authority("same"), create_authority("same")
     ca, _ = wrong.write(tmp_path)
     chain, key = right.issue("a").write(tmp_path, "a")
@@ -130,7 +130,7 @@ def test_check_verifies_the_chain(tmp_path):
     assert "refuse it" in run("tls", "check", chain, key).stdout
 
 
-def test_check_applies_revocation_lists_and_identities(authority, tmp_path):
+def test_tls_check_command_applies_crls_and_allowed_identities(authority, tmp_path):
     good, revoked = authority.issue("good"), authority.issue("revoked")
     (crl := tmp_path / "crl.pem").write_bytes(authority.revoke([revoked]))
     for option in (("--crl", crl), ("--allowed-identity", "good")):
@@ -141,7 +141,7 @@ def test_check_applies_revocation_lists_and_identities(authority, tmp_path):
 
 
 @needs_openssl
-def test_a_ca_made_by_openssl_issues_or_is_refused(tmp_path):
+def test_certs_issue_accepts_an_openssl_ca_and_rejects_an_unusable_one(tmp_path):
     def issue(node, *extensions):
         make = "req -x509 -nodes -newkey rsa:2048 -keyout ca.key -out ca.pem -subj /CN=a"
         more = [word for extension in extensions for word in ("-addext", extension)]
@@ -156,7 +156,7 @@ def test_a_ca_made_by_openssl_issues_or_is_refused(tmp_path):
     assert "ca.key: holds no" in str(run("certs", "issue", tmp_path, "c", "c").exception)
 
 
-def test_a_ca_is_not_replaced_or_used_with_another_key(authority, tmp_path):
+def test_certs_commands_neither_overwrite_a_ca_nor_use_a_mismatched_key(authority, tmp_path):
     ca, key = authority.write(tmp_path)
     key.write_bytes(authority.issue("a").key_pem)
     assert "is not the key of" in str(run("certs", "issue", tmp_path, "a", "a").exception)
@@ -165,7 +165,7 @@ def test_a_ca_is_not_replaced_or_used_with_another_key(authority, tmp_path):
     assert ca.read_bytes() == authority.certificate_pem
 
 
-def test_names_and_numbers_for_certificates(authority, tmp_path):
+def test_certs_commands_validate_names_and_validity_days(authority, tmp_path):
     authority.write(tmp_path)
     long = "pod." * 20 + "local"
     assert run("certs", "issue", tmp_path, "a", f"{long},::1").exit_code == 0
@@ -175,12 +175,10 @@ def test_names_and_numbers_for_certificates(authority, tmp_path):
     assert run("certs", "issue", tmp_path, "b", "b", "--days", "9999999").exit_code == 2
 
 
-# Regression: The repr of a configuration showed trust given as bytes, and a key in the same PEM
-# with it.
 
 
-def test_trust_given_as_bytes_is_not_shown(authority: certs.Authority) -> None:
+def test_tls_config_repr_omits_trust_bytes_that_contain_a_key(authority: certs.Authority) -> None:
     leaf = authority.issue(["127.0.0.1"])
     config = zt.TLSConfig(trust=(leaf.chain_pem + leaf.key_pem, "chain"))
-    said = (repr(config) + str(config)).encode()
-    assert not any(piece in said for piece in fragments(leaf.key_pem))
+    text = (repr(config) + str(config)).encode()
+    assert not any(piece in text for piece in fragments(leaf.key_pem))

@@ -27,9 +27,9 @@ async def test_a_client_without_a_key_trusts_a_pkcs12_store(authority, encryptio
         assert (await client.connect(server.address)).identity is not None
 
 
-@pytest.mark.parametrize(("password", "said"), [(None, "is encrypted"), ("other", "it is wrong")])
-def test_a_store_needs_its_password(authority, password, said):
-    with pytest.raises(zt.ConfigurationError, match=said):
+@pytest.mark.parametrize(("password", "expected_text"), [(None, "is encrypted"), ("other", "it is wrong")])
+def test_an_encrypted_trust_store_needs_the_right_password(authority, password, expected_text):
+    with pytest.raises(zt.ConfigurationError, match=expected_text):
         zt.TLSConfig(trust=(store(authority, LOCKED),), private_key_password=password).load()
 
 
@@ -41,7 +41,7 @@ def test_a_store_with_a_legacy_cipher_is_refused_with_the_remedy(authority):
 
 
 @pytest.mark.parametrize("magic", ["feedfeed", "cececece"])
-def test_javas_own_formats_are_refused_with_the_command_that_converts_them(magic):
+def test_jks_stores_are_rejected_with_the_keytool_conversion_command(magic):
     content = bytes.fromhex(f"{magic} 00000002 00000000") + bytes(20)
     for settings in ({"trust": (content,)}, {"private_key": content}):
         with pytest.raises(zt.ConfigurationError, match=r"JKS.*keytool -importkeystore"):

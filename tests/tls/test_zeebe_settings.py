@@ -1,4 +1,4 @@
-"""Zeebe's YAML sections and environment variables, and what is said of mistakes in them."""
+"""Reading TLS settings from Zeebe's YAML and environment variables, and errors in them."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def test_tls_is_off_unless_it_is_enabled(folder: Path, text: str) -> None:
         ("gateway", "zeebe.gateway.cluster.security"),
     ],
 )
-def test_each_role_has_its_section(folder: Path, role: Role, path: str) -> None:
+def test_broker_and_gateway_each_read_only_their_own_yaml_section(folder: Path, role: Role, path: str) -> None:
     config = read(folder, section(ENABLED, path), role)
     assert config is not None
     assert config.certificate_chain_path == folder / "chain.pem"
@@ -68,7 +68,7 @@ def test_each_role_has_its_section(folder: Path, role: Role, path: str) -> None:
     assert read(folder, section(ENABLED, path), other) is None
 
 
-def test_the_environment_wins(folder: Path) -> None:
+def test_environment_variables_override_the_yaml_file(folder: Path) -> None:
     wrong = section("enabled: false\ncertificateChainPath: no\nprivateKeyPath: no")
     given = {
         "ENABLED": "TRUE",
@@ -104,13 +104,13 @@ zeebe.broker.network.security.privateKeyPath: key.pem
     ],
     ids=["dotted", "kebab", "documents"],
 )
-def test_what_spring_reads_is_read(folder: Path, yaml: str) -> None:
+def test_spring_dotted_keys_kebab_case_and_multiple_documents_are_understood(folder: Path, yaml: str) -> None:
     config = read(folder, yaml)
     assert config is not None
     config.load()
 
 
-def test_relative_paths_are_below_the_working_directory_by_default(
+def test_relative_paths_resolve_against_the_working_directory_by_default(
     folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(folder)
@@ -120,7 +120,7 @@ def test_relative_paths_are_below_the_working_directory_by_default(
     assert config.private_key_path == folder / "key.pem"
 
 
-def test_a_key_store_serves_both(folder: Path, authority: Authority) -> None:
+def test_a_pkcs12_key_store_supplies_both_key_and_chain(folder: Path, authority: Authority) -> None:
     leaf = authority.issue(["127.0.0.1"])
     key: Any = pem.load_pem_private_key(leaf.key_pem, None)
     certificates = x509.load_pem_x509_certificates(leaf.chain_pem)
@@ -157,12 +157,12 @@ def test_a_key_store_serves_both(folder: Path, authority: Authority) -> None:
         (ENABLED + "profile: lax", "profile"),
     ],
 )
-def test_mistakes_are_named_by_key_and_variable(folder: Path, text: str, words: str) -> None:
+def test_invalid_zeebe_tls_settings_are_named_in_the_error(folder: Path, text: str, words: str) -> None:
     with pytest.raises(zt.ConfigurationError, match=words):
         read(folder, section(text))
 
 
-def test_files_that_are_no_settings_are_named(folder: Path) -> None:
+def test_a_missing_malformed_or_oversized_settings_file_is_rejected(folder: Path) -> None:
     with pytest.raises(zt.ConfigurationError, match="No such file"):
         zt.zeebe_security(folder / "none.yaml", environ={})
     for text in ("a: [secret", "password: !!python/object/apply:os.system ['true']", "[" * 5000):
@@ -175,7 +175,7 @@ def test_files_that_are_no_settings_are_named(folder: Path) -> None:
         zt.zeebe_security(None, "client")  # type: ignore[arg-type]
 
 
-def test_our_own_choices_stand_beside_zeebes(folder: Path) -> None:
+def test_ztransport_specific_keys_are_read_from_zeebes_security_section(folder: Path) -> None:
     yaml = section(
         ENABLED
         + "trust: [chain, ca.pem]\nclientAuth: required\nverifyHostname: false\nprofile: strict\n"
@@ -222,12 +222,12 @@ def on_profile(profile, text):
         (section(PEM_FILES), {"CAMUNDA_SECURITY_TRANSPORTLAYERSECURITY_CLUSTER_ENABLED": "true"}),
     ],
 )
-def test_forms_that_enable_tls(folder, yaml, environ):
+def test_spring_profiles_placeholders_and_aliases_can_enable_tls(folder, yaml, environ):
     assert read(folder, yaml, environ=environ) == read(folder, ON) is not None
 
 
 @pytest.mark.parametrize(
-    ("yaml", "environ", "said"),
+    ("yaml", "environ", "expected_text"),
     [
         (ON + "\nzeebe:\n  a: 1", {}, "duplicate key 'zeebe'"),
         (f"{ON}\n{KEY}: false", {}, "twice"),
@@ -251,14 +251,14 @@ def test_forms_that_enable_tls(folder, yaml, environ):
         ("a: ${a}${a}\n" + ON.replace("true", "${a}"), {}, "circular"),
     ],
 )
-def test_forms_that_are_refused_by_name(folder, yaml, environ, said):
+def test_unsupported_or_ambiguous_spring_configuration_is_rejected_by_name(folder, yaml, environ, expected_text):
     (folder / "application-prod.yaml").write_text(ON)
     (folder / "more.properties").write_text(f"{KEY} = true")
-    with pytest.raises(zt.ConfigurationError, match=said):
+    with pytest.raises(zt.ConfigurationError, match=expected_text):
         read(folder, yaml, environ=environ)
 
 
-def test_variables_in_springs_other_spellings(folder):
+def test_environment_variables_follow_springs_relaxed_binding(folder):
     given = {"CLIENT_AUTH": "required", "ALLOWEDIDENTITIES_1_": "b", "ALLOWEDIDENTITIES_0": "a"}
     config = read(folder, ON, environ={BROKER + name: value for name, value in given.items()})
     assert (config.client_auth, config.allowed_identities) == ("required", ("a", "b"))
@@ -267,6 +267,6 @@ def test_variables_in_springs_other_spellings(folder):
 
 
 @pytest.mark.parametrize(("yaml", "why"), [(OFF, "is false"), ("a: 1", "is not set in")])
-def test_the_log_says_why_tls_is_off(folder, caplog, yaml, why):
+def test_the_reason_why_tls_is_off_is_logged(folder, caplog, yaml, why):
     assert read(folder, yaml) is None
     assert f"TLS is off: {KEY} ({BROKER}ENABLED) {why}" in caplog.text

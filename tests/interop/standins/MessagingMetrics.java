@@ -8,7 +8,7 @@ import io.netty.resolver.dns.DnsQueryLifecycleObserver;
 import java.net.InetSocketAddress;
 import java.util.List;
 
-/** What the messaging counts; here nobody does. */
+/** A stand-in for Zeebe's messaging metrics that records nothing. */
 class MessagingMetrics {
   void countMessage(final String to, final String subject) {}
 
@@ -31,7 +31,7 @@ class MessagingMetrics {
 
 final class MessagingMetricsImpl extends MessagingMetrics {}
 
-/** Sees how names are resolved, and counts nothing. */
+/** A stand-in for Zeebe's DNS metrics that records nothing. */
 final class NettyDnsMetrics implements DnsQueryLifecycleObserver {
   @Override
   public void queryWritten(final InetSocketAddress server, final ChannelFuture future) {}

@@ -4,7 +4,7 @@ import java.util.Comparator;
 import java.util.Optional;
 import java.util.stream.Stream;
 
-/** The version of a release, such as 8.5.8; the tests name no other. */
+/** A release version such as 8.5.8. Pre-release and build suffixes are not parsed. */
 public record SemanticVersion(
     int major, int minor, int patch, String preRelease, String buildMetadata)
     implements Comparable<SemanticVersion> {

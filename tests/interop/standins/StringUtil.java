@@ -2,7 +2,7 @@ package io.camunda.zeebe.util;
 
 import java.nio.charset.StandardCharsets;
 
-/** Text as UTF-8. */
+/** Converts between strings and UTF-8 bytes. */
 public final class StringUtil {
   private StringUtil() {}
 

@@ -1,6 +1,6 @@
 package io.atomix.cluster.protocol;
 
-/** What the membership counts; here nobody does. */
+/** A stand-in for Zeebe's membership metrics that records nothing. */
 final class SwimMembershipProtocolMetrics {
   static void updateMemberIncarnationNumber(final String member, final long incarnation) {}
 }

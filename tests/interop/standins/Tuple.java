@@ -1,4 +1,4 @@
 package io.camunda.zeebe.util.collection;
 
-/** Two values, which are equal where both are. */
+/** A pair with value equality. */
 public record Tuple<L, R>(L left, R right) {}

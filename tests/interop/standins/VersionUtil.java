@@ -1,6 +1,6 @@
 package io.camunda.zeebe.util;
 
-/** The release that {@code AtomixClusterBuilder} would take; the tests name theirs themselves. */
+/** The default version for {@code AtomixClusterBuilder}. The tests pass their own instead. */
 public final class VersionUtil {
   private VersionUtil() {}
 

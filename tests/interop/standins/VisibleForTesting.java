@@ -1,4 +1,4 @@
 package io.camunda.zeebe.util;
 
-/** Marks what is open for tests alone. */
+/** Marks a member that is visible only for tests. */
 public @interface VisibleForTesting {}

@@ -41,15 +41,15 @@ class Gateway(gateway_pb2_grpc.GatewayServicer):
 
     async def DeployResource(self, request, context):
         self.note("DeployResource")
-        answer = pb.DeployResourceResponse(key=next(self.keys), tenantId=TENANT)
+        response = pb.DeployResourceResponse(key=next(self.keys), tenantId=TENANT)
         for resource in request.resources:
             process = ElementTree.fromstring(resource.content).find("{*}process")
             tasks = process.findall(".//{*}taskDefinition")
             self.processes[process.get("id")] = [task.get("type") for task in tasks]
-            deployed = answer.deployments.add().process
+            deployed = response.deployments.add().process
             deployed.bpmnProcessId, deployed.version = process.get("id"), 1
             deployed.processDefinitionKey, deployed.resourceName = next(self.keys), resource.name
-        return answer
+        return response
 
     async def CreateProcessInstance(self, request, context):
         name, key = request.bpmnProcessId, request.processDefinitionKey

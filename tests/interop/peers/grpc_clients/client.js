@@ -1,4 +1,4 @@
-// The guide's client in JavaScript. As Zeebe's own client does, it packs every message.
+// The guide's client in JavaScript. Like Zeebe's own client, it compresses every message.
 import grpc from "@grpc/grpc-js";
 import loader from "@grpc/proto-loader";
 

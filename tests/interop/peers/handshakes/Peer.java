@@ -10,7 +10,7 @@ import javax.net.ssl.SSLServerSocket;
 import javax.net.ssl.SSLSocket;
 import javax.net.ssl.TrustManagerFactory;
 
-/** The TLS of the JDK. Its key comes from a PKCS#12 store. */
+/** A handshake peer on the JDK's TLS stack. Its key comes from a PKCS#12 store. */
 final class Peer {
     private static final char[] PASSWORD = "handshakes".toCharArray();
 

@@ -1,7 +1,7 @@
-"""Peers on other TLS libraries. Each is a program that is called alike.
+"""Handshake peers on other TLS libraries. All are programs with the same command line.
 
-``client PORT CHAIN KEY CA`` dials 127.0.0.1, shows its certificate, sends 64 zero bytes, and ends
-with 0 if an answer came through TLS. ``server 0 CHAIN KEY CA`` prints ``port N``, takes one dialer
-with a certificate, prints ``accepted``, and sends it a line. Java is given a PKCS#12 store in place
-of the chain.
+``client PORT CHAIN KEY CA`` connects to 127.0.0.1, presents its certificate, sends 64 zero bytes,
+and exits with 0 if it gets a response over TLS. ``server 0 CHAIN KEY CA`` prints ``port N``,
+accepts one client with a certificate, prints ``accepted``, and sends it a line. The Java peer takes
+a PKCS#12 store in place of the chain.
 """

@@ -1,4 +1,4 @@
-"""GnuTLS, through its C interface: its own server listens on every address."""
+"""A handshake peer on GnuTLS's C API, because gnutls-serv would listen on every interface."""
 
 from __future__ import annotations
 
@@ -23,9 +23,9 @@ class Datum(ctypes.Structure):
 
 
 class Session:
-    """One connection."""
+    """A GnuTLS session on a connected socket, which has completed its handshake."""
 
-    def __init__(self, role: str, link: socket.socket, chain: str, key: str, ca: str) -> None:
+    def __init__(self, role: str, connection: socket.socket, chain: str, key: str, ca: str) -> None:
         self.gnutls = ctypes.CDLL(LIBRARY)
         self.gnutls.gnutls_record_send.restype = ctypes.c_ssize_t
         self.gnutls.gnutls_record_recv.restype = ctypes.c_ssize_t
@@ -41,14 +41,14 @@ class Session:
         if role == "server":
             self.gnutls.gnutls_certificate_server_set_request(self.session, REQUIRE)
         self.call("alpn_set_protocols", self.session, byref(Datum(ALPN, len(ALPN))), 1, 0)
-        self.gnutls.gnutls_transport_set_int2(self.session, link.fileno(), link.fileno())
+        self.gnutls.gnutls_transport_set_int2(self.session, connection.fileno(), connection.fileno())
         self.call("handshake", self.session)
         status = c_uint()
         self.call("certificate_verify_peers2", self.session, byref(status))
         assert status.value == 0, f"not trusted: {status.value:#x}"
 
     def call(self, name: str, *arguments: object) -> int:
-        """Call a function until it needs no second time; its errors are below zero."""
+        """Call a GnuTLS function, retrying if it is interrupted. Negative results are errors."""
         function = getattr(self.gnutls, f"gnutls_{name}")
         while (code := function(*arguments)) in RETRY:
             pass
@@ -56,40 +56,40 @@ class Session:
         return int(code)
 
     def text(self, code: int) -> str:
-        """What an error means."""
+        """Return the description of a GnuTLS error code."""
         self.gnutls.gnutls_strerror.restype = c_char_p
         return str(self.gnutls.gnutls_strerror(c_int(code)).decode())
 
     def send(self, content: bytes) -> None:
-        """Send a little."""
+        """Send one record."""
         self.call("record_send", self.session, content, c_size_t(len(content)))
 
     def receive(self) -> int:
-        """Return how much came."""
-        room = ctypes.create_string_buffer(64)
-        return self.call("record_recv", self.session, room, c_size_t(len(room)))
+        """Receive up to 64 bytes, and return their count."""
+        buffer = ctypes.create_string_buffer(64)
+        return self.call("record_recv", self.session, buffer, c_size_t(len(buffer)))
 
 
-def tell(text: str) -> None:
-    """Say something to whoever started this."""
+def print_line(text: str) -> None:
+    """Print a line for the test, and flush it."""
     sys.stdout.write(f"{text}\n")
     sys.stdout.flush()
 
 
 def main() -> None:
-    """Play the role that is asked for."""
+    """Run as the client or the server, as the first argument specifies."""
     role, port, *files = sys.argv[1:]
     if role == "client":
-        with socket.create_connection(("127.0.0.1", int(port))) as link:
-            session = Session(role, link, *files)
+        with socket.create_connection(("127.0.0.1", int(port))) as connection:
+            session = Session(role, connection, *files)
             session.send(bytes(64))
             assert session.receive() > 0
         return
     with socket.create_server(("127.0.0.1", 0)) as listener:
-        tell(f"port {listener.getsockname()[1]}")
-        with listener.accept()[0] as link:
-            session = Session(role, link, *files)
-            tell("accepted")
+        print_line(f"port {listener.getsockname()[1]}")
+        with listener.accept()[0] as connection:
+            session = Session(role, connection, *files)
+            print_line("accepted")
             session.send(b"no ZT here\n")
 
 

@@ -1,4 +1,4 @@
-// The TLS of Go's standard library.
+// A handshake peer on Go's crypto/tls.
 package main
 
 import (
@@ -34,11 +34,11 @@ func main() {
 }
 
 func client(port string, config *tls.Config) {
-	link, err := tls.Dial("tcp", "127.0.0.1:"+port, config)
+	conn, err := tls.Dial("tcp", "127.0.0.1:"+port, config)
 	check(err)
-	_, err = link.Write(make([]byte, 64))
+	_, err = conn.Write(make([]byte, 64))
 	check(err)
-	_, err = io.ReadFull(link, make([]byte, 1))
+	_, err = io.ReadFull(conn, make([]byte, 1))
 	check(err)
 }
 
@@ -46,13 +46,13 @@ func server(config *tls.Config) {
 	listener, err := tls.Listen("tcp", "127.0.0.1:0", config)
 	check(err)
 	fmt.Println("port", listener.Addr().String()[len("127.0.0.1:"):])
-	link, err := listener.Accept()
+	conn, err := listener.Accept()
 	check(err)
-	check(link.(*tls.Conn).Handshake())
+	check(conn.(*tls.Conn).Handshake())
 	fmt.Println("accepted")
-	_, err = link.Write([]byte("no ZT here\n"))
+	_, err = conn.Write([]byte("no ZT here\n"))
 	check(err)
-	check(link.Close())
+	check(conn.Close())
 }
 
 func check(err error) {

@@ -1,4 +1,4 @@
-"""Python's own `ssl`, on the OpenSSL it was built with."""
+"""A handshake peer on Python's `ssl` module and its OpenSSL."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ ALPN = "zt/1"
 
 
 def context(role: str, chain: str, key: str, ca: str) -> ssl.SSLContext:
-    """TLS 1.3 with a certificate, from both sides."""
+    """Return a context for mutual TLS 1.3."""
     purpose = ssl.PROTOCOL_TLS_CLIENT if role == "client" else ssl.PROTOCOL_TLS_SERVER
     made = ssl.SSLContext(purpose)
     made.minimum_version = ssl.TLSVersion.TLSv1_3
@@ -22,7 +22,7 @@ def context(role: str, chain: str, key: str, ca: str) -> ssl.SSLContext:
 
 
 def client(port: int, made: ssl.SSLContext) -> None:
-    """Dial, and wait for an answer."""
+    """Connect, send some bytes, and wait for a response."""
     with (
         socket.create_connection(("127.0.0.1", port)) as plain,
         made.wrap_socket(plain, server_hostname="127.0.0.1") as secure,
@@ -32,23 +32,23 @@ def client(port: int, made: ssl.SSLContext) -> None:
 
 
 def server(made: ssl.SSLContext) -> None:
-    """Take one dialer."""
+    """Accept one client, and send it a line."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
-        tell(f"port {listener.getsockname()[1]}")
+        print_line(f"port {listener.getsockname()[1]}")
         with made.wrap_socket(listener.accept()[0], server_side=True) as secure:
             assert secure.getpeercert()
-            tell("accepted")
+            print_line("accepted")
             secure.sendall(b"no ZT here\n")
 
 
-def tell(text: str) -> None:
-    """Say something to whoever started this."""
+def print_line(text: str) -> None:
+    """Print a line for the test, and flush it."""
     sys.stdout.write(f"{text}\n")
     sys.stdout.flush()
 
 
 def main() -> None:
-    """Play the role that is asked for."""
+    """Run as the client or the server, as the first argument specifies."""
     role, port, chain, key, ca = sys.argv[1:]
     made = context(role, chain, key, ca)
     if role == "client":

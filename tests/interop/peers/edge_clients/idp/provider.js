@@ -1,5 +1,5 @@
 // The identity provider of the edge's tests: it issues access tokens to programs over TLS.
-// node provider.js SETTINGS.json; it prints its port, and then each path that it is asked for.
+// node provider.js SETTINGS.json prints its port, and then the path of each request.
 import fs from 'node:fs'
 import https from 'node:https'
 import Provider from 'oidc-provider'
@@ -29,8 +29,8 @@ server.listen(port, '127.0.0.1', () => {
   const issuer = `https://localhost:${server.address().port}`
   const provider = new Provider(issuer, {
     clients: [
-      client('worker', 'client_secret_basic'), // as pyzeebe asks
-      client('deployer', 'client_secret_post'), // as the clients in Java and JavaScript ask
+      client('worker', 'client_secret_basic'), // as pyzeebe authenticates
+      client('deployer', 'client_secret_post'), // as the Java and JavaScript clients do
       client('bound', 'client_secret_post', { tls_client_certificate_bound_access_tokens: true })
     ],
     jwks,

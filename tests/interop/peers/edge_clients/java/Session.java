@@ -6,11 +6,11 @@ import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
 
-/** A session of Zeebe's client. The environment says where the edge is and how to log in. */
+/** A session of Zeebe's Java client. The environment has the edge's address and credentials. */
 public class Session {
   static final int JOB_SECONDS_MAX = 15;
 
-  /** Prints how one step ends. */
+  /** Runs one step, and prints its result or gRPC status. */
   static void step(String name, Callable<Object> call) {
     Object result;
     try {

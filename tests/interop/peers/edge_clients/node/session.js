@@ -1,11 +1,11 @@
-// A session of Camunda's SDK. The environment says where the edge is and how to log in.
+// A session of Camunda's SDK. The edge's address and credentials come from the environment.
 import { Camunda8 } from '@camunda8/sdk'
 
 const JOB_SECONDS_MAX = 15
 const CODES = { 5: 'NOT_FOUND', 6: 'ALREADY_EXISTS' }
 const client = new Camunda8().getZeebeGrpcApiClient()
 
-// Prints how one step ends.
+// Runs one step, and prints its result or gRPC status.
 async function step(name, call) {
   try {
     console.log(`${name}: ${await call()}`)

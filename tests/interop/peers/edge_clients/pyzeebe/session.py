@@ -1,4 +1,4 @@
-"""A session of pyzeebe. The environment says where the edge is and how to log in."""
+"""A session of pyzeebe. The edge's address and credentials come from the environment."""
 
 import asyncio
 import sys
@@ -11,7 +11,7 @@ STEP_SECONDS_MAX = 15
 
 
 async def step(name: str, call: Awaitable[object]) -> None:
-    """Print how one step ends."""
+    """Run one step, and print its result or error."""
     try:
         result = await asyncio.wait_for(call, STEP_SECONDS_MAX)
     except ProcessDefinitionNotFoundError:
@@ -28,7 +28,7 @@ async def work(job_type: str, stream: bool) -> str:
     worker = ZeebeWorker(create_oauth2_client_credentials_channel(), stream_enabled=stream)
     taken = asyncio.Event()
 
-    # A worker that may run no job does not poll. It takes those of its stream all the same.
+    # With max_running_jobs=0 the worker does not poll, but still receives streamed jobs.
     @worker.task(job_type, max_running_jobs=0 if stream else 1)
     async def handle(amount: int) -> dict[str, int]:
         taken.set()

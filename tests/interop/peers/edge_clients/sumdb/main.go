@@ -33,7 +33,7 @@ func main() {
 	fmt.Println(size, "lines are as they were written")
 }
 
-// open returns what a checkpoint says, if the key has signed it.
+// open verifies a checkpoint's signature, and returns its tree size and root hash.
 func open(path, key string) (size int64, root string, err error) {
 	signed, err := os.ReadFile(path)
 	if err != nil {

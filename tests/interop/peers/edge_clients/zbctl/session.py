@@ -1,4 +1,4 @@
-"""A session of zbctl. The environment says where the edge is and how to log in."""
+"""A session of zbctl. The edge's address and credentials come from the environment."""
 
 import os
 import re
@@ -10,19 +10,19 @@ WORDS = {"NotFound": "NOT_FOUND", "AlreadyExists": "ALREADY_EXISTS", "key": "pub
 
 
 def step(name: str, pattern: str, *command: str) -> None:
-    """Run a command and print what the pattern finds in its answer, or how it fails."""
-    tokens = os.environ["ZEEBE_CLIENT_CONFIG_PATH"]  # zbctl itself overlooks it
+    """Run a zbctl command, and print the pattern's match in its output, or its gRPC status."""
+    tokens = os.environ["ZEEBE_CLIENT_CONFIG_PATH"]  # zbctl ignores this variable.
     done = subprocess.run(
         ["./zbctl", *command, "--clientCache", tokens],
         capture_output=True,
         text=True,
         timeout=STEP_SECONDS_MAX,
     )
-    answer = done.stdout + done.stderr
-    if found := re.search(pattern if done.returncode == 0 else r"code = (\w+)", answer):
+    output = done.stdout + done.stderr
+    if found := re.search(pattern if done.returncode == 0 else r"code = (\w+)", output):
         print(f"{name}: {WORDS.get(found[1], found[1])}", flush=True)
     else:
-        print(f"{name}: {answer!r}", flush=True)
+        print(f"{name}: {output!r}", flush=True)
 
 
 def main(process: str) -> None:
@@ -36,7 +36,7 @@ def main(process: str) -> None:
     step("unknown process", name, *instance, "unknown")
     step("publish", key, *message)
     step("publish again", key, *message)
-    # A worker that has enough waits for the end of its last poll.
+    # After its last job the worker still waits for its open poll, so keep polls short.
     step("polling worker", "Handler (completed) job", *worker, "--requestTimeout", "1s")
 
 
