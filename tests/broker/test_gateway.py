@@ -44,9 +44,9 @@ async def test_the_gateway_forwards_payloads_metadata_and_errors() -> None:
         broker.handle_prefix("orders.", handler)
         reply = await peer.request("orders.create", b" x ", metadata={"key": b"k"})
         assert reply == b"orders.create x k"
-        with pytest.raises(zt.Rejected, match="no such order") as caught:
+        with pytest.raises(zt.Rejected) as caught:
             await peer.request("orders.create", b"refuse")
-        assert caught.value.code == 7
+        assert (caught.value.code, caught.value.text) == (7, "no such order")
         with pytest.raises(zt.NoHandler):
             await peer.request("nobody", b"")
 

@@ -192,6 +192,7 @@ def test_udp_and_tcp_members_form_one_cluster(face: Face) -> None:
                 for cluster, others in ((a, "bc"), (b, "ac"), (c, "ab")):
                     for name in others:
                         await next_event(cluster, "joined", name)
+                    assert names(cluster) == ["a", "b", "c"]
                 b.update_properties({"kind": "connections"})
                 await wait_for_properties(c, "b", {"kind": b"connections"})
                 c.update_properties({"kind": "datagrams"})
@@ -563,6 +564,7 @@ def test_seed_host_names_are_resolved_and_unknown_ones_skipped(face: Face) -> No
             async with face.zt.open_cluster(node, key=KEY, seeds=seeds) as b:
                 EVENT_LOGS[b] = EventLog(b.events())
                 await next_event(b, "joined", "a")
+                assert names(b) == ["a", "b"]
 
     face.run(main)
 

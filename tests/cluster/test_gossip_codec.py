@@ -150,7 +150,7 @@ def test_unknown_message_types_are_skipped() -> None:
         gossip.Summaries((gossip.Summary(1, "asleep", 0, 0),)),  # type: ignore[arg-type]
     ],
 )
-def test_a_field_out_of_its_range_is_refused(message: Any) -> None:
+def test_encoding_rejects_an_out_of_range_field(message: Any) -> None:
     with pytest.raises(_errors.ConfigurationError):
         gossip.encode([message])
 

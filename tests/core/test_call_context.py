@@ -117,7 +117,7 @@ def raises_after_its_decorator(message):
 @pytest.mark.parametrize(
     "handler", [raises, returns_no_payload, raises_in_a_task, raises_after_its_decorator]
 )
-def test_a_failure_is_logged_in_the_context_of_its_call(face, handler, logged):
+def test_a_handler_failure_is_logged_with_the_context_variables_of_its_call(face, handler, logged):
     async def main():
         async with pair(face) as (server, peer):
             server.handle("fail", handler)

@@ -174,6 +174,7 @@ def test_sends_on_more_subjects_than_subjects_max_are_all_delivered(face):
                 for number in range(500):
                     tasks.start(partial(peer.send, str(number), b"x"))
             await until(face, lambda: len(seen) == 500)
+            assert seen == {str(number) for number in range(500)}
 
     face.run(main)
 
@@ -323,7 +324,7 @@ async def test_closing_a_subscription_twice_does_not_affect_its_replacement():
         assert server.statistics().unroutable == 1
 
 
-def test_the_reference_lists_every_limit():
+def test_the_limits_reference_page_lists_every_limit():
     page = (Path(__file__).parents[2] / "docs/reference/limits.md").read_text()
     assert [one.name for one in dataclasses.fields(zt.Limits) if f"`{one.name}`" not in page] == []
 
@@ -553,6 +554,7 @@ def test_small_stream_messages_are_delivered_despite_unread_streams(face: Face) 
             async with peer.open_stream("echo") as stream:
                 await stream.send_many([b"x"] * 20)
                 await stream.acknowledged(20)
+                assert stream.acknowledged_count == 20
 
     face.run(main)
 

@@ -130,6 +130,7 @@ def test_one_way_credit_is_returned_when_a_handlers_awaitable_finishes(face: Fac
             server.handle("note", lambda message: note(message))
             await peer.send_many("note", [b"x"] * count)
             await all_done.wait()
+            assert done == [b"x"] * count
 
     face.run(main)
 

@@ -400,7 +400,7 @@ def test_the_frames_of_a_failed_call_are_freed_on_both_sides(face: Face, fail: F
                 # A cancelled handler unwinds in its own task, so let the loop run.
                 await peer.request("done", b"")
                 gc.collect()
-        assert marks or fail is unreachable
+        assert marks
 
     face.run(main)
 

@@ -338,8 +338,8 @@ def test_a_cancelled_block_closes_its_node(face: Face) -> None:
             cancel = tasks.start(hold)
             await opened.wait()
             cancel()
-        async with open_node(face, addresses[0]):
-            pass
+        async with open_node(face, addresses[0]) as successor:
+            assert successor.address == addresses[0]
 
     face.run(main)
 
@@ -578,7 +578,7 @@ def test_the_earlier_of_trio_scope_and_request_timeout_decides_the_exception() -
             with pytest.raises(ztransport.DeadlineExceeded), trio.fail_after(10):
                 await peer.request("s", b"", timeout=0.02)
             now = trio.current_time()
-            assert all(deadline < now for deadline in deadlines)
+            assert max(deadlines) < now
 
     face.run(main)
 

@@ -28,7 +28,7 @@ async def collect(batches: Any, count: int) -> list[Any]:
 
 
 @every_face
-def test_payloads_arrive_in_order(face: Face) -> None:
+def test_one_way_payloads_arrive_in_order(face: Face) -> None:
     async def main() -> None:
         async with pair(face) as (server, peer):
             subscription = server.subscribe("log")
@@ -90,7 +90,7 @@ def test_a_subscription_read_as_payloads_can_no_longer_yield_messages(face: Face
 
 
 @every_face
-def test_large_messages_arrive(face: Face) -> None:
+def test_large_one_way_messages_arrive_intact(face: Face) -> None:
     async def main() -> None:
         async with pair(face) as (server, peer):
             subscription = server.subscribe("log")

@@ -213,7 +213,7 @@ def test_a_relayed_error_keeps_code_and_retry_class(face: Face) -> None:
 
 @every_face
 def test_rejection_codes_outside_the_valid_range_are_refused(face: Face) -> None:
-    face.zt.Reject(0)
+    assert [face.zt.Reject(code).code for code in (0, 61_439)] == [0, 61_439]
     for code in (-1, 61_440):
         with pytest.raises(face.zt.ConfigurationError):
             face.zt.Reject(code)
@@ -540,8 +540,10 @@ def test_a_deferred_reply_can_be_a_fault(face: Face) -> None:
             server.handle("s", lambda message: message.defer().fault(*faults.pop(0)))
             with pytest.raises(face.zt.Overloaded, match="busy"):
                 await peer.request("s", b"")
-            with pytest.raises(face.zt.Rejected, match="3: three"):
+            with pytest.raises(face.zt.Rejected) as caught:
                 await peer.request("s", b"")
+            assert (caught.value.code, caught.value.text) == (3, "three")
+            assert "3: three" in str(caught.value)
 
     face.run(main)
 

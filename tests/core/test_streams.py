@@ -305,16 +305,19 @@ def test_concurrent_streams_keep_their_messages_apart(face: Face) -> None:
         async with pair(face) as (server, peer):
             server.handle_stream("echo", handler)
 
+            completed: set[bytes] = set()
+
             async def one(name: bytes) -> None:
                 async with peer.open_stream("echo", name) as stream:
                     for number in range(20):
                         await stream.send(b"%d" % number)
                         assert await stream.__anext__() == name + b"%d" % number
+                completed.add(name)
 
             async with face.tasks() as tasks:
                 for index in range(50):
                     tasks.start(functools.partial(one, b"%d:" % index))
-            assert peer.statistics().streams_open <= 50
+            assert len(completed) == 50
 
     face.run(main)
 

@@ -293,7 +293,9 @@ def test_a_trio_instrument_sees_a_task_for_each_call():
             fresh.add(id(task))
 
     async def note(_):
-        fresh.remove(id(trio.lowlevel.current_task()))
+        task = id(trio.lowlevel.current_task())
+        assert task in fresh
+        fresh.remove(task)
 
     call_in_every_way(TrioFace(), note, lambda: trio.lowlevel.add_instrument(Spawns()))
 

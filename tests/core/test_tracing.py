@@ -113,7 +113,9 @@ def test_handlers_in_threads_and_errors_are_traced(recorded: InMemorySpanExporte
     assert spans[SpanKind.CLIENT].status.status_code is StatusCode.ERROR
 
 
-def test_no_trace_context_is_sent_without_instrumentation() -> None:
+def test_no_trace_context_is_sent_after_uninstrument() -> None:
+    tracing.instrument(TracerProvider())
+    tracing.uninstrument()
     with zt.open_node("127.0.0.1:0", cluster="tests", node_id="n", tls=None) as node:
         node.handle("metadata", lambda message: b",".join(message.metadata.values()))
         assert node.connect(node.address).request("metadata", b"") == b""

@@ -88,7 +88,7 @@ LOOPS = {
 
 @every_face
 @pytest.mark.parametrize("prepare", LOOPS.values(), ids=LOOPS)
-def test_a_loop_that_never_has_to_wait_can_be_cancelled(face, prepare):
+def test_a_loop_of_api_calls_that_never_block_can_be_cancelled(face, prepare):
     async def main():
         began, steps = face.Event(), 0
 

@@ -166,6 +166,7 @@ async def test_checkpoints_are_written_automatically(folder: Path, key: SigningK
         await log(call_of(peer), succeed)
         while not verify(folder, key.verifier).signed:
             await trio.lowlevel.checkpoint()
+        assert verify(folder, key.verifier).signed == 1
 
 
 def test_merkle_tree_roots_match_the_rfc_6962_test_vectors() -> None:
@@ -188,11 +189,12 @@ def test_merkle_tree_roots_match_the_rfc_6962_test_vectors() -> None:
         7: "ddb89be403809e325750d3d263cd78929c2942b7942a34b77e122c9594a74c8c",
         8: "5dc9da79a70659a9ad559cb701ded9a2ab9d823aad2f4960cfe370eff4604328",
     }
-    tree = Tree()
+    tree, found = Tree(), {}
     for leaf in [None, *leaves]:
         if leaf is not None:
             tree.append(bytes.fromhex(leaf))
-        assert tree.root.hex() == roots.get(tree.size, tree.root.hex())
+        found[tree.size] = tree.root.hex()
+    assert {size: found[size] for size in roots} == roots
 
 
 CHANGES: dict[str, Callable[[list[bytes]], list[bytes]]] = {

@@ -114,8 +114,9 @@ async def test_each_provider_recipe_accepts_access_tokens_and_refuses_id_tokens(
     claims = claims | {"iss": settings["issuer"]}
     caller = (await authentication._prove(bearer(claims, kind))).caller
     assert {field: getattr(caller, field) for field in expected} == expected
-    with pytest.raises(zt.Rejected, match="code 16"):
+    with pytest.raises(zt.Rejected) as raised:
         await authentication._prove(bearer(claims | of_id_token, kind))
+    assert raised.value.code == Status.UNAUTHENTICATED
 
 
 def test_command_option_defaults_equal_the_librarys():

@@ -239,7 +239,7 @@ async def test_a_failed_login_is_audited_with_its_name_only_if_the_user_exists(u
     assert "hunter2" not in str(lines_of(folder))
 
 
-def test_a_failed_reload_is_retried(users):
+def test_a_failed_reload_of_a_watched_file_is_retried(users):
     def read(path):
         if failures:
             raise failures.pop()

@@ -214,7 +214,7 @@ async def test_key_rotation_publishes_a_key_before_using_it_and_revoke_invalidat
 @pytest.mark.parametrize(
     "text", ["", "[]", '{"keys": []}', '{"keys": [{"kty": "EC"}]}', '{"keys": [1]}']
 )
-def test_a_file_without_keys_is_refused(make_issuer, tmp_path, text):
+def test_a_token_key_file_without_usable_keys_is_refused(make_issuer, tmp_path, text):
     (tmp_path / "keys").touch(0o600)
     (tmp_path / "keys").write_text(text)
     with pytest.raises(zt.ConfigurationError, match="no usable private keys"):

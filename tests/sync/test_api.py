@@ -8,6 +8,7 @@ import signal
 import subprocess
 import sys
 import threading
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
@@ -58,14 +59,14 @@ def test_a_request_returns_the_handlers_reply(node: zt.Node, peer: zt.Peer) -> N
     assert peer.request_many("who", [b"", b""]) == [b"n {}", b"n {}"]
 
 
-def test_errors_keep_their_types(node: zt.Node, peer: zt.Peer) -> None:
+def test_sync_calls_raise_the_same_typed_errors_as_async_ones(node: zt.Node, peer: zt.Peer) -> None:
     def refuse(message: zt.Message) -> bytes:
         raise zt.Rejected(7, "not today")
 
     node.handle("refuse", refuse)
-    with pytest.raises(zt.Rejected, match="not today") as refused:
+    with pytest.raises(zt.Rejected) as refused:
         peer.request("refuse", b"")
-    assert refused.value.code == 7
+    assert (refused.value.code, refused.value.text) == (7, "not today")
     with pytest.raises(zt.NoHandler):
         peer.request("nothing", b"")
     with pytest.raises(zt.ConfigurationError, match="plain function"):
@@ -145,13 +146,15 @@ def test_requests_from_many_threads_are_handled_concurrently(node: zt.Node, peer
 
 
 def test_handler_threads_limits_concurrent_handlers() -> None:
-    busy, most, lock = 0, 0, threading.Lock()
+    busy, most, lock, both_busy = 0, 0, threading.Lock(), threading.Barrier(2)
 
     def count(message: zt.Message) -> None:
         nonlocal busy, most
         with lock:
             busy += 1
             most = max(most, busy)
+        both_busy.wait(HANG_SECONDS)
+        time.sleep(0.001)  # Long enough for a third thread to start a handler, if there is one.
         with lock:
             busy -= 1
 
@@ -159,7 +162,7 @@ def test_handler_threads_limits_concurrent_handlers() -> None:
         node.handle("count", count)
         replies = node.connect(node.address).request_many("count", [b""] * 200)
     assert replies == [b""] * 200
-    assert most <= 2
+    assert most == 2
 
 
 def test_a_handler_may_call_its_caller(node: zt.Node, peer: zt.Peer) -> None:

@@ -65,10 +65,10 @@ def test_a_burst_of_sends_is_flushed_without_a_further_call():
     arrived = queue.SimpleQueue()
     with connected() as (node, peer):
         node.handle("events", arrived.put)
-        for _ in range(100):
-            peer.send("events", b"")
-        for _ in range(100):
-            arrived.get(timeout=HANG_SECONDS)
+        for number in range(100):
+            peer.send("events", b"%d" % number)
+        numbers = {int(arrived.get(timeout=HANG_SECONDS).payload) for _ in range(100)}
+        assert numbers == set(range(100))
 
 
 @pytest.mark.parametrize("closed", ["peer", "node"])

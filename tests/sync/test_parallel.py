@@ -142,3 +142,4 @@ def test_an_unpooled_peer_closes_whichever_thread_drops_it_last():
         in_parallel(*(partial(list.clear, list(peers)) for _ in THREADS), peers.clear)
         while node.peer_count > before:
             node.peers_changed()
+        assert node.peer_count == before

@@ -61,7 +61,7 @@ def test_issuing_a_certificate_requires_a_name(authority: certs.Authority) -> No
         authority.issue([])
 
 
-def test_written_files_load_and_the_key_is_private(
+def test_written_certificate_files_load_and_the_key_has_mode_600(
     authority: certs.Authority, tmp_path: Path
 ) -> None:
     chain, key = authority.issue(["localhost"]).write(tmp_path, "node")

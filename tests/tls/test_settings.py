@@ -90,7 +90,7 @@ def test_a_private_key_passed_in_any_config_field_is_never_printed(authority, na
         assert key.splitlines()[2][:24] not in text + caplog.text
 
 
-def test_an_iterator_of_identities_survives_a_reload():
+def test_an_iterator_of_allowed_identities_is_stored_as_a_tuple():
     assert zt.TLSConfig(allowed_identities=iter(["a"])).allowed_identities == ("a",)
 
 
