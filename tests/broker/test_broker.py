@@ -112,7 +112,9 @@ async def test_topics_are_accepted_up_to_the_name_length_and_count_limits() -> N
 
 
 @pytest.mark.parametrize("by_bytes", [False, True])
-async def test_a_queue_accepts_messages_up_to_its_limit_and_then_reports_overloaded(by_bytes: bool) -> None:
+async def test_a_queue_accepts_messages_up_to_its_limit_and_then_reports_overloaded(
+    by_bytes: bool,
+) -> None:
     bound = {"queue_bytes_max": 10} if by_bytes else {"queue_messages_max": 5}
     messages = [b"%02d" % number for number in range(6)]
     for count in (4, 5):
@@ -344,8 +346,6 @@ async def test_subscribers_beyond_subscriptions_max_are_refused_until_one_leaves
             await roles.drained(second)
         async with peer.open_stream("subscribe", b"jobs") as third:
             assert await roles.offset_of(third) == 0
-
-
 
 
 async def test_topics_that_only_subscribers_used_do_not_count_towards_topics_max() -> None:

@@ -211,7 +211,9 @@ async def test_a_gateway_reconnects_to_a_late_broker_and_serves_others_meanwhile
             late.node.handle("who", replying(b"1"))
             await roles.until(lambda: not gateway.brokers.away)
             assert await peer.request("who", b"", metadata={"partition": b"1"}) == b"1"
-    lines = [record.getMessage() for record in caplog.records if record.name == "ztransport.gateway"]
+    lines = [
+        record.getMessage() for record in caplog.records if record.name == "ztransport.gateway"
+    ]
     assert lines[-1] == f"connected to broker {absent}"
     assert all(line.startswith(f"cannot reach broker {absent}: ") for line in lines[:-1])
 
@@ -369,8 +371,6 @@ async def test_an_exception_inside_a_gateways_block_propagates_unchanged() -> No
         with pytest.raises(KeyError, match="own"):
             async with roles.gateway(broker.node.address):
                 raise KeyError("own")
-
-
 
 
 def fail() -> None:

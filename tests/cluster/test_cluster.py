@@ -333,7 +333,9 @@ def test_property_updates_reach_other_members_and_are_size_limited(face: Face) -
         ({"settings": ztransport.ClusterSettings(sync_interval_ms=99)}, "choose 100 to 86400000"),
     ],
 )
-def test_invalid_open_cluster_arguments_are_rejected(face: Face, chosen: dict[str, Any], words: str) -> None:
+def test_invalid_open_cluster_arguments_are_rejected(
+    face: Face, chosen: dict[str, Any], words: str
+) -> None:
     async def main() -> None:
         with pytest.raises(_errors.ConfigurationError, match=words):
             async with member(face, "a", **chosen):
@@ -454,7 +456,9 @@ def test_sealing_none_forms_a_cluster_without_a_key_or_rotation(face: Face) -> N
     ("chosen", "reason"),
     [({"key": NEXT_KEY}, "forged"), ({"key": None, "sealing": "none"}, "header")],
 )
-def test_a_member_without_the_cluster_key_never_joins(face: Face, chosen: dict[str, Any], reason: str) -> None:
+def test_a_member_without_the_cluster_key_never_joins(
+    face: Face, chosen: dict[str, Any], reason: str
+) -> None:
     async def main() -> None:
         async with member(face, "a") as a, member(face, "b", a, **chosen) as b:
             await until(face, lambda: a.statistics().dropped.get(reason, 0) > 0)
@@ -512,7 +516,9 @@ def test_awaiting_a_key_rotation_waits_for_it_to_start_and_then_to_finish(
 
 
 @every_face
-def test_g_62_a_member_joining_with_a_retiring_key_gets_an_error_naming_the_new_epoch(face: Face) -> None:
+def test_g_62_a_member_joining_with_a_retiring_key_gets_an_error_naming_the_new_epoch(
+    face: Face,
+) -> None:
     # With this interval dissemination takes minutes. The old key is kept that long, and a leave
     # would wait that long too.
     slow = ztransport.ClusterSettings(gossip_interval_ms=60_000)

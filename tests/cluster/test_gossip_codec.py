@@ -111,7 +111,9 @@ def test_a_modified_datagram_is_rejected(at: int, flip: int) -> None:
     [{"key": bytes(32)}, {"key": None}, {"cluster": "d"}, {"receiver": 3}, {"epoch": 1},
      {"cipher": "aes-256-gcm"}],
 )  # fmt: skip
-def test_a_datagram_opens_only_with_matching_key_cluster_receiver_epoch_and_cipher(other: dict[str, Any]) -> None:
+def test_a_datagram_opens_only_with_matching_key_cluster_receiver_epoch_and_cipher(
+    other: dict[str, Any],
+) -> None:
     datagram = gossip.seal(b"", sender=1, counter=1, **SEALED)
     assert gossip.open(datagram, **SEALED).body == b""
     with pytest.raises(_errors.ProtocolError):

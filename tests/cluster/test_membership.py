@@ -1,9 +1,8 @@
-"""Parts that both membership protocols share: the roster, its events, and Zeebe's settings."""
+"""The member list and its events, which both membership protocols share."""
 
 from __future__ import annotations
 
 from dataclasses import replace
-from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
 
@@ -11,9 +10,7 @@ import hypothesis
 import pytest
 from hypothesis import strategies as st
 
-import ztransport as zt
 from ztransport.cluster import _base as membership
-from ztransport.cluster import native
 from ztransport.cluster._base import Member, MemberEvents, Roster, changes, encoded
 
 OWN = Member("own", "127.0.0.1:1", "alive", 1, 0, {})
@@ -84,10 +81,14 @@ def test_unread_changes_of_a_member_are_coalesced() -> None:
     assert read(events) == [("failed", "other")]
     roster.put(OTHER)
     roster.put(replace(OTHER, state="left"))
-    assert read(events) == [("joined", "other"), ("left", "other")], "a join and leave that were both unread"
+    assert read(events) == [("joined", "other"), ("left", "other")], (
+        "a join and leave that were both unread"
+    )
 
 
-def test_unread_events_of_members_that_joined_and_left_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unread_events_of_members_that_joined_and_left_are_bounded(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(membership, "PASSED_MEMBERS_MAX", 2)
     roster = Roster(OWN)
     events = reader(roster)
@@ -131,85 +132,3 @@ def test_a_slow_event_reader_ends_with_the_rosters_final_state(steps: list[Membe
 def test_property_values_are_encoded_as_utf8_bytes() -> None:
     assert dict(encoded({"b": "ä", "a": b"\0"})) == {"a": b"\0", "b": "ä".encode()}
     assert dict(encoded(None)) == {}
-
-
-BROKER = "ZEEBE_BROKER_CLUSTER_MEMBERSHIP_"
-
-
-def test_zeebe_membership_without_a_file_gives_the_defaults() -> None:
-    assert zt.zeebe_membership(None, environ={}) == zt.ClusterSettings()
-
-
-@pytest.mark.parametrize("role", ["broker", "gateway"])
-def test_zeebe_membership_reads_the_section_of_its_role(tmp_path: Path, role: Any) -> None:
-    file = tmp_path / "application.yaml"
-    file.write_text(
-        f"zeebe:\n  {role}:\n    cluster:\n      membership:\n"
-        "        broadcastUpdates: true\n        broadcast-disputes: off\n"
-        "        notifySuspect: true\n        gossipInterval: 500ms\n        gossipFanout: 4\n"
-        "        probeInterval: PT2.5S\n        probeTimeout: 200\n        suspectProbes: 5\n"
-        "        failureTimeout: ${UNSET:1m}\n        syncInterval: 20s\n"
-    )
-    assert zt.zeebe_membership(file, role, {}) == zt.ClusterSettings(
-        broadcast_updates=True,
-        broadcast_disputes=False,
-        notify_suspect=True,
-        gossip_interval_ms=500,
-        gossip_fanout=4,
-        probe_interval_ms=2_500,
-        probe_timeout_ms=200,
-        suspect_probes=5,
-        failure_timeout_ms=60_000,
-        sync_interval_ms=20_000,
-    )
-    environ = {f"ZEEBE_{role.upper()}_CLUSTER_MEMBERSHIP_GOSSIPFANOUT": "7"}
-    assert zt.zeebe_membership(file, role, environ).gossip_fanout == 7
-
-
-@pytest.mark.parametrize(
-    ("key", "value"),
-    [("PROBETIMEOUT", "soon"), ("SYNCINTERVAL", "5 weeks"), ("SYNCINTERVAL", "P"),
-     ("GOSSIPFANOUT", "-1"), ("GOSSIPFANOUT", "²"), ("NOTIFYSUSPECT", "perhaps"),
-     ("SUSPECTPROBES", "9" * 5_000), ("PROBETIMEOUT", "9" * 5_000)],
-)  # fmt: skip
-def test_an_unparsable_zeebe_membership_setting_is_named_in_the_error(key: str, value: str) -> None:
-    with pytest.raises(zt.ConfigurationError, match=BROKER + key):
-        zt.zeebe_membership(None, environ={BROKER + key: value})
-
-
-@pytest.mark.parametrize(
-    ("key", "field", "minimum", "maximum"),
-    [
-        ("GOSSIPINTERVAL", "gossip_interval_ms", 10, 60_000),
-        ("GOSSIPFANOUT", "gossip_fanout", 1, 16),
-        ("PROBEINTERVAL", "probe_interval_ms", 10, 60_000),
-        ("PROBETIMEOUT", "probe_timeout_ms", 1, 60_000),
-        ("SUSPECTPROBES", "suspect_probes", 0, 16),
-        ("FAILURETIMEOUT", "failure_timeout_ms", 0, 86_400_000),
-        ("SYNCINTERVAL", "sync_interval_ms", 10, 86_400_000),
-    ],
-)
-def test_zeebe_membership_settings_are_range_checked(key: str, field: str, minimum: int, maximum: int) -> None:
-    def read(value: int) -> Any:
-        return getattr(zt.zeebe_membership(None, environ={BROKER + key: str(value)}), field)
-
-    assert [read(minimum), read(maximum)] == [minimum, maximum]
-    for value in {max(minimum - 1, 0), maximum + 1} - {minimum}:
-        with pytest.raises(zt.ConfigurationError, match=f"{key}.* choose {minimum} to {maximum}"):
-            read(value)
-        with pytest.raises(zt.ConfigurationError, match=f"{field} is {value}: choose {minimum} to"):
-            zt.ClusterSettings(**{field: value})  # type: ignore[arg-type]
-
-
-def test_an_unknown_zeebe_membership_key_is_rejected(tmp_path: Path) -> None:
-    file = tmp_path / "application.yaml"
-    file.write_text("zeebe.broker.cluster.membership.probeTimeOuts: 1s\n")
-    with pytest.raises(zt.ConfigurationError, match="probetimeouts"):
-        zt.zeebe_membership(file, environ={})
-
-
-def test_cluster_settings_map_to_the_native_protocols_parameters() -> None:
-    assert native(None) == {}
-    chosen = native(zt.ClusterSettings(probe_timeout_ms=20, failure_timeout_ms=7_000))
-    assert (chosen["probe_timeout_ms_max"], chosen["probe_timeout_ms_min"]) == (20, 20)
-    assert (chosen["suspicion_floor_ms"], chosen["suspicion_ceiling"]) == (7_000, 1)

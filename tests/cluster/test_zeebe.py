@@ -28,7 +28,9 @@ BROKER = (
 
 @every_face
 @pytest.mark.parametrize("secured", [False, True], ids=["plaintext", "tls"])
-def test_zeebe_members_join_update_properties_and_leave(face: Face, secured: bool, authority: Authority) -> None:
+def test_zeebe_members_join_update_properties_and_leave(
+    face: Face, secured: bool, authority: Authority
+) -> None:
     tls = None
     if secured:
         leaf = authority.issue(["127.0.0.1", "localhost"])

@@ -114,7 +114,9 @@ def test_a_stored_audit_key_format_yields_its_verifier_key(stored, expected):
 
 
 @since_4f754d6
-def test_a_stored_broker_configuration_sets_the_same_name_rules_and_limits(stored, expected, authority):
+def test_a_stored_broker_configuration_sets_the_same_name_rules_and_limits(
+    stored, expected, authority
+):
     wanted = expected["broker"]
 
     def client(name):
@@ -143,7 +145,9 @@ def test_a_stored_broker_configuration_sets_the_same_name_rules_and_limits(store
 
 
 @since_4f754d6
-def test_a_stored_edge_configuration_and_token_keys_issue_the_same_tokens(stored, expected, authority):
+def test_a_stored_edge_configuration_and_token_keys_issue_the_same_tokens(
+    stored, expected, authority
+):
     wanted = expected["edge"]
     document = json.loads((stored / "token-keys.template.json").read_text())
     for key, age_s in zip(document["keys"], (600, 60), strict=True):

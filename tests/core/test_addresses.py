@@ -87,7 +87,9 @@ NAMES = (".svc", "a..b", f"{'x' * 64}.example")
 
 @every_face
 @pytest.mark.parametrize("host", NAMES)
-def test_an_unencodable_host_name_fails_to_connect_and_leaves_the_node_usable(face: Face, host: str) -> None:
+def test_an_unencodable_host_name_fails_to_connect_and_leaves_the_node_usable(
+    face: Face, host: str
+) -> None:
     async def main() -> None:
         async with open_node(face) as node:
             node.handle("echo", lambda message: message.payload)
@@ -102,7 +104,9 @@ def test_an_unencodable_host_name_fails_to_connect_and_leaves_the_node_usable(fa
 
 
 @every_face
-def test_a_member_that_advertises_an_unencodable_host_name_breaks_no_other_member(face: Face) -> None:
+def test_a_member_that_advertises_an_unencodable_host_name_breaks_no_other_member(
+    face: Face,
+) -> None:
     async def main() -> None:
         async with member(face, "a") as a:
             a.node.handle("echo", lambda message: message.payload)
@@ -146,8 +150,6 @@ async def test_a_gossip_datagram_uses_the_resolved_address_of_its_sockets_ip_fam
             await background.close()
         assert (failures, datagrams.lost) == ([], 0)
         assert receiver.recv(100) == b"rumour"
-
-
 
 
 def use_slow_look_ups(face: Face, monkeypatch: pytest.MonkeyPatch) -> tuple[Any, Any]:

@@ -1,4 +1,4 @@
-"""The package works on Trio, asyncio and uvloop, and follows each loop's clock and lifetime."""
+"""The package works on Trio, asyncio and uvloop, and cleans up when their loops end."""
 
 from __future__ import annotations
 
@@ -7,14 +7,11 @@ import gc
 import subprocess
 import sys
 import threading
-from collections.abc import Awaitable, Callable
 from pathlib import Path
 from types import ModuleType
 from typing import Any
 
 import pytest
-import trio
-import trio.testing
 
 import ztransport
 import ztransport as zt
@@ -22,7 +19,6 @@ import ztransport.aio
 from tests.support.backends import (
     AsyncioFace,
     Face,
-    TrioFace,
     UvloopFace,
     every_face,
     open_node,
@@ -71,9 +67,9 @@ def test_interpreter_exits_cleanly_while_a_daemon_thread_runs_a_node() -> None:
         assert (done.returncode, done.stderr) == (0, b"")
 
 
-
-
-asyncio_loops = pytest.mark.parametrize("face", [AsyncioFace(), UvloopFace()], ids=["std", "uvloop"])
+asyncio_loops = pytest.mark.parametrize(
+    "face", [AsyncioFace(), UvloopFace()], ids=["std", "uvloop"]
+)
 
 
 @asyncio_loops
@@ -165,8 +161,6 @@ def test_a_node_left_open_ends_with_its_loop_without_an_async_generator_warning(
     assert "asynchronous generator" not in caplog.text
 
 
-
-
 DESCRIPTORS = Path("/proc/self/fd")
 
 
@@ -186,62 +180,11 @@ def test_a_loop_that_ends_closes_its_descriptors(face: Face) -> None:
     assert left_open() == left_open()
 
 
-
-
-def test_request_timeouts_follow_trios_mock_clock() -> None:
-    async def slow(message: zt.Message) -> bytes:
-        await trio.sleep(int(message.payload))
-        return message.payload
-
-    async def main() -> None:
-        async with zt.open_node("127.0.0.1:0", cluster="c", node_id="a", tls=None) as node:
-            node.handle("slow", slow)
-            peer = await node.connect(node.address)
-            began = trio.current_time()
-            with pytest.raises(zt.DeadlineExceeded):
-                await peer.request("slow", b"600", timeout=300)
-            assert 300 <= trio.current_time() - began < 600
-            replies: list[Any] = await peer.request_many("slow", [b"600", b"1"], timeout=300)
-            assert isinstance(replies[0], zt.DeadlineExceeded)
-            assert replies[1] == b"1"
-            with pytest.raises(zt.NoHandler):
-                await peer.request("nothing", b"", timeout=None)
-
-    trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0.02))
-
-
-class JumpingLoop(asyncio.SelectorEventLoop):
-    skipped = 0.0
-
-    def time(self) -> float:
-        return super().time() + self.skipped
-
-
-def test_request_timeouts_follow_the_asyncio_loops_clock() -> None:
-    loop = JumpingLoop()
-
-    async def slow(_: zt.Message) -> None:
-        loop.skipped += 301
-        await asyncio.sleep(10)
-
-    async def main() -> None:
-        async with zt.open_node("127.0.0.1:0", cluster="c", node_id="a", tls=None) as node:
-            node.handle("slow", slow)
-            node.handle("echo", lambda message: message.payload)
-            peer = await node.connect(node.address)
-            assert await peer.request_many("echo", [b"1", b"2"]) == [b"1", b"2"]
-            with pytest.raises(zt.DeadlineExceeded, match="timeout=300"):
-                await peer.request("slow", b"", timeout=300)
-
-    with asyncio.Runner(loop_factory=lambda: loop) as runner:
-        runner.run(main())
-
-
-
-
 @every_face
 @pytest.mark.parametrize("module", [ztransport, ztransport.aio])
-def test_ztransport_and_ztransport_aio_both_work_on_every_backend(face: Face, module: ModuleType) -> None:
+def test_ztransport_and_ztransport_aio_both_work_on_every_backend(
+    face: Face, module: ModuleType
+) -> None:
     async def main() -> None:
         async with module.open_node("127.0.0.1:0", cluster="c", node_id="a", tls=None) as node:
             node.handle("echo", lambda message: message.payload)
@@ -254,74 +197,3 @@ def test_opening_a_node_outside_an_event_loop_names_the_supported_loops() -> Non
     opening = ztransport.open_node(None, cluster="c", node_id="a", tls=None)
     with pytest.raises(ztransport.NotSupported, match="a running loop of asyncio or Trio"):
         opening.__aenter__().send(None)
-
-
-# A sending loop must yield and notice a cancellation before it has sent this many messages.
-
-
-SENT_MAX = 10_000
-
-
-def one_by_one(peer: zt.Peer) -> Callable[[], Awaitable[None]]:
-    async def send() -> None:
-        await peer.send("events", b"x")
-
-    return send
-
-
-def all_at_once(peer: zt.Peer) -> Callable[[], Awaitable[None]]:
-    async def send() -> None:
-        await peer.send_many("events", [b"x"] * 1_000)
-
-    return send
-
-
-@pytest.mark.parametrize("sender", [one_by_one, all_at_once])
-async def test_a_send_loop_yields_to_other_tasks_and_can_be_cancelled(sender: Any) -> None:
-    async with pair(TrioFace()) as (server, peer):
-        server.handle("events", lambda _: None)
-        send = sender(peer)
-
-        async def cancel_soon(scope: trio.CancelScope) -> None:
-            scope.cancel()
-
-        async with trio.open_nursery() as nursery:
-            with trio.CancelScope() as scope:
-                nursery.start_soon(cancel_soon, scope)
-                while True:
-                    await send()
-        # Flow control alone would have blocked the sender much later.
-        assert peer.statistics().sent.sends.messages < SENT_MAX
-
-
-async def test_a_stream_send_loop_yields_to_other_tasks_and_can_be_cancelled() -> None:
-    async with pair(TrioFace()) as (server, peer):
-
-        async def read(stream: zt.Stream) -> None:
-            async for _ in stream.batches():
-                pass
-
-        server.handle_stream("rows", read)
-        async with peer.open_stream("rows") as stream, trio.open_nursery() as nursery:
-            with trio.CancelScope() as scope:
-
-                async def cancel() -> None:
-                    scope.cancel()
-
-                nursery.start_soon(cancel)
-                while True:
-                    await stream.send(b"x")
-            assert stream.sent_count < SENT_MAX
-
-
-async def test_send_many_nowait_is_not_limited_by_the_time_slice() -> None:
-    async with pair(TrioFace()) as (server, peer):
-
-        async def read(stream: zt.Stream) -> None:
-            async for _ in stream.batches():
-                pass
-
-        server.handle_stream("rows", read)
-        async with peer.open_stream("rows") as stream:
-            # Sending these takes far longer than the time slice of 0.1 ms.
-            assert stream.send_many_nowait([b"x"] * 20_000) == 20_000

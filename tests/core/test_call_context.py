@@ -5,13 +5,23 @@ import contextvars
 import functools
 import logging
 import queue
+from contextvars import ContextVar
+from typing import Any
 
 import pytest
 import trio
 
 import ztransport as zt
 import ztransport.sync
-from tests.support.backends import CLUSTER, HANG_SECONDS, AsyncioFace, every_face, pair
+from tests.support.backends import (
+    CLUSTER,
+    HANG_SECONDS,
+    AsyncioFace,
+    Face,
+    every_face,
+    open_node,
+    pair,
+)
 
 TENANT = contextvars.ContextVar("tenant", default=b"nobody")
 
@@ -158,7 +168,9 @@ GROUPS = {
 
 @every_face
 @pytest.mark.parametrize(("make", "expected"), GROUPS.values(), ids=GROUPS)
-def test_an_exception_group_is_unwrapped_only_if_it_holds_a_single_ztransport_error(face, make, expected, caplog):
+def test_an_exception_group_is_unwrapped_only_if_it_holds_a_single_ztransport_error(
+    face, make, expected, caplog
+):
     def fail(_):
         raise make()
 
@@ -203,3 +215,78 @@ def test_an_exception_group_raised_inside_async_with_propagates_unchanged(face):
     with pytest.raises(ExceptionGroup) as caught:
         face.run(main)
     assert caught.value is raised
+
+
+user: ContextVar[str] = ContextVar("user", default="nobody")
+service: ContextVar[str] = ContextVar("service", default="none")
+
+
+def swap_user(message: Any) -> bytes:
+    before = f"{service.get()} {user.get()}"
+    if message.payload:
+        user.set(message.payload.decode())
+    return before.encode()
+
+
+async def swap_user_async(message: Any) -> bytes:
+    return swap_user(message)
+
+
+async def swap_user_on_stream(stream: Any) -> None:
+    async for payload in stream:
+        before = user.get()
+        user.set(payload.decode())
+        await stream.send(before.encode())
+
+
+@every_face
+@pytest.mark.parametrize("handler", [swap_user, swap_user_async])
+def test_each_handler_starts_with_the_context_variables_from_when_its_node_opened(
+    face: Face, handler: Any
+) -> None:
+    async def main() -> None:
+        service.set("orders")
+        async with pair(face) as (server, peer):
+            service.set("what came later")
+            server.handle("who", handler)
+            for name in (b"alice", b"bob", b"", b""):
+                assert await peer.request("who", name) == b"orders nobody"
+            assert await peer.request_many("who", [b"alice"] * 100) == [b"orders nobody"] * 100
+        assert user.get() == "nobody"
+
+    face.run(main)
+
+
+@every_face
+def test_each_stream_handler_has_its_own_context_variables(face: Face) -> None:
+    async def main() -> None:
+        async with pair(face) as (server, peer):
+            server.handle_stream("who", swap_user_on_stream)
+            for name in (b"alice", b"bob"):
+                async with peer.open_stream("who") as stream:
+                    await stream.send(name)
+                    assert await anext(stream) == b"nobody"
+                    await stream.send(b"")
+                    assert await anext(stream) == name
+
+    face.run(main)
+
+
+@every_face
+@pytest.mark.parametrize("handler", [swap_user, swap_user_async])
+def test_each_node_of_a_loop_has_its_own_context_variables(face: Face, handler: Any) -> None:
+    async def main() -> None:
+        service.set("first")
+        async with open_node(face, node_id="a") as a:
+            service.set("second")
+            async with open_node(face, node_id="b") as b:
+                for node in (a, b):
+                    node.handle("who", handler)
+                for _ in range(3):
+                    for node, expected in ((a, b"first nobody"), (b, b"second nobody")):
+                        peer = await node.connect(node.address)
+                        assert await peer.request("who", b"") == expected
+            peer = await a.connect(a.address)
+            assert await peer.request("who", b"") == b"first nobody"
+
+    face.run(main)

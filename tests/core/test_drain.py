@@ -68,7 +68,9 @@ def test_a_one_way_handler_can_send_to_other_peers_during_the_drain(face):
 
 @every_face
 @pytest.mark.parametrize("drain_timeout", [0, 0.05])
-def test_closing_a_node_logs_its_unfinished_and_unread_one_way_messages(face, drain_timeout, caplog):
+def test_closing_a_node_logs_its_unfinished_and_unread_one_way_messages(
+    face, drain_timeout, caplog
+):
     async def main():
         async with pair(face, drain_timeout=drain_timeout) as (server, peer):
             server.handle("hang", lambda _: face.sleep_forever())

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import copy
-import functools
 import inspect
 import math
 import pickle
@@ -20,10 +19,11 @@ from ztransport import broker, sync
 from ztransport.metrics import Collector
 
 
-
 @every_face
 @pytest.mark.parametrize("subject", ["", "a" * 256])
-def test_an_empty_or_overlong_subject_error_states_the_allowed_length(face: Face, subject: str) -> None:
+def test_an_empty_or_overlong_subject_error_states_the_allowed_length(
+    face: Face, subject: str
+) -> None:
     async def main() -> None:
         async with pair(face) as (_, peer):
             expected_text = f"a subject has 1 to 255 bytes, not {len(subject)}"
@@ -73,7 +73,9 @@ def test_a_request_error_names_the_subject_peer_and_timeout(face: Face) -> None:
 
 
 @every_face
-def test_every_listen_failure_is_a_configuration_error_with_a_remedy(face: Face, tmp_path: Path) -> None:
+def test_every_listen_failure_is_a_configuration_error_with_a_remedy(
+    face: Face, tmp_path: Path
+) -> None:
     async def main() -> None:
         with socket.create_server(("127.0.0.1", 0)) as taken:
             for address in (
@@ -156,23 +158,6 @@ def test_an_invalid_handler_or_subscription_argument_is_named_in_the_error(face:
 def test_an_invalid_argument_of_a_sync_node_is_named_in_the_error() -> None:
     with sync.open_node(None, cluster="c", node_id="n", tls=None) as node:
         check_wrong_arguments(node)
-
-
-@every_face
-def test_a_stream_handler_may_be_a_synchronous_function(face: Face) -> None:
-    async def serve(_: Any, stream: Any) -> None:
-        await stream.send(b"row")
-
-    async def main() -> None:
-        async with pair(face) as (server, peer):
-            server.handle_stream("async", functools.partial(serve, None))
-            server.handle_stream("returns", lambda stream: serve(None, stream))
-            server.handle_stream("plain", lambda stream: stream.send_nowait(b"row"))
-            for subject in ("async", "returns", "plain"):
-                async with peer.open_stream(subject) as rows:
-                    assert [row async for row in rows] == [b"row"]
-
-    face.run(main)
 
 
 @every_face
@@ -322,8 +307,6 @@ def test_a_cancelled_fault_from_the_server_raises_deadline_exceeded(face: Face) 
     face.run(main)
 
 
-
-
 @every_face
 def test_nan_is_rejected_for_every_timeout_argument(face: Face) -> None:
     async def main() -> None:
@@ -346,13 +329,13 @@ def test_nan_is_rejected_for_every_timeout_argument(face: Face) -> None:
     face.run(main)
 
 
-def test_a_nan_timeout_option_is_a_usage_error_that_names_the_setting(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_nan_timeout_option_is_a_usage_error_that_names_the_setting(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
     with pytest.raises(SystemExit) as ended:
         broker.main(["--cluster", "c", "--plaintext", "--drain-timeout", "nan"])
     assert ended.value.code == 2
     assert "drain_timeout is a number of seconds, not nan" in capsys.readouterr().err
-
-
 
 
 CLASSES = [one for _, one in inspect.getmembers(zt, inspect.isclass) if issubclass(one, zt.Error)]

@@ -1,11 +1,11 @@
-"""Flow control through the public API: acknowledgements, blocked senders and fairness."""
+"""Flow control through the public API: acknowledgements, blocked senders and their limits."""
 
 from __future__ import annotations
 
 import dataclasses
 import math
 import time
-from contextlib import AsyncExitStack, aclosing, suppress
+from contextlib import aclosing, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -329,10 +329,7 @@ def test_the_limits_reference_page_lists_every_limit():
     assert [one.name for one in dataclasses.fields(zt.Limits) if f"`{one.name}`" not in page] == []
 
 
-
-
 WINDOW = 64
-MESSAGE = bytes(60_000)
 
 
 @every_face
@@ -360,218 +357,5 @@ def test_long_polls_on_one_subject_do_not_block_requests_on_another(face: Face) 
                 assert await peer.request_many("health", [b""] * 100) == [b"up"] * 100
                 has_job.set()
             assert jobs == [b"job"] * 3 * WINDOW
-
-    face.run(main)
-
-
-@every_face
-def test_unread_streams_buffer_a_bounded_amount_and_block_no_other_traffic(face: Face) -> None:
-    async def main() -> None:
-        limits = face.zt.Limits(message_bytes_max=65_536, connection_bytes_max=4 << 20)
-
-        async def ignore(_: Any) -> None:
-            await face.sleep_forever()
-
-        async def count(stream: Any) -> None:
-            sizes = [len(chunk) async for chunk in stream]
-            await stream.send(b"%d" % sum(sizes))
-
-        async with pair(face, limits=limits) as (server, peer), face.tasks() as tasks:
-            server.handle_stream("ignored", ignore)
-            server.handle_stream("read", count)
-            server.handle("echo", lambda message: message.payload)
-            taken, blocked = [0], []
-
-            async def fill() -> None:
-                async with peer.open_stream("ignored") as stream:
-                    while True:
-                        try:
-                            stream.send_nowait(MESSAGE)
-                            taken[0] += len(MESSAGE)
-                        except face.zt.WouldBlock:
-                            blocked.append(stream)
-                            await stream.wait_room()
-
-            cancels = [tasks.start(fill) for _ in range(50)]
-            while len(blocked) < 50:
-                await face.checkpoint()
-            assert await peer.request("echo", MESSAGE) == MESSAGE
-            async with peer.open_stream("read") as stream:
-                await stream.send_many([MESSAGE[:10_000]] * 100)
-                await stream.finish()
-                assert [chunk async for chunk in stream] == [b"1000000"]
-            assert 0 < taken[0] < limits.connection_bytes_max
-            for cancel in cancels:
-                cancel()
-
-    face.run(main)
-
-
-
-
-@every_face
-def test_maximum_size_messages_reach_a_reader_despite_unread_streams(face: Face) -> None:
-    async def count(stream: zt.Stream) -> None:
-        await stream.send(b"%d" % sum([len(message) async for message in stream]))
-
-    async def main() -> None:
-        async with pair(face, drain_timeout=0) as (server, peer), AsyncExitStack() as streams:
-            server.handle_stream("unread", lambda _: face.sleep_forever())
-            server.handle_stream("count", count)
-            server.handle("echo", lambda _: None)
-            for _ in range(50):
-                unread = await streams.enter_async_context(peer.open_stream("unread"))
-                with suppress(zt.WouldBlock):
-                    unread.send_nowait(bytes(1 << 20))
-                while peer.statistics().queue_bytes:
-                    await peer.request("echo", b"")
-            async with peer.open_stream("count") as stream:
-                await stream.send_many([bytes(4 << 20)] * 3)
-                await stream.finish()
-                assert int(await anext(stream)) == 12 << 20
-
-    face.run(main)
-
-
-class Feeds:
-    """Serves endless streams. A stream's opening payload is the size of its messages."""
-
-    def __init__(self, server: zt.Node) -> None:
-        self.sent = 0
-        server.handle_stream("subscribe", self._feed)
-        server.handle("sent", lambda _: b"%d" % self.sent)
-
-    async def _feed(self, stream: zt.Stream) -> None:
-        while True:
-            await stream.send(bytes(int(stream.payload)))
-            self.sent += 1
-
-
-async def _leave_unread(streams: AsyncExitStack, peer: zt.Peer, size: int, count: int) -> None:
-    for _ in range(count):
-        await streams.enter_async_context(peer.open_stream("subscribe", b"%d" % size))
-    while len({await peer.request("sent", b"") for _ in range(30)}) > 1:
-        pass
-
-
-async def _download(peer: zt.Peer, size: int) -> None:
-    async with peer.open_stream("subscribe", b"%d" % size) as stream:
-        assert await roles.take(stream, 3) == [bytes(size)] * 3
-
-
-UNREAD = [(1_000, 50), (60_000, 200), (1 << 20, 50), (4 << 20, 5)]
-
-
-@every_face
-@pytest.mark.parametrize(("size", "count"), UNREAD)
-def test_a_download_proceeds_despite_unread_downloads_on_its_connection(face: Face, size: int, count: int) -> None:
-    async def main() -> None:
-        async with pair(face, drain_timeout=0) as (server, peer), AsyncExitStack() as streams:
-            Feeds(server)
-            await _leave_unread(streams, peer, size, count)
-            for wanted in (4 << 20, 60_000, 1):
-                await _download(peer, wanted)
-
-    face.run(main)
-
-
-@every_face
-def test_readers_that_hold_large_messages_leave_credit_for_small_ones(face: Face) -> None:
-    # With 256 bytes of overhead each, sixteen such messages would leave under 5 KiB of credit.
-    size = (1 << 20) - 544
-
-    async def main() -> None:
-        async with pair(face, drain_timeout=0) as (server, peer), face.tasks() as tasks:
-
-            async def keep() -> None:
-                async with peer.open_stream("subscribe", b"%d" % size) as stream:
-                    kept.extend(await anext(stream.batches(hold=True)))
-                    await face.sleep_forever()
-
-            Feeds(server)
-            kept: list[bytes] = []
-            cancels = [tasks.start(keep) for _ in range(20)]
-            while len(kept) < 15:
-                await face.checkpoint()
-            await _download(peer, 60_000)
-            for cancel in cancels:
-                cancel()
-
-    face.run(main)
-
-
-@pytest.mark.parametrize(("size", "count"), [*UNREAD, (60_000, 1_024)])
-def test_unread_streams_of_one_gateway_client_do_not_block_another_client(size: int, count: int) -> None:
-    async def main() -> None:
-        async with (
-            open_node(TrioFace(), drain_timeout=0) as broker,
-            roles.gateway(broker.address, drain_timeout=0) as gateway,
-            roles.client(gateway.node.address) as idle,
-            roles.client(gateway.node.address) as reader,
-            AsyncExitStack() as streams,
-        ):
-            Feeds(broker)
-            await _leave_unread(streams, idle, size, count)
-            await _download(reader, 4 << 20)
-
-    TrioFace().run(main)
-
-
-async def _echo(stream: zt.Stream) -> None:
-    async for message in stream:
-        await stream.send(message)
-
-
-@every_face
-@pytest.mark.parametrize(("size", "count"), [(4 << 20, 8), (100_000, 400)])
-def test_many_concurrent_echo_streams_with_large_messages_do_not_deadlock(face: Face, size: int, count: int) -> None:
-    async def main() -> None:
-        async with pair(face) as (server, peer), face.tasks() as tasks:
-
-            async def converse() -> None:
-                async with peer.open_stream("echo") as stream:
-                    for _ in range(3):
-                        await stream.send(bytes(size))
-                        assert len(await anext(stream)) == size
-                    stream.finish()
-                    assert await roles.drained(stream) == []
-
-            server.handle_stream("echo", _echo)
-            for _ in range(count):
-                tasks.start(converse)
-
-    face.run(main)
-
-
-@every_face
-def test_small_stream_messages_are_delivered_despite_unread_streams(face: Face) -> None:
-    async def main() -> None:
-        async with pair(face, drain_timeout=0) as (server, peer), AsyncExitStack() as streams:
-            Feeds(server)
-            server.handle_stream("echo", _echo)
-            for _ in range(50):
-                await _leave_unread(streams, peer, 1_000, 1)
-            async with peer.open_stream("echo") as stream:
-                await stream.send_many([b"x"] * 20)
-                await stream.acknowledged(20)
-                assert stream.acknowledged_count == 20
-
-    face.run(main)
-
-
-@every_face
-def test_minimum_connection_bytes_max_reserves_credit_for_a_maximum_size_message(face: Face) -> None:
-    least = zt.Limits(connection_bytes_max=16 << 20)
-
-    async def main() -> None:
-        async with (
-            open_node(face, drain_timeout=0) as server,
-            open_node(face, None, drain_timeout=0, limits=least) as client,
-            AsyncExitStack() as streams,
-        ):
-            Feeds(server)
-            peer = await client.connect(server.address)
-            await _leave_unread(streams, peer, 60_000, 50)
-            await _download(peer, 4 << 20)
 
     face.run(main)

@@ -9,7 +9,6 @@ import pytest
 
 import ztransport as zt
 from tests.support.backends import Face, every_face, pair
-from ztransport._core import node as _node
 
 
 @every_face
@@ -92,8 +91,6 @@ def test_removing_an_unregistered_handler_is_an_error(face: Face) -> None:
     face.run(main)
 
 
-
-
 async def work(message: Any, number: int = 1) -> bytes:
     return b"%d %b" % (number, message.payload)
 
@@ -157,8 +154,6 @@ def test_a_handlers_returned_awaitable_is_cancelled_with_its_request(face: Face)
     face.run(main)
 
 
-
-
 @every_face
 def test_a_handler_that_is_not_callable_is_rejected(face: Face) -> None:
     async def main() -> None:
@@ -192,124 +187,6 @@ def test_prefix_handlers_never_receive_reserved_subjects(face: Face) -> None:
     assert seen == ["orders"]
 
 
-# A node accepts connections before the program can register handlers. The next tests cover the
-# grace period in which early calls wait instead of failing with NoHandler.
-
-
-@every_face
-def test_early_requests_and_streams_wait_for_handlers_to_be_registered(face: Face) -> None:
-    async def main() -> None:
-        async with pair(face) as (server, peer), face.tasks() as tasks:
-            replies = []
-
-            async def send_request() -> None:
-                replies.append(await peer.request("echo", b"early"))
-
-            async def read() -> None:
-                async with peer.open_stream("rows") as stream:
-                    replies.extend([row async for row in stream])
-
-            async def rows(stream: zt.Stream) -> None:
-                await stream.send(b"row")
-
-            for early in (send_request, read):
-                tasks.start(early)
-            while peer.statistics().requests_in_flight < 1 or not peer.statistics().streams_open:
-                await face.checkpoint()
-            while server.peers[0].statistics().requests_running < 1:
-                await face.checkpoint()
-            server.handle("echo", lambda message: message.payload)
-            server.handle_stream("rows", rows)
-            while len(replies) < 2:
-                await face.checkpoint()
-            assert sorted(replies) == [b"early", b"row"]
-
-    face.run(main)
-
-
-@every_face
-def test_an_early_request_keeps_waiting_when_another_subject_gets_a_handler(face: Face) -> None:
-    async def main() -> None:
-        async with pair(face) as (server, peer), face.tasks() as tasks:
-            replies = []
-
-            async def send_request() -> None:
-                replies.append(await peer.request("second", b"early"))
-
-            tasks.start(send_request)
-            while not server.peers[0].statistics().requests_running:
-                await face.checkpoint()
-            server.handle("first", lambda _: b"not this one")
-            await face.checkpoint()
-            server.handle("second", lambda message: message.payload)
-            while not replies:
-                await face.checkpoint()
-            assert replies == [b"early"]
-
-    face.run(main)
-
-
-@every_face
-def test_requests_fail_with_no_handler_after_the_startup_grace_period(
-    face: Face, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async def main() -> None:
-        monkeypatch.setattr(_node, "FIRST_HANDLER_SECONDS", 0.0)
-        async with pair(face) as (server, peer):
-            with pytest.raises(zt.NoHandler, match="no handler for echo"):
-                await peer.request("echo", b"")
-            server.handle("other", lambda _: None)
-            with pytest.raises(zt.NoHandler, match="no handler for echo"):
-                await peer.request("echo", b"")
-
-    face.run(main)
-
-
-@every_face
-def test_a_drain_fails_requests_that_still_wait_for_a_handler(face: Face) -> None:
-    async def main() -> None:
-        async with pair(face) as (server, peer), face.tasks() as tasks:
-            ended = face.Event()
-
-            async def send_request() -> None:
-                with pytest.raises(zt.NoHandler):
-                    await peer.request("echo", b"", timeout=None)
-                ended.set()
-
-            tasks.start(send_request)
-            while not server.peers[0].statistics().requests_running:
-                await face.checkpoint()
-            assert await server.drain(3_600)
-            await ended.wait()
-
-    face.run(main)
-
-
-@every_face
-def test_early_one_way_messages_keep_their_order_and_outlive_their_sender(
-    face: Face, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(_node, "FIRST_HANDLER_SECONDS", 3_600.0)
-    sent = [b"%d" % number for number in range(100)]
-
-    async def main() -> None:
-        async with pair(face) as (server, peer):
-            for subject in ("handled", "subscribed", "wrong"):
-                await peer.send_many(subject, sent)
-            await peer.aclose()
-            subscription = server.subscribe("subscribed")
-            assert [(await anext(subscription)).payload for _ in sent] == sent
-            handled = []
-            server.handle("handled", lambda message: handled.append(message.payload))
-            while server.statistics().unroutable < len(sent):
-                await face.checkpoint()
-            assert handled == sent
-
-    face.run(main)
-
-
-
-
 @every_face
 def test_a_connection_can_use_more_than_subjects_max_subjects_over_time(face: Face) -> None:
     async def main() -> None:
@@ -330,5 +207,22 @@ def test_a_connection_can_use_more_than_subjects_max_subjects_over_time(face: Fa
                 await peer.send(f"notes.{number}", b"%d" % number)
             await all_noted.wait()
         assert noted == [(f"notes.{number}", b"%d" % number) for number in range(200)]
+
+    face.run(main)
+
+
+@every_face
+def test_a_stream_handler_may_be_a_synchronous_function(face: Face) -> None:
+    async def serve(_: Any, stream: Any) -> None:
+        await stream.send(b"row")
+
+    async def main() -> None:
+        async with pair(face) as (server, peer):
+            server.handle_stream("async", functools.partial(serve, None))
+            server.handle_stream("returns", lambda stream: serve(None, stream))
+            server.handle_stream("plain", lambda stream: stream.send_nowait(b"row"))
+            for subject in ("async", "returns", "plain"):
+                async with peer.open_stream(subject) as rows:
+                    assert [row async for row in rows] == [b"row"]
 
     face.run(main)

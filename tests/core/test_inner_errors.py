@@ -31,7 +31,9 @@ def overloaded(_):
 @pytest.mark.parametrize("outer_call", [request, stream])
 @pytest.mark.parametrize("inner_call", [request, stream])
 @pytest.mark.parametrize("choice", [None, "expose_errors", "passed_on"])
-async def test_a_nested_calls_error_text_reaches_the_caller_only_by_opt_in(outer_call, inner_call, choice, caplog):
+async def test_a_nested_calls_error_text_reaches_the_caller_only_by_opt_in(
+    outer_call, inner_call, choice, caplog
+):
     async def handler(_):
         try:
             await inner_call(await server.connect(inner.address), "work")
@@ -67,8 +69,6 @@ async def test_a_handlers_configuration_error_is_logged_and_hidden_from_the_call
             await call(peer, "work")
     assert ("inner" in str(raised.value), raised.value.retry_safe) == (False, False)
     assert "inner.example" in caplog.text
-
-
 
 
 def ledger_overloaded(_: zt.Message) -> None:

@@ -6,7 +6,6 @@ import asyncio
 import logging
 import subprocess
 import sys
-from contextvars import ContextVar
 from typing import Any
 
 import pytest
@@ -23,7 +22,6 @@ from tests.support.backends import (
     open_node,
     pair,
 )
-
 
 
 class StoreGoneError(Exception):
@@ -71,7 +69,9 @@ def test_a_handler_that_raises_during_cancellation_is_logged_and_the_node_keeps_
 
 
 @every_face
-def test_a_log_filter_that_raises_does_not_stop_the_node(face: Face, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_log_filter_that_raises_does_not_stop_the_node(
+    face: Face, monkeypatch: pytest.MonkeyPatch
+) -> None:
     unraisable: list[Any] = []
     monkeypatch.setattr(sys, "unraisablehook", unraisable.append)
 
@@ -223,83 +223,6 @@ def test_a_handler_that_reenters_the_event_loop_fails_with_a_remedy() -> None:
     assert "goes on" in ended.stdout
 
 
-
-
-user: ContextVar[str] = ContextVar("user", default="nobody")
-service: ContextVar[str] = ContextVar("service", default="none")
-
-
-def swap_user(message: Any) -> bytes:
-    before = f"{service.get()} {user.get()}"
-    if message.payload:
-        user.set(message.payload.decode())
-    return before.encode()
-
-
-async def swap_user_async(message: Any) -> bytes:
-    return swap_user(message)
-
-
-async def swap_user_on_stream(stream: Any) -> None:
-    async for payload in stream:
-        before = user.get()
-        user.set(payload.decode())
-        await stream.send(before.encode())
-
-
-@every_face
-@pytest.mark.parametrize("handler", [swap_user, swap_user_async])
-def test_each_handler_starts_with_the_context_variables_from_when_its_node_opened(face: Face, handler: Any) -> None:
-    async def main() -> None:
-        service.set("orders")
-        async with pair(face) as (server, peer):
-            service.set("what came later")
-            server.handle("who", handler)
-            for name in (b"alice", b"bob", b"", b""):
-                assert await peer.request("who", name) == b"orders nobody"
-            assert await peer.request_many("who", [b"alice"] * 100) == [b"orders nobody"] * 100
-        assert user.get() == "nobody"
-
-    face.run(main)
-
-
-@every_face
-def test_each_stream_handler_has_its_own_context_variables(face: Face) -> None:
-    async def main() -> None:
-        async with pair(face) as (server, peer):
-            server.handle_stream("who", swap_user_on_stream)
-            for name in (b"alice", b"bob"):
-                async with peer.open_stream("who") as stream:
-                    await stream.send(name)
-                    assert await anext(stream) == b"nobody"
-                    await stream.send(b"")
-                    assert await anext(stream) == name
-
-    face.run(main)
-
-
-@every_face
-@pytest.mark.parametrize("handler", [swap_user, swap_user_async])
-def test_each_node_of_a_loop_has_its_own_context_variables(face: Face, handler: Any) -> None:
-    async def main() -> None:
-        service.set("first")
-        async with open_node(face, node_id="a") as a:
-            service.set("second")
-            async with open_node(face, node_id="b") as b:
-                for node in (a, b):
-                    node.handle("who", handler)
-                for _ in range(3):
-                    for node, expected in ((a, b"first nobody"), (b, b"second nobody")):
-                        peer = await node.connect(node.address)
-                        assert await peer.request("who", b"") == expected
-            peer = await a.connect(a.address)
-            assert await peer.request("who", b"") == b"first nobody"
-
-    face.run(main)
-
-
-
-
 @every_face
 def test_a_pooled_peer_stays_open_until_its_last_async_with_block_exits(face: Face) -> None:
     async def main() -> None:
@@ -348,11 +271,11 @@ def test_a_cancellation_swallowed_by_one_handler_does_not_affect_the_next(
     assert "the handler of 'fails' failed: CancelledError" in caplog.text
 
 
-
-
 @every_face
 @pytest.mark.parametrize(("size", "count"), [(40_000, 3), (5_000, 20)])
-def test_concurrent_uploads_that_finish_together_all_complete(face: Face, size: int, count: int) -> None:
+def test_concurrent_uploads_that_finish_together_all_complete(
+    face: Face, size: int, count: int
+) -> None:
     async def store(stream: zt.Stream) -> None:
         await roles.drained(stream)
 

@@ -15,7 +15,6 @@ from tests.support.backends import Face, TrioFace, every_face, open_node, pair
 from ztransport._log import CLOSED, KINDS_MAX, Log
 
 
-
 class ManualTimer:
     """A fake timer whose scheduled callbacks run when the test calls ``end_interval``."""
 
@@ -84,7 +83,9 @@ def test_suppressed_log_lines_are_counted_when_the_interval_ends(
     assert not timer.calls, "an idle log schedules no timer"
 
 
-def test_peers_cannot_flood_the_log_with_distinct_subjects(caplog: pytest.LogCaptureFixture) -> None:
+def test_peers_cannot_flood_the_log_with_distinct_subjects(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     log = Log(ManualTimer())
     for number in range(10 * KINDS_MAX):
         log.untaken(f"orders/{number}", "a")
@@ -138,7 +139,9 @@ def test_connects_disconnects_and_redials_are_logged(
     assert any(line.startswith(lost) for line in lines)
 
 
-def test_a_close_without_a_known_cause_is_not_logged_as_graceful(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_close_without_a_known_cause_is_not_logged_as_graceful(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     log = Log(ManualTimer())
     with caplog.at_level(logging.INFO, "ztransport.connections"):
         log.lost("client", "server at 127.0.0.1:9000", None, 20)
@@ -148,7 +151,9 @@ def test_a_close_without_a_known_cause_is_not_logged_as_graceful(caplog: pytest.
 
 
 @every_face
-def test_connect_with_wait_logs_that_the_peer_is_unreachable(face: Face, caplog: pytest.LogCaptureFixture) -> None:
+def test_connect_with_wait_logs_that_the_peer_is_unreachable(
+    face: Face, caplog: pytest.LogCaptureFixture
+) -> None:
     caplog.set_level(logging.INFO, "ztransport.connections")
 
     async def main() -> None:
@@ -171,7 +176,9 @@ def test_connect_with_wait_logs_that_the_peer_is_unreachable(face: Face, caplog:
     assert any(line.startswith("client: cannot reach 127.0.0.1:") for line in caplog.messages)
 
 
-def test_the_same_library_exception_from_two_call_sites_is_logged_twice(caplog: pytest.LogCaptureFixture) -> None:
+def test_the_same_library_exception_from_two_call_sites_is_logged_twice(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     log = Log(ManualTimer())
     with pytest.raises(json.JSONDecodeError) as first:
         json.loads("")
@@ -189,8 +196,6 @@ def test_an_unreachable_peer_is_one_warning_for_each_reason_and_outage(caplog):
             log.unreached("client", "server", reason, 1)
         log.came("client", "server", None)
     assert [line.split()[-1] for line in caplog.messages] == 2 * ["refused", "expired"]
-
-
 
 
 @pytest.mark.parametrize("is_async", [False, True])

@@ -153,7 +153,9 @@ def test_iterating_a_subscription_ends_when_its_node_closes(face: Face) -> None:
 
 @every_face
 @pytest.mark.parametrize("is_async", [False, True])
-def test_one_way_messages_go_to_the_handler_if_there_is_no_subscription(face: Face, is_async: bool) -> None:
+def test_one_way_messages_go_to_the_handler_if_there_is_no_subscription(
+    face: Face, is_async: bool
+) -> None:
     async def main() -> None:
         seen: list[bytes] = []
         done = face.Event()
@@ -303,8 +305,6 @@ def test_a_message_larger_than_the_limit_is_refused(face: Face) -> None:
                 peer.send_nowait("log", bytes(5 << 20))
 
     face.run(main)
-
-
 
 
 COUNT = 3_000

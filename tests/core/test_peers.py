@@ -74,7 +74,9 @@ def test_peers_changed_raises_closed_when_the_node_closes(face: Face) -> None:
 
 
 @every_face
-def test_connect_with_wait_retries_until_the_server_listens(face: Face, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_connect_with_wait_retries_until_the_server_listens(
+    face: Face, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def main() -> None:
         refused = face.Event()
 
@@ -126,8 +128,6 @@ def test_a_peer_is_closed_at_the_end_of_its_block(face: Face) -> None:
                 await peer.request("echo", b"")
 
     face.run(main)
-
-
 
 
 @every_face

@@ -62,7 +62,9 @@ async def serving(kind, work, gateway):
 
 @through
 @pytest.mark.parametrize("kind", HANDLERS)
-async def test_an_error_is_retry_safe_only_if_the_handler_created_it_or_marked_it_passed_on(kind, gateway):
+async def test_an_error_is_retry_safe_only_if_the_handler_created_it_or_marked_it_passed_on(
+    kind, gateway
+):
     def work(message):
         name, origin = message.payload.decode().split()
         error = created(name, "shop" if origin == "own" else "ztransport.cluster")

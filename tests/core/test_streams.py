@@ -384,7 +384,9 @@ def test_held_messages_return_no_credit_until_acknowledged(face: Face) -> None:
 
 
 @every_face
-def test_a_handler_that_returns_with_held_messages_resets_without_acknowledging_them(face: Face) -> None:
+def test_a_handler_that_returns_with_held_messages_resets_without_acknowledging_them(
+    face: Face,
+) -> None:
     async def handler(stream: Any) -> None:
         async for _ in stream.batches(hold=True):
             return

@@ -329,7 +329,9 @@ def test_a_message_is_still_handled_if_its_pool_task_is_cancelled_before_it_runs
             server.handle("cancel", cancel_others)
             for _ in range(3 * is_idle):
                 await peer.request("echo", b"")
-            for _ in range(10):  # All but the first message of a burst arrive in one loop iteration.
+            for _ in range(
+                10
+            ):  # All but the first message of a burst arrive in one loop iteration.
                 peer.send_nowait("echo", b"")
                 peer.send_nowait("cancel", b"")
             assert await peer.request("echo", b"served") == b"served"

@@ -11,7 +11,6 @@ import ztransport as zt
 from tests.support.backends import Face, every_face, pair
 
 
-
 @every_face
 def test_a_deferred_reply_dropped_in_another_thread_raises_handler_failure(face: Face) -> None:
     def forget(message: zt.Message) -> None:
@@ -28,8 +27,6 @@ def test_a_deferred_reply_dropped_in_another_thread_raises_handler_failure(face:
             assert server.statistics().unanswered == 1
 
     face.run(main)
-
-
 
 
 @every_face

@@ -69,7 +69,9 @@ def test_a_handler_runs_in_the_trace_of_its_caller(
 
 
 @every_face
-def test_a_streams_span_lasts_until_the_stream_is_closed(face: Face, recorded: InMemorySpanExporter) -> None:
+def test_a_streams_span_lasts_until_the_stream_is_closed(
+    face: Face, recorded: InMemorySpanExporter
+) -> None:
     async def double(stream: Any) -> None:
         async for number in stream:
             await stream.send(number * 2)

@@ -147,7 +147,9 @@ async def send_requests(peer: zt.Peer, lines: list[tuple[str, str]]) -> int:
 
 
 @pytest.mark.parametrize(("name", "requests"), [("zeebe_dialer", 4), ("zeebe_dialer_v1", 1)])
-async def test_zeebe_dialer_bytes_match_the_recorded_zeebe_transcript(name: str, requests: int) -> None:
+async def test_zeebe_dialer_bytes_match_the_recorded_zeebe_transcript(
+    name: str, requests: int
+) -> None:
     lines = until_a_deadline(transcript(name))
     (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
     host, port = listener.socket.getsockname()[:2]
@@ -178,8 +180,6 @@ async def test_zeebe_dialer_bytes_match_the_recorded_zeebe_transcript(name: str,
         assert await send_requests(peer, lines) == requests
         await over.wait()
         nursery.cancel_scope.cancel()
-
-
 
 
 CLUSTER = "tests"

@@ -2,13 +2,25 @@
 
 import asyncio
 import time
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from typing import Any
 
 import pytest
 import trio
+import trio.testing
 
+import ztransport
 import ztransport as zt
-from tests.support.backends import AsyncioFace, TrioFace, UvloopFace, every_face, open_node, pair
+import ztransport.aio
+from tests.support.backends import (
+    AsyncioFace,
+    TrioFace,
+    UvloopFace,
+    every_face,
+    open_node,
+    pair,
+)
 
 BACKLOG = [b"%d" % number for number in range(200)]
 
@@ -187,3 +199,74 @@ async def test_a_cancelled_scope_does_not_swallow_the_exception_of_a_block():
             ):
                 scope.cancel()
                 raise ZeroDivisionError
+
+
+# A sending loop must yield and notice a cancellation before it has sent this many messages.
+
+
+SENT_MAX = 10_000
+
+
+def one_by_one(peer: zt.Peer) -> Callable[[], Awaitable[None]]:
+    async def send() -> None:
+        await peer.send("events", b"x")
+
+    return send
+
+
+def all_at_once(peer: zt.Peer) -> Callable[[], Awaitable[None]]:
+    async def send() -> None:
+        await peer.send_many("events", [b"x"] * 1_000)
+
+    return send
+
+
+@pytest.mark.parametrize("sender", [one_by_one, all_at_once])
+async def test_a_send_loop_yields_to_other_tasks_and_can_be_cancelled(sender: Any) -> None:
+    async with pair(TrioFace()) as (server, peer):
+        server.handle("events", lambda _: None)
+        send = sender(peer)
+
+        async def cancel_soon(scope: trio.CancelScope) -> None:
+            scope.cancel()
+
+        async with trio.open_nursery() as nursery:
+            with trio.CancelScope() as scope:
+                nursery.start_soon(cancel_soon, scope)
+                while True:
+                    await send()
+        # Flow control alone would have blocked the sender much later.
+        assert peer.statistics().sent.sends.messages < SENT_MAX
+
+
+async def test_a_stream_send_loop_yields_to_other_tasks_and_can_be_cancelled() -> None:
+    async with pair(TrioFace()) as (server, peer):
+
+        async def read(stream: zt.Stream) -> None:
+            async for _ in stream.batches():
+                pass
+
+        server.handle_stream("rows", read)
+        async with peer.open_stream("rows") as stream, trio.open_nursery() as nursery:
+            with trio.CancelScope() as scope:
+
+                async def cancel() -> None:
+                    scope.cancel()
+
+                nursery.start_soon(cancel)
+                while True:
+                    await stream.send(b"x")
+            assert stream.sent_count < SENT_MAX
+
+
+async def test_send_many_nowait_is_not_limited_by_the_time_slice() -> None:
+    async with pair(TrioFace()) as (server, peer):
+
+        async def read(stream: zt.Stream) -> None:
+            async for _ in stream.batches():
+                pass
+
+        server.handle_stream("rows", read)
+        async with peer.open_stream("rows") as stream:
+            # Sending these takes far longer than the time slice of 0.1 ms.
+            assert stream.send_many_nowait([b"x"] * 20_000) == 20_000

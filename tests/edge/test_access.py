@@ -81,7 +81,9 @@ def test_rules_match_on_caller_method_and_resource(
         ("[[allow", "access.toml is not valid TOML: "),
     ],
 )
-def test_a_rules_file_error_names_its_location_and_remedy(tmp_path: Path, text: str, expected_text: str) -> None:
+def test_a_rules_file_error_names_its_location_and_remedy(
+    tmp_path: Path, text: str, expected_text: str
+) -> None:
     (path := tmp_path / "access.toml").write_text(text)
     with pytest.raises(zt.ConfigurationError) as raised:
         Access(path)
@@ -153,7 +155,9 @@ def test_long_distinct_resource_names_do_not_grow_the_decision_cache() -> None:
     tracemalloc.stop()
 
 
-async def test_a_denial_names_the_caller_method_and_resource(caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_denial_names_the_caller_method_and_resource(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     async def identify(call: Call, proceed: Proceed) -> bytes:
         if "name" in call.metadata:
             call.caller = Caller(call.metadata["name"].decode(), "client", "token")

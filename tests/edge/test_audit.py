@@ -55,7 +55,9 @@ def open_count(folder: Path) -> int:
     return sum(path.is_relative_to(folder) for path in found)
 
 
-async def test_an_edge_audits_successful_failed_and_denied_calls_without_secrets(folder: Path, key: SigningKey) -> None:
+async def test_an_edge_audits_successful_failed_and_denied_calls_without_secrets(
+    folder: Path, key: SigningKey
+) -> None:
 
     def place(message: zt.Message) -> bytes:
         if message.payload == b"too much":
@@ -253,7 +255,9 @@ async def test_a_log_without_its_checkpoint_fails_verification_and_reopening(
 
 @pytest.mark.slow
 @pytest.mark.tools
-async def test_gos_sumdb_library_verifies_the_log_and_detects_changes(folder: Path, key: SigningKey) -> None:
+async def test_gos_sumdb_library_verifies_the_log_and_detects_changes(
+    folder: Path, key: SigningKey
+) -> None:
     program = built("sumdb") / "sumdb"
     await write(folder, 100)
     path = folder / "000001.jsonl"
@@ -292,7 +296,9 @@ async def test_a_rolled_back_log_is_detected_with_an_externally_kept_checkpoint(
 
 
 @pytest.mark.slow
-async def test_a_rotated_log_verifies_unless_a_middle_file_is_missing_or_misplaced(folder: Path, key: SigningKey) -> None:
+async def test_a_rotated_log_verifies_unless_a_middle_file_is_missing_or_misplaced(
+    folder: Path, key: SigningKey
+) -> None:
     async with (
         a_peer() as peer,
         opened(folder, file_bytes_max=2_000) as log,
@@ -317,7 +323,9 @@ async def test_a_rotated_log_verifies_unless_a_middle_file_is_missing_or_misplac
         verify(paths[4], key.verifier)
 
 
-async def test_a_log_left_by_a_killed_edge_is_recovered_and_continued(folder: Path, key: SigningKey) -> None:
+async def test_a_log_left_by_a_killed_edge_is_recovered_and_continued(
+    folder: Path, key: SigningKey
+) -> None:
     """A copy of the folder taken while the log is open is what a killed process would leave."""
     async with a_peer() as peer:
         async with opened(folder, file_bytes_max=2_000) as log:
@@ -360,7 +368,9 @@ async def refusal(log: AuditLog, call: Call, proceed: Proceed) -> zt.Rejected | 
 
 
 @pytest.mark.parametrize("more_bytes", [0, 1, 100, 300])
-async def test_calls_are_refused_while_the_audit_disk_is_full(more_bytes: int, folder: Path, key: SigningKey) -> None:
+async def test_calls_are_refused_while_the_audit_disk_is_full(
+    more_bytes: int, folder: Path, key: SigningKey
+) -> None:
     done = 0
 
     async def count(call: Call) -> bytes:
@@ -410,7 +420,9 @@ async def test_on_failure_continue_serves_calls_and_counts_the_lost_lines(
     assert f"is written again; {found[-1]['lost']} lines are lost" in last.getMessage()
 
 
-async def test_calls_are_refused_while_a_checkpoint_cannot_be_written(folder: Path, key: SigningKey) -> None:
+async def test_calls_are_refused_while_a_checkpoint_cannot_be_written(
+    folder: Path, key: SigningKey
+) -> None:
     async with a_peer() as peer, opened(folder) as log:
         (folder / "000001.new").mkdir()
         await log(call_of(peer), succeed)
@@ -437,7 +449,9 @@ async def test_a_failed_log_rotation_refuses_calls_and_leaks_no_descriptor(folde
     assert [line["sequence"] for line in lines_of(folder)] == [1, 2]
 
 
-async def test_deleting_the_open_log_file_refuses_further_calls(folder: Path, caplog: pytest.LogCaptureFixture) -> None:
+async def test_deleting_the_open_log_file_refuses_further_calls(
+    folder: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     async with a_peer() as peer, opened(folder) as log:
         (folder / "000001.jsonl").unlink()
         await log(call_of(peer), succeed)
@@ -459,7 +473,9 @@ def test_audit_key_command_creates_a_key_once_and_then_reuses_it(tmp_path: Path)
         run("key", tmp_path / "other", "--name", "edge 2")
 
 
-async def test_invalid_audit_keys_and_missing_logs_are_reported_with_a_remedy(folder: Path, key: SigningKey) -> None:
+async def test_invalid_audit_keys_and_missing_logs_are_reported_with_a_remedy(
+    folder: Path, key: SigningKey
+) -> None:
     other = SigningKey("edge-1", Ed25519PrivateKey.generate()).verifier
     await write(folder, 2)
     with pytest.raises(LogChanged, match="was changed, or signed with another key than edge-1"):

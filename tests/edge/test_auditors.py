@@ -81,7 +81,9 @@ async def test_an_audit_line_has_the_matching_rule_or_the_denial_reason(upstream
         (("10.0.0.1",), "192.0.2.66", None),
     ],
 )
-async def test_the_client_address_is_taken_only_from_a_trusted_proxy(upstream, folder, peers, header, audited):
+async def test_the_client_address_is_taken_only_from_a_trusted_proxy(
+    upstream, folder, peers, header, audited
+):
     proxied = Authentication([], proxies=[Proxy(peers=peers, address_header="x-forwarded-for")])
     async with (
         opened(folder) as log,
@@ -124,7 +126,9 @@ async def test_a_log_written_without_a_worker_number_can_be_continued_with_one(f
         assert (found.signed, found.worker) == (4, 2)
 
 
-async def test_a_flood_of_denied_calls_is_summarised_without_hiding_authenticated_callers(folder, key):
+async def test_a_flood_of_denied_calls_is_summarised_without_hiding_authenticated_callers(
+    folder, key
+):
     async with a_peer() as peer, opened(folder) as log:
         for number in range(3_000):
             address = {"client_address": f"192.0.2.{number % 100}"}
@@ -152,7 +156,9 @@ def test_each_source_address_has_its_own_refilling_budget_for_denial_lines():
     assert refusals.admit("a", "", size, size / _refusals.SOURCE.bytes_per_second)
 
 
-async def test_on_a_nearly_full_disk_denials_are_only_counted_and_allowed_calls_are_logged(folder, monkeypatch):
+async def test_on_a_nearly_full_disk_denials_are_only_counted_and_allowed_calls_are_logged(
+    folder, monkeypatch
+):
     class Nearly:
         f_blocks, f_bavail, f_frsize = 1_000, 99, 4_096
 

@@ -148,7 +148,9 @@ async def test_known_keys_keep_working_through_key_rotation_and_a_provider_outag
         assert (await client.refusal(unknown))[0] == UNAUTHENTICATED
 
 
-async def test_tokens_of_a_withdrawn_signing_key_are_refused(idp: IdentityProvider, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_tokens_of_a_withdrawn_signing_key_are_refused(
+    idp: IdentityProvider, monkeypatch: pytest.MonkeyPatch
+) -> None:
     idp.restart(signing_key("stolen"))
     header = f"Bearer {idp.token()}"
     monkeypatch.setattr("ztransport.edge.tokens.KEYS_SECONDS", 0.0)
@@ -221,7 +223,9 @@ async def test_a_stream_ends_when_its_token_expires(idp: IdentityProvider) -> No
         assert (code, "open it again" in text) == (UNAVAILABLE, True)
 
 
-async def test_certificates_identify_callers_and_a_bound_token_needs_its_certificate(idp: IdentityProvider, authority: Authority) -> None:
+async def test_certificates_identify_callers_and_a_bound_token_needs_its_certificate(
+    idp: IdentityProvider, authority: Authority
+) -> None:
     own, other = (authority.issue([f"spiffe://a/{name}", "pay.example"]) for name in "xy")
     header = f"Bearer {idp.token('bound', leaf=own)}"
     async with edge(Authentication([tokens(idp), Certificates()]), authority) as dial:
@@ -280,13 +284,17 @@ async def test_identity_headers_are_accepted_only_from_a_trusted_proxy(
         (("10.0.0.0/8", "::1", "unix"), " anonymous none"),
     ],
 )
-async def test_a_proxy_can_be_trusted_by_ip_address_or_network(peers: tuple[str, ...], expected: str) -> None:
+async def test_a_proxy_can_be_trusted_by_ip_address_or_network(
+    peers: tuple[str, ...], expected: str
+) -> None:
     proxy = Proxy(peers=peers, identity_header="x-identity", proof="password")
     async with edge(Authentication([], proxies=[proxy])) as dial:
         assert await dial().caller(x_identity="ada") == expected
 
 
-async def test_a_proxy_can_be_trusted_by_unix_socket(tmp_path_factory: pytest.TempPathFactory) -> None:
+async def test_a_proxy_can_be_trusted_by_unix_socket(
+    tmp_path_factory: pytest.TempPathFactory,
+) -> None:
     address = f"unix:{tmp_path_factory.mktemp('s')}/edge"
     proxy = Proxy(peers=("unix",), identity_header="x-identity")
     async with edge(Authentication([], proxies=[proxy]), address=address) as dial:

@@ -74,7 +74,9 @@ def test_access_check_command_supports_physical_tenants_and_unknown_jobs(tmp_pat
     assert run(*arguments, "--physical-tenant", "bank").exit_code == 1
 
 
-async def test_unknown_jobs_rule_allows_unknown_jobs_but_not_known_jobs_of_other_types(upstream, caplog):
+async def test_unknown_jobs_rule_allows_unknown_jobs_but_not_known_jobs_of_other_types(
+    upstream, caplog
+):
     rules = (
         Rule(callers="worker", calls="ActivateJobs"),
         Rule(callers="worker", calls="*", resources="pay", unknown_jobs=True),
@@ -120,7 +122,9 @@ def test_job_keys_are_tracked_separately_per_physical_tenant():
     ],
 )
 @pytest.mark.parametrize("name", ["ActivateJobs", "StreamActivatedJobs"])
-async def test_the_assigned_tenant_filter_is_replaced_by_the_tenants_of_the_rules(upstream, name, tenants, named, sent):
+async def test_the_assigned_tenant_filter_is_replaced_by_the_tenants_of_the_rules(
+    upstream, name, tenants, named, sent
+):
     kind, seen = getattr(zeebe, f"{name}Request"), []
     upstream.methods[name] = lambda requests, _: iter([seen.extend(requests) or b""])
     request = kind(type="pay", tenantFilter=1, tenantIds=named)

@@ -113,7 +113,9 @@ async def test_a_job_activated_for_a_disconnected_worker_goes_to_the_next_worker
 
 
 @asynccontextmanager
-async def brokers_with_one_frozen() -> AsyncIterator[tuple[list[trio.Event], list[Any], ZeebeClient]]:
+async def brokers_with_one_frozen() -> AsyncIterator[
+    tuple[list[trio.Event], list[Any], ZeebeClient]
+]:
     """Run two brokers, the first of which never replies to ActivateJobs.
 
     Yields an event for each request to the frozen broker, both brokers, and a client.
@@ -152,7 +154,9 @@ async def test_an_unresponsive_broker_delays_only_one_waiting_worker(
         stuck.cancel()
 
 
-async def test_a_single_worker_gets_jobs_from_the_responsive_broker(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_single_worker_gets_jobs_from_the_responsive_broker(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """This must hold even if each poll is shorter than the timeout for a broker's reply."""
     monkeypatch.setattr(jobs_of_edge, "ASK_SECONDS", 0.5)
     async with brokers_with_one_frozen() as (_, brokers, client):

@@ -30,7 +30,9 @@ def jwt(seconds):
     return f"e30.{claims.decode().rstrip('=')}.c2ln"
 
 
-async def test_an_expired_upstream_token_makes_the_edge_unhealthy_without_any_call(upstream, tmp_path, caplog):
+async def test_an_expired_upstream_token_makes_the_edge_unhealthy_without_any_call(
+    upstream, tmp_path, caplog
+):
     (file := tmp_path / "token").write_text(expired := jwt(-1))
     async with edge(upstream.address, upstream_authorization=f"file:{file}") as (running, _):
         assert not running.is_healthy
@@ -40,7 +42,9 @@ async def test_an_expired_upstream_token_makes_the_edge_unhealthy_without_any_ca
     assert expired not in caplog.text
 
 
-async def test_a_refused_upstream_token_makes_the_edge_unhealthy_until_it_works_or_changes(upstream, folder, caplog):
+async def test_a_refused_upstream_token_makes_the_edge_unhealthy_until_it_works_or_changes(
+    upstream, folder, caplog
+):
     (file := folder.parent / "token").write_text("old")
     upstream.methods["PublishMessage"] = refuse
     async with (
@@ -56,7 +60,9 @@ async def test_a_refused_upstream_token_makes_the_edge_unhealthy_until_it_works_
     assert lines_of(folder)[1]["reason"] == _own_token.REFUSED
 
 
-async def test_an_idle_edge_becomes_healthy_again_some_time_after_its_token_was_refused(upstream, monkeypatch):
+async def test_an_idle_edge_becomes_healthy_again_some_time_after_its_token_was_refused(
+    upstream, monkeypatch
+):
     monkeypatch.setattr(_own_token, "REFUSED_SECONDS", 0.0)
     upstream.methods["Topology"] = refuse
     async with edge(upstream.address, upstream_authorization="own") as (running, client):

@@ -32,7 +32,9 @@ def credentials(name: str, password: str) -> Shown:
     return Shown(basic(name, password).encode(), None)
 
 
-async def test_changes_to_the_users_file_apply_while_the_edge_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_changes_to_the_users_file_apply_while_the_edge_runs(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(watched, "LOOK_SECONDS", 0.0)
     monkeypatch.setattr(watched, "WRITTEN_SECONDS", 0.0)
     file = tmp_path / "users"
@@ -91,7 +93,9 @@ async def test_a_broken_users_file_fails_startup_but_later_keeps_the_loaded_user
     assert "what it held before stays in force" in line
 
 
-async def test_concurrent_calls_with_the_same_password_share_their_hash_check(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_concurrent_calls_with_the_same_password_share_their_hash_check(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A client that starts with many calls causes at most CHECKS_MAX hashes, not one each."""
     file = tmp_path / "users"
     users("set", file, "ada", typed="pw\n")
@@ -232,7 +236,9 @@ async def test_ldap_bind_authenticates_users_and_survives_a_directory_outage(
         assert (await client.refusal(basic("ada", "another")))[0] == UNAUTHENTICATED
 
 
-async def test_a_users_file_and_an_ldap_directory_can_be_combined(slapd: Slapd, tmp_path: Path) -> None:
+async def test_a_users_file_and_an_ldap_directory_can_be_combined(
+    slapd: Slapd, tmp_path: Path
+) -> None:
     """A typical setup: programs have passwords in the file, people in the directory."""
     file = tmp_path / "users"
     users("set", file, "worker", typed="own\n")
@@ -280,6 +286,8 @@ async def test_ldap_search_then_bind_finds_names_and_groups(slapd: Slapd, accoun
         ({"user_filter": "(uid={name}"}, "check its base and filter"),
     ],
 )
-async def test_an_invalid_ldap_search_fails_the_startup_check(slapd: Slapd, mistake: dict, expected_text: str) -> None:
+async def test_an_invalid_ldap_search_fails_the_startup_check(
+    slapd: Slapd, mistake: dict, expected_text: str
+) -> None:
     with pytest.raises(zt.ConfigurationError, match=expected_text):
         await searching(slapd, **mistake).check()

@@ -194,7 +194,9 @@ async def test_rsa_signing_keys_below_2048_bits_are_refused(tmp_path, caplog):
         ("9007199254740993", (1 << 53) + 1, 1 << 53),
     ],
 )
-async def test_toml_booleans_and_numbers_match_equal_claim_values(jwks, tmp_path, written, good, bad):
+async def test_toml_booleans_and_numbers_match_equal_claim_values(
+    jwks, tmp_path, written, good, bad
+):
     options = {"issuer": ISSUER, "audience": "a", "jwks_url": jwks}
     options["required_claim"] = tomllib.loads(f"x = {written}")
     authentication, _ = authentication_of(Settings(CALLERS, options))

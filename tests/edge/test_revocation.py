@@ -150,7 +150,9 @@ def ldap(slapd):
     return directory.Directory(url, f"uid={{name}},{DOMAIN}", trust=slapd.trust)
 
 
-async def test_ldap_users_with_similar_names_stay_distinct_and_deletion_ends_a_stream(slapd, monkeypatch):
+async def test_ldap_users_with_similar_names_stay_distinct_and_deletion_ends_a_stream(
+    slapd, monkeypatch
+):
     monkeypatch.setattr(directory, "REMEMBERED_SECONDS", 0.0)
     admin = ldap3.Connection(f"ldap://127.0.0.1:{slapd.ports[0]}", DOMAIN, "admin", auto_bind=True)
     for name in ("weiss", "weiß"):
@@ -172,7 +174,9 @@ async def test_an_ldap_user_cannot_take_over_a_name_from_the_users_file(slapd, u
         assert await dial().caller(basic("ada", "own")) == "ada user password"
 
 
-async def test_jobs_fetched_for_a_removed_user_are_returned_to_the_broker(users, folder, monkeypatch):
+async def test_jobs_fetched_for_a_removed_user_are_returned_to_the_broker(
+    users, folder, monkeypatch
+):
     monkeypatch.setattr(revocation, "CHECK_SECONDS", math.inf)
     login = Authentication([Passwords(users)])
     async with (
@@ -252,7 +256,9 @@ def test_a_failed_reload_of_a_watched_file_is_retried(users):
     assert ([file.look() for _ in range(3)], file.content) == ([False, True, False], "new")
 
 
-async def test_password_guesses_from_many_connections_do_not_starve_valid_logins(users, monkeypatch):
+async def test_password_guesses_from_many_connections_do_not_starve_valid_logins(
+    users, monkeypatch
+):
     monkeypatch.setattr(attempts, "INTERVAL_SECONDS", 3600.0)
     login, checked = Passwords(users), []
     is_right = login._is_right

@@ -125,14 +125,18 @@ async def test_every_client_credentials_encoding_gets_a_token(make_issuer, body,
     ],
     ids=lambda value: str(value)[:30],
 )
-async def test_invalid_token_requests_get_the_matching_oauth_error(make_issuer, body, headers, status, error, caplog):
+async def test_invalid_token_requests_get_the_matching_oauth_error(
+    make_issuer, body, headers, status, error, caplog
+):
     async with serving(make_issuer()) as (_, request):
         found, response, _ = await request(body, **headers)
     assert (found, response["error"]) == (status, error)
     assert not caplog.records
 
 
-async def test_issued_tokens_verify_through_oidc_discovery_over_tls(make_issuer, authority, tmp_path):
+async def test_issued_tokens_verify_through_oidc_discovery_over_tls(
+    make_issuer, authority, tmp_path
+):
     (trust := tmp_path / "ca.pem").write_bytes(authority.certificate_pem)
     tls = config(authority.issue(LOOPBACK), trust=(trust,), client_auth="required")
     context = ssl.create_default_context(cafile=trust)
@@ -174,7 +178,9 @@ async def test_no_token_is_issued_without_an_audit_line(make_issuer, folder):
     assert not any(secret in str(lines) for secret in (token, SECRET, "wrong"))
 
 
-async def test_a_token_is_refused_after_expiry_tampering_or_a_change_of_its_clients_secret(make_issuer, tmp_path):
+async def test_a_token_is_refused_after_expiry_tampering_or_a_change_of_its_clients_secret(
+    make_issuer, tmp_path
+):
     issuer = make_issuer()
     token, _ = issuer.issue("worker", "https://edge")
     assert "expired" in await refusal(make_issuer(clock=lambda: time.time() + 631), token)
@@ -186,7 +192,9 @@ async def test_a_token_is_refused_after_expiry_tampering_or_a_change_of_its_clie
     assert "revoked" in await refusal(issuer, token)
 
 
-async def test_key_rotation_publishes_a_key_before_using_it_and_revoke_invalidates_tokens(make_issuer, tmp_path):
+async def test_key_rotation_publishes_a_key_before_using_it_and_revoke_invalidates_tokens(
+    make_issuer, tmp_path
+):
     now = [time.time() + 1]
     issuer, other_edge = make_issuer(clock=lambda: now[0]), make_issuer()
 
@@ -262,7 +270,9 @@ async def test_workers_that_start_together_all_get_tokens(make_issuer):
     assert statuses == [b"200"] * 300
 
 
-async def test_a_token_request_is_audited_with_the_address_from_a_trusted_proxy(make_issuer, folder):
+async def test_a_token_request_is_audited_with_the_address_from_a_trusted_proxy(
+    make_issuer, folder
+):
     proxies = [Proxy(peers=("127.0.0.1",), address_header="x-real-ip")]
     async with (
         opened(folder) as log,
@@ -272,7 +282,9 @@ async def test_a_token_request_is_audited_with_the_address_from_a_trusted_proxy(
     assert lines_of(folder)[0]["client_address"] == "192.0.2.1"
 
 
-def test_a_group_writable_key_file_warns_and_a_world_writable_one_is_rejected(make_issuer, tmp_path, caplog):
+def test_a_group_writable_key_file_warns_and_a_world_writable_one_is_rejected(
+    make_issuer, tmp_path, caplog
+):
     run("tokens", "create", tmp_path / "keys")
     (tmp_path / "keys").chmod(0o660)
     make_issuer()

@@ -259,7 +259,9 @@ async def test_upstream_connections_that_reach_their_maximum_age_are_replaced_wi
     assert len(server.calls) == count
 
 
-async def test_a_lost_upstream_connection_is_unavailable_only_for_calls_that_are_safe_to_retry(upstream):
+async def test_a_lost_upstream_connection_is_unavailable_only_for_calls_that_are_safe_to_retry(
+    upstream,
+):
     upstream.methods["CompleteJob"] = upstream.methods["Hang"] = upstream.hang
     expected = {
         f"{zeebe.SERVICE}/CompleteJob": Code.ABORTED,
@@ -299,7 +301,9 @@ async def test_a_frozen_upstream_is_marked_down_until_it_responds(upstream, monk
     ],
     ids=["refused", "reset", "goaway", "closed", "bad gateway"],
 )
-async def test_unavailable_is_returned_only_if_the_upstream_did_not_process_the_call(method, respond, code):
+async def test_unavailable_is_returned_only_if_the_upstream_did_not_process_the_call(
+    method, respond, code
+):
     with scripted(respond) as (address, requests):
         async with edge(address) as (_, client):
             found, _ = await in_thread(
@@ -337,7 +341,9 @@ async def test_oversized_headers_or_trailers_fail_only_their_own_call(method):
 
 
 @pytest.mark.parametrize("lost", ["upstream", "edge"])
-async def test_an_interrupted_stream_is_unavailable_after_a_response_and_aborted_before_one(upstream, lost):
+async def test_an_interrupted_stream_is_unavailable_after_a_response_and_aborted_before_one(
+    upstream, lost
+):
     def watch(requests, context):
         yield b"first"
         while context.is_active():

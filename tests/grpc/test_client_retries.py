@@ -89,7 +89,9 @@ async def test_a_refused_call_is_retried_only_once(call):
 
 
 @every_call
-async def test_after_goaway_an_unpooled_peer_fails_new_calls_as_retry_safe_and_keeps_its_streams(call):
+async def test_after_goaway_an_unpooled_peer_fails_new_calls_as_retry_safe_and_keeps_its_streams(
+    call,
+):
     def response(request):
         return request.begin() if request.stream == 1 else unprocessed_goaway(request)
 

@@ -34,7 +34,9 @@ async def until(condition):
 
 @pytest.mark.parametrize("compression", [None, grpc.Compression.Gzip])
 @pytest.mark.parametrize(("count", "size"), [(300, 100_000), (24, 1_000_000)])
-def test_a_burst_of_large_requests_stays_within_the_memory_limit_and_small_calls_proceed(count, size, compression):
+def test_a_burst_of_large_requests_stays_within_the_memory_limit_and_small_calls_proceed(
+    count, size, compression
+):
     async def main():
         release, held = asyncio.Event(), []
 

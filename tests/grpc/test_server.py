@@ -408,7 +408,9 @@ def test_a_grpc_stream_exposes_the_clients_deadline(face: Face) -> None:
 
 
 @every_face
-def test_mutual_tls_identifies_grpc_clients_and_refuses_anonymous_ones(face: Face, authority: Authority) -> None:
+def test_mutual_tls_identifies_grpc_clients_and_refuses_anonymous_ones(
+    face: Face, authority: Authority
+) -> None:
     async def main() -> None:
         trust = authority.certificate_pem
         tls = config(authority.issue(LOOPBACK), trust=(trust,), client_auth="required")
@@ -432,7 +434,9 @@ def test_mutual_tls_identifies_grpc_clients_and_refuses_anonymous_ones(face: Fac
 
 
 @every_face
-def test_one_port_accepts_zt1_zeebe_and_grpc_with_and_without_tls(face: Face, authority: Authority) -> None:
+def test_one_port_accepts_zt1_zeebe_and_grpc_with_and_without_tls(
+    face: Face, authority: Authority
+) -> None:
     """The protocol is detected by ALPN under TLS, and by the first bytes in plaintext."""
 
     async def main() -> None:

@@ -320,7 +320,10 @@ def test_grpcios_health_servicer_works_unchanged(kind):
 
     with serving(kind, add) as channel:
         stub, request_type = health_pb2_grpc.HealthStub(channel), health_pb2.HealthCheckRequest
-        assert stub.Check.future(request_type(service="shop"), timeout=TIMEOUT_S).code() == Code.NOT_FOUND
+        assert (
+            stub.Check.future(request_type(service="shop"), timeout=TIMEOUT_S).code()
+            == Code.NOT_FOUND
+        )
         servicer.set("shop", health_pb2.HealthCheckResponse.NOT_SERVING)
         assert stub.Check(request_type(service="shop"), timeout=TIMEOUT_S).status == 2
         if kind != "grpc.aio":  # grpc.aio never ends the thread of a synchronous Watch.
@@ -336,7 +339,10 @@ def test_grpcios_reflection_servicer_works_unchanged(kind):
         kind, lambda to: reflection.enable_server_reflection(["tests.Echo"], to)
     ) as channel:
         request_type = reflection_pb2.ServerReflectionRequest
-        requests = [request_type(list_services=""), request_type(file_containing_symbol="tests.Echo")]
+        requests = [
+            request_type(list_services=""),
+            request_type(file_containing_symbol="tests.Echo"),
+        ]
         stub = reflection_pb2_grpc.ServerReflectionStub(channel)
         listed, described = stub.ServerReflectionInfo(iter(requests), timeout=TIMEOUT_S)
         assert [one.name for one in listed.list_services_response.service] == ["tests.Echo"]

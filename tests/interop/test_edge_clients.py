@@ -16,7 +16,9 @@ __all__ = ["idp", "shared_idp"]
 
 
 @pytest.mark.slow
-async def test_pyzeebe_completes_a_full_session_through_the_edge(idp: IdentityProvider, tmp_path: Path) -> None:
+async def test_pyzeebe_completes_a_full_session_through_the_edge(
+    idp: IdentityProvider, tmp_path: Path
+) -> None:
     found = await session("pyzeebe", idp, tmp_path)
     assert found.steps == expected("pyzeebe"), found.printed
     assert found.open_jobs == 0, found.printed

@@ -212,7 +212,11 @@ async def test_documented_proxy_configurations_admit_pyzeebe_and_refuse_forged_i
     @asynccontextmanager
     async def opened(idp: IdentityProvider) -> AsyncIterator[tuple[str, Any]]:
         access = Access((Rule(callers=("worker",), calls=("*",)),))
-        async with cluster(authentication=authentication_behind(name, idp), access=access) as (broker, edge, _):
+        async with cluster(authentication=authentication_behind(name, idp), access=access) as (
+            broker,
+            edge,
+            _,
+        ):
             with running(name, tmp_path, authority, edge.node.address, idp.issuer) as address:
                 client = Client(address, authority, None)
                 method = client.channel.unary_unary("/gateway_protocol.Gateway/Topology")
@@ -233,7 +237,9 @@ async def test_documented_proxy_configurations_admit_pyzeebe_and_refuse_forged_i
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["nginx", "envoy"])
-async def test_documented_proxy_configurations_strip_client_identity_headers(name, idp, authority, tmp_path):
+async def test_documented_proxy_configurations_strip_client_identity_headers(
+    name, idp, authority, tmp_path
+):
     if name in MISSING:
         pytest.skip(MISSING[name])
 

@@ -182,7 +182,10 @@ async def test_a_node_completes_mutual_tls_with_servers_of_other_libraries(
             with pytest.raises(zt.Error) as caught:
                 await node.connect(f"127.0.0.1:{int(port[1])}", pooled=False)
         output += b"".join([part async for part in process.stdout])
-        assert b"accepted" in output or b"Peer certificate: CN = leaf" in output, (output, caught.value)
+        assert b"accepted" in output or b"Peer certificate: CN = leaf" in output, (
+            output,
+            caught.value,
+        )
         assert not isinstance(caught.value, zt.TLSError), caught.value
     finally:
         process.kill()

@@ -95,8 +95,6 @@ def test_a_library_that_is_not_open_source_fails_the_build(
     assert not list((tmp_path / "jars").iterdir())
 
 
-
-
 ZEEBE = "io.camunda"
 
 

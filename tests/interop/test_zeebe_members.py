@@ -59,7 +59,9 @@ async def first_event(log: Log, **wanted: Any) -> Any:
     return event
 
 
-async def test_a_mixed_cluster_propagates_joins_property_changes_and_a_leave(tmp_path: Path, files: list[str]) -> None:
+async def test_a_mixed_cluster_propagates_joins_property_changes_and_a_leave(
+    tmp_path: Path, files: list[str]
+) -> None:
     async with formed(tmp_path, files) as stage:
         first, second = stage.real
         assert [member.name for member in stage.ours.members] == ["0", "1", "2"]

@@ -112,7 +112,9 @@ def test_a_late_reply_raises_deadline_exceeded(node: zt.Node, peer: zt.Peer) -> 
     late.set()
 
 
-def test_a_timeout_block_interrupts_a_read_without_losing_messages(node: zt.Node, peer: zt.Peer) -> None:
+def test_a_timeout_block_interrupts_a_read_without_losing_messages(
+    node: zt.Node, peer: zt.Peer
+) -> None:
     subscription = node.subscribe("events")
     with zt.timeout(HANG_SECONDS), pytest.raises(zt.DeadlineExceeded), zt.timeout(0.05):
         next(subscription)
@@ -171,7 +173,9 @@ def test_a_handler_may_call_its_caller(node: zt.Node, peer: zt.Peer) -> None:
     assert peer.request("ask back", b"1") == b"1"
 
 
-def test_system_exit_or_stop_iteration_in_a_handler_fails_only_its_request(node: zt.Node, peer: zt.Peer) -> None:
+def test_system_exit_or_stop_iteration_in_a_handler_fails_only_its_request(
+    node: zt.Node, peer: zt.Peer
+) -> None:
     node.handle("exit", lambda _: sys.exit(1))
     node.handle("stop", lambda _: next(iter(())))
     for subject in ("exit", "stop"):
@@ -257,7 +261,9 @@ def test_a_sync_stream_carries_messages_in_both_directions(node: zt.Node, peer: 
         assert list(stream) == [b"B", b"C"]
 
 
-def test_closing_a_peer_or_subscription_wakes_its_blocked_threads(node: zt.Node, peer: zt.Peer) -> None:
+def test_closing_a_peer_or_subscription_wakes_its_blocked_threads(
+    node: zt.Node, peer: zt.Peer
+) -> None:
     called, over = threading.Event(), threading.Event()
 
     def wait(_: zt.Message) -> None:
@@ -413,7 +419,9 @@ def test_a_forked_child_inherits_no_socket_and_the_parent_keeps_working(membersh
     ("settings", "warnings"),
     [({}, 0), ({"handler_threads": 16}, 1), ({"handler_threads": 1, "stream_threads": 1}, 0)],
 )
-def test_setting_only_handler_threads_warns_that_stream_threads_are_unlimited(settings, warnings, caplog):
+def test_setting_only_handler_threads_warns_that_stream_threads_are_unlimited(
+    settings, warnings, caplog
+):
     with zt.open_node(None, cluster="tests", node_id="n", tls=None, **settings) as node:
         node.handle("a", bytes)
         assert not caplog.text

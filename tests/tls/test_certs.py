@@ -19,7 +19,9 @@ def leaf_of(leaf: certs.Leaf) -> x509.Certificate:
     return x509.load_pem_x509_certificates(leaf.chain_pem)[0]
 
 
-def test_an_issued_certificate_has_its_names_and_both_server_and_client_usage(authority: certs.Authority) -> None:
+def test_an_issued_certificate_has_its_names_and_both_server_and_client_usage(
+    authority: certs.Authority,
+) -> None:
     leaf = leaf_of(authority.issue(["localhost", "127.0.0.1", "::1"]))
     names = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     assert names.get_values_for_type(x509.DNSName) == ["localhost"]

@@ -47,14 +47,18 @@ def lines() -> Iterator[list[str]]:
 
 
 @every_face
-def test_dialer_and_listener_report_each_refusal_as_tabulated(face: Face, certificates: Certificates) -> None:
+def test_dialer_and_listener_report_each_refusal_as_tabulated(
+    face: Face, certificates: Certificates
+) -> None:
     for row in rows(certificates):
         dialer, listener = row.meet(face, row)
         check(dialer, row.dialer, row)
         check(listener, row.listener, row)
 
 
-def test_a_name_mismatch_error_lists_the_expected_and_presented_names(certificates: Certificates) -> None:
+def test_a_name_mismatch_error_lists_the_expected_and_presented_names(
+    certificates: Certificates,
+) -> None:
     (row,) = (row for row in rows(certificates) if row.name == "name mismatch")
     error = row.meet(FACES[0], row)[0].error
     assert error is not None

@@ -1,5 +1,4 @@
-"""Private keys: password sources, callbacks, and damaged or weak keys. See also tests/key_formats.
-"""
+"""Private keys: passwords, callbacks, and damaged or weak keys. See also tests/key_formats."""
 
 from __future__ import annotations
 
@@ -210,10 +209,10 @@ def test_a_sha1_signed_certificate_is_rejected(rsa2048: Pair, tmp_path: Path) ->
         zt.TLSConfig(certificate_chain=old, private_key=rsa2048.pem()).load()
 
 
-
-
 @pytest.mark.parametrize("end", ["", "\n", "\r\n"])
-def test_a_trailing_newline_in_a_password_variable_is_ignored(monkeypatch: pytest.MonkeyPatch, end: str) -> None:
+def test_a_trailing_newline_in_a_password_variable_is_ignored(
+    monkeypatch: pytest.MonkeyPatch, end: str
+) -> None:
     leaf = certs.create_authority("x").issue(["127.0.0.1"])
     key = serialization.load_pem_private_key(leaf.key_pem, None)
     encryption = serialization.BestAvailableEncryption(b"secret")

@@ -38,12 +38,19 @@ async def handshake(listener: zt.TLSConfig, dialer: zt.TLSConfig) -> tuple[type 
         return None, set(server.statistics().closed)
 
 
-async def verify_in_both_roles(verifier: zt.TLSConfig, presented: zt.TLSConfig) -> list[tuple[type | None, set[str]]]:
+async def verify_in_both_roles(
+    verifier: zt.TLSConfig, presented: zt.TLSConfig
+) -> list[tuple[type | None, set[str]]]:
     """Return the outcomes of a handshake with ``verifier`` as dialer, then as listener."""
-    return [await handshake(presented, verifier), await handshake(replace(verifier, client_auth="required"), presented)]
+    return [
+        await handshake(presented, verifier),
+        await handshake(replace(verifier, client_auth="required"), presented),
+    ]
 
 
-async def test_a_revoked_certificate_is_refused_by_dialer_and_listener(authority: Authority, tmp_path: Path) -> None:
+async def test_a_revoked_certificate_is_refused_by_dialer_and_listener(
+    authority: Authority, tmp_path: Path
+) -> None:
     good, bad = authority.issue(LOOPBACK), authority.issue(LOOPBACK)
     crl = tmp_path / "ca.crl"
     crl.write_bytes(authority.revoke([bad]))
@@ -53,7 +60,9 @@ async def test_a_revoked_certificate_is_refused_by_dialer_and_listener(authority
     assert await verify_in_both_roles(verifier, config(good)) == [(None, set()), (None, set())]
 
 
-async def test_a_certificate_whose_issuer_has_no_crl_is_refused(authority: Authority, tmp_path: Path) -> None:
+async def test_a_certificate_whose_issuer_has_no_crl_is_refused(
+    authority: Authority, tmp_path: Path
+) -> None:
     crl = tmp_path / "other.crl"
     crl.write_bytes(create_authority("another").revoke([]))
     verifier = config(authority.issue(LOOPBACK), crl_paths=(crl,))
@@ -62,7 +71,9 @@ async def test_a_certificate_whose_issuer_has_no_crl_is_refused(authority: Autho
     assert await verify_in_both_roles(verifier, presented) == [refused, refused]
 
 
-def test_an_unusable_crl_is_rejected_with_its_path_and_cause(authority: Authority, tmp_path: Path) -> None:
+def test_an_unusable_crl_is_rejected_with_its_path_and_cause(
+    authority: Authority, tmp_path: Path
+) -> None:
     crl, leaf = tmp_path / "ca.crl", authority.issue(LOOPBACK)
     for content, words in [
         (authority.revoke([], days=-0.001), "expired at"),
@@ -103,7 +114,9 @@ def test_a_crl_from_a_ca_without_crl_sign_usage_is_rejected(tmp_path: Path) -> N
         config(authority.issue(LOOPBACK), crl_paths=(crl,)).load()
 
 
-async def test_extended_key_usage_must_match_the_client_or_server_role(authority: Authority) -> None:
+async def test_extended_key_usage_must_match_the_client_or_server_role(
+    authority: Authority,
+) -> None:
     verifier = config(authority.issue(LOOPBACK))
     for_dialing = config(authority.issue(LOOPBACK, usages=["client"]))
     for_listening = config(authority.issue(LOOPBACK, usages=["server"]))
@@ -126,7 +139,9 @@ async def test_allowed_identities_accepts_only_matching_certificates(authority: 
         assert await verify_in_both_roles(verifier, presented) == [outcome, outcome], patterns
 
 
-async def test_allowed_identities_refuses_a_client_without_a_certificate(authority: Authority) -> None:
+async def test_allowed_identities_refuses_a_client_without_a_certificate(
+    authority: Authority,
+) -> None:
     listener = config(authority.issue(LOOPBACK), allowed_identities=("localhost",))
     anonymous = zt.TLSConfig(trust=(authority.certificate_pem,))
     refused = (zt.ClientCertificateRequired, {"no_client_certificate"})
@@ -195,7 +210,9 @@ async def test_roles_are_advertised_and_checked_against_role_identities(
             pass
 
 
-async def test_spiffe_profile_requires_exactly_one_id_in_its_own_trust_domain(authority: Authority) -> None:
+async def test_spiffe_profile_requires_exactly_one_id_in_its_own_trust_domain(
+    authority: Authority,
+) -> None:
     def member(*names: str) -> zt.TLSConfig:
         return config(authority.issue([*names]), profile="spiffe")
 

@@ -68,7 +68,9 @@ class Member:
         return dict(self.node.statistics().plaintext_connections)
 
 
-async def rolling_restart(face: Face, node_tasks: Any, mesh: list[Member], modes: dict[str, str]) -> int:
+async def rolling_restart(
+    face: Face, node_tasks: Any, mesh: list[Member], modes: dict[str, str]
+) -> int:
     """Restart each member in ``modes`` while the others keep calling. Return their call count."""
     calls = 0
     for member in mesh:
@@ -116,7 +118,9 @@ def test_a_mesh_rolls_from_plaintext_to_tls_and_back_without_a_failed_call(
 
 
 @every_face
-def test_a_permissive_listener_accepts_tls_and_plaintext_and_counts_the_plaintext(face: Face, tls: ztransport.TLSConfig) -> None:
+def test_a_permissive_listener_accepts_tls_and_plaintext_and_counts_the_plaintext(
+    face: Face, tls: ztransport.TLSConfig
+) -> None:
     async def main() -> None:
         async with (
             open_node(face, tls=tls, accept="permissive", protocols=("zt/1", "zeebe")) as server,
@@ -130,9 +134,9 @@ def test_a_permissive_listener_accepts_tls_and_plaintext_and_counts_the_plaintex
                 assert (peer.tls is None) == (node is old)
             plaintext_connections = server.statistics().plaintext_connections
             assert plaintext_connections.pop("old") == 1
-            assert [(name.split(":")[0], count) for name, count in plaintext_connections.items()] == [
-                ("127.0.0.1", 1)
-            ]
+            assert [
+                (name.split(":")[0], count) for name, count in plaintext_connections.items()
+            ] == [("127.0.0.1", 1)]
             assert new.statistics().plaintext_connections == {}
 
     face.run(main)
@@ -153,7 +157,9 @@ def test_a_tls_dialer_never_falls_back_to_plaintext(face: Face, tls: ztransport.
 
 
 @every_face
-def test_a_plaintext_peer_has_no_identity_and_cannot_claim_an_authenticated_node_id(face: Face, tls: ztransport.TLSConfig) -> None:
+def test_a_plaintext_peer_has_no_identity_and_cannot_claim_an_authenticated_node_id(
+    face: Face, tls: ztransport.TLSConfig
+) -> None:
     async def main() -> None:
         restricted = replace(tls, allowed_identities=("localhost",))
         async with (
@@ -216,7 +222,9 @@ def test_open_node_accept_and_dial_arguments_override_the_tls_config(
     face.run(main)
 
 
-def test_zeebe_settings_can_set_the_accept_and_dial_modes(tmp_path: Path, authority: Authority) -> None:
+def test_zeebe_settings_can_set_the_accept_and_dial_modes(
+    tmp_path: Path, authority: Authority
+) -> None:
     authority.issue(NAMES).write(tmp_path, "node")
     (tmp_path / "application.yaml").write_text(
         "zeebe.broker.network.security:\n"
@@ -235,7 +243,9 @@ def test_zeebe_settings_can_set_the_accept_and_dial_modes(tmp_path: Path, author
     assert config.dial == "tls"
 
 
-def test_zeebe_settings_can_set_node_and_role_identities(tmp_path: Path, authority: Authority) -> None:
+def test_zeebe_settings_can_set_node_and_role_identities(
+    tmp_path: Path, authority: Authority
+) -> None:
     authority.issue(NAMES).write(tmp_path, "node")
     file = tmp_path / "application.yaml"
     file.write_text(

@@ -76,7 +76,9 @@ def test_replaced_certificate_files_apply_to_new_handshakes_only(
 
 
 @every_face
-def test_a_ca_can_be_rotated_by_adding_the_new_one_and_removing_the_old(face: Face, tmp_path: Path) -> None:
+def test_a_ca_can_be_rotated_by_adding_the_new_one_and_removing_the_old(
+    face: Face, tmp_path: Path
+) -> None:
     first, second = create_authority("first"), create_authority("second")
     both = first.certificate_pem + second.certificate_pem
     a = mounted(tmp_path / "a", issue(first, 10), first.certificate_pem)
@@ -134,7 +136,9 @@ def test_a_failed_tls_reload_keeps_the_previous_certificate(
 
 
 @every_face
-def test_reload_tls_calls_the_certificate_and_key_callbacks_again(face: Face, authority: Authority) -> None:
+def test_reload_tls_calls_the_certificate_and_key_callbacks_again(
+    face: Face, authority: Authority
+) -> None:
     held = {"leaf": issue(authority, 10)}
 
     async def main() -> None:
@@ -241,7 +245,9 @@ def test_connections_are_replaced_by_age_without_failing_a_call(
 
 
 @every_face
-def test_streams_and_message_order_survive_connection_replacement(face: Face, authority: Authority) -> None:
+def test_streams_and_message_order_survive_connection_replacement(
+    face: Face, authority: Authority
+) -> None:
     """A stream stays on its original connection; one-way messages move to the new one."""
 
     async def main() -> None:
@@ -281,7 +287,9 @@ def test_streams_and_message_order_survive_connection_replacement(face: Face, au
     face.run(main)
 
 
-def test_tls_file_watcher_reports_each_replacement_or_deletion_once(authority: Authority, tmp_path: Path) -> None:
+def test_tls_file_watcher_reports_each_replacement_or_deletion_once(
+    authority: Authority, tmp_path: Path
+) -> None:
     chain, key = issue(authority, 10).write(tmp_path, "node")
     tls = ztransport.TLSConfig(certificate_chain_path=chain, private_key_path=key)
     rotation = Rotation(tls)
@@ -294,8 +302,6 @@ def test_tls_file_watcher_reports_each_replacement_or_deletion_once(authority: A
     with pytest.raises(ztransport.ConfigurationError):
         rotation.look()
     assert rotation.look() is None
-
-
 
 
 ALL_CONNECTIONS = 2 * (len(MEMBERS) - 1)

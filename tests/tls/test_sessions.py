@@ -28,7 +28,9 @@ def tls_node(
 
 
 @every_face
-def test_a_default_tls_session_carries_requests_and_reports_its_parameters(face: Face, authority: Authority) -> None:
+def test_a_default_tls_session_carries_requests_and_reports_its_parameters(
+    face: Face, authority: Authority
+) -> None:
     async def main() -> None:
         server_tls = config(authority.issue(LOOPBACK))
         client_tls = ztransport.TLSConfig(trust=(authority.certificate_pem,))
@@ -48,7 +50,9 @@ def test_a_default_tls_session_carries_requests_and_reports_its_parameters(face:
 
 
 @every_face
-def test_tls_credentials_can_be_loaded_from_files(face: Face, authority: Authority, tmp_path: Path) -> None:
+def test_tls_credentials_can_be_loaded_from_files(
+    face: Face, authority: Authority, tmp_path: Path
+) -> None:
     chain, key = authority.issue(LOOPBACK).write(tmp_path, "node")
     (tmp_path / "ca.pem").write_bytes(authority.certificate_pem)
     tls = ztransport.TLSConfig(
@@ -65,7 +69,9 @@ def test_tls_credentials_can_be_loaded_from_files(face: Face, authority: Authori
 
 
 @every_face
-def test_loading_a_private_key_does_not_block_the_event_loop(face: Face, authority: Authority) -> None:
+def test_loading_a_private_key_does_not_block_the_event_loop(
+    face: Face, authority: Authority
+) -> None:
     leaf, opening, opened = authority.issue(LOOPBACK), threading.Event(), threading.Event()
 
     def key() -> bytes:
@@ -177,7 +183,9 @@ async def assert_openssl_listener_refused(face: Face, leaf: Leaf, tls: Any, expe
 
 
 @every_face
-def test_each_handshake_failure_raises_its_own_exception_type(face: Face, authority: Authority) -> None:
+def test_each_handshake_failure_raises_its_own_exception_type(
+    face: Face, authority: Authority
+) -> None:
     zt = face.zt
     day = datetime.timedelta(days=1)
     now = datetime.datetime.now(datetime.UTC)
@@ -202,7 +210,9 @@ def test_each_handshake_failure_raises_its_own_exception_type(face: Face, author
 
 
 @every_face
-def test_verify_hostname_false_accepts_a_certificate_for_another_name(face: Face, authority: Authority) -> None:
+def test_verify_hostname_false_accepts_a_certificate_for_another_name(
+    face: Face, authority: Authority
+) -> None:
     async def main() -> None:
         misnamed = config(authority.issue(["elsewhere.example"]))
         tls = ztransport.TLSConfig(trust=(authority.certificate_pem,), verify_hostname=False)
@@ -213,7 +223,9 @@ def test_verify_hostname_false_accepts_a_certificate_for_another_name(face: Face
 
 
 @every_face
-def test_server_name_overrides_the_name_that_the_certificate_must_match(face: Face, authority: Authority) -> None:
+def test_server_name_overrides_the_name_that_the_certificate_must_match(
+    face: Face, authority: Authority
+) -> None:
     """Needed when a server is reached through a tunnel or a forwarded port."""
     trusting = ztransport.TLSConfig(trust=(authority.certificate_pem,))
 

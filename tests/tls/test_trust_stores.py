@@ -27,7 +27,9 @@ async def test_a_client_without_a_key_trusts_a_pkcs12_store(authority, encryptio
         assert (await client.connect(server.address)).identity is not None
 
 
-@pytest.mark.parametrize(("password", "expected_text"), [(None, "is encrypted"), ("other", "it is wrong")])
+@pytest.mark.parametrize(
+    ("password", "expected_text"), [(None, "is encrypted"), ("other", "it is wrong")]
+)
 def test_an_encrypted_trust_store_needs_the_right_password(authority, password, expected_text):
     with pytest.raises(zt.ConfigurationError, match=expected_text):
         zt.TLSConfig(trust=(store(authority, LOCKED),), private_key_password=password).load()

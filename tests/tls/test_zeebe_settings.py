@@ -57,7 +57,9 @@ def test_tls_is_off_unless_it_is_enabled(folder: Path, text: str) -> None:
         ("gateway", "zeebe.gateway.cluster.security"),
     ],
 )
-def test_broker_and_gateway_each_read_only_their_own_yaml_section(folder: Path, role: Role, path: str) -> None:
+def test_broker_and_gateway_each_read_only_their_own_yaml_section(
+    folder: Path, role: Role, path: str
+) -> None:
     config = read(folder, section(ENABLED, path), role)
     assert config is not None
     assert config.certificate_chain_path == folder / "chain.pem"
@@ -104,7 +106,9 @@ zeebe.broker.network.security.privateKeyPath: key.pem
     ],
     ids=["dotted", "kebab", "documents"],
 )
-def test_spring_dotted_keys_kebab_case_and_multiple_documents_are_understood(folder: Path, yaml: str) -> None:
+def test_spring_dotted_keys_kebab_case_and_multiple_documents_are_understood(
+    folder: Path, yaml: str
+) -> None:
     config = read(folder, yaml)
     assert config is not None
     config.load()
@@ -157,7 +161,9 @@ def test_a_pkcs12_key_store_supplies_both_key_and_chain(folder: Path, authority:
         (ENABLED + "profile: lax", "profile"),
     ],
 )
-def test_invalid_zeebe_tls_settings_are_named_in_the_error(folder: Path, text: str, words: str) -> None:
+def test_invalid_zeebe_tls_settings_are_named_in_the_error(
+    folder: Path, text: str, words: str
+) -> None:
     with pytest.raises(zt.ConfigurationError, match=words):
         read(folder, section(text))
 
@@ -251,7 +257,9 @@ def test_spring_profiles_placeholders_and_aliases_can_enable_tls(folder, yaml, e
         ("a: ${a}${a}\n" + ON.replace("true", "${a}"), {}, "circular"),
     ],
 )
-def test_unsupported_or_ambiguous_spring_configuration_is_rejected_by_name(folder, yaml, environ, expected_text):
+def test_unsupported_or_ambiguous_spring_configuration_is_rejected_by_name(
+    folder, yaml, environ, expected_text
+):
     (folder / "application-prod.yaml").write_text(ON)
     (folder / "more.properties").write_text(f"{KEY} = true")
     with pytest.raises(zt.ConfigurationError, match=expected_text):

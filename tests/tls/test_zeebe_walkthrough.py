@@ -61,7 +61,9 @@ async def test_zeebe_walkthrough_certificates_form_a_cluster_without_warnings(
     assert not warnings_of(caplog)
 
 
-async def test_zeebe_walkthrough_certificates_pass_the_standard_profile_but_not_strict(tmp_path: Path) -> None:
+async def test_zeebe_walkthrough_certificates_pass_the_standard_profile_but_not_strict(
+    tmp_path: Path,
+) -> None:
     walk(tmp_path, CERTIFICATES)
     await assert_full_mesh([config_of(tmp_path, node) for node in NODES])
     refused = config_of(tmp_path, "A", profile="strict", trust=(tmp_path / "ca.pem",))
@@ -113,7 +115,9 @@ async def test_other_profiles_refuse_x509_v1_certificates_and_name_the_missing_e
         return
     verifier = zt.TLSConfig(trust=trust, profile=profile)  # type: ignore[arg-type]
     async with (
-        zt.open_node("127.0.0.1:0", cluster=CLUSTER, node_id="a", tls=version_1_configs[0]) as server,
+        zt.open_node(
+            "127.0.0.1:0", cluster=CLUSTER, node_id="a", tls=version_1_configs[0]
+        ) as server,
         zt.open_node(None, cluster=CLUSTER, node_id="b", tls=verifier) as client,
     ):
         with pytest.raises(zt.CertificateVersion, match="subjectAltName"):

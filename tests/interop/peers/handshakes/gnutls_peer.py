@@ -41,7 +41,9 @@ class Session:
         if role == "server":
             self.gnutls.gnutls_certificate_server_set_request(self.session, REQUIRE)
         self.call("alpn_set_protocols", self.session, byref(Datum(ALPN, len(ALPN))), 1, 0)
-        self.gnutls.gnutls_transport_set_int2(self.session, connection.fileno(), connection.fileno())
+        self.gnutls.gnutls_transport_set_int2(
+            self.session, connection.fileno(), connection.fileno()
+        )
         self.call("handshake", self.session)
         status = c_uint()
         self.call("certificate_verify_peers2", self.session, byref(status))

@@ -1,0 +1,149 @@
+"""One-way messages over Zeebe's protocol survive their sender's disconnect.
+
+The protocol has no flow-control credit, so backpressure leaves messages in the socket.
+"""
+
+from __future__ import annotations
+
+import socket
+import struct
+from typing import Any
+
+import pytest
+
+import ztransport as zt
+from tests.abuse import zeebe_wire
+from tests.support.backends import CLUSTER, Face, every_face, open_node
+
+WINDOW = 256
+SENT = [b"%d" % number for number in range(1_500)]
+RESET_ON_CLOSE = struct.pack("ii", 1, 0)
+
+
+def _server(face: Face, **limits: int) -> Any:
+    narrow = zt.Limits(request_window_count=WINDOW, subject_window_count=WINDOW, **limits)
+    return open_node(face, protocols=("zt/1", "zeebe"), limits=narrow, drain_timeout=0)
+
+
+def _send(address: str) -> socket.socket:
+    host, port = address.rsplit(":", 1)
+    client = socket.create_connection((host, int(port)))
+    client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET_ON_CLOSE)
+    messages = b"".join(zeebe_wire.request(1, "events", payload) for payload in SENT)
+    client.sendall(zeebe_wire.handshake(CLUSTER) + zeebe_wire.ADDRESS + messages)
+    return client
+
+
+@every_face
+@pytest.mark.parametrize("taken_before", [0, 1])
+def test_a_subscription_gets_every_message_received_before_a_connection_reset(
+    face: Face, taken_before: int
+) -> None:
+    async def main() -> None:
+        async with _server(face) as server, server.subscribe("events") as events:
+            with _send(server.address):
+                got = [await anext(events) for _ in range(taken_before)]
+            got += [await anext(events) for _ in SENT[taken_before:]]
+            assert [message.payload for message in got] == SENT
+
+    face.run(main)
+
+
+@every_face
+def test_a_handler_gets_every_message_although_its_replies_cannot_be_written(face: Face) -> None:
+    got: list[bytes] = []
+
+    async def main() -> None:
+        async with _server(face) as server:
+            server.handle("events", lambda message: got.append(message.payload))
+            _send(server.address).close()
+            while not got or server.peers:
+                await face.checkpoint()
+            assert got == SENT
+
+    face.run(main)
+
+
+@every_face
+def test_stuck_handlers_are_cancelled_when_their_backpressured_zeebe_sender_is_gone(
+    face: Face,
+) -> None:
+    async def main() -> None:
+        cancelled = face.Event()
+
+        async def stuck(_: zt.Message) -> None:
+            try:
+                await face.sleep_forever()
+            finally:
+                cancelled.set()
+
+        async with _server(face, ping_interval_ms=50, liveness_timeout_ms=200) as server:
+            server.handle("events", stuck)
+            with _send(server.address):
+                while not server.peers:
+                    await face.checkpoint()
+            await cancelled.wait()
+
+    face.run(main)
+
+
+@every_face
+def test_a_drain_timeout_logs_zeebe_messages_that_may_be_lost(
+    face: Face, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def main() -> None:
+        async with (
+            _server(face) as server,
+            server.subscribe("events"),
+            open_node(face, None, drain_timeout=0.01) as client,
+        ):
+            peer = await client.connect(server.address, protocol="zeebe")
+            await peer.send_many("events", SENT)
+
+    face.run(main)
+    assert f"{len(SENT)} one-way messages may be lost" in caplog.text
+
+
+@every_face
+def test_async_handlers_finish_after_their_zeebe_sender_shuts_down_gracefully(face: Face) -> None:
+    got: list[bytes] = []
+
+    async def main() -> None:
+        has_left = face.Event()
+
+        async def store(message: zt.Message) -> None:
+            await has_left.wait()
+            for _ in range(10 + 10 * int(message.payload)):
+                await face.checkpoint()
+            got.append(message.payload)
+
+        async with _server(face) as server:
+            server.handle("events", store)
+            async with open_node(face, None) as client:
+                peer = await client.connect(server.address, protocol="zeebe")
+                await peer.send_many("events", SENT[:20])
+            has_left.set()
+            while server.peers:
+                await face.checkpoint()
+        assert sorted(got) == sorted(SENT[:20])
+
+    face.run(main)
+
+
+@every_face
+def test_a_stuck_handler_keeps_a_closed_zeebe_connection_only_until_retire_timeout(
+    face: Face,
+) -> None:
+    async def stuck(_: zt.Message) -> None:
+        await face.sleep_forever()
+
+    async def main() -> None:
+        async with _server(face, retire_timeout_ms=100) as server:
+            server.handle("events", stuck)
+            async with open_node(face, None) as client:
+                peer = await client.connect(server.address, protocol="zeebe")
+                await peer.send("events", b"")
+            while server.peers:
+                await server.peers_changed()
+
+    face.run(main)
