@@ -44,7 +44,7 @@ def forged_replies(case: Case) -> None:
             _forge(case.plain, replies)
         victim.send(wire.frame(wire.REPLY, genuine, flags=wire.LAST, id=request.id))
         reply = victim.expect(wire.REPLY).body
-        victim.say_goodbye()
+        victim.close_gracefully()
         victim.end()
     case.checks.note(f"{FORGERS * (FORGED_EACH + 1):,} forged")
     case.checks.exactly("wrong completions", int(reply != genuine), 0)
@@ -107,7 +107,7 @@ def cancel_flood(case: Case) -> None:
             at_once = done // CANCELS_AT_ONCE % RUNNING_EVERY != 0
             _open_and_cancel(raw, done, at_once=at_once)
             done += CANCELS_AT_ONCE
-        raw.say_goodbye()
+        raw.close_gracefully()
         raw.end()
     status = case.server.status()
     spent = cpu_s(case.server) - cpu_began

@@ -63,7 +63,7 @@ def _honest_ms(target: Target, from_address: str) -> float:
         raw.send(wire.request(1, wire.request_id(1, 0), b"honest"))
         assert raw.expect(wire.REPLY).body == b"honest"
         elapsed = (time.perf_counter() - begin) * 1e3
-        raw.say_goodbye()
+        raw.close_gracefully()
         raw.end()
     return elapsed
 
@@ -202,7 +202,7 @@ def half_close(case: Case) -> None:
     ):
         with after_hello(target, "nap") as raw:
             raw.send(request)
-            raw.say_goodbye()
+            raw.close_gracefully()
             replies = sum(raw.expect(wire.REPLY).body == b"late" for _ in range(REPLIES))
             end = raw.end()
         case.checks.exactly(f"{name} replies", replies, REPLIES)

@@ -116,7 +116,7 @@ def _accepts_limits(target: Target) -> bool:
             flags = wire.CONTINUED | last
             raw.send(wire.frame(wire.REQUEST, payload[at : at + step], flags=flags, id=id_))
         has_replied = raw.expect(wire.REPLY).id == id_
-        raw.say_goodbye()
+        raw.close_gracefully()
         raw.end()
     return has_replied
 
@@ -228,7 +228,7 @@ def unknown_frame_types(case: Case) -> None:
             try:
                 raw.expect(wire.PONG)
                 ended = False
-                raw.say_goodbye()
+                raw.close_gracefully()
             except Ended:
                 ended = True
         tried += 1

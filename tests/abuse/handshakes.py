@@ -251,7 +251,7 @@ def _same_outcome(
             last = raw.finish_handshake()
             raw.sock.sendall(last + raw.seal(opening.data))
             has_replied = opening.gets_reply(raw)
-            raw.say_goodbye()
+            raw.close_gracefully()
             raw.end()
         except Ended:
             return False

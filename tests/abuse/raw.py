@@ -210,7 +210,7 @@ class Raw:
         except Ended as ended:
             return reason or str(ended)
 
-    def say_goodbye(self) -> None:
+    def close_gracefully(self) -> None:
         """Close the write half gracefully: TLS close_notify, then FIN."""
         if self._tls is not None:
             with contextlib.suppress(ssl.SSLWantReadError):

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 import ztransport as zt
 from tests.support import roles
-from tests.support.servers import PLAINTEXT, talking
+from tests.support.servers import PLAINTEXT, running_server
 from ztransport.broker import OFFSET
 from ztransport.topics import Partition, Topics
 
@@ -196,7 +196,10 @@ async def test_two_subscribers_miss_nothing_through_twenty_gateway_kills():
     async with roles.broker() as broker:
         options = *PLAINTEXT, "--broker", broker.node.address
         for kill in range(21):
-            async with trio.open_nursery() as tasks, talking("gateway", *options) as (_, ready):
+            async with (
+                trio.open_nursery() as tasks,
+                running_server("gateway", *options) as (_, ready),
+            ):
                 # The first subscriber to reconnect reads the whole queue before the second does.
                 for name in sorted(received, reverse=bool(kill % 2)):
                     await tasks.start(consume, ready["address"], name)

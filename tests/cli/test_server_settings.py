@@ -10,7 +10,7 @@ import pytest
 import trio
 
 import ztransport as zt
-from tests.support.servers import PLAINTEXT, refused, talking
+from tests.support.servers import PLAINTEXT, refused, running_server
 from ztransport.cli._abbreviations import written_out
 from ztransport.cli._node import TLS, node_arguments, node_table
 from ztransport.cli._server import BROKERS
@@ -178,7 +178,7 @@ async def test_a_server_raises_its_limit_of_open_files():
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard - 1, hard))
     try:
-        async with talking("broker", *PLAINTEXT) as (process, _):
+        async with running_server("broker", *PLAINTEXT) as (process, _):
             assert resource.prlimit(process.pid, resource.RLIMIT_NOFILE) == (hard, hard)
     finally:
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
@@ -194,7 +194,10 @@ async def request(*arguments):
 async def test_a_broker_with_zeebes_settings_answers_and_has_metrics(monkeypatch):
     monkeypatch.setenv("ZEEBE_BROKER_NETWORK_SECURITY_CLIENTAUTH", "REQUIRED")
     own = ("--certificate-chain=a.chain.pem", "--private-key=a.key.pem", "--trust=chain")
-    async with talking("broker", "--config=zeebe.yaml", "--metrics=127.0.0.1:0") as (_, said):
+    async with running_server("broker", "--config=zeebe.yaml", "--metrics=127.0.0.1:0") as (
+        _,
+        said,
+    ):
         done = await request(said["address"], "echo", "-", *own)
         assert (done.returncode, done.stdout, done.stderr) == (0, b"\xff\n", b"")
         done = await request(said["address"], "echo", "--trust=ca.pem")

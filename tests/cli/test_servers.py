@@ -16,7 +16,7 @@ import trio
 
 import ztransport as zt
 from tests.support import roles
-from tests.support.servers import PLAINTEXT, Refused, talking
+from tests.support.servers import PLAINTEXT, Refused, running_server
 from tests.support.servers import refused as refused
 from ztransport import certs
 
@@ -28,7 +28,7 @@ async def program(
     role: str, *arguments: str, stderr: int | None = None
 ) -> AsyncIterator[tuple[trio.Process, str]]:
     """A role as a process of its own, and where it listens; killed at the end of the block."""
-    async with talking(role, *arguments, stderr=stderr) as (process, said):
+    async with running_server(role, *arguments, stderr=stderr) as (process, said):
         yield process, str(said["address"])
 
 
@@ -103,17 +103,17 @@ async def test_a_gateway_says_what_tls_agreed_on_with_its_brokers(
     pinned = ("--cipher-suite", SUITE, "--group", "X25519")
     async with program("broker", *options) as (_, broker):
         behind = (*options, "--broker", broker)
-        async with talking("gateway", *behind, *pinned) as (_, said):
+        async with running_server("gateway", *behind, *pinned) as (_, said):
             agreed = {"version": "TLSv1.3", "cipher_suite": SUITE, "group": "X25519"}
             assert said["brokers"] == [{"address": broker, "negotiated": agreed}]
-        async with talking("gateway", *behind, "--group", "secp256r1") as (_, said):
+        async with running_server("gateway", *behind, "--group", "secp256r1") as (_, said):
             assert said["brokers"][0]["negotiated"]["group"] == "SECP256R1"
 
 
 async def test_a_gateway_says_which_broker_is_away_and_why() -> None:
     async with program("broker", *PLAINTEXT) as (_, broker):
         brokers = ("--broker", "127.0.0.1:1", "--broker", broker)
-        async with talking("gateway", *PLAINTEXT, *brokers, stderr=subprocess.PIPE) as (
+        async with running_server("gateway", *PLAINTEXT, *brokers, stderr=subprocess.PIPE) as (
             process,
             said,
         ):

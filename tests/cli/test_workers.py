@@ -12,7 +12,7 @@ import trio
 
 import ztransport as zt
 from tests.support import roles
-from tests.support.servers import PLAINTEXT, talking
+from tests.support.servers import PLAINTEXT, running_server
 from tests.support.servers import refused as refused
 
 SECONDS = 60
@@ -91,7 +91,7 @@ async def test_a_dead_worker_is_replaced_and_sigterm_drains_all():
 
     async with (
         roles.broker() as broker,
-        talking(
+        running_server(
             "gateway", *WORKERS, "--broker", broker.node.address, "--drain-timeout", str(SECONDS)
         ) as (process, said),
         node(None) as client,
@@ -125,7 +125,7 @@ def listens(address):
 async def test_workers_end_with_a_supervisor_that_is_killed():
     async with (
         roles.broker() as broker,
-        talking("gateway", *WORKERS, "--broker", broker.node.address) as (process, _),
+        running_server("gateway", *WORKERS, "--broker", broker.node.address) as (process, _),
     ):
         process.kill()
         with trio.fail_after(SECONDS):
@@ -141,7 +141,7 @@ async def test_each_worker_of_an_edge_has_its_own_audit_folder_and_metrics(tmp_p
     files = [f"--{name}={tmp_path / file}" for name, file in FILES.items()]
     async with (
         roles.broker() as broker,
-        talking(
+        running_server(
             "cli",
             "edge",
             *WORKERS,

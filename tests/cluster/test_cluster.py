@@ -16,7 +16,7 @@ from weakref import WeakKeyDictionary
 import pytest
 
 import ztransport
-from tests.support.backends import Face, every_face, open_node
+from tests.support.backends import Backend, every_backend, open_node
 from ztransport import _errors
 from ztransport.certs import Authority
 from ztransport.cluster import _base as membership
@@ -42,12 +42,12 @@ trio.run(main)
 
 
 @asynccontextmanager
-async def member(face: Face, name: str, *seeds: Any, **settings: Any) -> AsyncIterator[Any]:
+async def member(backend: Backend, name: str, *seeds: Any, **settings: Any) -> AsyncIterator[Any]:
     """Open a node and join it to the test cluster. ``seeds`` are other open members."""
     tls = settings.pop("tls", None)
     chosen = {"key": KEY, "seeds": [seed.node.address for seed in seeds], **settings}
-    opened = open_node(face, node_id=name, tls=tls)
-    async with opened as node, face.zt.open_cluster(node, **chosen) as cluster:
+    opened = open_node(backend, node_id=name, tls=tls)
+    async with opened as node, backend.zt.open_cluster(node, **chosen) as cluster:
         EVENT_LOGS[cluster] = EventLog(cluster.events())
         yield cluster
 
@@ -81,19 +81,21 @@ async def wait_for_properties(cluster: Any, name: str, properties: dict[str, byt
         log.unconsumed.append(await anext(log.events))
 
 
-async def until(face: Face, condition: Callable[[], bool]) -> None:
+async def until(backend: Backend, condition: Callable[[], bool]) -> None:
     """Yield to other tasks until a condition holds for which there is no event."""
     while not condition():
-        await face.checkpoint()
+        await backend.checkpoint()
 
 
 def names(cluster: Any) -> list[str]:
     return [member.name for member in cluster.members]
 
 
-@every_face
+@every_backend
 @transports
-def test_three_members_join_and_converge(face: Face, transport: str, authority: Authority) -> None:
+def test_three_members_join_and_converge(
+    backend: Backend, transport: str, authority: Authority
+) -> None:
     leaf = authority.issue(["127.0.0.1"])
     tls = ztransport.TLSConfig(
         certificate_chain=leaf.chain_pem, private_key=leaf.key_pem, client_auth="required"
@@ -101,8 +103,12 @@ def test_three_members_join_and_converge(face: Face, transport: str, authority: 
     chosen = {"transport": transport, "tls": tls}
 
     async def main() -> None:
-        a = member(face, "a", properties={"role": "broker"}, **chosen)
-        async with a as a, member(face, "b", a, **chosen) as b, member(face, "c", b, **chosen) as c:
+        a = member(backend, "a", properties={"role": "broker"}, **chosen)
+        async with (
+            a as a,
+            member(backend, "b", a, **chosen) as b,
+            member(backend, "c", b, **chosen) as c,
+        ):
             await next_event(a, "joined", "c")
             for cluster in (a, b, c):
                 await cluster.converged()
@@ -115,30 +121,30 @@ def test_three_members_join_and_converge(face: Face, transport: str, authority: 
             # UDP members may use TCP too, as a fallback for slow probes, so only TCP is checked.
             assert transport == "udp" or c.statistics().streams > 0
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
+@every_backend
 def test_a_member_that_reaches_no_seed_logs_what_to_check(
-    face: Face, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+    backend: Backend, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(membership, "ALONE_SECONDS", 0)
 
     async def main() -> None:
-        async with member(face, "first"), member(face, "b", seeds=["127.0.0.1:1"]):
-            await until(face, lambda: bool(caplog.messages))
+        async with member(backend, "first"), member(backend, "b", seeds=["127.0.0.1:1"]):
+            await until(backend, lambda: bool(caplog.messages))
 
-    face.run(main)
+    backend.run(main)
     (line,) = caplog.messages
     assert line.startswith("b has found no other member")
     assert "127.0.0.1:1" in line
 
 
-@every_face
+@every_backend
 @transports
 @pytest.mark.parametrize("profile", ["standard", "spiffe"])
 def test_members_can_be_dialled_although_their_certificates_have_no_ip_address(
-    face: Face, transport: str, profile: str, authority: Authority
+    backend: Backend, transport: str, profile: str, authority: Authority
 ) -> None:
     """As in Kubernetes, the certificates contain only host names or SPIFFE ids."""
     leaf = authority.issue(["localhost" if profile == "standard" else "spiffe://cluster/member"])
@@ -151,10 +157,10 @@ def test_members_can_be_dialled_although_their_certificates_have_no_ip_address(
     chosen: dict[str, Any] = {"transport": transport, "tls": tls}
 
     async def main() -> None:
-        async with member(face, "a", properties={"role": "broker"}, **chosen) as a:
+        async with member(backend, "a", properties={"role": "broker"}, **chosen) as a:
             port = a.node.address.rpartition(":")[2]
             chosen["seeds"] = [f"localhost:{port}"]
-            async with member(face, "b", **chosen) as b, member(face, "c", **chosen) as c:
+            async with member(backend, "b", **chosen) as b, member(backend, "c", **chosen) as c:
                 for name in ("a", "c"):
                     seen = await next_event(b, "joined", name)
                     peer = await b.node.connect(seen.address)
@@ -163,14 +169,14 @@ def test_members_can_be_dialled_although_their_certificates_have_no_ip_address(
                 await wait_for_properties(c, "a", {"role": b"gateway"})
                 await b.node.connect(a.node.address)
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
+@every_backend
 @transports
-def test_only_the_udp_transport_binds_a_udp_socket(face: Face, transport: str) -> None:
+def test_only_the_udp_transport_binds_a_udp_socket(backend: Backend, transport: str) -> None:
     async def main() -> None:
-        async with member(face, "a", transport=transport) as a:
+        async with member(backend, "a", transport=transport) as a:
             port = int(a.node.address.rpartition(":")[2])
             with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as other:
                 if transport == "tcp":
@@ -179,16 +185,16 @@ def test_only_the_udp_transport_binds_a_udp_socket(face: Face, transport: str) -
                     with pytest.raises(OSError, match="in use"):
                         other.bind(("127.0.0.1", port))
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_udp_and_tcp_members_form_one_cluster(face: Face) -> None:
+@every_backend
+def test_udp_and_tcp_members_form_one_cluster(backend: Backend) -> None:
     async def main() -> None:
         # Member c uses UDP, but its only seed accepts only TCP.
-        a, udp = member(face, "a", transport="udp"), {"transport": "udp"}
-        async with a as a, member(face, "b", a, transport="tcp") as b:
-            async with member(face, "c", b, **udp) as c:
+        a, udp = member(backend, "a", transport="udp"), {"transport": "udp"}
+        async with a as a, member(backend, "b", a, transport="tcp") as b:
+            async with member(backend, "c", b, **udp) as c:
                 for cluster, others in ((a, "bc"), (b, "ac"), (c, "ab")):
                     for name in others:
                         await next_event(cluster, "joined", name)
@@ -199,15 +205,15 @@ def test_udp_and_tcp_members_form_one_cluster(face: Face) -> None:
                 await wait_for_properties(b, "c", {"kind": b"datagrams"})
             await next_event(b, "left", "c")
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
+@every_backend
 @transports
-def test_a_leave_is_announced_and_closes_the_membership(face: Face, transport: str) -> None:
+def test_a_leave_is_announced_and_closes_the_membership(backend: Backend, transport: str) -> None:
     async def main() -> None:
-        a = member(face, "a", transport=transport)
-        async with a as a, member(face, "b", a, transport=transport) as b:
+        a = member(backend, "a", transport=transport)
+        async with a as a, member(backend, "b", a, transport=transport) as b:
             await next_event(a, "joined", "b")
             await next_event(b, "joined", "a")
             own = b.events()
@@ -222,55 +228,55 @@ def test_a_leave_is_announced_and_closes_the_membership(face: Face, transport: s
             async for event in own:
                 assert event.kind in ("suspected", "updated")
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
+@every_backend
 @transports
-def test_a_leave_right_after_joining_is_still_announced(face: Face, transport: str) -> None:
+def test_a_leave_right_after_joining_is_still_announced(backend: Backend, transport: str) -> None:
     async def main() -> None:
-        async with member(face, "a", transport=transport) as a:
-            async with member(face, "b", a, transport=transport):
+        async with member(backend, "a", transport=transport) as a:
+            async with member(backend, "b", a, transport=transport):
                 # Member b may know no other member yet: the reply to its join is in flight.
                 await next_event(a, "joined", "b")
             await next_event(a, "left", "b")
             assert names(a) == ["a"]
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_cancelled_membership_still_announces_its_leave(face: Face) -> None:
+@every_backend
+def test_a_cancelled_membership_still_announces_its_leave(backend: Backend) -> None:
     async def main() -> None:
-        left = face.Event()
+        left = backend.Event()
 
         async def short_lived(a: Any, joined: Any) -> None:
-            async with member(face, "b", a) as b:
+            async with member(backend, "b", a) as b:
                 await next_event(b, "joined", "a")
                 joined.set()
-                await face.sleep_forever()
+                await backend.sleep_forever()
 
         async def watch(a: Any) -> None:
             await next_event(a, "left", "b")
             left.set()
 
-        async with member(face, "a") as a, face.tasks() as tasks:
-            joined = face.Event()
+        async with member(backend, "a") as a, backend.tasks() as tasks:
+            joined = backend.Event()
             cancel = tasks.start(lambda: short_lived(a, joined))
             await joined.wait()
             await next_event(a, "joined", "b")
             tasks.start(lambda: watch(a))
-            await face.checkpoint()
+            await backend.checkpoint()
             cancel()
             await left.wait()
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_killed_member_is_reported_as_failed(face: Face) -> None:
+@every_backend
+def test_a_killed_member_is_reported_as_failed(backend: Backend) -> None:
     async def main() -> None:
-        async with member(face, "a", settings=FAST_FAILURE) as a:
+        async with member(backend, "a", settings=FAST_FAILURE) as a:
             command = [sys.executable, "-c", VICTIM, a.node.address]
             with subprocess.Popen(command) as victim:  # noqa: ASYNC220
                 try:
@@ -282,13 +288,13 @@ def test_a_killed_member_is_reported_as_failed(face: Face) -> None:
             assert names(a) == ["a"]
             assert a.statistics().deaths >= 1
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_property_updates_reach_other_members_and_are_size_limited(face: Face) -> None:
+@every_backend
+def test_property_updates_reach_other_members_and_are_size_limited(backend: Backend) -> None:
     async def main() -> None:
-        async with member(face, "a") as a, member(face, "b", a) as b:
+        async with member(backend, "a") as a, member(backend, "b", a) as b:
             await next_event(b, "joined", "a")
             a.update_properties({"text": "ä", "bytes": b"\0\xff"})
             await a.update_properties({"text": "ö", "bytes": b"\0\xff"})
@@ -299,10 +305,10 @@ def test_property_updates_reach_other_members_and_are_size_limited(face: Face) -
             with pytest.raises(_errors.ConfigurationError, match="768"):
                 a.update_properties({"k": bytes(766)})
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
+@every_backend
 @pytest.mark.parametrize(
     ("chosen", "words"),
     [
@@ -326,7 +332,7 @@ def test_property_updates_reach_other_members_and_are_size_limited(face: Face) -
         ({"seeds": [("127.0.0.1", 1)]}, "a list such as"),
         ({"seeds": ["127.0.0.1"]}, "host:port"),
         ({"seeds": ["127.0.0.1:0"]}, "host:port"),
-        ({"seeds": ["unix:/tmp/x"]}, "host:port"),
+        ({"seeds": ["unix:/run/x"]}, "host:port"),
         ({"seeds": ["127.0.0.1:1"] * 65}, "0 to 64"),
         # Only Zeebe's membership protocol allows this value.
         ({"settings": ztransport.ClusterSettings(probe_timeout_ms=1_001)}, "choose 1 to 1000"),
@@ -334,40 +340,40 @@ def test_property_updates_reach_other_members_and_are_size_limited(face: Face) -
     ],
 )
 def test_invalid_open_cluster_arguments_are_rejected(
-    face: Face, chosen: dict[str, Any], words: str
+    backend: Backend, chosen: dict[str, Any], words: str
 ) -> None:
     async def main() -> None:
         with pytest.raises(_errors.ConfigurationError, match=words):
-            async with member(face, "a", **chosen):
+            async with member(backend, "a", **chosen):
                 raise AssertionError("it was opened")
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_membership_needs_a_specific_listen_address_and_its_own_node(face: Face) -> None:
+@every_backend
+def test_a_membership_needs_a_specific_listen_address_and_its_own_node(backend: Backend) -> None:
     async def main() -> None:
         refused = pytest.raises(_errors.ConfigurationError)
         for address in (None, "0.0.0.0:0"):
-            async with open_node(face, address) as node:
+            async with open_node(backend, address) as node:
                 with refused:
-                    async with face.zt.open_cluster(node, key=KEY):
+                    async with backend.zt.open_cluster(node, key=KEY):
                         raise AssertionError("it was opened")
-        async with member(face, "a") as a:
+        async with member(backend, "a") as a:
             with refused:
-                async with face.zt.open_cluster(a.node, key=KEY):
+                async with backend.zt.open_cluster(a.node, key=KEY):
                     raise AssertionError("it was opened twice")
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
+@every_backend
 @pytest.mark.parametrize("protocol", ["zt/1", "zeebe"])
-def test_a_membership_ends_with_its_node(face: Face, protocol: str) -> None:
+def test_a_membership_ends_with_its_node(backend: Backend, protocol: str) -> None:
     async def main() -> None:
-        opened = open_node(face, node_id="a", protocols=("zt/1", "zeebe"))
+        opened = open_node(backend, node_id="a", protocols=("zt/1", "zeebe"))
         chosen = {"sealing": "none", "protocol": protocol}
-        async with opened as node, face.zt.open_cluster(node, **chosen) as cluster:
+        async with opened as node, backend.zt.open_cluster(node, **chosen) as cluster:
             events = cluster.events()
             await node._shut(0.0)
             ended = pytest.raises(_errors.Closed, match="exit open_cluster first")
@@ -378,29 +384,29 @@ def test_a_membership_ends_with_its_node(face: Face, protocol: str) -> None:
                 cluster.update_properties({})
             await cluster.leave()
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_udp_port_in_use_is_reported_with_the_remedy(face: Face) -> None:
+@every_backend
+def test_a_udp_port_in_use_is_reported_with_the_remedy(backend: Backend) -> None:
     async def main() -> None:
-        async with open_node(face) as node:
+        async with open_node(backend) as node:
             host, port = str(node.address).rsplit(":", 1)
             with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as taken:
                 taken.bind((host, int(port)))
                 refused = pytest.raises(_errors.ConfigurationError, match="another port, or set")
                 with refused as raised:
-                    async with face.zt.open_cluster(node, key=KEY):
+                    async with backend.zt.open_cluster(node, key=KEY):
                         raise AssertionError("it was opened")
             assert 'transport="tcp"' in raised.value.remedy
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_using_a_membership_after_leave_raises_closed(face: Face) -> None:
+@every_backend
+def test_using_a_membership_after_leave_raises_closed(backend: Backend) -> None:
     async def main() -> None:
-        async with member(face, "a") as a:
+        async with member(backend, "a") as a:
             await a.leave()
             await a.leave()
             left = pytest.raises(_errors.Closed, match="this member has left")
@@ -412,13 +418,13 @@ def test_using_a_membership_after_leave_raises_closed(face: Face) -> None:
         with left:
             a.update_properties({})
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_membership_statistics_raise_closed_after_the_block_ends(face: Face) -> None:
+@every_backend
+def test_membership_statistics_raise_closed_after_the_block_ends(backend: Backend) -> None:
     async def main() -> None:
-        async with member(face, "a") as a:
+        async with member(backend, "a") as a:
             rotation = a.rotate_key(NEXT_KEY)
             await a.leave()
             assert a.statistics().members == 0
@@ -428,55 +434,57 @@ def test_membership_statistics_raise_closed_after_the_block_ends(face: Face) -> 
         with over:
             _ = rotation.progress
         async with AsyncExitStack() as membership:
-            async with open_node(face) as node:
-                opened = face.zt.open_cluster(node, key=KEY)
+            async with open_node(backend) as node:
+                opened = backend.zt.open_cluster(node, key=KEY)
                 under = await membership.enter_async_context(opened)
             with over:
                 under.statistics()
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_sealing_none_forms_a_cluster_without_a_key_or_rotation(face: Face) -> None:
+@every_backend
+def test_sealing_none_forms_a_cluster_without_a_key_or_rotation(backend: Backend) -> None:
     chosen = {"key": None, "sealing": "none"}
 
     async def main() -> None:
-        async with member(face, "a", **chosen) as a, member(face, "b", a, **chosen):
+        async with member(backend, "a", **chosen) as a, member(backend, "b", a, **chosen):
             await next_event(a, "joined", "b")
             assert a.statistics().rotation is None
             with pytest.raises(_errors.ConfigurationError, match="not sealed"):
                 a.rotate_key(NEXT_KEY)
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
+@every_backend
 @pytest.mark.parametrize(
     ("chosen", "reason"),
     [({"key": NEXT_KEY}, "forged"), ({"key": None, "sealing": "none"}, "header")],
 )
 def test_a_member_without_the_cluster_key_never_joins(
-    face: Face, chosen: dict[str, Any], reason: str
+    backend: Backend, chosen: dict[str, Any], reason: str
 ) -> None:
     async def main() -> None:
-        async with member(face, "a") as a, member(face, "b", a, **chosen) as b:
-            await until(face, lambda: a.statistics().dropped.get(reason, 0) > 0)
+        async with member(backend, "a") as a, member(backend, "b", a, **chosen) as b:
+            await until(backend, lambda: a.statistics().dropped.get(reason, 0) > 0)
             assert (names(a), names(b)) == (["a"], ["b"])
             assert a.statistics().datagrams_sent == 0
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_key_rotation_lists_lagging_members_and_ends_when_all_have_the_key(face: Face) -> None:
+@every_backend
+def test_a_key_rotation_lists_lagging_members_and_ends_when_all_have_the_key(
+    backend: Backend,
+) -> None:
     async def main() -> None:
-        a = member(face, "a", settings=FAST_PROBES)
-        async with a as a, member(face, "b", a, settings=FAST_PROBES) as b:
+        a = member(backend, "a", settings=FAST_PROBES)
+        async with a as a, member(backend, "b", a, settings=FAST_PROBES) as b:
             await next_event(a, "joined", "b")
             await next_event(b, "joined", "a")
             rotation = a.rotate_key(NEXT_KEY)
-            await until(face, lambda: rotation.progress.epoch == 1)
+            await until(backend, lambda: rotation.progress.epoch == 1)
             assert rotation.laggards == ("b",)
             assert (rotation.progress.installed, rotation.progress.present) == (1, 2)
             with pytest.raises(_errors.ConfigurationError, match="still in progress"):
@@ -486,38 +494,38 @@ def test_a_key_rotation_lists_lagging_members_and_ends_when_all_have_the_key(fac
             for cluster in (a, b):
                 progress = cluster.statistics().rotation
                 assert (progress.epoch, progress.is_running) == (1, False)
-            async with member(face, "c", a, key=NEXT_KEY, key_epoch=1):
+            async with member(backend, "c", a, key=NEXT_KEY, key_epoch=1):
                 await next_event(b, "joined", "c")
             await next_event(b, "left", "c")
             assert names(b) == ["a", "b"]
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
+@every_backend
 def test_awaiting_a_key_rotation_waits_for_it_to_start_and_then_to_finish(
-    face: Face, monkeypatch: pytest.MonkeyPatch
+    backend: Backend, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The gossip thread may install the key only after the waiter's first check."""
 
     async def main() -> None:
-        async with member(face, "a") as a:
+        async with member(backend, "a") as a:
             rotation = a.rotate_key(NEXT_KEY)
             before = membership.RotationProgress(0, False, 2, 2, 2, ())
             running = replace(before, epoch=1, is_running=True)
             over = replace(running, is_running=False)
             snapshots = iter([before, running, over])
             monkeypatch.setattr(a, "_rotation", lambda: next(snapshots))
-            monkeypatch.setattr(a, "_next_change", face.checkpoint)
+            monkeypatch.setattr(a, "_next_change", backend.checkpoint)
             await rotation
             assert next(snapshots, None) is None
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
+@every_backend
 def test_g_62_a_member_joining_with_a_retiring_key_gets_an_error_naming_the_new_epoch(
-    face: Face,
+    backend: Backend,
 ) -> None:
     # With this interval dissemination takes minutes. The old key is kept that long, and a leave
     # would wait that long too.
@@ -525,28 +533,30 @@ def test_g_62_a_member_joining_with_a_retiring_key_gets_an_error_naming_the_new_
     patient: dict[str, Any] = {"settings": slow, "leave_timeout": 0.0}
 
     async def main() -> None:
-        a = member(face, "a", **patient)
-        async with a as a, member(face, "b", a, **patient) as b:
+        a = member(backend, "a", **patient)
+        async with a as a, member(backend, "b", a, **patient) as b:
             await next_event(a, "joined", "b")
             await next_event(b, "joined", "a")
             rotation = a.rotate_key(NEXT_KEY)
             b.rotate_key(NEXT_KEY)
-            await until(face, lambda: rotation.progress.epoch == 1 and rotation.progress.ready == 2)
+            await until(
+                backend, lambda: rotation.progress.epoch == 1 and rotation.progress.ready == 2
+            )
             with pytest.raises(_errors.ConfigurationError, match="and key_epoch=1"):
-                async with member(face, "c", a) as c:
+                async with member(backend, "c", a) as c:
                     await c.converged()
             assert rotation.progress.is_running
-            async with member(face, "c", a, key=NEXT_KEY, key_epoch=1):
+            async with member(backend, "c", a, key=NEXT_KEY, key_epoch=1):
                 await next_event(a, "joined", "c")
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_blocked_event_loop_lowers_local_health_but_kills_no_member(face: Face) -> None:
+@every_backend
+def test_a_blocked_event_loop_lowers_local_health_but_kills_no_member(backend: Backend) -> None:
     async def main() -> None:
-        a = member(face, "a", settings=FAST_PROBES)
-        async with a as a, member(face, "b", a, settings=FAST_PROBES) as b:
+        a = member(backend, "a", settings=FAST_PROBES)
+        async with a as a, member(backend, "b", a, settings=FAST_PROBES) as b:
             await next_event(a, "joined", "b")
             await next_event(b, "joined", "a")
             begun = a.statistics().probes
@@ -556,29 +566,29 @@ def test_a_blocked_event_loop_lowers_local_health_but_kills_no_member(face: Face
             assert a.statistics().loop_lag_ms > 0
             assert a.statistics().deaths == b.statistics().deaths == 0
             assert names(a) == names(b) == ["a", "b"]
-            await until(face, lambda: a.statistics().health == 0)
+            await until(backend, lambda: a.statistics().health == 0)
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_seed_host_names_are_resolved_and_unknown_ones_skipped(face: Face) -> None:
+@every_backend
+def test_seed_host_names_are_resolved_and_unknown_ones_skipped(backend: Backend) -> None:
     async def main() -> None:
-        async with member(face, "a") as a, open_node(face, node_id="b") as node:
+        async with member(backend, "a") as a, open_node(backend, node_id="b") as node:
             port = a.node.address.rpartition(":")[2]
             seeds = [f"localhost:{port}", "no-such-host.invalid:1"]
-            async with face.zt.open_cluster(node, key=KEY, seeds=seeds) as b:
+            async with backend.zt.open_cluster(node, key=KEY, seeds=seeds) as b:
                 EVENT_LOGS[b] = EventLog(b.events())
                 await next_event(b, "joined", "a")
                 assert names(b) == ["a", "b"]
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_membership_refuses_to_work_in_a_forked_child(face: Face) -> None:
+@every_backend
+def test_a_membership_refuses_to_work_in_a_forked_child(backend: Backend) -> None:
     async def main() -> None:
-        async with member(face, "a") as a, member(face, "b", a) as b:
+        async with member(backend, "a") as a, member(backend, "b", a) as b:
             child = os.fork()
             if child == 0:
                 code = 1
@@ -593,30 +603,30 @@ def test_a_membership_refuses_to_work_in_a_forked_child(face: Face) -> None:
             a.update_properties({"who": "parent"})
             await wait_for_properties(b, "a", {"who": b"parent"})
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_restarted_member_has_a_higher_generation(face: Face) -> None:
+@every_backend
+def test_a_restarted_member_has_a_higher_generation(backend: Backend) -> None:
     async def main() -> None:
-        async with member(face, "a") as a:
-            async with member(face, "b", a) as b:
+        async with member(backend, "a") as a:
+            async with member(backend, "b", a) as b:
                 first = await next_event(a, "joined", "b")
                 await next_event(b, "joined", "a")
             await next_event(a, "left", "b")
-            async with member(face, "b", a):
+            async with member(backend, "b", a):
                 second = await next_event(a, "joined", "b")
             assert second.generation > first.generation
 
-    face.run(main)
+    backend.run(main)
 
 
 NAME_LOST = "another member keeps the name 'twin'.* a node_id of its own"
 
 
-async def first_to_lose_its_name(face: Face, twins: list[Any]) -> Any:
+async def first_to_lose_its_name(backend: Backend, twins: list[Any]) -> Any:
     """Return the first of the members whose event iterator raises the name conflict error."""
-    lost, over = [], face.Event()
+    lost, over = [], backend.Event()
 
     async def read(twin: Any) -> None:
         with pytest.raises(_errors.ConfigurationError, match=NAME_LOST):
@@ -625,7 +635,7 @@ async def first_to_lose_its_name(face: Face, twins: list[Any]) -> Any:
         lost.append(twin)
         over.set()
 
-    async with face.tasks() as tasks:
+    async with backend.tasks() as tasks:
         cancels = [tasks.start(partial(read, twin)) for twin in twins]
         await over.wait()
         for cancel in cancels:
@@ -633,25 +643,25 @@ async def first_to_lose_its_name(face: Face, twins: list[Any]) -> Any:
     return lost[0]
 
 
-@every_face
-def test_joining_through_a_seed_with_the_same_name_raises_a_name_conflict(face: Face) -> None:
+@every_backend
+def test_joining_through_a_seed_with_the_same_name_raises_a_name_conflict(backend: Backend) -> None:
     async def main() -> None:
-        async with member(face, "twin") as a:
+        async with member(backend, "twin") as a:
             with pytest.raises(_errors.ConfigurationError, match=NAME_LOST):
-                async with member(face, "twin", a) as b:
+                async with member(backend, "twin", a) as b:
                     await b.converged()
             await a.converged()
             assert names(a) == ["twin"]
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_exactly_one_of_two_members_with_the_same_name_loses_it(face: Face) -> None:
+@every_backend
+def test_exactly_one_of_two_members_with_the_same_name_loses_it(backend: Backend) -> None:
     async def main() -> None:
-        hub = member(face, "hub")
-        async with hub as hub, member(face, "twin", hub) as a, member(face, "twin", hub) as b:
-            loser = await first_to_lose_its_name(face, [a, b])
+        hub = member(backend, "hub")
+        async with hub as hub, member(backend, "twin", hub) as a, member(backend, "twin", hub) as b:
+            loser = await first_to_lose_its_name(backend, [a, b])
             with pytest.raises(_errors.ConfigurationError, match=NAME_LOST):
                 await loser.converged()
             with pytest.raises(_errors.ConfigurationError, match=NAME_LOST):
@@ -663,18 +673,18 @@ def test_exactly_one_of_two_members_with_the_same_name_loses_it(face: Face) -> N
             await keeper.converged()
             assert names(keeper) == ["hub", "twin"]
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_datagrams_of_invalid_length_are_dropped_and_counted(face: Face) -> None:
+@every_backend
+def test_datagrams_of_invalid_length_are_dropped_and_counted(backend: Backend) -> None:
     async def main() -> None:
-        async with member(face, "a") as a:
+        async with member(backend, "a") as a:
             host, _, port = a.node.address.rpartition(":")
             with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as other:
                 for length in (0, 33, 8_953, 60_000):
                     other.sendto(bytes(length), (host, int(port)))
-            await until(face, lambda: a.statistics().dropped.get("length", 0) == 4)
+            await until(backend, lambda: a.statistics().dropped.get("length", 0) == 4)
             assert a.statistics().datagrams_sent == 0
 
-    face.run(main)
+    backend.run(main)

@@ -6,7 +6,7 @@ import pytest
 
 import ztransport as zt
 from tests.support import roles
-from tests.support.backends import TrioFace, open_node
+from tests.support.backends import TrioBackend, open_node
 
 KEY = bytes(32)
 QUICK = zt.Limits(redial_base_ms=1, redial_cap_ms=5)
@@ -19,10 +19,10 @@ async def test_redialling_ends_with_the_last_reference_to_a_former_member(is_mem
         await roles.until(lambda: kept().statistics().redials > redials + 3)
 
     async with (
-        open_node(TrioFace(), node_id="caller", limits=QUICK) as node,
+        open_node(TrioBackend(), node_id="caller", limits=QUICK) as node,
         zt.open_cluster(node, key=KEY) as cluster,
     ):
-        async with open_node(TrioFace(), node_id="worker") as worker:
+        async with open_node(TrioBackend(), node_id="worker") as worker:
             peer = await node.connect(worker.address)
             kept = weakref.ref(peer)
             if is_member:

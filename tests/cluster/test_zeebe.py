@@ -14,7 +14,7 @@ import pytest
 import ztransport as zt
 from tests.interop.zeebe_members import CLUSTER as REAL_CLUSTER
 from tests.interop.zeebe_members import VICTIM
-from tests.support.backends import CLUSTER, Face, every_face, open_node
+from tests.support.backends import CLUSTER, Backend, every_backend, open_node
 from tests.support.zeebe_cluster import BOTH, QUICK, member, until
 from ztransport.certs import Authority
 from ztransport.cluster._broker_info import BrokerInfo
@@ -26,10 +26,10 @@ BROKER = (
 )
 
 
-@every_face
+@every_backend
 @pytest.mark.parametrize("secured", [False, True], ids=["plaintext", "tls"])
 def test_zeebe_members_join_update_properties_and_leave(
-    face: Face, secured: bool, authority: Authority
+    backend: Backend, secured: bool, authority: Authority
 ) -> None:
     tls = None
     if secured:
@@ -38,12 +38,12 @@ def test_zeebe_members_join_update_properties_and_leave(
 
     async def main() -> None:
         properties = {"brokerInfo": BROKER, "text": "é"}
-        async with member(face, "a", properties=properties, tls=tls) as a:
+        async with member(backend, "a", properties=properties, tls=tls) as a:
             await a.converged()
             seed = a.own.address
-            async with member(face, "b", seed, tls=tls) as b:
+            async with member(backend, "b", seed, tls=tls) as b:
                 await b.converged()
-                async with member(face, "c", seed, tls=tls) as c:
+                async with member(backend, "c", seed, tls=tls) as c:
                     await c.converged()
                     assert [m.name for m in c.members] == ["a", "b", "c"]
                     await until(b, "joined", "c")
@@ -62,10 +62,10 @@ def test_zeebe_members_join_update_properties_and_leave(
                 assert (left.kind, left.member.name, left.member.state) == ("left", "c", "left")
                 await until_members(a, ["a", "b"])
                 while not b.statistics().probes:
-                    await face.checkpoint()
+                    await backend.checkpoint()
             await until_members(a, ["a"])
 
-    face.run(main)
+    backend.run(main)
 
 
 async def until_gone(events: Any) -> Any:
@@ -81,10 +81,10 @@ async def until_members(cluster: Any, names: list[str]) -> None:
         await anext(events)
 
 
-@every_face
-def test_a_member_that_is_killed_is_suspected_and_removed(face: Face) -> None:
+@every_backend
+def test_a_member_that_is_killed_is_suspected_and_removed(backend: Backend) -> None:
     async def main() -> None:
-        async with member(face, "a", cluster=REAL_CLUSTER) as a:
+        async with member(backend, "a", cluster=REAL_CLUSTER) as a:
             settings = json.dumps(dataclasses.asdict(QUICK))
             command = [sys.executable, "-c", VICTIM, a.own.address, settings]
             with subprocess.Popen(command) as victim:  # noqa: ASYNC220
@@ -100,16 +100,16 @@ def test_a_member_that_is_killed_is_suspected_and_removed(face: Face) -> None:
             assert kinds == ["suspected", "failed"]
             assert [m.name for m in a.members] == ["a"]
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_malformed_zeebe_membership_messages_are_refused_and_counted(face: Face) -> None:
+@every_backend
+def test_malformed_zeebe_membership_messages_are_refused_and_counted(backend: Backend) -> None:
     async def main() -> None:
-        async with member(face, "a") as a, open_node(face, None, node_id="x") as outsider:
+        async with member(backend, "a") as a, open_node(backend, None, node_id="x") as outsider:
             peer = await outsider.connect(a.own.address, protocol="zeebe")
             for subject in ("probe", "probe-request", "sync"):
-                with pytest.raises(face.zt.HandlerFailure, match="malformed"):
+                with pytest.raises(backend.zt.HandlerFailure, match="malformed"):
                     await peer.request(f"atomix-membership-{subject}", b"\x26\xff\xff\xff\xff\x07")
             claim = PREAMBLE.to_bytes(4, "big") + b"\x7f\xff\xff\xff"
             host, _, port = a.own.address.rpartition(":")
@@ -117,45 +117,45 @@ def test_malformed_zeebe_membership_messages_are_refused_and_counted(face: Face)
                 for _ in range(200):
                     sender.sendto(claim, (host, int(port)))
             while a.statistics().dropped.get("malformed", 0) < 200:
-                await face.checkpoint()
+                await backend.checkpoint()
             assert [m.name for m in a.members] == ["a"]
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_zeebe_membership_refuses_calls_and_requests_after_leave(face: Face) -> None:
+@every_backend
+def test_a_zeebe_membership_refuses_calls_and_requests_after_leave(backend: Backend) -> None:
     async def main() -> None:
         async with (
-            member(face, "a") as a,
-            member(face, "b", a.own.address) as b,
-            open_node(face, None, node_id="x") as outsider,
+            member(backend, "a") as a,
+            member(backend, "b", a.own.address) as b,
+            open_node(backend, None, node_id="x") as outsider,
         ):
             await b.converged()
             events = b.events()
             await b.leave()
             assert [event.member.name async for event in events] == ["a"]
             assert b.own.state == "left"
-            with pytest.raises(face.zt.Closed):
+            with pytest.raises(backend.zt.Closed):
                 b.update_properties({})
-            with pytest.raises(face.zt.Closed):
+            with pytest.raises(backend.zt.Closed):
                 await b.converged()
             peer = await outsider.connect(b.own.address, protocol="zeebe")
-            with pytest.raises(face.zt.HandlerFailure, match="has left"):
+            with pytest.raises(backend.zt.HandlerFailure, match="has left"):
                 await peer.request("atomix-membership-sync", b"")
-            with pytest.raises(face.zt.NotSupported):
+            with pytest.raises(backend.zt.NotSupported):
                 a.rotate_key(bytes(32))
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_invalid_zeebe_membership_arguments_are_rejected(face: Face) -> None:
+@every_backend
+def test_invalid_zeebe_membership_arguments_are_rejected(backend: Backend) -> None:
     async def refused(match: str, address: str | None = "127.0.0.1:0", **chosen: Any) -> None:
         protocols = chosen.pop("protocols", BOTH)
-        async with open_node(face, address, node_id="a", protocols=protocols) as node:
-            with pytest.raises(face.zt.ConfigurationError, match=match):
-                async with face.zt.open_cluster(node, protocol="zeebe", **chosen):
+        async with open_node(backend, address, node_id="a", protocols=protocols) as node:
+            with pytest.raises(backend.zt.ConfigurationError, match=match):
+                async with backend.zt.open_cluster(node, protocol="zeebe", **chosen):
                     pass
 
     async def main() -> None:
@@ -171,22 +171,22 @@ def test_invalid_zeebe_membership_arguments_are_rejected(face: Face) -> None:
         await refused("too many properties", properties={str(n): "" for n in range(65)})
         await refused("too large", properties={"a": "x" * 32_768})
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_udp_port_in_use_is_reported_with_the_remedy(face: Face) -> None:
+@every_backend
+def test_a_udp_port_in_use_is_reported_with_the_remedy(backend: Backend) -> None:
     async def main() -> None:
-        async with open_node(face, node_id="a", protocols=BOTH) as node:
+        async with open_node(backend, node_id="a", protocols=BOTH) as node:
             port = int(node.address.rpartition(":")[2])
             match = f"the UDP port of the node's number, {port}: .*another port"
             with socket.socket(type=socket.SOCK_DGRAM) as taken:
                 taken.bind(("127.0.0.1", port))
-                with pytest.raises(face.zt.ConfigurationError, match=match):
-                    async with face.zt.open_cluster(node, protocol="zeebe"):
+                with pytest.raises(backend.zt.ConfigurationError, match=match):
+                    async with backend.zt.open_cluster(node, protocol="zeebe"):
                         pass
 
-    face.run(main)
+    backend.run(main)
 
 
 @pytest.mark.parametrize("value", [b"", b"AAAA", b"not base 64", BROKER[:40]])

@@ -11,7 +11,7 @@ import pytest
 import ztransport as zt
 import ztransport_bench
 from tests.support import tree
-from tests.support.backends import TrioFace, pair
+from tests.support.backends import TrioBackend, pair
 from ztransport._moved import MOVED
 
 IGNORED = [
@@ -88,7 +88,7 @@ async def test_retained_limits_are_still_validated_by_the_engine(name, value):
 async def test_a_small_output_buffer_stops_a_sender_sooner():
     async def accepted(limits):
         async with (
-            pair(TrioFace()) as (server, _),
+            pair(TrioBackend()) as (server, _),
             zt.open_node(
                 None, cluster=server.cluster, node_id="sender", tls=None, limits=limits
             ) as sender,

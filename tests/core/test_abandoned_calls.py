@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.backends import Face, every_face, open_node, pair
+from tests.support.backends import Backend, every_backend, open_node, pair
 
 
 async def leave(stream: Any) -> None:
@@ -19,22 +19,22 @@ async def finish(stream: Any) -> None:
     await stream.peer.aclose()
 
 
-@every_face
+@every_backend
 @pytest.mark.parametrize("go", [leave, finish])
 def test_an_idle_stream_handler_is_cancelled_when_its_client_disconnects(
-    face: Face, go: Any
+    backend: Backend, go: Any
 ) -> None:
     async def main() -> None:
-        begun, ended = face.Event(), face.Event()
+        begun, ended = backend.Event(), backend.Event()
 
         async def feed(_: Any) -> None:
             begun.set()
             try:
-                await face.sleep_forever()
+                await backend.sleep_forever()
             finally:
                 ended.set()
 
-        async with open_node(face) as server, open_node(face, None) as client:
+        async with open_node(backend) as server, open_node(backend, None) as client:
             server.handle_stream("feed", feed)
             peer = await client.connect(server.address, pooled=False)
             async with peer.open_stream("feed") as stream:
@@ -42,36 +42,36 @@ def test_an_idle_stream_handler_is_cancelled_when_its_client_disconnects(
                 await go(stream)
             await ended.wait()
 
-    face.run(main)
+    backend.run(main)
 
 
-async def clean_up(face: Face, stream: Any) -> None:
+async def clean_up(backend: Backend, stream: Any) -> None:
     """Read until the client's disconnect raises an error."""
-    with pytest.raises(face.zt.Error):
+    with pytest.raises(backend.zt.Error):
         async for _ in stream:
             pass
 
 
-async def store(_: Face, stream: Any) -> None:
+async def store(_: Backend, stream: Any) -> None:
     """Read the client's complete input."""
     assert [chunk async for chunk in stream] == [b"order"]
 
 
-@every_face
+@every_backend
 @pytest.mark.parametrize("begin", [clean_up, store])
 def test_a_stream_handler_that_has_read_to_the_end_outlives_its_client(
-    face: Face, begin: Any
+    backend: Backend, begin: Any
 ) -> None:
     async def main() -> None:
-        working, resume, done = face.Event(), face.Event(), face.Event()
+        working, resume, done = backend.Event(), backend.Event(), backend.Event()
 
         async def take(stream: Any) -> None:
-            await begin(face, stream)
+            await begin(backend, stream)
             working.set()
             await resume.wait()
             done.set()
 
-        async with pair(face) as (server, other), open_node(face, None) as client:
+        async with pair(backend) as (server, other), open_node(backend, None) as client:
             server.handle_stream("orders", take)
             server.handle("echo", lambda message: message.payload)
             peer = await client.connect(server.address, pooled=False)
@@ -89,22 +89,22 @@ def test_a_stream_handler_that_has_read_to_the_end_outlives_its_client(
             resume.set()
             await done.wait()
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
+@every_backend
 @pytest.mark.parametrize("is_async", [False, True])
 def test_cancelling_a_request_frees_its_slot_despite_a_deferred_reply(
-    face: Face, is_async: bool
+    backend: Backend, is_async: bool
 ) -> None:
     async def main() -> None:
         kept: list[Any] = []
 
         async def defer_and_wait(message: Any) -> None:
             kept.append(message.defer())
-            await face.sleep_forever()
+            await backend.sleep_forever()
 
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             plain = lambda message: kept.append(message.defer())  # noqa: E731
             server.handle("poll", defer_and_wait if is_async else plain)
             server.handle("echo", lambda message: message.payload)
@@ -112,13 +112,13 @@ def test_cancelling_a_request_frees_its_slot_despite_a_deferred_reply(
             async def poll() -> None:
                 await peer.request("poll", b"")
 
-            async with face.tasks() as tasks:
+            async with backend.tasks() as tasks:
                 cancel = tasks.start(poll)
                 while not kept:
-                    await face.checkpoint()
+                    await backend.checkpoint()
                 cancel()
             while peer.statistics().requests_in_flight:
                 await peer.request("echo", b"")
             kept.pop().send(b"late")
 
-    face.run(main)
+    backend.run(main)

@@ -12,7 +12,7 @@ import pytest
 import trio
 
 import ztransport as zt
-from tests.support.backends import Face, every_face, open_node
+from tests.support.backends import Backend, every_backend, open_node
 from tests.support.ipv6 import needs_ipv6
 from tests.support.zeebe_cluster import member, until
 from ztransport import sync
@@ -85,41 +85,41 @@ def test_a_node_without_a_port_does_not_advertise_port_0():
 NAMES = (".svc", "a..b", f"{'x' * 64}.example")
 
 
-@every_face
+@every_backend
 @pytest.mark.parametrize("host", NAMES)
 def test_an_unencodable_host_name_fails_to_connect_and_leaves_the_node_usable(
-    face: Face, host: str
+    backend: Backend, host: str
 ) -> None:
     async def main() -> None:
-        async with open_node(face) as node:
+        async with open_node(backend) as node:
             node.handle("echo", lambda message: message.payload)
-            with pytest.raises(face.zt.ConnectFailed, match="is not known"):
+            with pytest.raises(backend.zt.ConnectFailed, match="is not known"):
                 await node.connect(f"{host}:80")
-            joining = face.zt.open_cluster(node, seeds=[f"{host}:80"], sealing="none")
+            joining = backend.zt.open_cluster(node, seeds=[f"{host}:80"], sealing="none")
             async with joining:
                 peer = await node.connect(node.address)
                 assert await peer.request("echo", b"on") == b"on"
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
+@every_backend
 def test_a_member_that_advertises_an_unencodable_host_name_breaks_no_other_member(
-    face: Face,
+    backend: Backend,
 ) -> None:
     async def main() -> None:
-        async with member(face, "a") as a:
+        async with member(backend, "a") as a:
             a.node.handle("echo", lambda message: message.payload)
-            async with member(face, "b", a.own.address, advertise="a..b:26502"):
+            async with member(backend, "b", a.own.address, advertise="a..b:26502"):
                 await until(a, "joined", "b")
                 # Gossip datagrams for b cannot be addressed, and are counted as unsent.
                 while not a.statistics().dropped.get("unsent"):
-                    await face.checkpoint()
+                    await backend.checkpoint()
                 peer = await a.node.connect(a.node.address)
                 assert await peer.request("echo", b"on") == b"on"
                 a.update_properties({"still": "a member"})
 
-    face.run(main)
+    backend.run(main)
 
 
 class BothFamilies(trio.abc.HostnameResolver):
@@ -152,9 +152,9 @@ async def test_a_gossip_datagram_uses_the_resolved_address_of_its_sockets_ip_fam
         assert receiver.recv(100) == b"rumour"
 
 
-def use_slow_look_ups(face: Face, monkeypatch: pytest.MonkeyPatch) -> tuple[Any, Any]:
+def use_slow_look_ups(backend: Backend, monkeypatch: pytest.MonkeyPatch) -> tuple[Any, Any]:
     """Block DNS lookups. Return an event that a lookup sets, and one that releases it."""
-    lookup_started, resume = face.Event(), face.Event()
+    lookup_started, resume = backend.Event(), backend.Event()
 
     async def look_up(_: str, port: int) -> list[Any]:
         lookup_started.set()
@@ -166,19 +166,19 @@ def use_slow_look_ups(face: Face, monkeypatch: pytest.MonkeyPatch) -> tuple[Any,
     return lookup_started, resume
 
 
-@every_face
+@every_backend
 def test_resolving_a_listen_address_does_not_block_the_event_loop(
-    face: Face, monkeypatch: pytest.MonkeyPatch
+    backend: Backend, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def main() -> None:
-        lookup_started, resume = use_slow_look_ups(face, monkeypatch)
-        async with open_node(face) as node, face.tasks() as tasks:
+        lookup_started, resume = use_slow_look_ups(backend, monkeypatch)
+        async with open_node(backend) as node, backend.tasks() as tasks:
             node.handle("echo", lambda message: message.payload)
             peer = await node.connect(node.address)
-            opened = face.Event()
+            opened = backend.Event()
 
             async def open_by_name() -> None:
-                async with open_node(face, "broker.test:0", node_id="b") as named:
+                async with open_node(backend, "broker.test:0", node_id="b") as named:
                     assert named.address.startswith("127.0.0.1:")
                     opened.set()
 
@@ -188,19 +188,19 @@ def test_resolving_a_listen_address_does_not_block_the_event_loop(
             resume.set()
             await opened.wait()
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
+@every_backend
 def test_resolving_an_advertised_name_does_not_block_the_event_loop(
-    face: Face, monkeypatch: pytest.MonkeyPatch
+    backend: Backend, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def main() -> None:
-        lookup_started, resume = use_slow_look_ups(face, monkeypatch)
-        async with open_node(face, advertise="localhost:9") as node, face.tasks() as tasks:
+        lookup_started, resume = use_slow_look_ups(backend, monkeypatch)
+        async with open_node(backend, advertise="localhost:9") as node, backend.tasks() as tasks:
             node.handle("echo", lambda message: message.payload)
             peer = await node.connect(node.address)
-            joined = face.Event()
+            joined = backend.Event()
 
             async def join() -> None:
                 async with zt.open_cluster(node, sealing="none", transport="tcp"):
@@ -212,4 +212,4 @@ def test_resolving_an_advertised_name_does_not_block_the_event_loop(
             resume.set()
             await joined.wait()
 
-    face.run(main)
+    backend.run(main)

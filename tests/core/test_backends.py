@@ -17,10 +17,10 @@ import ztransport
 import ztransport as zt
 import ztransport.aio
 from tests.support.backends import (
-    AsyncioFace,
-    Face,
-    UvloopFace,
-    every_face,
+    AsyncioBackend,
+    Backend,
+    UvloopBackend,
+    every_backend,
     open_node,
     pair,
 )
@@ -68,12 +68,12 @@ def test_interpreter_exits_cleanly_while_a_daemon_thread_runs_a_node() -> None:
 
 
 asyncio_loops = pytest.mark.parametrize(
-    "face", [AsyncioFace(), UvloopFace()], ids=["std", "uvloop"]
+    "backend", [AsyncioBackend(), UvloopBackend()], ids=["std", "uvloop"]
 )
 
 
 @asyncio_loops
-def test_repeated_asyncio_cancellation_does_not_cut_a_drain_short(face: AsyncioFace) -> None:
+def test_repeated_asyncio_cancellation_does_not_cut_a_drain_short(backend: AsyncioBackend) -> None:
     async def main() -> None:
         started, resume = asyncio.Event(), asyncio.Event()
         listens: asyncio.Future[str] = asyncio.get_running_loop().create_future()
@@ -84,13 +84,13 @@ def test_repeated_asyncio_cancellation_does_not_cut_a_drain_short(face: AsyncioF
             return b"done"
 
         async def serve() -> None:
-            async with open_node(face) as node:
+            async with open_node(backend) as node:
                 node.handle("slow", slow)
                 listens.set_result(node.address)
-                await face.sleep_forever()
+                await backend.sleep_forever()
 
         server = asyncio.create_task(serve())
-        async with open_node(face, None, node_id="client") as client:
+        async with open_node(backend, None, node_id="client") as client:
             peer = await client.connect(await listens)
             call = asyncio.create_task(peer.request("slow", b""))
             await started.wait()
@@ -104,13 +104,13 @@ def test_repeated_asyncio_cancellation_does_not_cut_a_drain_short(face: AsyncioF
         with pytest.raises(asyncio.CancelledError):
             await server
 
-    face.run(main)
+    backend.run(main)
 
 
 @asyncio_loops
 @pytest.mark.parametrize("hanging_call", [1, 2], ids=["open", "reload"])
 def test_a_hanging_private_key_callback_does_not_prevent_process_exit(
-    face: AsyncioFace, hanging_call: int, authority: Authority
+    backend: AsyncioBackend, hanging_call: int, authority: Authority
 ) -> None:
     leaf = authority.issue(["127.0.0.1"])
     resume, calls, is_hanging = threading.Event(), 0, threading.Event()
@@ -125,7 +125,7 @@ def test_a_hanging_private_key_callback_does_not_prevent_process_exit(
 
     async def use() -> None:
         tls = zt.TLSConfig(certificate_chain=leaf.chain_pem, private_key=fetch)
-        async with open_node(face, tls=tls) as node:
+        async with open_node(backend, tls=tls) as node:
             await node.reload_tls()
 
     async def main() -> None:
@@ -134,7 +134,7 @@ def test_a_hanging_private_key_callback_does_not_prevent_process_exit(
         using.cancel()
         await asyncio.wait([using])
 
-    face.run(main)
+    backend.run(main)
     assert not resume.is_set()
     # The interpreter would wait for a non-daemon thread at exit.
     left = [thread for thread in threading.enumerate() if thread.name == "ztransport-tls"]
@@ -145,34 +145,34 @@ def test_a_hanging_private_key_callback_does_not_prevent_process_exit(
 
 @asyncio_loops
 def test_a_node_left_open_ends_with_its_loop_without_an_async_generator_warning(
-    face: AsyncioFace, caplog: pytest.LogCaptureFixture
+    backend: AsyncioBackend, caplog: pytest.LogCaptureFixture
 ) -> None:
     left_open = []
 
     async def main() -> None:
-        opened = open_node(face)
+        opened = open_node(backend)
         left_open.append(opened)
         node = await opened.__aenter__()
         node.handle("echo", lambda message: message.payload)
         peer = await node.connect(node.address)
         assert await peer.request("echo", b"x") == b"x"
 
-    face.run(main)
+    backend.run(main)
     assert "asynchronous generator" not in caplog.text
 
 
 DESCRIPTORS = Path("/proc/self/fd")
 
 
-@every_face
-def test_a_loop_that_ends_closes_its_descriptors(face: Face) -> None:
+@every_backend
+def test_a_loop_that_ends_closes_its_descriptors(backend: Backend) -> None:
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("echo", lambda message: message.payload)
             assert await peer.request("echo", b"x") == b"x"
 
     def left_open() -> int:
-        face.run(main)
+        backend.run(main)
         gc.collect()
         return len(list(DESCRIPTORS.iterdir()))
 
@@ -180,17 +180,17 @@ def test_a_loop_that_ends_closes_its_descriptors(face: Face) -> None:
     assert left_open() == left_open()
 
 
-@every_face
+@every_backend
 @pytest.mark.parametrize("module", [ztransport, ztransport.aio])
 def test_ztransport_and_ztransport_aio_both_work_on_every_backend(
-    face: Face, module: ModuleType
+    backend: Backend, module: ModuleType
 ) -> None:
     async def main() -> None:
         async with module.open_node("127.0.0.1:0", cluster="c", node_id="a", tls=None) as node:
             node.handle("echo", lambda message: message.payload)
             assert await (await node.connect(node.address)).request("echo", b"x") == b"x"
 
-    face.run(main)
+    backend.run(main)
 
 
 def test_opening_a_node_outside_an_event_loop_names_the_supported_loops() -> None:

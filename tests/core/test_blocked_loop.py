@@ -6,7 +6,7 @@ import pytest
 import trio
 
 import ztransport as zt
-from tests.support.backends import TrioFace, every_face, open_node
+from tests.support.backends import TrioBackend, every_backend, open_node
 
 SHORT_LIVENESS = zt.Limits(liveness_timeout_ms=300, ping_interval_ms=100)
 
@@ -19,20 +19,20 @@ async def block_in_a_task(message):
     block(message)
 
 
-@every_face
+@every_backend
 @pytest.mark.parametrize("handler", [block, block_in_a_task])
-def test_a_node_blocked_beyond_its_peers_liveness_timeout_logs_the_remedy(face, handler, caplog):
+def test_a_node_blocked_beyond_its_peers_liveness_timeout_logs_the_remedy(backend, handler, caplog):
     async def main():
         async with (
-            open_node(face, node_id="server") as server,
-            open_node(face, None, node_id="client", limits=SHORT_LIVENESS) as client,
+            open_node(backend, node_id="server") as server,
+            open_node(backend, None, node_id="client", limits=SHORT_LIVENESS) as client,
         ):
             server.handle("work", handler)
             peer = await client.connect(server.address)
             await peer.request("work", b"0.4")
             await peer.request("work", b"0")
 
-    face.run(main)
+    backend.run(main)
     assert "server: the event loop was blocked" in caplog.text
     assert "client: the event loop" not in caplog.text, "the server allows it 15 s"
     assert all(word in caplog.text for word in ("to_thread", "liveness_timeout_ms"))
@@ -42,7 +42,7 @@ def test_a_node_blocked_beyond_its_peers_liveness_timeout_logs_the_remedy(face, 
 async def test_a_grpc_server_warns_of_a_blocked_loop_but_not_of_an_idle_one(caplog):
     import grpc
 
-    async with open_node(TrioFace(), protocols=("zt/1", "grpc")) as server:
+    async with open_node(TrioBackend(), protocols=("zt/1", "grpc")) as server:
         server.handle("shop.Model/Predict", block_in_a_task)
         with grpc.insecure_channel(server.address) as channel:
             predict = channel.unary_unary("/shop.Model/Predict")

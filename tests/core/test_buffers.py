@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 import ztransport as zt
-from tests.support.backends import AsyncioFace, every_face, pair
+from tests.support.backends import AsyncioBackend, every_backend, pair
 
 MATRIX = np.arange(12.0).reshape(3, 4)
 BUFFERS = {
@@ -30,14 +30,14 @@ BUFFERS = {
 }
 
 
-@every_face
-def test_a_contiguous_buffer_arrives_as_its_bytes_on_every_path(face):
+@every_backend
+def test_a_contiguous_buffer_arrives_as_its_bytes_on_every_path(backend):
     async def mirror(stream):
         await stream.send(stream.payload)
         await stream.send(await anext(stream))
 
     async def main():
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("echo", lambda message: message.payload + message.metadata["m"])
             server.handle("get", lambda message: BUFFERS[message.payload.decode()])
             server.handle_stream("mirror", mirror)
@@ -54,7 +54,7 @@ def test_a_contiguous_buffer_arrives_as_its_bytes_on_every_path(face):
                     await stream.send(buffer)
                     assert [each async for each in stream] == [extra, wanted]
 
-    face.run(main)
+    backend.run(main)
 
 
 @pytest.mark.parametrize(
@@ -68,7 +68,7 @@ def test_a_contiguous_buffer_arrives_as_its_bytes_on_every_path(face):
     ids=["column", "objects", "records with objects", "dates"],
 )
 async def test_an_unsendable_array_raises_an_error_with_the_remedy(payload, kind, remedy):
-    async with pair(AsyncioFace()) as (_, peer):
+    async with pair(AsyncioBackend()) as (_, peer):
         with pytest.raises(kind, match=remedy):
             await peer.request("echo", payload)
         with pytest.raises(kind, match=remedy):
@@ -76,7 +76,7 @@ async def test_an_unsendable_array_raises_an_error_with_the_remedy(payload, kind
 
 
 async def test_a_buffer_may_be_modified_once_send_returns():
-    async with pair(AsyncioFace()) as (server, peer):
+    async with pair(AsyncioBackend()) as (server, peer):
         inbox, buffer = server.subscribe("note"), bytearray(b"a" * 200_000)
         await peer.send("note", buffer)
         buffer[:] = b"b"
@@ -95,7 +95,7 @@ async def test_a_send_refused_for_lack_of_credit_does_not_copy_its_buffer():
             send(untouched)
         return resource.getrusage(resource.RUSAGE_THREAD).ru_minflt - before
 
-    async with pair(AsyncioFace(), limits=limits, drain_timeout=0) as (server, peer):
+    async with pair(AsyncioBackend(), limits=limits, drain_timeout=0) as (server, peer):
         server.handle("note", lambda _: None)
         server.handle_stream("rows", lambda stream: stream.wait_draining())
         async with peer.open_stream("rows") as stream:

@@ -16,9 +16,9 @@ import ztransport.sync
 from tests.support.backends import (
     CLUSTER,
     HANG_SECONDS,
-    AsyncioFace,
-    Face,
-    every_face,
+    AsyncioBackend,
+    Backend,
+    every_backend,
     open_node,
     pair,
 )
@@ -40,12 +40,12 @@ def logged(caplog, monkeypatch):
     return functools.partial(tenants.get, timeout=HANG_SECONDS)
 
 
-@every_face
+@every_backend
 @pytest.mark.parametrize("wraps", [False, True])
 @pytest.mark.parametrize("tenant", [b"ann", b"opener"])
-def test_a_sync_decorator_and_its_async_handler_share_a_context(face, wraps, tenant):
+def test_a_sync_decorator_and_its_async_handler_share_a_context(backend, wraps, tenant):
     async def whose(token):
-        await face.checkpoint()
+        await backend.checkpoint()
         seen = TENANT.get()
         TENANT.reset(token)  # Raises ValueError if the token was created in another context.
         return seen
@@ -56,17 +56,17 @@ def test_a_sync_decorator_and_its_async_handler_share_a_context(face, wraps, ten
 
     async def main():
         TENANT.set(b"opener")
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("whose", functools.wraps(whose)(decorated) if wraps else decorated)
             assert await peer.request("whose", tenant) == tenant
             assert await peer.request_many("whose", [tenant] * 200) == [tenant] * 200
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_wrapping_decorator_runs_in_the_task_of_its_handler(face):
-    current_task = trio.lowlevel.current_task if face.name == "trio" else asyncio.current_task
+@every_backend
+def test_a_wrapping_decorator_runs_in_the_task_of_its_handler(backend):
+    current_task = trio.lowlevel.current_task if backend.name == "trio" else asyncio.current_task
 
     async def compare(task):
         return b"same" if task is current_task() else b"another"
@@ -76,11 +76,11 @@ def test_a_wrapping_decorator_runs_in_the_task_of_its_handler(face):
         return b"cached" if message.payload else compare(current_task())
 
     async def main():
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("compare", decorated)
             assert await peer.request_many("compare", [b"", b"hit"]) == [b"same", b"cached"]
 
-    face.run(main)
+    backend.run(main)
 
 
 def test_context_variables_set_by_a_decorator_survive_a_custom_task_factory():
@@ -92,13 +92,13 @@ def test_context_variables_set_by_a_decorator_survive_a_custom_task_factory():
         return whose()
 
     async def main():
-        async with pair(AsyncioFace()) as (server, peer):
+        async with pair(AsyncioBackend()) as (server, peer):
             server.handle("whose", decorated)
             loop = asyncio.get_running_loop()
             loop.set_task_factory(lambda loop, steps: asyncio.Task(steps, loop=loop))
             assert await peer.request("whose", b"ann") == b"ann"
 
-    AsyncioFace().run(main)
+    AsyncioBackend().run(main)
 
 
 def raises(message):
@@ -123,18 +123,20 @@ def raises_after_its_decorator(message):
     return fail()
 
 
-@every_face
+@every_backend
 @pytest.mark.parametrize(
     "handler", [raises, returns_no_payload, raises_in_a_task, raises_after_its_decorator]
 )
-def test_a_handler_failure_is_logged_with_the_context_variables_of_its_call(face, handler, logged):
+def test_a_handler_failure_is_logged_with_the_context_variables_of_its_call(
+    backend, handler, logged
+):
     async def main():
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("fail", handler)
             with pytest.raises(zt.HandlerFailure):
                 await peer.request("fail", b"ann")
 
-    face.run(main)
+    backend.run(main)
     assert logged() == b"ann"
 
 
@@ -166,10 +168,10 @@ GROUPS = {
 }
 
 
-@every_face
+@every_backend
 @pytest.mark.parametrize(("make", "expected"), GROUPS.values(), ids=GROUPS)
 def test_an_exception_group_is_unwrapped_only_if_it_holds_a_single_ztransport_error(
-    face, make, expected, caplog
+    backend, make, expected, caplog
 ):
     def fail(_):
         raise make()
@@ -178,7 +180,7 @@ def test_an_exception_group_is_unwrapped_only_if_it_holds_a_single_ztransport_er
         fail(message)
 
     async def main():
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("sync", fail)
             server.handle("async", fail_later)
             server.handle_stream("stream", fail_later)
@@ -189,7 +191,7 @@ def test_an_exception_group_is_unwrapped_only_if_it_holds_a_single_ztransport_er
                 with pytest.raises(expected):
                     await anext(stream)
 
-    face.run(main)
+    backend.run(main)
     failures = [record.exc_info[0] for record in caplog.records if record.exc_info]
     assert failures == ([ExceptionGroup] * 3 if expected is zt.HandlerFailure else [])
 
@@ -204,16 +206,16 @@ def test_a_group_with_a_single_ztransport_error_is_unwrapped_in_a_handler_thread
             node.connect(node.address).request("fail", b"")
 
 
-@every_face
-def test_an_exception_group_raised_inside_async_with_propagates_unchanged(face):
+@every_backend
+def test_an_exception_group_raised_inside_async_with_propagates_unchanged(backend):
     raised = group(zt.Rejected(404, "no"))
 
     async def main():
-        async with pair(face) as (server, peer), peer, server.subscribe("events"):
+        async with pair(backend) as (server, peer), peer, server.subscribe("events"):
             raise raised
 
     with pytest.raises(ExceptionGroup) as caught:
-        face.run(main)
+        backend.run(main)
     assert caught.value is raised
 
 
@@ -239,14 +241,14 @@ async def swap_user_on_stream(stream: Any) -> None:
         await stream.send(before.encode())
 
 
-@every_face
+@every_backend
 @pytest.mark.parametrize("handler", [swap_user, swap_user_async])
 def test_each_handler_starts_with_the_context_variables_from_when_its_node_opened(
-    face: Face, handler: Any
+    backend: Backend, handler: Any
 ) -> None:
     async def main() -> None:
         service.set("orders")
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             service.set("what came later")
             server.handle("who", handler)
             for name in (b"alice", b"bob", b"", b""):
@@ -254,13 +256,13 @@ def test_each_handler_starts_with_the_context_variables_from_when_its_node_opene
             assert await peer.request_many("who", [b"alice"] * 100) == [b"orders nobody"] * 100
         assert user.get() == "nobody"
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_each_stream_handler_has_its_own_context_variables(face: Face) -> None:
+@every_backend
+def test_each_stream_handler_has_its_own_context_variables(backend: Backend) -> None:
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle_stream("who", swap_user_on_stream)
             for name in (b"alice", b"bob"):
                 async with peer.open_stream("who") as stream:
@@ -269,17 +271,17 @@ def test_each_stream_handler_has_its_own_context_variables(face: Face) -> None:
                     await stream.send(b"")
                     assert await anext(stream) == name
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
+@every_backend
 @pytest.mark.parametrize("handler", [swap_user, swap_user_async])
-def test_each_node_of_a_loop_has_its_own_context_variables(face: Face, handler: Any) -> None:
+def test_each_node_of_a_loop_has_its_own_context_variables(backend: Backend, handler: Any) -> None:
     async def main() -> None:
         service.set("first")
-        async with open_node(face, node_id="a") as a:
+        async with open_node(backend, node_id="a") as a:
             service.set("second")
-            async with open_node(face, node_id="b") as b:
+            async with open_node(backend, node_id="b") as b:
                 for node in (a, b):
                     node.handle("who", handler)
                 for _ in range(3):
@@ -289,4 +291,4 @@ def test_each_node_of_a_loop_has_its_own_context_variables(face: Face, handler: 
             peer = await a.connect(a.address)
             assert await peer.request("who", b"") == b"first nobody"
 
-    face.run(main)
+    backend.run(main)

@@ -7,7 +7,14 @@ import pytest
 import trio
 
 import ztransport.sync
-from tests.support.backends import CLUSTER, HANG_SECONDS, TrioFace, every_face, open_node, pair
+from tests.support.backends import (
+    CLUSTER,
+    HANG_SECONDS,
+    TrioBackend,
+    every_backend,
+    open_node,
+    pair,
+)
 
 EVENTS = [b"%d" % number for number in range(300)]
 
@@ -16,17 +23,17 @@ def open_blocking(address="127.0.0.1:0", **settings):
     return ztransport.sync.open_node(address, cluster=CLUSTER, node_id="n", tls=None, **settings)
 
 
-@every_face
+@every_backend
 @pytest.mark.parametrize("has_sender_left", [False, True])
-def test_a_drain_waits_for_the_handlers_of_one_way_messages(face, has_sender_left, caplog):
+def test_a_drain_waits_for_the_handlers_of_one_way_messages(backend, has_sender_left, caplog):
     async def main():
-        may_end, stored = face.Event(), []
+        may_end, stored = backend.Event(), []
 
         async def store(message):
             await may_end.wait()
             stored.append(message.payload)
 
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("store", store)
             await peer.send_many("store", EVENTS)
             if has_sender_left:
@@ -38,21 +45,21 @@ def test_a_drain_waits_for_the_handlers_of_one_way_messages(face, has_sender_lef
             assert sorted(stored) == sorted(EVENTS)
             assert server.statistics().unfinished == 0
 
-    face.run(main)
+    backend.run(main)
     assert caplog.text.count("server: 300 one-way messages are unfinished") == 1
 
 
-@every_face
-def test_a_one_way_handler_can_send_to_other_peers_during_the_drain(face):
+@every_backend
+def test_a_one_way_handler_can_send_to_other_peers_during_the_drain(backend):
     async def main():
-        began, may_continue = face.Event(), face.Event()
+        began, may_continue = backend.Event(), backend.Event()
 
         async def store(message):
             began.set()
             await may_continue.wait()
             await database.send("insert", message.payload)
 
-        async with open_node(face) as other, pair(face) as (server, peer):
+        async with open_node(backend) as other, pair(backend) as (server, peer):
             inserted = other.subscribe("insert")
             database = await server.connect(other.address)
             server.handle("store", store)
@@ -63,44 +70,44 @@ def test_a_one_way_handler_can_send_to_other_peers_during_the_drain(face):
             assert await server.drain(HANG_SECONDS)
             assert (await anext(inserted)).payload == b"event"
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
+@every_backend
 @pytest.mark.parametrize("drain_timeout", [0, 0.05])
 def test_closing_a_node_logs_its_unfinished_and_unread_one_way_messages(
-    face, drain_timeout, caplog
+    backend, drain_timeout, caplog
 ):
     async def main():
-        async with pair(face, drain_timeout=drain_timeout) as (server, peer):
-            server.handle("hang", lambda _: face.sleep_forever())
+        async with pair(backend, drain_timeout=drain_timeout) as (server, peer):
+            server.handle("hang", lambda _: backend.sleep_forever())
             server.handle("ping", lambda _: None)
             server.subscribe("unread")
             await peer.send_many("hang", EVENTS[:3])
             await peer.send_many("unread", EVENTS[:2])
             await peer.request("ping", b"")
 
-    face.run(main)
+    backend.run(main)
     assert "server: 3 one-way messages are unfinished" in caplog.text
     assert "server: 2 one-way messages are unread" in caplog.text
 
 
-@every_face
-def test_a_one_way_handler_that_drains_its_node_does_not_wait_for_itself(face, caplog):
+@every_backend
+def test_a_one_way_handler_that_drains_its_node_does_not_wait_for_itself(backend, caplog):
     async def main():
-        ended, results = face.Event(), []
+        ended, results = backend.Event(), []
 
         async def stop(_):
             results.append(await server.drain(HANG_SECONDS))
             ended.set()
 
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("stop", stop)
             await peer.send("stop", b"")
             await ended.wait()
         assert results == [True]
 
-    face.run(main)
+    backend.run(main)
     assert "unfinished" not in caplog.text
 
 
@@ -135,7 +142,7 @@ def test_a_thread_that_stops_its_node_does_not_wait_for_itself(method):
 @pytest.mark.parametrize("is_async", [False, True])
 @pytest.mark.parametrize("kind", [KeyboardInterrupt, SystemExit])
 def test_an_interrupt_in_a_trio_handler_ends_the_block_and_drains(kind, is_async):
-    face, replies = TrioFace(), []
+    backend, replies = TrioBackend(), []
 
     def interrupt(_):
         raise kind
@@ -156,9 +163,9 @@ def test_an_interrupt_in_a_trio_handler_ends_the_block_and_drains(kind, is_async
             with trio.CancelScope(shield=True):
                 replies.append(await peer.request("slow", b""))
 
-        async with open_node(face, None) as client, trio.open_nursery() as nursery:
+        async with open_node(backend, None) as client, trio.open_nursery() as nursery:
             with trio.CancelScope(shield=True), pytest.raises(kind):  # noqa: PT012
-                async with open_node(face) as server:
+                async with open_node(backend) as server:
                     server.handle("slow", slow)
                     server.handle("interrupt", interrupt_in_a_task if is_async else interrupt)
                     peer = await client.connect(server.address)
@@ -171,7 +178,7 @@ def test_an_interrupt_in_a_trio_handler_ends_the_block_and_drains(kind, is_async
                         block_ended.set()
 
     with pytest.raises(kind):
-        face.run(main)
+        backend.run(main)
     assert replies == [b"done"]
 
 
@@ -181,9 +188,9 @@ def test_an_interrupt_in_a_trio_handler_during_the_drain_is_raised():
             await trio.sleep(0.05)
             raise KeyboardInterrupt
 
-        async with open_node(TrioFace()) as node:
+        async with open_node(TrioBackend()) as node:
             node.handle("interrupt", interrupt)
             await (await node.connect(node.address)).send("interrupt", b"")
 
     with pytest.raises(KeyboardInterrupt):
-        TrioFace().run(main)
+        TrioBackend().run(main)

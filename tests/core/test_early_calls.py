@@ -9,14 +9,14 @@ from __future__ import annotations
 import pytest
 
 import ztransport as zt
-from tests.support.backends import Face, every_face, pair
+from tests.support.backends import Backend, every_backend, pair
 from ztransport._core import node as _node
 
 
-@every_face
-def test_early_requests_and_streams_wait_for_handlers_to_be_registered(face: Face) -> None:
+@every_backend
+def test_early_requests_and_streams_wait_for_handlers_to_be_registered(backend: Backend) -> None:
     async def main() -> None:
-        async with pair(face) as (server, peer), face.tasks() as tasks:
+        async with pair(backend) as (server, peer), backend.tasks() as tasks:
             replies = []
 
             async def send_request() -> None:
@@ -32,22 +32,24 @@ def test_early_requests_and_streams_wait_for_handlers_to_be_registered(face: Fac
             for early in (send_request, read):
                 tasks.start(early)
             while peer.statistics().requests_in_flight < 1 or not peer.statistics().streams_open:
-                await face.checkpoint()
+                await backend.checkpoint()
             while server.peers[0].statistics().requests_running < 1:
-                await face.checkpoint()
+                await backend.checkpoint()
             server.handle("echo", lambda message: message.payload)
             server.handle_stream("rows", rows)
             while len(replies) < 2:
-                await face.checkpoint()
+                await backend.checkpoint()
             assert sorted(replies) == [b"early", b"row"]
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_an_early_request_keeps_waiting_when_another_subject_gets_a_handler(face: Face) -> None:
+@every_backend
+def test_an_early_request_keeps_waiting_when_another_subject_gets_a_handler(
+    backend: Backend,
+) -> None:
     async def main() -> None:
-        async with pair(face) as (server, peer), face.tasks() as tasks:
+        async with pair(backend) as (server, peer), backend.tasks() as tasks:
             replies = []
 
             async def send_request() -> None:
@@ -55,38 +57,38 @@ def test_an_early_request_keeps_waiting_when_another_subject_gets_a_handler(face
 
             tasks.start(send_request)
             while not server.peers[0].statistics().requests_running:
-                await face.checkpoint()
+                await backend.checkpoint()
             server.handle("first", lambda _: b"not this one")
-            await face.checkpoint()
+            await backend.checkpoint()
             server.handle("second", lambda message: message.payload)
             while not replies:
-                await face.checkpoint()
+                await backend.checkpoint()
             assert replies == [b"early"]
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
+@every_backend
 def test_requests_fail_with_no_handler_after_the_startup_grace_period(
-    face: Face, monkeypatch: pytest.MonkeyPatch
+    backend: Backend, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def main() -> None:
         monkeypatch.setattr(_node, "FIRST_HANDLER_SECONDS", 0.0)
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             with pytest.raises(zt.NoHandler, match="no handler for echo"):
                 await peer.request("echo", b"")
             server.handle("other", lambda _: None)
             with pytest.raises(zt.NoHandler, match="no handler for echo"):
                 await peer.request("echo", b"")
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_drain_fails_requests_that_still_wait_for_a_handler(face: Face) -> None:
+@every_backend
+def test_a_drain_fails_requests_that_still_wait_for_a_handler(backend: Backend) -> None:
     async def main() -> None:
-        async with pair(face) as (server, peer), face.tasks() as tasks:
-            ended = face.Event()
+        async with pair(backend) as (server, peer), backend.tasks() as tasks:
+            ended = backend.Event()
 
             async def send_request() -> None:
                 with pytest.raises(zt.NoHandler):
@@ -95,22 +97,22 @@ def test_a_drain_fails_requests_that_still_wait_for_a_handler(face: Face) -> Non
 
             tasks.start(send_request)
             while not server.peers[0].statistics().requests_running:
-                await face.checkpoint()
+                await backend.checkpoint()
             assert await server.drain(3_600)
             await ended.wait()
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
+@every_backend
 def test_early_one_way_messages_keep_their_order_and_outlive_their_sender(
-    face: Face, monkeypatch: pytest.MonkeyPatch
+    backend: Backend, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(_node, "FIRST_HANDLER_SECONDS", 3_600.0)
     sent = [b"%d" % number for number in range(100)]
 
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             for subject in ("handled", "subscribed", "wrong"):
                 await peer.send_many(subject, sent)
             await peer.aclose()
@@ -119,7 +121,7 @@ def test_early_one_way_messages_keep_their_order_and_outlive_their_sender(
             handled = []
             server.handle("handled", lambda message: handled.append(message.payload))
             while server.statistics().unroutable < len(sent):
-                await face.checkpoint()
+                await backend.checkpoint()
             assert handled == sent
 
-    face.run(main)
+    backend.run(main)

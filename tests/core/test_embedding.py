@@ -9,19 +9,28 @@ import socket
 import pytest
 
 import ztransport as zt
-from tests.support.backends import AsyncioFace, TrioFace, UvloopFace, every_face, open_node, pair
+from tests.support.backends import (
+    AsyncioBackend,
+    TrioBackend,
+    UvloopBackend,
+    every_backend,
+    open_node,
+    pair,
+)
 
-under_asyncio = pytest.mark.parametrize("face", [AsyncioFace(), UvloopFace()], ids=lambda f: f.name)
+under_asyncio = pytest.mark.parametrize(
+    "backend", [AsyncioBackend(), UvloopBackend()], ids=lambda f: f.name
+)
 
 
 @under_asyncio
-def test_an_awaited_node_outlives_its_task_and_drains_when_it_is_closed(face):
+def test_an_awaited_node_outlives_its_task_and_drains_when_it_is_closed(backend):
     async def main():
         async def start():
-            return await open_node(face)
+            return await open_node(backend)
 
         before = asyncio.all_tasks()
-        server, client = await asyncio.create_task(start()), await open_node(face, None)
+        server, client = await asyncio.create_task(start()), await open_node(backend, None)
         began, may_end = asyncio.Event(), asyncio.Event()
 
         async def work(_):
@@ -43,23 +52,23 @@ def test_an_awaited_node_outlives_its_task_and_drains_when_it_is_closed(face):
         await client.aclose()
         assert asyncio.all_tasks() == before
 
-    face.run(main)
+    backend.run(main)
 
 
 @under_asyncio
-def test_an_awaited_node_serves_without_references_and_ends_with_its_loop(face):
+def test_an_awaited_node_serves_without_references_and_ends_with_its_loop(backend):
     addresses = []
 
     async def main():
-        node = await open_node(face)
+        node = await open_node(backend)
         node.handle("echo", lambda message: message.payload)
         addresses.append(node.address)
         del node
         gc.collect()
-        async with open_node(face, None) as client:
+        async with open_node(backend, None) as client:
             assert await (await client.connect(addresses[0])).request("echo", b"x") == b"x"
 
-    face.run(main)
+    backend.run(main)
     host, port = addresses[0].split(":")
     with pytest.raises(ConnectionRefusedError):
         socket.create_connection((host, int(port)))
@@ -67,10 +76,10 @@ def test_an_awaited_node_serves_without_references_and_ends_with_its_loop(face):
 
 @under_asyncio
 @pytest.mark.parametrize("steps", [1, 2, 3])
-def test_cancelling_an_awaited_open_node_leaves_no_task_behind(face, steps):
+def test_cancelling_an_awaited_open_node_leaves_no_task_behind(backend, steps):
     async def main():
         before = asyncio.all_tasks()
-        opening = asyncio.ensure_future(open_node(face))
+        opening = asyncio.ensure_future(open_node(backend))
         for _ in range(steps):
             await asyncio.sleep(0)
         opening.cancel()
@@ -78,30 +87,30 @@ def test_cancelling_an_awaited_open_node_leaves_no_task_behind(face, steps):
         assert opening.cancelled()
         assert asyncio.all_tasks() == before
 
-    face.run(main)
+    backend.run(main)
 
 
 async def test_awaiting_open_node_under_trio_is_refused_in_favour_of_async_with():
     with pytest.raises(zt.NotSupported, match="async with"):
-        await open_node(TrioFace())
+        await open_node(TrioBackend())
 
 
-@every_face
-def test_a_port_in_use_is_an_os_error_with_its_errno(face):
+@every_backend
+def test_a_port_in_use_is_an_os_error_with_its_errno(backend):
     async def main():
-        async with open_node(face) as first:
+        async with open_node(backend) as first:
             with pytest.raises(OSError, match="choose another port") as raised:
-                await open_node(face, first.address).__aenter__()
+                await open_node(backend, first.address).__aenter__()
         for error in (raised.value, pickle.loads(pickle.dumps(raised.value))):
             assert isinstance(error, zt.ConfigurationError)
             assert (error.errno, str(error)) == (errno.EADDRINUSE, str(raised.value))
 
-    face.run(main)
+    backend.run(main)
 
 
 async def test_every_bind_failure_raises_the_same_os_error_subclass():
     kinds = set()
-    async with open_node(TrioFace()) as node:
+    async with open_node(TrioBackend()) as node:
         for address in (node.address, "empty..label:0", "unix:/no/such/folder/socket"):
             with pytest.raises(OSError) as raised:
                 await node.listen(address)
@@ -109,10 +118,10 @@ async def test_every_bind_failure_raises_the_same_os_error_subclass():
     assert len(kinds) == 1
 
 
-@every_face
-def test_a_node_that_stops_listening_keeps_its_connections_and_frees_its_port(face):
+@every_backend
+def test_a_node_that_stops_listening_keeps_its_connections_and_frees_its_port(backend):
     async def main():
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("echo", lambda message: message.payload)
             server.stop_listening()
             server.stop_listening()
@@ -122,14 +131,14 @@ def test_a_node_that_stops_listening_keeps_its_connections_and_frees_its_port(fa
             assert await server.listen(server.address) == server.address
             await server.connect(server.address)
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_an_awaited_stream_is_open_until_either_side_closes_it(face):
+@every_backend
+def test_an_awaited_stream_is_open_until_either_side_closes_it(backend):
     async def main():
-        async with pair(face) as (server, peer):
-            was_reset = face.Event()
+        async with pair(backend) as (server, peer):
+            was_reset = backend.Event()
 
             async def serve(stream):
                 try:
@@ -156,20 +165,20 @@ def test_an_awaited_stream_is_open_until_either_side_closes_it(face):
             assert ours.is_closed
             assert theirs.is_closed
 
-    face.run(main)
+    backend.run(main)
 
 
 async def test_local_address_of_a_connection_is_the_other_sides_remote_address():
-    async with pair(TrioFace()) as (server, peer):
+    async with pair(TrioBackend()) as (server, peer):
         server.handle("ends", lambda m: f"{m.peer.address} {m.peer.local_address}".encode())
         assert await peer.request("ends", b"") == f"{peer.local_address} {server.address}".encode()
 
 
-@every_face
+@every_backend
 @pytest.mark.parametrize("idle", ["sleep", "spin"])
-def test_a_node_without_an_idle_strategy_shares_the_existing_engine_of_its_loop(face, idle):
+def test_a_node_without_an_idle_strategy_shares_the_existing_engine_of_its_loop(backend, idle):
     async def main():
-        async with open_node(face, idle=idle) as first, open_node(face) as second:
+        async with open_node(backend, idle=idle) as first, open_node(backend) as second:
             assert second.engine is first.engine
 
-    face.run(main)
+    backend.run(main)

@@ -14,67 +14,69 @@ import pytest
 
 import ztransport
 import ztransport as zt
-from tests.support.backends import Face, every_face, open_node, pair
+from tests.support.backends import Backend, every_backend, open_node, pair
 from ztransport import broker, sync
 from ztransport.metrics import Collector
 
 
-@every_face
+@every_backend
 @pytest.mark.parametrize("subject", ["", "a" * 256])
 def test_an_empty_or_overlong_subject_error_states_the_allowed_length(
-    face: Face, subject: str
+    backend: Backend, subject: str
 ) -> None:
     async def main() -> None:
-        async with pair(face) as (_, peer):
+        async with pair(backend) as (_, peer):
             expected_text = f"a subject has 1 to 255 bytes, not {len(subject)}"
             for call in (peer.request, peer.send, peer.send_many, peer.request_many):
-                with pytest.raises(face.zt.ConfigurationError, match=expected_text):
+                with pytest.raises(backend.zt.ConfigurationError, match=expected_text):
                     await call(subject, [b""] if call.__name__.endswith("many") else b"")
-            with pytest.raises(face.zt.ConfigurationError, match=expected_text):
+            with pytest.raises(backend.zt.ConfigurationError, match=expected_text):
                 peer.send_nowait(subject, b"")
-            with pytest.raises(face.zt.ConfigurationError, match=expected_text):
+            with pytest.raises(backend.zt.ConfigurationError, match=expected_text):
                 async with peer.open_stream(subject):
                     pass
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_message_above_the_limit_names_the_setting(face: Face) -> None:
-    large = bytes(face.zt.Limits().message_bytes_max + 1)
+@every_backend
+def test_a_message_above_the_limit_names_the_setting(backend: Backend) -> None:
+    large = bytes(backend.zt.Limits().message_bytes_max + 1)
 
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("large", lambda _: large)
             for call in (peer.request("size", large), peer.request("large", b"")):
-                with pytest.raises(face.zt.LimitExceeded, match=r"Limits\.message_bytes_max"):
+                with pytest.raises(backend.zt.LimitExceeded, match=r"Limits\.message_bytes_max"):
                     await call
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_request_error_names_the_subject_peer_and_timeout(face: Face) -> None:
+@every_backend
+def test_a_request_error_names_the_subject_peer_and_timeout(backend: Backend) -> None:
     async def sleep(_: Any) -> None:
-        await face.sleep_forever()
+        await backend.sleep_forever()
 
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("orders", sleep)
             where = rf"to <Peer server at {server.address}>, timeout="
             with pytest.raises(TimeoutError, match=rf"request 'orders' {where}0.01\)"):
                 await peer.request("orders", b"", timeout=0.01)
-            with pytest.raises(face.zt.NoHandler, match=rf"request 'order' {where}5.0\)") as none:
+            with pytest.raises(
+                backend.zt.NoHandler, match=rf"request 'order' {where}5.0\)"
+            ) as none:
                 await peer.request("order", b"")
             # Gateways forward only `text`, so it must not include the local call's context.
             assert none.value.text == "no handler for order"
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
+@every_backend
 def test_every_listen_failure_is_a_configuration_error_with_a_remedy(
-    face: Face, tmp_path: Path
+    backend: Backend, tmp_path: Path
 ) -> None:
     async def main() -> None:
         with socket.create_server(("127.0.0.1", 0)) as taken:
@@ -84,26 +86,26 @@ def test_every_listen_failure_is_a_configuration_error_with_a_remedy(
                 f"unix:{tmp_path}/none/socket",
             ):
                 with pytest.raises(
-                    face.zt.ConfigurationError, match="cannot listen on .*; .*choose"
+                    backend.zt.ConfigurationError, match="cannot listen on .*; .*choose"
                 ):
-                    async with open_node(face, address):
+                    async with open_node(backend, address):
                         pass
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_quotes_in_an_error_have_no_backslashes(face: Face) -> None:
+@every_backend
+def test_quotes_in_an_error_have_no_backslashes(backend: Backend) -> None:
     async def main() -> None:
         async with (
-            open_node(face, cluster="orders") as server,
-            open_node(face, None, cluster="payments") as client,
+            open_node(backend, cluster="orders") as server,
+            open_node(backend, None, cluster="payments") as client,
         ):
-            with pytest.raises(face.zt.WrongCluster, match='cluster "') as caught:
+            with pytest.raises(backend.zt.WrongCluster, match='cluster "') as caught:
                 await client.connect(server.address)
             assert "\\" not in str(caught.value)
 
-    face.run(main)
+    backend.run(main)
 
 
 def test_acknowledge_docstring_explains_that_the_count_is_cumulative() -> None:
@@ -146,13 +148,15 @@ def check_wrong_arguments(node: Any) -> None:
         node.subscribe("orders", buffer_bytes_max=-1)
 
 
-@every_face
-def test_an_invalid_handler_or_subscription_argument_is_named_in_the_error(face: Face) -> None:
+@every_backend
+def test_an_invalid_handler_or_subscription_argument_is_named_in_the_error(
+    backend: Backend,
+) -> None:
     async def main() -> None:
-        async with open_node(face) as node:
+        async with open_node(backend) as node:
             check_wrong_arguments(node)
 
-    face.run(main)
+    backend.run(main)
 
 
 def test_an_invalid_argument_of_a_sync_node_is_named_in_the_error() -> None:
@@ -160,8 +164,8 @@ def test_an_invalid_argument_of_a_sync_node_is_named_in_the_error() -> None:
         check_wrong_arguments(node)
 
 
-@every_face
-def test_a_metadata_type_error_names_the_offending_key(face: Face) -> None:
+@every_backend
+def test_a_metadata_type_error_names_the_offending_key(backend: Backend) -> None:
     wrong = (
         ({"a": "b"}, r'metadata\["a"\] is bytes, not text'),
         ({"a": 5}, r'metadata\["a"\] is bytes, not int'),
@@ -170,12 +174,12 @@ def test_a_metadata_type_error_names_the_offending_key(face: Face) -> None:
     )
 
     async def main() -> None:
-        async with pair(face) as (_, peer):
+        async with pair(backend) as (_, peer):
             for metadata, expected_text in wrong:
                 with pytest.raises(TypeError, match=expected_text):
                     await peer.request("orders", b"", metadata=metadata)
 
-    face.run(main)
+    backend.run(main)
 
 
 def names_call(error: BaseException, call: str, node: Any) -> bool:
@@ -185,71 +189,75 @@ def names_call(error: BaseException, call: str, node: Any) -> bool:
     return f"({call} to <Peer server at {node.address}>" in str(error)
 
 
-@every_face
-def test_errors_of_batches_sends_and_streams_name_the_call_and_the_peer(face: Face) -> None:
-    large = bytes(face.zt.Limits().message_bytes_max + 1)
+@every_backend
+def test_errors_of_batches_sends_and_streams_name_the_call_and_the_peer(backend: Backend) -> None:
+    large = bytes(backend.zt.Limits().message_bytes_max + 1)
 
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             for error in await peer.request_many("order", [b"", large]):
                 assert names_call(error, "request 'order'", server)
                 assert str(error).endswith("timeout=5.0)")
-            with pytest.raises(face.zt.LimitExceeded) as caught:
+            with pytest.raises(backend.zt.LimitExceeded) as caught:
                 await peer.send("order", large)
             assert names_call(caught.value, "send 'order'", server)
-            with pytest.raises(face.zt.NoHandler) as caught:
+            with pytest.raises(backend.zt.NoHandler) as caught:
                 async with peer.open_stream("rows") as stream:
                     await anext(stream)
             assert names_call(caught.value, "stream 'rows'", server)
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_would_block_distinguishes_missing_credit_from_a_missing_connection(face: Face) -> None:
-    limits = face.zt.Limits(subject_window_count=256)
+@every_backend
+def test_would_block_distinguishes_missing_credit_from_a_missing_connection(
+    backend: Backend,
+) -> None:
+    limits = backend.zt.Limits(subject_window_count=256)
 
     async def read(stream: Any) -> None:
         async for _ in stream:
             pass
 
     async def main() -> None:
-        client_node = open_node(face, None, node_id="client", drain_timeout=0)
+        client_node = open_node(backend, None, node_id="client", drain_timeout=0)
         async with client_node as client:
-            async with open_node(face, node_id="server", limits=limits, drain_timeout=0) as server:
+            async with open_node(
+                backend, node_id="server", limits=limits, drain_timeout=0
+            ) as server:
                 server.handle_stream("rows", read)
                 subscription = server.subscribe("order")
                 peer = await client.connect(server.address)
                 await peer.send_many("order", [b""] * limits.subject_window_count)
-                with pytest.raises(face.zt.WouldBlock, match="no flow-control credit") as caught:
+                with pytest.raises(backend.zt.WouldBlock, match="no flow-control credit") as caught:
                     peer.send_nowait("order", b"")
                 assert names_call(caught.value, "send 'order'", server)
                 assert subscription.subject == "order"
                 stream = await peer.open_stream("rows").__aenter__()
-            with pytest.raises((face.zt.ConnectionLost, face.zt.ShuttingDown)) as caught:
+            with pytest.raises((backend.zt.ConnectionLost, backend.zt.ShuttingDown)) as caught:
                 await anext(stream)
             assert names_call(caught.value, "stream 'rows'", server)
-            with pytest.raises(face.zt.WouldBlock, match="there is no connection") as caught:
+            with pytest.raises(backend.zt.WouldBlock, match="there is no connection") as caught:
                 peer.send_nowait("order", b"")
             assert names_call(caught.value, "send 'order'", server)
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_request_errors_carry_a_remedy_separate_from_their_text(face: Face) -> None:
+@every_backend
+def test_request_errors_carry_a_remedy_separate_from_their_text(backend: Backend) -> None:
     async def sleep(_: Any) -> None:
-        await face.sleep_forever()
+        await backend.sleep_forever()
 
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("slow", sleep)
             server.handle("bug", lambda _: 1 / 0)
             for kind, call in (
-                (face.zt.DeadlineExceeded, peer.request("slow", b"", timeout=0.01)),
-                (face.zt.NoHandler, peer.request("order", b"")),
-                (face.zt.HandlerFailure, peer.request("bug", b"")),
-                (face.zt.LimitExceeded, peer.request("bug", b"", metadata={"a": bytes(5_000)})),
+                (backend.zt.DeadlineExceeded, peer.request("slow", b"", timeout=0.01)),
+                (backend.zt.NoHandler, peer.request("order", b"")),
+                (backend.zt.HandlerFailure, peer.request("bug", b"")),
+                (backend.zt.LimitExceeded, peer.request("bug", b"", metadata={"a": bytes(5_000)})),
             ):
                 with pytest.raises(kind) as caught:
                     await call
@@ -257,26 +265,26 @@ def test_request_errors_carry_a_remedy_separate_from_their_text(face: Face) -> N
                 assert f"; {caught.value.remedy} (request" in str(caught.value)
                 assert caught.value.remedy not in caught.value.text
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_opening_too_many_streams_names_streams_max(face: Face) -> None:
-    limits = face.zt.Limits(streams_max=4)
+@every_backend
+def test_opening_too_many_streams_names_streams_max(backend: Backend) -> None:
+    limits = backend.zt.Limits(streams_max=4)
 
     async def sleep(_: Any) -> None:
-        await face.sleep_forever()
+        await backend.sleep_forever()
 
     async def main() -> None:
-        async with pair(face, limits=limits, drain_timeout=0) as (server, peer):
+        async with pair(backend, limits=limits, drain_timeout=0) as (server, peer):
             server.handle_stream("rows", sleep)
             streams = [await peer.open_stream("rows").__aenter__() for _ in range(4)]
-            with pytest.raises(face.zt.LimitExceeded, match=r"Limits\.streams_max"):
+            with pytest.raises(backend.zt.LimitExceeded, match=r"Limits\.streams_max"):
                 await peer.open_stream("rows").__aenter__()
             for stream in streams:
                 await stream.aclose()
 
-    face.run(main)
+    backend.run(main)
 
 
 def test_creating_a_metrics_collector_outside_a_loop_explains_the_remedy() -> None:
@@ -289,28 +297,28 @@ def test_creating_a_metrics_collector_outside_a_loop_explains_the_remedy() -> No
         Collector(5)  # type: ignore[arg-type]
 
 
-@every_face
-def test_a_cancelled_fault_from_the_server_raises_deadline_exceeded(face: Face) -> None:
+@every_backend
+def test_a_cancelled_fault_from_the_server_raises_deadline_exceeded(backend: Backend) -> None:
     """A server that notices the deadline first replies "cancelled" (code 8, clause W-41)."""
 
     def cancelled(_: Any) -> None:
-        fault = face.zt.HandlerFailure("cancelled")
+        fault = backend.zt.HandlerFailure("cancelled")
         fault.fault_code = 8
         raise fault
 
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("orders", cancelled)
-            with pytest.raises(face.zt.DeadlineExceeded, match="no answer before the deadline"):
+            with pytest.raises(backend.zt.DeadlineExceeded, match="no answer before the deadline"):
                 await peer.request("orders", b"")
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_nan_is_rejected_for_every_timeout_argument(face: Face) -> None:
+@every_backend
+def test_nan_is_rejected_for_every_timeout_argument(backend: Backend) -> None:
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             for call in (
                 peer.request("echo", b"", timeout=math.nan),
                 peer.request_many("echo", [b""], timeout=math.nan),
@@ -323,10 +331,10 @@ def test_nan_is_rejected_for_every_timeout_argument(face: Face) -> None:
                 async with zt.open_cluster(server, sealing="none", leave_timeout=math.nan):
                     pass
         with pytest.raises(zt.ConfigurationError, match="drain_timeout"):
-            async with open_node(face, drain_timeout=math.nan):
+            async with open_node(backend, drain_timeout=math.nan):
                 pass
 
-    face.run(main)
+    backend.run(main)
 
 
 def test_a_nan_timeout_option_is_a_usage_error_that_names_the_setting(

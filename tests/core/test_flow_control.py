@@ -15,20 +15,27 @@ import trio
 
 import ztransport as zt
 from tests.support import roles
-from tests.support.backends import AsyncioFace, Face, TrioFace, every_face, open_node, pair
+from tests.support.backends import (
+    AsyncioBackend,
+    Backend,
+    TrioBackend,
+    every_backend,
+    open_node,
+    pair,
+)
 
 MIB = bytes(1 << 20)
 
 
-async def until(face, condition):
+async def until(backend, condition):
     while not condition():
-        await face.checkpoint()
+        await backend.checkpoint()
 
 
-@every_face
+@every_backend
 @pytest.mark.parametrize("way", ["raise", "aclose", "break"])
 @pytest.mark.parametrize("taken", [1, 7, 10])
-def test_closing_a_stream_acknowledges_only_fully_processed_messages(face, way, taken):
+def test_closing_a_stream_acknowledges_only_fully_processed_messages(backend, way, taken):
     counts = []
 
     async def dispatch(stream):
@@ -39,19 +46,19 @@ def test_closing_a_stream_acknowledges_only_fully_processed_messages(face, way, 
         counts.append(stream.acknowledged_count)
 
     async def main():
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle_stream("jobs", dispatch)
             jobs = await peer.open_stream("jobs").__aenter__()
-            await until(face, lambda: jobs.is_peer_finished)
+            await until(backend, lambda: jobs.is_peer_finished)
             with suppress(KeyError):
                 async with aclosing(jobs) if way == "aclose" else jobs:
                     for _ in range(taken):
                         await anext(jobs)
                     if way != "break":
                         raise KeyError
-            await until(face, lambda: counts)
+            await until(backend, lambda: counts)
 
-    face.run(main)
+    backend.run(main)
     assert counts == [10 if (way, taken) == ("break", 10) else taken - 1]
 
 
@@ -63,7 +70,7 @@ async def test_a_handler_that_leaves_input_unread_still_delivers_its_output(has_
         await stream.send_many([MIB] * 3)
 
     async with (
-        open_node(TrioFace()) as server,
+        open_node(TrioBackend()) as server,
         roles.gateway(server.address) as gateway,
         roles.client((gateway.node if has_gateway else server).address) as peer,
     ):
@@ -76,14 +83,14 @@ async def test_a_handler_that_leaves_input_unread_still_delivers_its_output(has_
             assert stream.acknowledged_count == 1
 
 
-@every_face
+@every_backend
 @pytest.mark.parametrize(("size", "count"), [(100, 20_000), (4 << 20, 6)])
-def test_a_single_acknowledgement_may_cover_more_than_the_flow_control_window(face, size, count):
+def test_a_single_acknowledgement_may_cover_more_than_the_flow_control_window(backend, size, count):
     async def store(stream):
         stream.acknowledge(sum([len(batch) async for batch in stream.batches(hold=True)]))
 
     async def main():
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle_stream("store", store)
             async with peer.open_stream("store") as stream:
                 await stream.send_many([bytes(size)] * count)
@@ -91,11 +98,11 @@ def test_a_single_acknowledgement_may_cover_more_than_the_flow_control_window(fa
                 stream.finish()
                 await stream.acknowledged(count)
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_exceeding_handler_bytes_max_delays_new_handlers_but_not_running_ones(face):
+@every_backend
+def test_exceeding_handler_bytes_max_delays_new_handlers_but_not_running_ones(backend):
     taken = {}
 
     async def store(stream):
@@ -105,7 +112,7 @@ def test_exceeding_handler_bytes_max_delays_new_handlers_but_not_running_ones(fa
         stream.acknowledge(len(rows))
 
     async def main():
-        async with pair(face, limits=zt.Limits(handler_bytes_max=1_000)) as (server, peer):
+        async with pair(backend, limits=zt.Limits(handler_bytes_max=1_000)) as (server, peer):
             server.handle_stream("store", store)
             async with peer.open_stream("store", b"first") as first:
                 await first.send_many([MIB] * 2)
@@ -117,13 +124,13 @@ def test_exceeding_handler_bytes_max_delays_new_handlers_but_not_running_ones(fa
                     first.finish()
                     await second.acknowledged(1)
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_blocked_senders_resume_in_order_and_cancelled_ones_send_nothing(face):
+@every_backend
+def test_blocked_senders_resume_in_order_and_cancelled_ones_send_nothing(backend):
     async def main():
-        async with pair(face) as (server, peer), face.tasks() as tasks:
+        async with pair(backend) as (server, peer), backend.tasks() as tasks:
             messages, began, ended = server.subscribe("log"), [], []
 
             async def send(number):
@@ -138,14 +145,14 @@ def test_blocked_senders_resume_in_order_and_cancelled_ones_send_nothing(face):
             for number in range(100):
                 cancels.append(tasks.start(partial(send, number)))
                 for _ in range(4):
-                    await face.checkpoint()
+                    await backend.checkpoint()
             for cancel in cancels[::2]:
                 cancel()
-            await until(face, lambda: len(ended) == 50)
+            await until(backend, lambda: len(ended) == 50)
             await anext(messages)
             assert [(await anext(messages)).payload[0] for _ in range(50)] == began[1::2]
 
-    face.run(main)
+    backend.run(main)
 
 
 async def test_a_waiting_sender_is_woken_only_a_few_times():
@@ -156,7 +163,7 @@ async def test_a_waiting_sender_is_woken_only_a_few_times():
             self.count += task.name == "sender"
 
     trio.lowlevel.add_instrument(steps := Steps())
-    async with pair(TrioFace()) as (server, peer), trio.open_nursery() as tasks:
+    async with pair(TrioBackend()) as (server, peer), trio.open_nursery() as tasks:
         server.handle("log", lambda _: None)
         payload = bytes(65_536)
         for _ in range(2_000):
@@ -164,32 +171,32 @@ async def test_a_waiting_sender_is_woken_only_a_few_times():
     assert steps.count < 10 * 2_000
 
 
-@every_face
-def test_sends_on_more_subjects_than_subjects_max_are_all_delivered(face):
+@every_backend
+def test_sends_on_more_subjects_than_subjects_max_are_all_delivered(backend):
     async def main():
-        async with pair(face, limits=zt.Limits(subjects_max=16)) as (server, peer):
+        async with pair(backend, limits=zt.Limits(subjects_max=16)) as (server, peer):
             seen = set()
             server.handle_prefix("", lambda message: seen.add(message.subject))
-            async with face.tasks() as tasks:
+            async with backend.tasks() as tasks:
                 for number in range(500):
                     tasks.start(partial(peer.send, str(number), b"x"))
-            await until(face, lambda: len(seen) == 500)
+            await until(backend, lambda: len(seen) == 500)
             assert seen == {str(number) for number in range(500)}
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
+@every_backend
 @pytest.mark.parametrize(
     ("backlog", "limit"), [([MIB], "connection_bytes_max"), ([b""] * 256, "{}_window_count")]
 )
-def test_a_send_that_times_out_names_its_limit_and_has_sent_nothing(face, backlog, limit):
+def test_a_send_that_times_out_names_its_limit_and_has_sent_nothing(backend, backlog, limit):
     limits = zt.Limits(subject_window_count=256, stream_window_count=256)
 
     async def main():
-        async with pair(face, limits=limits) as (server, peer):
+        async with pair(backend, limits=limits) as (server, peer):
             messages = server.subscribe("log")
-            server.handle_stream("unread", lambda _: face.sleep_forever())
+            server.handle_stream("unread", lambda _: backend.sleep_forever())
             await peer.send_many("log", backlog)
             with pytest.raises(zt.DeadlineExceeded, match=limit.format("subject")) as caught:
                 await peer.send("log", b"late", timeout=0.01)
@@ -203,14 +210,14 @@ def test_a_send_that_times_out_names_its_limit_and_has_sent_nothing(face, backlo
                     await stream.send(b"late", timeout=0)
                 assert stream.sent_count == len(backlog)
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_timeouts_bound_the_wait_for_a_connection(face):
+@every_backend
+def test_timeouts_bound_the_wait_for_a_connection(backend):
     async def main():
-        async with open_node(face, None) as client:
-            async with open_node(face) as server:
+        async with open_node(backend, None) as client:
+            async with open_node(backend) as server:
                 peer = await client.connect(server.address)
             with pytest.raises(zt.DeadlineExceeded, match="a connection"):
                 await peer.send("log", b"", timeout=0.01)
@@ -219,40 +226,40 @@ def test_timeouts_bound_the_wait_for_a_connection(face):
             with pytest.raises(zt.ConfigurationError, match="nan"):
                 await peer.send("log", b"", timeout=math.nan)
 
-    face.run(main)
+    backend.run(main)
 
 
 def test_long_flow_control_waits_are_counted_and_logged_once_per_limit(caplog):
-    face = AsyncioFace()
+    backend = AsyncioBackend()
     expected = {"connection_bytes_max": 3, "request_window_count": 2}
 
     async def main():
         async with (
-            open_node(face, limits=zt.Limits(request_window_count=64)) as server,
-            open_node(face, None) as client,
-            face.tasks() as tasks,
+            open_node(backend, limits=zt.Limits(request_window_count=64)) as server,
+            open_node(backend, None) as client,
+            backend.tasks() as tasks,
         ):
             server.subscribe("log")
-            server.handle("poll", lambda _: face.sleep_forever())
+            server.handle("poll", lambda _: backend.sleep_forever())
             peer = await client.connect(server.address)
             cancels = [tasks.start(partial(peer.send, "log", MIB)) for _ in range(4)]
             cancels += [tasks.start(partial(peer.request_many, "poll", [b""] * 66, timeout=None))]
-            await until(face, lambda: client.statistics().long_waits == expected)
+            await until(backend, lambda: client.statistics().long_waits == expected)
             with pytest.raises(zt.DeadlineExceeded, match="request_window_count"):
                 await peer.request("poll", b"", timeout=0.01)
             for cancel in cancels:
                 cancel()
 
-    face.run(main)
+    backend.run(main)
     assert [caplog.text.count(limit) for limit in expected] == [1, 1]
 
 
-@every_face
-def test_a_cpu_bound_task_still_flushes_its_messages_and_acknowledgements(face):
+@every_backend
+def test_a_cpu_bound_task_still_flushes_its_messages_and_acknowledgements(backend):
     compute = partial(time.sleep, 0.02)
 
     async def main():
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.subscribe("results")
             server.handle_stream("jobs", lambda stream: stream.send_many([b"job"] * 9))
             async with peer.open_stream("jobs") as jobs:
@@ -270,50 +277,50 @@ def test_a_cpu_bound_task_still_flushes_its_messages_and_acknowledgements(face):
                 written.append(peer.statistics().bytes_sent)
             assert len(set(written)) < 500
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_stream_handler_learns_of_a_drain(face):
+@every_backend
+def test_a_stream_handler_learns_of_a_drain(backend):
     async def tail(stream):
         await stream.send(b"%r" % stream.is_draining)
         await stream.wait_draining()
         await stream.send(b"%r" % stream.is_draining)
 
     async def main():
-        async with pair(face) as (server, peer), face.tasks() as tasks:
+        async with pair(backend) as (server, peer), backend.tasks() as tasks:
             server.handle_stream("tail", tail)
             async with peer.open_stream("tail") as stream:
                 assert await anext(stream) == b"False"
                 tasks.start(partial(server.drain, math.inf))
                 assert await roles.drained(stream) == [b"True"]
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_second_reader_is_refused_until_the_first_is_cancelled(face):
+@every_backend
+def test_a_second_reader_is_refused_until_the_first_is_cancelled(backend):
     async def echo(stream):
         await stream.send(await anext(stream))
 
     async def main():
-        async with pair(face) as (server, peer), face.tasks() as tasks:
+        async with pair(backend) as (server, peer), backend.tasks() as tasks:
             server.handle_stream("echo", echo)
             async with peer.open_stream("echo") as stream:
                 cancel = tasks.start(stream.__anext__)
-                await face.checkpoint()
-                await face.checkpoint()
+                await backend.checkpoint()
+                await backend.checkpoint()
                 with pytest.raises(zt.ConfigurationError, match="one reader"):
                     await anext(stream)
                 cancel()
                 await stream.send(b"x")
                 assert await anext(stream) == b"x"
 
-    face.run(main)
+    backend.run(main)
 
 
 async def test_closing_a_subscription_twice_does_not_affect_its_replacement():
-    async with pair(TrioFace()) as (server, peer):
+    async with pair(TrioBackend()) as (server, peer):
         async with server.subscribe("log") as old:
             await peer.send("log", b"unread")
             await roles.until(lambda: old.buffered_bytes > 0)
@@ -332,16 +339,19 @@ def test_the_limits_reference_page_lists_every_limit():
 WINDOW = 64
 
 
-@every_face
-def test_long_polls_on_one_subject_do_not_block_requests_on_another(face: Face) -> None:
+@every_backend
+def test_long_polls_on_one_subject_do_not_block_requests_on_another(backend: Backend) -> None:
     async def main() -> None:
-        has_job = face.Event()
+        has_job = backend.Event()
 
         async def wait_for_job(_: Any) -> bytes:
             await has_job.wait()
             return b"job"
 
-        async with pair(face, limits=face.zt.Limits(request_window_count=WINDOW)) as (server, peer):
+        async with pair(backend, limits=backend.zt.Limits(request_window_count=WINDOW)) as (
+            server,
+            peer,
+        ):
             server.handle("jobs", wait_for_job)
             server.handle("health", lambda _: b"up")
             jobs: list[bytes] = []
@@ -349,13 +359,13 @@ def test_long_polls_on_one_subject_do_not_block_requests_on_another(face: Face) 
             async def poll() -> None:
                 jobs.extend(await peer.request_many("jobs", [b""] * 3 * WINDOW, timeout=None))
 
-            async with face.tasks() as tasks:
+            async with backend.tasks() as tasks:
                 tasks.start(poll)
                 while peer.statistics().requests_in_flight < WINDOW:
-                    await face.checkpoint()
+                    await backend.checkpoint()
                 assert await peer.request("health", b"") == b"up"
                 assert await peer.request_many("health", [b""] * 100) == [b"up"] * 100
                 has_job.set()
             assert jobs == [b"job"] * 3 * WINDOW
 
-    face.run(main)
+    backend.run(main)

@@ -8,13 +8,13 @@ from typing import Any
 import pytest
 
 import ztransport as zt
-from tests.support.backends import Face, every_face, pair
+from tests.support.backends import Backend, every_backend, pair
 
 
-@every_face
-def test_handlers_are_set_by_decorators(face: Face) -> None:
+@every_backend
+def test_handlers_are_set_by_decorators(backend: Backend) -> None:
     async def main() -> None:
-        async with pair(face) as (node, peer):
+        async with pair(backend) as (node, peer):
             server: zt.Node = node
 
             @server.handle("echo")
@@ -34,13 +34,13 @@ def test_handlers_are_set_by_decorators(face: Face) -> None:
             async with peer.open_stream("rows") as stream:
                 assert [row async for row in stream] == [b"row"]
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_removed_handler_no_longer_receives_requests(face: Face) -> None:
+@every_backend
+def test_a_removed_handler_no_longer_receives_requests(backend: Backend) -> None:
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("a", lambda _: b"own")
             server.handle_prefix("", lambda _: b"prefix")
             assert await peer.request("a", b"") == b"own"
@@ -50,13 +50,15 @@ def test_a_removed_handler_no_longer_receives_requests(face: Face) -> None:
             with pytest.raises(zt.NoHandler):
                 await peer.request("a", b"")
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_removing_a_stream_handler_refuses_new_streams_and_keeps_open_ones(face: Face) -> None:
+@every_backend
+def test_removing_a_stream_handler_refuses_new_streams_and_keeps_open_ones(
+    backend: Backend,
+) -> None:
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
 
             async def serve(stream: zt.Stream) -> None:
                 async for data in stream:
@@ -73,13 +75,13 @@ def test_removing_a_stream_handler_refuses_new_streams_and_keeps_open_ones(face:
                 async with peer.open_stream("s") as stream:
                     await anext(stream)
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_removing_an_unregistered_handler_is_an_error(face: Face) -> None:
+@every_backend
+def test_removing_an_unregistered_handler_is_an_error(backend: Backend) -> None:
     async def main() -> None:
-        async with pair(face) as (server, _):
+        async with pair(backend) as (server, _):
             for remove in (
                 server.remove_handler,
                 server.remove_prefix_handler,
@@ -88,117 +90,119 @@ def test_removing_an_unregistered_handler_is_an_error(face: Face) -> None:
                 with pytest.raises(zt.ConfigurationError, match="no handler to remove"):
                     remove("nothing")
 
-    face.run(main)
+    backend.run(main)
 
 
 async def work(message: Any, number: int = 1) -> bytes:
     return b"%d %b" % (number, message.payload)
 
 
-@every_face
+@every_backend
 @pytest.mark.parametrize(
     "handler", [lambda message: work(message, 2), functools.partial(work, number=2)]
 )
-def test_a_synchronous_handler_may_return_an_awaitable(face: Face, handler: Any) -> None:
+def test_a_synchronous_handler_may_return_an_awaitable(backend: Backend, handler: Any) -> None:
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("work", handler)
             assert await peer.request("work", b"a") == b"2 a"
             assert await peer.request_many("work", [b"b"] * 100) == [b"2 b"] * 100
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_one_way_credit_is_returned_when_a_handlers_awaitable_finishes(face: Face) -> None:
-    limits = face.zt.Limits(subject_window_count=256)
+@every_backend
+def test_one_way_credit_is_returned_when_a_handlers_awaitable_finishes(backend: Backend) -> None:
+    limits = backend.zt.Limits(subject_window_count=256)
     count = 3 * limits.subject_window_count
 
     async def main() -> None:
-        done, all_done = [], face.Event()
+        done, all_done = [], backend.Event()
 
         async def note(message: Any) -> None:
-            await face.checkpoint()
+            await backend.checkpoint()
             done.append(message.payload)
             if len(done) == count:
                 all_done.set()
 
-        async with pair(face, limits=limits) as (server, peer):
+        async with pair(backend, limits=limits) as (server, peer):
             server.handle("note", lambda message: note(message))
             await peer.send_many("note", [b"x"] * count)
             await all_done.wait()
             assert done == [b"x"] * count
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_handlers_returned_awaitable_is_cancelled_with_its_request(face: Face) -> None:
+@every_backend
+def test_a_handlers_returned_awaitable_is_cancelled_with_its_request(backend: Backend) -> None:
     async def main() -> None:
-        began, ended = face.Event(), face.Event()
+        began, ended = backend.Event(), backend.Event()
 
         async def wait(_: Any) -> None:
             began.set()
             try:
-                await face.sleep_forever()
+                await backend.sleep_forever()
             finally:
                 ended.set()
 
-        async with pair(face) as (server, peer), face.tasks() as tasks:
+        async with pair(backend) as (server, peer), backend.tasks() as tasks:
             server.handle("wait", lambda message: wait(message))
             give_up = tasks.start(lambda: peer.request("wait", b"", timeout=None))
             await began.wait()
             give_up()
             await ended.wait()
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_handler_that_is_not_callable_is_rejected(face: Face) -> None:
+@every_backend
+def test_a_handler_that_is_not_callable_is_rejected(backend: Backend) -> None:
     async def main() -> None:
-        async with pair(face) as (server, _):
+        async with pair(backend) as (server, _):
             for method in (server.handle, server.handle_prefix, server.handle_stream):
                 for wrong in (None, "orders", 7):
-                    with pytest.raises(face.zt.ConfigurationError, match="a handler is a function"):
+                    with pytest.raises(
+                        backend.zt.ConfigurationError, match="a handler is a function"
+                    ):
                         method("orders", wrong)
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_prefix_handlers_never_receive_reserved_subjects(face: Face) -> None:
+@every_backend
+def test_prefix_handlers_never_receive_reserved_subjects(backend: Backend) -> None:
     seen: list[str] = []
 
     def note(message: Any) -> None:
         seen.append(message.subject)
 
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             for prefix in ("zt/", "zt/gossip"):
-                with pytest.raises(face.zt.ConfigurationError, match="are reserved"):
+                with pytest.raises(backend.zt.ConfigurationError, match="are reserved"):
                     server.handle_prefix(prefix, note)
             server.handle_prefix("", note)
             await peer.request("orders", b"")
-            with pytest.raises(face.zt.NoHandler):
+            with pytest.raises(backend.zt.NoHandler):
                 await peer.request("zt/anything", b"")
 
-    face.run(main)
+    backend.run(main)
     assert seen == ["orders"]
 
 
-@every_face
-def test_a_connection_can_use_more_than_subjects_max_subjects_over_time(face: Face) -> None:
+@every_backend
+def test_a_connection_can_use_more_than_subjects_max_subjects_over_time(backend: Backend) -> None:
     async def main() -> None:
-        noted, all_noted = [], face.Event()
+        noted, all_noted = [], backend.Event()
 
         async def note(message: Any) -> None:
-            await face.checkpoint()
+            await backend.checkpoint()
             noted.append((message.subject, message.payload))
             if len(noted) == 200:
                 all_noted.set()
 
-        async with pair(face, limits=face.zt.Limits(subjects_max=16)) as (server, peer):
+        async with pair(backend, limits=backend.zt.Limits(subjects_max=16)) as (server, peer):
             server.handle_prefix("orders.", lambda message: message.subject.encode())
             server.handle_prefix("notes.", note)
             for number in range(200):
@@ -208,16 +212,16 @@ def test_a_connection_can_use_more_than_subjects_max_subjects_over_time(face: Fa
             await all_noted.wait()
         assert noted == [(f"notes.{number}", b"%d" % number) for number in range(200)]
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_stream_handler_may_be_a_synchronous_function(face: Face) -> None:
+@every_backend
+def test_a_stream_handler_may_be_a_synchronous_function(backend: Backend) -> None:
     async def serve(_: Any, stream: Any) -> None:
         await stream.send(b"row")
 
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle_stream("async", functools.partial(serve, None))
             server.handle_stream("returns", lambda stream: serve(None, stream))
             server.handle_stream("plain", lambda stream: stream.send_nowait(b"row"))
@@ -225,4 +229,4 @@ def test_a_stream_handler_may_be_a_synchronous_function(face: Face) -> None:
                 async with peer.open_stream(subject) as rows:
                     assert [row async for row in rows] == [b"row"]
 
-    face.run(main)
+    backend.run(main)

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 import ztransport as zt
-from tests.support.backends import Face, TrioFace, every_face, open_node, pair
+from tests.support.backends import Backend, TrioBackend, every_backend, open_node, pair
 
 
 async def request(peer, subject):
@@ -42,8 +42,8 @@ async def test_a_nested_calls_error_text_reaches_the_caller_only_by_opt_in(
                 error.passed_on()
             raise
 
-    outer = pair(TrioFace(), expose_errors=choice == "expose_errors")
-    async with open_node(TrioFace()) as inner, outer as (server, peer):
+    outer = pair(TrioBackend(), expose_errors=choice == "expose_errors")
+    async with open_node(TrioBackend()) as inner, outer as (server, peer):
         serve(inner, "work", overloaded)
         serve(server, "work", handler)
         with pytest.raises(zt.Overloaded) as raised:
@@ -54,7 +54,7 @@ async def test_a_nested_calls_error_text_reaches_the_caller_only_by_opt_in(
 
 @pytest.mark.parametrize("address", ["unix:/nowhere/inner", "inner..test:1"])
 async def test_the_address_of_a_failed_nested_connect_is_hidden_from_the_caller(address):
-    async with pair(TrioFace()) as (server, peer):
+    async with pair(TrioBackend()) as (server, peer):
         server.handle("work", lambda _: server.connect(address))
         with pytest.raises(zt.ConnectionLost) as raised:
             await request(peer, "work")
@@ -63,7 +63,7 @@ async def test_the_address_of_a_failed_nested_connect_is_hidden_from_the_caller(
 
 @pytest.mark.parametrize("call", [request, stream])
 async def test_a_handlers_configuration_error_is_logged_and_hidden_from_the_caller(call, caplog):
-    async with pair(TrioFace()) as (server, peer):
+    async with pair(TrioBackend()) as (server, peer):
         serve(server, "work", lambda _: server.connect("inner.example"))
         with pytest.raises(zt.HandlerFailure) as raised:
             await call(peer, "work")
@@ -75,14 +75,18 @@ def ledger_overloaded(_: zt.Message) -> None:
     raise zt.Overloaded("not now")
 
 
-@every_face
+@every_backend
 @pytest.mark.parametrize("relays", [False, True])
 @pytest.mark.parametrize("kind", [zt.Overloaded, zt.ConnectionLost])
 def test_a_nested_failure_is_retry_safe_only_if_the_handler_marks_it_passed_on(
-    face: Face, relays: bool, kind: type[zt.Error], tmp_path: Path, caplog: pytest.LogCaptureFixture
+    backend: Backend,
+    relays: bool,
+    kind: type[zt.Error],
+    tmp_path: Path,
+    caplog: pytest.LogCaptureFixture,
 ) -> None:
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
 
             async def pay(_: zt.Message) -> None:
                 address = server.address if kind is zt.Overloaded else f"unix:{tmp_path}/none"
@@ -99,18 +103,18 @@ def test_a_nested_failure_is_retry_safe_only_if_the_handler_marks_it_passed_on(
             assert server.statistics().handler_failures == (not relays)
         assert ("the handler of 'pay' failed" in caplog.text) != relays
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
+@every_backend
 def test_a_wrong_argument_in_a_handler_is_logged(
-    face: Face, caplog: pytest.LogCaptureFixture
+    backend: Backend, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("join", lambda _: server.subscribe(""))
             with pytest.raises(zt.HandlerFailure):
                 await peer.request("join", b"")
 
-    face.run(main)
+    backend.run(main)
     assert "the handler of 'join' failed: ConfigurationError" in caplog.text

@@ -15,10 +15,10 @@ import ztransport as zt
 from tests.support import roles
 from tests.support.backends import (
     HANG_SECONDS,
-    AsyncioFace,
-    Face,
-    TrioFace,
-    every_face,
+    AsyncioBackend,
+    Backend,
+    TrioBackend,
+    every_backend,
     open_node,
     pair,
 )
@@ -28,49 +28,49 @@ class StoreGoneError(Exception):
     pass
 
 
-@every_face
+@every_backend
 def test_a_handler_that_raises_during_cancellation_is_logged_and_the_node_keeps_serving(
-    face: Face, caplog: pytest.LogCaptureFixture
+    backend: Backend, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def main() -> None:
-        started, ended = face.Event(), face.Event()
+        started, ended = backend.Event(), backend.Event()
 
         async def use_store() -> None:
             try:
                 started.set()
-                await face.sleep_forever()
+                await backend.sleep_forever()
             finally:
                 ended.set()
                 raise StoreGoneError
 
         async def upload(_: Any) -> None:
-            async with face.tasks() as tasks:
+            async with backend.tasks() as tasks:
                 tasks.start(use_store)
-                await face.sleep_forever()
+                await backend.sleep_forever()
 
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("upload", upload)
             server.handle("echo", lambda message: message.payload)
 
             async def give_up() -> None:
                 await peer.request("upload", b"")
 
-            async with face.tasks() as tasks:
+            async with backend.tasks() as tasks:
                 cancel = tasks.start(give_up)
                 await started.wait()
                 cancel()
             await ended.wait()
             while not server.statistics().handler_failures:
-                await face.checkpoint()
+                await backend.checkpoint()
             assert await peer.request("echo", b"on") == b"on"
 
-    face.run(main)
+    backend.run(main)
     assert "the handler of 'upload' failed" in caplog.text
 
 
-@every_face
+@every_backend
 def test_a_log_filter_that_raises_does_not_stop_the_node(
-    face: Face, monkeypatch: pytest.MonkeyPatch
+    backend: Backend, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     unraisable: list[Any] = []
     monkeypatch.setattr(sys, "unraisablehook", unraisable.append)
@@ -82,24 +82,24 @@ def test_a_log_filter_that_raises_does_not_stop_the_node(
         raise StoreGoneError
 
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("fail", fail)
             server.handle("echo", lambda message: message.payload)
-            with pytest.raises(face.zt.HandlerFailure):
+            with pytest.raises(backend.zt.HandlerFailure):
                 await peer.request("fail", b"")
             assert await peer.request("echo", b"on") == b"on"
 
     logger = logging.getLogger("ztransport")
     logger.addFilter(refuse)
     try:
-        face.run(main)
+        backend.run(main)
     finally:
         logger.removeFilter(refuse)
     assert [one.exc_type for one in unraisable] == [LookupError]
 
 
 def test_awaiting_a_cancelled_future_fails_only_that_handlers_request() -> None:
-    face = AsyncioFace()
+    backend = AsyncioBackend()
 
     async def main() -> None:
         gone = asyncio.get_running_loop().create_future()
@@ -108,29 +108,29 @@ def test_awaiting_a_cancelled_future_fails_only_that_handlers_request() -> None:
         async def wait(_: Any) -> Any:
             return await gone
 
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("gone", wait)
             server.handle("echo", lambda message: message.payload)
             requests = [peer.request("gone", b""), *(peer.request("echo", b"on") for _ in range(3))]
             first, *others = await asyncio.gather(*requests, return_exceptions=True)
-            assert type(first) is face.zt.HandlerFailure
+            assert type(first) is backend.zt.HandlerFailure
             assert others == [b"on"] * 3
 
-    face.run(main)
+    backend.run(main)
 
 
 def test_opening_a_node_in_a_cancelled_scope_raises_cancelled() -> None:
-    face = TrioFace()
+    backend = TrioBackend()
 
     async def main() -> None:
         for _ in range(20):  # Trio chooses at random which task runs first.
             with trio.CancelScope() as scope:
                 scope.cancel()
-                async with face.zt.open_node(None, cluster="c", node_id="n", tls=None):
+                async with backend.zt.open_node(None, cluster="c", node_id="n", tls=None):
                     await trio.lowlevel.checkpoint()
             assert scope.cancelled_caught
 
-    face.run(main)
+    backend.run(main)
 
 
 async def test_a_cancelled_membership_leaves_no_task() -> None:
@@ -140,7 +140,7 @@ async def test_a_cancelled_membership_leaves_no_task() -> None:
     def system_tasks() -> int:
         return sum(len(nursery.child_tasks) for nursery in root.child_nurseries)
 
-    zt = TrioFace.zt
+    zt = TrioBackend.zt
     opening = zt.open_node(
         "127.0.0.1:0", cluster="c", node_id="n", tls=None, protocols=("zt/1", "zeebe")
     )
@@ -223,10 +223,13 @@ def test_a_handler_that_reenters_the_event_loop_fails_with_a_remedy() -> None:
     assert "goes on" in ended.stdout
 
 
-@every_face
-def test_a_pooled_peer_stays_open_until_its_last_async_with_block_exits(face: Face) -> None:
+@every_backend
+def test_a_pooled_peer_stays_open_until_its_last_async_with_block_exits(backend: Backend) -> None:
     async def main() -> None:
-        async with open_node(face) as server, open_node(face, None, node_id="client") as client:
+        async with (
+            open_node(backend) as server,
+            open_node(backend, None, node_id="client") as client,
+        ):
             server.handle("echo", lambda message: message.payload)
             async with await client.connect(server.address) as peer:
                 async with await client.connect(server.address) as same:
@@ -235,13 +238,13 @@ def test_a_pooled_peer_stays_open_until_its_last_async_with_block_exits(face: Fa
             with pytest.raises(zt.Closed):
                 await peer.request("echo", b"")
 
-    face.run(main)
+    backend.run(main)
 
 
 def test_a_cancellation_swallowed_by_one_handler_does_not_affect_the_next(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    face = AsyncioFace()
+    backend = AsyncioBackend()
 
     async def keeps(_: zt.Message) -> bytes:
         task = asyncio.current_task()
@@ -259,7 +262,7 @@ def test_a_cancellation_swallowed_by_one_handler_does_not_affect_the_next(
         await other
 
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("keeps", keeps)
             server.handle("fails", fails)
             assert await peer.request("keeps", b"") == b"kept"
@@ -267,20 +270,20 @@ def test_a_cancellation_swallowed_by_one_handler_does_not_affect_the_next(
                 await peer.request("fails", b"")
 
     with caplog.at_level(logging.ERROR, "ztransport"):
-        face.run(main)
+        backend.run(main)
     assert "the handler of 'fails' failed: CancelledError" in caplog.text
 
 
-@every_face
+@every_backend
 @pytest.mark.parametrize(("size", "count"), [(40_000, 3), (5_000, 20)])
 def test_concurrent_uploads_that_finish_together_all_complete(
-    face: Face, size: int, count: int
+    backend: Backend, size: int, count: int
 ) -> None:
     async def store(stream: zt.Stream) -> None:
         await roles.drained(stream)
 
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle_stream("publish", store)
 
             async def upload() -> None:
@@ -290,8 +293,8 @@ def test_concurrent_uploads_that_finish_together_all_complete(
                     assert await roles.drained(stream) == []
 
             for _ in range(20):
-                async with face.tasks() as tasks:
+                async with backend.tasks() as tasks:
                     for _ in range(count):
                         tasks.start(upload)
 
-    face.run(main)
+    backend.run(main)

@@ -11,7 +11,7 @@ import pytest
 import trio
 
 import ztransport
-from tests.support.backends import Face, TrioFace, every_face, open_node, pair
+from tests.support.backends import Backend, TrioBackend, every_backend, open_node, pair
 from ztransport._log import CLOSED, KINDS_MAX, Log
 
 
@@ -37,9 +37,9 @@ def fail(kind: type[Exception]) -> Exception:
         return error
 
 
-@every_face
+@every_backend
 def test_each_distinct_handler_failure_is_logged_once_with_its_traceback(
-    face: Face, caplog: pytest.LogCaptureFixture
+    backend: Backend, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def pay(_: Any) -> None:
         raise ZeroDivisionError
@@ -48,14 +48,14 @@ def test_each_distinct_handler_failure_is_logged_once_with_its_traceback(
         raise KeyError
 
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("validate", validate)
             server.handle("pay", pay)
             for subject in ("validate", "pay", "pay", "pay"):
-                with pytest.raises(face.zt.HandlerFailure):
+                with pytest.raises(backend.zt.HandlerFailure):
                     await peer.request(subject, b"")
 
-    face.run(main)
+    backend.run(main)
     shown = [record.exc_info[0] for record in caplog.records if record.exc_info]
     assert shown == [KeyError, ZeroDivisionError]
     # Closing the node flushes the count of suppressed records.
@@ -92,42 +92,42 @@ def test_peers_cannot_flood_the_log_with_distinct_subjects(
     assert len(caplog.messages) == KINDS_MAX + 1
 
 
-@every_face
+@every_backend
 def test_messages_on_an_unhandled_subject_are_logged_once(
-    face: Face, caplog: pytest.LogCaptureFixture
+    backend: Backend, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("event", lambda _: None)
             for _ in range(100):
                 await peer.send("evnet", b"order placed")
             await peer.request("event", b"")
             assert server.statistics().unroutable == 100
 
-    face.run(main)
+    backend.run(main)
     (line,) = (line for line in caplog.messages if "evnet" in line)
     assert "client" in line
 
 
-@every_face
+@every_backend
 def test_connects_disconnects_and_redials_are_logged(
-    face: Face, caplog: pytest.LogCaptureFixture
+    backend: Backend, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.INFO, "ztransport.connections")
     addresses: list[str] = []
 
     async def main() -> None:
-        async with open_node(face, None, node_id="client") as client:
-            async with open_node(face, node_id="server") as server:
+        async with open_node(backend, None, node_id="client") as client:
+            async with open_node(backend, node_id="server") as server:
                 addresses.append(server.address)
                 peer = await client.connect(server.address)
             while not any("cannot reach" in line for line in caplog.messages):
-                await face.checkpoint()
-            async with open_node(face, addresses[0], node_id="server") as server:
+                await backend.checkpoint()
+            async with open_node(backend, addresses[0], node_id="server") as server:
                 server.handle("echo", lambda message: message.payload)
                 assert await peer.request("echo", b"on") == b"on"
 
-    face.run(main)
+    backend.run(main)
     lines = [f"{record.levelname} {record.getMessage()}" for record in caplog.records]
     # A draining node may log after the next connection is up, so the order is not checked.
     assert lines.count(f"INFO client: connected with server at {addresses[0]}") == 2
@@ -150,17 +150,17 @@ def test_a_close_without_a_known_cause_is_not_logged_as_graceful(
     assert "redials in 20 ms" in caplog.messages[0]
 
 
-@every_face
+@every_backend
 def test_connect_with_wait_logs_that_the_peer_is_unreachable(
-    face: Face, caplog: pytest.LogCaptureFixture
+    backend: Backend, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.INFO, "ztransport.connections")
 
     async def main() -> None:
-        async with open_node(face) as server:
+        async with open_node(backend) as server:
             address = server.address
-        async with open_node(face, None, node_id="client") as client, face.tasks() as tasks:
-            connected = face.Event()
+        async with open_node(backend, None, node_id="client") as client, backend.tasks() as tasks:
+            connected = backend.Event()
 
             async def connect() -> None:
                 await client.connect(address, wait=3_600)
@@ -168,11 +168,11 @@ def test_connect_with_wait_logs_that_the_peer_is_unreachable(
 
             tasks.start(connect)
             while not any("cannot reach" in line for line in caplog.messages):
-                await face.checkpoint()
-            async with open_node(face, address):
+                await backend.checkpoint()
+            async with open_node(backend, address):
                 await connected.wait()
 
-    face.run(main)
+    backend.run(main)
     assert any(line.startswith("client: cannot reach 127.0.0.1:") for line in caplog.messages)
 
 
@@ -212,7 +212,7 @@ async def test_a_ztransport_error_in_a_one_way_handler_is_counted_and_logged(
         fail(message)
 
     with caplog.at_level(logging.ERROR, "ztransport"):
-        async with pair(TrioFace()) as (server, peer):
+        async with pair(TrioBackend()) as (server, peer):
             server.handle("event", fail_later if is_async else fail)
             await peer.send("event", b"x")
             await ended.wait()

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.backends import Face, every_face, pair
+from tests.support.backends import Backend, every_backend, pair
 
 DESCRIPTORS = Path("/proc/self/fd")
 
@@ -20,7 +20,7 @@ class Marker:
     """An object whose weak reference shows whether the frame that created it was freed."""
 
 
-Failing = Callable[[Face, Any, Any, list[weakref.ref[Marker]]], Awaitable[None]]
+Failing = Callable[[Backend, Any, Any, list[weakref.ref[Marker]]], Awaitable[None]]
 
 
 def _mark(marks: list[weakref.ref[Marker]]) -> Marker:
@@ -29,23 +29,27 @@ def _mark(marks: list[weakref.ref[Marker]]) -> Marker:
     return marker
 
 
-async def refused(face: Face, server: Any, peer: Any, marks: list[weakref.ref[Marker]]) -> None:
+async def refused(
+    backend: Backend, server: Any, peer: Any, marks: list[weakref.ref[Marker]]
+) -> None:
     async def send_request() -> None:
         _marker = _mark(marks)
         await peer.request("nobody handles it", b"")
 
-    with pytest.raises(face.zt.NoHandler):
+    with pytest.raises(backend.zt.NoHandler):
         await send_request()
 
 
-async def timed_out(face: Face, server: Any, peer: Any, marks: list[weakref.ref[Marker]]) -> None:
-    started, ended = face.Event(), face.Event()
+async def timed_out(
+    backend: Backend, server: Any, peer: Any, marks: list[weakref.ref[Marker]]
+) -> None:
+    started, ended = backend.Event(), backend.Event()
 
     async def work(_: Any) -> None:
         _marker = _mark(marks)
         started.set()
         try:
-            await face.sleep_forever()
+            await backend.sleep_forever()
         finally:
             ended.set()
 
@@ -56,19 +60,21 @@ async def timed_out(face: Face, server: Any, peer: Any, marks: list[weakref.ref[
         await peer.request("work", b"", timeout=0.001)
 
     while not started.is_set():  # The deadline may pass before the handler starts.
-        with pytest.raises(face.zt.DeadlineExceeded):
+        with pytest.raises(backend.zt.DeadlineExceeded):
             await send_request()
     await ended.wait()
 
 
-async def given_up(face: Face, server: Any, peer: Any, marks: list[weakref.ref[Marker]]) -> None:
-    started, ended = face.Event(), face.Event()
+async def given_up(
+    backend: Backend, server: Any, peer: Any, marks: list[weakref.ref[Marker]]
+) -> None:
+    started, ended = backend.Event(), backend.Event()
 
     async def work(_: Any) -> None:
         _marker = _mark(marks)
         started.set()
         try:
-            await face.sleep_forever()
+            await backend.sleep_forever()
         finally:
             ended.set()
 
@@ -78,15 +84,17 @@ async def given_up(face: Face, server: Any, peer: Any, marks: list[weakref.ref[M
         _marker = _mark(marks)
         await peer.request("work", b"")
 
-    async with face.tasks() as tasks:
+    async with backend.tasks() as tasks:
         cancel = tasks.start(send_request)
         await started.wait()
         cancel()
     await ended.wait()
 
 
-async def left_early(face: Face, server: Any, peer: Any, marks: list[weakref.ref[Marker]]) -> None:
-    ended = face.Event()
+async def left_early(
+    backend: Backend, server: Any, peer: Any, marks: list[weakref.ref[Marker]]
+) -> None:
+    ended = backend.Event()
 
     async def tail(stream: Any) -> None:
         _marker = _mark(marks)
@@ -105,60 +113,66 @@ async def left_early(face: Face, server: Any, peer: Any, marks: list[weakref.ref
             await anext(stream)
         await anext(stream)
 
-    with pytest.raises(face.zt.Closed):
+    with pytest.raises(backend.zt.Closed):
         await read()
     await ended.wait()
 
 
-async def unreachable(face: Face, server: Any, peer: Any, marks: list[weakref.ref[Marker]]) -> None:
+async def unreachable(
+    backend: Backend, server: Any, peer: Any, marks: list[weakref.ref[Marker]]
+) -> None:
     async def dial() -> None:
         _marker = _mark(marks)
         await server.connect("127.0.0.1:1", pooled=False)
 
-    with pytest.raises(face.zt.ConnectFailed):
+    with pytest.raises(backend.zt.ConnectFailed):
         await dial()
 
 
-@every_face
+@every_backend
 @pytest.mark.parametrize("fail", [refused, timed_out, given_up, left_early, unreachable])
-def test_the_frames_of_a_failed_call_are_freed_on_both_sides(face: Face, fail: Failing) -> None:
+def test_the_frames_of_a_failed_call_are_freed_on_both_sides(
+    backend: Backend, fail: Failing
+) -> None:
     async def main() -> None:
         marks: list[weakref.ref[Marker]] = []
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("done", lambda _: None)
-            await fail(face, server, peer, marks)
+            await fail(backend, server, peer, marks)
             while [mark for mark in marks if mark() is not None]:
                 # A cancelled handler unwinds in its own task, so let the loop run.
                 await peer.request("done", b"")
                 gc.collect()
         assert marks
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
+@every_backend
 @pytest.mark.parametrize("fail", [refused, timed_out, given_up, left_early, unreachable])
-def test_a_loop_in_which_something_failed_closes_its_descriptors(face: Face, fail: Failing) -> None:
+def test_a_loop_in_which_something_failed_closes_its_descriptors(
+    backend: Backend, fail: Failing
+) -> None:
     async def main() -> None:
-        async with pair(face) as (server, peer):
-            await fail(face, server, peer, [])
+        async with pair(backend) as (server, peer):
+            await fail(backend, server, peer, [])
 
     def left_open() -> int:
-        face.run(main)
+        backend.run(main)
         gc.collect()
         return len(list(DESCRIPTORS.iterdir()))
 
     assert left_open() == left_open()
 
 
-@every_face
-def test_a_failed_request_releases_its_payload(face: Face) -> None:
+@every_backend
+def test_a_failed_request_releases_its_payload(backend: Backend) -> None:
     async def main() -> None:
         payload = bytes(100_000)
-        async with pair(face) as (_, peer):
+        async with pair(backend) as (_, peer):
 
             async def send_request(sent: bytes) -> None:
-                with pytest.raises(face.zt.NoHandler):
+                with pytest.raises(backend.zt.NoHandler):
                     await peer.request("nobody handles it", sent)
 
             before = sys.getrefcount(payload)
@@ -166,21 +180,21 @@ def test_a_failed_request_releases_its_payload(face: Face) -> None:
             gc.collect()
             assert sys.getrefcount(payload) == before
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_cancelled_handler_is_freed_without_the_garbage_collector(face: Face) -> None:
+@every_backend
+def test_a_cancelled_handler_is_freed_without_the_garbage_collector(backend: Backend) -> None:
     async def main() -> None:
         marks: list[weakref.ref[Marker]] = []
-        async with pair(face) as (server, peer):
-            await given_up(face, server, peer, marks)
+        async with pair(backend) as (server, peer):
+            await given_up(backend, server, peer, marks)
             _, of_the_handler = marks
             while of_the_handler() is not None:
-                await face.checkpoint()
+                await backend.checkpoint()
 
     gc.disable()
     try:
-        face.run(main)
+        backend.run(main)
     finally:
         gc.enable()

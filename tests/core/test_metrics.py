@@ -13,7 +13,7 @@ from prometheus_client import CollectorRegistry, generate_latest, start_http_ser
 from prometheus_client.parser import text_string_to_metric_families
 
 import ztransport.sync as zt
-from tests.support.backends import Face, TrioFace, every_face, pair
+from tests.support.backends import Backend, TrioBackend, every_backend, pair
 from ztransport.metrics import Collector
 
 Samples = dict[tuple[str, ...], float]
@@ -43,13 +43,13 @@ def test_a_sync_nodes_metrics_can_be_scraped_from_another_thread() -> None:
     assert parsed(generate_latest(registry).decode()) == {}
 
 
-@every_face
-def test_prometheus_scrapes_a_running_loop(face: Face) -> None:
+@every_backend
+def test_prometheus_scrapes_a_running_loop(backend: Backend) -> None:
     in_thread: Callable[..., Awaitable[Any]]
-    in_thread = trio.to_thread.run_sync if isinstance(face, TrioFace) else asyncio.to_thread
+    in_thread = trio.to_thread.run_sync if isinstance(backend, TrioBackend) else asyncio.to_thread
 
     async def main() -> None:
-        async with pair(face) as (node, peer):
+        async with pair(backend) as (node, peer):
             node.handle("echo", lambda message: message.payload)
             await peer.request("echo", b"")
             registry = CollectorRegistry(auto_describe=True)
@@ -63,7 +63,7 @@ def test_prometheus_scrapes_a_running_loop(face: Face) -> None:
                 thread.join()
             assert samples["ztransport_messages_total", "received", "requests", "server"] == 1
 
-    face.run(main)
+    backend.run(main)
 
 
 def scrape(port: int) -> str:
@@ -72,12 +72,12 @@ def scrape(port: int) -> str:
     return text.decode()
 
 
-@every_face
-def test_scraping_a_blocked_loop_returns_its_last_values_and_their_age(face, monkeypatch):
+@every_backend
+def test_scraping_a_blocked_loop_returns_its_last_values_and_their_age(backend, monkeypatch):
     monkeypatch.setattr("ztransport.metrics.SCRAPE_TIMEOUT_SECONDS", 0.05)
 
     async def main():
-        async with pair(face) as (server, _):
+        async with pair(backend) as (server, _):
             registry = CollectorRegistry()
             registry.register(Collector(server))
             with ThreadPoolExecutor() as threads:
@@ -85,4 +85,4 @@ def test_scraping_a_blocked_loop_returns_its_last_values_and_their_age(face, mon
             assert samples["ztransport_connections", "server"] == 1
             assert samples["ztransport_statistics_age_seconds", "server"] >= 0.05
 
-    face.run(main)
+    backend.run(main)

@@ -15,19 +15,21 @@ import pytest
 import trio
 
 import ztransport
-from tests.support.backends import Face, TrioFace, every_face, open_node, pair
+from tests.support.backends import Backend, TrioBackend, every_backend, open_node, pair
 from tests.support.ipv6 import needs_ipv6
 from ztransport import _errors, _ztransport
 from ztransport.testing import loopback_cluster
 
 
-@every_face
+@every_backend
 @pytest.mark.parametrize(
     "host", ["127.0.0.1", pytest.param("[::1]", marks=needs_ipv6), "localhost"]
 )
-def test_a_node_listens_and_connects_over_ipv4_ipv6_and_host_names(face: Face, host: str) -> None:
+def test_a_node_listens_and_connects_over_ipv4_ipv6_and_host_names(
+    backend: Backend, host: str
+) -> None:
     async def main() -> None:
-        async with open_node(face, f"{host}:0", node_id="server") as node:
+        async with open_node(backend, f"{host}:0", node_id="server") as node:
             node.handle("echo", lambda message: message.payload)
             port = node.address.rpartition(":")[2]
             peer = await node.connect(f"{host}:{port}")
@@ -36,40 +38,42 @@ def test_a_node_listens_and_connects_over_ipv4_ipv6_and_host_names(face: Face, h
             assert peer.advertised_address == node.address
             assert (node.cluster, node.node_id) == ("tests", "server")
 
-    face.run(main)
+    backend.run(main)
 
 
 @needs_ipv6
-@every_face
-def test_listening_on_the_ipv6_wildcard_accepts_ipv4_and_ipv6(face: Face) -> None:
+@every_backend
+def test_listening_on_the_ipv6_wildcard_accepts_ipv4_and_ipv6(backend: Backend) -> None:
     async def main() -> None:
-        async with open_node(face, "[::]:0") as node:
+        async with open_node(backend, "[::]:0") as node:
             port = node.address.rpartition(":")[2]
             for host in ("127.0.0.1", "[::1]"):
                 assert (await node.connect(f"{host}:{port}")).is_up
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_unix_socket_serves_requests_and_is_removed_on_close(face: Face, tmp_path: Path) -> None:
+@every_backend
+def test_a_unix_socket_serves_requests_and_is_removed_on_close(
+    backend: Backend, tmp_path: Path
+) -> None:
     async def main() -> None:
         path = tmp_path / "s"
-        async with open_node(face, f"unix:{path}") as node:
+        async with open_node(backend, f"unix:{path}") as node:
             node.handle("echo", lambda message: message.payload)
             assert node.address == f"unix:{path}"
             peer = await node.connect(node.address)
             assert await peer.request("echo", b"x") == b"x"
         assert not path.exists()
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_node_that_only_dials_has_no_address(face: Face) -> None:
+@every_backend
+def test_a_node_that_only_dials_has_no_address(backend: Backend) -> None:
     async def main() -> None:
         seen: list[Any] = []
-        async with open_node(face) as server, open_node(face, None) as client:
+        async with open_node(backend) as server, open_node(backend, None) as client:
             server.handle("who", lambda message: seen.append(message.peer))
             assert client.address == ""
             peer = await client.connect(server.address)
@@ -77,22 +81,22 @@ def test_a_node_that_only_dials_has_no_address(face: Face) -> None:
             assert seen[0].advertised_address is None
             assert seen[0].inbound
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_peers_see_the_configured_advertised_address(face: Face) -> None:
+@every_backend
+def test_peers_see_the_configured_advertised_address(backend: Backend) -> None:
     async def main() -> None:
-        async with pair(face, advertise="broker.example:26500") as (_, peer):
+        async with pair(backend, advertise="broker.example:26500") as (_, peer):
             assert peer.advertised_address == "broker.example:26500"
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_connecting_twice_to_an_address_returns_the_same_pooled_peer(face: Face) -> None:
+@every_backend
+def test_connecting_twice_to_an_address_returns_the_same_pooled_peer(backend: Backend) -> None:
     async def main() -> None:
-        async with open_node(face) as server, open_node(face, None) as client:
+        async with open_node(backend) as server, open_node(backend, None) as client:
             first = await client.connect(server.address)
             assert await client.connect(server.address) is first
             own = await client.connect(server.address, pooled=False)
@@ -100,63 +104,68 @@ def test_connecting_twice_to_an_address_returns_the_same_pooled_peer(face: Face)
             assert server.statistics().accepted == 2
             assert client.statistics().dialled == 2
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_connecting_to_a_closed_port_raises_retry_safe_connect_failed(face: Face) -> None:
+@every_backend
+def test_connecting_to_a_closed_port_raises_retry_safe_connect_failed(backend: Backend) -> None:
     async def main() -> None:
-        async with open_node(face) as gone:
+        async with open_node(backend) as gone:
             address = gone.address
-        async with open_node(face, None) as client:
+        async with open_node(backend, None) as client:
             for pooled in (True, False):
-                with pytest.raises(face.zt.ConnectFailed) as caught:
+                with pytest.raises(backend.zt.ConnectFailed) as caught:
                     await client.connect(address, pooled=pooled)
                 assert caught.value.retry_safe
                 assert isinstance(caught.value, ConnectionError)
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_an_unknown_host_fails_to_connect_and_a_malformed_address_is_rejected(face: Face) -> None:
+@every_backend
+def test_an_unknown_host_fails_to_connect_and_a_malformed_address_is_rejected(
+    backend: Backend,
+) -> None:
     async def main() -> None:
-        async with open_node(face, None) as client:
-            with pytest.raises(face.zt.ConnectFailed):
+        async with open_node(backend, None) as client:
+            with pytest.raises(backend.zt.ConnectFailed):
                 await client.connect("host.invalid:1")
             for address in ("no port", "host:", ":1:2", "127.0.0.1:99999"):
-                with pytest.raises(face.zt.ConfigurationError):
+                with pytest.raises(backend.zt.ConfigurationError):
                     await client.connect(address)
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_another_cluster_is_refused_on_both_sides(face: Face) -> None:
+@every_backend
+def test_another_cluster_is_refused_on_both_sides(backend: Backend) -> None:
     async def main() -> None:
-        async with open_node(face) as server, open_node(face, None, cluster="other") as client:
-            with pytest.raises(face.zt.WrongCluster):
+        async with (
+            open_node(backend) as server,
+            open_node(backend, None, cluster="other") as client,
+        ):
+            with pytest.raises(backend.zt.WrongCluster):
                 await client.connect(server.address)
             assert server.statistics().closed == {"wrong_cluster": 1}
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_opening_a_node_on_a_port_in_use_raises(face: Face) -> None:
+@every_backend
+def test_opening_a_node_on_a_port_in_use_raises(backend: Backend) -> None:
     async def main() -> None:
-        async with open_node(face) as node:
-            with pytest.raises(face.zt.ConfigurationError):
-                async with open_node(face, node.address):
+        async with open_node(backend) as node:
+            with pytest.raises(backend.zt.ConfigurationError):
+                async with open_node(backend, node.address):
                     raise AssertionError("two nodes listen on one port")
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_closed_peer_stays_closed_and_rejects_every_call(face: Face) -> None:
+@every_backend
+def test_a_closed_peer_stays_closed_and_rejects_every_call(backend: Backend) -> None:
     async def main() -> None:
-        async with open_node(face) as server, open_node(face, None) as client:
+        async with open_node(backend) as server, open_node(backend, None) as client:
             peer = await client.connect(server.address)
             closed: list[bool] = []
 
@@ -164,45 +173,45 @@ def test_a_closed_peer_stays_closed_and_rejects_every_call(face: Face) -> None:
                 await peer.wait_closed()
                 closed.append(True)
 
-            async with face.tasks() as tasks:
+            async with backend.tasks() as tasks:
                 tasks.start(watch)
-                await face.checkpoint()
+                await backend.checkpoint()
                 await peer.aclose()
             assert closed == [True]
             await peer.wait_closed()
             await peer.aclose()
             assert not peer.is_up
-            with pytest.raises(face.zt.Closed):
+            with pytest.raises(backend.zt.Closed):
                 await peer.request("s", b"")
-            with pytest.raises(face.zt.Closed):
+            with pytest.raises(backend.zt.Closed):
                 await peer.wait_room("s")
-            with pytest.raises(face.zt.Closed):
+            with pytest.raises(backend.zt.Closed):
                 peer.send_nowait("s", b"")
             assert await client.connect(server.address) is not peer
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_lost_server_is_redialled_while_calls_wait(face: Face) -> None:
+@every_backend
+def test_a_lost_server_is_redialled_while_calls_wait(backend: Backend) -> None:
     async def main() -> None:
-        async with open_node(face, None) as client:
-            async with open_node(face, node_id="first") as server:
+        async with open_node(backend, None) as client:
+            async with open_node(backend, node_id="first") as server:
                 server.handle("who", lambda _: b"first")
                 address = server.address
                 peer = await client.connect(address)
                 assert await peer.request("who", b"") == b"first"
             while peer.is_up:
-                await face.checkpoint()
-            async with face.tasks() as tasks:
+                await backend.checkpoint()
+            async with backend.tasks() as tasks:
                 replies: list[bytes] = []
 
                 async def call() -> None:
                     replies.append(await peer.request("who", b"", timeout=15))
 
                 tasks.start(call)
-                await face.checkpoint()
-                async with open_node(face, address, node_id="second") as server:
+                await backend.checkpoint()
+                async with open_node(backend, address, node_id="second") as server:
                     server.handle("who", lambda _: b"second")
                     await peer.send("log", b"waits for the connection")
                     assert await peer.request("who", b"", timeout=15) == b"second"
@@ -210,41 +219,41 @@ def test_a_lost_server_is_redialled_while_calls_wait(face: Face) -> None:
             assert replies == [b"second"]
             assert peer.statistics().redials >= 1
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_calls_to_a_lost_server_end_at_their_deadline(face: Face) -> None:
+@every_backend
+def test_calls_to_a_lost_server_end_at_their_deadline(backend: Backend) -> None:
     async def main() -> None:
-        async with open_node(face, None) as client:
-            async with open_node(face) as server:
+        async with open_node(backend, None) as client:
+            async with open_node(backend) as server:
                 peer = await client.connect(server.address)
-            with pytest.raises(face.zt.DeadlineExceeded) as late:
+            with pytest.raises(backend.zt.DeadlineExceeded) as late:
                 await peer.request("s", b"", timeout=0.05)
             assert late.value.retry_safe
-            with pytest.raises(face.zt.WouldBlock):
+            with pytest.raises(backend.zt.WouldBlock):
                 peer.send_nowait("s", b"")
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_connect_returns_a_disconnected_pooled_peer_without_waiting(face: Face) -> None:
+@every_backend
+def test_connect_returns_a_disconnected_pooled_peer_without_waiting(backend: Backend) -> None:
     async def main() -> None:
-        async with open_node(face, None) as client:
-            async with open_node(face) as server:
+        async with open_node(backend, None) as client:
+            async with open_node(backend) as server:
                 peer = await client.connect(server.address)
             while peer.is_up:
-                await face.checkpoint()
+                await backend.checkpoint()
             assert await client.connect(server.address) is peer
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_drain_finishes_running_requests_and_refuses_new_connections(face: Face) -> None:
+@every_backend
+def test_a_drain_finishes_running_requests_and_refuses_new_connections(backend: Backend) -> None:
     async def main() -> None:
-        started, may_end = face.Event(), face.Event()
+        started, may_end = backend.Event(), backend.Event()
         replies: list[bytes] = []
 
         async def handler(message: Any) -> bytes:
@@ -252,7 +261,7 @@ def test_a_drain_finishes_running_requests_and_refuses_new_connections(face: Fac
             await may_end.wait()
             return b"finished"
 
-        async with open_node(face) as server, open_node(face, None) as client:
+        async with open_node(backend) as server, open_node(backend, None) as client:
             server.handle("s", handler)
             peer = await client.connect(server.address, pooled=False)
 
@@ -262,56 +271,56 @@ def test_a_drain_finishes_running_requests_and_refuses_new_connections(face: Fac
             async def drain() -> None:
                 assert await server.drain(timeout=15)
 
-            async with face.tasks() as tasks:
+            async with backend.tasks() as tasks:
                 tasks.start(call)
                 await started.wait()
                 tasks.start(drain)
-                await face.checkpoint()
-                with pytest.raises(face.zt.ConnectFailed):
+                await backend.checkpoint()
+                with pytest.raises(backend.zt.ConnectFailed):
                     await client.connect(server.address, pooled=False)
                 may_end.set()
             assert replies == [b"finished"]
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_drain_returns_false_when_its_timeout_expires(face: Face) -> None:
+@every_backend
+def test_a_drain_returns_false_when_its_timeout_expires(backend: Backend) -> None:
     async def main() -> None:
-        started = face.Event()
+        started = backend.Event()
 
         async def handler(message: Any) -> None:
             started.set()
-            await face.sleep_forever()
+            await backend.sleep_forever()
 
-        async with open_node(face, drain_timeout=0) as server:
+        async with open_node(backend, drain_timeout=0) as server:
             server.handle("s", handler)
-            async with open_node(face, None) as client:
+            async with open_node(backend, None) as client:
                 peer = await client.connect(server.address, pooled=False)
 
                 async def call() -> None:
-                    with pytest.raises(face.zt.Error):
+                    with pytest.raises(backend.zt.Error):
                         await peer.request("s", b"")
 
-                async with face.tasks() as tasks:
+                async with backend.tasks() as tasks:
                     tasks.start(call)
                     await started.wait()
                     assert not await server.drain(timeout=0.02)
-                    with pytest.raises(face.zt.ShuttingDown):
+                    with pytest.raises(backend.zt.ShuttingDown):
                         await (await server.connect("127.0.0.1:1")).request("s", b"")
                     await peer.aclose()
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_an_exception_inside_a_nodes_block_propagates_unchanged(face: Face) -> None:
+@every_backend
+def test_an_exception_inside_a_nodes_block_propagates_unchanged(backend: Backend) -> None:
     class Own(Exception):
         pass
 
     async def main() -> None:
         async def block() -> None:
-            async with open_node(face) as node:
+            async with open_node(backend) as node:
                 await node.connect(node.address)
                 raise Own
 
@@ -319,35 +328,35 @@ def test_an_exception_inside_a_nodes_block_propagates_unchanged(face: Face) -> N
             await block()
         assert caught.value.__cause__ is None
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_cancelled_block_closes_its_node(face: Face) -> None:
+@every_backend
+def test_a_cancelled_block_closes_its_node(backend: Backend) -> None:
     async def main() -> None:
         addresses: list[str] = []
-        opened = face.Event()
+        opened = backend.Event()
 
         async def hold() -> None:
-            async with open_node(face) as node:
+            async with open_node(backend) as node:
                 addresses.append(node.address)
                 opened.set()
-                await face.sleep_forever()
+                await backend.sleep_forever()
 
-        async with face.tasks() as tasks:
+        async with backend.tasks() as tasks:
             cancel = tasks.start(hold)
             await opened.wait()
             cancel()
-        async with open_node(face, addresses[0]) as successor:
+        async with open_node(backend, addresses[0]) as successor:
             assert successor.address == addresses[0]
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_using_a_closed_node_raises_closed(face: Face) -> None:
+@every_backend
+def test_using_a_closed_node_raises_closed(backend: Backend) -> None:
     async def main() -> None:
-        async with open_node(face) as node:
+        async with open_node(backend) as node:
             peer = await node.connect(node.address)
         uses: list[Callable[[], object]] = [
             lambda: node.handle("s", lambda _: b""),
@@ -357,54 +366,54 @@ def test_using_a_closed_node_raises_closed(face: Face) -> None:
             lambda: peer.statistics(),
         ]
         for use in uses:
-            with pytest.raises(face.zt.Closed):
+            with pytest.raises(backend.zt.Closed):
                 use()
-        with pytest.raises(face.zt.Closed):
+        with pytest.raises(backend.zt.Closed):
             await node.connect("127.0.0.1:1")
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_nodes_of_one_loop_share_one_engine(face: Face) -> None:
+@every_backend
+def test_nodes_of_one_loop_share_one_engine(backend: Backend) -> None:
     async def main() -> None:
-        async with open_node(face) as first, open_node(face) as second:
+        async with open_node(backend) as first, open_node(backend) as second:
             assert first.engine is second.engine
-            with pytest.raises(face.zt.ConfigurationError):
-                async with open_node(face, idle="spin"):
+            with pytest.raises(backend.zt.ConfigurationError):
+                async with open_node(backend, idle="spin"):
                     raise AssertionError("two idle strategies in one loop")
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_loop_can_be_used_again_after_its_last_node(face: Face) -> None:
+@every_backend
+def test_a_loop_can_be_used_again_after_its_last_node(backend: Backend) -> None:
     async def main() -> None:
         for _ in range(3):
-            async with pair(face) as (server, peer):
+            async with pair(backend) as (server, peer):
                 server.handle("echo", lambda message: message.payload)
                 assert await peer.request("echo", b"x") == b"x"
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
+@every_backend
 @pytest.mark.parametrize("idle", ["adaptive", "sleep", "spin"])
-def test_sequential_requests_work_under_every_idle_strategy(face: Face, idle: str) -> None:
+def test_sequential_requests_work_under_every_idle_strategy(backend: Backend, idle: str) -> None:
     async def main() -> None:
-        async with open_node(face, idle=idle) as node:
+        async with open_node(backend, idle=idle) as node:
             node.handle("echo", lambda message: message.payload)
             peer = await node.connect(node.address)
             for number in range(200):
                 assert await peer.request("echo", b"%d" % number) == b"%d" % number
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_statistics_count_traffic_and_are_immutable(face: Face) -> None:
+@every_backend
+def test_statistics_count_traffic_and_are_immutable(backend: Backend) -> None:
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("echo", lambda message: message.payload)
             await peer.request_many("echo", [b"abc"] * 10)
             ours, theirs = peer.statistics(), server.statistics()
@@ -416,20 +425,22 @@ def test_statistics_count_traffic_and_are_immutable(face: Face) -> None:
             with pytest.raises(AttributeError):
                 ours.unconfirmed = 1
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
+@every_backend
 @pytest.mark.parametrize(
     ("name", "value"), [("message_bytes_max", 1), ("ping_interval_ms", 10**9), ("linger_ms", -1)]
 )
-def test_an_out_of_range_limit_is_named_in_the_error(face: Face, name: str, value: int) -> None:
+def test_an_out_of_range_limit_is_named_in_the_error(
+    backend: Backend, name: str, value: int
+) -> None:
     async def main() -> None:
-        with pytest.raises(face.zt.ConfigurationError, match=name):
-            async with open_node(face, limits=face.zt.Limits(**{name: value})):
+        with pytest.raises(backend.zt.ConfigurationError, match=name):
+            async with open_node(backend, limits=backend.zt.Limits(**{name: value})):
                 raise AssertionError("the limit was taken")
 
-    face.run(main)
+    backend.run(main)
 
 
 @pytest.mark.parametrize(
@@ -447,27 +458,27 @@ def test_python_limit_defaults_equal_the_engines() -> None:
     assert ztransport.Limits().by_name() == _ztransport.limit_defaults()
 
 
-@every_face
-def test_empty_overlong_and_reserved_subjects_are_rejected(face: Face) -> None:
+@every_backend
+def test_empty_overlong_and_reserved_subjects_are_rejected(backend: Backend) -> None:
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("s" * 255, lambda _: b"longest")
             assert await peer.request("s" * 255, b"") == b"longest"
-            with pytest.raises(face.zt.ConfigurationError, match="reserved"):
+            with pytest.raises(backend.zt.ConfigurationError, match="reserved"):
                 server.handle("zt/gossip", lambda _: b"")
             for subject in ("", "s" * 256):
-                with pytest.raises(face.zt.ConfigurationError):
+                with pytest.raises(backend.zt.ConfigurationError):
                     server.handle(subject, lambda _: b"")
-                with pytest.raises(face.zt.Error):
+                with pytest.raises(backend.zt.Error):
                     await peer.request(subject, b"")
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_node_refuses_to_work_in_a_forked_child(face: Face) -> None:
+@every_backend
+def test_a_node_refuses_to_work_in_a_forked_child(backend: Backend) -> None:
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             child = os.fork()
             if child == 0:
                 code = 1
@@ -481,19 +492,19 @@ def test_a_node_refuses_to_work_in_a_forked_child(face: Face) -> None:
             server.handle("echo", lambda message: message.payload)
             assert await peer.request("echo", b"parent") == b"parent"
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_using_a_peer_from_another_thread_raises_wrong_thread(face: Face) -> None:
+@every_backend
+def test_using_a_peer_from_another_thread_raises_wrong_thread(backend: Backend) -> None:
     async def main() -> None:
-        async with pair(face) as (_, peer):
+        async with pair(backend) as (_, peer):
             raised: list[BaseException] = []
 
             def use() -> None:
                 try:
                     peer.send_nowait("s", b"")
-                except face.zt.WrongThread as error:
+                except backend.zt.WrongThread as error:
                     raised.append(error)
 
             thread = threading.Thread(target=use)
@@ -501,11 +512,11 @@ def test_using_a_peer_from_another_thread_raises_wrong_thread(face: Face) -> Non
             thread.join()
             assert len(raised) == 1
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_async_callable_objects_and_partials_work_as_handlers(face: Face) -> None:
+@every_backend
+def test_async_callable_objects_and_partials_work_as_handlers(backend: Backend) -> None:
     class CallableHandler:
         async def __call__(self, message: Any) -> bytes:
             return bytes(message.payload)
@@ -514,13 +525,13 @@ def test_async_callable_objects_and_partials_work_as_handlers(face: Face) -> Non
         return name
 
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("object", CallableHandler())
             server.handle("partial", functools.partial(with_name, b"partial"))
             assert await peer.request("object", b"object") == b"object"
             assert await peer.request("partial", b"") == b"partial"
 
-    face.run(main)
+    backend.run(main)
 
 
 def reply_with(name: bytes, _: object) -> bytes:
@@ -536,10 +547,10 @@ async def test_loopback_cluster_opens_nodes_that_reach_each_other() -> None:
             assert await peer.request("who", b"") == node.node_id.encode()
 
 
-@every_face
-def test_a_sync_handler_may_call_node_and_peer_methods(face: Face) -> None:
+@every_backend
+def test_a_sync_handler_may_call_node_and_peer_methods(backend: Backend) -> None:
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             subscription = server.subscribe("log")
 
             def handler(message: Any) -> bytes:
@@ -554,11 +565,11 @@ def test_a_sync_handler_may_call_node_and_peer_methods(face: Face) -> None:
             assert await peer.request("late", b"") == b"set inside a turn"
             assert subscription.buffered_bytes == 0
 
-    face.run(main)
+    backend.run(main)
 
 
 def test_the_earlier_of_trio_scope_and_request_timeout_decides_the_exception() -> None:
-    face = TrioFace()
+    backend = TrioBackend()
 
     async def main() -> None:
         deadlines: list[float] = []
@@ -567,7 +578,7 @@ def test_the_earlier_of_trio_scope_and_request_timeout_decides_the_exception() -
             deadlines.append(message.deadline)
             await trio.sleep_forever()
 
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("s", handler)
             for _ in range(5):
                 with pytest.raises(trio.TooSlowError), trio.fail_after(0.02):
@@ -580,15 +591,15 @@ def test_the_earlier_of_trio_scope_and_request_timeout_decides_the_exception() -
             now = trio.current_time()
             assert max(deadlines) < now
 
-    face.run(main)
+    backend.run(main)
 
 
 def test_a_trio_deadline_set_between_two_requests_propagates_with_the_second() -> None:
-    face = TrioFace()
+    backend = TrioBackend()
 
     async def main() -> None:
         deadlines: list[float] = []
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("s", lambda message: deadlines.append(message.deadline))
             with trio.CancelScope() as scope:
                 await peer.request("s", b"", timeout=1_000)
@@ -598,28 +609,28 @@ def test_a_trio_deadline_set_between_two_requests_propagates_with_the_second() -
             first, second, third = (deadline - trio.current_time() for deadline in deadlines)
             assert second < 101 < 900 < min(first, third)
 
-    face.run(main)
+    backend.run(main)
 
 
 def test_a_base_exception_in_a_sync_handler_propagates_out_of_open_node_under_trio() -> None:
     class Fatal(BaseException):
         pass
 
-    face = TrioFace()
+    backend = TrioBackend()
 
     def handler(message: Any) -> bytes:
         raise Fatal
 
     async def main() -> None:
         async def block() -> None:
-            async with pair(face) as (server, peer):
+            async with pair(backend) as (server, peer):
                 server.handle("s", handler)
                 await peer.request("s", b"")
 
         with pytest.raises(Fatal):
             await block()
 
-    face.run(main)
+    backend.run(main)
 
 
 FORK_AFTER_A_NODE_HAS_CLOSED = """

@@ -10,7 +10,7 @@ import trio
 import ztransport as zt
 from tests.abuse import wire
 from tests.abuse.raw import Raw, Target, dial
-from tests.support.backends import CLUSTER, Face, every_face, open_node, pair
+from tests.support.backends import CLUSTER, Backend, every_backend, open_node, pair
 from ztransport import TLSConfig, certs
 
 WINDOW = {"subject_window_count": 256}
@@ -27,10 +27,10 @@ async def collect(batches: Any, count: int) -> list[Any]:
     return items
 
 
-@every_face
-def test_one_way_payloads_arrive_in_order(face: Face) -> None:
+@every_backend
+def test_one_way_payloads_arrive_in_order(backend: Backend) -> None:
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             subscription = server.subscribe("log")
             sent = [b"%d" % number for number in range(1_000)]
             for payload in sent[:500]:
@@ -38,13 +38,13 @@ def test_one_way_payloads_arrive_in_order(face: Face) -> None:
             await peer.send_many("log", sent[500:])
             assert await collect(subscription.payloads(), 1_000) == sent
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_one_way_message_carries_its_subject_metadata_and_peer(face: Face) -> None:
+@every_backend
+def test_a_one_way_message_carries_its_subject_metadata_and_peer(backend: Backend) -> None:
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             subscription = server.subscribe("log")
             await peer.send("log", b"a", metadata={"k": b"v"})
             peer.send_nowait("log", b"b", {"k": b"w"})
@@ -54,16 +54,16 @@ def test_a_one_way_message_carries_its_subject_metadata_and_peer(face: Face) -> 
             assert {message.subject for message in messages} == {"log"}
             assert {message.peer.node_id for message in messages} == {"client"}
             assert messages[0].deadline is None
-            with pytest.raises(face.zt.NotSupported):
+            with pytest.raises(backend.zt.NotSupported):
                 messages[0].defer()
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_iterating_a_subscription_yields_single_messages_in_order(face: Face) -> None:
+@every_backend
+def test_iterating_a_subscription_yields_single_messages_in_order(backend: Backend) -> None:
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             subscription = server.subscribe("log")
             await peer.send_many("log", [b"%d" % number for number in range(100)])
             seen = []
@@ -73,45 +73,45 @@ def test_iterating_a_subscription_yields_single_messages_in_order(face: Face) ->
                     break
             assert seen == [b"%d" % number for number in range(100)]
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_subscription_read_as_payloads_can_no_longer_yield_messages(face: Face) -> None:
+@every_backend
+def test_a_subscription_read_as_payloads_can_no_longer_yield_messages(backend: Backend) -> None:
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             subscription = server.subscribe("log")
             await peer.send("log", b"a")
             assert await collect(subscription.payloads(), 1) == [b"a"]
-            with pytest.raises(face.zt.ConfigurationError):
+            with pytest.raises(backend.zt.ConfigurationError):
                 await subscription.__anext__()
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_large_one_way_messages_arrive_intact(face: Face) -> None:
+@every_backend
+def test_large_one_way_messages_arrive_intact(backend: Backend) -> None:
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             subscription = server.subscribe("log")
             sent = [bytes([number]) * (1 << 20) for number in range(20)]
 
             async def send() -> None:
                 await peer.send_many("log", sent)
 
-            async with face.tasks() as tasks:
+            async with backend.tasks() as tasks:
                 tasks.start(send)
                 assert await collect(subscription.payloads(), 20) == sent
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_subject_has_one_subscriber_at_a_time(face: Face) -> None:
+@every_backend
+def test_a_subject_has_one_subscriber_at_a_time(backend: Backend) -> None:
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             first = server.subscribe("log")
-            with pytest.raises(face.zt.ConfigurationError, match="subscriber"):
+            with pytest.raises(backend.zt.ConfigurationError, match="subscriber"):
                 server.subscribe("log")
             await first.aclose()
             assert [batch async for batch in first] == []
@@ -119,46 +119,46 @@ def test_a_subject_has_one_subscriber_at_a_time(face: Face) -> None:
             await peer.send("log", b"for the second")
             assert await collect(second.payloads(), 1) == [b"for the second"]
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_waiting_reader_ends_with_its_subscription(face: Face) -> None:
+@every_backend
+def test_a_waiting_reader_ends_with_its_subscription(backend: Backend) -> None:
     async def main() -> None:
-        async with pair(face) as (server, _):
+        async with pair(backend) as (server, _):
             subscription = server.subscribe("log")
             taken: list[Any] = []
 
             async def read() -> None:
                 taken.extend([batch async for batch in subscription.batches()])
 
-            async with face.tasks() as tasks:
+            async with backend.tasks() as tasks:
                 tasks.start(read)
-                await face.checkpoint()
+                await backend.checkpoint()
                 await subscription.aclose()
             assert taken == []
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_iterating_a_subscription_ends_when_its_node_closes(face: Face) -> None:
+@every_backend
+def test_iterating_a_subscription_ends_when_its_node_closes(backend: Backend) -> None:
     async def main() -> None:
-        async with open_node(face) as node:
+        async with open_node(backend) as node:
             subscription = node.subscribe("log")
         assert [batch async for batch in subscription] == []
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
+@every_backend
 @pytest.mark.parametrize("is_async", [False, True])
 def test_one_way_messages_go_to_the_handler_if_there_is_no_subscription(
-    face: Face, is_async: bool
+    backend: Backend, is_async: bool
 ) -> None:
     async def main() -> None:
         seen: list[bytes] = []
-        done = face.Event()
+        done = backend.Event()
 
         def handler(message: Any) -> bytes:
             seen.append(message.payload)
@@ -169,54 +169,54 @@ def test_one_way_messages_go_to_the_handler_if_there_is_no_subscription(
         async def async_handler(message: Any) -> bytes:
             return handler(message)
 
-        async with pair(face, limits=face.zt.Limits(**WINDOW)) as (server, peer):
+        async with pair(backend, limits=backend.zt.Limits(**WINDOW)) as (server, peer):
             server.handle("log", async_handler if is_async else handler)
             await peer.send_many("log", [b"%d" % number for number in range(1_000)])
             await done.wait()
             assert sorted(seen) == sorted(b"%d" % number for number in range(1_000))
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_handler_that_fails_a_one_way_message_is_counted(face: Face) -> None:
+@every_backend
+def test_a_handler_that_fails_a_one_way_message_is_counted(backend: Backend) -> None:
     def handler(message: Any) -> bytes:
         raise ValueError("nobody hears this")
 
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("log", handler)
             server.handle("echo", lambda message: message.payload)
             await peer.send("log", b"")
             await peer.request("echo", b"")
             assert server.statistics().handler_failures == 1
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_unroutable_messages_are_counted_and_return_their_credit(face: Face) -> None:
+@every_backend
+def test_unroutable_messages_are_counted_and_return_their_credit(backend: Backend) -> None:
     async def main() -> None:
-        async with pair(face, limits=face.zt.Limits(**WINDOW)) as (server, peer):
+        async with pair(backend, limits=backend.zt.Limits(**WINDOW)) as (server, peer):
             server.handle("echo", lambda message: message.payload)
             await peer.send_many("nobody", [b"x"] * 1_000)
             await peer.request("echo", b"")
             assert server.statistics().unroutable == 1_000
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_slow_subscriber_blocks_only_sends_on_its_own_subject(face: Face) -> None:
+@every_backend
+def test_a_slow_subscriber_blocks_only_sends_on_its_own_subject(backend: Backend) -> None:
     async def main() -> None:
-        async with pair(face, limits=face.zt.Limits(**WINDOW)) as (server, peer):
+        async with pair(backend, limits=backend.zt.Limits(**WINDOW)) as (server, peer):
             subscription = server.subscribe("slow")
             other = server.subscribe("other")
             server.handle("echo", lambda message: message.payload)
             sent = WINDOW["subject_window_count"]
             for number in range(sent):
                 peer.send_nowait("slow", b"%d" % number)
-            with pytest.raises(face.zt.WouldBlock):
+            with pytest.raises(backend.zt.WouldBlock):
                 peer.send_nowait("slow", b"one too many")
             await peer.wait_room("never refused")
             await peer.send("other", b"passes")
@@ -227,22 +227,22 @@ def test_a_slow_subscriber_blocks_only_sends_on_its_own_subject(face: Face) -> N
                 await peer.wait_room("slow")
                 await peer.send_many("slow", [b"%d" % n for n in range(sent, 2_000)])
 
-            async with face.tasks() as tasks:
+            async with backend.tasks() as tasks:
                 tasks.start(send_more)
                 taken = await collect(subscription.payloads(), 2_000)
             assert taken == [b"%d" % number for number in range(2_000)]
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_full_subscription_buffer_drops_nothing_and_blocks_its_senders(face: Face) -> None:
+@every_backend
+def test_a_full_subscription_buffer_drops_nothing_and_blocks_its_senders(backend: Backend) -> None:
     async def main() -> None:
-        limits = face.zt.Limits(message_bytes_max=65_536, connection_bytes_max=4 << 20)
-        async with open_node(face, limits=limits) as server:
+        limits = backend.zt.Limits(message_bytes_max=65_536, connection_bytes_max=4 << 20)
+        async with open_node(backend, limits=limits) as server:
             subscription = server.subscribe("log", buffer_bytes_max=1)
             server.handle("echo", lambda message: message.payload)
-            async with open_node(face, None) as client:
+            async with open_node(backend, None) as client:
                 peers = [await client.connect(server.address, pooled=False) for _ in range(6)]
                 for peer in peers:
                     await peer.send_many("log", [bytes(65_536)] * 4)
@@ -250,61 +250,61 @@ def test_a_full_subscription_buffer_drops_nothing_and_blocks_its_senders(face: F
                 for _ in range(4):
                     await anext(subscription)
                 await peers[0].request("echo", b"")
-                with pytest.raises(face.zt.WouldBlock):
+                with pytest.raises(backend.zt.WouldBlock):
                     peers[0].send_nowait("log", b"x")
                 assert len(await collect(subscription.payloads(), 20)) == 20
                 await peers[0].send("log", b"x")
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_second_concurrent_reader_of_a_subscription_is_rejected(face: Face) -> None:
+@every_backend
+def test_a_second_concurrent_reader_of_a_subscription_is_rejected(backend: Backend) -> None:
     async def main() -> None:
-        async with pair(face) as (server, _):
+        async with pair(backend) as (server, _):
             subscription = server.subscribe("log")
 
             async def read() -> None:
                 await subscription.__anext__()
 
-            async with face.tasks() as tasks:
+            async with backend.tasks() as tasks:
                 cancel = tasks.start(read)
-                await face.checkpoint()
-                await face.checkpoint()
-                with pytest.raises(face.zt.ConfigurationError, match="one reader"):
+                await backend.checkpoint()
+                await backend.checkpoint()
+                with pytest.raises(backend.zt.ConfigurationError, match="one reader"):
                     await subscription.__anext__()
                 cancel()
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_cancelled_subscription_read_loses_no_message(face: Face) -> None:
+@every_backend
+def test_a_cancelled_subscription_read_loses_no_message(backend: Backend) -> None:
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             subscription = server.subscribe("log")
 
             async def read() -> None:
                 await subscription.__anext__()
 
-            async with face.tasks() as tasks:
+            async with backend.tasks() as tasks:
                 cancel = tasks.start(read)
-                await face.checkpoint()
+                await backend.checkpoint()
                 cancel()
             await peer.send("log", b"kept")
             assert await collect(subscription.payloads(), 1) == [b"kept"]
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_message_larger_than_the_limit_is_refused(face: Face) -> None:
+@every_backend
+def test_a_message_larger_than_the_limit_is_refused(backend: Backend) -> None:
     async def main() -> None:
-        async with pair(face) as (_, peer):
-            with pytest.raises(face.zt.LimitExceeded):
+        async with pair(backend) as (_, peer):
+            with pytest.raises(backend.zt.LimitExceeded):
                 peer.send_nowait("log", bytes(5 << 20))
 
-    face.run(main)
+    backend.run(main)
 
 
 COUNT = 3_000
@@ -315,20 +315,20 @@ def _security(authority: certs.Authority) -> TLSConfig:
     return TLSConfig(certificate_chain=leaf.chain_pem, private_key=leaf.key_pem)
 
 
-@every_face
+@every_backend
 @pytest.mark.parametrize("way", ["leave", "drain", "close the peer"])
 @pytest.mark.parametrize("is_encrypted", [False, True])
 def test_a_graceful_shutdown_delivers_every_sent_message(
-    face: Face, way: str, is_encrypted: bool, authority: certs.Authority
+    backend: Backend, way: str, is_encrypted: bool, authority: certs.Authority
 ) -> None:
     tls = _security(authority) if is_encrypted else None
 
     async def main() -> None:
         for count in (1, COUNT):
             got: list[bytes] = []
-            async with open_node(face, node_id="broker", tls=tls) as broker:
+            async with open_node(backend, node_id="broker", tls=tls) as broker:
                 broker.handle("event", lambda message, got=got: got.append(message.payload))
-                async with open_node(face, node_id="client", tls=tls) as client:
+                async with open_node(backend, node_id="client", tls=tls) as client:
                     peer = await client.connect(broker.address)
                     for number in range(count):
                         await peer.send("event", b"%d" % number)
@@ -339,21 +339,21 @@ def test_a_graceful_shutdown_delivers_every_sent_message(
                         await peer.aclose()
                 assert got == [b"%d" % number for number in range(count)]
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_senders_drain_completes_while_the_subscription_is_still_unread(face: Face) -> None:
+@every_backend
+def test_a_senders_drain_completes_while_the_subscription_is_still_unread(backend: Backend) -> None:
     async def main() -> None:
-        async with open_node(face, node_id="broker") as broker:
+        async with open_node(backend, node_id="broker") as broker:
             inbox = broker.subscribe("event")
-            async with open_node(face, node_id="client") as client:
+            async with open_node(backend, node_id="client") as client:
                 peer = await client.connect(broker.address)
                 await peer.send_many("event", [b"x"] * 100)
                 assert await client.drain(10)
             assert len(await anext(inbox.batches())) == 100
 
-    face.run(main)
+    backend.run(main)
 
 
 async def test_a_drain_reports_unconfirmed_one_way_messages() -> None:

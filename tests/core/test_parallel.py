@@ -17,7 +17,7 @@ from prometheus_client import CollectorRegistry
 
 import ztransport as zt
 import ztransport.sync
-from tests.support.backends import FACES, HANG_SECONDS, every_face, open_node, pair
+from tests.support.backends import BACKENDS, HANG_SECONDS, every_backend, open_node, pair
 from tests.support.threads import IS_FREE_THREADED, in_parallel
 from tests.support.tls import LOOPBACK, config
 from ztransport.metrics import Collector
@@ -46,8 +46,8 @@ def test_no_import_turns_the_gil_on():
     assert run_program(program) == "False\n"
 
 
-async def until(face, event):
-    in_thread = trio.to_thread.run_sync if face.name == "trio" else asyncio.to_thread
+async def until(backend, event):
+    in_thread = trio.to_thread.run_sync if backend.name == "trio" else asyncio.to_thread
     await in_thread(event.wait, HANG_SECONDS)
 
 
@@ -55,14 +55,14 @@ def test_loops_share_a_port_and_one_tls_configuration(authority):
     tls = config(authority.issue(LOOPBACK), trust=(authority.certificate_pem,))
     with zt.sync.open_node("127.0.0.1:0", cluster="c", node_id="n", tls=None) as reserving:
         address = reserving.address
-    listening, over = threading.Barrier(len(FACES) + 1), threading.Event()
+    listening, over = threading.Barrier(len(BACKENDS) + 1), threading.Event()
 
-    async def serve(face):
-        settings = {"cluster": "c", "node_id": face.name, "tls": tls, "reuse_port": True}
-        async with open_node(face, address, **settings) as node:
+    async def serve(backend):
+        settings = {"cluster": "c", "node_id": backend.name, "tls": tls, "reuse_port": True}
+        async with open_node(backend, address, **settings) as node:
             node.handle("echo", lambda message: message.payload)
             listening.wait(HANG_SECONDS)
-            await until(face, over)
+            await until(backend, over)
 
     def call():
         try:
@@ -77,8 +77,10 @@ def test_loops_share_a_port_and_one_tls_configuration(authority):
         finally:
             over.set()
 
-    served, *_ = in_parallel(call, *(partial(face.run, partial(serve, face)) for face in FACES))
-    assert served == {face.name for face in FACES}
+    served, *_ = in_parallel(
+        call, *(partial(backend.run, partial(serve, backend)) for backend in BACKENDS)
+    )
+    assert served == {backend.name for backend in BACKENDS}
 
 
 def test_parallel_loops_work_while_another_thread_collects_garbage():
@@ -91,9 +93,9 @@ def test_parallel_loops_work_while_another_thread_collects_garbage():
         async for payload in stream:
             await stream.send(payload)
 
-    async def use(face):
+    async def use(backend):
         for _ in range(10):
-            async with pair(face) as (server, peer):
+            async with pair(backend) as (server, peer):
                 server.handle("fail", fail)
                 server.handle_stream("echo", echo)
                 errors = await peer.request_many("fail", 20 * [LARGE])
@@ -103,27 +105,27 @@ def test_parallel_loops_work_while_another_thread_collects_garbage():
                     stream.finish()
                     assert [payload async for payload in stream] == [LARGE]
 
-    def run(face):
+    def run(backend):
         try:
-            face.run(partial(use, face))
+            backend.run(partial(use, backend))
         finally:
-            ended.append(face)
+            ended.append(backend)
 
     def collect():
-        while len(ended) < 2 * len(FACES):
+        while len(ended) < 2 * len(BACKENDS):
             gc.collect(0)
             time.sleep(0.05)
 
-    in_parallel(collect, *(partial(run, face) for face in 2 * FACES))
+    in_parallel(collect, *(partial(run, backend) for backend in 2 * BACKENDS))
 
 
-@every_face
-def test_a_deferred_reply_dropped_in_another_thread_fails_its_request(face):
+@every_backend
+def test_a_deferred_reply_dropped_in_another_thread_fails_its_request(backend):
     replies, count = queue.SimpleQueue(), 500
 
     async def main():
         try:
-            async with pair(face) as (server, peer):
+            async with pair(backend) as (server, peer):
                 server.handle("work", lambda message: replies.put(message.defer()))
                 errors = await peer.request_many("work", count * [b""], timeout=None)
                 assert {type(error) for error in errors} == {zt.HandlerFailure}
@@ -136,16 +138,16 @@ def test_a_deferred_reply_dropped_in_another_thread_fails_its_request(face):
         while replies.get() is not None:
             pass
 
-    in_parallel(partial(face.run, main), drop, drop, drop)
+    in_parallel(partial(backend.run, main), drop, drop, drop)
 
 
-@every_face
-def test_other_threads_may_read_properties_but_not_call_methods(face):
+@every_backend
+def test_other_threads_may_read_properties_but_not_call_methods(backend):
     shared, over = queue.SimpleQueue(), threading.Event()
 
     async def main():
         try:
-            async with pair(face) as (server, peer):
+            async with pair(backend) as (server, peer):
                 server.handle_stream("echo", lambda stream: stream.forward(stream))
                 async with peer.open_stream("echo") as stream:
                     for _ in range(2):
@@ -165,32 +167,32 @@ def test_other_threads_may_read_properties_but_not_call_methods(face):
             with pytest.raises(zt.WrongThread):
                 peer.send_nowait("s", b"")
 
-    in_parallel(partial(face.run, main), read, read)
+    in_parallel(partial(backend.run, main), read, read)
 
 
 def test_one_metrics_collector_covers_nodes_of_several_loops(monkeypatch):
     monkeypatch.setattr("ztransport.metrics.SCRAPE_TIMEOUT_SECONDS", HANG_SECONDS)
-    nodes, opened, over = [], threading.Barrier(len(FACES)), threading.Event()
+    nodes, opened, over = [], threading.Barrier(len(BACKENDS)), threading.Event()
     registry, registered = CollectorRegistry(), threading.Event()
 
-    async def serve(face):
-        async with open_node(face, node_id=face.name) as node:
+    async def serve(backend):
+        async with open_node(backend, node_id=backend.name) as node:
             await node.connect(node.address)
             nodes.append(node)
             if opened.wait(HANG_SECONDS) == 0:
                 registry.register(Collector(*nodes))
                 registered.set()
-            await until(face, over)
+            await until(backend, over)
 
     def scrape():
         try:
             assert registered.wait(HANG_SECONDS)
-            for face in FACES:
-                assert registry.get_sample_value("ztransport_connections", {"node": face.name})
+            for backend in BACKENDS:
+                assert registry.get_sample_value("ztransport_connections", {"node": backend.name})
         finally:
             over.set()
 
-    in_parallel(scrape, *(partial(face.run, partial(serve, face)) for face in FACES))
+    in_parallel(scrape, *(partial(backend.run, partial(serve, backend)) for backend in BACKENDS))
 
 
 BUSY_LOOPS = """

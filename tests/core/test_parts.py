@@ -10,25 +10,25 @@ import pytest
 import trio
 
 import ztransport as zt
-from tests.support.backends import TrioFace, every_face, pair, seeded_bytes
+from tests.support.backends import TrioBackend, every_backend, pair, seeded_bytes
 from ztransport._core.parts import CHUNK_BYTES, END, HEAD, MAGIC, PARTS_MAX
 
-TRIO = TrioFace()
+TRIO = TrioBackend()
 LARGE = 40 << 20
 """A size in bytes that exceeds every flow-control window."""
 
 
 @asynccontextmanager
-async def stream_ends(face=TRIO, **settings):
+async def stream_ends(backend=TRIO, **settings):
     """Yield both ends of a stream."""
-    accepted, has_begun, has_ended = [], face.Event(), face.Event()
+    accepted, has_begun, has_ended = [], backend.Event(), backend.Event()
 
     async def hand_over(stream):
         accepted.append(stream)
         has_begun.set()
         await has_ended.wait()
 
-    async with pair(face, **settings) as (server, peer):
+    async with pair(backend, **settings) as (server, peer):
         server.handle_stream("parts", hand_over)
         async with peer.open_stream("parts") as stream:
             await has_begun.wait()
@@ -48,11 +48,14 @@ def random_units():
         yield [seeded_bytes(choose(sizes)) for _ in range(count % 6)]
 
 
-@every_face
-def test_multipart_units_of_any_shape_arrive_intact_between_ordinary_messages(face):
+@every_backend
+def test_multipart_units_of_any_shape_arrive_intact_between_ordinary_messages(backend):
     async def main():
         smallest = zt.Limits(message_bytes_max=64 << 10)
-        async with stream_ends(face, limits=smallest) as (sender, receiver), face.tasks() as tasks:
+        async with (
+            stream_ends(backend, limits=smallest) as (sender, receiver),
+            backend.tasks() as tasks,
+        ):
 
             async def send():
                 for unit in random_units():
@@ -68,7 +71,7 @@ def test_multipart_units_of_any_shape_arrive_intact_between_ordinary_messages(fa
                 assert await anext(receiver) == b"between"
             assert await receiver.receive_parts() is None
 
-    face.run(main)
+    backend.run(main)
 
 
 async def test_receive_parts_fills_the_arrays_that_allocate_returns():
@@ -146,10 +149,10 @@ async def test_a_malformed_multipart_unit_raises_and_resets_the_stream(messages,
         assert receiver.is_closed
 
 
-@every_face
-def test_cancelling_send_parts_resets_the_stream(face):
+@every_backend
+def test_cancelling_send_parts_resets_the_stream(backend):
     async def main():
-        async with stream_ends(face) as (receiver, sender), face.tasks() as tasks:
+        async with stream_ends(backend) as (receiver, sender), backend.tasks() as tasks:
             cancel = tasks.start(lambda: sender.send_parts([bytes(LARGE)]))
 
             def allocate(size):
@@ -161,7 +164,7 @@ def test_cancelling_send_parts_resets_the_stream(face):
             assert sender.is_closed
             assert receiver.is_closed
 
-    face.run(main)
+    backend.run(main)
 
 
 async def test_cancelling_receive_parts_resets_the_stream_only_in_the_middle_of_a_unit():
@@ -177,16 +180,16 @@ async def test_cancelling_receive_parts_resets_the_stream_only_in_the_middle_of_
             await anext(sender)
 
 
-@every_face
-def test_concurrent_send_parts_calls_do_not_interleave(face):
+@every_backend
+def test_concurrent_send_parts_calls_do_not_interleave(backend):
     async def main():
-        async with stream_ends(face) as (sender, receiver), face.tasks() as tasks:
+        async with stream_ends(backend) as (sender, receiver), backend.tasks() as tasks:
             units = [[bytes([number]) * size] for number, size in enumerate([3 << 20, 5] * 4)]
             for unit in units:
                 tasks.start(lambda unit=unit: sender.send_parts(unit))
             assert sorted([await receiver.receive_parts() for _ in units]) == units
 
-    face.run(main)
+    backend.run(main)
 
 
 async def test_a_plain_send_during_send_parts_fails_both_sides():

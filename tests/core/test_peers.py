@@ -11,13 +11,13 @@ from typing import Any
 import pytest
 
 import ztransport as zt
-from tests.support.backends import Face, TrioFace, every_face, open_node, pair
+from tests.support.backends import Backend, TrioBackend, every_backend, open_node, pair
 
 
-@every_face
-def test_node_peers_lists_the_connected_peers(face: Face) -> None:
+@every_backend
+def test_node_peers_lists_the_connected_peers(backend: Backend) -> None:
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             assert [one.node_id for one in server.peers] == ["client"]
             seen: list[Any] = []
             server.handle("who", lambda message: seen.append(message.peer))
@@ -28,14 +28,18 @@ def test_node_peers_lists_the_connected_peers(face: Face) -> None:
             while server.peers:
                 await server.peers_changed()
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_peers_changed_wakes_a_task_as_peers_connect(face: Face) -> None:
+@every_backend
+def test_peers_changed_wakes_a_task_as_peers_connect(backend: Backend) -> None:
     async def main() -> None:
-        async with open_node(face) as server, face.tasks() as tasks, AsyncExitStack() as stack:
-            enough = face.Event()
+        async with (
+            open_node(backend) as server,
+            backend.tasks() as tasks,
+            AsyncExitStack() as stack,
+        ):
+            enough = backend.Event()
 
             async def wait_for_three() -> None:
                 while len(server.peers) < 3:
@@ -45,19 +49,19 @@ def test_peers_changed_wakes_a_task_as_peers_connect(face: Face) -> None:
             tasks.start(wait_for_three)
             for name in "abc":
                 assert not enough.is_set()
-                node = await stack.enter_async_context(open_node(face, None, node_id=name))
+                node = await stack.enter_async_context(open_node(backend, None, node_id=name))
                 await node.connect(server.address)
             await enough.wait()
             assert {peer.node_id for peer in server.peers} == {"a", "b", "c"}
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_peers_changed_raises_closed_when_the_node_closes(face: Face) -> None:
+@every_backend
+def test_peers_changed_raises_closed_when_the_node_closes(backend: Backend) -> None:
     async def main() -> None:
         raised: list[type[Exception]] = []
-        async with face.tasks() as tasks, open_node(face) as node:
+        async with backend.tasks() as tasks, open_node(backend) as node:
 
             async def wait() -> None:
                 try:
@@ -67,28 +71,28 @@ def test_peers_changed_raises_closed_when_the_node_closes(face: Face) -> None:
                     raised.append(type(error))
 
             tasks.start(wait)
-            await face.checkpoint()
+            await backend.checkpoint()
         assert raised == [zt.Closed]
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
+@every_backend
 def test_connect_with_wait_retries_until_the_server_listens(
-    face: Face, monkeypatch: pytest.MonkeyPatch
+    backend: Backend, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def main() -> None:
-        refused = face.Event()
+        refused = backend.Event()
 
         def no_pause(*_: float) -> float:
             refused.set()
             return 0.0
 
         monkeypatch.setattr(random, "uniform", no_pause)
-        async with open_node(face) as gone:
+        async with open_node(backend) as gone:
             address = gone.address
-        async with open_node(face, None, node_id="client") as client, face.tasks() as tasks:
-            found = face.Event()
+        async with open_node(backend, None, node_id="client") as client, backend.tasks() as tasks:
+            found = backend.Event()
 
             async def send_request() -> None:
                 peer = await client.connect(address, wait=10)
@@ -97,43 +101,51 @@ def test_connect_with_wait_retries_until_the_server_listens(
 
             tasks.start(send_request)
             await refused.wait()
-            async with open_node(face, None) as late:
+            async with open_node(backend, None) as late:
                 late.handle("echo", lambda message: message.payload)
                 assert await late.listen(address) == late.address == address
                 await found.wait()
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_connect_with_wait_raises_permanent_errors_immediately(face: Face) -> None:
+@every_backend
+def test_connect_with_wait_raises_permanent_errors_immediately(backend: Backend) -> None:
     async def main() -> None:
-        async with open_node(face) as server, open_node(face, None, cluster="other") as client:
+        async with (
+            open_node(backend) as server,
+            open_node(backend, None, cluster="other") as client,
+        ):
             with pytest.raises(zt.WrongCluster):
                 await client.connect(server.address, wait=3_600)
         with pytest.raises(zt.Closed):
             await client.connect("127.0.0.1:1", wait=3_600)
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_peer_is_closed_at_the_end_of_its_block(face: Face) -> None:
+@every_backend
+def test_a_peer_is_closed_at_the_end_of_its_block(backend: Backend) -> None:
     async def main() -> None:
-        async with open_node(face) as server, open_node(face, None) as client:
+        async with open_node(backend) as server, open_node(backend, None) as client:
             async with await client.connect(server.address) as peer:
                 assert peer.is_up
             assert not peer.is_up
             with pytest.raises(zt.Closed):
                 await peer.request("echo", b"")
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_dropping_the_last_reference_to_an_unpooled_peer_closes_its_connection(face: Face) -> None:
+@every_backend
+def test_dropping_the_last_reference_to_an_unpooled_peer_closes_its_connection(
+    backend: Backend,
+) -> None:
     async def main() -> None:
-        async with open_node(face) as server, open_node(face, None, node_id="client") as client:
+        async with (
+            open_node(backend) as server,
+            open_node(backend, None, node_id="client") as client,
+        ):
             server.handle("echo", lambda message: message.payload)
 
             async def send_request() -> bytes:
@@ -143,16 +155,19 @@ def test_dropping_the_last_reference_to_an_unpooled_peer_closes_its_connection(f
             for _ in range(20):
                 assert await send_request() == b"x"
             while client.statistics().connections or server.statistics().connections:
-                await face.checkpoint()
+                await backend.checkpoint()
             assert client.statistics().closed == {"closed": 20}
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_peer_stays_connected_while_it_is_pooled_or_referenced(face: Face) -> None:
+@every_backend
+def test_a_peer_stays_connected_while_it_is_pooled_or_referenced(backend: Backend) -> None:
     async def main() -> None:
-        async with open_node(face) as server, open_node(face, None, node_id="client") as client:
+        async with (
+            open_node(backend) as server,
+            open_node(backend, None, node_id="client") as client,
+        ):
             server.handle("echo", lambda message: message.payload)
             server.handle("call back", lambda message: callers.append(message.peer))
             client.handle("echo", lambda message: message.payload)
@@ -166,12 +181,12 @@ def test_a_peer_stays_connected_while_it_is_pooled_or_referenced(face: Face) -> 
             assert client.statistics().connections == 2
             del stream
             while client.statistics().connections == 2:
-                await face.checkpoint()
+                await backend.checkpoint()
             assert pooled == server.address
             assert await (await client.connect(server.address)).request("echo", b"x") == b"x"
             assert client.statistics().connections == 1
 
-    face.run(main)
+    backend.run(main)
 
 
 def address_of(peer: Any) -> str:
@@ -179,10 +194,13 @@ def address_of(peer: Any) -> str:
     return str(peer.address)
 
 
-@every_face
-def test_a_peer_that_is_dropped_in_another_thread_is_closed(face: Face) -> None:
+@every_backend
+def test_a_peer_that_is_dropped_in_another_thread_is_closed(backend: Backend) -> None:
     async def main() -> None:
-        async with open_node(face) as server, open_node(face, None, node_id="client") as client:
+        async with (
+            open_node(backend) as server,
+            open_node(backend, None, node_id="client") as client,
+        ):
             server.handle("echo", lambda message: message.payload)
             held = [await client.connect(server.address, pooled=False)]
             thread = threading.Thread(target=held.clear)
@@ -192,7 +210,7 @@ def test_a_peer_that_is_dropped_in_another_thread_is_closed(face: Face) -> None:
             while client.statistics().connections == 2:
                 assert await other.request("echo", b"x") == b"x"
 
-    face.run(main)
+    backend.run(main)
 
 
 async def test_peer_count_follows_connections_in_both_directions() -> None:
@@ -201,12 +219,12 @@ async def test_peer_count_follows_connections_in_both_directions() -> None:
             await node.peers_changed()
         assert len(node.peers) == count
 
-    async with open_node(TrioFace(), None) as client:
-        async with open_node(TrioFace()) as server:
+    async with open_node(TrioBackend(), None) as client:
+        async with open_node(TrioBackend()) as server:
             peers = [await client.connect(server.address, pool=str(one)) for one in range(300)]
             await peers[0].aclose()
             for node in (client, server):
                 await until_count(node, 299)
         await until_count(client, 0)
-        async with open_node(TrioFace(), server.address) as server:
+        async with open_node(TrioBackend(), server.address) as server:
             await until_count(client, 299)

@@ -12,7 +12,7 @@ import pytest
 import ztransport as zt
 from tests.abuse import wire, zeebe_wire
 from tests.support import h2
-from tests.support.backends import CLUSTER, AsyncioFace, Face, every_face, open_node
+from tests.support.backends import CLUSTER, AsyncioBackend, Backend, every_backend, open_node
 from ztransport._backends.safe_mode import is_safe_mode
 
 REQUESTS = 500
@@ -73,11 +73,11 @@ def _request_without_reading(address: str, protocol: str) -> socket.socket:
     return client
 
 
-@every_face
+@every_backend
 @pytest.mark.parametrize("is_async", [False, True])
 @pytest.mark.parametrize("protocol", REQUEST_BYTES)
 def test_a_server_stops_handling_requests_of_a_client_that_reads_no_replies(
-    face: Face, protocol: str, is_async: bool
+    backend: Backend, protocol: str, is_async: bool
 ) -> None:
     begun = 0
 
@@ -91,8 +91,8 @@ def test_a_server_stops_handling_requests_of_a_client_that_reads_no_replies(
 
     async def main() -> None:
         async with (
-            open_node(face, **SERVER) as server,
-            open_node(face, node_id="other") as other,
+            open_node(backend, **SERVER) as server,
+            open_node(backend, node_id="other") as other,
         ):
             server.handle(PAGE, page_in_a_task if is_async else page)
             server.handle("echo", lambda message: message.payload)
@@ -102,7 +102,7 @@ def test_a_server_stops_handling_requests_of_a_client_that_reads_no_replies(
                     await peer.request("echo", b"")
                 assert 0 < begun <= STARTED_MAX
 
-    face.run(main)
+    backend.run(main)
 
 
 async def _request_concurrently(address: str, protocol: Any) -> Any:
@@ -114,7 +114,7 @@ async def _request_concurrently(address: str, protocol: Any) -> Any:
         async with grpc.aio.insecure_channel(address) as channel:
             call: Any = channel.unary_unary(f"/{PAGE}")
             return await asyncio.gather(*(call(b"") for _ in calls), return_exceptions=True)
-    async with open_node(AsyncioFace(), None) as client:
+    async with open_node(AsyncioBackend(), None) as client:
         peer = await client.connect(address, protocol=protocol)
         requests = (peer.request(PAGE, b"", timeout=None) for _ in calls)
         return await asyncio.gather(*requests, return_exceptions=True)
@@ -123,11 +123,11 @@ async def _request_concurrently(address: str, protocol: Any) -> Any:
 @pytest.mark.parametrize("protocol", SERVER["protocols"])
 def test_requests_delayed_by_reply_backpressure_are_all_answered(protocol: str) -> None:
     async def main() -> None:
-        async with open_node(AsyncioFace(), **SERVER) as server:
+        async with open_node(AsyncioBackend(), **SERVER) as server:
             server.handle(PAGE, lambda _: LARGE_REPLY)
             assert set(await _request_concurrently(server.address, protocol)) == {LARGE_REPLY}
 
-    AsyncioFace().run(main)
+    AsyncioBackend().run(main)
 
 
 @pytest.mark.parametrize("protocol", SERVER["protocols"])
@@ -141,23 +141,23 @@ def test_a_burst_of_deferred_replies_all_reach_the_caller(protocol: str) -> None
                 reply.send(LARGE_REPLY)
 
     async def main() -> None:
-        async with open_node(AsyncioFace(), **SERVER) as server:
+        async with open_node(AsyncioBackend(), **SERVER) as server:
             server.handle(PAGE, reply_to_all_at_last_request)
             ends = await _request_concurrently(server.address, protocol)
         assert set(ends) == {LARGE_REPLY}
 
-    AsyncioFace().run(main)
+    AsyncioBackend().run(main)
 
 
 def test_a_caller_that_reads_nothing_is_disconnected_after_write_stall_ms() -> None:
     limits = zt.Limits(write_stall_ms=50)
 
     async def main() -> None:
-        async with open_node(AsyncioFace(), limits=limits) as server, asyncio.timeout(8):
+        async with open_node(AsyncioBackend(), limits=limits) as server, asyncio.timeout(8):
             server.handle(PAGE, lambda _: LARGE_REPLY)
             with _request_without_reading(server.address, "zt/1"):
                 while not server.statistics().closed:
                     await server.peers_changed()
             assert server.statistics().closed == {"slow_consumer": 1}
 
-    AsyncioFace().run(main)
+    AsyncioBackend().run(main)

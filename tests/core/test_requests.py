@@ -7,36 +7,43 @@ from typing import Any
 
 import pytest
 
-from tests.support.backends import Face, TrioFace, every_face, open_node, pair, seeded_bytes
+from tests.support.backends import (
+    Backend,
+    TrioBackend,
+    every_backend,
+    open_node,
+    pair,
+    seeded_bytes,
+)
 
 
-@every_face
-def test_a_sync_handlers_return_value_is_the_reply(face: Face) -> None:
+@every_backend
+def test_a_sync_handlers_return_value_is_the_reply(backend: Backend) -> None:
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("echo", lambda message: message.payload)
             assert await peer.request("echo", b"hello", timeout=1.0) == b"hello"
             assert await peer.request("echo", b"") == b""
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
+@every_backend
 @pytest.mark.parametrize("size", [1, 65_535, 65_536, 65_537, 1 << 20, 4 << 20])
-def test_payloads_of_every_size_arrive(face: Face, size: int) -> None:
+def test_payloads_of_every_size_arrive(backend: Backend, size: int) -> None:
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("echo", lambda message: message.payload)
             payload = seeded_bytes(size)
             assert await peer.request("echo", payload) == payload
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_bytes_like_payloads_are_accepted_and_other_types_rejected(face: Face) -> None:
+@every_backend
+def test_bytes_like_payloads_are_accepted_and_other_types_rejected(backend: Backend) -> None:
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("array", lambda message: bytearray(message.payload))
             server.handle("view", lambda message: memoryview(message.payload))
             server.handle("none", lambda _: None)
@@ -49,23 +56,23 @@ def test_bytes_like_payloads_are_accepted_and_other_types_rejected(face: Face) -
             with pytest.raises(TypeError, match=r"not dict: .*json\.dumps"):
                 await peer.request("array", {"a": 1})  # type: ignore[arg-type,unused-ignore]
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_request_carries_its_subject_metadata_deadline_and_peer(face: Face) -> None:
+@every_backend
+def test_a_request_carries_its_subject_metadata_deadline_and_peer(backend: Backend) -> None:
     seen: list[Any] = []
 
     def handler(message: Any) -> None:
         seen.append((message.subject, message.metadata, message.deadline, message.peer.node_id))
 
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("s", handler)
             await peer.request("s", b"", metadata={"trace": b"1", "route": b"\xff"})
             await peer.request("s", b"", timeout=None)
 
-    face.run(main)
+    backend.run(main)
     (subject, metadata, deadline, node_id), (_, no_metadata, no_deadline, _) = seen
     assert (subject, node_id) == ("s", "client")
     assert metadata == {"trace": b"1", "route": b"\xff"}
@@ -73,36 +80,38 @@ def test_a_request_carries_its_subject_metadata_deadline_and_peer(face: Face) ->
     assert (no_metadata, no_deadline) == ({}, None)
 
 
-@every_face
-def test_metadata_that_cannot_be_encoded_is_refused(face: Face) -> None:
+@every_backend
+def test_metadata_that_cannot_be_encoded_is_refused(backend: Backend) -> None:
     async def main() -> None:
-        async with pair(face) as (_, peer):
+        async with pair(backend) as (_, peer):
             for metadata in ({"": b"1"}, {"k" * 256: b""}, {"k": bytes(65_536)}):
-                with pytest.raises(face.zt.ConfigurationError):
+                with pytest.raises(backend.zt.ConfigurationError):
                     await peer.request("s", b"", metadata=metadata)
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_server_can_send_requests_to_a_client_that_does_not_listen(face: Face) -> None:
+@every_backend
+def test_a_server_can_send_requests_to_a_client_that_does_not_listen(backend: Backend) -> None:
     callers: list[Any] = []
 
     async def main() -> None:
-        async with open_node(face) as server, open_node(face, None, node_id="d") as client:
+        async with open_node(backend) as server, open_node(backend, None, node_id="d") as client:
             server.handle("hello", lambda message: callers.append(message.peer))
             client.handle("back", lambda message: b"from " + message.payload)
             peer = await client.connect(server.address)
             await peer.request("hello", b"")
             assert await callers[0].request("back", b"server") == b"from server"
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_exact_subjects_win_over_prefixes_and_longer_prefixes_over_shorter(face: Face) -> None:
+@every_backend
+def test_exact_subjects_win_over_prefixes_and_longer_prefixes_over_shorter(
+    backend: Backend,
+) -> None:
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle_prefix("a.", lambda _: b"short")
             server.handle_prefix("a.b.", lambda _: b"long")
             server.handle("a.b.c", lambda _: b"exact")
@@ -112,24 +121,26 @@ def test_exact_subjects_win_over_prefixes_and_longer_prefixes_over_shorter(face:
             server.handle("a.b.c", lambda _: b"replaced")
             assert await peer.request("a.b.c", b"") == b"replaced"
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_request_without_a_handler_raises_retry_safe_no_handler(face: Face) -> None:
+@every_backend
+def test_a_request_without_a_handler_raises_retry_safe_no_handler(backend: Backend) -> None:
     async def main() -> None:
-        async with pair(face) as (_, peer):
-            with pytest.raises(face.zt.NoHandler, match="nobody") as caught:
+        async with pair(backend) as (_, peer):
+            with pytest.raises(backend.zt.NoHandler, match="nobody") as caught:
                 await peer.request("nobody", b"")
             assert caught.value.retry_safe
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
+@every_backend
 @pytest.mark.parametrize("is_async", [False, True])
-def test_handler_exceptions_reach_the_caller_as_typed_errors(face: Face, is_async: bool) -> None:
-    zt = face.zt
+def test_handler_exceptions_reach_the_caller_as_typed_errors(
+    backend: Backend, is_async: bool
+) -> None:
+    zt = backend.zt
     raised = {
         "reject": zt.Reject(7, "no stock"),
         "overloaded": zt.Overloaded("full"),
@@ -141,11 +152,11 @@ def test_handler_exceptions_reach_the_caller_as_typed_errors(face: Face, is_asyn
         raise raised[message.payload.decode()]
 
     async def async_handler(message: Any) -> bytes:
-        await face.checkpoint()
+        await backend.checkpoint()
         return handler(message)
 
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("s", async_handler if is_async else handler)
             with pytest.raises(zt.Rejected) as caught:
                 await peer.request("s", b"reject")
@@ -159,39 +170,39 @@ def test_handler_exceptions_reach_the_caller_as_typed_errors(face: Face, is_asyn
             assert "secret" not in str(failed.value)
             assert server.statistics().handler_failures == 1
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_expose_errors_sends_the_exception_text_to_the_caller(face: Face) -> None:
+@every_backend
+def test_expose_errors_sends_the_exception_text_to_the_caller(backend: Backend) -> None:
     def handler(message: Any) -> bytes:
         raise ValueError("told")
 
     async def main() -> None:
-        async with pair(face, expose_errors=True) as (server, peer):
+        async with pair(backend, expose_errors=True) as (server, peer):
             server.handle("s", handler)
-            with pytest.raises(face.zt.HandlerFailure, match="told"):
+            with pytest.raises(backend.zt.HandlerFailure, match="told"):
                 await peer.request("s", b"")
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_result_that_is_not_bytes_is_a_handler_failure(face: Face) -> None:
+@every_backend
+def test_a_result_that_is_not_bytes_is_a_handler_failure(backend: Backend) -> None:
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("s", lambda _: 7)
-            with pytest.raises(face.zt.HandlerFailure):
+            with pytest.raises(backend.zt.HandlerFailure):
                 await peer.request("s", b"")
             assert server.statistics().handler_failures == 1
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_relayed_error_keeps_code_and_retry_class(face: Face) -> None:
+@every_backend
+def test_a_relayed_error_keeps_code_and_retry_class(backend: Backend) -> None:
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             upstream: list[Any] = []
 
             async def relay(message: Any) -> bytes:
@@ -199,61 +210,61 @@ def test_a_relayed_error_keeps_code_and_retry_class(face: Face) -> None:
                 raise error.passed_on()
 
             def far(message: Any) -> bytes:
-                raise face.zt.Reject(61_439, "last code", "not_started")
+                raise backend.zt.Reject(61_439, "last code", "not_started")
 
             server.handle("near", relay)
             server.handle("far", far)
             upstream.append(peer)
-            with pytest.raises(face.zt.Rejected) as caught:
+            with pytest.raises(backend.zt.Rejected) as caught:
                 await peer.request("near", b"")
             assert (caught.value.code, caught.value.retry) == (61_439, "not_started")
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_rejection_codes_outside_the_valid_range_are_refused(face: Face) -> None:
-    assert [face.zt.Reject(code).code for code in (0, 61_439)] == [0, 61_439]
+@every_backend
+def test_rejection_codes_outside_the_valid_range_are_refused(backend: Backend) -> None:
+    assert [backend.zt.Reject(code).code for code in (0, 61_439)] == [0, 61_439]
     for code in (-1, 61_440):
-        with pytest.raises(face.zt.ConfigurationError):
-            face.zt.Reject(code)
+        with pytest.raises(backend.zt.ConfigurationError):
+            backend.zt.Reject(code)
 
 
-@every_face
-def test_request_many_returns_replies_in_order_with_errors_in_place(face: Face) -> None:
+@every_backend
+def test_request_many_returns_replies_in_order_with_errors_in_place(backend: Backend) -> None:
     def handler(message: Any) -> bytes:
         if message.payload == b"bad":
-            raise face.zt.Reject(1, "bad")
+            raise backend.zt.Reject(1, "bad")
         return bytes(message.payload[::-1])
 
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("s", handler)
             replies = await peer.request_many("s", [b"ab", b"bad", b"cd"])
             assert replies[0::2] == [b"ba", b"dc"]
-            assert isinstance(replies[1], face.zt.Rejected)
+            assert isinstance(replies[1], backend.zt.Rejected)
             assert await peer.request_many("s", []) == []
             numbers = [b"%d" % number for number in range(3_000)]
             assert await peer.request_many("s", numbers) == [n[::-1] for n in numbers]
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_requests_beyond_pending_calls_max_raise_retry_safe_overloaded(face: Face) -> None:
+@every_backend
+def test_requests_beyond_pending_calls_max_raise_retry_safe_overloaded(backend: Backend) -> None:
     window, waiting = 64, 2
-    limits = face.zt.Limits
+    limits = backend.zt.Limits
 
     async def main() -> None:
-        async with open_node(face, limits=limits(request_window_count=window)) as server:
-            opened = face.Event()
+        async with open_node(backend, limits=limits(request_window_count=window)) as server:
+            opened = backend.Event()
 
             @server.handle("s")
             async def echo(message: Any) -> Any:
                 await opened.wait()
                 return message.payload
 
-            async with open_node(face, None, limits=limits(pending_calls_max=waiting)) as client:
+            async with open_node(backend, None, limits=limits(pending_calls_max=waiting)) as client:
                 peer = await client.connect(server.address)
                 payloads = [b"%d" % number for number in range(window + waiting + 1)]
                 replies = payloads.copy()
@@ -261,33 +272,33 @@ def test_requests_beyond_pending_calls_max_raise_retry_safe_overloaded(face: Fac
                 async def send_request(number: int) -> None:
                     try:
                         replies[number] = await peer.request("s", payloads[number])
-                    except face.zt.Error as error:
+                    except backend.zt.Error as error:
                         replies[number] = error
                         opened.set()
 
-                async with face.tasks() as tasks:
+                async with backend.tasks() as tasks:
                     for number in range(len(payloads)):
                         tasks.start(partial(send_request, number))
                 replies.sort(key=lambda reply: isinstance(reply, Exception))
                 assert set(replies[:-1]) < set(payloads)
-                assert isinstance(replies[-1], face.zt.Overloaded)
+                assert isinstance(replies[-1], backend.zt.Overloaded)
                 assert replies[-1].retry_safe
                 assert "pending_calls_max" in str(replies[-1])
 
-    face.run(main)
+    backend.run(main)
 
 
 @pytest.mark.parametrize("limit", [{"pending_calls_max": 2}, {"pending_bytes_max": 2_000}])
 async def test_request_many_may_exceed_the_pending_call_limits(limit: dict[str, int]) -> None:
-    face, payloads = TrioFace(), [(b"%d" % number).ljust(1_000) for number in range(500)]
+    backend, payloads = TrioBackend(), [(b"%d" % number).ljust(1_000) for number in range(500)]
 
     async def send_request() -> None:
         assert await peer.request_many("s", payloads, timeout=None) == payloads
 
     async with (
-        open_node(face, limits=face.zt.Limits(request_window_count=64)) as server,
-        open_node(face, None, limits=face.zt.Limits(**limit)) as client,
-        face.tasks() as tasks,
+        open_node(backend, limits=backend.zt.Limits(request_window_count=64)) as server,
+        open_node(backend, None, limits=backend.zt.Limits(**limit)) as client,
+        backend.tasks() as tasks,
     ):
         server.handle("s", lambda message: message.payload)
         peer = await client.connect(server.address)
@@ -295,24 +306,24 @@ async def test_request_many_may_exceed_the_pending_call_limits(limit: dict[str, 
         tasks.start(send_request)
 
 
-@every_face
-def test_an_oversized_payload_in_request_many_fails_only_its_own_entry(face: Face) -> None:
+@every_backend
+def test_an_oversized_payload_in_request_many_fails_only_its_own_entry(backend: Backend) -> None:
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("s", lambda message: message.payload)
             replies = await peer.request_many("s", [b"a", bytes(5 << 20), b"b"])
             assert replies[0::2] == [b"a", b"b"]
-            assert isinstance(replies[1], face.zt.LimitExceeded)
+            assert isinstance(replies[1], backend.zt.LimitExceeded)
             (only,) = await peer.request_many("s", [bytes(5 << 20)])
-            assert isinstance(only, face.zt.LimitExceeded)
+            assert isinstance(only, backend.zt.LimitExceeded)
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_slow_async_handler_does_not_delay_later_replies(face: Face) -> None:
+@every_backend
+def test_a_slow_async_handler_does_not_delay_later_replies(backend: Backend) -> None:
     async def main() -> None:
-        first_may_end = face.Event()
+        first_may_end = backend.Event()
         order: list[bytes] = []
 
         async def handler(message: Any) -> bytes:
@@ -320,7 +331,7 @@ def test_a_slow_async_handler_does_not_delay_later_replies(face: Face) -> None:
                 await first_may_end.wait()
             return bytes(message.payload)
 
-        async with pair(face) as (server, peer), face.tasks() as tasks:
+        async with pair(backend) as (server, peer), backend.tasks() as tasks:
             server.handle("s", handler)
 
             async def first() -> None:
@@ -331,14 +342,14 @@ def test_a_slow_async_handler_does_not_delay_later_replies(face: Face) -> None:
             first_may_end.set()
         assert order == [b"other"] * 200 + [b"first"]
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_many_async_handlers_run_at_once(face: Face) -> None:
+@every_backend
+def test_many_async_handlers_run_at_once(backend: Backend) -> None:
     async def main() -> None:
         running: list[bytes] = []
-        all_run = face.Event()
+        all_run = backend.Event()
 
         async def handler(message: Any) -> bytes:
             running.append(message.payload)
@@ -347,58 +358,58 @@ def test_many_async_handlers_run_at_once(face: Face) -> None:
             await all_run.wait()
             return bytes(message.payload)
 
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("s", handler)
             payloads = [b"%d" % number for number in range(500)]
             assert await peer.request_many("s", payloads) == payloads
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_the_deadline_ends_a_call_and_its_handler(face: Face) -> None:
+@every_backend
+def test_the_deadline_ends_a_call_and_its_handler(backend: Backend) -> None:
     async def main() -> None:
-        handler_cancelled = face.Event()
+        handler_cancelled = backend.Event()
 
         async def handler(message: Any) -> None:
             try:
-                await face.sleep_forever()
-            except face.Cancelled:
+                await backend.sleep_forever()
+            except backend.Cancelled:
                 handler_cancelled.set()
                 raise
 
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("s", handler)
-            with pytest.raises(face.zt.DeadlineExceeded) as caught:
+            with pytest.raises(backend.zt.DeadlineExceeded) as caught:
                 await peer.request("s", b"", timeout=0.02)
             assert isinstance(caught.value, TimeoutError)
             await handler_cancelled.wait()
             (late,) = await peer.request_many("s", [b""], timeout=0.02)
-            assert isinstance(late, face.zt.DeadlineExceeded)
+            assert isinstance(late, backend.zt.DeadlineExceeded)
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_cancelling_a_call_cancels_its_handler_and_frees_its_slot(face: Face) -> None:
+@every_backend
+def test_cancelling_a_call_cancels_its_handler_and_frees_its_slot(backend: Backend) -> None:
     async def main() -> None:
-        started, cancelled = face.Event(), face.Event()
+        started, cancelled = backend.Event(), backend.Event()
 
         async def handler(message: Any) -> None:
             started.set()
             try:
-                await face.sleep_forever()
+                await backend.sleep_forever()
             finally:
                 cancelled.set()
 
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("slow", handler)
             server.handle("echo", lambda message: message.payload)
 
             async def call() -> None:
                 await peer.request("slow", b"")
 
-            async with face.tasks() as tasks:
+            async with backend.tasks() as tasks:
                 cancel = tasks.start(call)
                 await started.wait()
                 cancel()
@@ -407,49 +418,49 @@ def test_cancelling_a_call_cancels_its_handler_and_frees_its_slot(face: Face) ->
             assert peer.statistics().requests_in_flight == 0
             assert peer.statistics().sent.cancels == 1
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
+@every_backend
 @pytest.mark.parametrize("count", [5, 300])
-def test_cancelling_a_batch_cancels_all_of_it(face: Face, count: int) -> None:
+def test_cancelling_a_batch_cancels_all_of_it(backend: Backend, count: int) -> None:
     async def main() -> None:
         running: list[int] = []
-        all_run, none_run = face.Event(), face.Event()
+        all_run, none_run = backend.Event(), backend.Event()
 
         async def handler(message: Any) -> None:
             running.append(1)
             if len(running) == count:
                 all_run.set()
             try:
-                await face.sleep_forever()
+                await backend.sleep_forever()
             finally:
                 running.pop()
                 if not running:
                     none_run.set()
 
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("s", handler)
 
             async def call() -> None:
                 await peer.request_many("s", [b""] * count)
 
-            async with face.tasks() as tasks:
+            async with backend.tasks() as tasks:
                 cancel = tasks.start(call)
                 await all_run.wait()
                 cancel()
                 await none_run.wait()
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_requests_cancelled_before_their_handlers_start_free_their_slots(face: Face) -> None:
+@every_backend
+def test_requests_cancelled_before_their_handlers_start_free_their_slots(backend: Backend) -> None:
     async def main() -> None:
         async def handler(message: Any) -> None:
-            await face.sleep_forever()
+            await backend.sleep_forever()
 
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("s", handler)
             server.handle("echo", lambda message: message.payload)
 
@@ -457,189 +468,193 @@ def test_requests_cancelled_before_their_handlers_start_free_their_slots(face: F
                 await peer.request_many("s", [b""] * 1_000)
 
             for _ in range(5):
-                async with face.tasks() as tasks:
+                async with backend.tasks() as tasks:
                     cancel = tasks.start(call)
-                    await face.checkpoint()
+                    await backend.checkpoint()
                     await peer.request("echo", b"")
                     cancel()
             while peer.statistics().requests_in_flight:
-                await face.checkpoint()
+                await backend.checkpoint()
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_handlers_are_cancelled_when_their_caller_is_gone(face: Face) -> None:
+@every_backend
+def test_handlers_are_cancelled_when_their_caller_is_gone(backend: Backend) -> None:
     async def main() -> None:
-        started, cancelled = face.Event(), face.Event()
+        started, cancelled = backend.Event(), backend.Event()
 
         async def handler(message: Any) -> None:
             started.set()
             try:
-                await face.sleep_forever()
+                await backend.sleep_forever()
             finally:
                 cancelled.set()
 
-        async with open_node(face) as server:
+        async with open_node(backend) as server:
             server.handle("s", handler)
-            async with open_node(face, None, drain_timeout=0) as client:
+            async with open_node(backend, None, drain_timeout=0) as client:
                 peer = await client.connect(server.address, pooled=False)
 
                 async def call() -> None:
-                    with pytest.raises(face.zt.ConnectionLost):
+                    with pytest.raises(backend.zt.ConnectionLost):
                         await peer.request("s", b"")
 
-                async with face.tasks() as tasks:
+                async with backend.tasks() as tasks:
                     tasks.start(call)
                     await started.wait()
                     await peer.aclose()
             await cancelled.wait()
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_deferred_reply_can_be_sent_only_once(face: Face) -> None:
+@every_backend
+def test_a_deferred_reply_can_be_sent_only_once(backend: Backend) -> None:
     async def main() -> None:
         replies: list[Any] = []
-        deferred = face.Event()
+        deferred = backend.Event()
 
         def handler(message: Any) -> bytes:
             replies.append(message.defer())
-            with pytest.raises(face.zt.AlreadyAnswered):
+            with pytest.raises(backend.zt.AlreadyAnswered):
                 message.defer()
             deferred.set()
             return b"ignored"
 
-        async with pair(face) as (server, peer), face.tasks() as tasks:
+        async with pair(backend) as (server, peer), backend.tasks() as tasks:
             server.handle("s", handler)
 
             async def send_reply() -> None:
                 await deferred.wait()
                 replies[0].send(b"later")
-                with pytest.raises(face.zt.AlreadyAnswered):
+                with pytest.raises(backend.zt.AlreadyAnswered):
                     replies[0].send(b"again")
-                with pytest.raises(face.zt.AlreadyAnswered):
+                with pytest.raises(backend.zt.AlreadyAnswered):
                     replies[0].fault(1, "again")
 
             tasks.start(send_reply)
             assert await peer.request("s", b"") == b"later"
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_deferred_reply_can_be_a_fault(face: Face) -> None:
+@every_backend
+def test_a_deferred_reply_can_be_a_fault(backend: Backend) -> None:
     faults: list[tuple[Any, ...]] = [
-        (face.zt.Overloaded("busy"),),
+        (backend.zt.Overloaded("busy"),),
         (3, "three"),
     ]
 
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("s", lambda message: message.defer().fault(*faults.pop(0)))
-            with pytest.raises(face.zt.Overloaded, match="busy"):
+            with pytest.raises(backend.zt.Overloaded, match="busy"):
                 await peer.request("s", b"")
-            with pytest.raises(face.zt.Rejected) as caught:
+            with pytest.raises(backend.zt.Rejected) as caught:
                 await peer.request("s", b"")
             assert (caught.value.code, caught.value.text) == (3, "three")
             assert "3: three" in str(caught.value)
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_deferred_reply_that_is_dropped_is_a_handler_failure(face: Face) -> None:
+@every_backend
+def test_a_deferred_reply_that_is_dropped_is_a_handler_failure(backend: Backend) -> None:
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("s", lambda message: message.defer() and None)
-            with pytest.raises(face.zt.HandlerFailure):
+            with pytest.raises(backend.zt.HandlerFailure):
                 await peer.request("s", b"")
             assert server.statistics().unanswered == 1
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_forwarding_relays_replies_faults_and_metadata(face: Face) -> None:
+@every_backend
+def test_forwarding_relays_replies_faults_and_metadata(backend: Backend) -> None:
     async def main() -> None:
-        async with open_node(face) as back, open_node(face) as gateway, pair(face) as (_, _):
+        async with (
+            open_node(backend) as back,
+            open_node(backend) as gateway,
+            pair(backend) as (_, _),
+        ):
             upstream = await gateway.connect(back.address)
             seen: list[Any] = []
 
             def handler(message: Any) -> bytes:
                 seen.append((message.subject, message.metadata))
                 if message.payload == b"bad":
-                    raise face.zt.Reject(5, "from behind")
+                    raise backend.zt.Reject(5, "from behind")
                 return b"behind " + bytes(message.payload)
 
             back.handle("same", handler)
             back.handle("other", handler)
             gateway.handle("same", lambda message: message.forward(upstream))
             gateway.handle("named", lambda message: message.forward(upstream, "other"))
-            async with open_node(face, None) as client:
+            async with open_node(backend, None) as client:
                 peer = await client.connect(gateway.address)
                 metadata = {"k": b"v"}
                 assert await peer.request("same", b"x", metadata=metadata) == b"behind x"
                 assert await peer.request("named", b"y") == b"behind y"
-                with pytest.raises(face.zt.Rejected) as caught:
+                with pytest.raises(backend.zt.Rejected) as caught:
                     await peer.request("same", b"bad")
                 assert caught.value.code == 5
             assert seen == [("same", {"k": b"v"}), ("other", {}), ("same", {})]
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_forwarding_to_a_closed_peer_raises_connection_lost(face: Face) -> None:
+@every_backend
+def test_forwarding_to_a_closed_peer_raises_connection_lost(backend: Backend) -> None:
     async def main() -> None:
-        async with open_node(face) as back, open_node(face) as gateway:
+        async with open_node(backend) as back, open_node(backend) as gateway:
             upstream = await gateway.connect(back.address, pooled=False)
             await upstream.aclose()
             gateway.handle("s", lambda message: message.forward(upstream))
-            async with open_node(face, None) as client:
+            async with open_node(backend, None) as client:
                 peer = await client.connect(gateway.address)
-                with pytest.raises(face.zt.ConnectionLost):
+                with pytest.raises(backend.zt.ConnectionLost):
                     await peer.request("s", b"")
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_cancellation_propagates_through_a_gateway_to_the_handler(face: Face) -> None:
+@every_backend
+def test_cancellation_propagates_through_a_gateway_to_the_handler(backend: Backend) -> None:
     async def main() -> None:
-        started, cancelled = face.Event(), face.Event()
+        started, cancelled = backend.Event(), backend.Event()
 
         async def handler(message: Any) -> None:
             started.set()
             try:
-                await face.sleep_forever()
+                await backend.sleep_forever()
             finally:
                 cancelled.set()
 
-        async with open_node(face) as back, open_node(face) as gateway:
+        async with open_node(backend) as back, open_node(backend) as gateway:
             upstream = await gateway.connect(back.address)
             back.handle("s", handler)
             gateway.handle("s", lambda message: message.forward(upstream))
-            async with open_node(face, None) as client:
+            async with open_node(backend, None) as client:
                 peer = await client.connect(gateway.address)
 
                 async def call() -> None:
                     await peer.request("s", b"")
 
-                async with face.tasks() as tasks:
+                async with backend.tasks() as tasks:
                     cancel = tasks.start(call)
                     await started.wait()
                     cancel()
                     await cancelled.wait()
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_slow_sync_handler_is_counted_by_subject(face: Face) -> None:
+@every_backend
+def test_a_slow_sync_handler_is_counted_by_subject(backend: Backend) -> None:
     async def main() -> None:
-        async with pair(face, handler_budget_ms=0) as (server, peer):
+        async with pair(backend, handler_budget_ms=0) as (server, peer):
             server.handle("busy", lambda _: bytes(sum(range(50_000)) % 2))
             for _ in range(20):
                 await peer.request("busy", b"")
@@ -648,4 +663,4 @@ def test_a_slow_sync_handler_is_counted_by_subject(face: Face) -> None:
             assert slow["busy"].count >= 1
             assert slow["busy"].max_ms > 0
 
-    face.run(main)
+    backend.run(main)

@@ -7,7 +7,7 @@ import trio
 from trio._core import _run
 
 import ztransport as zt
-from tests.support.backends import TrioFace, every_face, open_node, pair
+from tests.support.backends import TrioBackend, every_backend, open_node, pair
 from ztransport._backends import reuse, trio_poller
 from ztransport._backends import trio as on_trio
 
@@ -37,9 +37,9 @@ def test_safe_mode_uses_only_the_public_functions_of_trio(monkeypatch):
         return message.payload
 
     async def main():
-        async with pair(TrioFace()) as (server, peer):
+        async with pair(TrioBackend()) as (server, peer):
             server.handle("echo", echo)
-            server.handle("hang", lambda _: TrioFace.sleep_forever())
+            server.handle("hang", lambda _: TrioBackend.sleep_forever())
             assert await peer.request("echo", b"1") == b"1"
             with pytest.raises(zt.DeadlineExceeded):
                 await peer.request("hang", b"", timeout=0.01)
@@ -47,17 +47,17 @@ def test_safe_mode_uses_only_the_public_functions_of_trio(monkeypatch):
                 await peer.request("hang", b"")
             assert scope.cancelled_caught
 
-    TrioFace().run(main)
+    TrioBackend().run(main)
     assert private == []
 
 
-@every_face
-def test_an_invalid_safe_mode_value_is_rejected(face, monkeypatch):
+@every_backend
+def test_an_invalid_safe_mode_value_is_rejected(backend, monkeypatch):
     monkeypatch.setenv("ZTRANSPORT_SAFE_MODE", "maybe")
 
     async def main():
         with pytest.raises(zt.ConfigurationError, match="set it to 1 or 0"):
-            async with open_node(face):
+            async with open_node(backend):
                 pass
 
-    face.run(main)
+    backend.run(main)

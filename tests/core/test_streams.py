@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 import ztransport as zt
-from tests.support.backends import Face, every_face, open_node, pair
+from tests.support.backends import Backend, every_backend, open_node, pair
 
 
 async def send_forever(stream: Any) -> None:
@@ -23,15 +23,15 @@ async def discard(stream):
         pass
 
 
-@every_face
-def test_a_stream_carries_messages_in_both_directions(face: Face) -> None:
+@every_backend
+def test_a_stream_carries_messages_in_both_directions(backend: Backend) -> None:
     async def echo(stream: Any) -> None:
         await stream.send(b"opened with " + stream.payload)
         async for chunk in stream:
             await stream.send(chunk[::-1])
 
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle_stream("echo", echo)
             async with peer.open_stream("echo", b"x", metadata={"k": b"v"}) as stream:
                 await stream.send_many([b"ab", b"cd"])
@@ -40,36 +40,36 @@ def test_a_stream_carries_messages_in_both_directions(face: Face) -> None:
                 chunks = [chunk async for chunk in stream]
             assert chunks == [b"opened with x", b"ba", b"dc", b"fe"]
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_stream_carries_its_subject_payload_metadata_and_peer(face: Face) -> None:
+@every_backend
+def test_a_stream_carries_its_subject_payload_metadata_and_peer(backend: Backend) -> None:
     seen: list[Any] = []
 
     async def handler(stream: Any) -> None:
         seen.append((stream.subject, stream.payload, stream.metadata, stream.peer.node_id))
 
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle_stream("jobs", handler)
             async with peer.open_stream("jobs", b"type=x", metadata={"k": b"v"}) as stream:
                 assert [chunk async for chunk in stream] == []
                 await stream.finish()
         assert seen == [("jobs", b"type=x", {"k": b"v"}, "client")]
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_stream_batches_yield_every_message_in_order(face: Face) -> None:
+@every_backend
+def test_stream_batches_yield_every_message_in_order(backend: Backend) -> None:
     sent = [b"%d" % number for number in range(5_000)]
 
     async def handler(stream: Any) -> None:
         await stream.send_many(sent)
 
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle_stream("jobs", handler)
             received: list[bytes] = []
             async with peer.open_stream("jobs") as stream:
@@ -78,20 +78,20 @@ def test_stream_batches_yield_every_message_in_order(face: Face) -> None:
                     received.extend(batch)
             assert received == sent
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_an_unread_stream_blocks_its_sender_until_it_is_read(face: Face) -> None:
+@every_backend
+def test_an_unread_stream_blocks_its_sender_until_it_is_read(backend: Backend) -> None:
     async def main() -> None:
-        blocked = face.Event()
+        blocked = backend.Event()
 
         async def handler(stream: Any) -> None:
             sent = 0
             while True:
                 try:
                     stream.send_nowait(b"%d" % sent)
-                except face.zt.WouldBlock:
+                except backend.zt.WouldBlock:
                     blocked.set()
                     await stream.wait_room()
                 else:
@@ -99,23 +99,23 @@ def test_an_unread_stream_blocks_its_sender_until_it_is_read(face: Face) -> None
                     if sent == 1_000:
                         return
 
-        async with open_node(face) as server:
+        async with open_node(backend) as server:
             server.handle_stream("jobs", handler)
-            limits = face.zt.Limits(stream_window_count=64)
-            async with open_node(face, None, limits=limits) as client:
+            limits = backend.zt.Limits(stream_window_count=64)
+            async with open_node(backend, None, limits=limits) as client:
                 peer = await client.connect(server.address)
                 async with peer.open_stream("jobs") as stream:
                     await blocked.wait()
                     chunks = [chunk async for chunk in stream]
                 assert chunks == [b"%d" % number for number in range(1_000)]
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_acknowledgement_is_cumulative_and_prompt(face: Face) -> None:
+@every_backend
+def test_acknowledgement_is_cumulative_and_prompt(backend: Backend) -> None:
     async def main() -> None:
-        resume = face.Event()
+        resume = backend.Event()
 
         async def handler(stream: Any) -> None:
             taken = 0
@@ -124,7 +124,7 @@ def test_acknowledgement_is_cumulative_and_prompt(face: Face) -> None:
                 if taken == 3:
                     await resume.wait()
 
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle_stream("jobs", handler)
             async with peer.open_stream("jobs") as stream:
                 assert stream.acknowledged_count == 0
@@ -138,36 +138,36 @@ def test_acknowledgement_is_cumulative_and_prompt(face: Face) -> None:
                 stream.finish()
                 assert [chunk async for chunk in stream] == []
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_stream_without_a_handler_raises_no_handler(face: Face) -> None:
+@every_backend
+def test_a_stream_without_a_handler_raises_no_handler(backend: Backend) -> None:
     async def main() -> None:
-        async with pair(face) as (_, peer):
+        async with pair(backend) as (_, peer):
             stream = peer.open_stream("nobody")
             async with stream:
-                with pytest.raises(face.zt.NoHandler):
+                with pytest.raises(backend.zt.NoHandler):
                     await stream.__anext__()
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_stream_handlers_exception_resets_the_stream_with_a_typed_error(face: Face) -> None:
+@every_backend
+def test_a_stream_handlers_exception_resets_the_stream_with_a_typed_error(backend: Backend) -> None:
     async def handler(stream: Any) -> None:
         await stream.send(b"first")
         async for chunk in stream:
             if chunk == b"own":
                 raise ValueError("a secret")
-            raise face.zt.Reject(9, "enough")
+            raise backend.zt.Reject(9, "enough")
 
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle_stream("jobs", handler)
             for payload, expected in (
-                (b"reject", face.zt.Rejected),
-                (b"own", face.zt.HandlerFailure),
+                (b"reject", backend.zt.Rejected),
+                (b"own", backend.zt.HandlerFailure),
             ):
                 async with peer.open_stream("jobs") as stream:
                     assert await stream.__anext__() == b"first"
@@ -177,42 +177,42 @@ def test_a_stream_handlers_exception_resets_the_stream_with_a_typed_error(face: 
                     assert "secret" not in str(caught.value)
             assert server.statistics().handler_failures == 1
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_leaving_early_resets_the_stream(face: Face) -> None:
+@every_backend
+def test_leaving_early_resets_the_stream(backend: Backend) -> None:
     async def main() -> None:
-        reset = face.Event()
+        reset = backend.Event()
 
         async def handler(stream: Any) -> None:
-            with pytest.raises(face.zt.Error):
+            with pytest.raises(backend.zt.Error):
                 await send_forever(stream)
             reset.set()
 
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle_stream("jobs", handler)
             async with peer.open_stream("jobs") as stream:
                 async for _ in stream:
                     break
             await reset.wait()
-            with pytest.raises(face.zt.Closed):
+            with pytest.raises(backend.zt.Closed):
                 stream.send_nowait(b"late")
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_finishing_and_leaving_lets_the_peer_read_everything(face: Face) -> None:
+@every_backend
+def test_finishing_and_leaving_lets_the_peer_read_everything(backend: Backend) -> None:
     async def main() -> None:
         taken: list[bytes] = []
-        done = face.Event()
+        done = backend.Event()
 
         async def handler(stream: Any) -> None:
             taken.extend([chunk async for chunk in stream])
             done.set()
 
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle_stream("upload", handler)
             async with peer.open_stream("upload") as stream:
                 await stream.send_many([b"x" * 1_000] * 1_000)
@@ -220,89 +220,89 @@ def test_finishing_and_leaving_lets_the_peer_read_everything(face: Face) -> None
             await done.wait()
             assert taken == [b"x" * 1_000] * 1_000
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_finished_side_cannot_send(face: Face) -> None:
+@every_backend
+def test_a_finished_side_cannot_send(backend: Backend) -> None:
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle_stream("jobs", discard)
             async with peer.open_stream("jobs") as stream:
                 await stream.finish()
                 stream.finish()
-                with pytest.raises(face.zt.Closed):
+                with pytest.raises(backend.zt.Closed):
                     stream.send_nowait(b"late")
-                with pytest.raises(face.zt.Closed):
+                with pytest.raises(backend.zt.Closed):
                     await stream.wait_room()
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_stream_cannot_be_used_before_it_is_opened(face: Face) -> None:
+@every_backend
+def test_a_stream_cannot_be_used_before_it_is_opened(backend: Backend) -> None:
     async def main() -> None:
-        async with pair(face) as (_, peer):
+        async with pair(backend) as (_, peer):
             stream = peer.open_stream("jobs")
-            with pytest.raises(face.zt.ConfigurationError):
+            with pytest.raises(backend.zt.ConfigurationError):
                 stream.send_nowait(b"early")
-            with pytest.raises(face.zt.ConfigurationError):
+            with pytest.raises(backend.zt.ConfigurationError):
                 await stream.__anext__()
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_streams_end_with_their_connection(face: Face) -> None:
+@every_backend
+def test_streams_end_with_their_connection(backend: Backend) -> None:
     async def main() -> None:
-        started = face.Event()
+        started = backend.Event()
 
         async def handler(stream: Any) -> None:
             started.set()
-            with pytest.raises(face.zt.ConnectionLost):
+            with pytest.raises(backend.zt.ConnectionLost):
                 await stream.__anext__()
 
-        async with pair(face) as (server, _):
+        async with pair(backend) as (server, _):
             server.handle_stream("jobs", handler)
-            async with open_node(face, None) as client:
+            async with open_node(backend, None) as client:
                 peer = await client.connect(server.address, pooled=False)
                 stream = peer.open_stream("jobs")
                 await stream.__aenter__()
                 await started.wait()
                 await peer.aclose()
-                with pytest.raises(face.zt.ConnectionLost):
+                with pytest.raises(backend.zt.ConnectionLost):
                     await stream.__anext__()
-                with pytest.raises(face.zt.ConnectionLost):
+                with pytest.raises(backend.zt.ConnectionLost):
                     await stream.acknowledged(1)
                 await stream.__aexit__(None, None, None)
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_sending_on_a_stream_fails_after_its_handler_has_returned(face: Face) -> None:
+@every_backend
+def test_sending_on_a_stream_fails_after_its_handler_has_returned(backend: Backend) -> None:
     async def handler(stream: Any) -> None:
         await stream.__anext__()
 
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle_stream("jobs", handler)
             async with peer.open_stream("jobs") as stream:
                 await stream.send(b"taken")
-                with pytest.raises(face.zt.Error):
+                with pytest.raises(backend.zt.Error):
                     await send_forever(stream)
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_concurrent_streams_keep_their_messages_apart(face: Face) -> None:
+@every_backend
+def test_concurrent_streams_keep_their_messages_apart(backend: Backend) -> None:
     async def handler(stream: Any) -> None:
         async for chunk in stream:
             await stream.send(stream.payload + chunk)
 
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle_stream("echo", handler)
 
             completed: set[bytes] = set()
@@ -314,18 +314,18 @@ def test_concurrent_streams_keep_their_messages_apart(face: Face) -> None:
                         assert await stream.__anext__() == name + b"%d" % number
                 completed.add(name)
 
-            async with face.tasks() as tasks:
+            async with backend.tasks() as tasks:
                 for index in range(50):
                     tasks.start(functools.partial(one, b"%d:" % index))
             assert len(completed) == 50
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_messages_read_with_hold_are_acknowledged_explicitly(face: Face) -> None:
+@every_backend
+def test_messages_read_with_hold_are_acknowledged_explicitly(backend: Backend) -> None:
     async def main() -> None:
-        held, resume = face.Event(), face.Event()
+        held, resume = backend.Event(), backend.Event()
 
         async def handler(stream: Any) -> None:
             taken = 0
@@ -335,12 +335,12 @@ def test_messages_read_with_hold_are_acknowledged_explicitly(face: Face) -> None
                     stream.acknowledge(4)
                     held.set()
                     await resume.wait()
-                    with pytest.raises(face.zt.ConfigurationError, match="10 were taken"):
+                    with pytest.raises(backend.zt.ConfigurationError, match="10 were taken"):
                         stream.acknowledge(11)
                     for count in (4, 3, 10, 10):
                         stream.acknowledge(count)
 
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle_stream("jobs", handler)
             async with peer.open_stream("jobs") as stream:
                 await stream.send_many([b"x" * size for size in range(1, 11)])
@@ -352,14 +352,14 @@ def test_messages_read_with_hold_are_acknowledged_explicitly(face: Face) -> None
                 stream.finish()
                 assert [chunk async for chunk in stream] == []
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_held_messages_return_no_credit_until_acknowledged(face: Face) -> None:
+@every_backend
+def test_held_messages_return_no_credit_until_acknowledged(backend: Backend) -> None:
     async def main() -> None:
         taken: list[bytes] = []
-        full = face.Event()
+        full = backend.Event()
 
         async def handler(stream: Any) -> None:
             async for batch in stream.batches(hold=True):
@@ -369,9 +369,9 @@ def test_held_messages_return_no_credit_until_acknowledged(face: Face) -> None:
                 if len(taken) > 64:
                     stream.acknowledge(len(taken))
 
-        async with open_node(face, limits=face.zt.Limits(stream_window_count=64)) as server:
+        async with open_node(backend, limits=backend.zt.Limits(stream_window_count=64)) as server:
             server.handle_stream("jobs", handler)
-            async with open_node(face, None) as client:
+            async with open_node(backend, None) as client:
                 peer = await client.connect(server.address)
                 async with peer.open_stream("jobs") as stream:
                     messages = [b"%d" % number for number in range(65)]
@@ -380,50 +380,50 @@ def test_held_messages_return_no_credit_until_acknowledged(face: Face) -> None:
                     assert (stream.acknowledged_count, len(taken)) == (0, 64)
                     assert stream.send_many_nowait(messages[64:]) == 0
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
+@every_backend
 def test_a_handler_that_returns_with_held_messages_resets_without_acknowledging_them(
-    face: Face,
+    backend: Backend,
 ) -> None:
     async def handler(stream: Any) -> None:
         async for _ in stream.batches(hold=True):
             return
 
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle_stream("jobs", handler)
             async with peer.open_stream("jobs") as stream:
                 await stream.send_many([b"1", b"2", b"3"])
-                with pytest.raises(face.zt.Error):
+                with pytest.raises(backend.zt.Error):
                     await stream.acknowledged(1)
                 assert stream.acknowledged_count == 0
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_acknowledged_count_is_exact_after_a_handler_error(face: Face) -> None:
+@every_backend
+def test_acknowledged_count_is_exact_after_a_handler_error(backend: Backend) -> None:
     async def handler(stream: Any) -> None:
         async for _ in stream.batches(hold=True):
             stream.acknowledge(2)
-            raise face.zt.Overloaded("no room for the third")
+            raise backend.zt.Overloaded("no room for the third")
 
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle_stream("jobs", handler)
             async with peer.open_stream("jobs") as stream:
                 await stream.send_many([b"1", b"2", b"3"])
-                with pytest.raises(face.zt.Overloaded, match="third"):
+                with pytest.raises(backend.zt.Overloaded, match="third"):
                     await stream.acknowledged(3)
                 assert stream.acknowledged_count == 2
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_send_many_nowait_sends_as_many_messages_as_credit_allows(face: Face) -> None:
+@every_backend
+def test_send_many_nowait_sends_as_many_messages_as_credit_allows(backend: Backend) -> None:
     sent = [b"%d" % number for number in range(200)]
 
     async def main() -> None:
@@ -435,19 +435,21 @@ def test_send_many_nowait_sends_as_many_messages_as_credit_allows(face: Face) ->
                 await stream.wait_room()
             assert waits > 1
 
-        async with open_node(face) as server:
+        async with open_node(backend) as server:
             server.handle_stream("jobs", handler)
-            limits = face.zt.Limits(stream_window_count=64)
-            async with open_node(face, None, limits=limits) as client:
+            limits = backend.zt.Limits(stream_window_count=64)
+            async with open_node(backend, None, limits=limits) as client:
                 peer = await client.connect(server.address)
                 async with peer.open_stream("jobs") as stream:
                     assert [chunk async for chunk in stream] == sent
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_on_acknowledged_reports_each_new_count_while_its_block_is_open(face: Face, caplog) -> None:
+@every_backend
+def test_on_acknowledged_reports_each_new_count_while_its_block_is_open(
+    backend: Backend, caplog
+) -> None:
     counts = []
 
     def note(count):
@@ -456,7 +458,7 @@ def test_on_acknowledged_reports_each_new_count_while_its_block_is_open(face: Fa
             raise ValueError("of the callback")
 
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle_stream("jobs", discard)
             async with peer.open_stream("jobs") as stream:
 
@@ -475,15 +477,15 @@ def test_on_acknowledged_reports_each_new_count_while_its_block_is_open(face: Fa
                     stream.finish()
                     await stream.acknowledged(5)
 
-    face.run(main)
+    backend.run(main)
     assert counts == [1, 2, 3, 5]
     assert "of the callback" in caplog.text
 
 
-@every_face
-def test_acknowledgements_iterator_starts_with_the_current_count(face: Face) -> None:
+@every_backend
+def test_acknowledgements_iterator_starts_with_the_current_count(backend: Backend) -> None:
     async def main() -> None:
-        resume = face.Event()
+        resume = backend.Event()
 
         async def handler(stream: Any) -> None:
             async for batch in stream.batches(hold=True):
@@ -492,7 +494,7 @@ def test_acknowledgements_iterator_starts_with_the_current_count(face: Face) -> 
                     await resume.wait()
                     stream.acknowledge(2)
 
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle_stream("jobs", handler)
             async with peer.open_stream("jobs") as stream:
                 await stream.send(b"1")
@@ -503,4 +505,4 @@ def test_acknowledgements_iterator_starts_with_the_current_count(face: Face) -> 
                 resume.set()
                 assert await counts.__anext__() == 2
 
-    face.run(main)
+    backend.run(main)

@@ -10,14 +10,16 @@ import pytest
 import trio
 
 import ztransport as zt
-from tests.support.backends import AsyncioFace, TrioFace, UvloopFace, every_face, pair
+from tests.support.backends import AsyncioBackend, TrioBackend, UvloopBackend, every_backend, pair
 from tests.support.threads import IS_FREE_THREADED
 from ztransport._backends import asyncio as on_asyncio
 from ztransport._backends import reuse
 from ztransport._backends import trio as on_trio
 from ztransport._backends.safe_mode import is_safe_mode
 
-asyncio_faces = pytest.mark.parametrize("face", [AsyncioFace(), UvloopFace()], ids=["std", "uv"])
+asyncio_backends = pytest.mark.parametrize(
+    "backend", [AsyncioBackend(), UvloopBackend()], ids=["std", "uv"]
+)
 
 CALLER = contextvars.ContextVar("caller", default=b"nobody")
 BURST = [b"%d" % number for number in range(300)]
@@ -37,12 +39,12 @@ def spawned(monkeypatch):
     return workers
 
 
-def current_task(face):
-    return trio.lowlevel.current_task() if face.name == "trio" else asyncio.current_task()
+def current_task(backend):
+    return trio.lowlevel.current_task() if backend.name == "trio" else asyncio.current_task()
 
 
-@every_face
-def test_a_burst_of_short_handlers_runs_in_order_in_few_tasks(face, spawned):
+@every_backend
+def test_a_burst_of_short_handlers_runs_in_order_in_few_tasks(backend, spawned):
     seen = []
 
     async def note(message):
@@ -50,22 +52,22 @@ def test_a_burst_of_short_handlers_runs_in_order_in_few_tasks(face, spawned):
         return message.payload
 
     async def main():
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("note", note)
             for payload in BURST[:2]:
                 await peer.request("note", payload)
             assert await peer.request_many("note", BURST[2:]) == BURST[2:]
 
-    face.run(main)
+    backend.run(main)
     assert seen == BURST
-    is_reused = not is_safe_mode() and (face.name == "trio" or not IS_FREE_THREADED)
+    is_reused = not is_safe_mode() and (backend.name == "trio" or not IS_FREE_THREADED)
     assert (len(spawned) < len(BURST) / 10) if is_reused else (len(spawned) == len(BURST))
 
 
-@every_face
-def test_handlers_that_wait_for_each_other_all_run(face):
+@every_backend
+def test_handlers_that_wait_for_each_other_all_run(backend):
     async def main():
-        arrived, all_arrived = [], face.Event()
+        arrived, all_arrived = [], backend.Event()
 
         async def meet(message):
             arrived.append(message.payload)
@@ -74,33 +76,33 @@ def test_handlers_that_wait_for_each_other_all_run(face):
             await all_arrived.wait()
             return message.payload
 
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("meet", meet)
             assert await peer.request_many("meet", BURST) == BURST
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
+@every_backend
 @pytest.mark.parametrize("suspends", [False, True])
-def test_each_request_of_a_burst_has_its_own_context(face, suspends):
+def test_each_request_of_a_burst_has_its_own_context(backend, suspends):
     async def swap(message):
         before = CALLER.get()
         if int(message.payload) % 3:
             CALLER.set(message.payload)
             if suspends:
-                await face.checkpoint()
+                await backend.checkpoint()
             assert CALLER.get() == message.payload
         return before
 
     async def main():
         CALLER.set(b"opener")
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("swap", swap)
             for _ in range(3):
                 assert set(await peer.request_many("swap", BURST)) == {b"opener"}
 
-    face.run(main)
+    backend.run(main)
 
 
 @pytest.mark.skipif(is_safe_mode(), reason="no task is reused")
@@ -112,7 +114,7 @@ async def test_trio_switches_handler_contexts_without_an_extra_loop_iteration(sp
         passes.add(server.statistics().turns)
         return trio.lowlevel.current_task().context[CALLER]
 
-    async with pair(TrioFace()) as (server, peer):
+    async with pair(TrioBackend()) as (server, peer):
         server.handle("note", note)
         assert await peer.request_many("note", BURST) == BURST
         assert len(passes) < len(BURST) / 10
@@ -152,18 +154,18 @@ async def test_a_trio_handler_in_a_reused_task_can_fail_time_out_and_use_threads
         return False
 
     monkeypatch.setattr(caplog.handler, "filters", [note])
-    async with pair(TrioFace()) as (server, peer):
+    async with pair(TrioBackend()) as (server, peer):
         server.handle("choose", choose)
         replies = await peer.request_many("choose", [b"1", payload, b"2"])
     assert replies[::2] == [b"1", b"2"]
     assert (logged == [payload]) if payload == b"fail" else (replies[1] == payload)
 
 
-@every_face
+@every_backend
 @pytest.mark.parametrize("sets_variable", [False, True])
-def test_a_failure_or_a_cancellation_ends_only_its_own_request(face, sets_variable):
+def test_a_failure_or_a_cancellation_ends_only_its_own_request(backend, sets_variable):
     async def main():
-        cancelled = face.Event()
+        cancelled = backend.Event()
 
         async def choose(message):
             if sets_variable:
@@ -172,12 +174,12 @@ def test_a_failure_or_a_cancellation_ends_only_its_own_request(face, sets_variab
                 raise zt.Rejected(1, "no")
             if message.payload == b"hang":
                 try:
-                    await face.sleep_forever()
+                    await backend.sleep_forever()
                 finally:
                     cancelled.set()
             return message.payload
 
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("choose", choose)
             replies = await peer.request_many(
                 "choose", [b"1", b"fail", b"2", b"hang", b"3"], timeout=1
@@ -187,17 +189,17 @@ def test_a_failure_or_a_cancellation_ends_only_its_own_request(face, sets_variab
             await cancelled.wait()
             assert await peer.request_many("choose", BURST) == BURST
 
-    face.run(main)
+    backend.run(main)
 
 
-def call_in_every_way(face, handler, prepare=lambda: None):
+def call_in_every_way(backend, handler, prepare=lambda: None):
     """Call a handler singly and in a burst, once the pool has idle tasks. Return the call count."""
 
     async def echo(message):
         return message.payload
 
     async def main():
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("echo", echo)
             server.handle("call", handler)
             for _ in range(3):
@@ -207,50 +209,50 @@ def call_in_every_way(face, handler, prepare=lambda: None):
                 assert await peer.request("call", b"") == b""
             assert await peer.request_many("call", [b""] * 50) == [b""] * 50
 
-    face.run(main)
+    backend.run(main)
     return 55
 
 
-@every_face
+@every_backend
 @pytest.mark.parametrize("suspends", [False, True])
 @pytest.mark.parametrize("kind", [set, weakref.WeakSet])
-def test_a_task_that_a_handler_keeps_a_reference_to_is_not_reused(face, kind, suspends):
+def test_a_task_that_a_handler_keeps_a_reference_to_is_not_reused(backend, kind, suspends):
     tasks = kind()
 
     async def keep(_):
-        assert current_task(face) not in tasks
-        tasks.add(current_task(face))
+        assert current_task(backend) not in tasks
+        tasks.add(current_task(backend))
         if suspends:
-            await face.checkpoint()
+            await backend.checkpoint()
 
-    call_in_every_way(face, keep)
+    call_in_every_way(backend, keep)
 
 
-@every_face
-def test_a_task_name_set_by_one_handler_is_not_seen_by_the_next(face):
+@every_backend
+def test_a_task_name_set_by_one_handler_is_not_seen_by_the_next(backend):
     async def rename(_):
-        task = current_task(face)
-        if face.name == "trio":
+        task = current_task(backend)
+        if backend.name == "trio":
             before, task.name = task.name, "mine"
         else:
             before = task.get_name()
             task.set_name("mine")
         assert before != "mine"
 
-    call_in_every_way(face, rename)
+    call_in_every_way(backend, rename)
 
 
-@asyncio_faces
-def test_a_task_attribute_set_by_one_handler_is_not_seen_by_the_next(face):
+@asyncio_backends
+def test_a_task_attribute_set_by_one_handler_is_not_seen_by_the_next(backend):
     async def mark(_):
         assert not hasattr(asyncio.current_task(), "user")
         asyncio.current_task().user = "ann"
 
-    call_in_every_way(face, mark)
+    call_in_every_way(backend, mark)
 
 
-@asyncio_faces
-def test_a_task_done_callback_added_by_a_handler_runs_when_that_call_ends(face):
+@asyncio_backends
+def test_a_task_done_callback_added_by_a_handler_runs_when_that_call_ends(backend):
     noted, done = itertools.count(), []
 
     async def note(_):
@@ -259,13 +261,13 @@ def test_a_task_done_callback_added_by_a_handler_runs_when_that_call_ends(face):
         if number < 5:
             assert done == list(range(number))
 
-    count = call_in_every_way(face, note)
+    count = call_in_every_way(backend, note)
     assert sorted(done) == list(range(count))
 
 
-@asyncio_faces
+@asyncio_backends
 @pytest.mark.parametrize("is_eager", [False, True])
-def test_a_task_factory_creates_a_task_for_each_call(face, is_eager):
+def test_a_task_factory_creates_a_task_for_each_call(backend, is_eager):
     if is_eager and not hasattr(asyncio, "eager_task_factory"):
         pytest.skip("needs Python 3.12")
     number, numbers, seen = contextvars.ContextVar("number"), itertools.count(), []
@@ -280,7 +282,7 @@ def test_a_task_factory_creates_a_task_for_each_call(face, is_eager):
         seen.append(number.get())
 
     count = call_in_every_way(
-        face, note, lambda: asyncio.get_running_loop().set_task_factory(factory)
+        backend, note, lambda: asyncio.get_running_loop().set_task_factory(factory)
     )
     assert len(set(seen)) == count
 
@@ -297,23 +299,23 @@ def test_a_trio_instrument_sees_a_task_for_each_call():
         assert task in fresh
         fresh.remove(task)
 
-    call_in_every_way(TrioFace(), note, lambda: trio.lowlevel.add_instrument(Spawns()))
+    call_in_every_way(TrioBackend(), note, lambda: trio.lowlevel.add_instrument(Spawns()))
 
 
-@every_face
-def test_task_reuse_is_disabled_if_its_self_check_fails(face, spawned, monkeypatch):
+@every_backend
+def test_task_reuse_is_disabled_if_its_self_check_fails(backend, spawned, monkeypatch):
     monkeypatch.setattr(reuse, "_is_watchable", {})
     monkeypatch.setattr(reuse, "getweakrefcount", lambda _: 0)
 
     async def nothing(_):
         pass
 
-    assert call_in_every_way(face, nothing) + 3 == len(spawned)
+    assert call_in_every_way(backend, nothing) + 3 == len(spawned)
 
 
-@asyncio_faces
+@asyncio_backends
 @pytest.mark.parametrize("is_idle", [False, True])
-def test_a_message_is_still_handled_if_its_pool_task_is_cancelled_before_it_runs(face, is_idle):
+def test_a_message_is_still_handled_if_its_pool_task_is_cancelled_before_it_runs(backend, is_idle):
     async def echo(message):
         return message.payload
 
@@ -324,7 +326,7 @@ def test_a_message_is_still_handled_if_its_pool_task_is_cancelled_before_it_runs
             for task in asyncio.all_tasks() - {own}:
                 task.cancel()
 
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("echo", echo)
             server.handle("cancel", cancel_others)
             for _ in range(3 * is_idle):
@@ -337,17 +339,17 @@ def test_a_message_is_still_handled_if_its_pool_task_is_cancelled_before_it_runs
             assert await peer.request("echo", b"served") == b"served"
             assert server.statistics().unfinished == 0
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
+@every_backend
 @pytest.mark.parametrize("is_decorated", [False, True])
-def test_handlers_that_suspend_start_in_the_order_of_their_messages(face, is_decorated):
+def test_handlers_that_suspend_start_in_the_order_of_their_messages(backend, is_decorated):
     seen = []
 
     async def note(message):
         seen.append(message.payload)
-        await face.checkpoint()
+        await backend.checkpoint()
 
     def decorated(message):
         if int(message.payload) % 3:
@@ -355,11 +357,11 @@ def test_handlers_that_suspend_start_in_the_order_of_their_messages(face, is_dec
         return note(message)
 
     async def main():
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("note", decorated if is_decorated else note)
             for _ in range(10):
                 await peer.send_many("note", BURST)
                 await peer.request("note", b"0")
 
-    face.run(main)
+    backend.run(main)
     assert seen == [*BURST, b"0"] * 10

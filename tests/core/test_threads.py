@@ -8,11 +8,13 @@ from typing import Any
 import pytest
 
 import ztransport as zt
-from tests.support.backends import Face, every_face, pair
+from tests.support.backends import Backend, every_backend, pair
 
 
-@every_face
-def test_a_deferred_reply_dropped_in_another_thread_raises_handler_failure(face: Face) -> None:
+@every_backend
+def test_a_deferred_reply_dropped_in_another_thread_raises_handler_failure(
+    backend: Backend,
+) -> None:
     def forget(message: zt.Message) -> None:
         work = [message.defer()]
         thread = threading.Thread(target=work.clear)
@@ -20,37 +22,37 @@ def test_a_deferred_reply_dropped_in_another_thread_raises_handler_failure(face:
         thread.join()
 
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("work", forget)
             with pytest.raises(zt.HandlerFailure):
                 await peer.request("work", b"", timeout=None)
             assert server.statistics().unanswered == 1
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
+@every_backend
 def test_the_loop_keeps_running_while_another_thread_raises_wrong_thread(
-    face: Face, monkeypatch: pytest.MonkeyPatch
+    backend: Backend, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     refusing, resume, raised = threading.Event(), threading.Event(), []
-    make = face.zt.WrongThread.__init__
+    make = backend.zt.WrongThread.__init__
 
     def make_slowly(error: Any, *arguments: Any) -> None:
         refusing.set()
         resume.wait(10)
         make(error, *arguments)
 
-    monkeypatch.setattr(face.zt.WrongThread, "__init__", make_slowly)
+    monkeypatch.setattr(backend.zt.WrongThread, "__init__", make_slowly)
 
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("echo", lambda message: message.payload)
 
             def read_metrics() -> None:
                 try:
                     server.statistics()
-                except face.zt.WrongThread as error:
+                except backend.zt.WrongThread as error:
                     raised.append(error)
 
             thread = threading.Thread(target=read_metrics)
@@ -62,14 +64,14 @@ def test_the_loop_keeps_running_while_another_thread_raises_wrong_thread(
                 resume.set()
                 thread.join()
 
-    face.run(main)
+    backend.run(main)
     assert len(raised) == 1
 
 
-@every_face
-def test_a_read_from_the_wrong_thread_consumes_no_message(face: Face) -> None:
+@every_backend
+def test_a_read_from_the_wrong_thread_consumes_no_message(backend: Backend) -> None:
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             inbox = server.subscribe("events")
             server.handle("done", lambda _: None)
             await peer.send("events", b"first")
@@ -79,7 +81,7 @@ def test_a_read_from_the_wrong_thread_consumes_no_message(face: Face) -> None:
             def steal() -> None:
                 try:
                     inbox._messages()
-                except face.zt.WrongThread as error:
+                except backend.zt.WrongThread as error:
                     refused.append(error)
 
             thread = threading.Thread(target=steal)
@@ -88,4 +90,4 @@ def test_a_read_from_the_wrong_thread_consumes_no_message(face: Face) -> None:
             assert len(refused) == 1
             assert [message.payload for message in await anext(inbox.batches())] == [b"first"]
 
-    face.run(main)
+    backend.run(main)

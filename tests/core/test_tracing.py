@@ -13,7 +13,7 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 from opentelemetry.trace import SpanKind, StatusCode
 
 import ztransport.sync as zt
-from tests.support.backends import Face, every_face, pair
+from tests.support.backends import Backend, every_backend, pair
 from ztransport import tracing
 
 
@@ -37,10 +37,10 @@ def assert_parent_of(client: ReadableSpan, server: ReadableSpan) -> None:
     assert server.parent.trace_id == client.context.trace_id
 
 
-@every_face
+@every_backend
 @pytest.mark.parametrize("is_async", [False, True])
 def test_a_handler_runs_in_the_trace_of_its_caller(
-    face: Face, is_async: bool, recorded: InMemorySpanExporter
+    backend: Backend, is_async: bool, recorded: InMemorySpanExporter
 ) -> None:
     seen = []
 
@@ -49,15 +49,15 @@ def test_a_handler_runs_in_the_trace_of_its_caller(
         return b"done"
 
     async def async_handler(message: Any) -> bytes:
-        await face.checkpoint()
+        await backend.checkpoint()
         return sync_handler(message)
 
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("orders", async_handler if is_async else sync_handler)
             assert await peer.request("orders", payload=b"", metadata={"own": b"1"}) == b"done"
 
-    face.run(main)
+    backend.run(main)
     spans = by_kind(recorded)
     client, server = spans[SpanKind.CLIENT], spans[SpanKind.SERVER]
     assert client.name == server.name == "orders"
@@ -68,16 +68,16 @@ def test_a_handler_runs_in_the_trace_of_its_caller(
     assert metadata.keys() == {"own", "traceparent"}
 
 
-@every_face
+@every_backend
 def test_a_streams_span_lasts_until_the_stream_is_closed(
-    face: Face, recorded: InMemorySpanExporter
+    backend: Backend, recorded: InMemorySpanExporter
 ) -> None:
     async def double(stream: Any) -> None:
         async for number in stream:
             await stream.send(number * 2)
 
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle_stream("double", double)
             async with peer.open_stream("double") as stream:
                 await stream.send(b"ab")
@@ -90,7 +90,7 @@ def test_a_streams_span_lasts_until_the_stream_is_closed(
                 async with peer.open_stream("nothing") as stream:
                     await anext(stream)
 
-    face.run(main)
+    backend.run(main)
     spans = {(span.name, span.kind): span for span in recorded.get_finished_spans()}
     client, server = spans["double", SpanKind.CLIENT], spans["double", SpanKind.SERVER]
     assert_parent_of(client, server)
@@ -123,22 +123,22 @@ def test_no_trace_context_is_sent_after_uninstrument() -> None:
         assert node.connect(node.address).request("metadata", b"") == b""
 
 
-@every_face
+@every_backend
 @pytest.mark.parametrize("is_async", [False, True])
-def test_a_handler_sees_only_its_own_callers_baggage(face, is_async, recorded):
+def test_a_handler_sees_only_its_own_callers_baggage(backend, is_async, recorded):
     def tenant(_):
         return (baggage.get_baggage("tenant") or "").encode()
 
     async def later(message):
-        await face.checkpoint()
+        await backend.checkpoint()
         return tenant(message)
 
     async def main():
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("tenant", later if is_async else tenant)
             token = context.attach(baggage.set_baggage("tenant", "blue"))
             assert await peer.request("tenant", b"") == b"blue"
             context.detach(token)
             assert await peer.request("tenant", b"") == b""
 
-    face.run(main)
+    backend.run(main)

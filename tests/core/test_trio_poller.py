@@ -9,10 +9,10 @@ import trio.testing
 from trio._core import _io_epoll, _run
 
 import ztransport as zt
-from tests.support.backends import TrioFace, pair
+from tests.support.backends import TrioBackend, pair
 from ztransport._backends.safe_mode import is_safe_mode
 
-FACE = TrioFace()
+FACE = TrioBackend()
 
 
 def is_hooked():

@@ -9,24 +9,26 @@ import pytest
 
 import ztransport as zt
 from tests.support import roles
-from tests.support.backends import Face, TrioFace, every_face, open_node, pair
+from tests.support.backends import Backend, TrioBackend, every_backend, open_node, pair
 
 MESSAGE = bytes(60_000)
 
 
-@every_face
-def test_unread_streams_buffer_a_bounded_amount_and_block_no_other_traffic(face: Face) -> None:
+@every_backend
+def test_unread_streams_buffer_a_bounded_amount_and_block_no_other_traffic(
+    backend: Backend,
+) -> None:
     async def main() -> None:
-        limits = face.zt.Limits(message_bytes_max=65_536, connection_bytes_max=4 << 20)
+        limits = backend.zt.Limits(message_bytes_max=65_536, connection_bytes_max=4 << 20)
 
         async def ignore(_: Any) -> None:
-            await face.sleep_forever()
+            await backend.sleep_forever()
 
         async def count(stream: Any) -> None:
             sizes = [len(chunk) async for chunk in stream]
             await stream.send(b"%d" % sum(sizes))
 
-        async with pair(face, limits=limits) as (server, peer), face.tasks() as tasks:
+        async with pair(backend, limits=limits) as (server, peer), backend.tasks() as tasks:
             server.handle_stream("ignored", ignore)
             server.handle_stream("read", count)
             server.handle("echo", lambda message: message.payload)
@@ -38,13 +40,13 @@ def test_unread_streams_buffer_a_bounded_amount_and_block_no_other_traffic(face:
                         try:
                             stream.send_nowait(MESSAGE)
                             taken[0] += len(MESSAGE)
-                        except face.zt.WouldBlock:
+                        except backend.zt.WouldBlock:
                             blocked.append(stream)
                             await stream.wait_room()
 
             cancels = [tasks.start(fill) for _ in range(50)]
             while len(blocked) < 50:
-                await face.checkpoint()
+                await backend.checkpoint()
             assert await peer.request("echo", MESSAGE) == MESSAGE
             async with peer.open_stream("read") as stream:
                 await stream.send_many([MESSAGE[:10_000]] * 100)
@@ -54,17 +56,17 @@ def test_unread_streams_buffer_a_bounded_amount_and_block_no_other_traffic(face:
             for cancel in cancels:
                 cancel()
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_maximum_size_messages_reach_a_reader_despite_unread_streams(face: Face) -> None:
+@every_backend
+def test_maximum_size_messages_reach_a_reader_despite_unread_streams(backend: Backend) -> None:
     async def count(stream: zt.Stream) -> None:
         await stream.send(b"%d" % sum([len(message) async for message in stream]))
 
     async def main() -> None:
-        async with pair(face, drain_timeout=0) as (server, peer), AsyncExitStack() as streams:
-            server.handle_stream("unread", lambda _: face.sleep_forever())
+        async with pair(backend, drain_timeout=0) as (server, peer), AsyncExitStack() as streams:
+            server.handle_stream("unread", lambda _: backend.sleep_forever())
             server.handle_stream("count", count)
             server.handle("echo", lambda _: None)
             for _ in range(50):
@@ -78,7 +80,7 @@ def test_maximum_size_messages_reach_a_reader_despite_unread_streams(face: Face)
                 await stream.finish()
                 assert int(await anext(stream)) == 12 << 20
 
-    face.run(main)
+    backend.run(main)
 
 
 class Feeds:
@@ -110,44 +112,44 @@ async def _download(peer: zt.Peer, size: int) -> None:
 UNREAD = [(1_000, 50), (60_000, 200), (1 << 20, 50), (4 << 20, 5)]
 
 
-@every_face
+@every_backend
 @pytest.mark.parametrize(("size", "count"), UNREAD)
 def test_a_download_proceeds_despite_unread_downloads_on_its_connection(
-    face: Face, size: int, count: int
+    backend: Backend, size: int, count: int
 ) -> None:
     async def main() -> None:
-        async with pair(face, drain_timeout=0) as (server, peer), AsyncExitStack() as streams:
+        async with pair(backend, drain_timeout=0) as (server, peer), AsyncExitStack() as streams:
             Feeds(server)
             await _leave_unread(streams, peer, size, count)
             for wanted in (4 << 20, 60_000, 1):
                 await _download(peer, wanted)
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_readers_that_hold_large_messages_leave_credit_for_small_ones(face: Face) -> None:
+@every_backend
+def test_readers_that_hold_large_messages_leave_credit_for_small_ones(backend: Backend) -> None:
     # With 256 bytes of overhead each, sixteen such messages would leave under 5 KiB of credit.
     size = (1 << 20) - 544
 
     async def main() -> None:
-        async with pair(face, drain_timeout=0) as (server, peer), face.tasks() as tasks:
+        async with pair(backend, drain_timeout=0) as (server, peer), backend.tasks() as tasks:
 
             async def keep() -> None:
                 async with peer.open_stream("subscribe", b"%d" % size) as stream:
                     kept.extend(await anext(stream.batches(hold=True)))
-                    await face.sleep_forever()
+                    await backend.sleep_forever()
 
             Feeds(server)
             kept: list[bytes] = []
             cancels = [tasks.start(keep) for _ in range(20)]
             while len(kept) < 15:
-                await face.checkpoint()
+                await backend.checkpoint()
             await _download(peer, 60_000)
             for cancel in cancels:
                 cancel()
 
-    face.run(main)
+    backend.run(main)
 
 
 @pytest.mark.parametrize(("size", "count"), [*UNREAD, (60_000, 1_024)])
@@ -156,7 +158,7 @@ def test_unread_streams_of_one_gateway_client_do_not_block_another_client(
 ) -> None:
     async def main() -> None:
         async with (
-            open_node(TrioFace(), drain_timeout=0) as broker,
+            open_node(TrioBackend(), drain_timeout=0) as broker,
             roles.gateway(broker.address, drain_timeout=0) as gateway,
             roles.client(gateway.node.address) as idle,
             roles.client(gateway.node.address) as reader,
@@ -166,7 +168,7 @@ def test_unread_streams_of_one_gateway_client_do_not_block_another_client(
             await _leave_unread(streams, idle, size, count)
             await _download(reader, 4 << 20)
 
-    TrioFace().run(main)
+    TrioBackend().run(main)
 
 
 async def _echo(stream: zt.Stream) -> None:
@@ -174,13 +176,13 @@ async def _echo(stream: zt.Stream) -> None:
         await stream.send(message)
 
 
-@every_face
+@every_backend
 @pytest.mark.parametrize(("size", "count"), [(4 << 20, 8), (100_000, 400)])
 def test_many_concurrent_echo_streams_with_large_messages_do_not_deadlock(
-    face: Face, size: int, count: int
+    backend: Backend, size: int, count: int
 ) -> None:
     async def main() -> None:
-        async with pair(face) as (server, peer), face.tasks() as tasks:
+        async with pair(backend) as (server, peer), backend.tasks() as tasks:
 
             async def converse() -> None:
                 async with peer.open_stream("echo") as stream:
@@ -194,13 +196,13 @@ def test_many_concurrent_echo_streams_with_large_messages_do_not_deadlock(
             for _ in range(count):
                 tasks.start(converse)
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_small_stream_messages_are_delivered_despite_unread_streams(face: Face) -> None:
+@every_backend
+def test_small_stream_messages_are_delivered_despite_unread_streams(backend: Backend) -> None:
     async def main() -> None:
-        async with pair(face, drain_timeout=0) as (server, peer), AsyncExitStack() as streams:
+        async with pair(backend, drain_timeout=0) as (server, peer), AsyncExitStack() as streams:
             Feeds(server)
             server.handle_stream("echo", _echo)
             for _ in range(50):
@@ -210,19 +212,19 @@ def test_small_stream_messages_are_delivered_despite_unread_streams(face: Face) 
                 await stream.acknowledged(20)
                 assert stream.acknowledged_count == 20
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
+@every_backend
 def test_minimum_connection_bytes_max_reserves_credit_for_a_maximum_size_message(
-    face: Face,
+    backend: Backend,
 ) -> None:
     least = zt.Limits(connection_bytes_max=16 << 20)
 
     async def main() -> None:
         async with (
-            open_node(face, drain_timeout=0) as server,
-            open_node(face, None, drain_timeout=0, limits=least) as client,
+            open_node(backend, drain_timeout=0) as server,
+            open_node(backend, None, drain_timeout=0, limits=least) as client,
             AsyncExitStack() as streams,
         ):
             Feeds(server)
@@ -230,4 +232,4 @@ def test_minimum_connection_bytes_max_reserves_credit_for_a_maximum_size_message
             await _leave_unread(streams, peer, 60_000, 50)
             await _download(peer, 4 << 20)
 
-    face.run(main)
+    backend.run(main)

@@ -190,7 +190,7 @@ def _request_with_hello(target: Target) -> bytes:
         opening = wire.PREFACE + wire.hello(CLUSTER) + wire.subject(1, "echo")
         raw.send(opening + wire.request(1, wire.request_id(1, 0), b"first"))
         reply = raw.expect(wire.REPLY).body
-        raw.say_goodbye()
+        raw.close_gracefully()
         raw.end()
         return reply
 

@@ -14,10 +14,10 @@ import ztransport
 import ztransport as zt
 import ztransport.aio
 from tests.support.backends import (
-    AsyncioFace,
-    TrioFace,
-    UvloopFace,
-    every_face,
+    AsyncioBackend,
+    TrioBackend,
+    UvloopBackend,
+    every_backend,
     open_node,
     pair,
 )
@@ -98,11 +98,11 @@ LOOPS = {
 }
 
 
-@every_face
+@every_backend
 @pytest.mark.parametrize("prepare", LOOPS.values(), ids=LOOPS)
-def test_a_loop_of_api_calls_that_never_block_can_be_cancelled(face, prepare):
+def test_a_loop_of_api_calls_that_never_block_can_be_cancelled(backend, prepare):
     async def main():
-        began, steps = face.Event(), 0
+        began, steps = backend.Event(), 0
 
         async def loop():
             nonlocal steps
@@ -112,21 +112,21 @@ def test_a_loop_of_api_calls_that_never_block_can_be_cancelled(face, prepare):
                 steps += 1
                 time.sleep(WORK_SECONDS)  # noqa: ASYNC251
 
-        async with pair(face, drain_timeout=0) as (server, peer):
+        async with pair(backend, drain_timeout=0) as (server, peer):
             server.handle("ping", lambda _: None)
             step = await prepare(server, peer)
-            async with face.tasks() as tasks:
+            async with backend.tasks() as tasks:
                 cancel = tasks.start(loop)
                 await began.wait()
                 cancel()
         assert steps <= 4
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
+@every_backend
 @pytest.mark.parametrize("prepare", [subscription, stream])
-def test_a_reader_cancelled_while_yielding_loses_no_message(face, prepare):
+def test_a_reader_cancelled_while_yielding_loses_no_message(backend, prepare):
     async def main():
         read = []
 
@@ -137,32 +137,32 @@ def test_a_reader_cancelled_while_yielding_loses_no_message(face, prepare):
                 read.append(getattr(item, "payload", item))
                 time.sleep(WORK_SECONDS)  # noqa: ASYNC251
 
-        async with pair(face, drain_timeout=0) as (server, peer):
+        async with pair(backend, drain_timeout=0) as (server, peer):
             server.handle("ping", lambda _: None)
             step = await prepare(server, peer)
             while len(read) < 10:
-                began = face.Event()
-                async with face.tasks() as tasks:
+                began = backend.Event()
+                async with backend.tasks() as tasks:
                     cancel = tasks.start(loop)
                     await began.wait()
                     cancel()
         assert read == BACKLOG[:10]
 
-    face.run(main)
+    backend.run(main)
 
 
-@pytest.mark.parametrize("face", [AsyncioFace(), UvloopFace()], ids=["std", "uv"])
-def test_asyncio_tasks_that_each_send_once_keep_their_order(face):
+@pytest.mark.parametrize("backend", [AsyncioBackend(), UvloopBackend()], ids=["std", "uv"])
+def test_asyncio_tasks_that_each_send_once_keep_their_order(backend):
     async def main():
         async def send(number):
             time.sleep(0.0005)  # noqa: ASYNC251
             await peer.send_many("events", BACKLOG[number : number + 2])
 
-        async with pair(face) as (server, peer), server.subscribe("events") as events:
+        async with pair(backend) as (server, peer), server.subscribe("events") as events:
             await asyncio.gather(*map(send, range(0, len(BACKLOG), 2)))
             assert [(await anext(events)).payload for _ in BACKLOG] == BACKLOG
 
-    face.run(main)
+    backend.run(main)
 
 
 @pytest.mark.parametrize("kind", ["request", "batch", "group"])
@@ -171,12 +171,12 @@ def test_an_expired_trio_scope_wins_over_the_request_timeout_derived_from_it(kin
 
     async def main():
         async with (
-            pair(TrioFace()) as (server, peer),
-            open_node(TrioFace(), None) as client,
+            pair(TrioBackend()) as (server, peer),
+            open_node(TrioBackend(), None) as client,
             zt.open_group(client, [server.address]) as group,
         ):
             server.handle("ping", lambda _: None)
-            server.handle("stall", lambda _: time.sleep(0.1) or TrioFace.sleep_forever())
+            server.handle("stall", lambda _: time.sleep(0.1) or TrioBackend.sleep_forever())
             await group.request("ping", b"")
             call = {"request": peer.request, "batch": peer.request_many, "group": group.request}
             for _ in range(3):
@@ -184,15 +184,15 @@ def test_an_expired_trio_scope_wins_over_the_request_timeout_derived_from_it(kin
                     await call[kind]("stall", [b""] if kind == "batch" else b"")
                 assert scope.cancelled_caught
 
-    TrioFace().run(main)
+    TrioBackend().run(main)
 
 
 async def test_a_cancelled_scope_does_not_swallow_the_exception_of_a_block():
-    async with open_node(TrioFace()) as server:
+    async with open_node(TrioBackend()) as server:
         server.handle_stream("sink", lambda stream: stream.wait_draining())
         with pytest.raises(ZeroDivisionError), trio.CancelScope() as scope:  # noqa: PT012
             async with (
-                open_node(TrioFace()) as node,
+                open_node(TrioBackend()) as node,
                 await node.connect(server.address) as peer,
                 node.subscribe("events"),
                 peer.open_stream("sink"),
@@ -223,7 +223,7 @@ def all_at_once(peer: zt.Peer) -> Callable[[], Awaitable[None]]:
 
 @pytest.mark.parametrize("sender", [one_by_one, all_at_once])
 async def test_a_send_loop_yields_to_other_tasks_and_can_be_cancelled(sender: Any) -> None:
-    async with pair(TrioFace()) as (server, peer):
+    async with pair(TrioBackend()) as (server, peer):
         server.handle("events", lambda _: None)
         send = sender(peer)
 
@@ -240,7 +240,7 @@ async def test_a_send_loop_yields_to_other_tasks_and_can_be_cancelled(sender: An
 
 
 async def test_a_stream_send_loop_yields_to_other_tasks_and_can_be_cancelled() -> None:
-    async with pair(TrioFace()) as (server, peer):
+    async with pair(TrioBackend()) as (server, peer):
 
         async def read(stream: zt.Stream) -> None:
             async for _ in stream.batches():
@@ -260,7 +260,7 @@ async def test_a_stream_send_loop_yields_to_other_tasks_and_can_be_cancelled() -
 
 
 async def test_send_many_nowait_is_not_limited_by_the_time_slice() -> None:
-    async with pair(TrioFace()) as (server, peer):
+    async with pair(TrioBackend()) as (server, peer):
 
         async def read(stream: zt.Stream) -> None:
             async for _ in stream.batches():

@@ -11,7 +11,14 @@ import pytest
 import trio
 
 import ztransport
-from tests.support.backends import CLUSTER, FACES, Face, every_face, open_node, seeded_bytes
+from tests.support.backends import (
+    BACKENDS,
+    CLUSTER,
+    Backend,
+    every_backend,
+    open_node,
+    seeded_bytes,
+)
 from ztransport.certs import Authority
 
 BOTH = ("zt/1", "zeebe")
@@ -21,37 +28,37 @@ ADDRESS = b"\x00\x01a\x00\x00\x00\x01"
 
 
 @asynccontextmanager
-async def pair(face: Face, **settings: Any) -> AsyncIterator[tuple[Any, Any]]:
+async def pair(backend: Backend, **settings: Any) -> AsyncIterator[tuple[Any, Any]]:
     """Yield a server node, and a client's peer handle connected with Zeebe's protocol."""
     compression = settings.get("zeebe_compression", "none")
-    client_node = open_node(face, None, node_id="client", zeebe_compression=compression)
-    async with open_node(face, protocols=BOTH, **settings) as server, client_node as client:
+    client_node = open_node(backend, None, node_id="client", zeebe_compression=compression)
+    async with open_node(backend, protocols=BOTH, **settings) as server, client_node as client:
         yield server, await client.connect(server.address, protocol="zeebe")
 
 
-@every_face
+@every_backend
 @pytest.mark.parametrize("compression", ["none", "gzip", "snappy"])
 def test_zeebe_requests_work_up_to_the_size_limit_with_every_compression(
-    face: Face, compression: str
+    backend: Backend, compression: str
 ) -> None:
     async def main() -> None:
-        async with pair(face, zeebe_compression=compression) as (server, peer):
+        async with pair(backend, zeebe_compression=compression) as (server, peer):
             server.handle("echo", lambda message: message.payload)
             for size in (0, 1, 20_000, 4 << 20):
                 payload = seeded_bytes(size)
                 assert await peer.request("echo", payload) == payload
             replies = await peer.request_many("echo", [b"%d" % n for n in range(1_000)])
             assert replies == [b"%d" % n for n in range(1_000)]
-            with pytest.raises(face.zt.LimitExceeded):
+            with pytest.raises(backend.zt.LimitExceeded):
                 await peer.request("echo", bytes((4 << 20) + 1))
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_one_listener_serves_both_zt1_and_zeebe(face: Face) -> None:
+@every_backend
+def test_one_listener_serves_both_zt1_and_zeebe(backend: Backend) -> None:
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             seen = []
 
             def who(message: Any) -> bytes:
@@ -59,7 +66,7 @@ def test_one_listener_serves_both_zt1_and_zeebe(face: Face) -> None:
                 return b""
 
             server.handle("who", who)
-            async with open_node(face, "127.0.0.1:0", node_id="third") as third:
+            async with open_node(backend, "127.0.0.1:0", node_id="third") as third:
                 native = await third.connect(server.address)
                 foreign = await third.connect(server.address, protocol="zeebe")
                 assert foreign is await third.connect(server.address, protocol="zeebe")
@@ -70,40 +77,42 @@ def test_one_listener_serves_both_zt1_and_zeebe(face: Face) -> None:
             await peer.request("who", b"")
             assert seen[2] == ("zeebe", None)
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_zeebe_request_failures_raise_typed_errors(face: Face) -> None:
+@every_backend
+def test_zeebe_request_failures_raise_typed_errors(backend: Backend) -> None:
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
 
             def reject(message: Any) -> bytes:
-                raise face.zt.Reject(7, "not today")
+                raise backend.zt.Reject(7, "not today")
 
             async def never(message: Any) -> bytes:
-                await face.sleep_forever()
+                await backend.sleep_forever()
                 return b""
 
             server.handle("reject", reject)
             server.handle("never", never)
             server.handle("echo", lambda message: message.payload)
-            with pytest.raises(face.zt.NoHandler, match="no handler for nobody") as missing:
+            with pytest.raises(backend.zt.NoHandler, match="no handler for nobody") as missing:
                 await peer.request("nobody", b"")
             assert missing.value.retry_safe
-            with pytest.raises(face.zt.HandlerFailure, match="0x1007: not today"):
+            with pytest.raises(backend.zt.HandlerFailure, match="0x1007: not today"):
                 await peer.request("reject", b"")
-            with pytest.raises(face.zt.DeadlineExceeded):
+            with pytest.raises(backend.zt.DeadlineExceeded):
                 await peer.request("never", b"", timeout=0.05)
             assert await peer.request("echo", b"goes on") == b"goes on"
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_metadata_streams_and_reverse_requests_are_not_supported_over_zeebe(face: Face) -> None:
+@every_backend
+def test_metadata_streams_and_reverse_requests_are_not_supported_over_zeebe(
+    backend: Backend,
+) -> None:
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             peers = []
 
             def keep(message: Any) -> bytes:
@@ -112,21 +121,21 @@ def test_metadata_streams_and_reverse_requests_are_not_supported_over_zeebe(face
 
             server.handle("keep", keep)
             await peer.request("keep", b"")
-            with pytest.raises(face.zt.NotSupported, match="metadata"):
+            with pytest.raises(backend.zt.NotSupported, match="metadata"):
                 await peer.request("keep", b"", metadata={"key": b"value"})
-            with pytest.raises(face.zt.NotSupported, match="streams"):
+            with pytest.raises(backend.zt.NotSupported, match="streams"):
                 async with peer.open_stream("keep"):
                     pass
-            with pytest.raises(face.zt.NotSupported, match="dial it"):
+            with pytest.raises(backend.zt.NotSupported, match="dial it"):
                 await peers[0].request("keep", b"")
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_one_way_messages_reach_a_subscription_or_a_handler(face: Face) -> None:
+@every_backend
+def test_one_way_messages_reach_a_subscription_or_a_handler(backend: Backend) -> None:
     async def main() -> None:
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             handled: list[bytes] = []
             server.handle("handled", lambda message: handled.append(message.payload))
             server.handle("echo", lambda message: message.payload)
@@ -143,24 +152,24 @@ def test_one_way_messages_reach_a_subscription_or_a_handler(face: Face) -> None:
             assert await peer.request("echo", b"behind") == b"behind"
             assert handled == [b"x"]
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_slow_subscription_blocks_a_zeebe_sender(face: Face) -> None:
+@every_backend
+def test_a_slow_subscription_blocks_a_zeebe_sender(backend: Backend) -> None:
     async def main() -> None:
-        limits = face.zt.Limits(
+        limits = backend.zt.Limits(
             message_bytes_max=65_536, zeebe_message_bytes_max=65_536, connection_bytes_max=4 << 20
         )
-        async with pair(face, limits=limits) as (server, peer):
+        async with pair(backend, limits=limits) as (server, peer):
             subscription = server.subscribe("log")
             sent = 0
             try:
                 while True:
                     peer.send_nowait("log", bytes(60_000))
                     sent += 1
-                    await face.checkpoint()
-            except face.zt.WouldBlock:
+                    await backend.checkpoint()
+            except backend.zt.WouldBlock:
                 pass
             assert subscription.buffered_bytes <= limits.connection_bytes_max / 4
             taken = 0
@@ -171,85 +180,88 @@ def test_a_slow_subscription_blocks_a_zeebe_sender(face: Face) -> None:
             await peer.wait_room("log")
             peer.send_nowait("log", b"again")
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_zeebe_works_over_tls_without_alpn(face: Face, authority: Authority) -> None:
+@every_backend
+def test_zeebe_works_over_tls_without_alpn(backend: Backend, authority: Authority) -> None:
     async def main() -> None:
         leaf = authority.issue(["127.0.0.1"])
         server_tls = ztransport.TLSConfig(
             certificate_chain=leaf.chain_pem, private_key=leaf.key_pem
         )
         client_tls = ztransport.TLSConfig(trust=(authority.certificate_pem,))
-        client_node = open_node(face, None, tls=client_tls)
-        async with open_node(face, tls=server_tls, protocols=BOTH) as server, client_node as client:
+        client_node = open_node(backend, None, tls=client_tls)
+        async with (
+            open_node(backend, tls=server_tls, protocols=BOTH) as server,
+            client_node as client,
+        ):
             server.handle("echo", lambda message: message.payload)
             for protocol, alpn in (("zeebe", None), ("zt/1", "zt/1")):
                 peer = await client.connect(server.address, protocol=protocol)
                 assert await peer.request("echo", b"x") == b"x"
                 assert peer.tls.alpn == alpn
         async with (
-            open_node(face, tls=server_tls) as server,
+            open_node(backend, tls=server_tls) as server,
             client_node_again(client_tls) as client,
         ):
-            with pytest.raises(face.zt.ALPNRefused):
+            with pytest.raises(backend.zt.ALPNRefused):
                 await client.connect(server.address, protocol="zeebe")
 
     def client_node_again(tls: ztransport.TLSConfig) -> Any:
-        return open_node(face, None, tls=tls)
+        return open_node(backend, None, tls=tls)
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
+@every_backend
 def test_a_zeebe_dialer_detects_tls_protocol_and_cluster_mismatches(
-    face: Face, authority: Authority
+    backend: Backend, authority: Authority
 ) -> None:
 
     async def main() -> None:
         leaf = authority.issue(["127.0.0.1"])
         tls = ztransport.TLSConfig(certificate_chain=leaf.chain_pem, private_key=leaf.key_pem)
         async with (
-            open_node(face, protocols=BOTH) as plain,
-            open_node(face, protocols=BOTH, tls=tls) as secure,
-            open_node(face) as native,
-            open_node(face, protocols=BOTH, cluster="other") as other,
-            open_node(face, None) as client,
-            open_node(face, None, tls=tls) as secure_client,
+            open_node(backend, protocols=BOTH) as plain,
+            open_node(backend, protocols=BOTH, tls=tls) as secure,
+            open_node(backend) as native,
+            open_node(backend, protocols=BOTH, cluster="other") as other,
+            open_node(backend, None) as client,
+            open_node(backend, None, tls=tls) as secure_client,
         ):
-            with pytest.raises(face.zt.TLSPeer):
+            with pytest.raises(backend.zt.TLSPeer):
                 await client.connect(secure.address, protocol="zeebe")
-            with pytest.raises(face.zt.TLSError):
+            with pytest.raises(backend.zt.TLSError):
                 await secure_client.connect(plain.address, protocol="zeebe")
             for node in (native, other):
-                with pytest.raises(face.zt.WrongCluster):
+                with pytest.raises(backend.zt.WrongCluster):
                     await client.connect(node.address, protocol="zeebe")
                 assert node.statistics().closed["bad_preface"] == 1
 
-    face.run(main)
+    backend.run(main)
 
 
-@pytest.mark.parametrize("face", FACES[:1], ids=["trio"])
-def test_invalid_protocol_and_compression_names_are_rejected(face: Face) -> None:
+@pytest.mark.parametrize("backend", BACKENDS[:1], ids=["trio"])
+def test_invalid_protocol_and_compression_names_are_rejected(backend: Backend) -> None:
     async def main() -> None:
         for wrong in ({"protocols": ("zeebe",)}, {"protocols": ("zt/1", "amqp")}):
-            with pytest.raises(face.zt.ConfigurationError, match="zt/1"):
-                async with open_node(face, **wrong):
+            with pytest.raises(backend.zt.ConfigurationError, match="zt/1"):
+                async with open_node(backend, **wrong):
                     pass
-        with pytest.raises(face.zt.ConfigurationError, match="snappy"):
-            async with open_node(face, zeebe_compression="zstd"):
+        with pytest.raises(backend.zt.ConfigurationError, match="snappy"):
+            async with open_node(backend, zeebe_compression="zstd"):
                 pass
-        async with open_node(face, None) as node:
-            with pytest.raises(face.zt.ConfigurationError, match="zeebe"):
+        async with open_node(backend, None) as node:
+            with pytest.raises(backend.zt.ConfigurationError, match="zeebe"):
                 await node.connect("127.0.0.1:1", protocol="amqp")
 
-    face.run(main)
+    backend.run(main)
 
 
 @pytest.mark.parametrize("pieces", [1, 2, 3, 5])
 async def test_a_fragmented_zeebe_handshake_followed_by_a_request_is_accepted(pieces: int) -> None:
-    async with open_node(FACES[0], protocols=BOTH, advertise="b:2") as node:
+    async with open_node(BACKENDS[0], protocols=BOTH, advertise="b:2") as node:
         node.handle("echo", lambda message: message.payload)
         host, _, port = node.address.rpartition(":")
         data = HANDSHAKE + ADDRESS + b"\x01\x01\x01x\x00\x04echo"
@@ -272,7 +284,7 @@ async def test_a_fragmented_zeebe_handshake_followed_by_a_request_is_accepted(pi
     ids=["http", "ssh", "zeros"],
 )
 async def test_unknown_protocols_are_closed_as_bad_preface(data: bytes) -> None:
-    async with open_node(FACES[0], protocols=BOTH) as node:
+    async with open_node(BACKENDS[0], protocols=BOTH) as node:
         host, _, port = node.address.rpartition(":")
         async with await trio.open_tcp_stream(host, int(port)) as stream:
             await stream.send_all(data)
@@ -284,7 +296,7 @@ async def test_unknown_protocols_are_closed_as_bad_preface(data: bytes) -> None:
 @pytest.mark.parametrize("data", [b"", HANDSHAKE[:1], HANDSHAKE[:5]], ids=["none", "one", "five"])
 async def test_a_missing_or_partial_zeebe_handshake_times_out(data: bytes) -> None:
     limits = ztransport.Limits(hello_timeout_ms=50)
-    async with open_node(FACES[0], protocols=BOTH, limits=limits) as node:
+    async with open_node(BACKENDS[0], protocols=BOTH, limits=limits) as node:
         host, _, port = node.address.rpartition(":")
         async with await trio.open_tcp_stream(host, int(port)) as stream:
             if data:

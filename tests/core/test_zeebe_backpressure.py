@@ -13,16 +13,16 @@ import pytest
 
 import ztransport as zt
 from tests.abuse import zeebe_wire
-from tests.support.backends import CLUSTER, Face, every_face, open_node
+from tests.support.backends import CLUSTER, Backend, every_backend, open_node
 
 WINDOW = 256
 SENT = [b"%d" % number for number in range(1_500)]
 RESET_ON_CLOSE = struct.pack("ii", 1, 0)
 
 
-def _server(face: Face, **limits: int) -> Any:
+def _server(backend: Backend, **limits: int) -> Any:
     narrow = zt.Limits(request_window_count=WINDOW, subject_window_count=WINDOW, **limits)
-    return open_node(face, protocols=("zt/1", "zeebe"), limits=narrow, drain_timeout=0)
+    return open_node(backend, protocols=("zt/1", "zeebe"), limits=narrow, drain_timeout=0)
 
 
 def _send(address: str) -> socket.socket:
@@ -34,116 +34,120 @@ def _send(address: str) -> socket.socket:
     return client
 
 
-@every_face
+@every_backend
 @pytest.mark.parametrize("taken_before", [0, 1])
 def test_a_subscription_gets_every_message_received_before_a_connection_reset(
-    face: Face, taken_before: int
+    backend: Backend, taken_before: int
 ) -> None:
     async def main() -> None:
-        async with _server(face) as server, server.subscribe("events") as events:
+        async with _server(backend) as server, server.subscribe("events") as events:
             with _send(server.address):
                 got = [await anext(events) for _ in range(taken_before)]
             got += [await anext(events) for _ in SENT[taken_before:]]
             assert [message.payload for message in got] == SENT
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_handler_gets_every_message_although_its_replies_cannot_be_written(face: Face) -> None:
+@every_backend
+def test_a_handler_gets_every_message_although_its_replies_cannot_be_written(
+    backend: Backend,
+) -> None:
     got: list[bytes] = []
 
     async def main() -> None:
-        async with _server(face) as server:
+        async with _server(backend) as server:
             server.handle("events", lambda message: got.append(message.payload))
             _send(server.address).close()
             while not got or server.peers:
-                await face.checkpoint()
+                await backend.checkpoint()
             assert got == SENT
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
+@every_backend
 def test_stuck_handlers_are_cancelled_when_their_backpressured_zeebe_sender_is_gone(
-    face: Face,
+    backend: Backend,
 ) -> None:
     async def main() -> None:
-        cancelled = face.Event()
+        cancelled = backend.Event()
 
         async def stuck(_: zt.Message) -> None:
             try:
-                await face.sleep_forever()
+                await backend.sleep_forever()
             finally:
                 cancelled.set()
 
-        async with _server(face, ping_interval_ms=50, liveness_timeout_ms=200) as server:
+        async with _server(backend, ping_interval_ms=50, liveness_timeout_ms=200) as server:
             server.handle("events", stuck)
             with _send(server.address):
                 while not server.peers:
-                    await face.checkpoint()
+                    await backend.checkpoint()
             await cancelled.wait()
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
+@every_backend
 def test_a_drain_timeout_logs_zeebe_messages_that_may_be_lost(
-    face: Face, caplog: pytest.LogCaptureFixture
+    backend: Backend, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def main() -> None:
         async with (
-            _server(face) as server,
+            _server(backend) as server,
             server.subscribe("events"),
-            open_node(face, None, drain_timeout=0.01) as client,
+            open_node(backend, None, drain_timeout=0.01) as client,
         ):
             peer = await client.connect(server.address, protocol="zeebe")
             await peer.send_many("events", SENT)
 
-    face.run(main)
+    backend.run(main)
     assert f"{len(SENT)} one-way messages may be lost" in caplog.text
 
 
-@every_face
-def test_async_handlers_finish_after_their_zeebe_sender_shuts_down_gracefully(face: Face) -> None:
+@every_backend
+def test_async_handlers_finish_after_their_zeebe_sender_shuts_down_gracefully(
+    backend: Backend,
+) -> None:
     got: list[bytes] = []
 
     async def main() -> None:
-        has_left = face.Event()
+        has_left = backend.Event()
 
         async def store(message: zt.Message) -> None:
             await has_left.wait()
             for _ in range(10 + 10 * int(message.payload)):
-                await face.checkpoint()
+                await backend.checkpoint()
             got.append(message.payload)
 
-        async with _server(face) as server:
+        async with _server(backend) as server:
             server.handle("events", store)
-            async with open_node(face, None) as client:
+            async with open_node(backend, None) as client:
                 peer = await client.connect(server.address, protocol="zeebe")
                 await peer.send_many("events", SENT[:20])
             has_left.set()
             while server.peers:
-                await face.checkpoint()
+                await backend.checkpoint()
         assert sorted(got) == sorted(SENT[:20])
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
+@every_backend
 def test_a_stuck_handler_keeps_a_closed_zeebe_connection_only_until_retire_timeout(
-    face: Face,
+    backend: Backend,
 ) -> None:
     async def stuck(_: zt.Message) -> None:
-        await face.sleep_forever()
+        await backend.sleep_forever()
 
     async def main() -> None:
-        async with _server(face, retire_timeout_ms=100) as server:
+        async with _server(backend, retire_timeout_ms=100) as server:
             server.handle("events", stuck)
-            async with open_node(face, None) as client:
+            async with open_node(backend, None) as client:
                 peer = await client.connect(server.address, protocol="zeebe")
                 await peer.send("events", b"")
             while server.peers:
                 await server.peers_changed()
 
-    face.run(main)
+    backend.run(main)

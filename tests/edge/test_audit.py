@@ -16,8 +16,8 @@ import ztransport as zt
 from tests.support.audit import (
     PAYMENTS,
     SECRET,
-    a_peer,
     call_of,
+    connected_peer,
     files_of,
     lines_of,
     opened,
@@ -113,7 +113,7 @@ async def test_an_edge_audits_successful_failed_and_denied_calls_without_secrets
 
 
 async def test_an_audit_line_has_all_fields_and_a_truncated_resource(folder: Path) -> None:
-    async with a_peer() as peer, opened(folder) as log:
+    async with connected_peer() as peer, opened(folder) as log:
         await log(call_of(peer, resource='pay"}\n{"' + "é" * 9999), succeed)
         await log(call_of(peer, "ActivateJobs", is_idle=True), succeed)
         address = peer.address
@@ -140,7 +140,7 @@ async def test_a_failed_call_is_audited_with_the_status_that_its_client_gets(fol
         "UNKNOWN": ValueError(SECRET),
         "RESOURCE_EXHAUSTED": zt.Overloaded("full"),
     }
-    async with a_peer() as peer, opened(folder) as log:
+    async with connected_peer() as peer, opened(folder) as log:
         for error in failures.values():
             with pytest.raises(type(error)):
                 await log(call_of(peer, "ActivateJobs", is_idle=True), fail_with(error))
@@ -155,7 +155,7 @@ async def test_cancelled_and_timed_out_calls_are_audited(folder: Path) -> None:
             await trio.sleep_forever()
         raise AssertionError
 
-    async with a_peer() as peer, opened(folder) as log:
+    async with connected_peer() as peer, opened(folder) as log:
         for deadline in (None, trio.current_time() + 3600, trio.current_time()):
             with trio.CancelScope() as scope:
                 await log(call_of(peer, deadline=deadline), wait)
@@ -164,7 +164,7 @@ async def test_cancelled_and_timed_out_calls_are_audited(folder: Path) -> None:
 
 
 async def test_checkpoints_are_written_automatically(folder: Path, key: SigningKey) -> None:
-    async with a_peer() as peer, opened(folder) as log:
+    async with connected_peer() as peer, opened(folder) as log:
         await log(call_of(peer), succeed)
         while not verify(folder, key.verifier).signed:
             await trio.lowlevel.checkpoint()
@@ -300,7 +300,7 @@ async def test_a_rotated_log_verifies_unless_a_middle_file_is_missing_or_misplac
     folder: Path, key: SigningKey
 ) -> None:
     async with (
-        a_peer() as peer,
+        connected_peer() as peer,
         opened(folder, file_bytes_max=2_000) as log,
         trio.open_nursery() as nursery,
     ):
@@ -327,7 +327,7 @@ async def test_a_log_left_by_a_killed_edge_is_recovered_and_continued(
     folder: Path, key: SigningKey
 ) -> None:
     """A copy of the folder taken while the log is open is what a killed process would leave."""
-    async with a_peer() as peer:
+    async with connected_peer() as peer:
         async with opened(folder, file_bytes_max=2_000) as log:
             for number in range(12):
                 await log(call_of(peer), succeed)
@@ -378,7 +378,7 @@ async def test_calls_are_refused_while_the_audit_disk_is_full(
         done += 1
         return b""
 
-    async with a_peer() as peer, opened(folder) as log:
+    async with connected_peer() as peer, opened(folder) as log:
         await log(call_of(peer), count)
         with full_disk(folder / "000001.jsonl", more_bytes):
             refused = None
@@ -402,7 +402,7 @@ async def test_on_failure_continue_serves_calls_and_counts_the_lost_lines(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     monkeypatch.setattr(audit, "WAITING_BYTES_MAX", 1_000)
-    async with a_peer() as peer, opened(folder, on_failure="continue") as log:
+    async with connected_peer() as peer, opened(folder, on_failure="continue") as log:
         await log(call_of(peer), succeed)
         with full_disk(folder / "000001.jsonl", 10):
             for _ in range(50):
@@ -423,7 +423,7 @@ async def test_on_failure_continue_serves_calls_and_counts_the_lost_lines(
 async def test_calls_are_refused_while_a_checkpoint_cannot_be_written(
     folder: Path, key: SigningKey
 ) -> None:
-    async with a_peer() as peer, opened(folder) as log:
+    async with connected_peer() as peer, opened(folder) as log:
         (folder / "000001.new").mkdir()
         await log(call_of(peer), succeed)
         await log.save()
@@ -436,7 +436,7 @@ async def test_calls_are_refused_while_a_checkpoint_cannot_be_written(
 
 
 async def test_a_failed_log_rotation_refuses_calls_and_leaks_no_descriptor(folder: Path) -> None:
-    async with a_peer() as peer, opened(folder, file_bytes_max=1) as log:
+    async with connected_peer() as peer, opened(folder, file_bytes_max=1) as log:
         (folder / "000002.jsonl").write_text("from elsewhere\n")
         await log(call_of(peer), succeed)
         for _ in range(5):
@@ -452,7 +452,7 @@ async def test_a_failed_log_rotation_refuses_calls_and_leaks_no_descriptor(folde
 async def test_deleting_the_open_log_file_refuses_further_calls(
     folder: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    async with a_peer() as peer, opened(folder) as log:
+    async with connected_peer() as peer, opened(folder) as log:
         (folder / "000001.jsonl").unlink()
         await log(call_of(peer), succeed)
         await log.save()

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 import ztransport as zt
-from tests.support.audit import a_peer, call_of, folder, key, opened, run, succeed, write
+from tests.support.audit import call_of, connected_peer, folder, key, opened, run, succeed, write
 from ztransport.edge.signed_log import PRIVATE, LogChanged, SigningKey, verify
 
 __all__ = ["folder", "key"]
@@ -28,7 +28,7 @@ def restore(folder, files):
 async def history(folder, count):
     """Write a log of several files, and return a snapshot from before each call."""
     backups = []
-    async with a_peer() as peer, opened(folder, file_bytes_max=700) as log:
+    async with connected_peer() as peer, opened(folder, file_bytes_max=700) as log:
         for _ in range(count):
             async with log._saving:
                 backups.append(snapshot(folder))

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import ztransport as zt
-from tests.support.audit import a_peer, call_of, folder, key, lines_of, opened, run, succeed
+from tests.support.audit import call_of, connected_peer, folder, key, lines_of, opened, run, succeed
 from tests.support.edges import in_thread
 from tests.support.upstreams import edge, upstream
 from ztransport._ztransport import audit_fields
@@ -97,7 +97,10 @@ async def test_the_client_address_is_taken_only_from_a_trusted_proxy(
 
 async def test_one_workers_audit_log_does_not_verify_as_another_workers(folder, key):
     first, second = folder / "worker-1", folder / "worker-2"
-    async with a_peer() as peer, AuditLog(first, folder.parent / "audit.key", worker=1) as log:
+    async with (
+        connected_peer() as peer,
+        AuditLog(first, folder.parent / "audit.key", worker=1) as log,
+    ):
         await log(call_of(peer), succeed)
     shutil.copytree(first, second)
     assert "signed by worker 1" in run("verify", first, "--key", key.verifier)
@@ -111,7 +114,7 @@ async def test_one_workers_audit_log_does_not_verify_as_another_workers(folder, 
 
 async def test_a_log_written_without_a_worker_number_can_be_continued_with_one(folder, key):
     own, secret = folder / "worker-2", folder.parent / "audit.key"
-    async with a_peer() as peer:
+    async with connected_peer() as peer:
         async with AuditLog(own, secret, file_bytes_max=1) as log:
             await log(call_of(peer), succeed)
             await log.save()
@@ -129,7 +132,7 @@ async def test_a_log_written_without_a_worker_number_can_be_continued_with_one(f
 async def test_a_flood_of_denied_calls_is_summarised_without_hiding_authenticated_callers(
     folder, key
 ):
-    async with a_peer() as peer, opened(folder) as log:
+    async with connected_peer() as peer, opened(folder) as log:
         for number in range(3_000):
             address = {"client_address": f"192.0.2.{number % 100}"}
             await refuse(log, call_of(peer, "é" * 99, caller=ANONYMOUS, details=address), 1)
@@ -163,7 +166,7 @@ async def test_on_a_nearly_full_disk_denials_are_only_counted_and_allowed_calls_
         f_blocks, f_bavail, f_frsize = 1_000, 99, 4_096
 
     monkeypatch.setattr("os.statvfs", lambda _: Nearly)
-    async with a_peer() as peer, opened(folder) as log:
+    async with connected_peer() as peer, opened(folder) as log:
         await refuse(log, call_of(peer), 5)
         await log(call_of(peer), succeed)
         await log.save()

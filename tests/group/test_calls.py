@@ -11,10 +11,10 @@ import trio
 import trio.testing
 
 import ztransport as zt
-from tests.support.backends import TrioFace, every_face, open_node
-from tests.support.replicas import key_of, named, replicas, until, who
+from tests.support.backends import TrioBackend, every_backend, open_node
+from tests.support.replicas import key_of, named, replicas, responders, until
 
-TRIO = TrioFace()
+TRIO = TrioBackend()
 
 
 def raising(error, calls=None):
@@ -26,33 +26,37 @@ def raising(error, calls=None):
     return handler
 
 
-@every_face
-def test_requests_go_to_the_least_busy_peer_and_keys_to_their_owner(face):
+@every_backend
+def test_requests_go_to_the_least_busy_peer_and_keys_to_their_owner(backend):
     async def main():
-        async with replicas(face) as (group, a, _, _), face.tasks() as tasks:
-            assert await who(group, 3) == {"a", "b", "c"}
-            a.handle("hold", lambda _: face.sleep_forever())
+        async with replicas(backend) as (group, a, _, _), backend.tasks() as tasks:
+            assert await responders(group, 3) == {"a", "b", "c"}
+            a.handle("hold", lambda _: backend.sleep_forever())
             key = await key_of(group, a)
             cancel = tasks.start(lambda: group.request("hold", b"", key=key))
             await until(lambda: group.statistics()[a.address].calls_in_flight)
-            assert await who(group) == {"b", "c"}
-            assert await who(group, key=key) == await who(group, key=key.encode()) == {"a"}
+            assert await responders(group) == {"b", "c"}
+            assert (
+                await responders(group, key=key)
+                == await responders(group, key=key.encode())
+                == {"a"}
+            )
             cancel()
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_overloaded_is_retried_on_another_peer_and_repeated_refusals_eject(face):
+@every_backend
+def test_overloaded_is_retried_on_another_peer_and_repeated_refusals_eject(backend):
     async def main():
-        async with replicas(face) as (group, a, _, _):
+        async with replicas(backend) as (group, a, _, _):
             a.handle("who", raising(zt.Overloaded))
-            assert await who(group, 60) == {"b", "c"}
+            assert await responders(group, 60) == {"b", "c"}
             counted = group.statistics()[a.address]
             assert (counted.state, counted.retries) == ("ejected", counted.calls)
             assert counted.calls < 10
 
-    face.run(main)
+    backend.run(main)
 
 
 async def test_no_handler_retries_cost_no_retry_budget_and_eject_no_peer():
@@ -98,30 +102,30 @@ async def test_a_groups_only_peer_is_retried_after_a_pause():
             raise zt.Overloaded
 
         a.handle("who", refuse_once)
-        assert await who(group, 1) == {"a"}
+        assert await responders(group, 1) == {"a"}
 
 
-@every_face
+@every_backend
 @pytest.mark.parametrize("idempotent", [False, True])
-def test_only_an_idempotent_request_survives_a_lost_connection(face, idempotent):
+def test_only_an_idempotent_request_survives_a_lost_connection(backend, idempotent):
     async def main():
-        async with replicas(face) as (group, a, _, _), face.tasks() as tasks:
+        async with replicas(backend) as (group, a, _, _), backend.tasks() as tasks:
             key = await key_of(group, a)
 
             async def crash(_):
                 tasks.start(a.aclose)
-                await face.sleep_forever()
+                await backend.sleep_forever()
 
             a.handle("who", crash)
             if idempotent:
-                assert await who(group, 1, key=key, idempotent=True) <= {"b", "c"}
+                assert await responders(group, 1, key=key, idempotent=True) <= {"b", "c"}
             else:
                 with pytest.raises(zt.ShuttingDown) as raised:
                     await group.request("who", b"", key=key)
                 assert not raised.value.retry_safe
-            assert await who(group) == {"b", "c"}
+            assert await responders(group) == {"b", "c"}
 
-    face.run(main)
+    backend.run(main)
 
 
 async def test_an_error_is_not_retry_safe_if_an_earlier_attempt_may_have_run():
@@ -134,33 +138,33 @@ async def test_an_error_is_not_retry_safe_if_an_earlier_attempt_may_have_run():
         assert not raised.value.retry_safe
 
 
-@every_face
-def test_a_peer_that_times_out_is_ejected_and_later_readmitted(face):
+@every_backend
+def test_a_peer_that_times_out_is_ejected_and_later_readmitted(backend):
     async def main():
-        async with replicas(face) as (group, a, _, _):
+        async with replicas(backend) as (group, a, _, _):
             key = await key_of(group, a)
-            a.handle("who", lambda _: face.sleep_forever())
+            a.handle("who", lambda _: backend.sleep_forever())
             with pytest.raises(zt.DeadlineExceeded):
                 await group.request("who", b"", key=key, timeout=0.02)
             assert group.statistics()[a.address].state == "ejected"
             named(a)
-            while "a" not in await who(group):
+            while "a" not in await responders(group):
                 pass
-            assert await who(group, 3) == {"a", "b", "c"}
+            assert await responders(group, 3) == {"a", "b", "c"}
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
+@every_backend
 @pytest.mark.parametrize("expected", [b"b", zt.Rejected], ids=["reply", "rejection"])
-def test_a_hedged_request_replaces_a_silent_peers_attempt_and_cancels_it(face, expected):
+def test_a_hedged_request_replaces_a_silent_peers_attempt_and_cancels_it(backend, expected):
     async def main():
-        async with replicas(face, "ab") as (group, a, b):
-            key, cancelled = await key_of(group, a), face.Event()
+        async with replicas(backend, "ab") as (group, a, b):
+            key, cancelled = await key_of(group, a), backend.Event()
 
             async def hang(_):
                 try:
-                    await face.sleep_forever()
+                    await backend.sleep_forever()
                 finally:
                     cancelled.set()
 
@@ -175,14 +179,14 @@ def test_a_hedged_request_replaces_a_silent_peers_attempt_and_cancels_it(face, e
             await cancelled.wait()
             assert group.statistics()[a.address].state == "ejected"
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_slow_first_attempt_can_still_win_and_cancels_the_hedged_one(face):
+@every_backend
+def test_a_slow_first_attempt_can_still_win_and_cancels_the_hedged_one(backend):
     async def main():
-        async with replicas(face, "ab") as (group, a, b):
-            key, began, cancelled = await key_of(group, a), face.Event(), face.Event()
+        async with replicas(backend, "ab") as (group, a, b):
+            key, began, cancelled = await key_of(group, a), backend.Event(), backend.Event()
 
             async def slow(_):
                 await began.wait()
@@ -191,17 +195,17 @@ def test_a_slow_first_attempt_can_still_win_and_cancels_the_hedged_one(face):
             async def backup(_):
                 began.set()
                 try:
-                    await face.sleep_forever()
+                    await backend.sleep_forever()
                 finally:
                     cancelled.set()
 
             a.handle("who", slow)
             b.handle("who", backup)
-            assert await who(group, 1, key=key, idempotent=True, timeout=1) == {"a"}
+            assert await responders(group, 1, key=key, idempotent=True, timeout=1) == {"a"}
             await cancelled.wait()
             assert {each.state for each in group.statistics().values()} == {"healthy"}
 
-    face.run(main)
+    backend.run(main)
 
 
 def test_group_timeouts_follow_a_mock_clock():
@@ -221,11 +225,16 @@ def test_group_timeouts_follow_a_mock_clock():
     trio.run(main, clock=clock)
 
 
-@every_face
-def test_a_draining_peer_finishes_its_calls_and_gets_no_new_ones(face):
+@every_backend
+def test_a_draining_peer_finishes_its_calls_and_gets_no_new_ones(backend):
     async def main():
-        async with replicas(face) as (group, a, _, _), face.tasks() as tasks:
-            key, began, may_end, replies = await key_of(group, a), face.Event(), face.Event(), []
+        async with replicas(backend) as (group, a, _, _), backend.tasks() as tasks:
+            key, began, may_end, replies = (
+                await key_of(group, a),
+                backend.Event(),
+                backend.Event(),
+                [],
+            )
 
             async def long(_):
                 began.set()
@@ -239,14 +248,14 @@ def test_a_draining_peer_finishes_its_calls_and_gets_no_new_ones(face):
             tasks.start(call)
             await began.wait()
             tasks.start(a.drain)
-            while await who(group, 1, key=key) == {"a"}:
+            while await responders(group, 1, key=key) == {"a"}:
                 pass
-            assert await who(group) == {"b", "c"}
+            assert await responders(group) == {"b", "c"}
             may_end.set()
             await until(lambda: replies)
             assert replies == [b"done"]
 
-    face.run(main)
+    backend.run(main)
 
 
 async def test_no_call_fails_or_misses_a_peer_while_connections_are_replaced():
@@ -254,13 +263,13 @@ async def test_no_call_fails_or_misses_a_peer_while_connections_are_replaced():
     async with replicas(TRIO, limits=limits, drain_timeout=5) as (group, *nodes):
         while min(node.statistics().accepted for node in nodes) < 2:
             assert set((await group.request_all("who", b"")).values()) == {b"a", b"b", b"c"}
-            await who(group)
+            await responders(group)
 
 
-@every_face
-def test_request_all_returns_replies_and_errors_by_name(face):
+@every_backend
+def test_request_all_returns_replies_and_errors_by_name(backend):
     async def main():
-        async with replicas(face) as (group, a, b, c):
+        async with replicas(backend) as (group, a, b, c):
             b.handle("who", raising(lambda: zt.Rejected(409)))
             await c.aclose()
             results = await group.request_all("who", b"", quorum=2)
@@ -269,14 +278,14 @@ def test_request_all_returns_replies_and_errors_by_name(face):
             assert kinds[b.address] is zt.Rejected
             assert issubclass(kinds[c.address], ConnectionError)
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_requests_beyond_the_quorum_finish_even_if_the_group_closes(face):
+@every_backend
+def test_requests_beyond_the_quorum_finish_even_if_the_group_closes(backend):
     async def main():
-        async with replicas(face) as (group, a, b, c), face.tasks() as tasks:
-            may_end, stored = face.Event(), []
+        async with replicas(backend) as (group, a, b, c), backend.tasks() as tasks:
+            may_end, stored = backend.Event(), []
 
             async def slow(message):
                 await may_end.wait()
@@ -290,18 +299,18 @@ def test_requests_beyond_the_quorum_finish_even_if_the_group_closes(face):
             }
             payload[:] = 0
             tasks.start(group.aclose)
-            await who(group)
+            await responders(group)
             may_end.set()
             await until(lambda: not group.peers)
             assert stored == [b"\1\0\1\0"]
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_group_sends_are_balanced_routed_by_key_or_broadcast(face):
+@every_backend
+def test_group_sends_are_balanced_routed_by_key_or_broadcast(backend):
     async def main():
-        async with replicas(face) as (group, *nodes):
+        async with replicas(backend) as (group, *nodes):
             got = Counter()
             for node in nodes:
                 node.handle("note", lambda m, name=node.node_id: got.update([(name, m.payload)]))
@@ -315,13 +324,13 @@ def test_group_sends_are_balanced_routed_by_key_or_broadcast(face):
             spread = {(name, b"any"): 2 for name in "abc"} | {(name, b"all"): 1 for name in "abc"}
             assert got == {**spread, ("b", b"key"): 3}
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_peer_without_credit_does_not_block_sends_to_other_peers(face):
+@every_backend
+def test_a_peer_without_credit_does_not_block_sends_to_other_peers(backend):
     async def main():
-        async with replicas(face, "ab") as (group, a, b):
+        async with replicas(backend, "ab") as (group, a, b):
             key, unread, got = await key_of(group, a), a.subscribe("note", buffer_bytes_max=0), []
             b.handle("note", lambda message: got.append(len(message.payload)))
             for _ in range(200):
@@ -339,13 +348,13 @@ def test_a_peer_without_credit_does_not_block_sends_to_other_peers(face):
             assert len(got) > 150
             unread.close()
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_new_streams_go_to_the_peer_with_the_fewest_open_streams(face):
+@every_backend
+def test_new_streams_go_to_the_peer_with_the_fewest_open_streams(backend):
     async def main():
-        async with replicas(face) as (group, *nodes), AsyncExitStack() as stack:
+        async with replicas(backend) as (group, *nodes), AsyncExitStack() as stack:
 
             async def greet(stream, name):
                 await stream.send(name + stream.payload)
@@ -361,15 +370,15 @@ def test_new_streams_go_to_the_peer_with_the_fewest_open_streams(face):
                 await stack.enter_async_context(group.open_stream("feed", b"!")) for _ in "1234"
             ]
             assert Counter([await anext(each) for each in opened]) == {b"b!": 2, b"c!": 2}
-            assert await who(group) == {"a", "b", "c"}
+            assert await responders(group) == {"a", "b", "c"}
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_invalid_arguments_raise_in_the_caller_and_eject_no_peer(face):
+@every_backend
+def test_invalid_arguments_raise_in_the_caller_and_eject_no_peer(backend):
     async def main():
-        async with replicas(face) as (group, *_):
+        async with replicas(backend) as (group, *_):
             for call in (group.request, group.request_all, group.send, group.send_all):
                 with pytest.raises(zt.ConfigurationError, match="a subject has"):
                     await call("", b"")
@@ -386,7 +395,7 @@ def test_invalid_arguments_raise_in_the_caller_and_eject_no_peer(face):
             counted = group.statistics().values()
             assert {(each.state, each.calls_in_flight) for each in counted} == {("healthy", 0)}
 
-    face.run(main)
+    backend.run(main)
 
 
 async def test_a_groups_error_in_a_handler_is_not_retry_safe_for_its_caller():
@@ -400,14 +409,14 @@ async def test_a_groups_error_in_a_handler_is_not_retry_safe_for_its_caller():
         assert a.address not in raised.value.text
 
 
-@every_face
+@every_backend
 @pytest.mark.parametrize("idempotent", [False, True])
-def test_a_failed_request_is_freed_without_the_garbage_collector(face, idempotent):
+def test_a_failed_request_is_freed_without_the_garbage_collector(backend, idempotent):
     class Metadata(dict):
         pass
 
     async def main():
-        async with replicas(face) as (group, *nodes):
+        async with replicas(backend) as (group, *nodes):
             for node in nodes:
                 node.handle("work", raising(zt.Overloaded))
             alive = weakref.ref(metadata := Metadata())
@@ -418,6 +427,6 @@ def test_a_failed_request_is_freed_without_the_garbage_collector(face, idempoten
 
     gc.disable()
     try:
-        face.run(main)
+        backend.run(main)
     finally:
         gc.enable()

@@ -6,12 +6,12 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 from prometheus_client import CollectorRegistry
 
 import ztransport as zt
-from tests.support.backends import TrioFace, open_node
-from tests.support.replicas import named, replicas, who
+from tests.support.backends import TrioBackend, open_node
+from tests.support.replicas import named, replicas, responders
 from ztransport import tracing
 from ztransport.metrics import Collector
 
-TRIO = TrioFace()
+TRIO = TrioBackend()
 
 
 async def test_each_open_group_of_a_node_has_metrics_by_peer():
@@ -26,8 +26,8 @@ async def test_each_open_group_of_a_node_has_metrics_by_peer():
             zt.open_group(node, [node.address, "unix:/nowhere"], name="stores") as first,
             zt.open_group(node, [node.address], name="stores") as second,
         ):
-            await who(first, 3)
-            await who(second, 2)
+            await responders(first, 3)
+            await responders(second, 2)
             assert sample("calls_total", "stores", node.address) == 3
             assert sample("calls_total", "stores#2", node.address) == 2
             assert sample("peer_state", "stores", node.address, state="healthy") == 1

@@ -1,4 +1,4 @@
-"""How a group discovers its peers, follows changes, and closes."""
+"""Groups: discovering peers, following changes, and closing."""
 
 import asyncio
 import socket
@@ -8,12 +8,12 @@ import pytest
 import trio
 
 import ztransport as zt
-from tests.support.backends import AsyncioFace, TrioFace, every_face, open_node
-from tests.support.replicas import named, replicas, until, who
+from tests.support.backends import AsyncioBackend, TrioBackend, every_backend, open_node
+from tests.support.replicas import named, replicas, responders, until
 from tests.support.tls import config
 from ztransport._group import sources
 
-TRIO = TrioFace()
+TRIO = TrioBackend()
 
 
 @pytest.fixture
@@ -52,13 +52,13 @@ async def test_a_group_follows_dns_and_keeps_its_last_addresses_when_resolution_
             with pytest.raises(zt.DeadlineExceeded, match="store.test.* is not known"):
                 await group.request("who", b"", timeout=0.01)
             dns.append("127.0.0.2")
-            assert await who(group) == {"a"}
+            assert await responders(group) == {"a"}
             dns.append("127.0.0.3")
             await until(lambda: set(group.peers) == {a.address, b.address})
             caplog.clear()
             dns.clear()
             await until(lambda: "keeps its last addresses" in caplog.text)
-            assert await who(group) == {"a", "b"}
+            assert await responders(group) == {"a", "b"}
 
 
 async def test_a_removed_address_finishes_its_calls_and_streams_and_is_then_closed(dns):
@@ -83,7 +83,7 @@ async def test_a_removed_address_finishes_its_calls_and_streams_and_is_then_clos
                 assert [each async for each in stream] == [b"still here"]
             del stream
             await until(lambda: not a.peers)
-            assert await who(group) == {"b"}
+            assert await responders(group) == {"b"}
 
 
 async def test_resolved_addresses_are_verified_against_the_host_name(dns, authority):
@@ -93,18 +93,18 @@ async def test_resolved_addresses_are_verified_against_the_host_name(dns, author
         name, _, b = await on_one_port(stack, right, wrong)
         dns += ["127.0.0.2", "127.0.0.3"]
         async with zt.open_group(client, name) as group:
-            assert await who(group) == {"a"}
+            assert await responders(group) == {"a"}
             assert isinstance((await group.request_all("who", b""))[b.address], zt.NameMismatch)
 
 
-@every_face
-def test_a_group_follows_the_cluster_members_that_match_its_where_filter(face, caplog):
+@every_backend
+def test_a_group_follows_the_cluster_members_that_match_its_where_filter(backend, caplog):
     async def main():
         async with AsyncExitStack() as stack:
             seeds = []
 
             async def join(name, **properties):
-                node = named(await stack.enter_async_context(open_node(face, node_id=name)))
+                node = named(await stack.enter_async_context(open_node(backend, node_id=name)))
                 joining = zt.open_cluster(node, seeds=seeds, sealing="none", properties=properties)
                 cluster = await stack.enter_async_context(joining)
                 seeds.append(node.address)
@@ -113,7 +113,7 @@ def test_a_group_follows_the_cluster_members_that_match_its_where_filter(face, c
             own = await join("own", role="store")
             where = lambda member: member.properties["role"] == b"store"  # noqa: E731
             async with zt.open_group(own.node, own, where=where) as group:
-                assert await who(group) == {"own"}
+                assert await responders(group) == {"own"}
                 await join("no-role")
                 late, web = await join("late", role="store"), await join("web", role="web")
                 await until(lambda: len(own.members) == 4 and set(group.peers) == {"own", "late"})
@@ -124,16 +124,16 @@ def test_a_group_follows_the_cluster_members_that_match_its_where_filter(face, c
             with pytest.raises(KeyError):
                 await zt.open_group(own.node, own, where=where)
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_calls_without_a_usable_peer_wait_and_then_report_each_peers_error(face):
+@every_backend
+def test_calls_without_a_usable_peer_wait_and_then_report_each_peers_error(backend):
     async def main():
         async with (
-            open_node(face, cluster="other") as other,
-            open_node(face) as down,
-            open_node(face, None) as client,
+            open_node(backend, cluster="other") as other,
+            open_node(backend) as down,
+            open_node(backend, None) as client,
         ):
             down.stop_listening()
             async with zt.open_group(client, [other.address, down.address]) as group:
@@ -143,18 +143,18 @@ def test_calls_without_a_usable_peer_wait_and_then_report_each_peers_error(face)
                     with pytest.raises(zt.DeadlineExceeded, match=reasons) as raised:
                         await call("who", b"", timeout=0.01)
                     assert raised.value.retry_safe
-                async with face.tasks() as tasks:
+                async with backend.tasks() as tasks:
                     tasks.start(lambda: named(down).listen(down.address))
-                    assert await who(group, 1, timeout=None) == {"n"}
+                    assert await responders(group, 1, timeout=None) == {"n"}
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
+@every_backend
 @pytest.mark.parametrize("closed", ["group", "node"])
-def test_closing_a_group_or_its_node_fails_waiting_calls(face, closed):
+def test_closing_a_group_or_its_node_fails_waiting_calls(backend, closed):
     async def main():
-        async with open_node(face, None) as client, face.tasks() as tasks:
+        async with open_node(backend, None) as client, backend.tasks() as tasks:
             group = await zt.open_group(client, ["unix:/nowhere"])
             tasks.start(group.aclose if closed == "group" else client.aclose)
             for _ in range(2):
@@ -162,26 +162,26 @@ def test_closing_a_group_or_its_node_fails_waiting_calls(face, closed):
                     await group.request("who", b"", timeout=None)
             await group.aclose()
 
-    face.run(main)
+    backend.run(main)
 
 
 def test_closing_a_group_leaves_no_task_or_connection_even_during_a_hanging_dial():
-    face = AsyncioFace()
+    backend = AsyncioBackend()
 
     async def main():
-        async with open_node(face) as server, open_node(face, None) as client:
+        async with open_node(backend) as server, open_node(backend, None) as client:
             named(server)
             with socket.create_server(("127.0.0.1", 0)) as silent:
                 before = asyncio.all_tasks()
                 addresses = [server.address, f"127.0.0.1:{silent.getsockname()[1]}"]
                 async with zt.open_group(client, addresses) as group:
-                    assert await who(group, idempotent=True) == {"n"}
+                    assert await responders(group, idempotent=True) == {"n"}
                     kept = group.peers
                 assert asyncio.all_tasks() <= before
                 await until(lambda: client.statistics().connections == 0)
                 assert not kept[server.address].is_up
 
-    face.run(main)
+    backend.run(main)
 
 
 async def test_messages_that_were_queued_arrive_after_the_group_is_closed():

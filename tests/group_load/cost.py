@@ -47,7 +47,7 @@ def callers(peers, group):
     return {"peer": direct, "group": plain, "key": keyed, "idempotent": idempotent}
 
 
-def measure(face, addresses):
+def measure(backend, addresses):
     """Return the CPU seconds of each way of calling, in short interleaved windows."""
     seconds = {}
 
@@ -56,18 +56,18 @@ def measure(face, addresses):
             ways = callers([await node.connect(address) for address in addresses], group)
             for name, way in [*ways.items()] * ROUNDS:
                 before = time.process_time()
-                async with face.tasks() as tasks:
+                async with backend.tasks() as tasks:
                     for number in range(IN_FLIGHT):
                         tasks.start(lambda way=way, number=number: way(number))
                 seconds.setdefault(name, []).append(time.process_time() - before)
 
-    face.run(main)
+    backend.run(main)
     return seconds
 
 
-def check(face, checks):
+def check(backend, checks):
     with ExitStack() as stack:
-        seconds = measure(face, [children.start(stack, serve)[2] for _ in range(3)])
+        seconds = measure(backend, [children.start(stack, serve)[2] for _ in range(3)])
     direct = seconds.pop("peer")
     ratios = {
         name: statistics.median(a / b for a, b in zip(windows, direct, strict=True))

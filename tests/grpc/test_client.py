@@ -10,7 +10,7 @@ import trio.testing
 
 import ztransport as zt
 import ztransport.sync
-from tests.support.backends import TrioFace, every_face, open_node
+from tests.support.backends import TrioBackend, every_backend, open_node
 from tests.support.scripted_http2 import Request, scripted
 from tests.support.tls import LOOPBACK
 from tests.support.upstreams import Upstream, until, upstream
@@ -24,8 +24,8 @@ TRAILERS = (("cost-bin", b"\0\xff"),)
 
 
 @asynccontextmanager
-async def client(address, face=TrioFace(), **settings):  # noqa: B008
-    async with open_node(face, None, **settings) as node:
+async def client(address, backend=TrioBackend(), **settings):  # noqa: B008
+    async with open_node(backend, None, **settings) as node:
         yield await node.connect(address, protocol="grpc")
 
 
@@ -38,13 +38,13 @@ def with_metadata(requests, context):
         yield request
 
 
-@every_face
-def test_a_request_has_metadata_a_status_and_trailers(face, upstream):
+@every_backend
+def test_a_request_has_metadata_a_status_and_trailers(backend, upstream):
     upstream.methods["Echo"] = with_metadata
     sent = [("tag", b"1"), ("tag", b"2"), ("trace-bin", b"\0,")]
 
     async def main():
-        async with client(upstream.address, face) as peer:
+        async with client(upstream.address, backend) as peer:
             assert peer.protocol == "grpc"
             for payload in (b"", b"x", bytes(3_000_000)):
                 reply = await peer.request(ECHO, payload, metadata=sent, timeout=30)
@@ -54,16 +54,16 @@ def test_a_request_has_metadata_a_status_and_trailers(face, upstream):
             assert (failed.code, failed.text) == (Status.NOT_FOUND, "50% café\n")
             assert (failed.headers, failed.trailers) == (HEADERS, TRAILERS)
 
-    face.run(main)
+    backend.run(main)
     assert upstream.calls[0][1] == [("tag", "1"), ("tag", "2"), ("trace-bin", b"\0,")]
 
 
-@every_face
-def test_a_stream_delivers_its_messages_before_its_status(face, upstream):
+@every_backend
+def test_a_stream_delivers_its_messages_before_its_status(backend, upstream):
     upstream.methods["Echo"] = with_metadata
 
     async def main():
-        async with client(upstream.address, face) as peer:
+        async with client(upstream.address, backend) as peer:
             async with peer.open_stream(ECHO) as stream:
                 assert await stream.wait_headers() == HEADERS
                 await stream.send(b"one")
@@ -77,7 +77,7 @@ def test_a_stream_delivers_its_messages_before_its_status(face, upstream):
                     await anext(stream)
             assert (raised.value.code, raised.value.trailers) == (Status.NOT_FOUND, TRAILERS)
 
-    face.run(main)
+    backend.run(main)
 
 
 def test_the_sync_api_makes_grpc_requests_and_streams(upstream):
@@ -209,7 +209,7 @@ async def test_headers_at_the_servers_limit_are_sent_and_larger_ones_fail_locall
         fixed = (":methodPOST", ":schemehttp", f":authority{address}", f":path/{ECHO}")
         fixed += ("tetrailers", "content-typeapplication/grpc", "k")
         size = 1_000 - sum(len(each) + 32 for each in fixed)
-        async with open_node(TrioFace(), None) as node:
+        async with open_node(TrioBackend(), None) as node:
             peer = await node.connect(address, protocol="grpc")
             with trio.CancelScope(shield=True):  # Keep the test's deadline from adding a header.
                 with pytest.raises(zt.LimitExceeded, match="less metadata") as raised:
@@ -270,7 +270,7 @@ async def test_tls_verifies_the_server_and_presents_a_certificate(authority):
     trust, leaf = (authority.certificate_pem,), authority.issue(LOOPBACK)
     own = zt.TLSConfig(trust=trust, certificate_chain=leaf.chain_pem, private_key=leaf.key_pem)
     with Upstream(leaf, authority.certificate_pem) as server:
-        async with open_node(TrioFace(), None, tls=own) as node:
+        async with open_node(TrioBackend(), None, tls=own) as node:
             peer = await node.connect(server.address, protocol="grpc")
             assert (await peer.request(ECHO, b"x"), peer.tls.alpn) == (b"x", "h2")
             with pytest.raises(zt.NameMismatch):
@@ -278,7 +278,7 @@ async def test_tls_verifies_the_server_and_presents_a_certificate(authority):
 
 
 async def test_connecting_to_a_non_grpc_listener_raises_protocol_error():
-    async with open_node(TrioFace()) as node:
+    async with open_node(TrioBackend()) as node:
         with pytest.raises(zt.ProtocolError, match="not gRPC"):
             await node.connect(node.address, protocol="grpc")
 
@@ -296,7 +296,7 @@ async def test_an_unresponsive_grpc_server_hits_the_liveness_timeout():
 
 async def test_a_node_forwards_requests_with_their_metadata(upstream):
     upstream.methods["Echo"] = with_metadata
-    async with open_node(TrioFace(), protocols=("zt/1", "grpc")) as proxy:
+    async with open_node(TrioBackend(), protocols=("zt/1", "grpc")) as proxy:
         server = await proxy.connect(upstream.address, protocol="grpc")
         proxy.handle_prefix("", lambda message: message.forward(server))
         async with client(proxy.address) as peer:

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 import ztransport as zt
-from tests.support.backends import TrioFace, open_node
+from tests.support.backends import TrioBackend, open_node
 from tests.support.scripted_http2 import Request, scripted
 from tests.support.upstreams import Upstream, until
 
@@ -30,7 +30,7 @@ every_caller = pytest.mark.parametrize("kind", ["peer", "group"])
 
 @asynccontextmanager
 async def opened(kind, *addresses):
-    async with open_node(TrioFace(), None) as node:
+    async with open_node(TrioBackend(), None) as node:
         if kind == "group":
             async with zt.open_group(node, addresses, protocol="grpc") as group:
                 yield group

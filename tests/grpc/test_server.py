@@ -15,7 +15,7 @@ import pytest
 import trio
 
 import ztransport
-from tests.support.backends import Face, every_face, open_node, seeded_bytes
+from tests.support.backends import Backend, every_backend, open_node, seeded_bytes
 from tests.support.grpc_client import BOTH, TIMEOUT_S, Client
 from tests.support.tls import LOOPBACK, config
 from ztransport.certs import Authority
@@ -25,17 +25,17 @@ Code = grpc.StatusCode
 Result = TypeVar("Result")
 
 
-async def in_thread(face: Face, function: Callable[[], Result]) -> Result:
+async def in_thread(backend: Backend, function: Callable[[], Result]) -> Result:
     """Run a blocking client function in a thread, so that the server's loop keeps running."""
-    if face.name == "trio":
+    if backend.name == "trio":
         return await trio.to_thread.run_sync(function)
     return await asyncio.to_thread(function)
 
 
 @asynccontextmanager
-async def serving(face: Face, **settings: Any) -> AsyncIterator[tuple[Any, Client]]:
+async def serving(backend: Backend, **settings: Any) -> AsyncIterator[tuple[Any, Client]]:
     """Yield a node that accepts gRPC, and a client for it."""
-    async with open_node(face, protocols=BOTH, **settings) as node:
+    async with open_node(backend, protocols=BOTH, **settings) as node:
         client = Client(node.address)
         try:
             yield node, client
@@ -43,10 +43,10 @@ async def serving(face: Face, **settings: Any) -> AsyncIterator[tuple[Any, Clien
             client.channel.close()
 
 
-@every_face
-def test_unary_calls_work_up_to_the_size_limit(face: Face) -> None:
+@every_backend
+def test_unary_calls_work_up_to_the_size_limit(backend: Backend) -> None:
     async def main() -> None:
-        async with serving(face) as (node, client):
+        async with serving(backend) as (node, client):
             node.handle("shop.Orders/Echo", lambda message: message.payload)
 
             def calls() -> None:
@@ -57,20 +57,20 @@ def test_unary_calls_work_up_to_the_size_limit(face: Face) -> None:
                 for _ in range(2_000):
                     client.call("shop.Orders/Echo")
 
-            await in_thread(face, calls)
+            await in_thread(backend, calls)
             assert node.statistics().closed == {}
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_many_concurrent_uploads_and_long_polls_block_no_other_call(face: Face) -> None:
+@every_backend
+def test_many_concurrent_uploads_and_long_polls_block_no_other_call(backend: Backend) -> None:
 
     async def main() -> None:
-        async with serving(face) as (node, client):
+        async with serving(backend) as (node, client):
 
             async def wait(message: Any) -> bytes:
-                await face.sleep_forever()
+                await backend.sleep_forever()
                 return b""
 
             node.handle("shop.Orders/Length", lambda message: b"%d" % len(message.payload))
@@ -87,22 +87,22 @@ def test_many_concurrent_uploads_and_long_polls_block_no_other_call(face: Face) 
                     waiting.cancel()
                 assert client.call("shop.Orders/Length") == b"0"
 
-            await in_thread(face, calls)
+            await in_thread(backend, calls)
             assert node.statistics().closed == {}
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_each_handler_error_maps_to_its_grpc_status(face: Face) -> None:
+@every_backend
+def test_each_handler_error_maps_to_its_grpc_status(backend: Backend) -> None:
     async def main() -> None:
-        async with serving(face) as (node, client):
+        async with serving(backend) as (node, client):
             errors: dict[bytes, Exception] = {
-                b"not found": face.zt.Reject(Status.NOT_FOUND, "no café"),
-                b"own code": face.zt.Reject(900, "of our own"),
-                b"not allowed": face.zt.NotAuthorized("not you"),
-                b"overloaded": face.zt.Overloaded("later"),
-                b"leaving": face.zt.ShuttingDown("elsewhere"),
+                b"not found": backend.zt.Reject(Status.NOT_FOUND, "no café"),
+                b"own code": backend.zt.Reject(900, "of our own"),
+                b"not allowed": backend.zt.NotAuthorized("not you"),
+                b"overloaded": backend.zt.Overloaded("later"),
+                b"leaving": backend.zt.ShuttingDown("elsewhere"),
                 b"bug": ValueError("a secret"),
             }
 
@@ -132,21 +132,21 @@ def test_each_handler_error_maps_to_its_grpc_status(face: Face) -> None:
                     call(iter([b"one", b"two"]), timeout=TIMEOUT_S)
                 assert raised.value.code() == Code.INTERNAL
 
-            await in_thread(face, calls)
+            await in_thread(backend, calls)
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_deadlines_and_client_cancellation_cancel_the_handler(face: Face) -> None:
+@every_backend
+def test_deadlines_and_client_cancellation_cancel_the_handler(backend: Backend) -> None:
     async def main() -> None:
-        async with serving(face) as (node, client):
+        async with serving(backend) as (node, client):
             begun, ended = threading.Event(), threading.Semaphore(0)
 
             async def wait(call: Any) -> bytes:
                 begun.set()
                 try:
-                    await face.sleep_forever()
+                    await backend.sleep_forever()
                 finally:
                     ended.release()
                 return b""
@@ -167,13 +167,13 @@ def test_deadlines_and_client_cancellation_cancel_the_handler(face: Face) -> Non
                     call.cancel()
                     assert ended.acquire(timeout=TIMEOUT_S)
 
-            await in_thread(face, calls)
+            await in_thread(backend, calls)
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_calls_still_running_when_the_node_closes_are_aborted(face: Face) -> None:
+@every_backend
+def test_calls_still_running_when_the_node_closes_are_aborted(backend: Backend) -> None:
     """UNAVAILABLE would be wrong: clients retry it, and these calls have already started."""
 
     async def main() -> None:
@@ -181,31 +181,31 @@ def test_calls_still_running_when_the_node_closes_are_aborted(face: Face) -> Non
 
         async def wait(call: Any) -> bytes:
             begun.release()
-            await face.sleep_forever()
+            await backend.sleep_forever()
             return b""
 
-        async with open_node(face, protocols=BOTH, drain_timeout=0.1) as node:
+        async with open_node(backend, protocols=BOTH, drain_timeout=0.1) as node:
             node.handle("shop.Orders/Wait", wait)
             node.handle_stream("shop.Orders/Watch", wait)
             client = Client(node.address)
             unary = client.channel.unary_unary("/shop.Orders/Wait").future(b"")
             stream = client.channel.unary_stream("/shop.Orders/Watch")(b"")
             for _ in range(2):
-                assert await in_thread(face, lambda: begun.acquire(timeout=TIMEOUT_S))
+                assert await in_thread(backend, lambda: begun.acquire(timeout=TIMEOUT_S))
 
         def codes() -> list[grpc.StatusCode]:
             return [unary.exception(TIMEOUT_S).code(), stream.code()]
 
-        assert await in_thread(face, codes) == [Code.ABORTED, Code.ABORTED]
+        assert await in_thread(backend, codes) == [Code.ABORTED, Code.ABORTED]
         client.channel.close()
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_handlers_receive_metadata_and_send_headers_and_trailers(face: Face) -> None:
+@every_backend
+def test_handlers_receive_metadata_and_send_headers_and_trailers(backend: Backend) -> None:
     async def main() -> None:
-        async with serving(face) as (node, client):
+        async with serving(backend) as (node, client):
             seen: list[dict[str, bytes]] = []
 
             def place(message: ztransport.Message) -> bytes:
@@ -238,11 +238,11 @@ def test_handlers_receive_metadata_and_send_headers_and_trailers(face: Face) -> 
                 assert ("zone", "b") in stream.initial_metadata()
                 assert ("cost", "2") in stream.trailing_metadata()
 
-            await in_thread(face, calls)
+            await in_thread(backend, calls)
             assert all(b"grpc-python" in one.pop("user-agent") for one in seen)
             assert seen == [{"tenant": b"x", "trace-bin": b"\x01\x02", "k": b"1,2"}] * 2
 
-    face.run(main)
+    backend.run(main)
 
 
 def end_of(call: Any) -> tuple[grpc.StatusCode, str]:
@@ -252,10 +252,12 @@ def end_of(call: Any) -> tuple[grpc.StatusCode, str]:
     return call.code(), call.details()
 
 
-@every_face
-def test_client_server_and_bidirectional_streams_carry_messages_and_errors(face: Face) -> None:
+@every_backend
+def test_client_server_and_bidirectional_streams_carry_messages_and_errors(
+    backend: Backend,
+) -> None:
     async def main() -> None:
-        async with serving(face) as (node, client):
+        async with serving(backend) as (node, client):
 
             async def shout(stream: Any) -> None:
                 async for message in stream:
@@ -269,10 +271,10 @@ def test_client_server_and_bidirectional_streams_carry_messages_and_errors(face:
 
             async def refuse(stream: Any) -> None:
                 await stream.send(b"one")
-                raise face.zt.Reject(Status.ABORTED, "enough")
+                raise backend.zt.Reject(Status.ABORTED, "enough")
 
             async def reach(_: Any) -> None:
-                raise face.zt.ConnectFailed("the store is away")
+                raise backend.zt.ConnectFailed("the store is away")
 
             node.handle_stream("shop.Orders/Reach", reach)
             node.handle_stream("shop.Orders/Shout", shout)
@@ -292,15 +294,15 @@ def test_client_server_and_bidirectional_streams_carry_messages_and_errors(face:
                 lost = client.channel.unary_stream("/shop.Orders/Reach")(b"")
                 assert end_of(lost) == (Code.UNAVAILABLE, "the store is away")
 
-            await in_thread(face, calls)
+            await in_thread(backend, calls)
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_gzip_requests_are_accepted_and_decompression_bombs_refused(face: Face) -> None:
+@every_backend
+def test_gzip_requests_are_accepted_and_decompression_bombs_refused(backend: Backend) -> None:
     async def main() -> None:
-        async with serving(face) as (node, client):
+        async with serving(backend) as (node, client):
             node.handle("shop.Orders/Echo", lambda message: message.payload)
 
             def calls() -> None:
@@ -313,15 +315,15 @@ def test_gzip_requests_are_accepted_and_decompression_bombs_refused(face: Face) 
                 assert "message_bytes_max" in text
                 assert client.call("shop.Orders/Echo", b"goes on") == b"goes on"
 
-            await in_thread(face, calls)
+            await in_thread(backend, calls)
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_the_health_check_service_is_built_in(face: Face) -> None:
+@every_backend
+def test_the_health_check_service_is_built_in(backend: Backend) -> None:
     async def main() -> None:
-        async with serving(face) as (node, client):
+        async with serving(backend) as (node, client):
             node.handle("shop.Orders/Echo", lambda message: message.payload)
 
             def calls() -> None:
@@ -331,41 +333,41 @@ def test_the_health_check_service_is_built_in(face: Face) -> None:
                 assert client.refusal(check, b"\x0a\x04shop")[0] == Code.NOT_FOUND
                 assert client.refusal(check, b"\x0a\x05shop")[0] == Code.INVALID_ARGUMENT
 
-            await in_thread(face, calls)
+            await in_thread(backend, calls)
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_health_watch_reports_each_change_until_the_node_drains(face: Face) -> None:
+@every_backend
+def test_health_watch_reports_each_change_until_the_node_drains(backend: Backend) -> None:
     async def main() -> None:
         serving, unknown = b"\x08\x01", b"\x08\x03"
-        async with open_node(face, protocols=BOTH) as node:
+        async with open_node(backend, protocols=BOTH) as node:
             node.handle("other.Service/Method", lambda _: b"")
             client = Client(node.address)
             watch = client.channel.unary_stream("/grpc.health.v1.Health/Watch")
             statuses = watch(b"\x0a\x0bshop.Orders")
-            assert await in_thread(face, lambda: next(statuses)) == unknown
+            assert await in_thread(backend, lambda: next(statuses)) == unknown
             node.handle("shop.Orders/Echo", lambda _: b"")
-            assert await in_thread(face, lambda: next(statuses)) == serving
+            assert await in_thread(backend, lambda: next(statuses)) == serving
             node.remove_handler("shop.Orders/Echo")
-            assert await in_thread(face, lambda: next(statuses)) == unknown
+            assert await in_thread(backend, lambda: next(statuses)) == unknown
             # An open watch must not delay the drain.
             assert await node.drain(TIMEOUT_S)
-        assert await in_thread(face, statuses.code) == Code.UNAVAILABLE
+        assert await in_thread(backend, statuses.code) == Code.UNAVAILABLE
         client.channel.close()
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_an_oversized_reply_fails_and_names_message_bytes_max(face: Face) -> None:
+@every_backend
+def test_an_oversized_reply_fails_and_names_message_bytes_max(backend: Backend) -> None:
     async def main() -> None:
-        async with serving(face) as (node, client):
+        async with serving(backend) as (node, client):
             long = bytes((4 << 20) + 1)
 
             async def follow(stream: Any) -> None:
-                with pytest.raises(face.zt.LimitExceeded, match="message_bytes_max"):
+                with pytest.raises(backend.zt.LimitExceeded, match="message_bytes_max"):
                     await stream.send(long)
                 await stream.send(b"short")
 
@@ -378,19 +380,19 @@ def test_an_oversized_reply_fails_and_names_message_bytes_max(face: Face) -> Non
                 assert "message_bytes_max" in text
                 assert client.converse("shop.Orders/Follow", b"") == [b"short"]
 
-            await in_thread(face, calls)
+            await in_thread(backend, calls)
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_grpc_stream_exposes_the_clients_deadline(face: Face) -> None:
+@every_backend
+def test_a_grpc_stream_exposes_the_clients_deadline(backend: Backend) -> None:
     async def main() -> None:
-        async with serving(face) as (node, client):
+        async with serving(backend) as (node, client):
 
             async def left(stream: Any) -> None:
                 deadline = stream.deadline
-                is_trio = face.name == "trio"
+                is_trio = backend.name == "trio"
                 now = trio.current_time() if is_trio else asyncio.get_running_loop().time()
                 await stream.send(b"none" if deadline is None else b"%d" % (deadline - now))
 
@@ -402,21 +404,21 @@ def test_a_grpc_stream_exposes_the_clients_deadline(face: Face) -> None:
                 # grpcio rounds the timeout up.
                 assert 3_000 < int(next(stream(b"", timeout=3_600))) < 4_000
 
-            await in_thread(face, calls)
+            await in_thread(backend, calls)
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
+@every_backend
 def test_mutual_tls_identifies_grpc_clients_and_refuses_anonymous_ones(
-    face: Face, authority: Authority
+    backend: Backend, authority: Authority
 ) -> None:
     async def main() -> None:
         trust = authority.certificate_pem
         tls = config(authority.issue(LOOPBACK), trust=(trust,), client_auth="required")
         own = authority.issue(["worker-1"])
         credentials = grpc.ssl_channel_credentials(trust, own.key_pem, own.chain_pem)
-        async with open_node(face, protocols=BOTH, tls=tls) as node:
+        async with open_node(backend, protocols=BOTH, tls=tls) as node:
             node.handle("shop.Orders/Who", lambda message: message.peer.identity.dns[0].encode())
 
             def calls() -> None:
@@ -427,15 +429,15 @@ def test_mutual_tls_identifies_grpc_clients_and_refuses_anonymous_ones(
                 assert anonymous.refusal("shop.Orders/Who")[0] == Code.UNAVAILABLE
                 anonymous.channel.close()
 
-            await in_thread(face, calls)
+            await in_thread(backend, calls)
             assert (node.statistics().plaintext_connections) == {}
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
+@every_backend
 def test_one_port_accepts_zt1_zeebe_and_grpc_with_and_without_tls(
-    face: Face, authority: Authority
+    backend: Backend, authority: Authority
 ) -> None:
     """The protocol is detected by ALPN under TLS, and by the first bytes in plaintext."""
 
@@ -444,9 +446,9 @@ def test_one_port_accepts_zt1_zeebe_and_grpc_with_and_without_tls(
         tls = config(authority.issue(LOOPBACK), trust=(trust,))
         all_of_them = ("zt/1", "zeebe", "grpc")
         async with (
-            open_node(face, protocols=all_of_them, tls=tls, accept="permissive") as node,
-            open_node(face, None, node_id="secured", tls=tls) as secured,
-            open_node(face, None, node_id="plain") as plain,
+            open_node(backend, protocols=all_of_them, tls=tls, accept="permissive") as node,
+            open_node(backend, None, node_id="secured", tls=tls) as secured,
+            open_node(backend, None, node_id="plain") as plain,
         ):
             node.handle("shop.Orders/Who", lambda message: message.peer.protocol.encode())
             for dialer in (secured, plain):
@@ -460,59 +462,64 @@ def test_one_port_accepts_zt1_zeebe_and_grpc_with_and_without_tls(
                     assert client.call("shop.Orders/Who") == b"grpc"
                     client.channel.close()
 
-            await in_thread(face, calls)
+            await in_thread(backend, calls)
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_grpc_is_refused_unless_listed_in_protocols(face: Face) -> None:
+@every_backend
+def test_grpc_is_refused_unless_listed_in_protocols(backend: Backend) -> None:
     async def main() -> None:
-        async with open_node(face) as node:
+        async with open_node(backend) as node:
             node.handle("shop.Orders/Echo", lambda message: message.payload)
             client = Client(node.address)
-            refusal = await in_thread(face, lambda: client.refusal("shop.Orders/Echo"))
+            refusal = await in_thread(backend, lambda: client.refusal("shop.Orders/Echo"))
             client.channel.close()
             assert refusal[0] == Code.UNAVAILABLE
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_node_cannot_send_requests_to_a_grpc_client(face: Face) -> None:
+@every_backend
+def test_a_node_cannot_send_requests_to_a_grpc_client(backend: Backend) -> None:
     async def main() -> None:
-        async with serving(face) as (node, client):
+        async with serving(backend) as (node, client):
             peers: list[Any] = []
 
             def keep(message: Any) -> None:
                 peers.append(message.peer)
 
             node.handle("shop.Orders/Keep", keep)
-            await in_thread(face, lambda: client.call("shop.Orders/Keep"))
+            await in_thread(backend, lambda: client.call("shop.Orders/Keep"))
             assert (peers[0].protocol, peers[0].node_id) == ("grpc", "")
-            with pytest.raises(face.zt.NotSupported, match="cannot be called"):
+            with pytest.raises(backend.zt.NotSupported, match="cannot be called"):
                 await peers[0].request("any", b"")
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_forwarding_grpc_calls_relays_replies_errors_deadlines_and_cancellation(face: Face) -> None:
+@every_backend
+def test_forwarding_grpc_calls_relays_replies_errors_deadlines_and_cancellation(
+    backend: Backend,
+) -> None:
 
     async def main() -> None:
-        async with open_node(face, node_id="broker") as broker, serving(face) as (gateway, client):
+        async with (
+            open_node(backend, node_id="broker") as broker,
+            serving(backend) as (gateway, client),
+        ):
             begun, ended = threading.Event(), threading.Semaphore(0)
 
             async def wait(message: Any) -> bytes:
                 begun.set()
                 try:
-                    await face.sleep_forever()
+                    await backend.sleep_forever()
                 finally:
                     ended.release()
                 return b""
 
             def fail(message: Any) -> bytes:
-                raise face.zt.Reject(Status.NOT_FOUND, "no such order")
+                raise backend.zt.Reject(Status.NOT_FOUND, "no such order")
 
             broker.handle("shop.Orders/Fail", fail)
             broker.handle("shop.Orders/Echo", lambda message: message.payload)
@@ -538,9 +545,9 @@ def test_forwarding_grpc_calls_relays_replies_errors_deadlines_and_cancellation(
                 call.cancel()
                 assert ended.acquire(timeout=TIMEOUT_S)
 
-            await in_thread(face, calls)
+            await in_thread(backend, calls)
 
-    face.run(main)
+    backend.run(main)
 
 
 RETRY_POLICY = {
@@ -573,23 +580,23 @@ def call_on(address: str, done: threading.Event) -> int:
     return count
 
 
-@every_face
-def test_server_restarts_lose_no_call_of_a_retrying_client(face: Face) -> None:
+@every_backend
+def test_server_restarts_lose_no_call_of_a_retrying_client(backend: Backend) -> None:
     async def main() -> None:
         done, counts = threading.Event(), []
 
         async def serve(address: str, tasks: Any = None) -> str:
-            served, enough = 0, face.Event()
+            served, enough = 0, backend.Event()
 
             async def echo(message: Any) -> bytes:
                 nonlocal served
                 served += 1
                 if served == 1_000:
                     enough.set()
-                await face.checkpoint()
+                await backend.checkpoint()
                 return bytes(message.payload)
 
-            async with open_node(face, address, protocols=BOTH) as node:
+            async with open_node(backend, address, protocols=BOTH) as node:
                 node.handle("shop.Orders/Echo", echo)
                 if tasks is not None:
                     tasks.start(functools.partial(client, node.address))
@@ -601,13 +608,13 @@ def test_server_restarts_lose_no_call_of_a_retrying_client(face: Face) -> None:
                 return str(node.address)
 
         async def client(address: str) -> None:
-            counts.append(await in_thread(face, lambda: call_on(address, done)))
+            counts.append(await in_thread(backend, lambda: call_on(address, done)))
             over.set()
 
         restarts: list[str] = []
-        over = face.Event()
+        over = backend.Event()
         try:
-            async with face.tasks() as tasks:
+            async with backend.tasks() as tasks:
                 address = await serve("127.0.0.1:0", tasks)
                 for _ in range(3):
                     await serve(address)
@@ -615,4 +622,4 @@ def test_server_restarts_lose_no_call_of_a_retrying_client(face: Face) -> None:
             done.set()
         assert counts[0] >= 4_000
 
-    face.run(main)
+    backend.run(main)

@@ -101,7 +101,7 @@ def main() -> None:
         rows = collect(out)
     except NotAllowedError as error:
         sys.exit(f"interop: {error}")
-    lines = ["| what runs | licence | evidence by |", "|---|---|---|"]
+    lines = ["| what runs | licence | evidence |", "|---|---|---|"]
     lines += [f"| {' | '.join(row)} |" for row in rows]
     (out / "licences.md").write_text("\n".join(lines) + "\n", encoding="utf-8")
 

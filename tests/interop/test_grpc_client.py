@@ -11,7 +11,7 @@ import pytest
 
 import ztransport as zt
 from tests.edge_upstream.stage import Stage
-from tests.support.backends import every_face, open_node
+from tests.support.backends import every_backend, open_node
 from ztransport.grpc import Status
 
 pytestmark = pytest.mark.slow
@@ -160,32 +160,32 @@ def address(tmp_path_factory):
 
 
 @asynccontextmanager
-async def opened(face, kind, address):
-    async with open_node(face, None) as node:
+async def opened(backend, kind, address):
+    async with open_node(backend, None) as node:
         if kind == "group":
             yield await zt.open_group(node, [address], protocol="grpc")
         else:
             yield await node.connect(address, protocol="grpc")
 
 
-@every_face
+@every_backend
 @every_caller
 @pytest.mark.parametrize("case", CASES)
-def test_each_interop_case_passes_and_leaves_the_connection_usable(face, kind, case, address):
+def test_each_interop_case_passes_and_leaves_the_connection_usable(backend, kind, case, address):
     async def main():
-        async with opened(face, kind, address) as caller:
+        async with opened(backend, kind, address) as caller:
             await case(caller)
             await empty_unary(caller)
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
+@every_backend
 @every_caller
-def test_channel_soak_passes_with_a_new_connection_per_call(face, kind, address):
+def test_channel_soak_passes_with_a_new_connection_per_call(backend, kind, address):
     async def main():
         for _ in range(10):
-            async with opened(face, kind, address) as caller:
+            async with opened(backend, kind, address) as caller:
                 await large_unary(caller)
 
-    face.run(main)
+    backend.run(main)

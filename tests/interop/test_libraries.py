@@ -22,7 +22,7 @@ from sqlalchemy.ext.asyncio import async_scoped_session, async_sessionmaker, cre
 import ztransport as zt
 import ztransport.sync
 from tests.support import tree
-from tests.support.backends import CLUSTER, AsyncioFace, UvloopFace, every_face, pair
+from tests.support.backends import CLUSTER, AsyncioBackend, UvloopBackend, every_backend, pair
 from tests.support.pages import BLOCK
 from tests.support.servicers import service, unary
 
@@ -35,8 +35,8 @@ async def call_each(peer, subject):
     return singly + await peer.request_many(subject, USERS[5:])
 
 
-@pytest.mark.parametrize("face", [AsyncioFace(), UvloopFace()], ids=["std", "uv"])
-def test_sqlalchemy_does_not_commit_a_rejected_order_with_the_next(face, tmp_path):
+@pytest.mark.parametrize("backend", [AsyncioBackend(), UvloopBackend()], ids=["std", "uv"])
+def test_sqlalchemy_does_not_commit_a_rejected_order_with_the_next(backend, tmp_path):
     class Base(sqlalchemy.orm.DeclarativeBase):
         pass
 
@@ -56,7 +56,7 @@ def test_sqlalchemy_does_not_commit_a_rejected_order_with_the_next(face, tmp_pat
 
         async with engine.begin() as connection:
             await connection.run_sync(Base.metadata.create_all)
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("order", order)
             for number in range(3):
                 with pytest.raises(zt.Rejected):
@@ -67,11 +67,11 @@ def test_sqlalchemy_does_not_commit_a_rejected_order_with_the_next(face, tmp_pat
         await engine.dispose()
         assert sorted(items) == ["tea 0", "tea 1", "tea 2"]
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_structlog_context_is_per_call_and_reaches_its_failure_log(face, caplog):
+@every_backend
+def test_structlog_context_is_per_call_and_reaches_its_failure_log(backend, caplog):
     caplog.handler.setFormatter(
         structlog.stdlib.ProcessorFormatter(
             foreign_pre_chain=[structlog.contextvars.merge_contextvars],
@@ -80,7 +80,7 @@ def test_structlog_context_is_per_call_and_reaches_its_failure_log(face, caplog)
     )
 
     async def whose():
-        await face.checkpoint()
+        await backend.checkpoint()
         if (user := structlog.contextvars.get_contextvars()["user"]) == b"mallory":
             raise ValueError
         return user
@@ -91,18 +91,18 @@ def test_structlog_context_is_per_call_and_reaches_its_failure_log(face, caplog)
         return whose()
 
     async def main():
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("whose", bind)
             assert await call_each(peer, "whose") == USERS
             with pytest.raises(zt.HandlerFailure):
                 await peer.request("whose", b"mallory")
 
-    face.run(main)
+    backend.run(main)
     assert "user=b'mallory'" in caplog.text
 
 
-@every_face
-def test_anyio_scopes_groups_and_limiters_belong_to_one_call(face):
+@every_backend
+def test_anyio_scopes_groups_and_limiters_belong_to_one_call(backend):
     async def reject():
         raise zt.Rejected(404, "not on the menu")
 
@@ -120,14 +120,14 @@ def test_anyio_scopes_groups_and_limiters_belong_to_one_call(face):
             assert scope.cancelled_caught
             return message.payload
 
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("borrow", borrow)
             server.handle("group", in_group)
             assert await call_each(peer, "borrow") == USERS
             with pytest.raises(zt.Rejected):
                 await peer.request("group", b"")
 
-    face.run(main)
+    backend.run(main)
 
 
 @pytest.fixture
@@ -172,16 +172,16 @@ async def fail_in_a_task(message):
     fail(message)
 
 
-@every_face
+@every_backend
 @pytest.mark.parametrize("handler", [fail, fail_in_a_task])
-def test_the_documented_sentry_decorator_gives_each_call_its_own_scope(face, handler, reported):
+def test_the_documented_sentry_decorator_gives_each_call_its_own_scope(backend, handler, reported):
     async def main():
-        async with pair(face) as (server, peer):
+        async with pair(backend) as (server, peer):
             server.handle("fail", with_sentry_scope(handler))
             for user in (b"ann", b""):
                 await peer.request_many("fail", [user])
 
-    face.run(main)
+    backend.run(main)
     assert reported == ["ann", None]
 
 

@@ -15,7 +15,7 @@ import pytest
 import trio
 
 import ztransport as zt
-from tests.interop.zeebe_members import Cast, Log, cast, missing
+from tests.interop.zeebe_members import Log, MixedCluster, missing, mixed_cluster
 from ztransport import certs
 
 LOOPBACK = ["127.0.0.1", "localhost"]
@@ -40,9 +40,9 @@ def files(request: pytest.FixtureRequest, authority: certs.Authority, tmp_path: 
 
 
 @asynccontextmanager
-async def formed(tmp_path: Path, files: list[str]) -> AsyncIterator[Cast]:
+async def formed(tmp_path: Path, files: list[str]) -> AsyncIterator[MixedCluster]:
     """Yield a cluster of two Zeebe members and ours, once each has seen the other two."""
-    async with cast(tmp_path, SHORT, files, {"kind": "ours"}) as stage:
+    async with mixed_cluster(tmp_path, SHORT, files, {"kind": "ours"}) as stage:
         first, second = stage.real
         for log, others in ((first.log, "12"), (second.log, "02")):
             for other in others:

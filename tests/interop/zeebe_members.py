@@ -153,7 +153,7 @@ class RealMember:
 
 
 @dataclass
-class Cast:
+class MixedCluster:
     """A running cluster of two Zeebe members and one of ours."""
 
     real: list[RealMember]
@@ -196,9 +196,9 @@ async def record_events(cluster: zt.Cluster, log: Log) -> None:
 
 
 @asynccontextmanager
-async def cast(
+async def mixed_cluster(
     folder: Path, settings: zt.ClusterSettings, files: list[str], properties: dict[str, str]
-) -> AsyncIterator[Cast]:
+) -> AsyncIterator[MixedCluster]:
     """Run a cluster of two Zeebe members and one of ours for the length of the block."""
     ports = [free_port(), free_port()]
     contacts = ",".join(f"127.0.0.1:{port}" for port in ports)
@@ -231,7 +231,7 @@ async def cast(
             async with joining as ours:
                 log = Log()
                 nursery.start_soon(record_events, ours, log)
-                yield Cast(real, ours, log, nursery, settings, files)
+                yield MixedCluster(real, ours, log, nursery, settings, files)
             nursery.cancel_scope.cancel()
     finally:
         for member in real:
@@ -243,7 +243,7 @@ async def measure(
 ) -> None:
     """Change, kill and restart members; call ``report(change, observer, seconds)`` for each."""
     began = time.monotonic()
-    async with cast(folder, DEFAULTS, files, {"from": "ours"}) as stage:
+    async with mixed_cluster(folder, DEFAULTS, files, {"from": "ours"}) as stage:
         first, second = stage.real
         all_logs = {"real 0": first.log, "real 1": second.log, "ours": stage.log}
 

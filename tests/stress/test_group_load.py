@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from tests.group_load import cost, failover, memory
-from tests.support.backends import every_face
+from tests.support.backends import every_backend
 
 pytestmark = pytest.mark.stress
 
@@ -22,9 +22,9 @@ def test_a_group_rides_out_killed_restarted_and_frozen_replicas(checks, option, 
 
 
 @pytest.mark.part("cost")
-@every_face
-def test_a_request_through_a_group_costs_at_most_1_5_times_a_direct_one(face, checks):
-    cost.check(face, checks)
+@every_backend
+def test_a_request_through_a_group_costs_at_most_1_5_times_a_direct_one(backend, checks):
+    cost.check(backend, checks)
 
 
 @pytest.mark.part("memory")

@@ -4,18 +4,18 @@ from collections import Counter
 
 import pytest
 
-from tests.support.backends import every_face
+from tests.support.backends import every_backend
 from tests.support.refusal_rows import rows
 from tests.support.refusals import Certificates
 
 pytestmark = pytest.mark.stress
 
 
-@every_face
-def test_both_sides_of_a_refusal_see_the_documented_error_every_time(face, tmp_path, option):
+@every_backend
+def test_both_sides_of_a_refusal_see_the_documented_error_every_time(backend, tmp_path, option):
     wrong = Counter()
     for row in rows(Certificates(tmp_path)) * option("rounds", 50):
-        seen = tuple(str(side).strip('`"') for side in row.meet(face, row))
+        seen = tuple(str(side).strip('`"') for side in row.meet(backend, row))
         if seen != (row.dialer, row.listener):
             wrong[f"{row.name}, detected by the {row.decides}: {seen}"] += 1
     assert not wrong

@@ -40,7 +40,7 @@ def opened(folder: Path, **choices: Any) -> AuditLog:
 
 
 @asynccontextmanager
-async def a_peer() -> AsyncIterator[zt.Peer]:
+async def connected_peer() -> AsyncIterator[zt.Peer]:
     async with (
         zt.open_node("127.0.0.1:0", cluster="c", node_id="a", tls=None) as a,
         zt.open_node(None, cluster="c", node_id="b", tls=None) as b,
@@ -60,7 +60,7 @@ def call_of(peer: zt.Peer, name: str = "CompleteJob", **more: Any) -> Call:
 
 async def write(folder: Path, count: int, **choices: Any) -> None:
     """Write an audit log of ``count`` calls, reopening it halfway as a restarted edge does."""
-    async with a_peer() as peer:
+    async with connected_peer() as peer:
         for part in (count // 2, count - count // 2):
             async with opened(folder, **choices) as log:
                 for _ in range(part):

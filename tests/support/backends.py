@@ -23,7 +23,7 @@ CLUSTER = "tests"
 Main = Callable[[], Awaitable[None]]
 
 
-class TrioFace:
+class TrioBackend:
     """Runs a test on Trio."""
 
     name = "trio"
@@ -69,7 +69,7 @@ class TrioTasks:
         return scope.cancel
 
 
-class AsyncioFace:
+class AsyncioBackend:
     """Runs a test on asyncio's default event loop."""
 
     name = "asyncio"
@@ -111,33 +111,35 @@ class AsyncioTasks:
         return self._group.create_task(run()).cancel
 
 
-class UvloopFace(AsyncioFace):
+class UvloopBackend(AsyncioBackend):
     """Runs a test on asyncio with uvloop."""
 
     name = "uvloop"
     loop_factory = uvloop.new_event_loop
 
 
-Face = TrioFace | AsyncioFace
+Backend = TrioBackend | AsyncioBackend
 
-FACES: list[Face] = [TrioFace(), AsyncioFace(), UvloopFace()]
+BACKENDS: list[Backend] = [TrioBackend(), AsyncioBackend(), UvloopBackend()]
 
-every_face = pytest.mark.parametrize("face", FACES, ids=[face.name for face in FACES])
+every_backend = pytest.mark.parametrize(
+    "backend", BACKENDS, ids=[backend.name for backend in BACKENDS]
+)
 
 
 def open_node(
-    face: Face, address: str | None = "127.0.0.1:0", **settings: Any
+    backend: Backend, address: str | None = "127.0.0.1:0", **settings: Any
 ) -> AbstractAsyncContextManager[Any]:
     """Open a node, by default in plaintext on a free loopback port."""
     chosen: dict[str, Any] = {"cluster": CLUSTER, "node_id": "n", "tls": None, **settings}
-    return face.zt.open_node(address, **chosen)  # type: ignore[no-any-return]
+    return backend.zt.open_node(address, **chosen)  # type: ignore[no-any-return]
 
 
 @asynccontextmanager
-async def pair(face: Face, **settings: Any) -> AsyncIterator[tuple[Any, Any]]:
+async def pair(backend: Backend, **settings: Any) -> AsyncIterator[tuple[Any, Any]]:
     """Yield a server node, and a client node's peer handle for it."""
-    client_node = open_node(face, None, node_id="client")
-    async with open_node(face, node_id="server", **settings) as server, client_node as client:
+    client_node = open_node(backend, None, node_id="client")
+    async with open_node(backend, node_id="server", **settings) as server, client_node as client:
         yield server, await client.connect(server.address)
 
 

@@ -18,7 +18,7 @@ from typing import Any
 
 import ztransport as zt
 from tests.support.addresses import endpoint
-from tests.support.backends import Face, open_node
+from tests.support.backends import Backend, open_node
 from tests.support.version_1 import version_1
 from ztransport.certs import Authority, Leaf, create_authority
 from ztransport_bench.host.tcp_relay import TcpRelay
@@ -32,7 +32,7 @@ SHORT_TIMEOUTS = zt.Limits(handshake_timeout_ms=50, hello_timeout_ms=50)
 
 
 @dataclass(frozen=True)
-class Saw:
+class View:
     """One side's view of a refusal: a node's exception, or a foreign peer's description of it."""
 
     error: zt.Error | None = None
@@ -53,7 +53,7 @@ class Row:
     decides: str
     dialer: str
     listener: str
-    meet: Callable[[Face, Row], tuple[Saw, Saw]] = field(repr=False)
+    meet: Callable[[Backend, Row], tuple[View, View]] = field(repr=False)
     listening: Any = field(default=None, repr=False)
     dialling: Any = field(default=None, repr=False)
 
@@ -81,107 +81,107 @@ def refused_peers() -> Iterator[list[zt.Error]]:
         logger.removeHandler(collector)
 
 
-async def first(face: Face, errors: list[zt.Error]) -> zt.Error:
+async def first(backend: Backend, errors: list[zt.Error]) -> zt.Error:
     """Wait for the first logged refusal. The backend's hang timeout bounds the wait."""
     while not errors:
-        await face.checkpoint()
+        await backend.checkpoint()
     return errors[0]
 
 
-def two_nodes(face: Face, row: Row) -> tuple[Saw, Saw]:
+def two_nodes(backend: Backend, row: Row) -> tuple[View, View]:
     """Let one node dial another. Return the dialer's error and the listener's."""
-    saw: list[Saw] = []
+    saw: list[View] = []
 
     async def main() -> None:
         listening = {"node_id": "listener", **row.listening}
         dialling = {"node_id": "dialer", **row.dialling}
         with refused_peers() as refused:
             async with (
-                open_node(face, **listening) as server,
-                open_node(face, None, **dialling) as client,
+                open_node(backend, **listening) as server,
+                open_node(backend, None, **dialling) as client,
             ):
                 try:
                     await client.connect(server.address, pooled=False)
                 except zt.Error as error:
-                    saw.append(Saw(error))
-                saw.append(Saw(await first(face, refused)))
+                    saw.append(View(error))
+                saw.append(View(await first(backend, refused)))
 
-    face.run(main)
+    backend.run(main)
     return saw[0], saw[1]
 
 
-def behind_paused_relay(face: Face, row: Row) -> tuple[Saw, Saw]:
+def behind_paused_relay(backend: Backend, row: Row) -> tuple[View, View]:
     """Let one node dial another through a relay that is paused until the listener times out."""
-    saw: dict[str, Saw] = {}
+    saw: dict[str, View] = {}
 
     async def main() -> None:
         async def dial() -> None:
             try:
                 await client.connect(relay.address, pooled=False)
             except zt.Error as error:
-                saw["dialer"] = Saw(error)
+                saw["dialer"] = View(error)
 
         async with (
-            open_node(face, **{"node_id": "listener", **row.listening}) as server,
-            open_node(face, None, **{"node_id": "dialer", **row.dialling}) as client,
+            open_node(backend, **{"node_id": "listener", **row.listening}) as server,
+            open_node(backend, None, **{"node_id": "dialer", **row.dialling}) as client,
         ):
             with refused_peers() as refused, TcpRelay(endpoint(server.address)) as relay:
                 relay.pause()
-                async with face.tasks() as tasks:
+                async with backend.tasks() as tasks:
                     tasks.start(dial)
-                    saw["listener"] = Saw(await first(face, refused))
+                    saw["listener"] = View(await first(backend, refused))
                     relay.resume()
 
-    face.run(main)
+    backend.run(main)
     return saw["dialer"], saw["listener"]
 
 
-def foreign_dialer(face: Face, row: Row) -> tuple[Saw, Saw]:
+def foreign_dialer(backend: Backend, row: Row) -> tuple[View, View]:
     """Let a raw socket or Python's `ssl` dial a node. Return the dialer's view and the node's."""
-    saw: dict[str, Saw] = {}
+    saw: dict[str, View] = {}
 
     async def main() -> None:
         with refused_peers() as refused:
-            async with open_node(face, **{"node_id": "listener", **row.listening}) as server:
+            async with open_node(backend, **{"node_id": "listener", **row.listening}) as server:
                 foreign = threading.Thread(
                     target=lambda: saw.update(dialer=row.dialling(server.address))
                 )
                 foreign.start()
-                saw["listener"] = Saw(await first(face, refused))
+                saw["listener"] = View(await first(backend, refused))
                 while foreign.is_alive():
-                    await face.checkpoint()
+                    await backend.checkpoint()
 
-    face.run(main)
+    backend.run(main)
     return saw["dialer"], saw["listener"]
 
 
-def foreign_listener(face: Face, row: Row) -> tuple[Saw, Saw]:
+def foreign_listener(backend: Backend, row: Row) -> tuple[View, View]:
     """Let a node dial a raw socket or Python's `ssl`. Return the node's view and the listener's."""
-    saw: dict[str, Saw] = {}
+    saw: dict[str, View] = {}
 
     async def main() -> None:
         with socket.create_server(("127.0.0.1", 0)) as listener:
             address = f"127.0.0.1:{listener.getsockname()[1]}"
             foreign = threading.Thread(target=lambda: saw.update(listener=row.listening(listener)))
             foreign.start()
-            async with open_node(face, None, **{"node_id": "dialer", **row.dialling}) as client:
+            async with open_node(backend, None, **{"node_id": "dialer", **row.dialling}) as client:
                 try:
                     await client.connect(address, pooled=False)
                 except zt.Error as error:
-                    saw["dialer"] = Saw(error)
+                    saw["dialer"] = View(error)
             foreign.join()
 
-    face.run(main)
+    backend.run(main)
     return saw["dialer"], saw["listener"]
 
 
-def read_fault(connection: socket.socket) -> Saw:
+def read_fault(connection: socket.socket) -> View:
     """Read a plaintext connection to its end, and report the ZT/1 fault in it, if any."""
     data = b""
     with contextlib.suppress(OSError):
         while chunk := connection.recv(4096):
             data += chunk
-    return Saw(words=fault_in(data))
+    return View(words=fault_in(data))
 
 
 def fault_in(data: bytes) -> str:
@@ -195,23 +195,23 @@ def fault_in(data: bytes) -> str:
     return "end"
 
 
-def over_tls(connection: socket.socket, context: ssl.SSLContext, **side: Any) -> Saw:
+def over_tls(connection: socket.socket, context: ssl.SSLContext, **side: Any) -> View:
     """Do a TLS handshake and one read, and report the alert or fault that ended them."""
     try:
         with context.wrap_socket(connection, **side) as secure:
             return read_tls_fault(secure)
     except ssl.SSLError as error:
-        return Saw(words=alert_text(error))
+        return View(words=alert_text(error))
     except OSError:
-        return Saw(words="end")
+        return View(words="end")
 
 
-def read_tls_fault(secure: ssl.SSLSocket) -> Saw:
+def read_tls_fault(secure: ssl.SSLSocket) -> View:
     try:
         data = secure.recv(4096)
     except ssl.SSLError as error:
-        return Saw(words=alert_text(error))
-    return Saw(words=fault_in(data))
+        return View(words=alert_text(error))
+    return View(words=fault_in(data))
 
 
 def alert_text(error: ssl.SSLError) -> str:
@@ -236,19 +236,19 @@ def context_of(leaf: Leaf | None, *, server: bool, alpn: str | None = "zt/1") ->
     return context
 
 
-def dialer(context: ssl.SSLContext) -> Callable[[str], Saw]:
+def dialer(context: ssl.SSLContext) -> Callable[[str], View]:
     """Return a foreign dialer that connects with this TLS context."""
 
-    def dial(address: str) -> Saw:
+    def dial(address: str) -> View:
         return over_tls(dialled(address), context, server_hostname="127.0.0.1")
 
     return dial
 
 
-def listener(context: ssl.SSLContext) -> Callable[[socket.socket], Saw]:
+def listener(context: ssl.SSLContext) -> Callable[[socket.socket], View]:
     """Return a foreign listener that accepts one connection with this TLS context."""
 
-    def listen(accepting: socket.socket) -> Saw:
+    def listen(accepting: socket.socket) -> View:
         return over_tls(accepting.accept()[0], context, server_side=True)
 
     return listen
@@ -258,10 +258,10 @@ def dialled(address: str) -> socket.socket:
     return socket.create_connection(endpoint(address))
 
 
-def sends(words: bytes) -> Callable[[str], Saw]:
+def sends(words: bytes) -> Callable[[str], View]:
     """Return a foreign dialer that sends these bytes in plaintext and reads to the end."""
 
-    def dial(address: str) -> Saw:
+    def dial(address: str) -> View:
         with dialled(address) as connection:
             connection.sendall(words)
             return read_fault(connection)
@@ -269,16 +269,16 @@ def sends(words: bytes) -> Callable[[str], Saw]:
     return dial
 
 
-def silent(accepting: socket.socket) -> Saw:
+def silent(accepting: socket.socket) -> View:
     """Accept one connection, send nothing, and read to the end."""
     with accepting.accept()[0] as connection:
         return read_fault(connection)
 
 
-def replies_with(words: bytes) -> Callable[[socket.socket], Saw]:
+def replies_with(words: bytes) -> Callable[[socket.socket], View]:
     """Return a foreign listener that sends these bytes in plaintext and reads to the end."""
 
-    def listen(accepting: socket.socket) -> Saw:
+    def listen(accepting: socket.socket) -> View:
         with accepting.accept()[0] as connection:
             connection.sendall(words)
             return read_fault(connection)
@@ -339,10 +339,10 @@ class Certificates:
         )
 
 
-def table(face: Face, rows: list[Row]) -> str:
+def table(backend: Backend, rows: list[Row]) -> str:
     """Provoke each row's refusal, and return the Markdown table of docs/reference/tls.md."""
     lines = ["| Fault | Detected by | Dialer | Listener |", "|---|---|---|---|"]
     for row in rows:
-        dialer, listener = row.meet(face, row)
+        dialer, listener = row.meet(backend, row)
         lines.append(f"| {row.name} | {row.decides} | {dialer} | {listener} |")
     return "\n".join(lines)

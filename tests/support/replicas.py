@@ -14,13 +14,13 @@ def named(node):
 
 
 @asynccontextmanager
-async def replicas(face, names="abc", **settings):
+async def replicas(backend, names="abc", **settings):
     """Open a node for each name, and yield a group that is connected to all, then the nodes."""
     settings = {"drain_timeout": 0, **settings}
     async with AsyncExitStack() as stack:
         enter = stack.enter_async_context
-        nodes = [named(await enter(open_node(face, node_id=name, **settings))) for name in names]
-        client = await enter(open_node(face, None, node_id="client", drain_timeout=0))
+        nodes = [named(await enter(open_node(backend, node_id=name, **settings))) for name in names]
+        client = await enter(open_node(backend, None, node_id="client", drain_timeout=0))
         group = await enter(zt.open_group(client, [node.address for node in nodes]))
         await until(lambda: len(group.peers) == len(nodes))
         yield group, *nodes
@@ -32,7 +32,7 @@ async def until(condition):
         await running().sleep(0.002)
 
 
-async def who(group, count=12, **options):
+async def responders(group, count=12, **options):
     """Send ``count`` requests through the group, and return the ids of the nodes that replied."""
     return {(await group.request("who", b"", **options)).decode() for _ in range(count)}
 
@@ -40,6 +40,6 @@ async def who(group, count=12, **options):
 async def key_of(group, node):
     """Return a key that the group routes to this node."""
     for number in range(200):
-        if await who(group, 1, key=str(number)) == {node.node_id}:
+        if await responders(group, 1, key=str(number)) == {node.node_id}:
             return str(number)
     raise AssertionError("the node owns no key")

@@ -23,7 +23,7 @@ MAIN = {"broker": broker.main, "gateway": gateway.main}
 
 
 @asynccontextmanager
-async def talking(
+async def running_server(
     role: str, *arguments: str, stderr: int | None = None
 ) -> AsyncIterator[tuple[trio.Process, dict[str, Any]]]:
     """Start a broker or gateway process. Yield it, and the JSON line that it prints when ready."""

@@ -19,7 +19,7 @@ def config(leaf: Leaf, **choices: Any) -> ztransport.TLSConfig:
     )
 
 
-async def ended(node: zt.Node) -> dict[str, int]:
+async def close_reasons(node: zt.Node) -> dict[str, int]:
     """Wait until a connection of the node has closed, and return the counts by close reason."""
     while not node.statistics().closed:
         await trio.lowlevel.checkpoint()

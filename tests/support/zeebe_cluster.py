@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 from typing import Any
 
 import ztransport as zt
-from tests.support.backends import Face, open_node
+from tests.support.backends import Backend, open_node
 
 BOTH = ("zt/1", "zeebe")
 
@@ -22,10 +22,10 @@ QUICK = zt.ClusterSettings(
 
 @asynccontextmanager
 async def member(
-    face: Face, name: str, *seeds: str, properties: Any = None, **node: Any
+    backend: Backend, name: str, *seeds: str, properties: Any = None, **node: Any
 ) -> AsyncIterator[Any]:
-    async with open_node(face, node_id=name, protocols=BOTH, **node) as opened:
-        joining = face.zt.open_cluster(
+    async with open_node(backend, node_id=name, protocols=BOTH, **node) as opened:
+        joining = backend.zt.open_cluster(
             opened, seeds=seeds, properties=properties, protocol="zeebe", settings=QUICK
         )
         async with joining as cluster:

@@ -10,9 +10,9 @@ import pytest
 
 import ztransport as zt
 from tests.support import tree
-from tests.support.backends import FACES, Face, every_face
+from tests.support.backends import BACKENDS, Backend, every_backend
 from tests.support.refusal_rows import rows
-from tests.support.refusals import Certificates, Row, Saw, refused_peers, table
+from tests.support.refusals import Certificates, Row, View, refused_peers, table
 from ztransport._log import Log
 
 
@@ -21,7 +21,7 @@ def certificates(tmp_path_factory: pytest.TempPathFactory) -> Certificates:
     return Certificates(tmp_path_factory.mktemp("refusals"))
 
 
-def check(saw: Saw, expected: str, row: Row) -> None:
+def check(saw: View, expected: str, row: Row) -> None:
     """Check one side's outcome, and that its exception has a peer, a cause and a remedy."""
     assert str(saw).strip('`"') == expected, (row.name, row.decides, saw)
     if (error := saw.error) is None:
@@ -46,12 +46,12 @@ def lines() -> Iterator[list[str]]:
         logger.removeHandler(handler)
 
 
-@every_face
+@every_backend
 def test_dialer_and_listener_report_each_refusal_as_tabulated(
-    face: Face, certificates: Certificates
+    backend: Backend, certificates: Certificates
 ) -> None:
     for row in rows(certificates):
-        dialer, listener = row.meet(face, row)
+        dialer, listener = row.meet(backend, row)
         check(dialer, row.dialer, row)
         check(listener, row.listener, row)
 
@@ -60,14 +60,14 @@ def test_a_name_mismatch_error_lists_the_expected_and_presented_names(
     certificates: Certificates,
 ) -> None:
     (row,) = (row for row in rows(certificates) if row.name == "name mismatch")
-    error = row.meet(FACES[0], row)[0].error
+    error = row.meet(BACKENDS[0], row)[0].error
     assert error is not None
     assert "elsewhere.example" in error.cause
     assert "127.0.0.1" in error.cause
 
 
 def test_tls_reference_contains_the_observed_refusal_table(certificates: Certificates) -> None:
-    assert table(FACES[0], rows(certificates)) in tree.text_of("docs/reference/tls.md")
+    assert table(BACKENDS[0], rows(certificates)) in tree.text_of("docs/reference/tls.md")
 
 
 def test_refusals_are_logged_at_a_bounded_rate() -> None:

@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 
 import ztransport as zt
-from tests.support.tls import ended
+from tests.support.tls import close_reasons
 from ztransport.certs import Authority, Leaf, create_authority
 
 CLUSTER = "tests"
@@ -34,7 +34,7 @@ async def handshake(listener: zt.TLSConfig, dialer: zt.TLSConfig) -> tuple[type 
         try:
             await client.connect(server.address, pooled=False)
         except zt.Error as error:
-            return type(error), set(await ended(server))
+            return type(error), set(await close_reasons(server))
         return None, set(server.statistics().closed)
 
 
@@ -177,7 +177,7 @@ async def test_a_peer_with_a_false_node_id_reaches_no_handler(authority: Authori
         with suppress(zt.Error):
             peer = await dialer.connect(listener.address, pooled=False)
             await peer.request("x", b"x")
-        assert await ended(listener) == {"identity_not_allowed": 1}
+        assert await close_reasons(listener) == {"identity_not_allowed": 1}
     assert served == []
 
 

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 import ztransport
-from tests.support.backends import Face, every_face, open_node
+from tests.support.backends import Backend, every_backend, open_node
 from ztransport.certs import Authority
 
 NAMES = ["127.0.0.1", "localhost"]
@@ -33,22 +33,24 @@ def tls(authority: Authority) -> ztransport.TLSConfig:
 class Member:
     """A restartable echo node of a full mesh. Each run of the node has its own task."""
 
-    def __init__(self, face: Face, name: str, folder: Path, tls: ztransport.TLSConfig) -> None:
-        self.face, self.name, self.tls = face, name, tls
+    def __init__(
+        self, backend: Backend, name: str, folder: Path, tls: ztransport.TLSConfig
+    ) -> None:
+        self.backend, self.name, self.tls = backend, name, tls
         self.address = f"unix:{folder / name}"
         self.node: Any = None
-        self._end, self._ended = face.Event(), face.Event()
+        self._end, self._ended = backend.Event(), backend.Event()
         self._ended.set()
 
     async def restart(self, tasks: Any, modes: dict[str, str]) -> None:
         await self.stop()
-        self._end, self._ended, begun = (self.face.Event() for _ in range(3))
+        self._end, self._ended, begun = (self.backend.Event() for _ in range(3))
         tasks.start(lambda: self._run(modes, begun))
         await begun.wait()
 
     async def _run(self, modes: dict[str, str], begun: Any) -> None:
         settings = {"node_id": self.name, "tls": self.tls, **modes}
-        async with open_node(self.face, self.address, **settings) as self.node:
+        async with open_node(self.backend, self.address, **settings) as self.node:
             self.node.handle("echo", lambda message: message.payload)
             begun.set()
             await self._end.wait()
@@ -69,22 +71,22 @@ class Member:
 
 
 async def rolling_restart(
-    face: Face, node_tasks: Any, mesh: list[Member], modes: dict[str, str]
+    backend: Backend, node_tasks: Any, mesh: list[Member], modes: dict[str, str]
 ) -> int:
     """Restart each member in ``modes`` while the others keep calling. Return their call count."""
     calls = 0
     for member in mesh:
         others = [other for other in mesh if other is not member]
-        restarted = face.Event()
+        restarted = backend.Event()
 
         async def traffic(caller: Member, done: Any = restarted) -> None:
             nonlocal calls
             while not done.is_set():
                 await caller.call_all([peer for peer in mesh if peer is not caller], b"x")
                 calls += 1
-                await face.checkpoint()
+                await backend.checkpoint()
 
-        async with face.tasks() as tasks:
+        async with backend.tasks() as tasks:
             for other in others:
                 tasks.start(partial(traffic, other))
             await member.restart(node_tasks, modes)
@@ -93,20 +95,20 @@ async def rolling_restart(
     return calls
 
 
-@every_face
+@every_backend
 def test_a_mesh_rolls_from_plaintext_to_tls_and_back_without_a_failed_call(
-    face: Face, tls: ztransport.TLSConfig, tmp_path: Path
+    backend: Backend, tls: ztransport.TLSConfig, tmp_path: Path
 ) -> None:
     async def main() -> None:
-        mesh = [Member(face, name, tmp_path, tls) for name in ("a", "b", "c")]
-        async with face.tasks() as node_tasks:
+        mesh = [Member(backend, name, tmp_path, tls) for name in ("a", "b", "c")]
+        async with backend.tasks() as node_tasks:
             for member in mesh:
                 await member.restart(node_tasks, PLAINTEXT)
             for member in mesh:
                 await member.call_all([other for other in mesh if other is not member], b"x")
             assert mesh[0].plaintext_connections == {"b": 2, "c": 2}
             for modes in (*STEPS, *STEPS[-2::-1], PLAINTEXT):
-                assert await rolling_restart(face, node_tasks, mesh, modes) > 0
+                assert await rolling_restart(backend, node_tasks, mesh, modes) > 0
                 if modes["dial"] == "tls":
                     assert [member.plaintext_connections for member in mesh] == [{}, {}, {}]
                 else:
@@ -114,18 +116,18 @@ def test_a_mesh_rolls_from_plaintext_to_tls_and_back_without_a_failed_call(
             for member in mesh:
                 await member.stop()
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
+@every_backend
 def test_a_permissive_listener_accepts_tls_and_plaintext_and_counts_the_plaintext(
-    face: Face, tls: ztransport.TLSConfig
+    backend: Backend, tls: ztransport.TLSConfig
 ) -> None:
     async def main() -> None:
         async with (
-            open_node(face, tls=tls, accept="permissive", protocols=("zt/1", "zeebe")) as server,
-            open_node(face, None, node_id="old") as old,
-            open_node(face, None, node_id="new", tls=tls) as new,
+            open_node(backend, tls=tls, accept="permissive", protocols=("zt/1", "zeebe")) as server,
+            open_node(backend, None, node_id="old") as old,
+            open_node(backend, None, node_id="new", tls=tls) as new,
         ):
             server.handle("echo", lambda message: message.payload)
             for node, protocol in [(old, "zt/1"), (new, "zt/1"), (old, "zeebe"), (new, "zeebe")]:
@@ -139,39 +141,41 @@ def test_a_permissive_listener_accepts_tls_and_plaintext_and_counts_the_plaintex
             ] == [("127.0.0.1", 1)]
             assert new.statistics().plaintext_connections == {}
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_tls_dialer_never_falls_back_to_plaintext(face: Face, tls: ztransport.TLSConfig) -> None:
+@every_backend
+def test_a_tls_dialer_never_falls_back_to_plaintext(
+    backend: Backend, tls: ztransport.TLSConfig
+) -> None:
     async def main() -> None:
         async with (
-            open_node(face, tls=tls, accept="plaintext") as server,
-            open_node(face, None, tls=tls) as client,
+            open_node(backend, tls=tls, accept="plaintext") as server,
+            open_node(backend, None, tls=tls) as client,
         ):
-            with pytest.raises(face.zt.PlaintextPeer):
+            with pytest.raises(backend.zt.PlaintextPeer):
                 await client.connect(server.address)
             assert client.statistics().dialled == server.statistics().accepted == 1
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
+@every_backend
 def test_a_plaintext_peer_has_no_identity_and_cannot_claim_an_authenticated_node_id(
-    face: Face, tls: ztransport.TLSConfig
+    backend: Backend, tls: ztransport.TLSConfig
 ) -> None:
     async def main() -> None:
         restricted = replace(tls, allowed_identities=("localhost",))
         async with (
-            open_node(face, tls=restricted, accept="permissive") as server,
-            open_node(face, None) as client,
+            open_node(backend, tls=restricted, accept="permissive") as server,
+            open_node(backend, None) as client,
         ):
-            with pytest.raises(face.zt.IdentityNotAllowed):
+            with pytest.raises(backend.zt.IdentityNotAllowed):
                 await client.connect(server.address)
         async with (
-            open_node(face, tls=tls, accept="permissive") as server,
-            open_node(face, None, node_id="broker", tls=tls) as broker,
-            open_node(face, None, node_id="broker") as thief,
+            open_node(backend, tls=tls, accept="permissive") as server,
+            open_node(backend, None, node_id="broker", tls=tls) as broker,
+            open_node(backend, None, node_id="broker") as thief,
         ):
             seen: list[Any] = []
             server.handle("who", lambda message: seen.append(message.peer.identity))
@@ -179,13 +183,13 @@ def test_a_plaintext_peer_has_no_identity_and_cannot_claim_an_authenticated_node
             await (await broker.connect(server.address)).request("who", b"")
             assert seen[0] is None
             assert seen[1].dns == ("localhost",)
-            with pytest.raises(face.zt.IdentityNotAllowed):
+            with pytest.raises(backend.zt.IdentityNotAllowed):
                 await thief.connect(server.address, pooled=False)
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
+@every_backend
 @pytest.mark.parametrize(
     ("modes", "with_tls", "words"),
     [
@@ -197,29 +201,29 @@ def test_a_plaintext_peer_has_no_identity_and_cannot_claim_an_authenticated_node
     ],
 )
 def test_invalid_accept_and_dial_modes_are_rejected(
-    face: Face, tls: ztransport.TLSConfig, modes: dict[str, str], with_tls: bool, words: str
+    backend: Backend, tls: ztransport.TLSConfig, modes: dict[str, str], with_tls: bool, words: str
 ) -> None:
     async def main() -> None:
-        with pytest.raises(face.zt.ConfigurationError, match=words):
-            async with open_node(face, tls=tls if with_tls else None, **modes):
+        with pytest.raises(backend.zt.ConfigurationError, match=words):
+            async with open_node(backend, tls=tls if with_tls else None, **modes):
                 raise AssertionError("it opened")
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
+@every_backend
 def test_open_node_accept_and_dial_arguments_override_the_tls_config(
-    face: Face, tls: ztransport.TLSConfig
+    backend: Backend, tls: ztransport.TLSConfig
 ) -> None:
     async def main() -> None:
         chosen = replace(tls, accept="permissive", dial="plaintext")
-        async with open_node(face, tls=chosen) as server, open_node(face, None) as old:
+        async with open_node(backend, tls=chosen) as server, open_node(backend, None) as old:
             assert (await old.connect(server.address)).tls is None
             assert (await server.connect(server.address)).tls is None
-            async with open_node(face, None, tls=chosen, dial="tls") as new:
+            async with open_node(backend, None, tls=chosen, dial="tls") as new:
                 assert (await new.connect(server.address)).tls is not None
 
-    face.run(main)
+    backend.run(main)
 
 
 def test_zeebe_settings_can_set_the_accept_and_dial_modes(

@@ -14,7 +14,7 @@ import ztransport
 from tests.rolling_updates.cluster import MEMBERS, Cluster
 from tests.rolling_updates.mount import Mount, revoke
 from tests.rolling_updates.mount import issue as issue_for_member
-from tests.support.backends import Face, every_face, open_node
+from tests.support.backends import Backend, every_backend, open_node
 from ztransport._core.tls_reload import Rotation
 from ztransport.certs import Authority, Leaf, create_authority
 
@@ -46,38 +46,38 @@ async def served_certificate_days(client: Any, server: Any) -> int:
     return days
 
 
-async def until(face: Face, node: Any, count: str, value: int) -> None:
+async def until(backend: Backend, node: Any, count: str, value: int) -> None:
     while getattr(node.statistics(), count) < value:
-        await face.checkpoint()
+        await backend.checkpoint()
 
 
-@every_face
+@every_backend
 def test_replaced_certificate_files_apply_to_new_handshakes_only(
-    face: Face, authority: Authority, tmp_path: Path
+    backend: Backend, authority: Authority, tmp_path: Path
 ) -> None:
     mount = mounted(tmp_path, issue(authority, 10), authority.certificate_pem)
 
     async def main() -> None:
         trusting = ztransport.TLSConfig(trust=(authority.certificate_pem,))
         async with (
-            open_node(face, tls=mount.tls()) as server,
-            open_node(face, None, tls=trusting) as client,
+            open_node(backend, tls=mount.tls()) as server,
+            open_node(backend, None, tls=trusting) as client,
         ):
             server.handle("echo", lambda message: message.payload)
             old = await client.connect(server.address)
             assert await served_certificate_days(client, server) == 10
             mount.put(issue(authority, 20), authority.certificate_pem)
-            await until(face, server, "tls_reloads", 1)
+            await until(backend, server, "tls_reloads", 1)
             assert await served_certificate_days(client, server) == 20
             assert days_left(old) == 10
             assert await old.request("echo", b"still here") == b"still here"
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
+@every_backend
 def test_a_ca_can_be_rotated_by_adding_the_new_one_and_removing_the_old(
-    face: Face, tmp_path: Path
+    backend: Backend, tmp_path: Path
 ) -> None:
     first, second = create_authority("first"), create_authority("second")
     both = first.certificate_pem + second.certificate_pem
@@ -86,8 +86,8 @@ def test_a_ca_can_be_rotated_by_adding_the_new_one_and_removing_the_old(
 
     async def main() -> None:
         async with (
-            open_node(face, tls=a.tls(client_auth="required")) as server,
-            open_node(face, None, tls=b.tls()) as client,
+            open_node(backend, tls=a.tls(client_auth="required")) as server,
+            open_node(backend, None, tls=b.tls()) as client,
         ):
             steps = [(first, both, 10), (second, both, 20), (second, second.certificate_pem, 30)]
             for issuer, trust, days in steps:
@@ -101,12 +101,12 @@ def test_a_ca_can_be_rotated_by_adding_the_new_one_and_removing_the_old(
             with pytest.raises(ztransport.UntrustedIssuer):
                 await served_certificate_days(client, server)
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
+@every_backend
 def test_a_failed_tls_reload_keeps_the_previous_certificate(
-    face: Face, authority: Authority, tmp_path: Path, caplog: pytest.LogCaptureFixture
+    backend: Backend, authority: Authority, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     good = issue(authority, 10)
     mount = mounted(tmp_path, good, authority.certificate_pem)
@@ -115,12 +115,12 @@ def test_a_failed_tls_reload_keeps_the_previous_certificate(
     async def main() -> None:
         trusting = ztransport.TLSConfig(trust=(authority.certificate_pem,))
         async with (
-            open_node(face, tls=mount.tls()) as server,
-            open_node(face, None, tls=trusting) as client,
+            open_node(backend, tls=mount.tls()) as server,
+            open_node(backend, None, tls=trusting) as client,
         ):
             mount.put(half, authority.certificate_pem)
             for _ in range(2):
-                with pytest.raises(face.zt.ConfigurationError, match="is not the key"):
+                with pytest.raises(backend.zt.ConfigurationError, match="is not the key"):
                     await server.reload_tls()
             assert await served_certificate_days(client, server) == 10
             assert server.statistics().tls_reloads == 0
@@ -132,12 +132,12 @@ def test_a_failed_tls_reload_keeps_the_previous_certificate(
             assert await served_certificate_days(client, server) == 30
 
     with caplog.at_level(logging.WARNING, "ztransport"):
-        face.run(main)
+        backend.run(main)
 
 
-@every_face
+@every_backend
 def test_reload_tls_calls_the_certificate_and_key_callbacks_again(
-    face: Face, authority: Authority
+    backend: Backend, authority: Authority
 ) -> None:
     held = {"leaf": issue(authority, 10)}
 
@@ -146,7 +146,7 @@ def test_reload_tls_calls_the_certificate_and_key_callbacks_again(
             certificate_chain=lambda: held["leaf"].chain_pem,
             private_key=lambda: held["leaf"].key_pem,
         )
-        async with open_node(face, tls=tls) as node:
+        async with open_node(backend, tls=tls) as node:
             assert await served_certificate_days(node, node) == 10
             held["leaf"] = issue(authority, 20)
             await node.reload_tls()
@@ -156,21 +156,23 @@ def test_reload_tls_calls_the_certificate_and_key_callbacks_again(
                 await node.reload_tls()
             assert await served_certificate_days(node, node) == 20
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_reload_tls_is_an_error_on_a_plaintext_node(face: Face) -> None:
+@every_backend
+def test_reload_tls_is_an_error_on_a_plaintext_node(backend: Backend) -> None:
     async def main() -> None:
-        async with open_node(face) as node:
-            with pytest.raises(face.zt.ConfigurationError, match="without TLS"):
+        async with open_node(backend) as node:
+            with pytest.raises(backend.zt.ConfigurationError, match="without TLS"):
                 await node.reload_tls()
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_new_crl_closes_the_connections_of_revoked_peers(face: Face, tmp_path: Path) -> None:
+@every_backend
+def test_a_new_crl_closes_the_connections_of_revoked_peers(
+    backend: Backend, tmp_path: Path
+) -> None:
     authority = create_authority("lists")
     mallory, honest = issue(authority, 10), issue(authority, 20)
     mount = mounted(tmp_path, issue(authority, 30), authority.certificate_pem)
@@ -181,11 +183,11 @@ def test_a_new_crl_closes_the_connections_of_revoked_peers(face: Face, tmp_path:
     async def main() -> None:
         def dialler(leaf: Leaf) -> Any:
             tls = ztransport.TLSConfig(certificate_chain=leaf.chain_pem, private_key=leaf.key_pem)
-            return open_node(face, None, tls=tls)
+            return open_node(backend, None, tls=tls)
 
         server_tls = mount.tls(client_auth="required", crl_paths=(lists,))
         async with (
-            open_node(face, tls=server_tls) as server,
+            open_node(backend, tls=server_tls) as server,
             dialler(mallory) as bad,
             dialler(honest) as good,
         ):
@@ -201,22 +203,22 @@ def test_a_new_crl_closes_the_connections_of_revoked_peers(face: Face, tmp_path:
             with pytest.raises(ztransport.CertificateRevoked):
                 await bad.connect(server.address, pooled=False)
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
+@every_backend
 def test_connections_are_replaced_by_age_without_failing_a_call(
-    face: Face, authority: Authority
+    backend: Backend, authority: Authority
 ) -> None:
     async def main() -> None:
         limits = ztransport.Limits(connection_age_max_ms=50)
         leaf = issue(authority, 10)
         tls = ztransport.TLSConfig(certificate_chain=leaf.chain_pem, private_key=leaf.key_pem)
         async with (
-            open_node(face, tls=tls) as server,
-            open_node(face, None, tls=tls, limits=limits) as client,
+            open_node(backend, tls=tls) as server,
+            open_node(backend, None, tls=tls, limits=limits) as client,
         ):
-            held = face.Event()
+            held = backend.Event()
 
             async def slow(message: Any) -> bytes:
                 await held.wait()
@@ -230,7 +232,7 @@ def test_connections_are_replaced_by_age_without_failing_a_call(
             async def request_slowly() -> None:
                 replies.append(await peer.request("slow", b"old", timeout=None))
 
-            async with face.tasks() as tasks:
+            async with backend.tasks() as tasks:
                 tasks.start(request_slowly)
                 calls = 0
                 while peer.statistics().redials < 3:
@@ -241,12 +243,12 @@ def test_connections_are_replaced_by_age_without_failing_a_call(
             assert replies == [b"old"]
             assert await client.connect(server.address) is peer
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
+@every_backend
 def test_streams_and_message_order_survive_connection_replacement(
-    face: Face, authority: Authority
+    backend: Backend, authority: Authority
 ) -> None:
     """A stream stays on its original connection; one-way messages move to the new one."""
 
@@ -255,8 +257,8 @@ def test_streams_and_message_order_survive_connection_replacement(
         leaf = issue(authority, 10)
         tls = ztransport.TLSConfig(certificate_chain=leaf.chain_pem, private_key=leaf.key_pem)
         async with (
-            open_node(face, tls=tls) as server,
-            open_node(face, None, tls=tls, limits=limits) as client,
+            open_node(backend, tls=tls) as server,
+            open_node(backend, None, tls=tls, limits=limits) as client,
         ):
 
             async def echo(stream: Any) -> None:
@@ -284,7 +286,7 @@ def test_streams_and_message_order_survive_connection_replacement(
                     break
             assert got == [b"%d" % number for number in range(sent)]
 
-    face.run(main)
+    backend.run(main)
 
 
 def test_tls_file_watcher_reports_each_replacement_or_deletion_once(

@@ -16,25 +16,28 @@ from typing import Any
 import pytest
 
 import ztransport
-from tests.support.backends import CLUSTER, HANG_SECONDS, Face, every_face, open_node
+from tests.support.backends import CLUSTER, HANG_SECONDS, Backend, every_backend, open_node
 from tests.support.tls import LOOPBACK, config
 from ztransport.certs import Authority, Leaf, create_authority
 
 
 def tls_node(
-    face: Face, tls: ztransport.TLSConfig | None, address: str | None = "127.0.0.1:0"
+    backend: Backend, tls: ztransport.TLSConfig | None, address: str | None = "127.0.0.1:0"
 ) -> AbstractAsyncContextManager[Any]:
-    return open_node(face, address, cluster=CLUSTER, tls=tls)
+    return open_node(backend, address, cluster=CLUSTER, tls=tls)
 
 
-@every_face
+@every_backend
 def test_a_default_tls_session_carries_requests_and_reports_its_parameters(
-    face: Face, authority: Authority
+    backend: Backend, authority: Authority
 ) -> None:
     async def main() -> None:
         server_tls = config(authority.issue(LOOPBACK))
         client_tls = ztransport.TLSConfig(trust=(authority.certificate_pem,))
-        async with tls_node(face, server_tls) as server, tls_node(face, client_tls, None) as client:
+        async with (
+            tls_node(backend, server_tls) as server,
+            tls_node(backend, client_tls, None) as client,
+        ):
             server.handle("echo", lambda message: message.payload)
             peer = await client.connect(server.address)
             for size in (0, 1, 16_384, 1 << 20):
@@ -46,12 +49,12 @@ def test_a_default_tls_session_carries_requests_and_reports_its_parameters(
             assert "localhost" in peer.identity.dns
             assert "127.0.0.1" in peer.identity.ip
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
+@every_backend
 def test_tls_credentials_can_be_loaded_from_files(
-    face: Face, authority: Authority, tmp_path: Path
+    backend: Backend, authority: Authority, tmp_path: Path
 ) -> None:
     chain, key = authority.issue(LOOPBACK).write(tmp_path, "node")
     (tmp_path / "ca.pem").write_bytes(authority.certificate_pem)
@@ -60,17 +63,17 @@ def test_tls_credentials_can_be_loaded_from_files(
     )
 
     async def main() -> None:
-        async with tls_node(face, tls) as node:
+        async with tls_node(backend, tls) as node:
             node.handle("echo", lambda message: message.payload)
             peer = await node.connect(node.address)
             assert await peer.request("echo", b"x") == b"x"
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
+@every_backend
 def test_loading_a_private_key_does_not_block_the_event_loop(
-    face: Face, authority: Authority
+    backend: Backend, authority: Authority
 ) -> None:
     leaf, opening, opened = authority.issue(LOOPBACK), threading.Event(), threading.Event()
 
@@ -83,36 +86,41 @@ def test_loading_a_private_key_does_not_block_the_event_loop(
 
     async def main() -> None:
         async def open_one() -> None:
-            async with tls_node(face, tls) as node:
+            async with tls_node(backend, tls) as node:
                 assert node.address
 
-        async with face.tasks() as tasks:
+        async with backend.tasks() as tasks:
             tasks.start(open_one)
             while not opening.is_set():
-                await face.checkpoint()
+                await backend.checkpoint()
             opened.set()
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_mutual_tls_gives_handlers_the_clients_identity(face: Face, authority: Authority) -> None:
+@every_backend
+def test_mutual_tls_gives_handlers_the_clients_identity(
+    backend: Backend, authority: Authority
+) -> None:
     async def main() -> None:
         seen: list[Any] = []
         server_tls = config(authority.issue(LOOPBACK), client_auth="required")
         client_tls = config(authority.issue(["client.example"]))
-        async with tls_node(face, server_tls) as server, tls_node(face, client_tls, None) as client:
+        async with (
+            tls_node(backend, server_tls) as server,
+            tls_node(backend, client_tls, None) as client,
+        ):
             server.handle("who", lambda message: seen.append(message.peer.identity))
             peer = await client.connect(server.address)
             await peer.request("who", b"")
         assert [identity.dns for identity in seen] == [("client.example",)]
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
+@every_backend
 def test_a_node_can_dial_with_another_certificate(
-    face: Face, authority: Authority, tmp_path: Path
+    backend: Backend, authority: Authority, tmp_path: Path
 ) -> None:
     chain, key = authority.issue(["client.example"], usages=("client",)).write(tmp_path, "client")
     tls = config(
@@ -124,32 +132,42 @@ def test_a_node_can_dial_with_another_certificate(
     assert {chain, key} <= set(tls.files())
 
     async def main() -> None:
-        async with tls_node(face, tls) as node:
+        async with tls_node(backend, tls) as node:
             node.handle("who", lambda message: message.peer.identity.dns[0].encode())
             peer = await node.connect(node.address)
             assert await peer.request("who", b"") == b"client.example"
             assert "localhost" in peer.identity.dns
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_a_dialer_without_certificate_has_no_identity(face: Face, authority: Authority) -> None:
+@every_backend
+def test_a_dialer_without_certificate_has_no_identity(
+    backend: Backend, authority: Authority
+) -> None:
     async def main() -> None:
         seen: list[Any] = []
         server_tls = config(authority.issue(LOOPBACK), client_auth="optional")
         client_tls = ztransport.TLSConfig(trust=(authority.certificate_pem,))
-        async with tls_node(face, server_tls) as server, tls_node(face, client_tls, None) as client:
+        async with (
+            tls_node(backend, server_tls) as server,
+            tls_node(backend, client_tls, None) as client,
+        ):
             server.handle("who", lambda message: seen.append(message.peer.identity))
             await (await client.connect(server.address)).request("who", b"")
         assert seen == [None]
 
-    face.run(main)
+    backend.run(main)
 
 
-async def assert_refused(face: Face, server_tls: Any, client_tls: Any, expected: type) -> None:
+async def assert_refused(
+    backend: Backend, server_tls: Any, client_tls: Any, expected: type
+) -> None:
     """Assert that connecting raises ``expected``."""
-    async with tls_node(face, server_tls) as server, tls_node(face, client_tls, None) as client:
+    async with (
+        tls_node(backend, server_tls) as server,
+        tls_node(backend, client_tls, None) as client,
+    ):
         with pytest.raises(expected):
             await client.connect(server.address)
 
@@ -174,19 +192,21 @@ def openssl_listener(leaf: Leaf) -> Iterator[str]:
         thread.join()
 
 
-async def assert_openssl_listener_refused(face: Face, leaf: Leaf, tls: Any, expected: type) -> None:
+async def assert_openssl_listener_refused(
+    backend: Backend, leaf: Leaf, tls: Any, expected: type
+) -> None:
     """Like ``assert_refused``, for a certificate that a node would refuse to load."""
     with openssl_listener(leaf) as address:
-        async with tls_node(face, tls, None) as client:
+        async with tls_node(backend, tls, None) as client:
             with pytest.raises(expected):
                 await client.connect(address, pooled=False)
 
 
-@every_face
+@every_backend
 def test_each_handshake_failure_raises_its_own_exception_type(
-    face: Face, authority: Authority
+    backend: Backend, authority: Authority
 ) -> None:
-    zt = face.zt
+    zt = backend.zt
     day = datetime.timedelta(days=1)
     now = datetime.datetime.now(datetime.UTC)
     good = config(authority.issue(LOOPBACK))
@@ -198,42 +218,42 @@ def test_each_handshake_failure_raises_its_own_exception_type(
     strict = config(authority.issue(LOOPBACK), client_auth="required")
 
     async def main() -> None:
-        await assert_refused(face, good, other_ca, zt.UntrustedIssuer)
-        await assert_openssl_listener_refused(face, expired, trusting, zt.CertificateExpired)
-        await assert_openssl_listener_refused(face, early, trusting, zt.CertificateNotYetValid)
-        await assert_refused(face, misnamed, trusting, zt.NameMismatch)
-        await assert_refused(face, strict, trusting, zt.ClientCertificateRequired)
-        await assert_refused(face, None, trusting, zt.TLSError)
-        await assert_refused(face, good, None, zt.Error)
+        await assert_refused(backend, good, other_ca, zt.UntrustedIssuer)
+        await assert_openssl_listener_refused(backend, expired, trusting, zt.CertificateExpired)
+        await assert_openssl_listener_refused(backend, early, trusting, zt.CertificateNotYetValid)
+        await assert_refused(backend, misnamed, trusting, zt.NameMismatch)
+        await assert_refused(backend, strict, trusting, zt.ClientCertificateRequired)
+        await assert_refused(backend, None, trusting, zt.TLSError)
+        await assert_refused(backend, good, None, zt.Error)
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
+@every_backend
 def test_verify_hostname_false_accepts_a_certificate_for_another_name(
-    face: Face, authority: Authority
+    backend: Backend, authority: Authority
 ) -> None:
     async def main() -> None:
         misnamed = config(authority.issue(["elsewhere.example"]))
         tls = ztransport.TLSConfig(trust=(authority.certificate_pem,), verify_hostname=False)
-        async with tls_node(face, misnamed) as server, tls_node(face, tls, None) as client:
+        async with tls_node(backend, misnamed) as server, tls_node(backend, tls, None) as client:
             assert (await client.connect(server.address)).is_up
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
+@every_backend
 def test_server_name_overrides_the_name_that_the_certificate_must_match(
-    face: Face, authority: Authority
+    backend: Backend, authority: Authority
 ) -> None:
     """Needed when a server is reached through a tunnel or a forwarded port."""
     trusting = ztransport.TLSConfig(trust=(authority.certificate_pem,))
 
     async def main() -> None:
         async with (
-            tls_node(face, config(authority.issue(["broker-0.svc"]))) as server,
-            tls_node(face, trusting, None) as client,
-            open_node(face, None, cluster=CLUSTER, tls=None) as plain,
+            tls_node(backend, config(authority.issue(["broker-0.svc"]))) as server,
+            tls_node(backend, trusting, None) as client,
+            open_node(backend, None, cluster=CLUSTER, tls=None) as plain,
         ):
             peer = await client.connect(server.address, server_name="broker-0.svc")
             assert peer.identity.dns == ("broker-0.svc",)
@@ -244,23 +264,23 @@ def test_server_name_overrides_the_name_that_the_certificate_must_match(
             with pytest.raises(ztransport.ConfigurationError, match="needs TLS"):
                 await plain.connect(server.address, server_name="broker-0.svc")
 
-    face.run(main)
+    backend.run(main)
 
 
-@every_face
-def test_suites_and_groups_can_be_chosen(face: Face, authority: Authority) -> None:
+@every_backend
+def test_suites_and_groups_can_be_chosen(backend: Backend, authority: Authority) -> None:
     async def main() -> None:
         tls = config(
             authority.issue(LOOPBACK),
             cipher_suites=("TLS_CHACHA20_POLY1305_SHA256",),
             groups=("x25519",),
         )
-        async with tls_node(face, tls) as node:
+        async with tls_node(backend, tls) as node:
             peer = await node.connect(node.address)
             assert peer.tls.cipher_suite == "TLS_CHACHA20_POLY1305_SHA256"
             assert peer.tls.group == "X25519"
 
-    face.run(main)
+    backend.run(main)
 
 
 @pytest.mark.parametrize(

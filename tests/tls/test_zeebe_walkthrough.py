@@ -14,7 +14,7 @@ import pytest
 
 import ztransport as zt
 from tests.support.openssl import needs_openssl, openssl, shell
-from tests.support.tls import ended
+from tests.support.tls import close_reasons
 from tests.support.version_1 import version_1
 from tests.support.zeebe_walkthrough import (
     CERTIFICATES,
@@ -122,7 +122,7 @@ async def test_other_profiles_refuse_x509_v1_certificates_and_name_the_missing_e
     ):
         with pytest.raises(zt.CertificateVersion, match="subjectAltName"):
             await client.connect(server.address)
-        assert await ended(server) == {"bad_certificate": 1}
+        assert await close_reasons(server) == {"bad_certificate": 1}
 
 
 def make_namesake_ca(folder: Path) -> None:
@@ -157,7 +157,7 @@ async def test_the_signature_of_an_x509_v1_certificate_is_still_verified(
     ):
         with pytest.raises(zt.UntrustedIssuer):
             await client.connect(server.address)
-        assert await ended(server) == {"untrusted_issuer": 1}
+        assert await close_reasons(server) == {"untrusted_issuer": 1}
 
 
 async def test_nodes_sharing_one_self_signed_certificate_form_a_cluster(tmp_path: Path) -> None:
