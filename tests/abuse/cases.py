@@ -62,7 +62,7 @@ class Case:
 
 @dataclass(frozen=True, slots=True)
 class Conditions:
-    """How the server and its control client are set up for an attack."""
+    """The settings of the server and its control client that an attack needs."""
 
     control: Control = field(default_factory=Control)
     stalls_control: bool = False

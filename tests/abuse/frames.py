@@ -199,6 +199,7 @@ ALLOWED_FLAGS = {
     wire.SEND: wire.LAST | wire.METADATA | wire.CONTINUED,
     wire.STREAM_OPEN: wire.LAST | wire.METADATA,
     wire.STREAM_DATA: wire.LAST | wire.CONTINUED,
+    wire.CONFIRM: wire.LAST,
 }
 
 
@@ -206,7 +207,7 @@ def _headers() -> Iterator[tuple[int, int]]:
     """Yield every frame type without flags, and every defined type with every flag byte."""
     yield from ((kind, 0) for kind in range(256))
     yield from (
-        (kind, flags) for kind in range(wire.HELLO, wire.GOAWAY + 1) for flags in range(256)
+        (kind, flags) for kind in range(wire.HELLO, wire.BLOCKED + 1) for flags in range(256)
     )
 
 
@@ -214,7 +215,7 @@ def _must_end(kind: int, flags: int) -> bool:
     """Return whether clause W-6 makes an empty frame with this type and these flags fatal."""
     if kind >= wire.SKIPPABLE_MIN:
         return False
-    if kind == 0 or kind > wire.GOAWAY or kind == wire.HELLO:
+    if kind == 0 or kind > wire.BLOCKED or kind == wire.HELLO:
         return True
     return bool(flags & ~ALLOWED_FLAGS.get(kind, 0))
 

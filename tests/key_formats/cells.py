@@ -24,7 +24,7 @@ LARGE_BYTES = 100 << 20
 ROUNDS_MAX = 10_000_000
 SECRET_CHARACTERS_MIN = 40
 SWAPS = 100
-"""How often the key file is loaded while another thread replaces it."""
+"""The number of times that the key file is loaded while another thread replaces it."""
 
 
 @cache

@@ -84,7 +84,7 @@ def features(*packages: str) -> set[str]:
 
 
 def test_library_and_generator_need_their_common_crates_with_the_same_features() -> None:
-    """Otherwise `make build` compiles those crates, and links both programs, a second time."""
+    """With different features, `make build` would compile and link the common crates twice."""
     both = "ztransport-py", "ztransport-load"
     assert features(both[0]) | features(both[1]) == features(*both)
 

@@ -38,7 +38,7 @@ class Cluster:
     folder: Path
     age_ms: int
     callers: int
-    """How many members share the load: all of them, or those that stay up during a restart."""
+    """The number of members that share the load: all, or those that stay up in a restart."""
     ended: list[dict[str, Any]] = field(default_factory=list)
     addresses: dict[str, str] = field(init=False)
     mounts: dict[str, Mount] = field(init=False)
