@@ -37,7 +37,7 @@ pub enum PeerEvent {
     },
     /// One-way messages that got `WouldBlock` while a replaced connection was still delivering may
     /// be retried.
-    Room,
+    SendReady,
     /// A request has been queued for unusually long. The application may log a warning.
     LongWait {
         /// The request's subject.
@@ -71,7 +71,7 @@ pub enum PeerEvent {
         next_ms: Option<u64>,
     },
     /// An attempt to redial a disconnected peer has failed. Redialling continues.
-    Unreached {
+    RedialFailed {
         /// The cause of the failure.
         error: Failure,
         /// Milliseconds until the next attempt.
@@ -93,7 +93,7 @@ pub enum PeerEvent {
         /// The port for the resolved addresses.
         port: u16,
     },
-    /// The node's membership has changed. [`Member::take_news`](crate::Member::take_news) returns
+    /// The node's membership has changed. [`Member::take_changes`](crate::Member::take_changes) returns
     /// the changes.
     Members,
     /// One-way messages that were queued for forwarding to this peer are lost: the peer closed
@@ -150,7 +150,7 @@ pub struct Batch {
     /// The node the peer belongs to.
     pub node: NodeKey,
     /// Peer events, to be handled in order and before `events`.
-    pub notices: Vec<PeerEvent>,
+    pub peer_events: Vec<PeerEvent>,
     /// Messages and other protocol events, to be handled in order.
     pub events: Vec<Event>,
     /// The peer's identity, set with `Accepted` and `Up`. It is a copy, because the peer may
@@ -175,7 +175,7 @@ impl Batch {
             peer: PeerKey::default(),
             connection: ConnectionKey::default(),
             node: NodeKey::default(),
-            notices: Vec::new(),
+            peer_events: Vec::new(),
             events: Vec::new(),
             info: None,
             subjects: Vec::new(),
@@ -198,11 +198,11 @@ impl Batch {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.notices.is_empty() && self.events.is_empty()
+        self.peer_events.is_empty() && self.events.is_empty()
     }
 
     pub(crate) fn clear(&mut self) {
-        self.notices.clear();
+        self.peer_events.clear();
         self.events.clear();
         self.info = None;
         self.subjects.clear();

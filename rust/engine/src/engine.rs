@@ -544,16 +544,16 @@ impl<O: Os> Engine<O> {
     /// Treats a request as a one-way message, for protocols that do not distinguish the two
     /// (Zeebe's). It then gets no reply, and must be freed with [`release`](Engine::release).
     /// Returns whether the request was converted.
-    pub fn take_as_send(&mut self, from: ConnectionKey, id: u64) -> bool {
-        let take = |codec: &mut Codec, _| Ok(codec.take_as_send(id));
+    pub fn treat_as_one_way(&mut self, from: ConnectionKey, id: u64) -> bool {
+        let take = |codec: &mut Codec, _| Ok(codec.treat_as_one_way(id));
         self.turn.connections.command(from, take) == Ok(true)
     }
 
     /// Sends a one-way message.
     ///
     /// # Errors
-    /// `WouldBlock` without credit, buffer space or a connection. Retry after `Event::Room`,
-    /// `PeerEvent::Room` or `PeerEvent::Up`.
+    /// `WouldBlock` without credit, buffer space or a connection. Retry after `Event::SubjectCredit`,
+    /// `PeerEvent::SendReady` or `PeerEvent::Up`.
     #[inline]
     pub fn send(
         &mut self,
@@ -673,7 +673,7 @@ impl<O: Os> Engine<O> {
     /// Sends a message on a stream.
     ///
     /// # Errors
-    /// `WouldBlock`: wait for `Event::StreamRoom`; `Unknown` once it is reset or finished.
+    /// `WouldBlock`: wait for `Event::StreamCredit`; `Unknown` once it is reset or finished.
     pub fn stream_send(
         &mut self,
         on: ConnectionKey,

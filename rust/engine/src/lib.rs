@@ -19,7 +19,7 @@
 //!     advertise: String::new(),
 //!     roles: Vec::new(),
 //!     limits: Default::default(),
-//!     links: Default::default(),
+//!     connection_limits: Default::default(),
 //!     tls: None,
 //!     accept: None,
 //!     dial: None,
@@ -76,8 +76,8 @@ pub use error::{Failure, FailureKind, Refusal};
 pub use keys::{CallKey, ConnectionKey, NodeKey, PeerKey};
 pub use limits::ConnectionLimits;
 pub use members::{
-    End, GOSSIP_SUBJECT, Member, MemberChanges, MemberStatus, MembershipSettings, NAME_PROPERTY,
-    Seen,
+    End, GOSSIP_SUBJECT, Member, MemberChanges, MemberRecord, MemberStatus, MembershipSettings,
+    NAME_PROPERTY,
 };
 pub use node::{
     Accept, Dialling, NodeSettings, NodeStatistics, PeerInfo, PeerStatistics, ZeebeSettings,

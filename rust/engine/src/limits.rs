@@ -1,6 +1,6 @@
 //! The engine's limits. Each name ends in its unit.
 
-use ztransport_proto::limits::{FRAGMENT_BYTES_SENT, GRPC_PATIENCE_MS};
+use ztransport_proto::limits::{FRAGMENT_BYTES_SENT, GRPC_TIMEOUT_MS_DEFAULT};
 
 /// Bytes read from one socket in one turn (loop iteration). More would starve the other
 /// connections.
@@ -182,11 +182,13 @@ impl Default for ConnectionLimits {
 impl ConnectionLimits {
     /// Returns the milliseconds for which a gRPC peer may leave our output unread:
     /// `grpc_write_stall_ms` if it is set, else `write_stall_ms` if that differs from its default,
-    /// else [`GRPC_PATIENCE_MS`].
+    /// else [`GRPC_TIMEOUT_MS_DEFAULT`].
     #[must_use]
     pub fn grpc_write_stall(&self) -> u64 {
         match (self.grpc_write_stall_ms, self.write_stall_ms) {
-            (0, general) if general == Self::default().write_stall_ms => GRPC_PATIENCE_MS.into(),
+            (0, general) if general == Self::default().write_stall_ms => {
+                GRPC_TIMEOUT_MS_DEFAULT.into()
+            }
             (0, general) => general,
             (own, _) => own,
         }

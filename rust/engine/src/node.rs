@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ztransport_proto::hello::are_roles;
+use ztransport_proto::hello::are_valid_roles;
 use ztransport_proto::limits::{Limits, ROLE_BYTES_MAX, ROLES_MAX};
 use ztransport_proto::statistics::Statistics as ProtocolStatistics;
 use ztransport_proto::zeebe::Compression;
@@ -33,7 +33,7 @@ pub struct NodeSettings {
     /// Whether the node dials with TLS. `None` means TLS if `tls` is set, else plaintext.
     pub dial: Option<Dialling>,
     /// The limits and timeouts of the node's connections.
-    pub links: ConnectionLimits,
+    pub connection_limits: ConnectionLimits,
     /// The settings for Zeebe's protocol.
     pub zeebe: ZeebeSettings,
 }
@@ -160,7 +160,7 @@ impl NodeSettings {
 
     /// Fails if the roles exceed their limits, or if a TLS mode is set without TLS material.
     pub(crate) fn check(&self) -> Result<(), Failure> {
-        if !are_roles(&self.roles) {
+        if !are_valid_roles(&self.roles) {
             let text = format!("roles are at most {ROLES_MAX} of 1 to {ROLE_BYTES_MAX} bytes each");
             return Err(Failure::new(FailureKind::Configuration, text));
         }

@@ -11,11 +11,11 @@ use libfuzzer_sys::fuzz_target;
 use ztransport_gossip::Time;
 use ztransport_gossip::broker_info::BrokerInfo;
 use ztransport_gossip::kryo::{
-    Datagram, Host, Record, Release, decode_list, decode_pair, decode_record, encode_list,
+    Datagram, HostPort, Record, Release, decode_list, decode_pair, decode_record, encode_list,
     encode_pair, encode_record, preamble,
 };
 use ztransport_gossip::zeebe::{
-    Answer, GOSSIP, Identity, Node, PROBE, PROBE_REQUEST, SYNC, Settings,
+    GOSSIP, Identity, Node, PROBE, PROBE_REQUEST, Response, SYNC, Settings,
 };
 
 const CLUSTER: &str = "zeebe-cluster";
@@ -26,7 +26,7 @@ fn member() -> Node {
         members_max: MEMBERS_MAX,
         ..Settings::default()
     };
-    let host = |port| Host {
+    let host = |port| HostPort {
         name: "127.0.0.1".into(),
         port,
     };
@@ -97,7 +97,7 @@ fuzz_target!(|data: &[u8]| {
         }
         other => {
             let subject = [PROBE, SYNC, PROBE_REQUEST][usize::from(other) - 3];
-            if let Ok(Answer::After(request)) = node.handle_request(now, subject, bytes) {
+            if let Ok(Response::After(request)) = node.handle_request(now, subject, bytes) {
                 let answer = node.handle_reply(now, request.token, Some(bytes));
                 assert_eq!(answer.map(|answer| answer.len()), Some(2));
             }

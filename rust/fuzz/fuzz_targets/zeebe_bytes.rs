@@ -70,7 +70,7 @@ fn react(codec: &mut Codec, event: &Event, input: &[u8]) {
                 0 => drop(codec.reply(*id, Body::Borrowed(bytes))),
                 1 => drop(codec.fault(*id, FaultCode::NoHandler, Retry::NotStarted, "")),
                 2 => {
-                    if codec.take_as_send(*id) {
+                    if codec.treat_as_one_way(*id) {
                         codec.release_subject(1, 1, bytes.len() as u64);
                     }
                 }

@@ -23,7 +23,7 @@ pub enum Misuse {
     /// The epoch of a new key is not one above that of the newest installed key.
     Epoch(u8),
     /// A key cannot be installed while the previous rotation is in progress.
-    RotationRuns,
+    RotationInProgress,
     /// Gossip is in plaintext, so there is no key to rotate.
     NotSealed,
     /// The member has left the cluster or lost its name, and accepts no more commands.
@@ -55,7 +55,7 @@ impl fmt::Display for Misuse {
                 f,
                 "key epoch {epoch} cannot follow: give the epoch one above the newest (mod 256)"
             ),
-            Self::RotationRuns => f.write_str(
+            Self::RotationInProgress => f.write_str(
                 "a rotation is still in progress: wait until all members are ready, or remove laggards",
             ),
             Self::NotSealed => f.write_str("gossip is not sealed: there is no key to rotate"),

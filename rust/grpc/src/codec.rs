@@ -10,7 +10,7 @@ use ztransport_proto::event::{Body, Event, SendError};
 use ztransport_proto::external::{CallOption, CodecFactory, ExternalCodec};
 use ztransport_proto::fault::{FaultCode, Retry};
 use ztransport_proto::hello::{Hello, Settings};
-use ztransport_proto::limits::{LATE_MS, REQUESTS_AT_ONCE};
+use ztransport_proto::limits::{LOCAL_STALL_MS, REQUEST_BATCH_MAX};
 use ztransport_proto::statistics::Statistics;
 use ztransport_proto::table::State;
 use ztransport_proto::time::Time;
@@ -81,7 +81,7 @@ impl ExternalCodec for Connection {
         self.has_ended = true;
         self.pipe.buffers().has_ended = true;
         // The client has disconnected, so an error in its last frames no longer matters.
-        let _ = self.drive(events, REQUESTS_AT_ONCE);
+        let _ = self.drive(events, REQUEST_BATCH_MAX);
         match self.http {
             Http::Handshake(_) => Err(Error::new(Reason::NoHello, "no HTTP/2 preface came")),
             _ => Ok(()),
@@ -90,7 +90,7 @@ impl ExternalCodec for Connection {
 
     fn handle_timeout(&mut self, now: Time, events: &mut Vec<Event>) -> Result<(), Error> {
         let late = now.saturating_since(self.next_deadline());
-        let was_stalled = late > u64::from(LATE_MS) * 1_000_000;
+        let was_stalled = late > u64::from(LOCAL_STALL_MS) * 1_000_000;
         if was_stalled {
             // The event loop was stalled, so that time does not count as the client's silence.
             self.guard.received_at = self.guard.received_at.after_nanos(late).min(now);
@@ -102,7 +102,7 @@ impl ExternalCodec for Connection {
         while let Some(id) = self.deadlines.pop_due(now) {
             self.handle_call_timer(id as u32, was_stalled, events);
         }
-        self.drive(events, REQUESTS_AT_ONCE)
+        self.drive(events, REQUEST_BATCH_MAX)
     }
 
     fn poll_timeout(&self) -> Option<Time> {
@@ -163,7 +163,7 @@ impl ExternalCodec for Connection {
 
     fn state(&self) -> State {
         match self.http {
-            Http::Handshake(_) => State::Greeting,
+            Http::Handshake(_) => State::Handshaking,
             Http::Closed => State::Closed,
             Http::Open(_) if self.goaway_until.is_some() || self.has_ended => State::Draining,
             Http::Open(_) => State::Open,

@@ -161,7 +161,7 @@ impl Connection {
             Poll::Ready(Ok(mut http)) => {
                 self.guard.ping = http.ping_pong();
                 self.http = Http::Open(http);
-                events.push(Event::Greeted);
+                events.push(Event::HandshakeComplete);
             }
             Poll::Ready(Err(error)) => {
                 self.http = Http::Closed;
@@ -259,7 +259,7 @@ impl Connection {
         if sent.is_ready() && call.stage == Stage::Finishing {
             self.remove(id);
         } else if waiting == 0 && std::mem::take(&mut call.is_blocked) {
-            events.push(Event::StreamRoom { id: id.into() });
+            events.push(Event::StreamCredit { id: id.into() });
         }
     }
 

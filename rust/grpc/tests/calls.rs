@@ -54,7 +54,7 @@ impl Harness {
         harness.input(preface);
         harness.frame(SETTINGS, 0, 0, &[]);
         harness.frame(SETTINGS, ACK, 0, &[]);
-        assert_eq!(harness.take_events(), [Event::Greeted]);
+        assert_eq!(harness.take_events(), [Event::HandshakeComplete]);
         harness
     }
 

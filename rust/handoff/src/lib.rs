@@ -21,7 +21,7 @@
 //! lock.acquire_for_loop(this_thread(), |block| block());
 //! std::thread::scope(|scope| {
 //!     scope.spawn(|| {
-//!         lock.acquire_for_guest(this_thread(), |block| block());
+//!         lock.acquire_for_application(this_thread(), |block| block());
 //!         assert!(lock.is_held_by(this_thread()) && !lock.is_loop(this_thread()));
 //!         lock.release();
 //!     });

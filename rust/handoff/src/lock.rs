@@ -56,7 +56,7 @@ impl<W: Futex, T: Atomic<usize>> Lock<W, T> {
 
     /// Acquires the lock for an application thread.
     #[inline]
-    pub fn acquire_for_guest(&self, thread: usize, block: impl Fn(&(dyn Fn() + Sync))) {
+    pub fn acquire_for_application(&self, thread: usize, block: impl Fn(&(dyn Fn() + Sync))) {
         let try_take = || self.loop_state.load() != NEXT && self.try_take(thread);
         if !try_take() {
             self.waiting_threads.add(1);

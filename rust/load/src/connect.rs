@@ -102,7 +102,7 @@ impl Pattern for Connects {
 
     fn handle_batch(&mut self, engine: &mut Engine, batch: &Batch, window: &mut Window, now: u64) {
         let peer = batch.peer;
-        for peer_event in &batch.notices {
+        for peer_event in &batch.peer_events {
             match peer_event {
                 PeerEvent::Up => self.request(engine, peer, window),
                 PeerEvent::Resolve { .. } => {

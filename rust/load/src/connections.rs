@@ -108,7 +108,7 @@ fn newly_up(
     failure: &mut Option<String>,
 ) -> usize {
     let mut up = 0;
-    for peer_event in &batch.notices {
+    for peer_event in &batch.peer_events {
         match peer_event {
             PeerEvent::Up => up += 1,
             PeerEvent::Resolve { .. } => engine.resolved(batch.peer, Ok(target.addresses.clone())),

@@ -93,7 +93,7 @@ impl Driver {
     }
 
     fn handle_batch(&mut self, engine: &mut Engine, batch: &Batch) {
-        for peer_event in &batch.notices {
+        for peer_event in &batch.peer_events {
             match peer_event {
                 PeerEvent::Up => self.begin(engine, batch.peer),
                 PeerEvent::ConnectFailed { error, .. } | PeerEvent::Failed { error, .. } => {
@@ -106,7 +106,7 @@ impl Driver {
         for event in &batch.events {
             match event {
                 Event::Reply { token, .. } => self.replied(engine, *token),
-                Event::Room { .. } => self.send_all(engine),
+                Event::SubjectCredit { .. } => self.send_all(engine),
                 Event::Fault { code, .. } => self.failure = Some(code.to_string()),
                 Event::Expired { .. } => self.failure = Some("a call expired".to_owned()),
                 _ => {}

@@ -47,7 +47,7 @@ impl EventLoop {
             tls,
             accept: None,
             dial: None,
-            links: ConnectionLimits::default(),
+            connection_limits: ConnectionLimits::default(),
             zeebe: ztransport_engine::ZeebeSettings::default(),
         };
         let node = engine

@@ -90,7 +90,7 @@ fn handshake(stream: &mut TcpStream, input: &mut Input) -> io::Result<()> {
     };
     let mut connection = Connection::new(Role::Acceptor, Arc::new(settings), Time::ZERO);
     let mut events = Vec::new();
-    while !events.contains(&Event::Greeted) {
+    while !events.contains(&Event::HandshakeComplete) {
         if !input.read(stream)? {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }

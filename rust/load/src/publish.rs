@@ -196,7 +196,7 @@ impl PubSub {
         number: u32,
         window: &mut Window,
     ) {
-        for peer_event in &batch.notices {
+        for peer_event in &batch.peer_events {
             if let PeerEvent::Down { error, .. } = peer_event {
                 let failure = error.as_ref().map(|error| names::failure(error.kind()));
                 let name = failure.unwrap_or(names::LOST);
@@ -210,7 +210,7 @@ impl PubSub {
         for event in &batch.events {
             match event {
                 Event::StreamAcknowledged { id, count } => self.acknowledged(number, *id, *count),
-                Event::StreamRoom { .. } => {
+                Event::StreamCredit { .. } => {
                     let parked = std::mem::take(&mut self.streams[number as usize].parked);
                     self.unpark(number, parked);
                 }

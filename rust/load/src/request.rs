@@ -122,7 +122,7 @@ impl Pattern for Requests {
     }
 
     fn handle_batch(&mut self, engine: &mut Engine, batch: &Batch, window: &mut Window, now: u64) {
-        for peer_event in &batch.notices {
+        for peer_event in &batch.peer_events {
             match peer_event {
                 PeerEvent::Failed { token, error, .. } => {
                     let name = names::failure(error.kind());
@@ -194,7 +194,7 @@ impl Requests {
     /// Handles a lost connection. If no request failed with it, the loss itself counts as one
     /// error.
     fn lost(&mut self, batch: &Batch, name: &'static str, window: &mut Window) {
-        if self.close(batch) && batch.notices.len() == 1 {
+        if self.close(batch) && batch.peer_events.len() == 1 {
             window.tally.failed(name, 1);
         }
     }

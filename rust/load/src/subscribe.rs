@@ -85,7 +85,7 @@ impl Subscriptions {
         window: &mut Window,
         (now, sent): (u64, u64),
     ) {
-        for peer_event in &batch.notices {
+        for peer_event in &batch.peer_events {
             if let PeerEvent::Down { error, .. } = peer_event {
                 let failure = error.as_ref().map(|error| names::failure(error.kind()));
                 self.ended(number, failure.unwrap_or(names::LOST), window, sent);

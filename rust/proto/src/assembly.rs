@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use crate::codec::append;
+use crate::buffer::append;
 use crate::error::{Error, Reason};
 use crate::event::Metadata;
 use crate::time::{NANOS_PER_SECOND, Time};

@@ -11,7 +11,7 @@ use crate::time::Time;
 pub enum Event {
     /// The handshake is complete: the peer's HELLO, or its equivalent in another protocol, was
     /// accepted.
-    Greeted,
+    HandshakeComplete,
     /// The peer has started to use a subject. `peer_subject` returns its name.
     SubjectAnnounced {
         /// The number by which later events refer to the subject.
@@ -154,7 +154,7 @@ pub enum Event {
         count: u64,
     },
     /// Credit or buffer space is available again for a stream on which a message was refused.
-    StreamRoom {
+    StreamCredit {
         /// The stream's id.
         id: u64,
     },
@@ -165,12 +165,12 @@ pub enum Event {
     },
     /// Credit or buffer space is available again for a subject on which a one-way message or the
     /// opening of a stream was refused.
-    Room {
+    SubjectCredit {
         /// The number that `subject` returned for the subject.
         subject: u16,
     },
     /// Request credit is available again: requests that were refused may be retried.
-    RequestRoom,
+    RequestCredit,
     /// The peer sent GOAWAY: it finishes running calls, but no new ones may start on this
     /// connection.
     GoAway {

@@ -109,7 +109,7 @@ pub trait ExternalCodec: fmt::Debug + Send {
 
     /// Whether the protocol allows no further calls, as after a server's GOAWAY. The driver then
     /// closes the connection once it is drained.
-    fn is_over(&self) -> bool {
+    fn has_ended(&self) -> bool {
         self.state() == State::Closed
     }
 
@@ -185,7 +185,7 @@ pub trait ExternalCodec: fmt::Debug + Send {
     }
 
     /// Whether the peer has sent GOAWAY.
-    fn is_left(&self) -> bool {
+    fn has_received_goaway(&self) -> bool {
         false
     }
 

@@ -1,6 +1,6 @@
 //! The wire format of ZT/1 frames: the header, types, flags and the bodies of control frames.
 
-use crate::codec::Reader;
+use crate::buffer::Reader;
 use crate::error::{Error, Reason};
 use crate::fault::{FaultCode, Retry};
 use crate::limits::{HEADER_BYTES, PREFACE_BYTES, TEXT_BYTES_MAX};

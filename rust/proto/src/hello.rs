@@ -1,6 +1,6 @@
 //! The HELLO frame.
 
-use crate::codec::Reader;
+use crate::buffer::Reader;
 use crate::error::{Error, Reason};
 use crate::flow_control::{Shares, Window};
 use crate::limits::*;
@@ -257,12 +257,12 @@ fn roles(value: &mut Reader<'_>) -> Option<Vec<String>> {
         let role = str::from_utf8(value.bytes(length.into())?).ok()?;
         roles.push(role.to_owned());
     }
-    are_roles(&roles).then_some(roles)
+    are_valid_roles(&roles).then_some(roles)
 }
 
 /// Whether the number and lengths of `roles` are within what HELLO allows.
 #[must_use]
-pub fn are_roles(roles: &[String]) -> bool {
+pub fn are_valid_roles(roles: &[String]) -> bool {
     let fits = |role: &String| (1..=ROLE_BYTES_MAX).contains(&role.len());
     roles.len() <= ROLES_MAX && roles.iter().all(fits)
 }

@@ -52,14 +52,14 @@
 
 // The modules form layers. Each may import only those before it in this list:
 //
-//   time, limits, fault, error, metadata, payload, event, codec, frame, table, flow_control,
+//   time, limits, fault, error, metadata, payload, event, buffer, frame, table, flow_control,
 //   overhead, deadlines, hello, request, subjects, stream, assembly, lanes, output, liveness,
 //   statistics, connection and zeebe (the files of each add methods to one type), external,
 //   protocol
 //
 // `event` is independent of ZT/1, so that other codecs can produce the same events.
 mod assembly;
-pub mod codec;
+pub mod buffer;
 pub mod connection;
 pub mod deadlines;
 pub mod error;

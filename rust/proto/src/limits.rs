@@ -84,14 +84,14 @@ pub const OVERHEAD_PER_SECOND_MIN: u32 = 100;
 pub const LANES_STARTED_MAX: usize = 16;
 /// The maximum number of requests delivered to the application in one batch. Their replies may be
 /// large, and only once those are queued does the send buffer show whether the peer reads (W-59).
-pub const REQUESTS_AT_ONCE: usize = 32;
+pub const REQUEST_BATCH_MAX: usize = 32;
 /// If a timer fires more than this late, the local event loop was stalled, and the delay does not
 /// count against the peer's timeouts (W-49).
-pub const LATE_MS: u32 = 100;
+pub const LOCAL_STALL_MS: u32 = 100;
 
 /// The default time for which a gRPC peer may be silent or not read. It is long because a proxy
 /// stops reading while its own client does, and a PING then waits behind the data.
-pub const GRPC_PATIENCE_MS: u32 = 120_000;
+pub const GRPC_TIMEOUT_MS_DEFAULT: u32 = 120_000;
 
 /// The length of a Zeebe handshake: the preamble and the version.
 pub const ZEEBE_HANDSHAKE_BYTES: usize = 6;
@@ -297,11 +297,13 @@ impl Limits {
 
     /// The effective liveness timeout of gRPC connections in milliseconds:
     /// `grpc_liveness_timeout_ms` if set, else `liveness_timeout_ms` if it differs from its
-    /// default, else [`GRPC_PATIENCE_MS`].
+    /// default, else [`GRPC_TIMEOUT_MS_DEFAULT`].
     #[must_use]
     pub fn grpc_liveness_timeout(&self) -> u32 {
         match (self.grpc_liveness_timeout_ms, self.liveness_timeout_ms) {
-            (0, general) if general == Self::default().liveness_timeout_ms => GRPC_PATIENCE_MS,
+            (0, general) if general == Self::default().liveness_timeout_ms => {
+                GRPC_TIMEOUT_MS_DEFAULT
+            }
             (0, general) => general,
             (own, _) => own,
         }

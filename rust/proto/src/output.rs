@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 
-use crate::codec::append;
+use crate::buffer::append;
 use crate::frame::{Header, put};
 use crate::lanes::Lanes;
 use crate::limits::{HEADER_BYTES, OUTPUT_CHUNK_BYTES, OUTPUT_MARK_BYTES, OUTPUT_POLL_BYTES_MAX};

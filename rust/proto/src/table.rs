@@ -19,7 +19,7 @@ pub enum Role {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
     /// The handshake is not complete.
-    Greeting,
+    Handshaking,
     /// The handshake is complete, and calls may start.
     Open,
     /// One side has started a graceful shutdown, or the peer has half-closed the connection.

@@ -52,7 +52,7 @@ impl NodeCore {
         zeebe_compression: &str,
     ) -> PyResult<NodeCore> {
         let py = engine.py();
-        let (protocol, links) = limits::from_dict(limits)?;
+        let (protocol, connection_limits) = limits::from_dict(limits)?;
         let handler_bytes_max = protocol.handler_bytes_max;
         let settings = NodeSettings {
             cluster: cluster.clone(),
@@ -63,7 +63,7 @@ impl NodeCore {
             tls: material.map(|material| material.get().inner.clone()),
             accept: accept.map(|name| accepted(py, name)).transpose()?,
             dial: dial.map(|name| dialling(py, name)).transpose()?,
-            links,
+            connection_limits,
             zeebe: zeebe(py, &protocols, zeebe_compression)?,
         };
         let entry = NodeEntry {

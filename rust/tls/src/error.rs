@@ -138,7 +138,7 @@ impl Error {
     }
 
     /// Whether the error was received from the peer as an alert, not detected locally.
-    pub fn told_by_peer(&self) -> bool {
+    pub fn is_peer_alert(&self) -> bool {
         self.from_peer
     }
 
@@ -408,7 +408,7 @@ mod tests {
         assert_eq!(Error::from(ErrorKind::UntrustedIssuer).fault(), Fault::Peer);
         let from_peer = Error::from_alert(AlertDescription::UnknownCA);
         assert_eq!(from_peer.fault(), Fault::Configuration);
-        assert!(from_peer.told_by_peer() && from_peer.to_string().starts_with("the peer reports"));
+        assert!(from_peer.is_peer_alert() && from_peer.to_string().starts_with("the peer reports"));
         assert_eq!(Error::from(ErrorKind::Truncated).fault(), Fault::Closed);
     }
 }

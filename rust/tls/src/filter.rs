@@ -230,7 +230,7 @@ impl Filter {
     /// Cancels a server's handshake after a timeout. Until the ClientHello is complete, this queues
     /// a `user_canceled` alert. Later it does nothing, because rustls cannot send a chosen alert;
     /// the caller's [`close`](Self::close) then sends `close_notify`.
-    pub fn give_up(&mut self) {
+    pub fn cancel_handshake(&mut self) {
         if let Stage::Accepting(_) = self.stage {
             self.failure = Some(self.refuse(Refusal::timeout()));
         }

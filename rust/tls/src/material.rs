@@ -132,7 +132,7 @@ impl Material {
 
     /// Whether peers without a certificate are allowed. They are not if `allowed_identities`,
     /// `node_identities` or `role_identities` is set.
-    pub fn admits_unproven(&self) -> bool {
+    pub fn admits_unauthenticated(&self) -> bool {
         !self.allowed.has_rules() && !self.claims.has_rules()
     }
 
@@ -175,7 +175,7 @@ impl Material {
     /// The name under which peers can verify this node's server certificate if it is not valid for
     /// `address`: the first of `preferred` that it covers, or else its first non-wildcard name.
     /// `None` if it covers `address` or has no usable name.
-    pub fn name_instead_of(&self, address: IpAddr, preferred: &[&str]) -> Option<String> {
+    pub fn verifiable_name(&self, address: IpAddr, preferred: &[&str]) -> Option<String> {
         let presented_chain = self.server_certificate.as_ref()?;
         let der = presented_chain.cert.first()?;
         if is_valid_for_host(der, &address.to_string()) {
@@ -193,7 +193,7 @@ impl Material {
     /// unsupported extension.
     pub(crate) fn explain(&self, error: Error) -> Error {
         match &self.unsupported {
-            Some(reason) if error.told_by_peer() && error.kind() == reason.kind() => {
+            Some(reason) if error.is_peer_alert() && error.kind() == reason.kind() => {
                 error.with_details_of(reason.clone())
             }
             _ => error,

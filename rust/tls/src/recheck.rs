@@ -63,7 +63,7 @@ impl Filter {
     }
 
     /// Whether the handshake has authenticated the peer by a certificate.
-    pub fn is_peer_proven(&self) -> bool {
+    pub fn is_peer_authenticated(&self) -> bool {
         let presented = match &self.stage {
             Stage::Open(connection) if !self.is_handshaking() => connection.peer_certificates(),
             _ => None,

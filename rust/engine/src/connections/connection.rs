@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ztransport_proto::Codec;
-use ztransport_proto::codec::append;
+use ztransport_proto::buffer::append;
 use ztransport_proto::hello::{Hello, Settings};
 use ztransport_proto::protocol::{HalfClose, Protocols};
 use ztransport_proto::table::Role;
@@ -157,7 +157,7 @@ impl<O: Os> Connection<O> {
 
     /// Starts the TLS or protocol handshake after the TCP connection has been established.
     pub(super) fn connected(&mut self, now: Time) {
-        self.tune();
+        self.set_options();
         self.phase = Phase::Handshaking;
         self.phase_deadline = Some(now.after_millis(self.limits.handshake_timeout_ms));
         if !self.filter.is_handshaking() {
@@ -167,7 +167,7 @@ impl<O: Os> Connection<O> {
 
     /// Sets the socket options. An error is ignored: it means a broken socket, which the first read
     /// detects.
-    pub(super) fn tune(&self) {
+    pub(super) fn set_options(&self) {
         let limits = &self.protocol.limits;
         // `TCP_USER_TIMEOUT` also counts time in which the peer's receive window is closed, so for
         // gRPC it must cover the write-stall limit.
@@ -175,7 +175,7 @@ impl<O: Os> Connection<O> {
             true => (self.limits.grpc_write_stall()).max(limits.grpc_liveness_timeout().into()),
             false => limits.liveness_timeout_ms.into(),
         };
-        let _ = self.socket.tune(Duration::from_millis(dead_after));
+        let _ = self.socket.set_options(Duration::from_millis(dead_after));
     }
 
     /// This side's limits for the protocol.
@@ -196,7 +196,7 @@ impl<O: Os> Connection<O> {
             Some(is_zt) => self
                 .protocols
                 .clone()
-                .agreed(is_zt, self.filter.is_http2_agreed()),
+                .for_alpn(is_zt, self.filter.is_http2_agreed()),
             None => self.protocols.clone(),
         };
         let settings = Arc::clone(&self.protocol);
@@ -493,7 +493,7 @@ impl<O: Os> Connection<O> {
         match (self.shutdown, self.read_half) {
             (Shutdown::Flushing, _) if !self.has_output() && self.unconfirmed() == 0 => true,
             (Shutdown::None | Shutdown::ByPeer, ReadHalf::Open | ReadHalf::Paused) => {
-                self.codec.as_ref().is_some_and(Codec::is_over) && self.is_settled()
+                self.codec.as_ref().is_some_and(Codec::has_ended) && self.is_settled()
             }
             _ => self.is_settled(),
         }
@@ -531,7 +531,7 @@ impl<O: Os> Connection<O> {
     pub(super) fn establish(&mut self, now: Time, earlier: impl FnOnce(u64) -> u64) {
         self.is_established = true;
         if self.is_grpc() {
-            self.tune();
+            self.set_options();
         }
         let age_nanos = self.limits.connection_age_max_ms.saturating_mul(1_000_000);
         self.retire_at = (age_nanos > 0).then(|| {

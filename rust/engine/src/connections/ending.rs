@@ -75,7 +75,7 @@ impl<O: Os> Connections<O> {
             Close::Cancelled => {
                 if let Some(codec) = &mut conn.codec {
                     codec.cancel_all(now);
-                    codec.report();
+                    codec.prepare_close();
                 }
                 conn.take_failure().or_else(|| Some(Failure::closed()))
             }
@@ -149,7 +149,7 @@ impl<O: Os> Connections<O> {
             // Try once to write `close_notify`. If the socket is full, it closes without the alert.
             let _ = conn.flush(now);
             conn.write_half = WriteHalf::Closed;
-            conn.socket.finish_writing();
+            conn.socket.shutdown_write();
         }
         if flushed.is_err() || conn.is_closed_both_ways() {
             self.remove_slot(slot);
@@ -237,7 +237,7 @@ impl<O: Os> Connection<O> {
         if is_failure || self.close_reason.is_none() {
             self.close_reason = Some(reason);
         }
-        if !is_failure && self.codec.as_ref().is_some_and(Codec::is_left) {
+        if !is_failure && self.codec.as_ref().is_some_and(Codec::has_received_goaway) {
             self.shutdown = self.shutdown.max(Shutdown::ByPeer);
             return;
         }

@@ -4,7 +4,7 @@ use std::io::{self, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ztransport_proto::codec::append;
+use ztransport_proto::buffer::append;
 use ztransport_tls as tls;
 
 use crate::error::Failure;
@@ -152,7 +152,7 @@ impl Filter {
     /// possible.
     pub(crate) fn give_up(&mut self) {
         if let Filter::Tls(tls) = self {
-            tls.give_up();
+            tls.cancel_handshake();
         }
     }
 
@@ -185,8 +185,8 @@ impl PeerIdentity for Filter {
         matches!(self, Filter::Plain(_))
     }
 
-    fn is_proven(&self) -> bool {
-        matches!(self, Filter::Tls(tls) if tls.is_peer_proven())
+    fn is_authenticated(&self) -> bool {
+        matches!(self, Filter::Tls(tls) if tls.is_peer_authenticated())
     }
 
     fn is_alpn_agreed(&self) -> Option<bool> {

@@ -1,9 +1,9 @@
 //! Reads, decrypts and parses input, one connection at a time, and handles connection timeouts.
 
 use slab::Slab;
-use ztransport_proto::codec::append;
+use ztransport_proto::buffer::append;
 use ztransport_proto::error::{Error as ProtocolError, Reason};
-use ztransport_proto::limits::REQUESTS_AT_ONCE;
+use ztransport_proto::limits::REQUEST_BATCH_MAX;
 use ztransport_proto::protocol::HalfClose;
 use ztransport_proto::table::Role;
 use ztransport_proto::time::Time;
@@ -121,7 +121,7 @@ impl<O: Os> Connections<O> {
         };
         conn.note_progress(now);
         batch.parsed += *parsed.as_ref().unwrap_or(&input.len());
-        let is_full = batch.events.len() >= REQUESTS_AT_ONCE;
+        let is_full = batch.events.len() >= REQUEST_BATCH_MAX;
         if !is_full || parsed.is_err() {
             self.carry_unparsed(batch);
         }
@@ -244,7 +244,7 @@ impl<O: Os> Connections<O> {
         if has_passed(conn.stall_at()) {
             let text =
                 "the peer did not read what was sent to it in time: it is overloaded or stuck";
-            conn.socket.abandon();
+            conn.socket.reset_on_close();
             let failure = Failure::new(FailureKind::SlowConsumer, text).with_remedy(
                 "raise Limits.write_stall_ms (gRPC: grpc_write_stall_ms) if it needs more time",
             );
@@ -258,7 +258,7 @@ impl<O: Os> Connections<O> {
         match codec.handle_timeout(now, &mut batch.events) {
             Ok(()) => Verdict::Continue,
             Err(error) if error.kind() == Reason::Silent => {
-                conn.socket.abandon();
+                conn.socket.reset_on_close();
                 Verdict::Close(Close::Lost(Failure::protocol(&error)))
             }
             Err(error) => Verdict::Close(Close::Refused(Failure::protocol(&error))),

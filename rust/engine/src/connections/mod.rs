@@ -330,7 +330,7 @@ impl<O: Os> Connections<O> {
             return None;
         }
         if conn.role == Role::Acceptor {
-            conn.tune();
+            conn.set_options();
             if !conn.filter.is_handshaking() {
                 conn.open_codec(now);
             }

@@ -14,7 +14,9 @@ use ztransport_gossip::seal::Sealing;
 use ztransport_gossip::wire::Properties;
 use ztransport_gossip::{self as gossip_node, Misuse};
 
-pub use gossip::{End, GOSSIP_SUBJECT, MemberStatus, MembershipSettings, NAME_PROPERTY, Seen};
+pub use gossip::{
+    End, GOSSIP_SUBJECT, MemberRecord, MemberStatus, MembershipSettings, NAME_PROPERTY,
+};
 
 use crate::address::Address;
 use crate::batch::{Batch, PeerEvent};
@@ -34,7 +36,7 @@ use streams::GossipConnections;
 #[derive(Debug, Default)]
 pub struct MemberChanges {
     /// The new record of each member that changed, in the order of the changes.
-    pub changes: Vec<Seen>,
+    pub changes: Vec<MemberRecord>,
     /// The reason for which the membership has ended, if it has.
     pub end: Option<End>,
 }
@@ -302,8 +304,8 @@ impl Member {
         let rotation = self.runner.shared.status().rotation.clone();
         match rotation {
             None => return Err(misuse(&Misuse::NotSealed)),
-            Some(now) if now.runs || now.epoch != self.epoch => {
-                return Err(misuse(&Misuse::RotationRuns));
+            Some(now) if now.in_progress || now.epoch != self.epoch => {
+                return Err(misuse(&Misuse::RotationInProgress));
             }
             Some(_) => {}
         }
@@ -335,7 +337,7 @@ impl Member {
     }
 
     /// Returns the membership changes since the last call.
-    pub fn take_news(&mut self) -> MemberChanges {
+    pub fn take_changes(&mut self) -> MemberChanges {
         let shared = &self.runner.shared;
         let mut to_loop = shared.to_loop();
         let changes = MemberChanges {
@@ -380,7 +382,7 @@ fn verified_name(node: &NodeSettings, bound: SocketAddr) -> Result<Option<String
     };
     let advertised = advertised_address(&node.advertise, bound)?;
     let host = Address::parse(&node.advertise)?.host();
-    Ok(tls.name_instead_of(advertised.ip(), &[&host, &node.node_id]))
+    Ok(tls.verifiable_name(advertised.ip(), &[&host, &node.node_id]))
 }
 
 fn configuration(text: &str) -> Failure {

@@ -137,7 +137,7 @@ pub trait PeerIdentity {
     fn is_plain(&self) -> bool;
 
     /// Whether the peer has presented a certificate and proven that it has the key.
-    fn is_proven(&self) -> bool;
+    fn is_authenticated(&self) -> bool;
 
     /// Whether ALPN selected `zt/1`; `None` in plaintext.
     fn is_alpn_agreed(&self) -> Option<bool>;
@@ -166,7 +166,7 @@ pub trait Socket: io::Write + Sized {
     ///
     /// # Errors
     /// The error of `setsockopt`.
-    fn tune(&self, dead_after: Duration) -> io::Result<()>;
+    fn set_options(&self, dead_after: Duration) -> io::Result<()>;
 
     /// Returns the result of a non-blocking connect.
     ///
@@ -188,10 +188,10 @@ pub trait Socket: io::Write + Sized {
 
     /// Makes closing the socket send a TCP reset and free the unsent bytes immediately. For a peer
     /// that does not read, the kernel would otherwise keep them for minutes.
-    fn abandon(&self);
+    fn reset_on_close(&self);
 
     /// Shuts down the write half, which sends FIN.
-    fn finish_writing(&self);
+    fn shutdown_write(&self);
 
     /// Stops a listener, even if a forked child still has its descriptor open.
     fn stop_listening(&self) {}

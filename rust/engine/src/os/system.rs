@@ -227,7 +227,7 @@ impl Socket for SystemSocket {
         Ok((SystemSocket(socket), ip))
     }
 
-    fn tune(&self, dead_after: Duration) -> io::Result<()> {
+    fn set_options(&self, dead_after: Duration) -> io::Result<()> {
         if self.0.domain()? == Domain::UNIX {
             return Ok(());
         }
@@ -257,12 +257,12 @@ impl Socket for SystemSocket {
         rustix::io::ioctl_fionread(&self.0).is_ok_and(|bytes| bytes > 0)
     }
 
-    fn abandon(&self) {
+    fn reset_on_close(&self) {
         // This fails only if the socket is already broken.
         let _ = self.0.set_linger(Some(Duration::ZERO));
     }
 
-    fn finish_writing(&self) {
+    fn shutdown_write(&self) {
         // This fails if the peer has disconnected, which the next read detects.
         let _ = self.0.shutdown(Shutdown::Write);
     }

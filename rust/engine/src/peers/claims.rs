@@ -28,7 +28,7 @@ pub(crate) fn check_claim<O: Os>(
     } else {
         conn.identity().check_claim(node_id, &hello.roles)?;
     }
-    match conn.role == Role::Acceptor && !conn.identity().is_proven() {
+    match conn.role == Role::Acceptor && !conn.identity().is_authenticated() {
         true => check_not_held(connections, conn, node_id),
         false => Ok(()),
     }
@@ -43,7 +43,7 @@ fn check_not_held<O: Os>(
     node_id: &str,
 ) -> Result<(), Failure> {
     let holds = |other: &Connection<O>| {
-        is_inbound_as(other, conn.node, node_id) && other.identity().is_proven()
+        is_inbound_as(other, conn.node, node_id) && other.identity().is_authenticated()
     };
     if !connections.iter().any(holds) {
         return Ok(());
@@ -67,13 +67,13 @@ pub(crate) fn displace_unauthenticated<O: Os>(
     let Some(conn) = connections.get(connection) else {
         return;
     };
-    let is_match = conn.role == Role::Acceptor && conn.identity().is_proven();
+    let is_match = conn.role == Role::Acceptor && conn.identity().is_authenticated();
     let accepts = nodes.get(conn.node).map(|node| node.settings.accepts());
     let (true, Some(Accept::Permissive), Some(hello)) = (is_match, accepts, conn.hello()) else {
         return;
     };
     let displaced = |other: &&Connection<O>| {
-        !other.identity().is_proven() && is_inbound_as(other, conn.node, &hello.node_id)
+        !other.identity().is_authenticated() && is_inbound_as(other, conn.node, &hello.node_id)
     };
     let found = connections.iter().filter(displaced);
     let found: Vec<ConnectionKey> = found.map(|other| other.key).collect();
@@ -88,7 +88,7 @@ pub(crate) fn displace_unauthenticated<O: Os>(
 /// match.
 fn check_plaintext_allowed(settings: &NodeSettings, node_id: &str) -> Result<(), Failure> {
     match &settings.tls {
-        Some(tls) if !tls.admits_unproven() => Err(not_allowed(
+        Some(tls) if !tls.admits_unauthenticated() => Err(not_allowed(
             format!(
                 "the peer speaks plaintext, so that nothing proves that it is node {node_id:?}"
             ),

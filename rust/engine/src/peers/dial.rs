@@ -322,7 +322,7 @@ impl Peers {
         if will_redial {
             let node = peer.node;
             self.back_off(connections, nodes, key);
-            let event = PeerEvent::Unreached {
+            let event = PeerEvent::RedialFailed {
                 error: failure,
                 next_ms: self.next_attempt_ms(connections, key).unwrap_or(0),
             };

@@ -67,7 +67,7 @@ impl Peer {
         let conn = self.current.and_then(|current| connections.get(current));
         self.is_grpc_server()
             && self.dial.as_ref().is_some_and(|dial| !dial.is_pooled)
-            && conn.is_some_and(|conn| conn.codec.as_ref().is_some_and(Codec::is_left))
+            && conn.is_some_and(|conn| conn.codec.as_ref().is_some_and(Codec::has_received_goaway))
     }
 
     /// Whether all messages on `subject` that were sent over replaced connections have been

@@ -395,7 +395,7 @@ impl Node {
         Node {
             key,
             protocol: Arc::new(protocol(&settings)),
-            limits: Arc::new(settings.links.clone()),
+            limits: Arc::new(settings.connection_limits.clone()),
             settings,
             names: Names::default(),
             external: None,

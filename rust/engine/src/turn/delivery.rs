@@ -20,7 +20,7 @@ impl<O: Os> Turn<O> {
             let hello = batch
                 .events
                 .iter()
-                .position(|event| *event == Event::Greeted);
+                .position(|event| *event == Event::HandshakeComplete);
             if let Some(hello) = hello {
                 batch.events.remove(hello);
                 self.handle_hello(connection, batch);
@@ -81,7 +81,7 @@ impl<O: Os> Turn<O> {
             self.peers.up(connections, peer, connection);
             self.members.peer_up(connections, &self.peers, node, peer);
         }
-        batch.notices.push(match dialled {
+        batch.peer_events.push(match dialled {
             Some(_) => PeerEvent::Up,
             None => PeerEvent::Accepted,
         });

@@ -196,13 +196,13 @@ impl<O: Os> Turn<O> {
             return false;
         };
         (batch.peer, batch.node) = (peer, node);
-        batch.notices.push(event);
+        batch.peer_events.push(event);
         // Node events such as `Drained` all have the default peer key, so compare the node too.
         while let Some((next, owner, _)) = self.nodes.events.front()
             && (*next, *owner) == (peer, node)
             && let Some((_, _, event)) = self.nodes.events.pop_front()
         {
-            batch.notices.push(event);
+            batch.peer_events.push(event);
         }
         true
     }

@@ -54,7 +54,7 @@ impl<O: Os> Turn<O> {
         self.calls
             .send_queued(connections, nodes, &self.peers, peer);
         if let Ok(entry) = self.peers.get(peer) {
-            nodes.push_event(entry.node, peer, PeerEvent::Room);
+            nodes.push_event(entry.node, peer, PeerEvent::SendReady);
         }
     }
 

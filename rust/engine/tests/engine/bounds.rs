@@ -14,9 +14,9 @@ use ztransport_proto::event::{Body, Event};
 const HOUR_MS: u64 = 3_600_000;
 
 fn server(change: impl FnOnce(&mut Limits, &mut ConnectionLimits)) -> Side {
-    let (mut limits, mut links) = Default::default();
-    change(&mut limits, &mut links);
-    Side::with("server", None, limits, links)
+    let (mut limits, mut connection_limits) = Default::default();
+    change(&mut limits, &mut connection_limits);
+    Side::with("server", None, limits, connection_limits)
 }
 
 fn listening(mut side: Side) -> ([Side; 1], String) {
@@ -61,7 +61,9 @@ fn a_small_request_does_not_overtake_a_queued_large_one() {
 
 #[test]
 fn a_cancelled_forwarded_call_frees_its_bytes_in_the_queue() {
-    let (mut sides, peer) = with_client(server(|_, links| links.pending_bytes_max = 1_000));
+    let (mut sides, peer) = with_client(server(|_, connection_limits| {
+        connection_limits.pending_bytes_max = 1_000;
+    }));
     let node = sides[0].node;
     let unresolved = sides[0]
         .engine
@@ -139,7 +141,9 @@ fn a_partly_received_message_counts_in_held_bytes() {
 
 #[test]
 fn a_closed_connection_no_longer_counts_against_connections_max() {
-    let (mut sides, address) = listening(server(|_, links| links.connections_max = 1));
+    let (mut sides, address) = listening(server(|_, connection_limits| {
+        connection_limits.connections_max = 1;
+    }));
     for _ in 0..3 {
         let mut stream = connect(&address);
         send(&mut stream, &dialer_bytes(&[b"x"]));
@@ -161,7 +165,9 @@ fn a_closed_connection_no_longer_counts_against_connections_max() {
 
 #[test]
 fn a_refused_peer_that_keeps_sending_is_eventually_disconnected() {
-    let (mut sides, address) = listening(server(|_, links| links.linger_ms = HOUR_MS));
+    let (mut sides, address) = listening(server(|_, connection_limits| {
+        connection_limits.linger_ms = HOUR_MS;
+    }));
     let mut stream = connect(&address);
     send(&mut stream, b"GET / HTTP/1.1\r\n\r\n");
     read_to_end(&mut sides, &mut stream);
@@ -179,7 +185,9 @@ fn a_refused_peer_that_keeps_sending_is_eventually_disconnected() {
 
 #[test]
 fn a_peer_that_does_not_read_is_reset() {
-    let (mut sides, address) = listening(server(|_, links| links.write_stall_ms = 50));
+    let (mut sides, address) = listening(server(|_, connection_limits| {
+        connection_limits.write_stall_ms = 50;
+    }));
     let mut stream = connect(&address);
     send(&mut stream, &dialer_bytes(&[&b"x"[..]; 8]));
     for (from, id) in requests(&mut sides, 8) {

@@ -22,9 +22,9 @@ const LONG: Duration = Duration::from_secs(30);
 fn listening(
     tls: Option<Arc<tls::Material>>,
     limits: Limits,
-    links: ConnectionLimits,
+    connection_limits: ConnectionLimits,
 ) -> ([Side; 1], String) {
-    let mut side = Side::with("server", tls, limits, links);
+    let mut side = Side::with("server", tls, limits, connection_limits);
     let address = side.engine.listen(side.node, "127.0.0.1:0").unwrap();
     ([side], address)
 }
@@ -135,7 +135,7 @@ fn a_cluster_name_mismatch_is_reported_on_both_sides() {
         tls: None,
         accept: None,
         dial: None,
-        links: ConnectionLimits::default(),
+        connection_limits: ConnectionLimits::default(),
         zeebe: ztransport_engine::ZeebeSettings::default(),
     };
     client.node = client.engine.open_node(settings).unwrap();
@@ -199,11 +199,15 @@ fn a_name_mismatch_and_a_missing_client_certificate_give_distinct_errors() {
 
 #[test]
 fn silent_and_incomplete_tls_handshakes_time_out() {
-    let links = ConnectionLimits {
+    let connection_limits = ConnectionLimits {
         handshake_timeout_ms: 50,
         ..ConnectionLimits::default()
     };
-    let (mut sides, address) = listening(Some(certificates().server), Limits::default(), links);
+    let (mut sides, address) = listening(
+        Some(certificates().server),
+        Limits::default(),
+        connection_limits,
+    );
     let silent: Vec<_> = (0..20).map(|_| connect(&address)).collect();
     let mut dripping = connect(&address);
     send(&mut dripping, &[0x16, 0x03, 0x01]);
@@ -243,11 +247,11 @@ fn late(server: Option<Arc<tls::Material>>, client: Option<Arc<tls::Material>>, 
         hello_timeout_ms: 50,
         ..Limits::default()
     };
-    let links = ConnectionLimits {
+    let connection_limits = ConnectionLimits {
         handshake_timeout_ms: 50,
         ..ConnectionLimits::default()
     };
-    let (mut server, address) = listening(server, limits, links);
+    let (mut server, address) = listening(server, limits, connection_limits);
     let mut client = [Side::new("client", client)];
     let node = client[0].node;
     client[0]
@@ -334,11 +338,15 @@ fn material_in_year(ca: &Ca, year: i32, client_auth: tls::ClientAuth) -> Arc<tls
 
 #[test]
 fn stalled_handshakes_are_evicted_at_the_total_and_per_source_limits() {
-    let links = ConnectionLimits {
+    let connection_limits = ConnectionLimits {
         handshakes_max: 8,
         ..ConnectionLimits::default()
     };
-    let (mut sides, address) = listening(Some(certificates().server), Limits::default(), links);
+    let (mut sides, address) = listening(
+        Some(certificates().server),
+        Limits::default(),
+        connection_limits,
+    );
     let _sockets: Vec<_> = (0..10).map(|_| connect(&address)).collect();
     drive_until_closed(&mut sides, "handshakes_max", 2);
     assert_eq!(
@@ -350,22 +358,26 @@ fn stalled_handshakes_are_evicted_at_the_total_and_per_source_limits() {
         8
     );
 
-    let links = ConnectionLimits {
+    let connection_limits = ConnectionLimits {
         handshakes_per_source_max: 3,
         ..ConnectionLimits::default()
     };
-    let (mut sides, address) = listening(Some(certificates().server), Limits::default(), links);
+    let (mut sides, address) = listening(
+        Some(certificates().server),
+        Limits::default(),
+        connection_limits,
+    );
     let _sockets: Vec<_> = (0..5).map(|_| connect(&address)).collect();
     drive_until_closed(&mut sides, "handshakes_per_source_max", 2);
 }
 
 #[test]
 fn established_connections_do_not_count_against_handshakes_max() {
-    let links = ConnectionLimits {
+    let connection_limits = ConnectionLimits {
         handshakes_max: 8,
         ..ConnectionLimits::default()
     };
-    let ([server], address) = listening(None, Limits::default(), links);
+    let ([server], address) = listening(None, Limits::default(), connection_limits);
     let mut sides = [server, Side::new("client", None)];
     for count in 1..=12 {
         let node = sides[1].node;
@@ -586,11 +598,11 @@ fn requests(side: &Side) -> usize {
 
 #[test]
 fn a_peer_that_never_reads_is_closed_as_a_slow_consumer() {
-    let links = ConnectionLimits {
+    let connection_limits = ConnectionLimits {
         write_stall_ms: 50,
         ..ConnectionLimits::default()
     };
-    let (mut sides, address) = listening(None, Limits::default(), links);
+    let (mut sides, address) = listening(None, Limits::default(), connection_limits);
     let mut codec = dialer();
     let mut stream = connect(&address);
     let subject = codec.subject("echo").unwrap();

@@ -156,8 +156,8 @@ fn one_clients_long_polls_do_not_block_other_clients_of_a_gateway() {
         request_window_count: 64,
         ..Limits::default()
     };
-    let links = ztransport_engine::ConnectionLimits::default();
-    let broker = Side::with("broker", None, few, links);
+    let connection_limits = ztransport_engine::ConnectionLimits::default();
+    let broker = Side::with("broker", None, few, connection_limits);
     let ([broker, gateway], upstream) =
         connected(broker, Side::new("gateway", None), "127.0.0.1:0");
     let ([gateway, mut greedy], to_greedy) =
@@ -434,7 +434,7 @@ fn forwarded_messages_wait_for_credit_and_all_arrive() {
 /// ones on the same subject, and other subjects are not blocked.
 #[test]
 fn messages_on_a_new_connection_do_not_overtake_those_queued_at_a_gateway() {
-    let links = ztransport_engine::ConnectionLimits {
+    let connection_limits = ztransport_engine::ConnectionLimits {
         connection_age_max_ms: 100,
         ..ztransport_engine::ConnectionLimits::default()
     };
@@ -449,7 +449,7 @@ fn messages_on_a_new_connection_do_not_overtake_those_queued_at_a_gateway() {
         ztransport_engine::ConnectionLimits::default(),
     );
     let ([reader, gateway], onward) = connected(reader, Side::new("gateway", None), "127.0.0.1:0");
-    let client = Side::with("client", None, Limits::default(), links);
+    let client = Side::with("client", None, Limits::default(), connection_limits);
     let ([gateway, mut client], peer) = connected(gateway, client, "127.0.0.1:0");
     for _ in 0..300 {
         let sent = (client.engine).send(peer, "events", Body::Borrowed(b"x"), &[]);
@@ -469,7 +469,7 @@ fn messages_on_a_new_connection_do_not_overtake_those_queued_at_a_gateway() {
     drive(&mut sides, |sides| {
         forward_messages(&mut sides[1], onward, &[]);
         consume(&mut sides[0], &[]);
-        let is_ready = |event: &&PeerEvent| matches!(event, PeerEvent::Room);
+        let is_ready = |event: &&PeerEvent| matches!(event, PeerEvent::SendReady);
         sides[2].peer_events().iter().any(is_ready) && send(&mut sides[2], "events").is_ok()
     });
 }

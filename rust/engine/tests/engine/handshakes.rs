@@ -9,9 +9,14 @@ use crate::pair::raw::{connect, send};
 use crate::pair::{Side, certificates, connected, drive};
 
 /// A TLS server with these limits, a client, and the server's address.
-fn sides(links: ConnectionLimits) -> ([Side; 2], String) {
+fn sides(connection_limits: ConnectionLimits) -> ([Side; 2], String) {
     let tls = certificates();
-    let mut server = Side::with("server", Some(tls.server), Limits::default(), links);
+    let mut server = Side::with(
+        "server",
+        Some(tls.server),
+        Limits::default(),
+        connection_limits,
+    );
     let address = server.engine.listen(server.node, "127.0.0.1:0").unwrap();
     ([server, Side::new("client", Some(tls.client))], address)
 }
@@ -48,8 +53,8 @@ fn statistics(side: &Side) -> NodeStatistics {
 
 #[test]
 fn clients_beyond_the_handshake_limit_wait_and_all_connect() {
-    for links in narrow_limits() {
-        let (mut sides, address) = sides(links);
+    for connection_limits in narrow_limits() {
+        let (mut sides, address) = sides(connection_limits);
         connect_all(&mut sides, &address, 60);
         let found = statistics(&sides[0]);
         assert_eq!((found.accepted, found.closed.len()), (60, 0));
@@ -58,8 +63,8 @@ fn clients_beyond_the_handshake_limit_wait_and_all_connect() {
 
 #[test]
 fn a_client_connects_despite_silent_and_stalled_handshakes() {
-    for (links, sent) in narrow_limits().into_iter().zip([&b""[..], b"\x16\x03\x01"]) {
-        let (mut sides, address) = sides(links);
+    for (connection_limits, sent) in narrow_limits().into_iter().zip([&b""[..], b"\x16\x03\x01"]) {
+        let (mut sides, address) = sides(connection_limits);
         let mut crowd: Vec<TcpStream> = (0..100).map(|_| connect(&address)).collect();
         crowd.iter_mut().for_each(|socket| send(socket, sent));
         connect_all(&mut sides, &address, 1);
@@ -99,12 +104,12 @@ fn a_node_at_connections_max_reports_the_refusal() {
 
 #[test]
 fn repeated_connect_during_backoff_redials_early_and_only_once() {
-    let links = ConnectionLimits {
+    let connection_limits = ConnectionLimits {
         redial_base_ms: 86_400_000,
         redial_cap_ms: 86_400_000,
         ..ConnectionLimits::default()
     };
-    let client = Side::with("client", None, Limits::default(), links);
+    let client = Side::with("client", None, Limits::default(), connection_limits);
     let (mut sides, peer) = connected(Side::new("server", None), client, "127.0.0.1:0");
     let address = sides[1].engine.peer_info(peer).unwrap().address;
     let accepted = sides[0].engine.peers(sides[0].node)[0];

@@ -40,7 +40,7 @@ fn update_views(sides: &mut [Side], views: &mut Views) {
         let Ok(member) = side.engine.member(side.node) else {
             continue;
         };
-        for seen in member.take_news().changes {
+        for seen in member.take_changes().changes {
             let profile = &seen.profile;
             let properties = (seen.state, profile.properties.to_vec());
             view.insert(profile.name.to_string(), properties);
@@ -109,7 +109,7 @@ fn a_member_that_leaves_becomes_left_and_one_that_vanishes_becomes_dead() {
     let mut end = None;
     drive(&mut sides, |sides| {
         let member = sides[3].engine.member(node).unwrap();
-        end = end.or(member.take_news().end);
+        end = end.or(member.take_changes().end);
         update_views(sides, &mut views);
         end.is_some() && views[..3].iter().all(|view| view["d"].0 == State::Left)
     });
@@ -157,7 +157,7 @@ fn cluster_key_rotation_completes_on_all_members() {
             let (status, _) = side.engine.member(side.node).unwrap().status();
             status
                 .rotation
-                .is_some_and(|now| now.epoch == 1 && !now.runs)
+                .is_some_and(|now| now.epoch == 1 && !now.in_progress)
         })
     });
 }

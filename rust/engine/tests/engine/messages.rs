@@ -152,7 +152,7 @@ fn a_slow_consumer_blocks_only_its_own_subject() {
         sides[1]
             .seen
             .iter()
-            .any(|seen| matches!(seen, Observed::Event(_, Event::Room { .. }, _)))
+            .any(|seen| matches!(seen, Observed::Event(_, Event::SubjectCredit { .. }, _)))
     });
     sides[1]
         .engine
@@ -387,7 +387,7 @@ fn two_draining_nodes_each_get_a_drained_event() {
         tls: None,
         accept: None,
         dial: None,
-        links: ConnectionLimits::default(),
+        connection_limits: ConnectionLimits::default(),
         zeebe: ztransport_engine::ZeebeSettings::default(),
     };
     let nodes = [side.node, side.engine.open_node(settings).unwrap()];
@@ -397,7 +397,7 @@ fn two_draining_nodes_each_get_a_drained_event() {
     let mut batch = Batch::new();
     let mut reported = Vec::new();
     while side.engine.poll(&mut batch).unwrap() == ztransport_engine::Poll::Work {
-        assert!(matches!(batch.notices[..], [PeerEvent::Drained]));
+        assert!(matches!(batch.peer_events[..], [PeerEvent::Drained]));
         reported.push(batch.node);
     }
     assert_eq!(reported, nodes);
@@ -525,7 +525,9 @@ fn redials_of_a_lost_peer_back_off() {
         for seen in sides[0].seen.drain(..) {
             match seen {
                 Observed::PeerEvent(_, PeerEvent::Down { next_ms, .. }) => waits.extend(next_ms),
-                Observed::PeerEvent(_, PeerEvent::Unreached { next_ms, .. }) => waits.push(next_ms),
+                Observed::PeerEvent(_, PeerEvent::RedialFailed { next_ms, .. }) => {
+                    waits.push(next_ms);
+                }
                 _ => {}
             }
         }

@@ -18,12 +18,12 @@ struct DrainingServer {
 
 impl DrainingServer {
     fn new(address: &str) -> DrainingServer {
-        let links = ConnectionLimits {
+        let connection_limits = ConnectionLimits {
             redial_base_ms: 1,
             redial_cap_ms: 1,
             ..ConnectionLimits::default()
         };
-        let client = Side::with("client", None, Limits::default(), links);
+        let client = Side::with("client", None, Limits::default(), connection_limits);
         let (mut sides, peer) = crate::pair::connected(Side::new("server", None), client, address);
         let address = sides[1].engine.peer_info(peer).unwrap().address;
         send_request(&mut sides[1], peer, 0);
@@ -260,12 +260,12 @@ fn a_draining_node_does_not_redial_a_lost_peer() {
 /// survive that connection.
 #[test]
 fn a_call_stays_queued_until_the_peer_has_sent_hello() {
-    let links = ConnectionLimits {
+    let connection_limits = ConnectionLimits {
         redial_base_ms: 1,
         redial_cap_ms: 1,
         ..ConnectionLimits::default()
     };
-    let client = Side::with("client", None, Limits::default(), links);
+    let client = Side::with("client", None, Limits::default(), connection_limits);
     let (sides, peer) = crate::pair::connected(Side::new("server", None), client, "127.0.0.1:0");
     let address = sides[1].engine.peer_info(peer).unwrap().address;
     let [server, client] = sides;

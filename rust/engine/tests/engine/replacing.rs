@@ -313,11 +313,11 @@ fn a_connection_outlives_the_peers_certificate_without_close_at_expiry() {
 /// The server never replies, so only `retire_timeout_ms` ends the replaced connection.
 #[test]
 fn calls_on_a_replaced_connection_fail_after_the_retire_timeout() {
-    let links = ConnectionLimits {
+    let connection_limits = ConnectionLimits {
         retire_timeout_ms: 50,
         ..aged(20)
     };
-    let client = Side::with("client", None, Limits::default(), links);
+    let client = Side::with("client", None, Limits::default(), connection_limits);
     let (mut sides, peer) = connected(Side::new("server", None), client, "127.0.0.1:0");
     send_request(&mut sides[1], peer, 1);
     drive(&mut sides, |sides| {

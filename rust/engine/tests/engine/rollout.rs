@@ -25,7 +25,7 @@ fn settings(name: &str, tls: Option<Arc<tls::Material>>) -> NodeSettings {
         tls,
         accept: None,
         dial: None,
-        links: ConnectionLimits::default(),
+        connection_limits: ConnectionLimits::default(),
         zeebe: ZeebeSettings {
             is_accepted: true,
             ..ZeebeSettings::default()

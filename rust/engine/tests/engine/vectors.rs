@@ -58,7 +58,7 @@ fn acceptor() -> Side {
         tls: None,
         accept: None,
         dial: None,
-        links: ConnectionLimits::default(),
+        connection_limits: ConnectionLimits::default(),
         zeebe: ztransport_engine::ZeebeSettings::default(),
     };
     side.node = side.engine.open_node(settings).unwrap();

@@ -40,7 +40,7 @@ fn settings(tls: Option<Arc<tls::Material>>, limits: Limits, is_accepted: bool) 
         tls,
         accept: None,
         dial: None,
-        links: ConnectionLimits::default(),
+        connection_limits: ConnectionLimits::default(),
         zeebe,
     }
 }
@@ -303,7 +303,7 @@ fn w_81_a_request_consumed_as_a_one_way_message_gets_no_reply() {
     });
     let (from, id) = came.unwrap();
     let engine = &mut sides[0].engine;
-    assert!(engine.take_as_send(from, id) && !engine.take_as_send(from, id));
+    assert!(engine.treat_as_one_way(from, id) && !engine.treat_as_one_way(from, id));
     assert!(engine.reply(from, id, Body::Borrowed(b"")).is_err());
 }
 

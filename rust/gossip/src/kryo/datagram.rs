@@ -3,7 +3,7 @@
 use super::limits::DATAGRAM_BYTES_MAX;
 use super::names::{Class, NamesRead, NamesWritten};
 use super::reader::{Reader, string};
-use super::record::{Host, expect_class, read_host, write_host};
+use super::record::{HostPort, expect_class, read_address, write_address};
 use super::writer::Writer;
 use crate::wire::Malformed;
 
@@ -21,7 +21,7 @@ pub fn preamble(cluster: &str) -> [u8; 4] {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Datagram {
     /// The address that the sender advertises; it is not verified.
-    pub source: Option<Host>,
+    pub source: Option<HostPort>,
     /// The subject that selects the receiver's handler.
     pub subject: String,
     /// The encoded message for that handler.
@@ -39,7 +39,7 @@ impl Datagram {
             out.varint(self.payload.len() as u32 + 1);
             out.bytes(&self.payload);
         });
-        writer.field(|out| write_host(self.source.as_ref(), out));
+        writer.field(|out| write_address(self.source.as_ref(), out));
         writer.field(|out| out.string(Some(&self.subject)));
         let body = writer.finish();
         let length = (body.len() as u32).to_be_bytes();
@@ -75,7 +75,7 @@ impl Datagram {
         for name in NamesRead::default().next(Class::Datagram, reader)? {
             match name {
                 "payload" => payload = reader.field(read_bytes)?,
-                "source" => source = reader.field(read_host)?,
+                "source" => source = reader.field(read_address)?,
                 "subject" => subject = reader.field(string)?,
                 _ => reader.skip_field()?,
             }

@@ -15,7 +15,7 @@ mod value;
 mod writer;
 
 pub use datagram::{Datagram, preamble};
-pub use record::{Host, Record, Release, Standing};
+pub use record::{HostPort, MemberState, Record, Release};
 pub use value::{
     decode_boolean, decode_list, decode_pair, decode_record, encode_boolean, encode_list,
     encode_pair, encode_record,

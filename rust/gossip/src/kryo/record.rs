@@ -15,7 +15,7 @@ const NOT_NULL: u8 = 1;
 
 /// A member's address: a host and a port.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Host {
+pub struct HostPort {
     /// A host name or an IP address.
     pub name: String,
     /// The port, which serves both TCP and UDP.
@@ -24,7 +24,7 @@ pub struct Host {
 
 /// A member's state. Later variants take precedence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Standing {
+pub enum MemberState {
     /// The member responds to probes.
     Alive,
     /// The member has failed a probe, and may still refute the suspicion.
@@ -54,7 +54,7 @@ pub struct Record {
     /// The member's unique id in the cluster.
     pub id: String,
     /// The address at which the member receives requests and datagrams.
-    pub address: Option<Host>,
+    pub address: Option<HostPort>,
     /// The machine name that the member advertises.
     pub host: Option<String>,
     /// The rack that the member advertises.
@@ -67,7 +67,7 @@ pub struct Record {
     /// The start time of the member's process, in wall-clock milliseconds. It identifies a restart.
     pub timestamp: i64,
     /// The member's state; `None` for a contact point that has never replied.
-    pub standing: Option<Standing>,
+    pub state: Option<MemberState>,
     /// The Zeebe version that the member runs.
     pub release: Option<Release>,
     /// The key-value pairs that the member advertises.
@@ -94,14 +94,14 @@ impl Record {
 
     pub(super) fn write(&self, writer: &mut Writer, names: &mut NamesWritten) {
         names.next(Class::Record, writer);
-        writer.field(|out| write_host(self.address.as_ref(), out));
+        writer.field(|out| write_address(self.address.as_ref(), out));
         writer.field(|out| out.string(self.host.as_deref()));
         writer.field(|out| write_member_id(&self.id, out, names));
         writer.field(|out| write_member_id(&self.id, out, names));
         writer.field(|out| out.long(self.incarnation));
         writer.field(|out| write_properties(&self.properties, out));
         writer.field(|out| out.string(self.rack.as_deref()));
-        let ordinal = self.standing.map_or(0, |standing| standing as u32 + 1);
+        let ordinal = self.state.map_or(0, |state| state as u32 + 1);
         writer.field(|out| out.varint(ordinal));
         writer.field(|out| out.long(self.timestamp));
         writer.field(|out| write_release(self.release.as_ref(), out, names));
@@ -126,13 +126,13 @@ impl Record {
         names: &mut NamesRead,
     ) -> Result<(), Malformed> {
         match name {
-            "address" => self.address = reader.field(read_host)?,
+            "address" => self.address = reader.field(read_address)?,
             "host" => self.host = reader.field(string)?,
             "id" => self.id = reader.field(|input| read_member_id(input, names))?,
             "incarnationNumber" => self.incarnation = reader.field(long)?,
             "properties" => self.properties = reader.field(read_properties)?,
             "rack" => self.rack = reader.field(string)?,
-            "state" => self.standing = reader.field(read_standing)?,
+            "state" => self.state = reader.field(read_state)?,
             "timestamp" => self.timestamp = reader.field(long)?,
             "version" => self.release = reader.field(|input| read_release(input, names))?,
             "zone" => self.zone = reader.field(string)?,
@@ -142,7 +142,7 @@ impl Record {
     }
 }
 
-pub(super) fn write_host(host: Option<&Host>, out: &mut Writer) {
+pub(super) fn write_address(host: Option<&HostPort>, out: &mut Writer) {
     let Some(host) = host else {
         return out.byte(0);
     };
@@ -151,7 +151,7 @@ pub(super) fn write_host(host: Option<&Host>, out: &mut Writer) {
     out.bytes(&u32::from(host.port).to_le_bytes());
 }
 
-pub(super) fn read_host(reader: &mut Reader<'_>) -> Result<Option<Host>, Malformed> {
+pub(super) fn read_address(reader: &mut Reader<'_>) -> Result<Option<HostPort>, Malformed> {
     if is_null(reader)? {
         return Ok(None);
     }
@@ -159,7 +159,7 @@ pub(super) fn read_host(reader: &mut Reader<'_>) -> Result<Option<Host>, Malform
     let name = name.ok_or(Malformed("an address has no host"))?;
     let port = u16::try_from(reader.fixed_int()?);
     let port = port.map_err(|_| Malformed("a port is not below 65,536"))?;
-    Ok(Some(Host { name, port }))
+    Ok(Some(HostPort { name, port }))
 }
 
 fn is_null(reader: &mut Reader<'_>) -> Result<bool, Malformed> {
@@ -204,12 +204,12 @@ fn read_text(reader: &mut Reader<'_>) -> Result<String, Malformed> {
     text.ok_or(Malformed("a text is null"))
 }
 
-fn read_standing(reader: &mut Reader<'_>) -> Result<Option<Standing>, Malformed> {
+fn read_state(reader: &mut Reader<'_>) -> Result<Option<MemberState>, Malformed> {
     match reader.varint()? {
         0 => Ok(None),
-        1 => Ok(Some(Standing::Alive)),
-        2 => Ok(Some(Standing::Suspect)),
-        3 => Ok(Some(Standing::Dead)),
+        1 => Ok(Some(MemberState::Alive)),
+        2 => Ok(Some(MemberState::Suspect)),
+        3 => Ok(Some(MemberState::Dead)),
         _ => Err(Malformed("a member's state is not known")),
     }
 }

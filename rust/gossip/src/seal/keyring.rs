@@ -195,7 +195,7 @@ impl Keyring {
             return Err(Misuse::NotSealed);
         }
         if self.entries.len() >= KEYS_MAX {
-            return Err(Misuse::RotationRuns);
+            return Err(Misuse::RotationInProgress);
         }
         if epoch != self.newest().wrapping_add(1) {
             return Err(Misuse::Epoch(epoch));
@@ -238,7 +238,7 @@ impl Keyring {
     pub fn seal(&self, kind: Kind, epoch: u8, counter: u64, receiver: u64, out: &mut Vec<u8>) {
         let sealed = self.is_sealed();
         let header = Header {
-            kind: if sealed { kind } else { kind.in_the_clear() },
+            kind: if sealed { kind } else { kind.to_plain() },
             epoch,
             sid: self.sid,
             counter,

@@ -32,7 +32,7 @@ pub enum EventKind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
     /// The kind of change.
-    pub happened: EventKind,
+    pub kind: EventKind,
     /// The description of the member that changed.
     pub profile: Arc<Profile>,
 }
@@ -125,7 +125,7 @@ const fn first_event_kind(state: State) -> EventKind {
 }
 
 fn change(reported: &Reported, current: Reported) -> Option<Event> {
-    let happened = match (reported.state.is_present(), current.state) {
+    let kind = match (reported.state.is_present(), current.state) {
         (true, State::Left) => EventKind::Left,
         (true, State::Dead) => EventKind::Failed,
         (false, State::Alive | State::Suspect) => EventKind::Joined,
@@ -134,11 +134,11 @@ fn change(reported: &Reported, current: Reported) -> Option<Event> {
         (true, _) if reported.profile != current.profile => EventKind::Updated,
         _ => return None,
     };
-    Some(event(happened, current.profile))
+    Some(event(kind, current.profile))
 }
 
-const fn event(happened: EventKind, profile: Arc<Profile>) -> Event {
-    Event { happened, profile }
+const fn event(kind: EventKind, profile: Arc<Profile>) -> Event {
+    Event { kind, profile }
 }
 
 impl Node {
@@ -147,8 +147,8 @@ impl Node {
         self.events.pop(&self.table)
     }
 
-    pub(super) fn report_end(&mut self, happened: EventKind) {
+    pub(super) fn report_end(&mut self, kind: EventKind) {
         let profile = Arc::clone(&self.record().profile);
-        self.events.own_end = Some(event(happened, profile));
+        self.events.own_end = Some(event(kind, profile));
     }
 }

@@ -113,8 +113,8 @@ impl Node {
     }
 
     /// Stops the local member and reports why to the application, without notifying the cluster.
-    pub(super) fn end(&mut self, happened: EventKind) {
-        self.report_end(happened);
+    pub(super) fn end(&mut self, kind: EventKind) {
+        self.report_end(kind);
         self.departed = true;
     }
 

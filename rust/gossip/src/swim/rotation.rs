@@ -27,7 +27,7 @@ pub struct Rotation {
     /// The epoch of the newest installed key.
     pub epoch: u8,
     /// Whether the rotation is in progress here: the old key is still installed.
-    pub runs: bool,
+    pub in_progress: bool,
     /// Number of present members, including the local one.
     pub present: u32,
     /// Number of present members that have installed the newest key.
@@ -74,7 +74,7 @@ impl Node {
         let epoch = self.keyring.newest();
         let mut rotation = Rotation {
             epoch,
-            runs: self.keyring.oldest() != epoch,
+            in_progress: self.keyring.oldest() != epoch,
             present: 0,
             installed: 0,
             ready: 0,

@@ -42,7 +42,7 @@ impl Kind {
 
     /// The plaintext form of this kind.
     #[must_use]
-    pub const fn in_the_clear(self) -> Self {
+    pub const fn to_plain(self) -> Self {
         match self {
             Self::Sealed | Self::Plain => Self::Plain,
             Self::Hello | Self::PlainHello => Self::PlainHello,

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use super::Node;
-use crate::kryo::{Record, Standing};
+use crate::kryo::{MemberState, Record};
 use crate::swim::EventKind;
 
 /// A change of one member since the last event about it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
     /// The kind of change.
-    pub happened: EventKind,
+    pub kind: EventKind,
     /// The member's current record, or its last one if it has been removed.
     pub record: Record,
 }
@@ -45,9 +45,9 @@ impl PendingEvents {
     }
 
     /// Records whether a removed member left or failed. Call `before_change` first.
-    pub(super) fn ended(&mut self, id: &str, happened: EventKind) {
+    pub(super) fn ended(&mut self, id: &str, kind: EventKind) {
         if let Some(entry) = self.entries.get_mut(id) {
-            entry.ended = Some(happened);
+            entry.ended = Some(kind);
         }
     }
 }
@@ -76,7 +76,7 @@ impl Node {
 /// Turns the difference between a member's reported and current record into up to two events: the
 /// end of a previous run, then the change or arrival of the current one.
 fn compare(entry: Entry, current: Option<&Record>) -> (Option<Event>, Option<Event>) {
-    let event = |happened, record| Some(Event { happened, record });
+    let event = |kind, record| Some(Event { kind, record });
     let ended = entry.ended.unwrap_or(EventKind::Failed);
     match (entry.reported, current) {
         (None, None) => (None, None),
@@ -87,17 +87,17 @@ fn compare(entry: Entry, current: Option<&Record>) -> (Option<Event>, Option<Eve
             event(EventKind::Joined, current.clone()),
         ),
         (Some(reported), Some(current)) => {
-            let happened = change(&reported, current);
-            (None, happened.and_then(|kind| event(kind, current.clone())))
+            let kind = change(&reported, current);
+            (None, kind.and_then(|kind| event(kind, current.clone())))
         }
     }
 }
 
 fn change(reported: &Record, current: &Record) -> Option<EventKind> {
-    if reported.standing != current.standing && current.standing == Some(Standing::Suspect) {
+    if reported.state != current.state && current.state == Some(MemberState::Suspect) {
         return Some(EventKind::Suspected);
     }
-    let same = reported.standing == current.standing
+    let same = reported.state == current.state
         && reported.properties == current.properties
         && reported.address == current.address
         && reported.release == current.release;

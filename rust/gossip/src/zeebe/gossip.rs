@@ -2,7 +2,9 @@
 
 use super::settings::{DATAGRAMS_MAX, GOSSIP_BYTES_MAX, RUMOUR_ROUNDS};
 use super::{GOSSIP, Node};
-use crate::kryo::{Datagram, Host, Record, Standing, decode_list, encode_list, encode_record};
+use crate::kryo::{
+    Datagram, HostPort, MemberState, Record, decode_list, encode_list, encode_record,
+};
 use crate::time::Time;
 
 use super::merge::Source;
@@ -33,7 +35,7 @@ impl Node {
     }
 
     /// Returns the next datagram to send, with its destination.
-    pub fn poll_transmit(&mut self) -> Option<(Host, Vec<u8>)> {
+    pub fn poll_transmit(&mut self) -> Option<(HostPort, Vec<u8>)> {
         self.datagrams.pop_front()
     }
 
@@ -67,7 +69,7 @@ impl Node {
             self.broadcast(&own);
         }
         self.send_rumours();
-        let suspected = |record: &Record| record.standing == Some(Standing::Suspect);
+        let suspected = |record: &Record| record.state == Some(MemberState::Suspect);
         if !self.rumours.is_empty() || self.members().any(suspected) {
             self.schedule_gossip(now);
         }
@@ -93,14 +95,14 @@ impl Node {
     /// Sends one record to all members.
     pub(super) fn broadcast(&mut self, record: &Record) {
         let addresses = self.members().map(|member| member.address.clone());
-        let addresses: Vec<Option<Host>> = addresses.collect();
+        let addresses: Vec<Option<HostPort>> = addresses.collect();
         for address in addresses {
             self.send_records(address.as_ref(), &[record]);
         }
     }
 
     /// Sends records to one address, packed into as few datagrams as possible.
-    pub(super) fn send_records(&mut self, to: Option<&Host>, records: &[&Record]) {
+    pub(super) fn send_records(&mut self, to: Option<&HostPort>, records: &[&Record]) {
         let Some(to) = to else {
             return;
         };
@@ -119,7 +121,7 @@ impl Node {
         }
     }
 
-    fn send(&mut self, to: &Host, records: &[&Record]) {
+    fn send(&mut self, to: &HostPort, records: &[&Record]) {
         if self.datagrams.len() >= DATAGRAMS_MAX {
             return;
         }

@@ -5,7 +5,7 @@
 use super::Node;
 use super::request::Pending;
 use super::settings::LEAVE_PROBES_MAX;
-use crate::kryo::{Record, Standing};
+use crate::kryo::{MemberState, Record};
 
 impl Node {
     /// Leaves the cluster: notifies all members, and ignores further input. [`Node::is_departed`]
@@ -15,7 +15,7 @@ impl Node {
             return;
         }
         self.own.incarnation += 1;
-        self.own.standing = Some(Standing::Dead);
+        self.own.state = Some(MemberState::Dead);
         (self.probe_at, self.gossip_at) = (None, None);
         self.sync.stop();
         self.rumours.clear();

@@ -2,7 +2,7 @@
 
 use super::settings::AHEAD_MS_MAX;
 use super::{Member, Node};
-use crate::kryo::{Record, Standing};
+use crate::kryo::{MemberState, Record};
 use crate::swim::EventKind;
 use crate::time::Time;
 
@@ -21,7 +21,7 @@ impl Node {
         if self.leaving {
             return;
         }
-        let (Some(standing), Some(_)) = (record.standing, &record.address) else {
+        let (Some(state), Some(_)) = (record.state, &record.address) else {
             self.statistics.refused += 1;
             return;
         };
@@ -33,8 +33,8 @@ impl Node {
             self.on_claim_about_self(now, &record);
         } else if let Some(member) = self.members.get(&record.id) {
             let known = (member.record.incarnation, member.record.timestamp);
-            self.merge_known_member(now, record, standing, known, source);
-        } else if standing == Standing::Alive {
+            self.merge_known_member(now, record, state, known, source);
+        } else if state == MemberState::Alive {
             self.merge_unknown_member(now, record, source);
         }
     }
@@ -57,30 +57,30 @@ impl Node {
         &mut self,
         now: Time,
         record: Record,
-        standing: Standing,
+        state: MemberState,
         (incarnation, timestamp): (i64, i64),
         source: Source,
     ) {
         let later = record.incarnation > incarnation;
-        let known_state = self.members.get(&record.id).and_then(|m| m.record.standing);
-        let progressed = record.incarnation == incarnation && Some(standing) > known_state;
-        match standing {
-            Standing::Dead if later || progressed => {
+        let known_state = self.members.get(&record.id).and_then(|m| m.record.state);
+        let progressed = record.incarnation == incarnation && Some(state) > known_state;
+        match state {
+            MemberState::Dead if later || progressed => {
                 // Only a member raises its own incarnation, so a later death is a voluntary leave.
                 let left = later || source == Source::FirstHand;
-                let happened = if left {
+                let kind = if left {
                     EventKind::Left
                 } else {
                     EventKind::Failed
                 };
-                if source == Source::SecondHand && known_state == Some(Standing::Alive) {
-                    self.verify(record, Some(happened));
+                if source == Source::SecondHand && known_state == Some(MemberState::Alive) {
+                    self.verify(record, Some(kind));
                 } else {
-                    self.remove(now, &record, happened);
+                    self.remove(now, &record, kind);
                 }
             }
             _ if later => self.replace(now, record),
-            Standing::Suspect if progressed => self.suspect(now, &record.id),
+            MemberState::Suspect if progressed => self.suspect(now, &record.id),
             // A restarted member's own record corrects the stale fields that others relayed.
             _ if source == Source::FirstHand
                 && record.incarnation == incarnation
@@ -125,9 +125,9 @@ impl Node {
             record.address.clone_from(&old.address);
             record.release.clone_from(&old.release);
         }
-        if old.standing != record.standing {
+        if old.state != record.state {
             member.since = now;
-            let suspected = record.standing == Some(Standing::Suspect);
+            let suspected = record.state == Some(MemberState::Suspect);
             self.statistics.suspicions += u64::from(suspected);
         }
         *old = record.clone();
@@ -141,7 +141,7 @@ impl Node {
             return;
         };
         self.events.before_change(id, Some(&member.record));
-        member.record.standing = Some(Standing::Suspect);
+        member.record.state = Some(MemberState::Suspect);
         member.since = now;
         self.statistics.suspicions += 1;
         let record = member.record.clone();
@@ -152,18 +152,18 @@ impl Node {
     }
 
     /// Removes a member, leaves a tombstone at `record.incarnation`, and gossips the death.
-    pub(super) fn remove(&mut self, now: Time, record: &Record, happened: EventKind) {
+    pub(super) fn remove(&mut self, now: Time, record: &Record, kind: EventKind) {
         let Some(member) = self.members.remove(&record.id) else {
             return;
         };
         self.events.before_change(&record.id, Some(&member.record));
-        self.events.ended(&record.id, happened);
-        self.statistics.deaths += u64::from(happened == EventKind::Failed);
+        self.events.ended(&record.id, kind);
+        self.statistics.deaths += u64::from(kind == EventKind::Failed);
         self.order.retain(|id| *id != record.id);
         self.tombstones.insert(&record.id, record.incarnation);
         let dead = Record {
             incarnation: record.incarnation,
-            standing: Some(Standing::Dead),
+            state: Some(MemberState::Dead),
             ..member.record
         };
         self.enqueue_rumour(now, dead);
@@ -174,7 +174,7 @@ impl Node {
     pub(super) fn reap(&mut self, now: Time) {
         let timeout = u64::from(self.settings.failure_timeout_ms) * 1_000_000;
         let expired = |member: &&Member| {
-            member.record.standing == Some(Standing::Suspect)
+            member.record.state == Some(MemberState::Suspect)
                 && now.saturating_since(member.since) >= timeout
         };
         let expired = self.members.values().filter(expired);
@@ -187,7 +187,7 @@ impl Node {
     /// Refutes an accusation of the local member immediately. Zeebe ignores those until it is
     /// probed.
     pub(super) fn on_claim_about_self(&mut self, now: Time, record: &Record) {
-        let accused = record.standing.is_some_and(|state| state > Standing::Alive);
+        let accused = record.state.is_some_and(|state| state > MemberState::Alive);
         if record.incarnation > self.own.incarnation {
             self.own.incarnation = record.incarnation + 1;
         } else if accused && record.incarnation == self.own.incarnation {

@@ -19,7 +19,7 @@ mod tombstones;
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::error::Misuse;
-use crate::kryo::{Host, Record, Release, Standing, preamble};
+use crate::kryo::{HostPort, MemberState, Record, Release, preamble};
 use crate::limits::NAME_BYTES_MAX;
 use crate::random::Random;
 use crate::time::Time;
@@ -32,7 +32,7 @@ use sync::SyncSchedule;
 use tombstones::Tombstones;
 
 pub use event::Event;
-pub use request::{Answer, Refused, Request};
+pub use request::{Refused, Request, Response};
 pub use settings::Settings;
 pub use statistics::Statistics;
 
@@ -53,13 +53,13 @@ pub struct Identity {
     /// The member's id, 1 to 255 bytes. A Zeebe broker uses its node number.
     pub id: String,
     /// The address at which the member receives TCP requests and UDP datagrams.
-    pub address: Host,
+    pub address: HostPort,
     /// The Zeebe version to advertise. Zeebe treats a member whose version changes as a new member.
     pub release: Release,
     /// The key-value pairs to advertise.
     pub properties: BTreeMap<String, String>,
     /// The addresses through which to join; Zeebe calls them initial contact points.
-    pub seeds: Vec<Host>,
+    pub seeds: Vec<HostPort>,
     /// The wall-clock start time in milliseconds, which is also the first incarnation.
     pub wall_ms: i64,
     /// Seeds the random choice of probe, gossip and sync targets.
@@ -90,7 +90,7 @@ pub struct Node {
     started: Time,
     /// The wall-clock time at `started`, in milliseconds.
     wall_ms: i64,
-    seeds: Vec<Host>,
+    seeds: Vec<HostPort>,
     members: BTreeMap<String, Member>,
     tombstones: Tombstones,
     /// Member ids in round-robin probe order.
@@ -105,7 +105,7 @@ pub struct Node {
     pending: BTreeMap<u64, Pending>,
     token: u64,
     requests: VecDeque<Request>,
-    datagrams: VecDeque<(Host, Vec<u8>)>,
+    datagrams: VecDeque<(HostPort, Vec<u8>)>,
     events: PendingEvents,
     leaving: bool,
     statistics: Statistics,
@@ -239,7 +239,7 @@ fn own_record(identity: &Identity) -> Record {
         address: Some(identity.address.clone()),
         incarnation: identity.wall_ms,
         timestamp: identity.wall_ms,
-        standing: Some(Standing::Alive),
+        state: Some(MemberState::Alive),
         release: Some(identity.release.clone()),
         properties: identity.properties.clone(),
         ..Record::default()

@@ -2,14 +2,14 @@
 
 use super::request::Pending;
 use super::{Node, PROBE_REQUEST};
-use crate::kryo::{Host, Record, Standing, decode_boolean, decode_record, encode_record};
+use crate::kryo::{HostPort, MemberState, Record, decode_boolean, decode_record, encode_record};
 use crate::time::Time;
 
 use super::merge::Source;
 
 impl Node {
     /// The contact points whose address belongs neither to a known member nor to the local one.
-    pub(super) fn unknown_seeds(&self) -> impl Iterator<Item = &Host> {
+    pub(super) fn unknown_seeds(&self) -> impl Iterator<Item = &HostPort> {
         self.seeds.iter().filter(|seed| {
             let here = |record: &Record| record.address.as_ref() == Some(seed);
             !here(&self.own) && !self.members().any(here)
@@ -18,7 +18,7 @@ impl Node {
 
     /// Probes all contact points, to join at startup.
     pub(super) fn probe_contact_points(&mut self) {
-        let seeds: Vec<Host> = self.unknown_seeds().cloned().collect();
+        let seeds: Vec<HostPort> = self.unknown_seeds().cloned().collect();
         for seed in seeds {
             let record = contact_point(&seed);
             self.send_probe(seed, &record, Pending::ContactPoint);
@@ -115,7 +115,7 @@ impl Node {
     }
 
     fn fail(&mut self, now: Time, target: &Record) {
-        let alive = |record: &Record| record.standing == Some(Standing::Alive);
+        let alive = |record: &Record| record.state == Some(MemberState::Alive);
         let member = self.members.get(&target.id);
         if !self.is_current(target) || member.is_none_or(|member| !alive(&member.record)) {
             return;
@@ -132,7 +132,7 @@ impl Node {
 
 /// Builds a placeholder record for probing a contact point. Its member id is unknown, so the
 /// address serves as the id.
-fn contact_point(seed: &Host) -> Record {
+fn contact_point(seed: &HostPort) -> Record {
     Record {
         id: format!("{}:{}", seed.name, seed.port),
         address: Some(seed.clone()),

@@ -4,8 +4,8 @@ use super::merge::Source;
 use super::settings::{CHECKS_MAX, RELAYS_MAX};
 use super::{Node, PROBE, PROBE_REQUEST, SYNC};
 use crate::kryo::{
-    Host, Record, Standing, decode_pair, decode_record, encode_boolean, encode_list, encode_pair,
-    encode_record,
+    HostPort, MemberState, Record, decode_pair, decode_record, encode_boolean, encode_list,
+    encode_pair, encode_record,
 };
 use crate::swim::EventKind;
 use crate::time::Time;
@@ -17,7 +17,7 @@ pub struct Request {
     /// Identifies the request in the matching call to `handle_reply`.
     pub token: u64,
     /// The address to send the request to.
-    pub to: Host,
+    pub to: HostPort,
     /// The request's subject: probe, probe request or sync.
     pub subject: &'static str,
     /// The Kryo-encoded request body.
@@ -28,7 +28,7 @@ pub struct Request {
 
 /// The way in which the driver must respond to an incoming request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum Response {
     /// Reply immediately with these bytes.
     Reply(Vec<u8>),
     /// Send this request first, and reply with the bytes that `handle_reply` returns for it.
@@ -91,7 +91,7 @@ impl Node {
         now: Time,
         subject: &str,
         payload: &[u8],
-    ) -> Result<Answer, Refused> {
+    ) -> Result<Response, Refused> {
         if self.leaving {
             return Err(Refused::Departed);
         }
@@ -109,7 +109,7 @@ impl Node {
 
     /// Replies to a probe with the local record. The probe carries the prober's record of this
     /// member, which is refuted first if it is an accusation or has a later incarnation.
-    fn on_probe(&mut self, now: Time, payload: &[u8]) -> Result<Answer, Malformed> {
+    fn on_probe(&mut self, now: Time, payload: &[u8]) -> Result<Response, Malformed> {
         let (prober, claim) = decode_pair(payload)?;
         // The ids differ if the prober used a contact point's placeholder, or meant a previous
         // member at this address.
@@ -117,28 +117,28 @@ impl Node {
             self.merge(now, claim, Source::SecondHand);
         }
         self.merge(now, prober, Source::FirstHand);
-        Ok(Answer::Reply(encode_record(&self.own)))
+        Ok(Response::Reply(encode_record(&self.own)))
     }
 
-    fn on_sync(&mut self, now: Time, payload: &[u8]) -> Result<Answer, Malformed> {
+    fn on_sync(&mut self, now: Time, payload: &[u8]) -> Result<Response, Malformed> {
         let requester = decode_record(payload)?;
         self.merge(now, requester, Source::FirstHand);
         let all: Vec<&Record> = self.members().chain([&self.own]).collect();
-        Ok(Answer::Reply(encode_list(all.into_iter())))
+        Ok(Response::Reply(encode_list(all.into_iter())))
     }
 
-    fn on_probe_request(&mut self, payload: &[u8]) -> Result<Answer, Malformed> {
+    fn on_probe_request(&mut self, payload: &[u8]) -> Result<Response, Malformed> {
         let suspect = decode_record(payload)?;
         let relayed = |pending: &&Pending| matches!(pending, Pending::Relay(_));
         let full = self.pending.values().filter(relayed).count() >= RELAYS_MAX;
         let Some(to) = suspect.address.clone().filter(|_| !full) else {
-            return Ok(Answer::Reply(encode_boolean(false)));
+            return Ok(Response::Reply(encode_boolean(false)));
         };
         let payload = encode_pair(&self.own, &suspect);
         let timeout_ms = self.settings.probe_timeout_ms;
         self.statistics.probes += 1;
         let token = self.register(Pending::Relay(suspect));
-        Ok(Answer::After(Request {
+        Ok(Response::After(Request {
             token,
             to,
             subject: PROBE,
@@ -199,7 +199,7 @@ impl Node {
         }
         // Probe the member as a suspect, so that it raises its incarnation if it is alive.
         let claim = Record {
-            standing: Some(Standing::Suspect),
+            state: Some(MemberState::Suspect),
             ..record.clone()
         };
         self.send_probe(to, &claim, Pending::Check(record, removed));
@@ -218,13 +218,13 @@ impl Node {
         }
         let known = self.members.get(&record.id);
         let later = known.is_some_and(|member| member.record.incarnation > record.incarnation);
-        if let Some(happened) = removed.filter(|_| !later) {
-            self.remove(now, record, happened);
+        if let Some(kind) = removed.filter(|_| !later) {
+            self.remove(now, record, kind);
         }
     }
 
     /// Queues a probe of `to` that carries `claim`, the local record of the target.
-    pub(super) fn send_probe(&mut self, to: Host, claim: &Record, pending: Pending) {
+    pub(super) fn send_probe(&mut self, to: HostPort, claim: &Record, pending: Pending) {
         self.statistics.probes += 1;
         let payload = encode_pair(&self.own, claim);
         self.send_request(to, PROBE, payload, self.settings.probe_timeout_ms, pending);
@@ -232,7 +232,7 @@ impl Node {
 
     pub(super) fn send_request(
         &mut self,
-        to: Host,
+        to: HostPort,
         subject: &'static str,
         payload: Vec<u8>,
         timeout_ms: u32,

@@ -98,7 +98,7 @@ impl Node {
         let (count, own) = (records.len(), self.own.id.clone());
         let mut received = Vec::with_capacity(count);
         for record in records {
-            received.push((record.id.clone(), record.incarnation, record.standing));
+            received.push((record.id.clone(), record.incarnation, record.state));
             let source = if record.id == id {
                 Source::FirstHand
             } else {
@@ -106,10 +106,10 @@ impl Node {
             };
             self.merge(now, record, source);
         }
-        let known = |(id, incarnation, standing): &(String, i64, _)| {
+        let known = |(id, incarnation, state): &(String, i64, _)| {
             let member = self.members.get(id).map(|member| &member.record);
             let record = if *id == own { Some(&self.own) } else { member };
-            record.is_some_and(|r| (r.incarnation, r.standing) == (*incarnation, *standing))
+            record.is_some_and(|r| (r.incarnation, r.state) == (*incarnation, *state))
         };
         self.sync.settled = count == self.members.len() + 1 && received.iter().all(known);
     }

@@ -250,7 +250,12 @@ fn g_60_datagrams_recorded_before_a_key_rotation_are_rejected() {
         node.install_key(now, 1, &[2; 32]).unwrap();
     }
     cluster.run(10_000);
-    assert!(cluster.nodes.iter().all(|node| !node.rotation().runs));
+    assert!(
+        cluster
+            .nodes
+            .iter()
+            .all(|node| !node.rotation().in_progress)
+    );
     let before = digests(&cluster);
     for packet in cluster.recorded.clone() {
         if packet.bytes[2] == 0 {

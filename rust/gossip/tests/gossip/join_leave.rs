@@ -34,8 +34,8 @@ fn g_34_a_leave_during_a_join_still_reaches_the_seed() {
     cluster.nodes[1].handle_timeout(now);
     cluster.exchange();
     let events = std::iter::from_fn(|| cluster.nodes[0].poll_event());
-    let happened: Vec<EventKind> = events.map(|event| event.happened).collect();
-    assert_eq!(happened, [EventKind::Left], "join and leave are coalesced");
+    let kind: Vec<EventKind> = events.map(|event| event.kind).collect();
+    assert_eq!(kind, [EventKind::Left], "join and leave are coalesced");
     cluster.run(3_000);
     assert!(cluster.nodes[1].is_departed());
 }
@@ -191,7 +191,7 @@ fn g_35_a_joiner_with_the_seeds_name_gives_up_immediately() {
         cluster.exchange();
         assert!(cluster.nodes[1].is_departed(), "{generation}");
         let event = cluster.nodes[1].poll_event().unwrap();
-        assert_eq!(event.happened, EventKind::NameLost);
+        assert_eq!(event.kind, EventKind::NameLost);
         assert_eq!(cluster.nodes[0].sid(), sid, "the seed keeps its id");
         assert_eq!(cluster.nodes[0].view().present(), 1);
     }
@@ -203,7 +203,7 @@ fn g_22_every_member_gets_a_joined_event_for_every_other() {
     assert!(cluster.nodes[1..].iter().all(Node::is_joined));
     for node in &mut cluster.nodes {
         let events: Vec<EventKind> = std::iter::from_fn(|| node.poll_event())
-            .map(|event| event.happened)
+            .map(|event| event.kind)
             .collect();
         assert_eq!(events, [EventKind::Joined; 3]);
     }

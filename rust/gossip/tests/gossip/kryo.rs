@@ -7,7 +7,7 @@ use ztransport_gossip::kryo::limits::{
     PROPERTIES_BYTES_MAX, PROPERTIES_MAX, RECORDS_MAX, VALUE_BYTES_MAX,
 };
 use ztransport_gossip::kryo::{
-    Datagram, Host, Record, Release, Standing, decode_boolean, decode_list, decode_pair,
+    Datagram, HostPort, MemberState, Record, Release, decode_boolean, decode_list, decode_pair,
     decode_record, encode_boolean, encode_list, encode_pair, encode_record, preamble,
 };
 
@@ -65,13 +65,13 @@ fn bytes_of(hex: &str) -> Vec<u8> {
 fn record() -> Record {
     Record {
         id: "0".into(),
-        address: Some(Host {
+        address: Some(HostPort {
             name: "127.0.0.1".into(),
             port: 26_502,
         }),
         incarnation: 1_700_000_000_001,
         timestamp: 1_700_000_000_000,
-        standing: Some(Standing::Alive),
+        state: Some(MemberState::Alive),
         release: Some(Release {
             major: 8,
             minor: 5,
@@ -109,9 +109,9 @@ fn a_datagram_is_encoded_byte_for_byte_as_on_the_jvm() {
 fn probes_and_lists_are_encoded_byte_for_byte_as_on_the_jvm() {
     let golden = bytes_of(PROBE);
     let (prober, target) = decode_pair(&golden).unwrap();
-    assert_eq!((&*prober.id, prober.standing), ("0", Some(Standing::Alive)));
+    assert_eq!((&*prober.id, prober.state), ("0", Some(MemberState::Alive)));
     assert_eq!(prober.properties["role"], "real");
-    let contact_point = (&target.release, target.standing, target.incarnation);
+    let contact_point = (&target.release, target.state, target.incarnation);
     assert_eq!(contact_point, (&None, None, 0));
     assert_eq!(encode_pair(&prober, &target), golden);
 
@@ -267,8 +267,8 @@ proptest! {
     ) {
         let made = Record {
             id, incarnation, timestamp, properties, zone,
-            address: Some(Host { name, port }),
-            standing: Some(Standing::Suspect),
+            address: Some(HostPort { name, port }),
+            state: Some(MemberState::Suspect),
             release: Some(Release { patch, build: Some("SNAPSHOT".into()), ..Release::default() }),
             ..Record::default()
         };

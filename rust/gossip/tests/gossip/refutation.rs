@@ -126,10 +126,10 @@ fn g_35_a_member_gives_up_its_name_after_repeated_conflicts() {
         deliver_to(&mut cluster.nodes[0], cluster.now, &bytes).unwrap();
     }
     assert!(cluster.nodes[0].is_departed());
-    let happened: Vec<EventKind> = std::iter::from_fn(|| cluster.nodes[0].poll_event())
-        .map(|event| event.happened)
+    let kind: Vec<EventKind> = std::iter::from_fn(|| cluster.nodes[0].poll_event())
+        .map(|event| event.kind)
         .collect();
-    assert!(happened.contains(&EventKind::NameLost), "{happened:?}");
+    assert!(kind.contains(&EventKind::NameLost), "{kind:?}");
     assert!(sent(&mut cluster.nodes[0]).is_empty());
 }
 
@@ -169,7 +169,7 @@ fn g_34_a_leave_spreads_immediately_and_cannot_be_refuted() {
     cluster.exchange();
     cluster.nodes[..2].iter_mut().for_each(|node| {
         let last = std::iter::from_fn(|| node.poll_event()).last().unwrap();
-        assert_eq!((last.happened, last.profile.sid), (EventKind::Left, sid));
+        assert_eq!((last.kind, last.profile.sid), (EventKind::Left, sid));
     });
     let mut sender = FakeSender::of(&cluster.nodes[1]);
     let refute = Message::Refute {

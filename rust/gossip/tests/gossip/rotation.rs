@@ -35,13 +35,13 @@ fn ready() -> TestCluster {
     while cluster.nodes[0].profile().ready != 1 {
         cluster.run(10);
     }
-    assert!(cluster.nodes[0].rotation().runs);
+    assert!(cluster.nodes[0].rotation().in_progress);
     cluster
 }
 
 fn event_kinds(node: &mut Node) -> Vec<EventKind> {
     std::iter::from_fn(|| node.poll_event())
-        .map(|event| event.happened)
+        .map(|event| event.kind)
         .collect()
 }
 
@@ -54,7 +54,10 @@ fn g_62_a_joiner_with_only_the_retiring_key_stops_with_key_retired() {
     assert_eq!(event_kinds(&mut cluster.nodes[2]), [EventKind::KeyRetired]);
     cluster.run(5_000);
     for node in &cluster.nodes[..2] {
-        assert_eq!((node.view().present(), node.rotation().runs), (2, false));
+        assert_eq!(
+            (node.view().present(), node.rotation().in_progress),
+            (2, false)
+        );
     }
 }
 
@@ -66,7 +69,7 @@ fn g_62_a_joiner_with_only_the_old_key_delays_an_early_rotation() {
     cluster.run(10_000);
     let rotation = cluster.nodes[0].rotation();
     assert_eq!(
-        (rotation.runs, rotation.present, rotation.ready),
+        (rotation.in_progress, rotation.present, rotation.ready),
         (true, 3, 0)
     );
     let now = cluster.now;
@@ -77,7 +80,7 @@ fn g_62_a_joiner_with_only_the_old_key_delays_an_early_rotation() {
         cluster
             .nodes
             .iter()
-            .all(|node| !node.rotation().runs && node.view().present() == 3)
+            .all(|node| !node.rotation().in_progress && node.view().present() == 3)
     );
 }
 
@@ -137,7 +140,12 @@ fn g_62_a_joiner_with_only_the_new_key_is_unknown_to_laggards_until_they_install
     result.expect("the next key");
     cluster.run(10_000);
     assert_eq!(present(&cluster), [3, 3, 3]);
-    assert!(cluster.nodes.iter().all(|node| !node.rotation().runs));
+    assert!(
+        cluster
+            .nodes
+            .iter()
+            .all(|node| !node.rotation().in_progress)
+    );
 }
 
 #[test]

@@ -173,7 +173,7 @@ impl Call {
             with.events.push(Event::ReplyHeaders { token, metadata });
         }
         if self.is_blocked && self.check_writable() {
-            with.events.push(Event::StreamRoom { id: self.id });
+            with.events.push(Event::StreamCredit { id: self.id });
         }
         false
     }

@@ -7,7 +7,7 @@ use ztransport_proto::event::{Body, Event, SendError};
 use ztransport_proto::external::ExternalCodec;
 use ztransport_proto::fault::{FaultCode, Retry};
 use ztransport_proto::hello::Hello;
-use ztransport_proto::limits::LATE_MS;
+use ztransport_proto::limits::LOCAL_STALL_MS;
 use ztransport_proto::statistics::Statistics;
 use ztransport_proto::table::State;
 use ztransport_proto::time::Time;
@@ -64,7 +64,7 @@ impl ExternalCodec for Connection {
 
     fn handle_timeout(&mut self, now: Time, events: &mut Vec<Event>) -> Result<(), Error> {
         let late = now.saturating_since(self.next_deadline());
-        if late > u64::from(LATE_MS) * 1_000_000 {
+        if late > u64::from(LOCAL_STALL_MS) * 1_000_000 {
             // The event loop was stalled, so that time does not count as the server's silence.
             self.liveness.received_at = self.liveness.received_at.after_nanos(late).min(now);
         }
@@ -113,18 +113,18 @@ impl ExternalCodec for Connection {
 
     fn state(&self) -> State {
         match self.http {
-            _ if !self.is_established => State::Greeting,
+            _ if !self.is_established => State::Handshaking,
             _ if self.is_going_away => State::Draining,
             Some(_) => State::Open,
             None => State::Closed,
         }
     }
 
-    fn is_over(&self) -> bool {
+    fn has_ended(&self) -> bool {
         self.is_established && (self.is_going_away || self.http.is_none())
     }
 
-    fn is_left(&self) -> bool {
+    fn has_received_goaway(&self) -> bool {
         self.is_going_away
     }
 

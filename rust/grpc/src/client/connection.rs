@@ -147,7 +147,7 @@ impl Connection {
                 return Err(Error::new(Reason::ShuttingDown, "it accepts no calls"));
             }
             self.is_established = true;
-            events.push(Event::Greeted);
+            events.push(Event::HandshakeComplete);
         }
         events.append(&mut self.pending_events);
         // Expire calls first, so that the server's reaction to a deadline cannot mask the timeout.
@@ -212,7 +212,8 @@ impl Connection {
     fn notify_capacity(&mut self) {
         if self.is_blocked && (self.is_going_away || self.has_slot(true) || self.has_slot(false)) {
             self.is_blocked = false;
-            (self.pending_events).extend([Event::RequestRoom, Event::Room { subject: 0 }]);
+            (self.pending_events)
+                .extend([Event::RequestCredit, Event::SubjectCredit { subject: 0 }]);
         }
     }
 

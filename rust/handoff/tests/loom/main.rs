@@ -59,7 +59,7 @@ fn the_lock_is_exclusive_and_every_waiter_acquires_it() {
     }
     check(2, || {
         let application = |shared: &Shared, thread| {
-            shared.0.acquire_for_guest(thread, call);
+            shared.0.acquire_for_application(thread, call);
             count(shared, thread);
         };
         let event_loop = |shared: &Shared| {
@@ -85,7 +85,7 @@ fn a_waiting_thread_gets_the_lock_before_a_busy_event_loop() {
         let shared: Shared = (Lock::default(), Monitor::default(), Cell::new(false));
         shared.0.acquire_for_loop(LOOP, call);
         let application = |(lock, is_waiting, was_served): &Shared, thread| {
-            lock.acquire_for_guest(thread, |blocking| {
+            lock.acquire_for_application(thread, |blocking| {
                 is_waiting.change(|is_waiting| *is_waiting = true);
                 blocking();
             });
@@ -112,7 +112,7 @@ fn a_busy_thread_cannot_starve_the_event_loop() {
             for round in 1..=2 {
                 drop(waits.wait_until(|&waits| waits >= round));
                 lock.release();
-                lock.acquire_for_guest(thread, call);
+                lock.acquire_for_application(thread, call);
             }
             assert!(*was_served.lock());
             lock.release();
@@ -127,7 +127,7 @@ fn a_busy_thread_cannot_starve_the_event_loop() {
             lock.release();
         };
         let shared = Shared::default();
-        shared.0.acquire_for_guest(THREADS[0], call);
+        shared.0.acquire_for_application(THREADS[0], call);
         run(shared, &THREADS[..1], application, event_loop);
     });
 }
@@ -204,7 +204,7 @@ impl Engine {
     /// once, as it does to handle a signal.
     fn request(&self, thread: usize, is_interrupted: bool) {
         let sleeper = Arc::new(Sleeper::default());
-        self.lock.acquire_for_guest(thread, call);
+        self.lock.acquire_for_application(thread, call);
         let mut polling = self.wakeups.take_polling();
         let mut replies = self.replies.take();
         replies.push(Arc::clone(&sleeper));
@@ -217,7 +217,7 @@ impl Engine {
         }
         while !sleeper.is_resumed() {
             if sleeper.block(polling.as_ref(), None) {
-                self.lock.acquire_for_guest(thread, call);
+                self.lock.acquire_for_application(thread, call);
                 self.read_socket();
                 if self.can_deliver {
                     self.deliver();

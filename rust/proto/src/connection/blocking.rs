@@ -232,7 +232,7 @@ impl Connection {
         }
         if self.are_requests_due() {
             self.blocking.requests = RequestWaits::default();
-            events.push(Event::RequestRoom);
+            events.push(Event::RequestCredit);
         }
         self.held_by_peer.was_freed = false;
         if self.can_start_postponed() {

@@ -3,7 +3,7 @@
 use super::Connection;
 use super::input::Frame;
 use crate::assembly::Key;
-use crate::codec::Reader;
+use crate::buffer::Reader;
 use crate::error::{Error, Reason};
 use crate::event::Event;
 use crate::fault::FaultCode;
@@ -38,7 +38,7 @@ impl Connection {
         if let Some(body) = self.deferred_goaway.take() {
             self.put_goaway(&body);
         }
-        events.push(Event::Greeted);
+        events.push(Event::HandshakeComplete);
         self.reconsider_all();
         Ok(())
     }

@@ -20,7 +20,7 @@
 
 use super::Connection;
 use super::input::Frame;
-use crate::codec::Reader;
+use crate::buffer::Reader;
 use crate::error::{Error, Reason};
 use crate::event::{Event, SendError};
 use crate::fault::FaultCode;
@@ -106,7 +106,7 @@ impl Connection {
     }
 
     /// Sends all pending credit and acknowledgements, because the connection is about to close.
-    pub fn report(&mut self) {
+    pub fn prepare_close(&mut self) {
         self.report_subjects();
         self.flush_acknowledgements();
     }

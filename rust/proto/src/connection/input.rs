@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use super::Connection;
 use crate::assembly::Key;
-use crate::codec::Reader;
+use crate::buffer::Reader;
 use crate::error::{Error, Reason};
 use crate::event::{Event, Payload, SendError};
 use crate::frame::{Header, Kind, LAST, PREFACE};
@@ -52,7 +52,7 @@ impl Connection {
     ///
     /// The next call's `input` must start with the unconsumed rest. That is less than one frame,
     /// unless parsing stopped early: at `events_max` events, or after a batch of
-    /// [`REQUESTS_AT_ONCE`](crate::limits::REQUESTS_AT_ONCE) requests. The events' payloads may
+    /// [`REQUEST_BATCH_MAX`](crate::limits::REQUEST_BATCH_MAX) requests. The events' payloads may
     /// refer to this `input`.
     pub fn handle_input(
         &mut self,

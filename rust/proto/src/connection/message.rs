@@ -6,7 +6,7 @@ use super::Connection;
 use super::deliver::CompleteMessage;
 use super::input::Frame;
 use crate::assembly::{Key, Message};
-use crate::codec::Reader;
+use crate::buffer::Reader;
 use crate::error::{Error, Reason};
 use crate::event::{Event, Metadata, Payload};
 use crate::frame::{CONTINUED, Header, Kind, LAST, METADATA};

@@ -173,7 +173,7 @@ impl Connection {
     pub fn state(&self) -> State {
         match self.phase {
             Phase::Closed => State::Closed,
-            _ if !self.hello_received => State::Greeting,
+            _ if !self.hello_received => State::Handshaking,
             Phase::GoAwaySent => State::Draining,
             _ if self.goaway_received || self.input_ended => State::Draining,
             _ => State::Open,
@@ -211,7 +211,7 @@ impl Connection {
 
     /// Whether the peer has sent GOAWAY.
     #[must_use]
-    pub const fn is_left(&self) -> bool {
+    pub const fn has_received_goaway(&self) -> bool {
         self.goaway_received
     }
 

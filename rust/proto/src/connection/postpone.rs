@@ -2,7 +2,7 @@
 
 use super::Connection;
 use crate::event::Event;
-use crate::limits::REQUESTS_AT_ONCE;
+use crate::limits::REQUEST_BATCH_MAX;
 
 impl Connection {
     fn has_unread_replies(&self) -> bool {
@@ -13,9 +13,9 @@ impl Connection {
     /// requests so far. The limit drops once they make a full batch.
     #[inline]
     pub(super) fn events_max(&self, requests: u64, events_max: usize) -> usize {
-        match requests < REQUESTS_AT_ONCE as u64 {
+        match requests < REQUEST_BATCH_MAX as u64 {
             true => events_max,
-            false => events_max.min(REQUESTS_AT_ONCE),
+            false => events_max.min(REQUEST_BATCH_MAX),
         }
     }
 
@@ -33,7 +33,7 @@ impl Connection {
     }
 
     pub(super) fn start_postponed(&mut self, events: &mut Vec<Event>) {
-        for _ in 0..REQUESTS_AT_ONCE {
+        for _ in 0..REQUEST_BATCH_MAX {
             if let Some((id, request)) = self.postponed.pop_first() {
                 self.start_request(id, request, events);
             }

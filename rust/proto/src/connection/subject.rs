@@ -57,7 +57,7 @@ impl Connection {
             .ok_or(SendError::Limit("subjects_max"))?;
         self.outgoing.reset_subject(number);
         if self.unblock(Flow::Subject(number)) | self.unblock(Flow::Opening(number)) {
-            self.pending.push(Event::Room { subject: number });
+            self.pending.push(Event::SubjectCredit { subject: number });
         }
         let header = Header::new(Kind::Subject, 0, number, 0);
         self.output.put(header, &[], name.as_bytes());

@@ -4,7 +4,7 @@ use super::Connection;
 use crate::error::Error;
 use crate::event::Event;
 use crate::frame::{Header, Kind};
-use crate::limits::LATE_MS;
+use crate::limits::LOCAL_STALL_MS;
 use crate::time::Time;
 
 impl Connection {
@@ -31,7 +31,7 @@ impl Connection {
         let late = self
             .next_deadline()
             .map_or(0, |deadline| now.saturating_since(deadline));
-        if late > u64::from(LATE_MS) * 1_000_000 {
+        if late > u64::from(LOCAL_STALL_MS) * 1_000_000 {
             self.extend_deadlines(late, now);
         }
     }

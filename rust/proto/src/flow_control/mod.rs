@@ -124,6 +124,6 @@ impl std::fmt::Display for Limit {
 pub struct Blocked {
     /// The limit that was reached.
     pub limit: Limit,
-    /// The subject number in the `Event::Room` that will follow, if that is known.
+    /// The subject number in the `Event::SubjectCredit` that will follow, if that is known.
     pub subject: Option<u16>,
 }

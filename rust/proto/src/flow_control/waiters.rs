@@ -18,8 +18,8 @@ impl Flow {
     /// The event that notifies this flow's sender that it may retry.
     pub(crate) fn event(self) -> Event {
         match self {
-            Self::Subject(subject) | Self::Opening(subject) => Event::Room { subject },
-            Self::Stream(id) => Event::StreamRoom { id },
+            Self::Subject(subject) | Self::Opening(subject) => Event::SubjectCredit { subject },
+            Self::Stream(id) => Event::StreamCredit { id },
         }
     }
 }
@@ -236,7 +236,7 @@ mod tests {
     }
 
     fn credit_events(ids: &[u64]) -> Vec<Event> {
-        ids.iter().map(|&id| Event::StreamRoom { id }).collect()
+        ids.iter().map(|&id| Event::StreamCredit { id }).collect()
     }
 
     #[test]

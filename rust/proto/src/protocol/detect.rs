@@ -30,7 +30,7 @@ impl Protocols {
     /// Narrows `Any` to the protocol that TLS negotiated by ALPN. If that is neither ZT/1 nor the
     /// external codec's, it selects Zeebe's protocol, whose dialers offer no ALPN.
     #[must_use]
-    pub fn agreed(self, is_zt: bool, is_external: bool) -> Self {
+    pub fn for_alpn(self, is_zt: bool, is_external: bool) -> Self {
         match self {
             Self::Any(_, Some(factory)) if is_external => Self::External(factory),
             Self::Any(..) if is_zt => Self::Zt,

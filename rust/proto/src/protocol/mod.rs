@@ -8,7 +8,7 @@ use crate::external::{CallOption, ExternalCodec, NO_CALL_OPTIONS};
 use crate::fault::{FaultCode, Retry};
 use crate::flow_control::{Blocked, Limit, Progress};
 use crate::hello::Hello;
-use crate::limits::REQUESTS_AT_ONCE;
+use crate::limits::REQUEST_BATCH_MAX;
 use crate::statistics::Statistics;
 use crate::table::State;
 use crate::time::Time;
@@ -92,7 +92,7 @@ impl Codec {
         }
         // ZT/1 limits its batches of requests itself. In the other protocols any event may be a
         // request, so the limit applies to all events (W-59).
-        let requests_max = events_max.min(REQUESTS_AT_ONCE);
+        let requests_max = events_max.min(REQUEST_BATCH_MAX);
         match self {
             Self::Zt(codec) => codec.handle_input(now, input, events, events_max),
             Self::Zeebe(codec) => codec.handle_input(now, input, events, requests_max),
@@ -158,9 +158,9 @@ impl Codec {
     /// close the connection once it is drained.
     #[inline]
     #[must_use]
-    pub fn is_over(&self) -> bool {
+    pub fn has_ended(&self) -> bool {
         match self {
-            Self::External(codec) => codec.is_over(),
+            Self::External(codec) => codec.has_ended(),
             Self::Zt(_) | Self::Zeebe(_) | Self::Undecided(..) => false,
         }
     }
@@ -193,16 +193,16 @@ impl Codec {
 
     /// Prepares for an imminent close: ZT/1 sends all pending credit and acknowledgements, and an
     /// external codec ends its running calls.
-    pub fn report(&mut self) {
-        per_protocol!(self, codec => codec.report(), (), codec.end_all());
+    pub fn prepare_close(&mut self) {
+        per_protocol!(self, codec => codec.prepare_close(), (), codec.end_all());
     }
 
     /// Whether the peer has sent GOAWAY. It then closes the connection itself once it is drained.
     #[must_use]
-    pub fn is_left(&self) -> bool {
+    pub fn has_received_goaway(&self) -> bool {
         match self {
-            Self::Zt(codec) | Self::Undecided(codec, _) => codec.is_left(),
-            Self::External(codec) => codec.is_left(),
+            Self::Zt(codec) | Self::Undecided(codec, _) => codec.has_received_goaway(),
+            Self::External(codec) => codec.has_received_goaway(),
             Self::Zeebe(_) => false,
         }
     }
@@ -392,9 +392,9 @@ impl Codec {
 
     /// Treats an incoming Zeebe request as a one-way message, which looks the same on the wire.
     /// Returns `false` if the request is unknown or the protocol is not Zeebe's.
-    pub fn take_as_send(&mut self, id: u64) -> bool {
+    pub fn treat_as_one_way(&mut self, id: u64) -> bool {
         match self {
-            Self::Zeebe(codec) => codec.take_as_send(id),
+            Self::Zeebe(codec) => codec.treat_as_one_way(id),
             Self::Zt(_) | Self::External(_) | Self::Undecided(..) => false,
         }
     }

@@ -139,8 +139,8 @@ impl Connection {
     /// Treats an incoming request as a one-way message, which looks the same on the wire. It gets
     /// no reply, and [`release_subject`](Self::release_subject) frees its space in the window.
     /// Returns `false` if the request is unknown.
-    pub fn take_as_send(&mut self, id: u64) -> bool {
-        self.incoming.take_as_send(id)
+    pub fn treat_as_one_way(&mut self, id: u64) -> bool {
+        self.incoming.treat_as_one_way(id)
     }
 
     /// Frees the window space of one-way messages that the application has consumed.

@@ -1,7 +1,7 @@
 //! The heartbeats of Zeebe 8.7, which are ordinary requests on two reserved subjects (W-82). Their
 //! payloads are little-endian Simple Binary Encoding (SBE) messages of schema 10.
 
-use crate::codec::Reader;
+use crate::buffer::Reader;
 use crate::limits::LIVENESS_TIMEOUT_MS_MIN;
 use crate::time::Time;
 

@@ -141,7 +141,7 @@ impl Incoming {
 
     /// Moves a running request to the window of one-way messages; it gets no reply. Returns `false`
     /// if the request is unknown.
-    pub(super) fn take_as_send(&mut self, id: u64) -> bool {
+    pub(super) fn treat_as_one_way(&mut self, id: u64) -> bool {
         let Some(entry) = self.end(id) else {
             return false;
         };
@@ -221,7 +221,7 @@ mod tests {
         let mut incoming = Incoming::default();
         for wire in 0..2 {
             let id = incoming.begin(wire, 1, 10);
-            assert!(incoming.take_as_send(id) && !incoming.take_as_send(id));
+            assert!(incoming.treat_as_one_way(id) && !incoming.treat_as_one_way(id));
         }
         assert_eq!(incoming.running(), 0);
         incoming.decide();

@@ -3,7 +3,7 @@
 use super::heartbeat;
 use super::wire::{self, Head, Kind};
 use super::{Connection, Stage};
-use crate::codec::append;
+use crate::buffer::append;
 use crate::error::{Error, Reason};
 use crate::event::{Event, Payload};
 use crate::limits::{INPUT_BYTES_MAX, ZEEBE_GATHER_BYTES, ZEEBE_HANDSHAKE_BYTES};
@@ -201,7 +201,7 @@ impl Connection {
         }
         self.stage = Stage::Open;
         self.liveness.complete_handshake();
-        events.push(Event::Greeted);
+        events.push(Event::HandshakeComplete);
         match self.role {
             Role::Acceptor => self.put_handshake(),
             Role::Dialer => self.offer_heartbeats(),

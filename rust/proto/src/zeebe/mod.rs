@@ -154,7 +154,7 @@ impl Connection {
     pub fn state(&self) -> State {
         match self.stage {
             Stage::Closed => State::Closed,
-            Stage::Handshaking => State::Greeting,
+            Stage::Handshaking => State::Handshaking,
             Stage::Open if self.draining || self.input_ended => State::Draining,
             Stage::Open => State::Open,
         }

@@ -6,7 +6,7 @@ use bytes::{Buf, Bytes};
 
 use super::compression::{Compression, Compressor};
 use super::wire::{self, Kind};
-use crate::codec::append;
+use crate::buffer::append;
 use crate::event::Body;
 use crate::limits::OUTPUT_CHUNK_BYTES;
 

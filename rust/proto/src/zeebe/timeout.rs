@@ -3,7 +3,7 @@
 use super::{Connection, Stage};
 use crate::error::Error;
 use crate::event::Event;
-use crate::limits::{LATE_MS, ZEEBE_OUTSTANDING_COUNT_MAX};
+use crate::limits::{LOCAL_STALL_MS, ZEEBE_OUTSTANDING_COUNT_MAX};
 use crate::time::Time;
 
 impl Connection {
@@ -17,7 +17,7 @@ impl Connection {
         let late = self
             .next_deadline()
             .map_or(0, |at| now.saturating_since(at));
-        if late > u64::from(LATE_MS) * 1_000_000 {
+        if late > u64::from(LOCAL_STALL_MS) * 1_000_000 {
             self.liveness.extend_deadlines(late, now);
         }
         self.now = now;
@@ -80,12 +80,16 @@ impl Connection {
     pub(super) fn push_pending_events(&mut self, events: &mut Vec<Event>) {
         if self.has_output_space() {
             for subject in std::mem::take(&mut self.blocked) {
-                events.push(subject.map_or(Event::RequestRoom, |subject| Event::Room { subject }));
+                events.push(
+                    subject.map_or(Event::RequestCredit, |subject| Event::SubjectCredit {
+                        subject,
+                    }),
+                );
             }
         }
         if self.has_request_slot() {
             self.awaits_replies = false;
-            events.push(Event::RequestRoom);
+            events.push(Event::RequestCredit);
         }
     }
 }

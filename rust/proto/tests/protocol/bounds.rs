@@ -85,7 +85,7 @@ fn w_14_reassigning_a_subject_number_with_unconsumed_messages_is_an_error() {
     let mut end = connected_with_subject(Limits::default());
     end.read(Time::ZERO, &message).unwrap();
     end.connection.release_subject(1, 1, 1);
-    end.connection.report();
+    end.connection.prepare_close();
     end.read(Time::ZERO, &rename).unwrap();
     end.read(Time::ZERO, &message).unwrap();
     let error = end.read(Time::ZERO, &rename).unwrap_err();
@@ -108,7 +108,7 @@ fn w_14_unread_subjects_leave_subject_numbers_for_requests() {
     assert!(
         events
             .iter()
-            .any(|event| matches!(event, Event::Room { .. }))
+            .any(|event| matches!(event, Event::SubjectCredit { .. }))
     );
     send(&mut pair, "slow.12", b"x").unwrap();
 }
@@ -132,7 +132,10 @@ fn w_14_a_refused_message_assigns_no_subject_number() {
     assert_eq!(serve(&mut pair).len(), 268);
     pair.exchange();
     let events = pair.dialer.take_events();
-    assert!(events.contains(&Event::RequestRoom) && events.contains(&Event::Room { subject: 0 }));
+    assert!(
+        events.contains(&Event::RequestCredit)
+            && events.contains(&Event::SubjectCredit { subject: 0 })
+    );
 }
 
 #[test]
@@ -168,7 +171,7 @@ fn w_32_a_blocked_sender_gets_even_small_credit_immediately() {
         pair.acceptor.connection.release_subject(1, 1, 1);
     }
     pair.exchange();
-    assert_eq!(pair.dialer.event(), Event::Room { subject: 1 });
+    assert_eq!(pair.dialer.event(), Event::SubjectCredit { subject: 1 });
     pair.dialer.connection.send(1, large, &[]).unwrap();
 }
 
@@ -254,7 +257,7 @@ fn unread_streams_do_not_block_other_streams_messages_or_requests() {
                 pair.acceptor.connection.await_stream(read);
                 pair.exchange();
                 let events = pair.dialer.take_events();
-                assert!(events.contains(&Event::StreamRoom { id: read }), "{size}");
+                assert!(events.contains(&Event::StreamCredit { id: read }), "{size}");
                 sent = fill_stream(&mut pair, read, &long);
                 pair.exchange();
             }
@@ -298,7 +301,7 @@ fn streams_that_each_fill_the_send_buffer_are_served_round_robin() {
         }
         pair.exchange();
         for event in pair.dialer.take_events() {
-            if let Event::StreamRoom { id } = event {
+            if let Event::StreamCredit { id } = event {
                 woken.push(id);
             }
         }

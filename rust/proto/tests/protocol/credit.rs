@@ -95,7 +95,7 @@ fn w_32_credit_is_sent_when_half_the_window_is_consumed() {
     assert!(pair.dialer.take_events().is_empty());
     pair.acceptor.connection.release_subject(1, 1, 1);
     pair.exchange();
-    assert_eq!(pair.dialer.event(), Event::Room { subject: 1 });
+    assert_eq!(pair.dialer.event(), Event::SubjectCredit { subject: 1 });
     assert_eq!(pair.dialer.connection.statistics().unconfirmed, 128);
     assert_eq!(
         send_until_refused(&mut pair, b"x"),
@@ -110,14 +110,14 @@ fn w_32_a_blocked_sender_is_woken_only_when_its_message_fits() {
     send_until_refused(&mut pair, &quarter);
     pair.exchange();
     pair.acceptor.connection.release_subject(1, 1, 10);
-    pair.acceptor.connection.report();
+    pair.acceptor.connection.prepare_close();
     pair.exchange();
     assert!(pair.dialer.take_events().is_empty());
     pair.acceptor.connection.release_subject(1, 0, 65_526);
     pair.acceptor.connection.release_subject(1, 1, 0);
-    pair.acceptor.connection.report();
+    pair.acceptor.connection.prepare_close();
     pair.exchange();
-    assert_eq!(pair.dialer.event(), Event::Room { subject: 1 });
+    assert_eq!(pair.dialer.event(), Event::SubjectCredit { subject: 1 });
 }
 
 #[test]
@@ -178,7 +178,7 @@ fn w_25_requests_are_refused_above_the_window_until_a_slot_is_freed() {
         .unwrap();
     pair.exchange();
     let events = pair.dialer.take_events();
-    assert_eq!((events.len(), &events[1]), (2, &Event::RequestRoom));
+    assert_eq!((events.len(), &events[1]), (2, &Event::RequestCredit));
     assert!(pair.request(b"x", 0, 64).is_ok());
 }
 
@@ -251,7 +251,7 @@ fn a_late_reply_to_a_cancelled_request_wakes_a_blocked_caller() {
     let reply = Body::Borrowed(b"late");
     pair.acceptor.connection.reply(*id, reply).unwrap();
     pair.exchange();
-    assert!(pair.dialer.take_events().contains(&Event::RequestRoom));
+    assert!(pair.dialer.take_events().contains(&Event::RequestCredit));
     assert_eq!(
         forward_until_refused(&mut pair, 1, 1, b"x"),
         (1, SendError::NoCredit)
@@ -325,7 +325,7 @@ fn w_60_one_way_messages_stop_at_the_high_water_mark() {
     pair.dialer.connection.consume_output();
     assert_eq!(pair.dialer.connection.poll_timeout(), Some(Time::ZERO));
     pair.dialer.timeout(pair.now).unwrap();
-    assert_eq!(pair.dialer.event(), Event::Room { subject: 1 });
+    assert_eq!(pair.dialer.event(), Event::SubjectCredit { subject: 1 });
     assert!(pair.dialer.connection.poll_timeout() > Some(Time::ZERO));
 }
 
@@ -343,7 +343,7 @@ fn w_60_requests_stop_at_four_times_the_high_water_mark() {
     }
     assert_eq!(sent, 40);
     pair.exchange();
-    assert_eq!(pair.dialer.event(), Event::RequestRoom);
+    assert_eq!(pair.dialer.event(), Event::RequestCredit);
 }
 
 #[test]
@@ -356,7 +356,7 @@ fn w_19_a_17th_fragmented_request_waits_but_small_requests_do_not() {
     assert_eq!(pair.request(&large, 0, 16), Err(SendError::WouldBlock));
     pair.request(b"small ones pass", 0, 17).unwrap();
     pair.exchange();
-    assert_eq!(pair.dialer.event(), Event::RequestRoom);
+    assert_eq!(pair.dialer.event(), Event::RequestCredit);
     assert_eq!(pair.acceptor.take_events().len(), 17);
     pair.request(&large, 0, 16).unwrap();
 }

@@ -59,7 +59,7 @@ fn w_2_an_acceptor_sends_nothing_before_the_dialers_hello() {
     assert!(end.write(Time::ZERO).is_empty());
     assert_eq!(end.connection.subject("log"), Err(SendError::Closed));
     end.read(Time::ZERO, &bytes[bytes.len() - 1..]).unwrap();
-    assert_eq!(end.event(), Event::Greeted);
+    assert_eq!(end.event(), Event::HandshakeComplete);
     assert_eq!(end.write(Time::ZERO)[4], Kind::Hello as u8);
     assert_eq!(end.connection.subject("log"), Ok(1));
 }
@@ -262,7 +262,7 @@ fn w_9_hello_allows_up_to_16_roles_of_1_to_64_bytes() {
             let hello = Hello::decode(&hello::encode(&settings)).unwrap();
             assert_eq!(hello.roles, settings.roles);
         }
-        assert_eq!(hello::are_roles(&settings.roles), accepted);
+        assert_eq!(hello::are_valid_roles(&settings.roles), accepted);
     }
     assert!(decoded(&field(13, b"\x02r")).is_err() && decoded(&field(13, b"\x01\xff")).is_err());
 }
@@ -347,7 +347,7 @@ fn w_12_a_dialer_may_send_within_the_initial_windows_before_hello() {
     assert_eq!(pair.acceptor.events.len(), 2 + 64);
     assert_eq!(
         pair.dialer.take_events(),
-        [Event::Greeted, Event::RequestRoom]
+        [Event::HandshakeComplete, Event::RequestCredit]
     );
     assert!(pair.request(b"x", 0, 65).is_ok());
 }

@@ -54,8 +54,8 @@ impl World {
             Event::Fault { token, .. } | Event::Expired { token } => {
                 assert!(our.waiting.remove(&token).is_some());
             }
-            Event::Room { subject } => drop(our.refused_subjects.remove(&subject)),
-            Event::RequestRoom => our.refused_request = false,
+            Event::SubjectCredit { subject } => drop(our.refused_subjects.remove(&subject)),
+            Event::RequestCredit => our.refused_request = false,
             other => self.check_stream(side, other),
         }
     }
@@ -78,7 +78,7 @@ impl World {
                 assert!(stream.acknowledged < count && count <= stream.sent);
                 stream.acknowledged = count;
             }
-            Event::StreamRoom { id } => drop(our.refused_streams.remove(&id)),
+            Event::StreamCredit { id } => drop(our.refused_streams.remove(&id)),
             Event::StreamClosed { id } => {
                 let stream = our.streams.remove(&id).unwrap();
                 assert!(stream.finished && our.arriving.get(&id).is_none_or(VecDeque::is_empty));

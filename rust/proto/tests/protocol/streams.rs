@@ -252,7 +252,7 @@ fn w_38_a_blocked_stream_gets_an_event_when_credit_returns() {
     let acknowledged = Event::StreamAcknowledged { id, count: 32 };
     assert_eq!(
         pair.dialer.take_events(),
-        [acknowledged, Event::StreamRoom { id }]
+        [acknowledged, Event::StreamCredit { id }]
     );
     assert_eq!(
         pair.dialer.connection.stream_send(id, Body::Borrowed(b"x")),

@@ -210,8 +210,8 @@ impl Pair {
     pub(crate) fn new(limits: Limits) -> Self {
         let mut pair = Self::before_handshake(limits.clone(), limits);
         pair.exchange();
-        assert_eq!(pair.dialer.event(), Event::Greeted);
-        assert_eq!(pair.acceptor.event(), Event::Greeted);
+        assert_eq!(pair.dialer.event(), Event::HandshakeComplete);
+        assert_eq!(pair.acceptor.event(), Event::HandshakeComplete);
         pair
     }
 

@@ -208,7 +208,7 @@ impl Replay {
             "fault" => done(connection.fault(id, code(words[2]), Retry::Failed, words[3])),
             "release" => {
                 connection.release_subject(id as u16, number(words[2]) as u32, number(words[3]));
-                connection.report();
+                connection.prepare_close();
                 done(Ok(()))
             }
             "open" => format!(
@@ -241,7 +241,7 @@ impl Replay {
         let bytes = |payload: &Payload| hex(payload.as_slice(&self.inbox));
         let code = |code: &FaultCode| code.to_wire();
         match event {
-            Event::Greeted => "greeted".into(),
+            Event::HandshakeComplete => "greeted".into(),
             Event::SubjectAnnounced { subject } => {
                 format!(
                     "subject {subject} {}",
@@ -288,8 +288,8 @@ impl Replay {
                     bytes(payload)
                 )
             }
-            Event::Room { subject } => format!("room {subject}"),
-            Event::RequestRoom => "request_room".into(),
+            Event::SubjectCredit { subject } => format!("room {subject}"),
+            Event::RequestCredit => "request_room".into(),
             Event::GoAway { code: why, text } => format!("goaway {} {}", code(why), bytes(text)),
             other => self.describe_stream(other),
         }
@@ -317,7 +317,7 @@ impl Replay {
                 format!("reset {id} {} {}", code.to_wire(), bytes(text))
             }
             Event::StreamAcknowledged { id, count } => format!("acknowledged {id} {count}"),
-            Event::StreamRoom { id } => format!("stream_room {id}"),
+            Event::StreamCredit { id } => format!("stream_room {id}"),
             Event::StreamClosed { id } => format!("closed {id}"),
             other => panic!("{other:?} is not a stream event"),
         }

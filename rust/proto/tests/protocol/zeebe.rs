@@ -552,7 +552,7 @@ fn w_81_consuming_a_one_way_message_resumes_reading() {
     for number in 0..19 {
         side.read(&request(number, &[7; 60_000], "s")).unwrap();
         for id in side.requests() {
-            side.codec.take_as_send(id);
+            side.codec.treat_as_one_way(id);
         }
     }
     assert_eq!((side.requests().len(), side.codec.is_full()), (17, true));

@@ -97,7 +97,7 @@ pub(crate) fn gossip_open<'py>(
     })?;
     let name = KINDS
         .iter()
-        .find(|(_, kind)| *kind == header.kind || kind.in_the_clear() == header.kind);
+        .find(|(_, kind)| *kind == header.kind || kind.to_plain() == header.kind);
     let name = name.map_or("sealed", |(name, _)| *name);
     let body = PyBytes::new(py, body);
     Ok((name, header.epoch, header.sid, header.counter, body))

@@ -11,8 +11,8 @@ use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::{PyBytes, PyDict, PyList, PyTuple};
 use ztransport_engine::{
-    End, Failure, FailureKind, Member, MemberStatus, MembershipSettings, NAME_PROPERTY, NodeKey,
-    Seen,
+    End, Failure, FailureKind, Member, MemberRecord, MemberStatus, MembershipSettings,
+    NAME_PROPERTY, NodeKey,
 };
 use ztransport_gossip::error::Drop as Dropped;
 use ztransport_gossip::limits::Floor;
@@ -81,7 +81,7 @@ impl Membership {
     ///
     /// The reason is `None` while the membership lasts.
     fn take<'py>(&self, py: Python<'py>) -> PyResult<(Bound<'py, PyList>, Option<&'static str>)> {
-        let updates = self.with(py, |member| Ok(member.take_news()))?;
+        let updates = self.with(py, |member| Ok(member.take_changes()))?;
         let members = PyList::empty(py);
         for seen in &updates.changes {
             members.append(member(py, seen)?)?;
@@ -233,7 +233,7 @@ const fn end_name(end: End) -> &'static str {
 }
 
 /// Converts a member to the tuple (name, address, state, generation, incarnation, properties).
-fn member<'py>(py: Python<'py>, seen: &Seen) -> PyResult<Bound<'py, PyTuple>> {
+fn member<'py>(py: Python<'py>, seen: &MemberRecord) -> PyResult<Bound<'py, PyTuple>> {
     let profile: &Profile = &seen.profile;
     let properties = properties_dict(py, &profile.properties())?;
     if properties.contains(NAME_PROPERTY)? {
@@ -265,7 +265,7 @@ fn rotation<'py>(py: Python<'py>, rotation: &Rotation) -> PyResult<Bound<'py, Py
     let laggards = PyTuple::new(py, rotation.laggards.iter().map(|name| &**name))?;
     let fields = (
         rotation.epoch,
-        rotation.runs,
+        rotation.in_progress,
         rotation.present,
         rotation.installed,
         rotation.ready,

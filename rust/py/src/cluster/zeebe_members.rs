@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, HashMap};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict};
-use ztransport_gossip::kryo::{Host, Record, Release, Standing};
+use ztransport_gossip::kryo::{HostPort, MemberState, Record, Release};
 use ztransport_gossip::swim::EventKind;
-use ztransport_gossip::zeebe::{Answer, Identity, Node, Request, Settings};
+use ztransport_gossip::zeebe::{Identity, Node, Request, Response, Settings};
 use ztransport_gossip::{Misuse, Time};
 
 use crate::errors;
@@ -136,8 +136,8 @@ impl ZeebeMembers {
         payload: &[u8],
     ) -> PyResult<RequestOutcome<'py>> {
         match self.node.handle_request(time(now), subject, payload) {
-            Ok(Answer::Reply(reply)) => Ok(RequestOutcome::Reply(PyBytes::new(py, &reply))),
-            Ok(Answer::After(request)) => Ok(RequestOutcome::After(request_tuple(py, request))),
+            Ok(Response::Reply(reply)) => Ok(RequestOutcome::Reply(PyBytes::new(py, &reply))),
+            Ok(Response::After(request)) => Ok(RequestOutcome::After(request_tuple(py, request))),
             Err(refused) => Err(PyValueError::new_err(refused.to_string())),
         }
     }
@@ -183,7 +183,7 @@ impl ZeebeMembers {
         let Some(event) = self.node.poll_event() else {
             return Ok(None);
         };
-        let state = match event.happened {
+        let state = match event.kind {
             EventKind::Left => "left",
             EventKind::Failed => "dead",
             _ => state(&event.record),
@@ -201,8 +201,8 @@ fn time(seconds: f64) -> Time {
     Time::from_nanos((seconds * 1e9) as u64)
 }
 
-fn host((name, port): (String, u16)) -> Host {
-    Host { name, port }
+fn host((name, port): (String, u16)) -> HostPort {
+    HostPort { name, port }
 }
 
 fn misuse(py: Python<'_>, error: &Misuse) -> PyErr {
@@ -238,15 +238,15 @@ fn settings_from(py: Python<'_>, given: &HashMap<String, u32>) -> PyResult<Setti
 fn request_tuple(py: Python<'_>, request: Request) -> RequestTuple<'_> {
     let payload = PyBytes::new(py, &request.payload);
     let timeout = f64::from(request.timeout_ms) / 1e3;
-    let Host { name, port } = request.to;
+    let HostPort { name, port } = request.to;
     (request.token, name, port, request.subject, payload, timeout)
 }
 
 fn state(record: &Record) -> &'static str {
-    match record.standing {
-        Some(Standing::Alive) | None => "alive",
-        Some(Standing::Suspect) => "suspect",
-        Some(Standing::Dead) => "left",
+    match record.state {
+        Some(MemberState::Alive) | None => "alive",
+        Some(MemberState::Suspect) => "suspect",
+        Some(MemberState::Dead) => "left",
     }
 }
 

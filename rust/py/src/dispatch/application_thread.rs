@@ -59,7 +59,7 @@ impl Turn<'_, '_> {
 
     /// Whether the batch can be delivered without running Python code.
     fn is_native(&mut self, batch: &mut Batch) -> PyResult<bool> {
-        if !batch.notices.is_empty() || !batch.subjects.is_empty() {
+        if !batch.peer_events.is_empty() || !batch.subjects.is_empty() {
             return Ok(false);
         }
         self.begin(batch)?;
@@ -70,9 +70,9 @@ impl Turn<'_, '_> {
                 Event::Send { subject, .. } => (subject, false),
                 Event::Reply { .. }
                 | Event::ReplyMetadata { .. }
-                | Event::Room { .. }
+                | Event::SubjectCredit { .. }
                 | Event::StreamData { .. }
-                | Event::StreamRoom { .. }
+                | Event::StreamCredit { .. }
                 | Event::StreamAcknowledged { .. } => continue,
                 _ => return Ok(false),
             };

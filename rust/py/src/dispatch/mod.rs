@@ -121,7 +121,7 @@ impl Turn<'_, '_> {
     }
 
     fn work(&mut self, batch: &mut Batch) -> PyResult<()> {
-        for event in std::mem::take(&mut batch.notices) {
+        for event in std::mem::take(&mut batch.peer_events) {
             let (peer, node) = (batch.peer, batch.node);
             peer_events::handle(self.engine, peer, node, event, &mut batch.info)?;
         }
@@ -141,7 +141,7 @@ impl Turn<'_, '_> {
                 metadata.take(),
                 batch.bytes(payload),
             ),
-            _ => self.handle(batch, std::mem::replace(event, Event::Greeted)),
+            _ => self.handle(batch, std::mem::replace(event, Event::HandshakeComplete)),
         });
         events.clear();
         batch.events = events;
@@ -245,7 +245,7 @@ impl Turn<'_, '_> {
             Event::Cancelled { id } => pool::cancel(self.engine, (self.from, id)),
             Event::GoAway { .. } => (self.peer_handle.as_ref())
                 .map_or(Ok(()), |peer_handle| peer_handle.get().retire(self.py)),
-            Event::Room { subject } => self.engine.get().with(self.py, |core| {
+            Event::SubjectCredit { subject } => self.engine.get().with(self.py, |core| {
                 let tokens = core.senders.release_subject(batch.peer, subject);
                 core.wake(tokens);
             }),
@@ -289,7 +289,7 @@ impl Turn<'_, '_> {
             return Ok(());
         };
         let Some(handler) = &route.handler else {
-            if route.inbox.is_some() && self.take_as_send(id)? {
+            if route.inbox.is_some() && self.treat_as_one_way(id)? {
                 let envelope = Envelope {
                     from: self.from,
                     request: None,

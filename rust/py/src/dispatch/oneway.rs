@@ -113,10 +113,10 @@ impl<'py> Turn<'_, 'py> {
     /// Asks the engine to treat request `id` as a one-way message, and returns whether it does.
     /// Zeebe's protocol does not distinguish the two, so a subject with only a subscription needs
     /// this.
-    pub(crate) fn take_as_send(&self, id: u64) -> PyResult<bool> {
+    pub(crate) fn treat_as_one_way(&self, id: u64) -> PyResult<bool> {
         self.engine
             .get()
-            .with(self.py, |core| core.engine.take_as_send(self.from, id))
+            .with(self.py, |core| core.engine.treat_as_one_way(self.from, id))
     }
 
     /// Counts a one-way message without a receiver, and logs the first for each connection and

@@ -41,7 +41,7 @@ pub(crate) fn handle(
             value,
         } => ended(engine, connection, error.as_ref(), value),
         PeerEvent::LongWait { subject, limit } => long_waits::report(engine, peer, &subject, limit),
-        PeerEvent::Room => wake_senders(engine, peer),
+        PeerEvent::SendReady => wake_senders(engine, peer),
         PeerEvent::ConnectFailed { error, value } => gone(engine, peer, false, Some(&error), value),
         PeerEvent::Failed {
             token,
@@ -61,7 +61,7 @@ pub(crate) fn handle(
             gone: None,
             next_ms,
         } => lost(engine, peer, error.as_ref(), next_ms),
-        PeerEvent::Unreached { error, next_ms } => {
+        PeerEvent::RedialFailed { error, next_ms } => {
             redial_failed(engine, peer, &error, next_ms)?;
             departed::close_if_unused(engine, peer)
         }

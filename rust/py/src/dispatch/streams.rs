@@ -88,7 +88,7 @@ pub(crate) fn handle(engine: &Bound<'_, Engine>, batch: &Batch, event: Event) ->
             None => Ok(()),
         },
         Event::StreamEnd { id } => with(engine, (connection, id), |stream| stream.end_received(py)),
-        Event::StreamRoom { id } => {
+        Event::StreamCredit { id } => {
             with(engine, (connection, id), |stream| stream.wake_senders(py))
         }
         Event::StreamAcknowledged { id, count } => find(engine, (connection, id))?

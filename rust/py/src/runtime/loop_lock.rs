@@ -75,7 +75,8 @@ impl LoopLock {
     /// loop holds the lock for only one iteration.
     #[inline]
     pub(crate) fn enter(&self, py: Python<'_>) -> LoopGuard<'_> {
-        (self.0).acquire_for_guest(this_thread(), |block| interpreter_exit::detach(py, block));
+        (self.0)
+            .acquire_for_application(this_thread(), |block| interpreter_exit::detach(py, block));
         LoopGuard(self)
     }
 }

@@ -55,7 +55,7 @@ impl Kills {
         let (mut times, mut false_deaths) = (Vec::new(), 0);
         world.run(
             killed.after_millis(options.seconds * 1_000),
-            |at, observation| match (observation.event.happened, observation.member() == victim) {
+            |at, observation| match (observation.event.kind, observation.member() == victim) {
                 (EventKind::Failed, true) => times.push(seconds_between(killed, at)),
                 (EventKind::Failed, false) => false_deaths += 1,
                 _ => {}
@@ -109,7 +109,7 @@ pub(super) fn suspicions(options: &Options) -> Result<Value, String> {
         let mut world = World::formed(options.nodes, seed, &settings, Protection::Modelled);
         world.network.loss = options.loss / 100.0;
         world.run(at_second(options.seconds), |_, observation| {
-            deaths += u32::from(observation.event.happened == EventKind::Failed);
+            deaths += u32::from(observation.event.kind == EventKind::Failed);
         });
         for node in &world.nodes {
             // Each member's last probe may still be in progress.

@@ -38,7 +38,7 @@ fn count_removals(options: &Options, seed: u64) -> Result<(u32, u32), String> {
         inject_fault(&mut world, &options.arm, faulty, period)?;
         let end = world.now.after_millis(FLAP_SECONDS * 1_000);
         world.run(end, |_, observation| {
-            if observation.event.happened == EventKind::Failed && observation.observer >= faulty {
+            if observation.event.kind == EventKind::Failed && observation.observer >= faulty {
                 removed += u32::from(observation.member() >= faulty);
                 faulty_removed += u32::from(observation.member() < faulty);
             }

@@ -38,7 +38,7 @@ pub(super) fn run(options: &Options) -> Result<Value, String> {
         }
         let (mut died, mut healthy) = (0, 0);
         world.run(at_second(options.seconds), |_, observation| {
-            if observation.event.happened == EventKind::Failed {
+            if observation.event.kind == EventKind::Failed {
                 died += 1;
                 healthy += u32::from(observation.member() >= starved);
             }

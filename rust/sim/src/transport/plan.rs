@@ -101,7 +101,7 @@ impl Plan {
             tls: None,
             accept: None,
             dial: None,
-            links: self.connection_limits.clone(),
+            connection_limits: self.connection_limits.clone(),
             zeebe: ZeebeSettings {
                 is_accepted: self.zeebe > 0,
                 ..ZeebeSettings::default()

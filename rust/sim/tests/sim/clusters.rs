@@ -15,7 +15,7 @@ fn seconds(count: u64) -> Time {
 fn failures(world: &mut World, end: u64) -> Vec<String> {
     let mut failed = Vec::new();
     world.run(seconds(end), |_, observation| {
-        if observation.event.happened == EventKind::Failed {
+        if observation.event.kind == EventKind::Failed {
             failed.push(observation.event.profile.name.to_string());
         }
     });
@@ -38,13 +38,13 @@ fn g_60_a_rotation_finishes_once_all_members_have_the_new_key() {
             .with(index, |node, now| node.install_key(now, 1, &[8; 32]))
             .unwrap();
         let again = world.with(index, |node, now| node.install_key(now, 2, &[9; 32]));
-        assert_eq!(again, Err(Misuse::RotationRuns));
+        assert_eq!(again, Err(Misuse::RotationInProgress));
     }
     assert!(failures(&mut world, 40).is_empty());
     for node in &world.nodes {
         let rotation = node.member.rotation();
         assert_eq!(
-            (rotation.epoch, rotation.runs, rotation.ready),
+            (rotation.epoch, rotation.in_progress, rotation.ready),
             (1, false, 20)
         );
         assert_eq!(node.member.view().present(), 20);
@@ -63,19 +63,27 @@ fn g_61_a_member_without_the_new_key_is_reported_but_not_cut_off() {
     }
     assert!(failures(&mut world, 60).is_empty());
     let rotation = world.nodes[0].member.rotation();
-    assert!(rotation.runs && rotation.installed == 9 && rotation.ready == 0);
+    assert!(rotation.in_progress && rotation.installed == 9 && rotation.ready == 0);
     assert_eq!(*rotation.laggards, ["member-00009".into()]);
     world
         .with(9, |node, now| node.install_key(now, 1, &[8; 32]))
         .unwrap();
     assert!(failures(&mut world, 90).is_empty());
-    assert!(world.nodes.iter().all(|node| !node.member.rotation().runs));
+    assert!(
+        world
+            .nodes
+            .iter()
+            .all(|node| !node.member.rotation().in_progress)
+    );
 }
 
 /// The epochs of a member's newest and oldest key.
 fn keys(world: &World, index: usize) -> (u8, u8) {
     let rotation = world.nodes[index].member.rotation();
-    (rotation.epoch, rotation.epoch - u8::from(rotation.runs))
+    (
+        rotation.epoch,
+        rotation.epoch - u8::from(rotation.in_progress),
+    )
 }
 
 /// Finds two members that have no key in common, given each one's newest and oldest epoch.
@@ -146,7 +154,7 @@ fn g_8_a_flood_of_forgeries_causes_no_membership_events() {
             }
         }
         world.run(Time::ZERO.after_millis(milli), |_, observation| {
-            failed.push(observation.event.happened);
+            failed.push(observation.event.kind);
         });
     }
     assert!(failed.is_empty(), "{failed:?}");
@@ -295,7 +303,7 @@ fn g_52_a_leave_spreads_quickly_while_other_rumours_circulate() {
         let mut informed = 0;
         for (millis, least) in [(60, 96), (500, 98)] {
             world.run(begun.after_millis(millis), |_, observation| {
-                informed += u32::from(observation.event.happened == EventKind::Left);
+                informed += u32::from(observation.event.kind == EventKind::Left);
             });
             assert!(
                 informed >= least,

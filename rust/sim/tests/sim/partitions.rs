@@ -64,7 +64,7 @@ fn heal(world: &mut World, limit: u64) -> Vec<EventKind> {
     let mut events = Vec::new();
     let end = world.now.after_millis(limit * 1_000);
     while let Some(index) = world.step(end, &mut |_, observation| {
-        events.push(observation.event.happened);
+        events.push(observation.event.kind);
     }) {
         checker
             .check(world, index)
@@ -99,15 +99,13 @@ fn g_58_partitions_that_forgot_each_other_merge_through_their_seeds() {
             .map(|node| Snapshot::of(&node.member))
             .collect();
         check_same_views(&views).unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
-        let ended = |happened: &&EventKind| matches!(happened, EventKind::Failed | EventKind::Left);
+        let ended = |kind: &&EventKind| matches!(kind, EventKind::Failed | EventKind::Left);
         assert_eq!(
             events.iter().filter(ended).count(),
             0,
             "healing removes no member"
         );
-        let joined = events
-            .iter()
-            .filter(|happened| **happened == EventKind::Joined);
+        let joined = events.iter().filter(|kind| **kind == EventKind::Joined);
         assert_eq!(
             joined.count(),
             8 * 4,

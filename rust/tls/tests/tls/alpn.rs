@@ -86,7 +86,7 @@ fn client_maps_alert_120_to_alpn_refused() {
     let mut dialer = Filter::dial(&material, "localhost").unwrap();
     let error = dialer.handle_input(&REFUSED, &mut Vec::new()).unwrap_err();
     assert_eq!(*error.kind(), ErrorKind::ALPNRefused);
-    assert!(error.told_by_peer());
+    assert!(error.is_peer_alert());
 }
 
 /// Data queued during the handshake must not reach a server of another protocol.

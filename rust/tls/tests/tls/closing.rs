@@ -132,7 +132,7 @@ fn timeout_before_server_hello_sends_user_canceled() {
     let mut pair = Pair::new(&material, &material);
     let hello = drain(&mut pair.dialer.filter);
     pair.listener.receive(&hello[..hello.len() / 2]);
-    pair.listener.filter.give_up();
+    pair.listener.filter.cancel_handshake();
     let alert = drain(&mut pair.listener.filter);
     assert_eq!(alert, [21, 3, 3, 0, 2, 2, 90]);
     pair.listener.receive(&hello[hello.len() / 2..]);
@@ -141,7 +141,7 @@ fn timeout_before_server_hello_sends_user_canceled() {
         assert_eq!(end.kind(), Some(&ErrorKind::HandshakeTimeout));
     }
     let error = pair.dialer.error.unwrap();
-    assert!(error.told_by_peer() && error.cause().contains("was cancelled"));
+    assert!(error.is_peer_alert() && error.cause().contains("was cancelled"));
 }
 
 /// After ServerHello, rustls cannot send a chosen alert, so the client sees a clean close without
@@ -151,7 +151,7 @@ fn timeout_after_server_hello_sends_close_notify() {
     let material = Ca::new("ca").issue().material();
     let mut pair = Pair::new(&material, &material);
     pair.listener.receive(&drain(&mut pair.dialer.filter));
-    pair.listener.filter.give_up();
+    pair.listener.filter.cancel_handshake();
     pair.listener.filter.close();
     pair.dialer.receive(&drain(&mut pair.listener.filter));
     assert_eq!(pair.dialer.error, None);

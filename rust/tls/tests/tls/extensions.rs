@@ -57,8 +57,8 @@ fn deny_list_forbids_unauthenticated_peers() {
             ..Ca::new("ca").issue().options()
         })
     };
-    assert!(with(&[]).admits_unproven());
-    assert!(!with(&["!a.example"]).admits_unproven());
+    assert!(with(&[]).admits_unauthenticated());
+    assert!(!with(&["!a.example"]).admits_unauthenticated());
 }
 
 #[test]

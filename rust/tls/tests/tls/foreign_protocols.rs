@@ -87,7 +87,7 @@ fn client_maps_alert_70_to_protocol_version_refused() {
     drain(&mut client);
     let (error, _) = refusal(client, &PROTOCOL_VERSION, 100);
     assert_eq!(*error.kind(), ErrorKind::ProtocolVersionRefused);
-    assert!(error.told_by_peer());
+    assert!(error.is_peer_alert());
 }
 
 #[test]

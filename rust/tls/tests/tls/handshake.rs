@@ -150,7 +150,7 @@ fn invalid_server_certificate_raises_the_right_error_on_both_sides() {
         );
         assert_eq!(pair.dialer.error.unwrap().fault(), Fault::Peer);
         let alerted = pair.listener.error.unwrap();
-        assert!(alerted.told_by_peer());
+        assert!(alerted.is_peer_alert());
         assert_eq!(alerted.fault(), Fault::Configuration);
     }
 }

@@ -8,7 +8,7 @@ use ztransport_gossip::wire::{Header, Kind};
 use ztransport_gossip::{EventKind, Node, Time, Transmit, Via};
 
 use super::address::{to_ip, to_wire};
-use super::queues::{Command, End, Seen, StreamDatagram, StreamInput};
+use super::queues::{Command, End, MemberRecord, StreamDatagram, StreamInput};
 use super::{RESOLVE_AGAIN_MS, RESOLVE_INTERVAL_MS, RETURN_PATHS_MAX};
 use crate::keys::PeerKey;
 
@@ -190,7 +190,7 @@ impl Driver {
             return Some(Change::Member(own));
         }
         let event = self.node.poll_event()?;
-        match event.happened {
+        match event.kind {
             EventKind::NameLost => return Some(Change::Ended(End::NameLost)),
             EventKind::KeyRetired => return Some(Change::Ended(End::KeyRetired)),
             _ => {}
@@ -198,13 +198,13 @@ impl Driver {
         let view = self.node.view();
         let record = view.find(event.profile.sid).and_then(|slot| view.get(slot));
         Some(Change::Member(match record {
-            Some(record) => Seen {
+            Some(record) => MemberRecord {
                 profile: event.profile,
                 state: record.state,
                 incarnation: record.incarnation,
             },
             // The view has already replaced this generation of the member with a newer one.
-            None => Seen {
+            None => MemberRecord {
                 state: ztransport_gossip::wire::State::Dead,
                 incarnation: event.profile.version,
                 profile: event.profile,
@@ -212,7 +212,7 @@ impl Driver {
         }))
     }
 
-    fn own_change(&mut self) -> Option<Seen> {
+    fn own_change(&mut self) -> Option<MemberRecord> {
         let view = self.node.view();
         let record = view.find(self.node.sid()).and_then(|slot| view.get(slot))?;
         let now = (record.incarnation, record.profile.version, record.sid);
@@ -220,7 +220,7 @@ impl Driver {
             return None;
         }
         self.reported_own = now;
-        Some(Seen {
+        Some(MemberRecord {
             profile: record.profile.clone(),
             state: record.state,
             incarnation: record.incarnation,
@@ -231,7 +231,7 @@ impl Driver {
 /// An event for the event loop.
 pub(crate) enum Change {
     /// The current record of a member that has changed.
-    Member(Seen),
+    Member(MemberRecord),
     /// Our own membership has ended involuntarily.
     Ended(End),
 }

@@ -6,7 +6,7 @@ use ztransport_gossip::Misuse;
 use ztransport_gossip::wire::Properties;
 
 use super::address::to_ip;
-use super::queues::Seen;
+use super::queues::MemberRecord;
 
 /// The reserved property in which a member advertises the name in its certificate. It is hidden
 /// from applications.
@@ -23,7 +23,7 @@ pub(crate) fn with_own_name(own: Option<&str>, encoded: Vec<u8>) -> Result<Vec<u
 
 /// Returns a member's address and the certificate name that it advertises. The name is `None` once
 /// the member is dead or has left.
-pub(crate) fn advertised_name(seen: &Seen) -> (SocketAddr, Option<&str>) {
+pub(crate) fn advertised_name(seen: &MemberRecord) -> (SocketAddr, Option<&str>) {
     let name = seen.profile.properties().get(NAME_PROPERTY);
     let name = name.and_then(|name| std::str::from_utf8(name).ok());
     let name = name.filter(|_| seen.state.is_present());
@@ -42,7 +42,7 @@ mod tests {
         let address: SocketAddr = "10.0.0.1:1".parse().unwrap();
         let given = Properties::encode([("k", "v")]).unwrap();
         let properties = with_own_name(Some("a.example"), given).unwrap();
-        let seen = |state| Seen {
+        let seen = |state| MemberRecord {
             profile: Arc::new(Profile {
                 sid: 1,
                 generation: 1,

@@ -48,7 +48,7 @@ pub(crate) struct StreamInput {
 
 /// A member's entry in the local view.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Seen {
+pub struct MemberRecord {
     /// The member's name, address and properties, as it advertises them.
     pub profile: Arc<Profile>,
     /// The member's state, such as alive, suspect or dead.
@@ -104,7 +104,7 @@ impl ToThread {
 /// The queues and flags from the gossip thread to the event loop.
 #[derive(Default)]
 pub(crate) struct ToLoop {
-    pub(crate) changes: VecDeque<Seen>,
+    pub(crate) changes: VecDeque<MemberRecord>,
     pub(crate) streams: VecDeque<StreamDatagram>,
     pub(crate) streams_dropped: u64,
     /// Whether the event loop should resolve the seeds' names.

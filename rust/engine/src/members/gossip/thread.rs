@@ -289,7 +289,7 @@ impl GossipLoop {
         let runs = status
             .rotation
             .as_ref()
-            .is_none_or(|rotation| rotation.runs);
+            .is_none_or(|rotation| rotation.in_progress);
         if !node.is_sealed() || !(changed || runs) {
             return false;
         }

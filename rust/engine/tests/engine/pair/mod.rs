@@ -49,7 +49,7 @@ impl Side {
         name: &str,
         tls: Option<Arc<tls::Material>>,
         limits: Limits,
-        links: ConnectionLimits,
+        connection_limits: ConnectionLimits,
     ) -> Side {
         let mut engine = Engine::new(EngineSettings::default()).unwrap();
         let settings = NodeSettings {
@@ -61,7 +61,7 @@ impl Side {
             tls,
             accept: None,
             dial: None,
-            links,
+            connection_limits,
             zeebe: ztransport_engine::ZeebeSettings::default(),
         };
         let node = engine.open_node(settings).unwrap();
@@ -90,7 +90,7 @@ impl Side {
     fn keep(&mut self) {
         let peer = self.batch.peer;
         self.last = peer;
-        let events = self.batch.notices.drain(..);
+        let events = self.batch.peer_events.drain(..);
         self.seen
             .extend(events.map(|event| Observed::PeerEvent(peer, event)));
         for event in &self.batch.events {

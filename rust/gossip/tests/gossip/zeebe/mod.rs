@@ -5,13 +5,13 @@ mod world;
 use std::collections::BTreeMap;
 
 use ztransport_gossip::kryo::{
-    Record, Standing, decode_boolean, decode_list, decode_record, encode_list, encode_pair,
+    MemberState, Record, decode_boolean, decode_list, decode_record, encode_list, encode_pair,
     encode_record,
 };
 use ztransport_gossip::swim::EventKind;
 use ztransport_gossip::zeebe::settings::RELAYS_MAX;
 use ztransport_gossip::zeebe::{
-    Answer, GOSSIP, Identity, Node, PROBE, PROBE_REQUEST, Refused, SYNC, Settings,
+    GOSSIP, Identity, Node, PROBE, PROBE_REQUEST, Refused, Response, SYNC, Settings,
 };
 use ztransport_gossip::{Misuse, Time};
 
@@ -28,7 +28,7 @@ fn members_join_through_one_contact_point_and_converge() {
         assert!(world.nodes[&port].is_converged(), "{port}");
         assert_eq!(world.known(port).len(), 4);
         let (_, event) = &world.events[&port][0];
-        assert_eq!(event.happened, EventKind::Joined);
+        assert_eq!(event.kind, EventKind::Joined);
         let record = world.record(port, 1 + port % 5);
         assert_eq!(record.properties["port"], (1 + port % 5).to_string());
     }
@@ -146,10 +146,10 @@ fn a_false_suspicion_is_refuted_after_the_partition_heals() {
         world.blocked.extend([(3, other), (other, 3)]);
     }
     world.run(6 * SECOND);
-    assert_eq!(world.known(1)["m3"], Standing::Suspect);
+    assert_eq!(world.known(1)["m3"], MemberState::Suspect);
     world.blocked.clear();
     world.run(6 * SECOND);
-    assert_eq!(world.known(1)["m3"], Standing::Alive);
+    assert_eq!(world.known(1)["m3"], MemberState::Alive);
     assert_eq!(
         kinds(&world.events_about(1, 3)),
         [EventKind::Suspected, EventKind::Updated]
@@ -162,7 +162,7 @@ fn a_restart_is_reported_as_failed_and_then_joined() {
     let mut world = World::of_three();
     world.nodes.remove(&3);
     world.run(5 * SECOND);
-    assert_eq!(world.known(1)["m3"], Standing::Suspect);
+    assert_eq!(world.known(1)["m3"], MemberState::Suspect);
     world.start(3, &[1, 2]);
     world.run(5 * SECOND);
     for port in [1, 2] {
@@ -171,7 +171,7 @@ fn a_restart_is_reported_as_failed_and_then_joined() {
             events,
             [EventKind::Suspected, EventKind::Failed, EventKind::Joined]
         );
-        assert_eq!(world.known(port)["m3"], Standing::Alive);
+        assert_eq!(world.known(port)["m3"], MemberState::Alive);
     }
 }
 
@@ -191,7 +191,7 @@ fn a_member_rejoins_after_its_clock_stepped_back() {
         "the incarnation exceeds the one that the others remember"
     );
     assert_eq!(world.record(1, 3).incarnation, own);
-    assert_eq!(world.known(1)["m3"], Standing::Alive);
+    assert_eq!(world.known(1)["m3"], MemberState::Alive);
 }
 
 #[test]
@@ -282,14 +282,14 @@ fn a_forged_death_datagram_does_not_remove_a_live_member() {
     let alive = world.record(1, 3);
     for ahead in [0, 1, 50] {
         let dead = Record {
-            standing: Some(Standing::Dead),
+            state: Some(MemberState::Dead),
             incarnation: alive.incarnation + ahead,
             ..alive.clone()
         };
         world.inject(1, &[dead]);
         world.run(SECOND);
     }
-    assert_eq!(world.known(1)["m3"], Standing::Alive);
+    assert_eq!(world.known(1)["m3"], MemberState::Alive);
     let events = kinds(&world.events_about(1, 3));
     assert!(
         !events.contains(&EventKind::Failed) && !events.contains(&EventKind::Left),
@@ -302,19 +302,22 @@ fn a_forged_death_datagram_does_not_remove_a_live_member() {
 fn a_member_refutes_gossip_that_accuses_it() {
     let mut world = World::of_three();
     let own = world.nodes[&1].own().clone();
-    let claim = |standing, ahead| Record {
-        standing: Some(standing),
+    let claim = |state, ahead| Record {
+        state: Some(state),
         incarnation: own.incarnation + ahead,
         ..own.clone()
     };
     world.inject(
         1,
-        &[claim(Standing::Alive, 0), claim(Standing::Suspect, -1)],
+        &[
+            claim(MemberState::Alive, 0),
+            claim(MemberState::Suspect, -1),
+        ],
     );
     assert_eq!(world.nodes[&1].own().incarnation, own.incarnation);
-    world.inject(1, &[claim(Standing::Suspect, 0)]);
+    world.inject(1, &[claim(MemberState::Suspect, 0)]);
     assert_eq!(world.nodes[&1].own().incarnation, own.incarnation + 1);
-    world.inject(1, &[claim(Standing::Dead, 7)]);
+    world.inject(1, &[claim(MemberState::Dead, 7)]);
     assert_eq!(world.nodes[&1].own().incarnation, own.incarnation + 8);
     world.run(300);
     assert_eq!(world.record(2, 1).incarnation, own.incarnation + 8);
@@ -326,7 +329,7 @@ fn far_future_and_negative_incarnations_are_refused() {
     let mut world = World::of_three();
     for of in [1, 3] {
         let mut record = world.record(2, of);
-        record.standing = Some(Standing::Dead);
+        record.state = Some(MemberState::Dead);
         for incarnation in [i64::MAX, WALL_MS + 25 * 3_600 * 1_000, -1] {
             record.incarnation = incarnation;
             world.inject(1, std::slice::from_ref(&record));
@@ -361,7 +364,7 @@ fn records_beyond_the_view_limit_or_without_an_address_are_refused() {
     let record = |n: usize| Record {
         id: format!("x{n}"),
         address: Some(host(7)),
-        standing: Some(Standing::Alive),
+        state: Some(MemberState::Alive),
         ..Record::default()
     };
     let many: Vec<Record> = (0..50).map(record).collect();
@@ -401,7 +404,8 @@ fn sync_and_probe_requests_get_zeebes_replies() {
     let mut world = World::of_three();
     let (now, requester) = (world.time(), world.nodes[&2].own().clone());
     let node = world.nodes.get_mut(&1).unwrap();
-    let Ok(Answer::Reply(list)) = node.handle_request(now, SYNC, &encode_record(&requester)) else {
+    let Ok(Response::Reply(list)) = node.handle_request(now, SYNC, &encode_record(&requester))
+    else {
         panic!("a sync gets an immediate reply");
     };
     let ids: Vec<String> = decode_list(&list)
@@ -411,11 +415,11 @@ fn sync_and_probe_requests_get_zeebes_replies() {
         .collect();
     assert_eq!(ids, ["m2", "m3", "m1"]);
     let suspected = Record {
-        standing: Some(Standing::Suspect),
+        state: Some(MemberState::Suspect),
         ..node.own().clone()
     };
     let probe = encode_pair(&requester, &suspected);
-    let Ok(Answer::Reply(own)) = node.handle_request(now, PROBE, &probe) else {
+    let Ok(Response::Reply(own)) = node.handle_request(now, PROBE, &probe) else {
         panic!("a probe gets an immediate reply");
     };
     let own = decode_record(&own).unwrap();
@@ -440,12 +444,12 @@ fn concurrent_probes_on_behalf_of_others_are_limited() {
     let mut tokens = Vec::new();
     for _ in 0..RELAYS_MAX {
         match node.handle_request(now, PROBE_REQUEST, &target) {
-            Ok(Answer::After(request)) => tokens.push(request.token),
+            Ok(Response::After(request)) => tokens.push(request.token),
             other => panic!("{other:?}"),
         }
     }
     let full = node.handle_request(now, PROBE_REQUEST, &target);
-    assert_eq!(full, Ok(Answer::Reply(vec![5, 0])));
+    assert_eq!(full, Ok(Response::Reply(vec![5, 0])));
     let yes = node.handle_reply(now, tokens[0], Some(&reply)).unwrap();
     assert_eq!(decode_boolean(&yes), Ok(true));
     let no = node.handle_reply(now, tokens[1], None).unwrap();
@@ -456,7 +460,7 @@ fn concurrent_probes_on_behalf_of_others_are_limited() {
         "ended already"
     );
     let again = node.handle_request(now, PROBE_REQUEST, &target);
-    assert!(matches!(again, Ok(Answer::After(_))));
+    assert!(matches!(again, Ok(Response::After(_))));
 }
 
 #[test]
@@ -472,7 +476,7 @@ fn unread_events_of_one_member_are_coalesced() {
     }
     let event = node.poll_event().unwrap();
     assert_eq!(
-        (event.happened, &event.record.properties["step"][..]),
+        (event.kind, &event.record.properties["step"][..]),
         (EventKind::Updated, "100")
     );
     assert_eq!(node.poll_event(), None);

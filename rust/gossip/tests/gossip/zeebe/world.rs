@@ -3,9 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ztransport_gossip::Time;
-use ztransport_gossip::kryo::{Datagram, Host, Record, Release, Standing, encode_list, preamble};
+use ztransport_gossip::kryo::{
+    Datagram, HostPort, MemberState, Record, Release, encode_list, preamble,
+};
 use ztransport_gossip::swim::EventKind;
-use ztransport_gossip::zeebe::{Answer, Event, GOSSIP, Identity, Node, Request, Settings};
+use ztransport_gossip::zeebe::{Event, GOSSIP, Identity, Node, Request, Response, Settings};
 
 pub const CLUSTER: &str = "zeebe-cluster";
 pub const SECOND: u64 = 1_000;
@@ -37,8 +39,8 @@ pub struct World {
     pub events: BTreeMap<u16, Vec<(u64, Event)>>,
 }
 
-pub fn host(port: u16) -> Host {
-    Host {
+pub fn host(port: u16) -> HostPort {
+    HostPort {
         name: "10.0.0.1".into(),
         port,
     }
@@ -179,13 +181,13 @@ impl World {
             .get_mut(&to)
             .map(|node| node.handle_request(now, request.subject, &request.payload));
         match response {
-            Some(Ok(Answer::Reply(bytes))) => {
+            Some(Ok(Response::Reply(bytes))) => {
                 self.schedule(
                     LATENCY_MS,
                     InFlight::Reply(from, request.token, Some(bytes)),
                 );
             }
-            Some(Ok(Answer::After(other))) => {
+            Some(Ok(Response::After(other))) => {
                 self.waiting
                     .insert((to, other.token), (from, request.token));
                 self.send_request(to, other);
@@ -198,10 +200,10 @@ impl World {
         }
     }
 
-    pub fn known(&self, port: u16) -> BTreeMap<String, Standing> {
+    pub fn known(&self, port: u16) -> BTreeMap<String, MemberState> {
         let members = self.nodes[&port].members();
         members
-            .map(|r| (r.id.clone(), r.standing.expect("a member has a state")))
+            .map(|r| (r.id.clone(), r.state.expect("a member has a state")))
             .collect()
     }
 
@@ -216,7 +218,7 @@ impl World {
         let id = format!("m{of}");
         let events = self.events.get(&port).into_iter().flatten();
         let events = events.filter(|(_, event)| event.record.id == id);
-        events.map(|(at, event)| (*at, event.happened)).collect()
+        events.map(|(at, event)| (*at, event.kind)).collect()
     }
 
     /// Delivers a forged gossip datagram to the member at port `to`.
@@ -235,6 +237,6 @@ pub fn datagram(cluster: &str, subject: &str, payload: Vec<u8>) -> Vec<u8> {
     datagram.encode(preamble(cluster))
 }
 
-pub fn kinds(happened: &[(u64, EventKind)]) -> Vec<EventKind> {
-    happened.iter().map(|(_, happened)| *happened).collect()
+pub fn kinds(kind: &[(u64, EventKind)]) -> Vec<EventKind> {
+    kind.iter().map(|(_, kind)| *kind).collect()
 }

@@ -79,7 +79,7 @@ impl Driver {
         let polled = self.engine.poll(&mut batch);
         let polled = polled.expect("the simulated poller does not fail");
         if polled == Poll::Work {
-            for event in std::mem::take(&mut batch.notices) {
+            for event in std::mem::take(&mut batch.peer_events) {
                 self.on_peer_event(batch.peer, batch.node, event, events);
             }
             // A subject's name arrives with the first message that uses its number.
@@ -100,7 +100,7 @@ impl Driver {
         event: PeerEvent,
         events: &mut Vec<AppEvent>,
     ) {
-        if !matches!(event, PeerEvent::Room | PeerEvent::Failed { .. }) {
+        if !matches!(event, PeerEvent::SendReady | PeerEvent::Failed { .. }) {
             self.trace.push(format!("{peer:?}: {event:?}"));
         }
         match event {
@@ -119,7 +119,7 @@ impl Driver {
                 self.on_connection_ended(connection, events);
                 events.push(AppEvent::Closed);
             }
-            PeerEvent::Room => events.extend(self.handle_of(peer).map(AppEvent::Credit)),
+            PeerEvent::SendReady => events.extend(self.handle_of(peer).map(AppEvent::Credit)),
             PeerEvent::ConnectFailed { value, .. } => self.on_peer_gone(peer, value, events),
             PeerEvent::Down { gone: None, .. } => {
                 if let Some(handle) = self.handle_of(peer) {
@@ -170,7 +170,7 @@ impl Driver {
                 // Zeebe's protocol does not distinguish one-way messages from requests, so the
                 // subject decides.
                 let is_one_way = subject.starts_with("event");
-                if is_one_way && self.engine.take_as_send(batch.connection, id) {
+                if is_one_way && self.engine.treat_as_one_way(batch.connection, id) {
                     return events.push(message(batch, subject, number, &payload));
                 }
                 let request = self.new_key(batch.connection, id);
@@ -198,7 +198,7 @@ impl Driver {
                 };
                 events.push(message(batch, subject, number, &payload));
             }
-            Event::Room { .. } | Event::RequestRoom => {
+            Event::SubjectCredit { .. } | Event::RequestCredit => {
                 events.extend(self.handle_of(batch.peer).map(AppEvent::Credit));
             }
             other => self.on_stream_event(batch, other, events),
@@ -224,7 +224,7 @@ impl Driver {
                 (id, StreamEvent::Data(batch.bytes(&payload).to_vec()))
             }
             Event::StreamEnd { id } => (id, StreamEvent::End),
-            Event::StreamRoom { id } => (id, StreamEvent::Credit),
+            Event::StreamCredit { id } => (id, StreamEvent::Credit),
             Event::StreamAcknowledged { id, count } => (id, StreamEvent::Acknowledged(count)),
             Event::StreamReset { id, code, .. } => (id, StreamEvent::Reset(code)),
             Event::StreamClosed { id } => (id, StreamEvent::Closed),

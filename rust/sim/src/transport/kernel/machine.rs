@@ -123,7 +123,7 @@ impl Socket for SocketHandle {
         Ok((SocketHandle { kernel, id }, Some(from)))
     }
 
-    fn tune(&self, _dead_after: Duration) -> io::Result<()> {
+    fn set_options(&self, _dead_after: Duration) -> io::Result<()> {
         Ok(())
     }
 
@@ -142,14 +142,14 @@ impl Socket for SocketHandle {
         self.kernel.borrow_mut().read(self.id, into, bytes_max)
     }
 
-    fn abandon(&self) {
+    fn reset_on_close(&self) {
         if let Some(socket) = self.kernel.borrow_mut().socket(self.id) {
             socket.is_abandoned = true;
         }
     }
 
-    fn finish_writing(&self) {
-        self.kernel.borrow_mut().finish_writing(self.id);
+    fn shutdown_write(&self) {
+        self.kernel.borrow_mut().shutdown_write(self.id);
     }
 
     fn local_ip(&self) -> Option<SocketAddr> {
@@ -178,10 +178,10 @@ impl SocketHandle {
 
 impl PeerIdentity for SocketHandle {
     fn is_plain(&self) -> bool {
-        !self.is_proven()
+        !self.is_authenticated()
     }
 
-    fn is_proven(&self) -> bool {
+    fn is_authenticated(&self) -> bool {
         self.certificate(|_, _| ()).is_some()
     }
 

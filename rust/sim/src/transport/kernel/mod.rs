@@ -216,7 +216,7 @@ impl Kernel {
         Ok(count)
     }
 
-    pub(crate) fn finish_writing(&mut self, id: SocketId) {
+    pub(crate) fn shutdown_write(&mut self, id: SocketId) {
         let Some(socket) = self.sockets.get_mut(&id) else {
             return;
         };
@@ -246,7 +246,7 @@ impl Kernel {
             _ => {
                 socket.state = SocketState::Closed;
                 let is_over = socket.ended;
-                self.finish_writing(id);
+                self.shutdown_write(id);
                 if is_over {
                     self.sockets.remove(&id);
                 }
