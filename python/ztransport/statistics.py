@@ -112,7 +112,10 @@ class PeerStatistics(_Counters):
     """The peer's requests that had expired before they were started."""
 
     rtt_ms: float = 0.0
-    """The smoothed round-trip time in milliseconds; 0 before the first reply to a ping."""
+    """The smoothed round-trip time in milliseconds; 0 before the first reply to a ping.
+
+    An idle connection that this node has dialled samples it at every twelfth ping interval.
+    """
 
 
 @dataclass(frozen=True, repr=False)

@@ -1,9 +1,23 @@
 //! Liveness: the HELLO timeout, keepalive pings, and the minimum rate of frames.
+//!
+//! On thousands of idle connections, keepalives are all that a node does, and waking up for each
+//! costs more than the packet. Two rules reduce that (W-48), and neither lengthens the silence that
+//! a peer sees. Pings are due at common ticks, so that many connections share one wake-up. And an
+//! idle dialer lets its PONG stand in for its own PING, which halves the packets. The acceptor is
+//! the side that keeps pinging, because it has many connections and can batch its writes.
 
 use crate::assembly::MinimumRate;
 use crate::error::{Error, Reason};
 use crate::limits::Limits;
+use crate::table::Role;
 use crate::time::Time;
+
+/// The number of ticks in a ping interval.
+const TICKS_PER_INTERVAL: u64 = 50;
+/// An acceptor repeats its PING this many ticks early, so that it arrives before the dialer's is due.
+const ACCEPTOR_LEAD_TICKS: u64 = 2;
+/// Consecutive pings that an idle dialer may skip. The next one refreshes its round-trip time.
+const SKIPPED_PINGS_MAX: u8 = 11;
 
 /// A partially received frame.
 #[derive(Clone, Copy, Debug)]
@@ -15,6 +29,7 @@ struct Partial {
 /// The liveness state of the peer.
 #[derive(Debug)]
 pub(crate) struct Liveness {
+    role: Role,
     min_rate: MinimumRate,
     timeout_ms: u32,
     interval_ms: u32,
@@ -28,6 +43,11 @@ pub(crate) struct Liveness {
     ping_at: Time,
     ping: Option<(u64, Time)>,
     pings: u64,
+    /// The time of the latest PONG sent since a ping was last due.
+    pong_sent_at: Option<Time>,
+    /// The connection's message count when a ping was last due. If it is unchanged, it was idle.
+    messages: u64,
+    skips_left: u8,
     rtt_ns: u64,
     /// Whether the peer has half-closed the connection, so that silence is expected. Pings
     /// continue: if the peer is gone, writing them fails and the driver closes the connection
@@ -38,8 +58,9 @@ pub(crate) struct Liveness {
 impl Liveness {
     /// Starts the HELLO timeout at `now`.
     #[must_use]
-    pub(crate) fn new(limits: &Limits, min_rate: MinimumRate, now: Time) -> Self {
+    pub(crate) fn new(role: Role, limits: &Limits, min_rate: MinimumRate, now: Time) -> Self {
         Self {
+            role,
             min_rate,
             timeout_ms: limits.liveness_timeout_ms,
             interval_ms: limits.ping_interval_ms,
@@ -50,6 +71,9 @@ impl Liveness {
             ping_at: now,
             ping: None,
             pings: 0,
+            pong_sent_at: None,
+            messages: 0,
+            skips_left: 0,
             rtt_ns: 0,
             input_ended: false,
         }
@@ -60,7 +84,21 @@ impl Liveness {
     pub(crate) fn complete_handshake(&mut self, timeout_ms: u32, now: Time) {
         self.interval_ms = self.interval_ms.min(timeout_ms / 3);
         self.hello_by = None;
-        self.ping_at = now.after_millis(self.interval_ms.into());
+        self.ping_at = self.tick_after(now, TICKS_PER_INTERVAL);
+    }
+
+    /// The tick at which a ping is due, at most one interval after the keepalive at `sent`.
+    fn ping_time_after(&self, sent: Time) -> Time {
+        match self.role {
+            Role::Dialer => self.tick_after(sent, TICKS_PER_INTERVAL),
+            Role::Acceptor => self.tick_after(sent, TICKS_PER_INTERVAL - ACCEPTOR_LEAD_TICKS),
+        }
+    }
+
+    /// The last tick within `ticks` of `start`.
+    fn tick_after(&self, start: Time, ticks: u64) -> Time {
+        let tick = (u64::from(self.interval_ms) * 1_000_000 / TICKS_PER_INTERVAL).max(1);
+        Time::from_nanos((start.as_nanos() / tick + ticks).saturating_mul(tick))
     }
 
     /// Restarts the liveness timeout if an input of `bytes` contains new data.
@@ -156,13 +194,36 @@ impl Liveness {
         self.hello_by.is_none() && self.ping_at <= now
     }
 
-    /// Restarts the ping interval and returns the payload of the PING to send. Returns `None` while
-    /// the previous PING still awaits its PONG.
-    pub(crate) fn ping(&mut self, now: Time) -> Option<u64> {
-        self.ping_at = now.after_millis(self.interval_ms.into());
+    /// Records that a PONG was queued, which shows the peer that this side is alive.
+    pub(crate) fn note_pong_sent(&mut self, now: Time) {
+        self.pong_sent_at = Some(now);
+    }
+
+    /// Postpones a due ping if a PONG stands in for it, and returns whether one does.
+    fn skip_ping(&mut self, now: Time, messages: u64) -> bool {
+        let is_idle = std::mem::replace(&mut self.messages, messages) == messages;
+        let may_skip = self.role == Role::Dialer && self.skips_left > 0 && !self.input_ended;
+        let next = (self.pong_sent_at.take()).map(|sent| self.ping_time_after(sent));
+        let Some(next) = next.filter(|next| is_idle && may_skip && *next > now) else {
+            return false;
+        };
+        self.ping_at = next;
+        self.skips_left -= 1;
+        true
+    }
+
+    /// Restarts the ping interval and returns the payload of the PING to send. Returns `None` if the
+    /// ping is skipped, or the previous one still awaits its PONG. `messages` counts all messages
+    /// that the connection has sent and received.
+    pub(crate) fn ping(&mut self, now: Time, messages: u64) -> Option<u64> {
+        if self.skip_ping(now, messages) {
+            return None;
+        }
+        self.ping_at = self.ping_time_after(now);
         if self.ping.is_some() && !self.input_ended {
             return None;
         }
+        self.skips_left = SKIPPED_PINGS_MAX;
         self.pings += 1;
         self.ping = Some((self.pings, now));
         Some(self.pings)

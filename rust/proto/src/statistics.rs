@@ -89,6 +89,18 @@ impl Count {
 }
 
 impl Traffic {
+    /// The number of messages of all kinds.
+    pub(crate) fn messages(&self) -> u64 {
+        let counts = [
+            self.requests,
+            self.replies,
+            self.faults,
+            self.sends,
+            self.streams,
+        ];
+        counts.iter().map(|count| count.messages).sum()
+    }
+
     fn merge(&mut self, other: &Self) {
         self.requests.merge(&other.requests);
         self.replies.merge(&other.replies);

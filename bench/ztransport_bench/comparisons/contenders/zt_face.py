@@ -266,7 +266,7 @@ async def _drive_parts(config: Config, peer: Any) -> Sample:
 
 
 async def _drive_keepalive(loop: Face, config: Config, node: Any, address: str) -> Sample:
-    """Leave connections idle for one keepalive interval, whatever `Config.seconds` is."""
+    """Measure idle connections for one keepalive interval, whatever `Config.seconds` is."""
     before, peers = environment.resident_bytes(config.server_pids[0]), []
 
     async def dial() -> None:
@@ -274,8 +274,10 @@ async def _drive_keepalive(loop: Face, config: Config, node: Any, address: str) 
             peers.append(await node.connect(address, pooled=False))  # noqa: PERF401
 
     await loop.together([dial] * DIALLERS)
+    interval_s = zt.Limits().ping_interval_ms / 1e3
+    await loop.sleep(interval_s)  # A connection's first pings are not its steady state.
     begin = windows.reading(config.server_pids)
-    await loop.sleep(zt.Limits().ping_interval_ms / 1e3)
+    await loop.sleep(interval_s)
     end = windows.reading(config.server_pids)
     sample = sample_of(config, windows.window(begin, end, sum(p.is_up for p in peers)))
     grown = environment.resident_bytes(config.server_pids[0]) - before

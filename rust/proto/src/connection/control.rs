@@ -121,6 +121,7 @@ impl Connection {
         self.statistics.received.pings += 1;
         self.output
             .put_control(Header::new(Kind::Pong, 0, 0, 0), frame.body());
+        self.liveness.note_pong_sent(self.now);
         self.report_subjects();
         Ok(())
     }

@@ -147,7 +147,7 @@ impl Connection {
                 now,
             ),
             optional_resets: Overhead::new(OPTIONAL_RESETS_BURST, OPTIONAL_RESETS_PER_SECOND, now),
-            liveness: Liveness::new(limits, min_rate, now),
+            liveness: Liveness::new(role, limits, min_rate, now),
             blocking: Blocking::default(),
             pending: Vec::new(),
             statistics: Statistics::default(),

@@ -56,23 +56,28 @@ impl Connection {
             events.push(Event::Cancelled { id });
         }
         if self.liveness.is_ping_due(self.now) {
+            self.shrink();
             self.ping();
         }
         self.report_overdue();
         self.push_pending_events(events);
     }
 
-    /// Sends a keepalive PING, unless one is outstanding. This is also when memory that was not
-    /// needed since the last ping is released (W-53).
+    /// Releases the memory that was not needed since a ping was last due (W-53).
+    fn shrink(&mut self) {
+        self.assembly.shrink();
+        if self.output.is_empty() {
+            self.output.shrink();
+            self.incoming.shrink();
+            self.outgoing.shrink();
+        }
+    }
+
+    /// Sends a keepalive PING, unless one is outstanding or a PONG stands in for it (W-48).
     fn ping(&mut self) {
-        if let Some(value) = self.liveness.ping(self.now) {
+        let messages = self.statistics.sent.messages() + self.statistics.received.messages();
+        if let Some(value) = self.liveness.ping(self.now, messages) {
             let header = Header::new(Kind::Ping, 0, 0, 0);
-            self.assembly.shrink();
-            if self.output.is_empty() {
-                self.output.shrink();
-                self.incoming.shrink();
-                self.outgoing.shrink();
-            }
             self.output.put_control(header, &value.to_le_bytes());
             self.statistics.sent.pings += 1;
         }

@@ -320,15 +320,15 @@ fn w_52_a_stalled_fragmented_message_times_out_despite_other_traffic() {
         .unwrap();
     let other = frame(Kind::Send, LAST, 2, 0, b"x");
     let mut closed = None;
-    for second in 1..20 {
-        let now = Time::ZERO.after_millis(second * 1_000);
+    for millis in (100..20_000).step_by(100) {
+        let now = Time::ZERO.after_millis(millis);
         end.read(now, &other).unwrap();
         if let Err(error) = end.timeout(now) {
-            closed = Some((second, error.reason()));
+            closed = Some((millis, error.reason()));
             break;
         }
     }
-    assert_eq!(closed, Some((10, "slow_frame")));
+    assert_eq!(closed, Some((10_000, "slow_frame")));
 }
 
 #[test]

@@ -3,7 +3,9 @@
 use ztransport_proto::frame::{Kind, LAST, PREFACE};
 use ztransport_proto::{Body, Event, Limits, Role, Time};
 
-use crate::support::{End, Pair, connected, connected_with_subject, frame, pattern, settings};
+use crate::support::{
+    End, Pair, connected, connected_with_subject, frame, hello_frame, pattern, settings,
+};
 
 fn at(millis: u64) -> Time {
     Time::ZERO.after_millis(millis)
@@ -40,7 +42,7 @@ fn w_46_partial_input_does_not_extend_the_hello_timeout() {
 #[test]
 fn w_46_hello_just_before_the_timeout_is_accepted() {
     let mut end = End::new(Role::Dialer, settings("a", Limits::default()));
-    let hello = crate::support::hello_frame(&settings("b", Limits::default()));
+    let hello = hello_frame(&settings("b", Limits::default()));
     end.read(at(1_999), &hello).unwrap();
     assert_eq!(run(&mut end, at(6_000)), Ok(()));
 }
@@ -102,15 +104,60 @@ fn w_47_unconsumed_bytes_passed_in_again_do_not_restart_the_liveness_timeout() {
 fn w_48_pings_measure_the_round_trip() {
     let mut pair = Pair::new(Limits::default());
     pair.advance(20_000);
-    let statistics = pair.dialer.connection.statistics();
-    assert!(
-        statistics.rtt_ns > 0 && statistics.sent.pings >= 3,
-        "{statistics:?}"
-    );
-    assert_eq!(
-        statistics.sent.pings,
-        pair.acceptor.connection.statistics().received.pings
-    );
+    let [dialer, acceptor] = [&pair.dialer, &pair.acceptor].map(|end| end.connection.statistics());
+    assert!(dialer.rtt_ns > 0 && acceptor.rtt_ns > 0);
+    assert_eq!(dialer.sent.pings, acceptor.received.pings);
+    assert_eq!(acceptor.sent.pings, dialer.received.pings);
+}
+
+#[test]
+fn w_48_connections_that_began_within_one_tick_ping_together() {
+    let hello = hello_frame(&settings("b", Limits::default()));
+    let cases = [
+        (Role::Dialer, &[][..], 5_100),
+        (Role::Acceptor, &PREFACE[..], 5_100),
+    ];
+    for (role, preface, due) in cases {
+        for began in [100, 101, 199] {
+            let mut end = End::new(role, settings("a", Limits::default()));
+            end.read(at(began), &[preface, &hello].concat()).unwrap();
+            end.write(at(began));
+            assert_eq!(end.connection.poll_timeout(), Some(at(due)), "{began}");
+        }
+    }
+}
+
+#[test]
+fn w_48_an_idle_dialer_sends_every_twelfth_ping_while_the_acceptor_pings() {
+    let mut pair = Pair::new(Limits::default());
+    pair.advance(100_000);
+    assert_eq!(pair.dialer.connection.statistics().sent.pings, 2);
+    assert_eq!(pair.acceptor.connection.statistics().sent.pings, 20);
+}
+
+#[test]
+fn w_48_a_dialer_with_traffic_skips_no_ping() {
+    let mut pair = Pair::with_subject(Limits::default());
+    for token in 0..5 {
+        pair.request(b"", 0, token).unwrap();
+        pair.exchange();
+        pair.advance(5_000);
+    }
+    assert_eq!(pair.dialer.connection.statistics().sent.pings, 5);
+}
+
+#[test]
+fn w_48_a_dialer_pings_within_one_interval_of_its_last_pong() {
+    let mut end = connected(Role::Dialer, Limits::default());
+    run(&mut end, at(5_000)).unwrap();
+    let pong = frame(Kind::Pong, 0, 0, 0, &u64::to_le_bytes(1));
+    end.read(at(5_001), &pong).unwrap();
+    end.read(at(7_050), &frame(Kind::Ping, 0, 0, 0, &[0; 8]))
+        .unwrap();
+    for (until, pings) in [(11_999, 1), (12_000, 2)] {
+        run(&mut end, at(until)).unwrap();
+        assert_eq!(end.connection.statistics().sent.pings, pings, "{until}");
+    }
 }
 
 #[test]
@@ -139,10 +186,10 @@ fn w_48_a_peer_with_a_short_liveness_timeout_is_pinged_more_often() {
         ping_interval_ms: 300,
         ..patient.clone()
     };
-    let mut pair = Pair::before_handshake(patient, impatient);
+    let mut pair = Pair::before_handshake(impatient, patient);
     pair.exchange();
     pair.advance(3_000);
-    assert_eq!(pair.dialer.connection.statistics().sent.pings, 10);
+    assert_eq!(pair.acceptor.connection.statistics().sent.pings, 10);
 }
 
 #[test]
