@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
+from inspect import isroutine
 from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 
 from ztransport._errors import Rejected
@@ -148,4 +149,6 @@ def chained(interceptors: Iterable[Interceptor], last: Proceed) -> Proceed:
 
 
 def _before(interceptor: Interceptor, proceed: Proceed) -> Proceed:
-    return lambda call: interceptor(call, proceed)
+    # The interpreter calls a bound method faster than an object with `__call__`.
+    step = interceptor if isroutine(interceptor) else interceptor.__call__
+    return lambda call: step(call, proceed)

@@ -17,7 +17,7 @@ from ztransport.edge.calls import Call, chained
 from ztransport.grpc import Status
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Sequence
+    from collections.abc import AsyncIterator, Awaitable, Sequence
 
     from ztransport.edge.calls import Interceptor, Proceed
 
@@ -160,11 +160,11 @@ class Front(ABC):
     def _can_forward(self) -> bool: ...
 
     @abstractmethod
-    async def _locate(self, call: Call, subject: zeebe.Subject, proceed: Proceed) -> bytes:
+    def _locate(self, call: Call, subject: zeebe.Subject, proceed: Proceed) -> Awaitable[bytes]:
         """Set a Zeebe call's partition or job type, which its request may lack, and continue it."""
 
     @abstractmethod
-    async def _forward(self, call: Call) -> bytes: ...
+    def _forward(self, call: Call) -> Awaitable[bytes]: ...
 
 
 def _read_physical_tenant(call: Call) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import ztransport as zt
 from ztransport import serving
@@ -19,7 +19,7 @@ from ztransport.edge.upstream.jobs import JobRelay
 from ztransport.grpc import Status
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Sequence
+    from collections.abc import AsyncIterator, Awaitable, Sequence
     from typing import Unpack
 
     import trio
@@ -28,6 +28,8 @@ if TYPE_CHECKING:
     from ztransport.edge.calls import Call, Interceptor, Proceed
     from ztransport.edge.upstream._servers import Upstreams
     from ztransport.security import TLSConfig
+
+_JOB_METHODS: Final = frozenset(f"{zeebe.SERVICE}/{name}" for name in zeebe.JOB_CALLS)
 
 
 class UpstreamEdge(Front):
@@ -62,9 +64,12 @@ class UpstreamEdge(Front):
     def _nodes(self) -> tuple[zt.Node, ...]:
         return self.node, self._upstreams.pool.node
 
-    async def _locate(self, call: Call, subject: zeebe.Subject, proceed: Proceed) -> bytes:
-        if call.name not in zeebe.JOB_CALLS:
-            return await proceed(call)
+    def _locate(self, call: Call, subject: zeebe.Subject, proceed: Proceed) -> Awaitable[bytes]:
+        if call.method in _JOB_METHODS:
+            return self._locate_job(call, subject, proceed)
+        return proceed(call)
+
+    async def _locate_job(self, call: Call, subject: zeebe.Subject, proceed: Proceed) -> bytes:
         if (job := self._jobs.known.get(subject.job, call.physical_tenant)) is None:
             call.denial = _unknown_job(call, subject.job)
         else:
@@ -74,16 +79,23 @@ class UpstreamEdge(Front):
             self._jobs.known.end(subject.job)
         return reply
 
-    async def _forward(self, call: Call) -> bytes:
+    def _forward(self, call: Call) -> Awaitable[bytes]:
         if call.peer.protocol != "grpc":  # every node accepts ZT/1
-            raise zt.Rejected(Status.UNIMPLEMENTED, "this edge forwards only gRPC calls")
+            return _refuse_other_protocol()
         if call.stream is None:
-            return await self._forwarder.unary(call)
+            return self._forwarder.unary(call)
+        return self._forward_stream(call, call.stream)
+
+    async def _forward_stream(self, call: Call, stream: zt.Stream) -> bytes:
         if call.method in zeebe.WORKER_CALLS:
             await self._jobs.answer(call)
         else:
-            await self._forwarder.stream(call, call.stream)
+            await self._forwarder.stream(call, stream)
         return b""
+
+
+async def _refuse_other_protocol() -> bytes:
+    raise zt.Rejected(Status.UNIMPLEMENTED, "this edge forwards only gRPC calls")
 
 
 def _unknown_job(call: Call, key: int) -> zt.Rejected:
