@@ -2,6 +2,7 @@
 
 import asyncio
 import contextvars
+import functools
 import itertools
 import types
 import weakref
@@ -365,3 +366,28 @@ def test_handlers_that_suspend_start_in_the_order_of_their_messages(backend, is_
 
     backend.run(main)
     assert seen == [*BURST, b"0"] * 10
+
+
+@every_backend
+def test_a_request_starts_although_the_handlers_before_it_stay_suspended(backend):
+    """The pool holds jobs back for tasks that it expects to finish, and these never do."""
+    started = []
+
+    async def wait(message):
+        started.append(message.payload)
+        await backend.sleep_forever()
+
+    async def main():
+        async with pair(backend) as (server, peer), backend.tasks() as tasks:
+            server.handle("wait", wait)
+            cancels = []
+            for end in range(10, len(BURST) + 1, 10):
+                batch = functools.partial(peer.request_many, "wait", BURST[end - 10 : end])
+                cancels.append(tasks.start(batch))
+                while len(started) < end:
+                    await backend.checkpoint()
+            for cancel in cancels:
+                cancel()
+
+    backend.run(main)
+    assert started == BURST

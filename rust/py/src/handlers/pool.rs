@@ -11,6 +11,11 @@
 //!   jobs behind it would be delayed. The next turn detects this, and gives each of them, and the
 //!   next [`UNCHAINED_JOBS`], a task of its own.
 //!
+//! Handlers that suspend for only one loop iteration, as at a checkpoint, finish just after the
+//! next turn. That turn therefore leaves its jobs to their tasks, which saves parking and waking
+//! each of them. If the handlers stay suspended, those jobs start one iteration late, and the next
+//! [`UNCHAINED_JOBS`] are not held back.
+//!
 //! Handlers must not be able to observe the reuse. A task therefore ends if it was cancelled, or if
 //! a handler has changed it or kept a reference to it (`ztransport._backends.reuse`). After a
 //! handler that sets a context variable, a Trio task gets a new context and an asyncio task ends.
@@ -88,6 +93,12 @@ pub(crate) struct Workers {
     unchained_left: usize,
     /// Whether this turn has already woken or created a task for a message.
     has_woken: bool,
+    /// How many handlers have started since this turn began.
+    started: usize,
+    /// How many jobs this turn may hold back for tasks that it expects to finish.
+    held_max: usize,
+    /// How many more jobs are not held back, after that expectation was wrong.
+    unheld_left: usize,
 }
 
 /// A job that waits for a task, and its handler.
@@ -188,6 +199,7 @@ impl Workers {
             return None;
         }
         self.chained_left -= 1;
+        self.started += 1;
         let pending = self.waiting.pop_front()?;
         let replaced = key.and_then(|key| self.running.insert(key, worker.clone().unbind()));
         Some((pending, replaced))
@@ -199,6 +211,7 @@ impl Workers {
         let expected = own.state.lock().expected.take()?;
         let fits = |pending: &PendingJob| pending.fits(own, expected.context.as_ref());
         let pending = self.assigned.remove(self.assigned.iter().position(fits)?)?;
+        self.started += 1;
         let Some(key) = pending.key else {
             return Some(Taken::Wanted(pending, None));
         };
@@ -315,6 +328,7 @@ pub(crate) fn begin(engine: &Bound<'_, Engine>, handler: &Arc<Handler>, job: Job
         let workers = core.workers();
         let is_chained = matches!(pending.job, Job::Message(_)) && workers.is_chaining();
         workers.unchained_left = workers.unchained_left.saturating_sub(1);
+        workers.unheld_left = workers.unheld_left.saturating_sub(1);
         // A long queue also counts against the turn's budget, and so ends it. Further messages then
         // stay in their sockets, where peers are served fairly and one that reads no replies is
         // paused.
@@ -323,6 +337,7 @@ pub(crate) fn begin(engine: &Bound<'_, Engine>, handler: &Arc<Handler>, job: Job
         }
         if core.workers().waiting.is_empty()
             && !is_chained
+            && core.workers().held_max == 0
             && let Some(step) = core.find_task(engine, &pending)?
         {
             core.workers().wanted.extend(pending.key);
@@ -436,7 +451,13 @@ pub(crate) fn begin_turn(core: &mut Core) {
     // Jobs still wait although the chain had budget left, so a handler has suspended its task.
     if !workers.waiting.is_empty() && workers.chained_left > 0 && workers.assigned.is_empty() {
         workers.unchained_left = UNCHAINED_JOBS;
+        if workers.held_max > 0 {
+            workers.unheld_left = UNCHAINED_JOBS;
+        }
     }
+    let suspended = std::mem::take(&mut workers.started).min(workers.running.len());
+    let may_hold = workers.unchained_left > 0 && workers.unheld_left == 0;
+    workers.held_max = suspended * usize::from(may_hold && workers.waiting.is_empty());
     workers.changes_left = WORKER_CHANGES_PER_TURN;
     workers.chained_left = CHAINED_JOBS_PER_TURN;
     workers.has_woken = false;
@@ -473,7 +494,11 @@ fn start_next(engine: &Bound<'_, Engine>) -> PyResult<bool> {
     let py = engine.py();
     let step = engine.get().with(py, |core| {
         let workers = core.workers();
-        let next = (!workers.is_chaining()).then(|| workers.waiting.pop_front());
+        if workers.waiting.len() > workers.held_max {
+            workers.held_max = 0;
+        }
+        let is_due = !workers.is_chaining() && workers.held_max == 0;
+        let next = is_due.then(|| workers.waiting.pop_front());
         let Some(pending) = next.flatten() else {
             return Ok(Step::Wait);
         };
