@@ -18,7 +18,7 @@ from ztransport_bench.run.stack import VARIANT_VARIABLE
 
 SMALL, LARGE = 0.03, 0.15
 RUNS, FOUND_MIN, INVENTED_MAX = 5, 4, 1
-BLOCKS, STEPS = 8, 2_000
+STEPS = 2_000
 VARIABLE = "PLANTED"
 """This environment variable holds VARIANT=SHARE: that variant's handler does SHARE more work."""
 PLANTED, _, SHARE = os.environ.get(VARIABLE, "=0").partition("=")
@@ -35,7 +35,7 @@ def handle(message):
 def _run(variants: tuple[str, ...], planted: str, share: float) -> Run:
     """Benchmark the handler in closed loop, with ``share`` more work in the variant ``planted``."""
     os.environ[VARIABLE] = f"{planted}={share}"
-    profile = profile_of(Settings(handler=f"{__name__}:handle", variant=variants, blocks=BLOCKS))
+    profile = profile_of(Settings(handler=f"{__name__}:handle", variant=variants))
     with scratch_folder("planted") as folder:
         closed = replace(profile, throughput_only=("custom",))
         runner.run(closed, folder / "run", lambda _: None, seed=None, command="planted")
