@@ -50,6 +50,8 @@ BATCH = 64
 IDLE_CONNECTIONS = 1_000
 KEPT_CONNECTIONS = 10_000
 DIALLERS = 4
+LIVENESS_TIMEOUT_MS = 300_000
+"""Between its windows a driver blocks its event loop, for longer than the default timeout."""
 REQUEST_ID: ContextVar[bytes] = ContextVar("request_id")
 Job = Callable[[], Awaitable[None]]
 
@@ -130,6 +132,7 @@ def settings(config: Config, *, is_server: bool) -> dict[str, Any]:
         "cluster": CLUSTER,
         "node_id": "server" if is_server else "client",
         "tls": tls,
+        "limits": zt.Limits(liveness_timeout_ms=LIVENESS_TIMEOUT_MS),
         "protocols": tuple(dict.fromkeys(("zt/1", config.protocol))),
         **({} if config.idle is None else {"idle": config.idle}),
     }
