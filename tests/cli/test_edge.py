@@ -1,4 +1,4 @@
-"""The command `ztransport edge`: each mistake is one line that says what to do."""
+"""The command `ztransport edge` reports each configuration error in one line with its remedy."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ CLIENT_AUTH = "--certificates needs --client-auth optional"
 
 @pytest.fixture
 def arguments(tmp_path: Path) -> list[str]:
-    """An edge that could start."""
+    """The arguments of an edge with a valid configuration."""
     (rules := tmp_path / "access.toml").write_text('[[allow]]\ncallers = "ada"\ncalls = "*"')
     return ["--cluster", "c", "--broker", "127.0.0.1:1", "--plaintext", "--access", str(rules)]
 
 
 @pytest.mark.parametrize(
-    ("more", "said"),
+    ("more", "expected"),
     [
         (["--certificates"], CLIENT_AUTH),
         (["--certificates", "--client-auth", "optional"], "not both"),
@@ -44,18 +44,18 @@ def arguments(tmp_path: Path) -> list[str]:
         (["--listen", "26500"], "write host:port"),
     ],
 )
-def test_a_mistake_is_one_line(
-    arguments: list[str], more: list[str], said: str, capsys: pytest.CaptureFixture[str]
+def test_an_invalid_option_exits_with_2_and_a_one_line_error(
+    arguments: list[str], more: list[str], expected: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with pytest.raises(SystemExit) as caught:
         command.main([*arguments, *more])
     shown = capsys.readouterr()
     assert (caught.value.code, shown.out, shown.err.count("\n")) == (2, "", 1)
-    assert said in shown.err
+    assert expected in shown.err
 
 
 @pytest.mark.parametrize(
-    ("words", "said"),
+    ("words", "expected"),
     [
         ("A B --audience=a --audience=b", "needs its own audience"),
         ("A --audience=a B", "needs its own audience"),
@@ -63,12 +63,12 @@ def test_a_mistake_is_one_line(
         ("A --audience=a B --audience=b --required-claim=x=y", "for the last issuer or for all"),
     ],
 )
-def test_ambiguous_issuers_are_refused(
-    arguments: list[str], words: str, said: str, capsys: pytest.CaptureFixture[str]
+def test_options_that_cannot_be_assigned_to_one_issuer_are_refused(
+    arguments: list[str], words: str, expected: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     issuers = {"A": "--issuer=http://127.0.0.1:1/a", "B": "--issuer=http://127.0.0.1:1/b"}
     more = [issuers.get(word, word) for word in words.split()]
-    test_a_mistake_is_one_line(arguments, more, said, capsys)
+    test_an_invalid_option_exits_with_2_and_a_one_line_error(arguments, more, expected, capsys)
 
 
 def test_an_overridden_secret_is_not_logged(
@@ -83,7 +83,7 @@ def test_an_overridden_secret_is_not_logged(
 
 
 @pytest.mark.parametrize(
-    ("more", "said"),
+    ("more", "expected"),
     [
         (["http://127.0.0.1:1"], "is not HOST:PORT"),
         (["127.0.0.1"], "is not HOST:PORT"),
@@ -93,27 +93,31 @@ def test_an_overridden_secret_is_not_logged(
         (["127.0.0.1:1", "--upstream-authorization", "env:NOT_SET"], "NOT_SET is not set"),
     ],
 )
-def test_a_mistake_about_upstreams_is_one_line(
-    arguments: list[str], more: list[str], said: str, capsys: pytest.CaptureFixture[str]
+def test_an_invalid_upstream_option_gives_a_one_line_error(
+    arguments: list[str], more: list[str], expected: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    test_a_mistake_is_one_line([*arguments[4:], "--upstream"], more, said, capsys)
+    test_an_invalid_option_exits_with_2_and_a_one_line_error(
+        [*arguments[4:], "--upstream"], more, expected, capsys
+    )
 
 
-def test_a_grpc_server_as_a_broker_names_the_option(
+def test_a_grpc_server_given_as_broker_is_refused_with_a_hint_to_use_upstream(
     arguments: list[str], capsys: pytest.CaptureFixture[str]
 ) -> None:
     with Upstream() as server:
         arguments[3] = server.address
-        test_a_mistake_is_one_line(arguments, [], "use --upstream", capsys)
+        test_an_invalid_option_exits_with_2_and_a_one_line_error(
+            arguments, [], "use --upstream", capsys
+        )
 
 
 @pytest.mark.parametrize(
     ("module", "package"), [("google.protobuf", "protobuf"), ("argon2", "argon2-cffi")]
 )
-def test_a_missing_package_is_called_by_its_name(
+def test_a_missing_module_is_reported_with_the_package_name_to_install(
     arguments: list[str], module: str, package: str
 ) -> None:
-    # Packages called `google` and `argon2` exist, too, and are something else.
+    # The error must not name `google` or `argon2`: unrelated packages have those names.
     main = f"import sys; sys.modules['{module}'] = None; from ztransport import cli; cli.main()"
     done = subprocess.run(
         [sys.executable, "-c", main, "edge", *arguments, "--users", "users"],
@@ -125,7 +129,7 @@ def test_a_missing_package_is_called_by_its_name(
     assert done.stderr.endswith(f"pip install {package}\n")
 
 
-def test_an_edge_under_asyncio_says_that_it_needs_trio() -> None:
+def test_open_edge_under_asyncio_raises_that_it_needs_trio() -> None:
     async def main() -> None:
         async with open_edge(
             LOOPBACK,
@@ -141,7 +145,7 @@ def test_an_edge_under_asyncio_says_that_it_needs_trio() -> None:
         asyncio.run(main())
 
 
-def test_the_command_is_also_a_module() -> None:
+def test_the_command_also_runs_with_python_m() -> None:
     shown = subprocess.run(
         [sys.executable, "-m", "ztransport.cli", "--version"],
         capture_output=True,

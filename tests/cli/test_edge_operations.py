@@ -71,7 +71,7 @@ def status(edge, *headers):
 
 
 def provider(stage, name):
-    """Publish a key, and return a function that makes the header with a token."""
+    """Write a new JWKS file, and return a function that makes bearer headers signed by its key."""
     key = ECKey.generate_key("P-256", {"kid": "1"})
     (stage.folder / name).write_text(json.dumps({"keys": [key.as_dict(private=False)]}))
 
@@ -83,7 +83,7 @@ def provider(stage, name):
     return bearer
 
 
-def test_probes_and_metrics_follow_the_edge(stage, upstream):
+def test_readiness_and_metrics_report_a_stopped_upstream_and_a_failing_audit_log(stage, upstream):
     provider(stage, "keys")
     stage.run("audit", "key", "audit.key")
     stage.run("users", "set", "users", "worker", typed="worker-secret\n")
@@ -114,7 +114,7 @@ def test_probes_and_metrics_follow_the_edge(stage, upstream):
 
 
 @pytest.mark.parametrize("workers", [1, 2])
-def test_sighup_reloads_and_ends_nothing(stage, upstream, workers):
+def test_sighup_reloads_the_providers_keys_without_ending_a_process(stage, upstream, workers):
     old = provider(stage, "keys")("a", "a")
     options = "--issuer=https://a.example", "--audience=a", "--jwks-url=file:keys"
     process, edge = stage.edge(
@@ -177,7 +177,7 @@ def test_all_users_files_are_read(stage, upstream):
     assert [status(edge, basic(name, "secret")) for name in ("ada", "bob")] == ["OK", "OK"]
 
 
-def test_no_risky_setting_starts_without_a_word(stage, upstream):
+def test_every_risky_setting_logs_a_warning_at_startup(stage, upstream):
     stage.run("audit", "key", "audit.key")
     stage.run("tokens", "create", "token-keys.json")
     stage.run("users", "set", "users", "ada", typed="secret\n")
@@ -205,7 +205,7 @@ def test_no_risky_setting_starts_without_a_word(stage, upstream):
         assert words in log
 
 
-def test_the_manifests_arguments_start_an_edge_that_passes_its_probes(stage, upstream):
+def test_the_kubernetes_guides_arguments_start_an_edge_that_passes_its_probes(stage, upstream):
     page = (ROOT / "docs/guide/kubernetes.md").read_text()
     text = next(text for _, name, text in BLOCK.findall(page) if name == "edge.yaml")
     (container,) = next(yaml.safe_load_all(text))["spec"]["template"]["spec"]["containers"]

@@ -1,4 +1,4 @@
-"""`ztransport members`: the table it shows, and what it makes of its options."""
+"""`ztransport members`: its output and its options."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def observer(*seeds: str) -> members.Observer:
     )
 
 
-def test_a_table_is_aligned_and_printable() -> None:
+def test_the_member_table_has_aligned_columns_and_sanitized_truncated_values() -> None:
     shown = members.table(
         [
             Member("a", "127.0.0.1:1", "alive", 7, 0, {"role": b"broker", "raw": b"\x1b[2J\xff"}),
@@ -46,7 +46,7 @@ def test_a_table_is_aligned_and_printable() -> None:
     assert shown[1].index("alive") == shown[2].index("suspect")
 
 
-async def test_the_table_follows_the_cluster() -> None:
+async def test_the_live_table_shows_a_member_joining_and_leaving() -> None:
     shown: list[str] = []
     send, receive = trio.open_memory_channel[str](100)
 
@@ -77,17 +77,17 @@ async def test_without_a_terminal_each_change_is_one_line() -> None:
         command += ["--cluster", "tests", "--sealing", "none"]
         watching = await trio.lowlevel.open_process(command, stdout=subprocess.PIPE)
         assert watching.stdout is not None
-        said = b""
+        output = b""
         try:
             async with zt.open_cluster(node, sealing="none"):
-                while b"joined\ta\t" not in said:
-                    said += await watching.stdout.receive_some()
-            while b"left\ta\t" not in said:
-                said += await watching.stdout.receive_some()
+                while b"joined\ta\t" not in output:
+                    output += await watching.stdout.receive_some()
+            while b"left\ta\t" not in output:
+                output += await watching.stdout.receive_some()
         finally:
             watching.kill()
             await watching.wait()
-    lines = [line.split("\t") for line in said.decode().splitlines()]
+    lines = [line.split("\t") for line in output.decode().splitlines()]
     assert [len(line) for line in lines] == [3] * len(lines)
     assert lines[0][0] == "joined"
     assert lines[0][1].startswith("observer-")
@@ -99,7 +99,9 @@ async def test_without_a_terminal_each_change_is_one_line() -> None:
 
 
 @pytest.mark.parametrize("protocol", ["zt/1", "zeebe"])
-async def test_the_command_shows_the_table_once(protocol: Literal["zt/1", "zeebe"]) -> None:
+async def test_the_once_option_prints_the_member_table_and_exits(
+    protocol: Literal["zt/1", "zeebe"],
+) -> None:
     both: tuple[Literal["zt/1", "zeebe"], ...] = ("zt/1", "zeebe")
     address = "127.0.0.1:0"
     opened = zt.open_node(address, cluster="tests", node_id="a", tls=None, protocols=both)
@@ -113,7 +115,7 @@ async def test_the_command_shows_the_table_once(protocol: Literal["zt/1", "zeebe
         assert "observer-" in lines[2]
 
 
-def test_a_key_file_holds_bytes_or_digits(tmp_path: Path) -> None:
+def test_a_key_file_holds_32_raw_bytes_or_64_hexadecimal_digits(tmp_path: Path) -> None:
     file = tmp_path / "key"
     for content in (KEY, KEY.hex().encode() + b"\n"):
         file.write_bytes(content)
@@ -123,13 +125,15 @@ def test_a_key_file_holds_bytes_or_digits(tmp_path: Path) -> None:
         members.read_key(file)
 
 
-async def test_who_is_not_answered_is_told_so(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_once_fails_with_the_seeds_address_if_no_member_answers(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(members, "ANSWER_SECONDS_MAX", 0.0)
     with pytest.raises(zt.ConnectFailed, match=r"at 127\.0\.0\.1:1: check"):
         await members.watch(observer("127.0.0.1:1"), print, "once")
 
 
-def test_without_a_key_it_does_not_join() -> None:
+def test_members_requires_a_key_file_or_explicit_plaintext() -> None:
     program = "from ztransport.cli import main; main()"
     command = [sys.executable, "-c", program, "members", "127.0.0.1:1", "--cluster", "tests"]
     ended = subprocess.run(command, check=False, capture_output=True, text=True)
@@ -137,8 +141,7 @@ def test_without_a_key_it_does_not_join() -> None:
     assert "--key-file FILE, or --sealing none" in ended.stderr
 
 
-# Regression: Control characters of a member's host or of a certificate reached the terminal of
-# commands.
+# Terminal control sequences, which must not reach the output from a member or a certificate.
 
 
 ESCAPES = "\x1b]0;title\x07\x1b[2J\t\n\u202e"
@@ -149,9 +152,9 @@ def test_no_column_of_members_has_control_characters() -> None:
     shown = members.table([member]).splitlines()
     assert len(shown) == 2
     assert all(line.isprintable() for line in shown)
-    told = members.line("joined", member).split("\t")
-    assert len(told) == 3
-    assert all(field.isprintable() for field in told)
+    fields = members.line("joined", member).split("\t")
+    assert len(fields) == 3
+    assert all(field.isprintable() for field in fields)
 
 
 def test_a_long_host_name_is_shown_whole() -> None:
@@ -159,7 +162,7 @@ def test_a_long_host_name_is_shown_whole() -> None:
     assert members.line("left", Member("a", address, "left", 7, 0, {})).endswith(f"\t{address}")
 
 
-def test_names_in_certificates_are_shown_printable(tmp_path: Path) -> None:
+def test_control_characters_in_certificate_names_are_not_printed(tmp_path: Path) -> None:
     names = [f"urn://{ESCAPES[:-1]}"]  # a URI is ASCII
     chain, key = create_authority(ESCAPES).issue(names).write(tmp_path, "a")
     for command in (("certs", "show", str(chain)), ("tls", "check", str(chain), str(key))):

@@ -33,7 +33,7 @@ def folder(tmp_path, monkeypatch, authority):
     Path("zeebe.yaml").write_text(ZEEBE)
 
 
-def test_every_field_has_a_setting_with_the_librarys_default():
+def test_every_tls_and_limits_field_has_a_setting_with_the_librarys_default():
     names = {name for one in TLS for name in (one.name, one.field)}
     assert {field.name for field in dataclasses.fields(zt.TLSConfig)} <= names
     found = node_arguments(Settings(node_table("a"), {"private_key": "k"}))
@@ -41,7 +41,7 @@ def test_every_field_has_a_setting_with_the_librarys_default():
     assert not [one.name for one in node_table("a") if one.help.startswith("See ")]
 
 
-def test_options_win_over_variables_and_those_over_files(monkeypatch):
+def test_options_override_variables_which_override_config_files(monkeypatch):
     Path("c.toml").write_text(
         'cluster = "file"\nnode-id = "file"\nmessage_bytes_max = "1.5MiB"\nlinger_ms = 7\n'
         'verify_hostname = false\ntrust = "ca.pem"\n[node_identities]\n"*" = "{node_id}.example"'
@@ -66,7 +66,7 @@ def test_options_win_over_variables_and_those_over_files(monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("option", "said"),
+    ("option", "expected"),
     [
         ("--cluster=", "is empty"),
         ("--drain-timeout=-1", "number of seconds"),
@@ -81,13 +81,13 @@ def test_options_win_over_variables_and_those_over_files(monkeypatch):
         ("--config=zeebe.yaml", "not both"),
     ],
 )
-def test_a_bad_option_is_one_line(refused, option, said):
+def test_an_invalid_option_gives_a_one_line_error_without_secrets(refused, option, expected):
     words = refused("broker", *PLAINTEXT, option)
-    assert (said in words, words.count("\n"), "hunter2" in words) == (True, 1, False), words
+    assert (expected in words, words.count("\n"), "hunter2" in words) == (True, 1, False), words
 
 
 @pytest.mark.parametrize(
-    ("name", "text", "said"),
+    ("name", "text", "expected"),
     [
         ("c.toml", 'client_aut = "required"', "did you mean client_auth"),
         ("c.toml", "allowed_identities = []", "is empty"),
@@ -102,12 +102,12 @@ def test_a_bad_option_is_one_line(refused, option, said):
         ("c.yaml", "logging.level.root: info", "or --plaintext"),
     ],
 )
-def test_a_bad_file_is_refused(refused, name, text, said):
+def test_an_invalid_config_file_is_refused_with_the_reason(refused, name, text, expected):
     Path(name).write_text(text)
-    assert said in refused("gateway", "--config", name)
+    assert expected in refused("gateway", "--config", name)
 
 
-def test_settings_may_be_grouped(monkeypatch):
+def test_settings_are_also_read_from_tls_and_limits_tables_and_variable_prefixes(monkeypatch):
     Path("c.toml").write_text('[tls]\nprivate_key = "k"\n[limits]\nlinger_ms = 7')
     monkeypatch.setenv("ZTRANSPORT_TLS_CLIENT_AUTH", "required")
     monkeypatch.setenv("ZTRANSPORT_LIMITS_STREAMS_MAX", "9")
@@ -116,14 +116,14 @@ def test_settings_may_be_grouped(monkeypatch):
     assert found["limits"] == zt.Limits(linger_ms=7, streams_max=9)
 
 
-def test_zeebes_policy_is_not_dropped_when_options_turn_tls_on(refused, monkeypatch):
+def test_zeebes_client_auth_is_refused_not_ignored_if_only_options_enable_tls(refused, monkeypatch):
     monkeypatch.setenv("ZEEBE_BROKER_NETWORK_SECURITY_CLIENTAUTH", "required")
     own = ("--cluster=c", "--certificate-chain=a.chain.pem", "--private-key=a.key.pem")
     assert "clientAuth" in refused("broker", *own)
 
 
 @pytest.mark.parametrize(
-    ("name", "said"),
+    ("name", "expected"),
     [
         ("CRL", "is empty"),
         ("CLIENTAUTH", "did you mean"),
@@ -134,20 +134,20 @@ def test_zeebes_policy_is_not_dropped_when_options_turn_tls_on(refused, monkeypa
         ("TLS_ENABLED", "no setting"),
     ],
 )
-def test_a_bad_variable_is_refused(refused, monkeypatch, name, said):
+def test_an_empty_or_misspelt_security_variable_is_refused(refused, monkeypatch, name, expected):
     monkeypatch.setenv(f"ZTRANSPORT_{name}", "")
-    assert said in refused("broker", *PLAINTEXT)
+    assert expected in refused("broker", *PLAINTEXT)
 
 
 @pytest.mark.parametrize("name", ["TLS_DIR", "TLS_CRT", "SSL_KEY_FILE", "URL", "PARTITION", "TLS"])
-def test_a_variable_of_the_users_own_is_a_warning(monkeypatch, caplog, name):
+def test_an_unrelated_ztransport_variable_only_logs_a_warning(monkeypatch, caplog, name):
     monkeypatch.setenv(f"ZTRANSPORT_{name}", "1")
     given = Settings((*BROKERS, *node_table("a")), {"private_key": "k"}).given
     assert given == {"private_key": "k"}
     assert f"ZTRANSPORT_{name} is not a setting" in caplog.text
 
 
-def test_a_variable_is_not_read_beside_its_option(monkeypatch):
+def test_an_invalid_variable_is_ignored_if_an_option_overrides_it(monkeypatch):
     monkeypatch.setenv("ZTRANSPORT_PARTITIONS", "auto")
     assert Settings(BROKERS, {"partitions": "2"})["partitions"] == 2
 
@@ -165,7 +165,7 @@ def test_options_of_the_first_release_may_be_abbreviated(caplog, given, meant):
     assert ("--plain is read as --plaintext" in caplog.text) == (given != meant)
 
 
-def test_one_and_zero_are_switches_with_a_warning(caplog):
+def test_tls_config_accepts_1_and_0_as_booleans_with_a_warning(caplog):
     tls = zt.TLSConfig(verify_hostname=0, close_at_expiry=1)
     assert (tls.verify_hostname is False, tls.close_at_expiry is True) == (True, True)
     assert "verify_hostname=0 is read as False" in caplog.text
@@ -191,17 +191,16 @@ async def request(*arguments):
     )
 
 
-async def test_a_broker_with_zeebes_settings_answers_and_has_metrics(monkeypatch):
+async def test_a_broker_configured_by_zeebes_yaml_enforces_mutual_tls_and_serves_metrics(
+    monkeypatch,
+):
     monkeypatch.setenv("ZEEBE_BROKER_NETWORK_SECURITY_CLIENTAUTH", "REQUIRED")
     own = ("--certificate-chain=a.chain.pem", "--private-key=a.key.pem", "--trust=chain")
-    async with running_server("broker", "--config=zeebe.yaml", "--metrics=127.0.0.1:0") as (
-        _,
-        said,
-    ):
-        done = await request(said["address"], "echo", "-", *own)
+    async with running_server("broker", "--config=zeebe.yaml", "--metrics=127.0.0.1:0") as (_, startup):
+        done = await request(startup["address"], "echo", "-", *own)
         assert (done.returncode, done.stdout, done.stderr) == (0, b"\xff\n", b"")
-        done = await request(said["address"], "echo", "--trust=ca.pem")
+        done = await request(startup["address"], "echo", "--trust=ca.pem")
         assert (done.returncode, b"ClientCertificateRequired" in done.stderr) == (1, True)
-        scraper = http.client.HTTPConnection(said["metrics"])
+        scraper = http.client.HTTPConnection(startup["metrics"])
         scraper.request("GET", "/metrics")
         assert b'ztransport_connections_accepted_total{node="3"}' in scraper.getresponse().read()

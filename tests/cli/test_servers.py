@@ -1,4 +1,4 @@
-"""Broker and gateway as programs: how they begin, end, and refuse what cannot work."""
+"""The broker and gateway commands: start-up, shutdown and invalid configurations."""
 
 from __future__ import annotations
 
@@ -27,13 +27,15 @@ SUITE = "TLS_AES_128_GCM_SHA256"
 async def program(
     role: str, *arguments: str, stderr: int | None = None
 ) -> AsyncIterator[tuple[trio.Process, str]]:
-    """A role as a process of its own, and where it listens; killed at the end of the block."""
-    async with running_server(role, *arguments, stderr=stderr) as (process, said):
-        yield process, str(said["address"])
+    """Run a server in a subprocess during the block, and yield the process and its address."""
+    async with running_server(role, *arguments, stderr=stderr) as (process, startup):
+        yield process, str(startup["address"])
 
 
 @pytest.mark.parametrize("how", ["SIGTERM", "SIGINT", "stdin"])
-async def test_a_broker_says_where_it_listens_and_ends_when_told(how: str) -> None:
+async def test_a_broker_prints_its_address_and_exits_cleanly_on_a_signal_or_closed_stdin(
+    how: str,
+) -> None:
     async with program("broker", *PLAINTEXT, "--end-with-stdin") as (process, address):
         async with roles.client(address) as peer:
             assert await peer.request("echo", b"x") == b"x"
@@ -58,7 +60,7 @@ async def test_a_stopping_broker_delivers_what_it_acknowledged() -> None:
         assert await process.wait() == 0
 
 
-async def test_a_stopping_broker_says_what_it_takes_with_it() -> None:
+async def test_a_stopping_broker_reports_how_many_undelivered_messages_are_lost() -> None:
     async with program("broker", *PLAINTEXT, stderr=subprocess.PIPE) as (process, address):
         async with roles.client(address) as peer:
             await roles.publish(peer, b"jobs", [b"1", b"2"])
@@ -73,7 +75,9 @@ def leaf_options(authority: certs.Authority, directory: Path) -> tuple[str, ...]
     return ("--certificate-chain", str(chain), "--private-key", str(key))
 
 
-async def test_both_roles_over_mutual_tls(authority: certs.Authority, tmp_path: Path) -> None:
+async def test_requests_and_subscriptions_pass_gateway_and_broker_over_mutual_tls(
+    authority: certs.Authority, tmp_path: Path
+) -> None:
     options = ("--cluster", roles.CLUSTER, *leaf_options(authority, tmp_path))
     options += ("--client-auth", "required")
     tls = zt.TLSConfig(
@@ -96,28 +100,28 @@ async def test_both_roles_over_mutual_tls(authority: certs.Authority, tmp_path: 
             assert await roles.take(stream, 1) == [b"1"]
 
 
-async def test_a_gateway_says_what_tls_agreed_on_with_its_brokers(
+async def test_a_gateway_prints_the_tls_parameters_negotiated_with_its_brokers(
     authority: certs.Authority, tmp_path: Path
 ) -> None:
     options = ("--cluster", roles.CLUSTER, *leaf_options(authority, tmp_path))
     pinned = ("--cipher-suite", SUITE, "--group", "X25519")
     async with program("broker", *options) as (_, broker):
         behind = (*options, "--broker", broker)
-        async with running_server("gateway", *behind, *pinned) as (_, said):
+        async with running_server("gateway", *behind, *pinned) as (_, startup):
             agreed = {"version": "TLSv1.3", "cipher_suite": SUITE, "group": "X25519"}
-            assert said["brokers"] == [{"address": broker, "negotiated": agreed}]
-        async with running_server("gateway", *behind, "--group", "secp256r1") as (_, said):
-            assert said["brokers"][0]["negotiated"]["group"] == "SECP256R1"
+            assert startup["brokers"] == [{"address": broker, "negotiated": agreed}]
+        async with running_server("gateway", *behind, "--group", "secp256r1") as (_, startup):
+            assert startup["brokers"][0]["negotiated"]["group"] == "SECP256R1"
 
 
-async def test_a_gateway_says_which_broker_is_away_and_why() -> None:
+async def test_a_gateway_reports_an_unreachable_broker_with_the_reason() -> None:
     async with program("broker", *PLAINTEXT) as (_, broker):
         brokers = ("--broker", "127.0.0.1:1", "--broker", broker)
         async with running_server("gateway", *PLAINTEXT, *brokers, stderr=subprocess.PIPE) as (
             process,
-            said,
+            startup,
         ):
-            away, reached = said["brokers"]
+            away, reached = startup["brokers"]
             assert away["address"] == "127.0.0.1:1"
             assert "refused" in away["away"]
             assert reached == {"address": broker, "negotiated": None}
@@ -127,7 +131,7 @@ async def test_a_gateway_says_which_broker_is_away_and_why() -> None:
             assert len(words.splitlines()) == 1
 
 
-async def test_a_killed_broker_fails_what_it_had_and_is_found_again() -> None:
+async def test_a_gateway_fails_a_killed_brokers_calls_and_reconnects_after_its_restart() -> None:
     async with (
         program("broker", *PLAINTEXT) as (process, address),
         roles.gateway(address) as gateway,
@@ -159,7 +163,7 @@ async def test_a_killed_broker_fails_what_it_had_and_is_found_again() -> None:
 
 @pytest.mark.parametrize("role", ["broker", "gateway"])
 @pytest.mark.parametrize(
-    ("arguments", "said"),
+    ("arguments", "expected"),
     [
         (["--cluster", "c"], "give --certificate-chain and --private-key, or --plaintext"),
         (["--cluster", "c", "--plaintext", "--private-key", "k"], "not both"),
@@ -176,14 +180,14 @@ async def test_a_killed_broker_fails_what_it_had_and_is_found_again() -> None:
         ),
     ],
 )
-def test_what_cannot_work_is_one_line_and_code_2(
-    refused: Refused, role: str, arguments: list[str], said: str
+def test_missing_or_contradictory_options_exit_with_2_and_the_reason(
+    refused: Refused, role: str, arguments: list[str], expected: str
 ) -> None:
-    assert said in refused(role, *arguments)
+    assert expected in refused(role, *arguments)
 
 
 @pytest.mark.parametrize(
-    ("role", "option", "said"),
+    ("role", "option", "expected"),
     [
         ("broker", "--partitions=0", "1 to 4096 partitions"),
         ("broker", "--partitions=4097", "1 to 4096 partitions"),
@@ -194,14 +198,14 @@ def test_what_cannot_work_is_one_line_and_code_2(
         ("gateway", "--partitions=0", "at least one partition"),
     ],
 )
-def test_a_number_out_of_range_is_one_line_and_code_2(
-    refused: Refused, role: str, option: str, said: str
+def test_a_number_out_of_range_exits_with_2_and_a_one_line_error(
+    refused: Refused, role: str, option: str, expected: str
 ) -> None:
     words = refused(role, *PLAINTEXT, option)
-    assert (said in words, len(words.splitlines())) == (True, 1), words
+    assert (expected in words, len(words.splitlines())) == (True, 1), words
 
 
-def test_a_port_that_is_taken_is_named(refused: Refused) -> None:
+def test_a_port_in_use_gives_a_one_line_error_with_the_address(refused: Refused) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         address = f"127.0.0.1:{taken.getsockname()[1]}"
         words = refused("broker", *PLAINTEXT, "--listen", address)
@@ -209,7 +213,7 @@ def test_a_port_that_is_taken_is_named(refused: Refused) -> None:
 
 
 @pytest.mark.parametrize("role", ["broker", "gateway"])
-def test_the_command_of_the_package_is_the_same_program(role: str) -> None:
+def test_the_subcommand_and_python_m_print_the_same_help(role: str) -> None:
     main = (
         f"import sys; from ztransport import cli; sys.argv[1:] = ['{role}', '--help']; cli.main()"
     )

@@ -1,4 +1,4 @@
-"""Files as editors save them, files beyond the limits, and keys given in place of paths."""
+"""Reading settings files: encodings and line endings, size limits, and keys given as paths."""
 
 import base64
 import os
@@ -53,7 +53,7 @@ def link(tmp_path):
 
 
 @pytest.mark.parametrize("variant", VARIANTS)
-def test_a_variant_means_the_same(link, variant):
+def test_encoding_line_endings_and_comments_do_not_change_what_a_file_means(link, variant):
     for read, text, expected in READERS.values():
         link.write_bytes(VARIANTS[variant](text))
         assert read(link) == expected
@@ -62,19 +62,19 @@ def test_a_variant_means_the_same(link, variant):
     assert SigningKey.load(link).sign(b"") == KEY.sign(b"")
 
 
-def test_a_password_loses_only_the_mark_and_its_line_ending(link):
+def test_a_password_file_is_stripped_of_only_its_bom_and_line_ending(link):
     link.write_bytes("\ufeff # two words \r\n".encode())
     assert read_password(link) == b" # two words "
 
 
-def test_a_huge_file_is_refused(link):
+def test_every_settings_reader_refuses_a_file_of_4_gib(link):
     os.truncate(link, 1 << 32)
     for read in (*(one[0] for one in READERS.values()), read_password, SigningKey.load):
         with pytest.raises(zt.ConfigurationError, match="is larger than"):
             read(link)
 
 
-def test_the_limits_are_exact(link):
+def test_toml_at_the_size_and_nesting_limits_is_read_and_beyond_them_refused(link):
     link.write_text("a = " + "[" * 64 + "]" * 64)
     assert _files.read_toml(link, "", 132)
     with pytest.raises(zt.ConfigurationError, match="larger than 131"):
@@ -86,7 +86,7 @@ def test_the_limits_are_exact(link):
 
 
 @pytest.mark.parametrize("form", ["[*a{0}, *a{0}]", "{{<<: [*a{0}, *a{0}]}}"])
-def test_runaway_aliases_are_refused(link, form):
+def test_exponential_or_recursive_yaml_aliases_are_refused(link, form):
     levels = "".join(f"a{n + 1}: &a{n + 1} {form.format(n)}\n" for n in range(30))
     for text in ("a0: &a0 {x: 1}\n" + levels, "a: &a [*a]"):
         link.write_text(text)
@@ -94,7 +94,7 @@ def test_runaway_aliases_are_refused(link, form):
             read_yaml(link)
 
 
-def test_users_are_changed_through_a_link_and_comments_stay(link):
+def test_removing_a_user_follows_a_symlink_and_keeps_comments(link):
     link.write_text(f"#eve:{HASH}\nada:{HASH}\nbob:{HASH} # on call\nada:{HASH}\n")
     assert CliRunner().invoke(cli.app, ["users", "remove", str(link), "ada"]).exit_code == 0
     assert link.with_name("file").read_text() == f"#eve:{HASH}\nbob:{HASH} # on call\n"

@@ -1,4 +1,4 @@
-"""`ztransport certs` and `ztransport tls check`: what they make, find, say and exit with."""
+"""`ztransport certs` and `ztransport tls check`: their files, findings and exit codes."""
 
 from __future__ import annotations
 
@@ -25,8 +25,8 @@ TIMEOUT_S = 60
 
 
 @pytest.fixture
-def made(tmp_path: Path) -> Path:
-    """A folder with an authority and the nodes a and b."""
+def pki(tmp_path: Path) -> Path:
+    """A folder with a CA and certificates for the nodes a and b."""
     folder = tmp_path / "pki"
     result = run("certs", "init", folder, "a=127.0.0.1,localhost", "b=127.0.0.1")
     assert result.exit_code == 0, result.output
@@ -43,52 +43,52 @@ def config(folder: Path, node: str) -> zt.TLSConfig:
     )
 
 
-async def test_the_walk_through_in_one_line(made: Path) -> None:
-    run("certs", "issue", made, "c", "127.0.0.1", "spiffe://cluster/c")
+async def test_certificates_from_init_and_issue_work_for_mutual_tls(pki: Path) -> None:
+    run("certs", "issue", pki, "c", "127.0.0.1", "spiffe://cluster/c")
     async with (
-        zt.open_node("127.0.0.1:0", cluster="c", node_id="a", tls=config(made, "a")) as server,
-        zt.open_node(None, cluster="c", node_id="c", tls=config(made, "c")) as client,
+        zt.open_node("127.0.0.1:0", cluster="c", node_id="a", tls=config(pki, "a")) as server,
+        zt.open_node(None, cluster="c", node_id="c", tls=config(pki, "c")) as client,
     ):
         server.handle("who", lambda message: ",".join(message.peer.identity.uri).encode())
         peer = await client.connect(server.address)
         assert await peer.request("who", b"") == b"spiffe://cluster/c"
 
 
-def test_keys_are_private_and_an_authority_is_never_replaced(made: Path) -> None:
+def test_init_writes_owner_only_keys_and_never_replaces_a_ca(pki: Path) -> None:
     for key in ("ca.key", "a.key.pem", "b.key.pem"):
-        assert (made / key).stat().st_mode & 0o777 == 0o600
-    before = (made / "ca.key").read_bytes()
-    result = run("certs", "init", made)
+        assert (pki / key).stat().st_mode & 0o777 == 0o600
+    before = (pki / "ca.key").read_bytes()
+    result = run("certs", "init", pki)
     assert isinstance(result.exception, zt.ConfigurationError)
-    assert (made / "ca.key").read_bytes() == before
+    assert (pki / "ca.key").read_bytes() == before
 
 
 @pytest.mark.parametrize("node", ["../out", "", "a/b"])
-def test_a_node_writes_nowhere_else(made: Path, node: str) -> None:
-    assert isinstance(run("certs", "issue", made, node, "x").exception, zt.ConfigurationError)
-    assert run("certs", "issue", made / "none", "a", "x").exception is not None
+def test_issue_refuses_a_node_name_that_is_empty_or_a_path(pki: Path, node: str) -> None:
+    assert isinstance(run("certs", "issue", pki, node, "x").exception, zt.ConfigurationError)
+    assert run("certs", "issue", pki / "none", "a", "x").exception is not None
 
 
-def test_show_says_what_decides(made: Path) -> None:
-    result = run("certs", "show", made / "a.chain.pem", "--json")
+def test_show_prints_names_usages_and_the_ca_flag(pki: Path) -> None:
+    result = run("certs", "show", pki / "a.chain.pem", "--json")
     leaf, authority = json.loads(result.stdout)
     assert leaf["names"] == "127.0.0.1, localhost"
     assert leaf["usages"] == "serverAuth, clientAuth"
     assert (leaf["authority"], authority["authority"]) == ("no", "yes")
-    assert "CN=cluster.local" in run("certs", "show", made / "ca.pem").stdout
-    assert run("certs", "show", made / "a.key.pem").exception is not None
+    assert "CN=cluster.local" in run("certs", "show", pki / "ca.pem").stdout
+    assert run("certs", "show", pki / "a.key.pem").exception is not None
 
 
 @pytest.mark.parametrize("profile", ["standard", "strict", "zeebe"])
-def test_what_init_makes_is_in_order(made: Path, profile: str) -> None:
-    trust: list[str | Path] = ["--trust", made / "ca.pem", "--profile", profile]
-    result = run("tls", "check", made / "a.chain.pem", made / "a.key.pem", *trust, "--json")
+def test_certificates_from_init_pass_tls_check_without_warnings(pki: Path, profile: str) -> None:
+    trust: list[str | Path] = ["--trust", pki / "ca.pem", "--profile", profile]
+    result = run("tls", "check", pki / "a.chain.pem", pki / "a.key.pem", *trust, "--json")
     assert result.exit_code == 0, result.output
     assert set(problems(result)) == {"info"}
 
 
-def test_what_peers_cannot_follow_is_found(tmp_path: Path) -> None:
-    """The chain itself is sound: an authority in it has a critical extension for policies."""
+def test_tls_check_warns_of_a_critical_extension_that_peers_would_refuse(tmp_path: Path) -> None:
+    """The chain is valid, but its CA has a critical extension that nodes do not support."""
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "policies")])
     now, day = datetime.datetime.now(datetime.UTC), datetime.timedelta(days=1)
@@ -108,7 +108,9 @@ def test_what_peers_cannot_follow_is_found(tmp_path: Path) -> None:
     assert "policyConstraints" in " ".join(problems(result)["warning"])
 
 
-def test_every_problem_is_found_at_once(authority: Authority, tmp_path: Path) -> None:
+def test_tls_check_reports_all_problems_of_its_files_in_one_run(
+    authority: Authority, tmp_path: Path
+) -> None:
     now, day = datetime.datetime.now(datetime.UTC), datetime.timedelta(days=1)
     leaf = authority.issue(["a"], not_before=now - 3 * day, not_after=now - day, usages=["client"])
     chain, key = leaf.write(tmp_path, "node")
@@ -123,24 +125,24 @@ def test_every_problem_is_found_at_once(authority: Authority, tmp_path: Path) ->
         assert words in errors
     for words in ("cannot be used to listen", "lacks the issuer"):
         assert words in warnings
-    said = run("tls", "check", chain, key).stdout
-    assert "error   " in said
-    assert "chmod 600" in said
+    output = run("tls", "check", chain, key).stdout
+    assert "error   " in output
+    assert "chmod 600" in output
 
 
-def test_the_engine_has_the_last_word(made: Path) -> None:
-    result = run("tls", "check", made / "a.chain.pem", made / "b.key.pem", "--json")
+def test_tls_check_reports_a_key_that_does_not_match_the_certificate(pki: Path) -> None:
+    result = run("tls", "check", pki / "a.chain.pem", pki / "b.key.pem", "--json")
     assert result.exit_code == 1
     assert "is not the key of the first certificate" in " ".join(problems(result)["error"])
 
 
 @needs_openssl
 def test_an_encrypted_key_is_checked_with_its_password(
-    made: Path, monkeypatch: pytest.MonkeyPatch
+    pki: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    shell("openssl pkcs8 -topk8 -in a.key.pem -out sealed.pem -passout pass:secret", made)
+    shell("openssl pkcs8 -topk8 -in a.key.pem -out sealed.pem -passout pass:secret", pki)
     monkeypatch.setenv("ZT_TEST_PASSWORD", "secret")
-    files: list[str | Path] = ["tls", "check", made / "a.chain.pem", made / "sealed.pem"]
+    files: list[str | Path] = ["tls", "check", pki / "a.chain.pem", pki / "sealed.pem"]
     assert run(*files, "--password", "env:ZT_TEST_PASSWORD").exit_code == 0
     assert run(*files).exit_code == 1
     assert isinstance(run(*files, "--password", "secret").exception, zt.ConfigurationError)
@@ -150,40 +152,42 @@ async def checked(address: str, *options: str | Path) -> Result:
     return await trio.to_thread.run_sync(lambda: run("tls", "check", address, *options, "--json"))
 
 
-async def test_a_listener_is_dialled(made: Path) -> None:
+async def test_tls_check_of_an_address_reports_an_untrusted_or_unreachable_server(
+    pki: Path,
+) -> None:
     tls = zt.TLSConfig(
-        certificate_chain_path=made / "a.chain.pem", private_key_path=made / "a.key.pem"
+        certificate_chain_path=pki / "a.chain.pem", private_key_path=pki / "a.key.pem"
     )
     async with zt.open_node("127.0.0.1:0", cluster="c", node_id="a", tls=tls) as node:
         address = node.address
-        good = await checked(address, "--trust", made / "ca.pem")
+        good = await checked(address, "--trust", pki / "ca.pem")
         assert (good.exit_code, set(problems(good))) == (0, {"info"})
-        (made / "other.pem").write_bytes(create_authority("other").certificate_pem)
-        bad = await checked(address, "--trust", made / "other.pem")
+        (pki / "other.pem").write_bytes(create_authority("other").certificate_pem)
+        bad = await checked(address, "--trust", pki / "other.pem")
         assert bad.exit_code == 1
         assert "UntrustedIssuer" in " ".join(problems(bad)["error"])
         misnamed = await checked(address.replace("127.0.0.1", "127.0.0.2"), "--trust", "system")
         assert misnamed.exit_code == 1
-    gone = await checked(address, "--trust", made / "ca.pem")
+    gone = await checked(address, "--trust", pki / "ca.pem")
     assert "ConnectFailed" in " ".join(problems(gone)["error"])
 
 
-async def test_a_listener_that_takes_both_is_found(made: Path) -> None:
+async def test_tls_check_warns_of_a_listener_that_also_accepts_plaintext(pki: Path) -> None:
     settings = {"cluster": "c", "node_id": "a", "accept": "permissive"}
-    async with zt.open_node("127.0.0.1:0", tls=config(made, "a"), **settings) as node:  # type: ignore[arg-type]
-        result = await checked(node.address, "--trust", made / "ca.pem")
+    async with zt.open_node("127.0.0.1:0", tls=config(pki, "a"), **settings) as node:  # type: ignore[arg-type]
+        result = await checked(node.address, "--trust", pki / "ca.pem")
     assert result.exit_code == 0
     assert "accepts plaintext as well as TLS" in problems(result)["warning"]
 
 
-async def test_a_listener_that_wants_a_certificate_is_no_error(made: Path) -> None:
-    async with zt.open_node("127.0.0.1:0", cluster="c", node_id="a", tls=config(made, "a")) as node:
-        result = await checked(node.address, "--trust", made / "ca.pem")
+async def test_tls_check_only_warns_if_a_listener_requires_a_client_certificate(pki: Path) -> None:
+    async with zt.open_node("127.0.0.1:0", cluster="c", node_id="a", tls=config(pki, "a")) as node:
+        result = await checked(node.address, "--trust", pki / "ca.pem")
     assert result.exit_code == 0
     assert "a certificate is required" in " ".join(problems(result)["warning"])
 
 
-def test_the_command_is_installed_and_mistakes_are_one_line(tmp_path: Path) -> None:
+def test_a_missing_certificate_file_exits_with_2_and_a_one_line_error(tmp_path: Path) -> None:
     command = [sys.executable, "-c", "from ztransport.cli import main; main()"]
     arguments = ["certs", "show", str(tmp_path / "none.pem")]
     done = subprocess.run(
@@ -206,7 +210,7 @@ sys.meta_path.insert(0, Blocked())
 from ztransport.cli import main
 main()
 """
-MEASURING = {"aiofastnet", "jinja2", "jsonschema", "matplotlib", "numpy", "uvloop", "yaml"}
+BENCHMARK_MODULES = {"aiofastnet", "jinja2", "jsonschema", "matplotlib", "numpy", "uvloop", "yaml"}
 
 
 def without(blocked: set[str], *arguments: str | Path) -> subprocess.CompletedProcess[str]:
@@ -215,7 +219,7 @@ def without(blocked: set[str], *arguments: str | Path) -> subprocess.CompletedPr
     return subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
 
 
-def test_certificates_need_no_extras_of_the_measurements(tmp_path: Path) -> None:
+def test_certificate_commands_run_without_the_benchmarks_dependencies(tmp_path: Path) -> None:
     pki = tmp_path / "pki"
     for arguments in (
         ("certs", "init", pki, "a=127.0.0.1"),
@@ -223,26 +227,25 @@ def test_certificates_need_no_extras_of_the_measurements(tmp_path: Path) -> None
         ("certs", "show", pki / "b.chain.pem"),
         ("tls", "check", pki / "b.chain.pem", pki / "b.key.pem"),
     ):
-        done = without(MEASURING, *arguments)
+        done = without(BENCHMARK_MODULES, *arguments)
         assert (done.returncode, done.stderr) == (0, ""), arguments
 
 
 @pytest.mark.parametrize("module", ["typer", "cryptography"])
-def test_a_missing_package_is_named(module: str) -> None:
+def test_a_missing_dependency_is_reported_with_its_pip_command(module: str) -> None:
     done = without({module}, "certs", "init", "pki")
     assert done.returncode == cli.MISTAKE
     assert done.stderr == f"ztransport: no module {module}: pip install {module}\n"
 
 
-# Regression: `ztransport certs` wrote keys where others could read them, and over keys that were in
-# use.
+# `ztransport certs` must keep keys private, and must not overwrite keys that are in use.
 
 
 def certs(*arguments: str | Path) -> Result:
     return CliRunner().invoke(cli.app, ["certs", *map(str, arguments)])
 
 
-def test_a_key_is_private_although_a_readable_file_was_there(tmp_path: Path) -> None:
+def test_a_key_that_replaces_a_world_readable_file_is_private(tmp_path: Path) -> None:
     left = tmp_path / "b.key.pem"
     left.write_bytes(b"")
     left.chmod(0o644)
@@ -275,7 +278,7 @@ def test_a_refused_init_leaves_nothing_behind(nodes: list[str], tmp_path: Path) 
     assert certs("init", folder, "a=127.0.0.1").exit_code == 0
 
 
-def test_init_replaces_no_key_of_another_authority(tmp_path: Path) -> None:
+def test_init_refuses_to_overwrite_an_existing_node_key(tmp_path: Path) -> None:
     (tmp_path / "b.key.pem").write_text("in use")
     assert isinstance(certs("init", tmp_path, "a=x", "b=x").exception, zt.ConfigurationError)
     assert [path.name for path in tmp_path.iterdir()] == ["b.key.pem"]

@@ -30,7 +30,7 @@ def children(process):
     )
 
 
-async def test_nodes_share_a_port_only_if_all_ask():
+async def test_nodes_share_a_port_only_if_all_set_reuse_port():
     async with (
         node("127.0.0.1:0", reuse_port=True) as one,
         node(one.address, reuse_port=True) as two,
@@ -45,7 +45,7 @@ async def test_nodes_share_a_port_only_if_all_ask():
 
 
 @pytest.mark.parametrize("protocol", ["zt/1", "zeebe"])
-async def test_a_shared_port_cannot_be_a_members(protocol):
+async def test_a_node_with_reuse_port_cannot_join_a_cluster(protocol):
     async with node("127.0.0.1:0", reuse_port=True, protocols=("zt/1", "zeebe")) as shared:
         with pytest.raises(zt.ConfigurationError, match="reuse_port cannot be a member"):
             async with zt.open_cluster(shared, sealing="none", protocol=protocol):
@@ -60,18 +60,20 @@ async def test_a_shared_port_cannot_be_a_members(protocol):
         ("gateway", ("--workers", "0"), "choose 1 to"),
     ],
 )
-def test_what_cannot_work_is_refused_with_the_reason(refused, role, more, reason):
+def test_workers_is_refused_for_a_broker_a_unix_socket_or_a_count_of_zero(
+    refused, role, more, reason
+):
     assert reason in refused(role, *WORKERS, *more)
 
 
-def test_workers_do_not_join_the_port_of_another_server(refused):
+def test_workers_refuse_to_share_the_port_of_another_server(refused):
     with socket.create_server(("127.0.0.1", 0), reuse_port=True) as other:
         listen = f"127.0.0.1:{other.getsockname()[1]}"
         assert "in use" in refused("gateway", *WORKERS, "--listen", listen)
 
 
 @pytest.mark.slow
-def test_a_mistake_of_the_workers_is_reported_once():
+def test_a_configuration_error_is_reported_once_not_by_every_worker():
     command = [sys.executable, "-m", "ztransport.gateway", *WORKERS, "--broker", "no port"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=SECONDS)
     assert (done.returncode, done.stdout, done.stderr.count("\n")) == (2, "", 1)
@@ -93,24 +95,24 @@ async def test_a_dead_worker_is_replaced_and_sigterm_drains_all():
         roles.broker() as broker,
         running_server(
             "gateway", *WORKERS, "--broker", broker.node.address, "--drain-timeout", str(SECONDS)
-        ) as (process, said),
+        ) as (process, startup),
         node(None) as client,
     ):
         broker.node.handle("slow", slow)
         with trio.fail_after(SECONDS):
-            assert set(said["workers"]) == children(process)
+            assert set(startup["workers"]) == children(process)
             before = set(broker.node.peers)
-            os.kill(said["workers"][0], signal.SIGKILL)
+            os.kill(startup["workers"][0], signal.SIGKILL)
             while len(broker.node.peers) != len(before) or set(broker.node.peers) == before:
                 await broker.node.peers_changed()
-            assert len(children(process) - set(said["workers"])) == 1
+            assert len(children(process) - set(startup["workers"])) == 1
             async with trio.open_nursery() as calls:
-                peers = [await client.connect(said["address"], pooled=False) for _ in range(20)]
+                peers = [await client.connect(startup["address"], pooled=False) for _ in range(20)]
                 for peer in peers:
                     calls.start_soon(call, peer)
                 await roles.until(lambda: len(running) == len(peers))
                 process.terminate()
-                await roles.until(lambda: not listens(said["address"]))
+                await roles.until(lambda: not listens(startup["address"]))
                 release.set()
             assert await process.wait() == 0
 
@@ -122,7 +124,7 @@ def listens(address):
 
 
 @pytest.mark.slow
-async def test_workers_end_with_a_supervisor_that_is_killed():
+async def test_workers_exit_when_their_supervisor_is_killed():
     async with (
         roles.broker() as broker,
         running_server("gateway", *WORKERS, "--broker", broker.node.address) as (process, _),
@@ -149,9 +151,9 @@ async def test_each_worker_of_an_edge_has_its_own_audit_folder_and_metrics(tmp_p
             "--broker",
             broker.node.address,
             "--metrics=127.0.0.1:0",
-        ) as (process, said),
+        ) as (process, startup),
     ):
-        assert len(set(said["worker_metrics"])) == 2
+        assert len(set(startup["worker_metrics"])) == 2
         process.terminate()
         assert await process.wait() == 0
     folders = sorted((tmp_path / "audit").iterdir())

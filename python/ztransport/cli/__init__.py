@@ -59,7 +59,8 @@ def _ztransport(
     """Framed messages over TLS 1.3 between Python processes."""
 
 
-# These commands are loaded only when they run, so that each starts quickly.
+# Context settings for commands that forward their arguments to a module that is imported only when
+# they run, which keeps start-up fast.
 PASSED_ON = {"allow_extra_args": True, "ignore_unknown_options": True, "help_option_names": []}
 
 
@@ -153,6 +154,6 @@ def bench_command(context: typer.Context) -> None:
 
 
 def main() -> None:
-    """Run the command; what is wrong is one line on standard error and an exit code."""
+    """Run the command. An error becomes one line on standard error and an exit code."""
     run(app, "ztransport", None)
     sys.exit(0)

@@ -1,4 +1,4 @@
-"""Makes a command out of a table of settings."""
+"""Builds and runs a command from a table of `Setting` objects."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ over variables, and those over files. Times and sizes may have a unit: 250ms, 5s
 
 
 class _TextCommand(TyperCommand):
-    """Skips typer's conversion of values: `Setting` does that, and pydantic is slow to import."""
+    """Skips typer's value conversion, which imports the slow pydantic: `Setting` converts."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         values, rest, _ = self.make_parser(ctx).parse_args(list(args))
@@ -50,7 +50,10 @@ def run_with_settings(
     arguments: Sequence[str] | None,
     zeebe_role: Role | None = None,
 ) -> None:
-    """Run ``body(settings, ...)``. Its other parameters are arguments, its docstring the help."""
+    """Run ``body(settings, ...)`` as a command, with one option for each entry of ``table``.
+
+    The other parameters of ``body`` are the positional arguments, and its docstring is the help.
+    """
     _, *positional = inspect.signature(body, eval_str=True).parameters.values()
 
     def command(**options: Any) -> None:
@@ -66,7 +69,8 @@ def run_with_settings(
         with ExitStack() as stack:
             if "listen" in settings.table:
                 _raise_open_files_limit()
-                # A server reloads at SIGHUP. While it starts or drains, that must not end it.
+                # SIGHUP means reload. Ignore it while the server starts or drains, when no handler
+                # is installed and it would end the process.
                 if threading.current_thread() is threading.main_thread():
                     before = signal.signal(signal.SIGHUP, signal.SIG_IGN)
                     stack.callback(signal.signal, signal.SIGHUP, before)

@@ -31,7 +31,7 @@ KEYS_FILE: Final = "token-keys.json"
 
 LEEWAY_SECONDS_HIGH: Final = 300.0
 PREFIX_BITS_LOW: Final = 7
-"""Beyond these, a leeway and a proxy's network get a warning. Private networks are no wider."""
+"""A longer ``--leeway``, or a ``--proxy`` network wider than any private one, is warned of."""
 
 _logger = logging.getLogger("ztransport.edge")
 
@@ -136,11 +136,11 @@ NEEDS: Final = {
     "proxy_certificate": ("proxy",),
     "proxy_address": ("proxy",),
 }
-"""Settings that have no effect without one of some others."""
+"""For each setting, the settings of which it needs at least one to have any effect."""
 
 
 def authentication_of(settings: Settings) -> tuple[Authentication, Issuer | None]:
-    """Make what the settings name. Only that is imported, because it takes a while."""
+    """Build the configured authenticators. Their modules are slow, so import only those used."""
     found: list[Authenticator] = []
     issuer = passwords = None
     if settings["users"]:
@@ -170,7 +170,7 @@ def authentication_of(settings: Settings) -> tuple[Authentication, Issuer | None
 
 
 def _warn(settings: Settings) -> None:
-    """Log the settings that admit more callers than an operator may think."""
+    """Warn about settings that admit more callers than an operator may expect."""
     if (leeway := settings["leeway"]) > LEEWAY_SECONDS_HIGH:
         text = "--leeway admits tokens for %g s after they expire: synchronize clocks instead"
         _logger.warning(text, leeway)

@@ -1,4 +1,4 @@
-"""What an edge offers to its operator: readiness, metrics and a reload."""
+"""The readiness, metrics and SIGHUP reload of `ztransport edge`."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ METRICS: Final = {
 
 
 class EdgeService(Service):
-    """``tls`` has the settings of the listener as ``own``, and those for ``upstream``."""
+    """The edge's `Service`. ``tls`` has the keys ``own``, for the listener, and ``upstream``."""
 
     def __init__(
         self,
@@ -60,11 +60,11 @@ class EdgeService(Service):
             self._expiries.pop("upstream", None)
 
     def problems(self) -> list[str]:
-        """Return why calls would fail now."""
+        """Return the reasons why calls would fail now; empty if the edge is ready."""
         return self._edge._problems()
 
     def on_announced(self) -> None:
-        """Start the audit log's copy: programs expect the addresses in the first line."""
+        """Start copying audit lines only now: programs expect the addresses in the first line."""
         if self._copy is not None:
             self._copy.start()
 
@@ -97,7 +97,7 @@ class EdgeService(Service):
         return found
 
     def collect(self, snapshot: Iterable[Sample]) -> Iterable[Any]:
-        """Return the metrics ``ztransport_edge_…``."""
+        """Build the ``ztransport_edge_*`` metric families from a snapshot."""
         from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
         families: dict[str, Any] = {}
@@ -117,7 +117,7 @@ class EdgeService(Service):
     def _providers(self) -> Iterator[Provider]:
         for step in self._edge._steps:
             if isinstance(step, Authentication):
-                # Not by their class: an edge without tokens starts sooner without that module.
+                # No isinstance test: importing `Tokens` would slow the start of edges without it.
                 yield from (
                     one._provider for one in step._authenticators if hasattr(one, "_provider")
                 )
@@ -131,7 +131,7 @@ def _audit_samples(log: AuditLog) -> Iterator[Sample]:
 
 
 class _Expiry:
-    """When the certificates in force expire: files that a node would refuse do not count."""
+    """Tracks the expiry of the certificates in use. Files that a node would refuse are ignored."""
 
     def __init__(self, tls: TLSConfig) -> None:
         self._tls, self._rotation = tls, Rotation(tls)
@@ -141,7 +141,7 @@ class _Expiry:
             self._read()
 
     def current(self) -> dict[str, float]:
-        """Return seconds since 1970 by purpose. It may block."""
+        """Return the ``server`` and ``client`` expiries in seconds since 1970. It may block."""
         with self._scraping, suppress(Error, ValueError):
             if self._rotation.look() is not None:
                 self._read()

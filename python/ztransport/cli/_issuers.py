@@ -1,6 +1,6 @@
-"""Repeated ``--issuer``: which of the other options belong to which provider.
+"""Assigns the options on the command line to each of several ``--issuer`` providers.
 
-Options before the first ``--issuer``, variables and files hold for all. Each provider's own options
+Options before the first ``--issuer``, variables and files apply to all. Each provider's own options
 follow its ``--issuer``.
 """
 
@@ -42,14 +42,14 @@ def each_issuer(settings: Settings) -> list[Settings]:
 def _check(
     settings: Settings, shared: Options, groups: dict[object, Options], last: Options
 ) -> None:
-    if any(name in AUDIENCES for name, _ in shared) or settings.underneath.keys() & AUDIENCES:
+    if any(name in AUDIENCES for name, _ in shared) or settings.without_options.keys() & AUDIENCES:
         raise ConfigurationError(f"with several issuers, no audience is for all of them: {_FORM}")
     for options in groups.values():
         if not any(name in AUDIENCES and value for name, value in options):
             raise ConfigurationError(f"each of several issuers needs its own audience: {_FORM}")
     end = max(place for place, (name, _) in enumerate(last) if name in AUDIENCES)
     for name, _ in last[end + 1 :]:
-        # If each provider has the option, nobody can have meant the last one for all.
+        # A trailing option is unambiguous only if every provider has its own value of it.
         if not all(name in dict(options) for options in groups.values()):
             raise ConfigurationError(
                 f"{settings.table[name].flag} at the end could be for the last issuer or for all: "
@@ -62,11 +62,11 @@ def _for_one(settings: Settings, shared: Options, own: Options) -> Settings:
     common = {
         name: settings.given[name] for name in settings.given if not settings.table[name].leader
     }
-    one.given = settings.underneath | common
+    one.given = settings.without_options | common
     for options in (shared, own):
         for name in dict(options):
             value = _value(settings, name, [value for key, value in options if key == name])
-            if name == "required_claim":  # a provider's own claims must not lift those for all
+            if name == "required_claim":  # a provider's claims add to the shared ones
                 value = tuple(dict.fromkeys((*one.given.get(name, ()), *value)))
             one.given[name] = value
     return one

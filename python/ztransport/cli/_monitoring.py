@@ -25,7 +25,7 @@ LIVENESS: Final = ("/livez", "/healthz")
 READINESS: Final = "/readyz"
 
 LOOP_SECONDS: Final = 5.0
-"""How long a probe waits for the event loop."""
+"""Time that a health probe waits for the event loop before it reports a failure."""
 
 
 class _Handler(WSGIRequestHandler):
@@ -42,11 +42,11 @@ class _Server(ThreadingWSGIServer):
         super().__init__((str(place[0]), port), _Handler)
 
     def handle_error(self, *_: object) -> None:
-        """Ignore clients that time out or leave."""
+        """Ignore clients that time out or disconnect."""
 
 
 class _Application:
-    """Answers in a request's thread, with what the event loop reports."""
+    """The WSGI application. It runs in a thread, and fetches state from the event loop."""
 
     def __init__(self, service: Service) -> None:
         self._service, self._token = service, trio.lowlevel.current_trio_token()
@@ -57,17 +57,21 @@ class _Application:
         self._metrics = make_wsgi_app(registry)
 
     def collect(self) -> Iterable[Any]:
-        """Return the service's own metrics; while its loop is busy, the last ones."""
-        self._snapshot = self._ask(self._service.snapshot, SCRAPE_TIMEOUT_SECONDS, self._snapshot)
+        """Return the service's own metrics, or the previous ones if the event loop is busy."""
+        self._snapshot = self._call_in_loop(
+            self._service.snapshot, SCRAPE_TIMEOUT_SECONDS, self._snapshot
+        )
         return self._service.collect(self._snapshot)
 
-    def _ask(self, read: Callable[[], list[Any]], seconds: float, late: list[Any]) -> list[Any]:
+    def _call_in_loop(
+        self, read: Callable[[], list[Any]], seconds: float, fallback: list[Any]
+    ) -> list[Any]:
         found: Future[list[Any]] = Future()
         try:
             self._token.run_sync_soon(lambda: found.set_result(read()))
             return found.result(seconds)
         except (TimeoutError, trio.RunFinishedError):
-            return late
+            return fallback
 
     def __call__(self, request: Any, start: Any) -> Iterable[bytes]:
         path = request["PATH_INFO"].removesuffix("/")
@@ -75,14 +79,14 @@ class _Application:
             page: Iterable[bytes] = self._metrics(request, start)
             return page
         check = self._service.problems if path == READINESS else list
-        problems = self._ask(check, LOOP_SECONDS, ["the event loop does not respond"])
+        problems = self._call_in_loop(check, LOOP_SECONDS, ["the event loop does not respond"])
         start("503 Service Unavailable" if problems else "200 OK", [("Content-Type", "text/plain")])
         return [f"{line}\n".encode() for line in problems or ["ok"]]
 
 
 @contextmanager
 def monitoring(address: tuple[str, int], service: Service) -> Iterator[str]:
-    """Serve from a thread for the time of a block, and yield the address."""
+    """Serve metrics and probes from a thread during the block, and yield the bound address."""
     host, port = address
     try:
         server = _Server(host, port)

@@ -101,7 +101,7 @@ TLS: Final = (
 
 
 def node_table(node_id: str, **limits: int) -> tuple[Setting, ...]:
-    """Return the settings of any node, with these defaults."""
+    """Return the settings of any node, with this default name and these default limits."""
     return (
         Setting("config", FILE, "TOML file with these settings.", many=True),
         Setting("cluster", NAME, "Cluster name; nodes of another are refused.", required=True),
@@ -131,7 +131,7 @@ def _unit(name: str) -> Kind:
 
 
 def _descriptions() -> dict[str, str]:
-    """Return the first paragraph of each field's docstring, which only the source has."""
+    """Return the first paragraph of each `Limits` field's docstring, parsed from the source."""
     found = {}
     with suppress(OSError):
         module = ast.parse(inspect.getsource(config))

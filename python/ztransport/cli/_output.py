@@ -17,11 +17,11 @@ if TYPE_CHECKING:
 STDOUT: Final = 1
 
 WAITING_BYTES_MAX: Final = 16 << 20
-"""Lines that wait for a slow reader. Further ones are left out of the copy."""
+"""Limit of the bytes queued for a slow reader. Further lines are dropped from the copy."""
 
 BATCH_SECONDS: Final = 0.05
 EXIT_SECONDS: Final = 2.0
-"""How long a reader may delay the end of the process."""
+"""Time limit for writing the queued lines when the process exits."""
 
 WARNING_SECONDS: Final = 60.0
 
@@ -33,42 +33,43 @@ class Output:
 
     def __init__(self) -> None:
         self._descriptor = os.dup(STDOUT)
-        # A record lock ends with its process. A pipe can hold one, and needs no writable folder.
+        # A POSIX record lock is released if its holder dies. It is held on a pipe, which needs no
+        # writable folder.
         reader, self._lock = os.pipe()
         os.close(reader)
 
     def lock(self) -> None:
-        """Keep other processes from writing."""
+        """Acquire the lock, which keeps the other processes from writing."""
         fcntl.lockf(self._lock, fcntl.LOCK_EX)
 
     def unlock(self) -> None:
-        """Let them write again."""
+        """Release the lock, so that the other processes can write."""
         fcntl.lockf(self._lock, fcntl.LOCK_UN)
 
     def write(self, lines: bytes) -> None:
-        """Write everything. Raises `OSError`."""
+        """Write all of ``lines`` under the lock. Raises `OSError`."""
         rest = memoryview(lines)
         self.lock()
         try:
             while rest:
                 try:
                     rest = rest[os.write(self._descriptor, rest) :]
-                except BlockingIOError:  # whoever shares the pipe has made it non-blocking
+                except BlockingIOError:  # another user of the pipe has made it non-blocking
                     select.select((), (self._descriptor,), ())
         finally:
             self.unlock()
 
 
 class LineCopy:
-    """Writes lines from a thread, in batches. They wait until `start`."""
+    """Copies lines to standard output in batches, from a thread that `start` starts."""
 
     def __init__(self, output: Output) -> None:
         self.dropped = 0
-        """Lines that were left out."""
+        """The number of lines that were dropped because the queue was full or the output broken."""
         self._output = output
         self._lines: deque[bytes] = deque()
         self._added_bytes = self._taken_bytes = 0
-        """Each is written by one thread only."""
+        """Two counters instead of one, so that each is changed by only one thread."""
         self._is_broken = False
         self._warn_at = 0.0
         self._closing = threading.Event()
@@ -83,7 +84,7 @@ class LineCopy:
             self._thread.join(EXIT_SECONDS)
 
     def start(self) -> None:
-        """Begin to write."""
+        """Start the thread that writes the queued lines."""
         self._thread.start()
 
     def add(self, line: bytes) -> None:

@@ -1,4 +1,4 @@
-"""Runs a command: what is wrong becomes one line on standard error and an exit code."""
+"""Runs a typer application, and turns errors into one line on standard error and an exit code."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ INTERRUPTED: Final = 130
 
 
 def new_app() -> typer.Typer:
-    """Return an application whose help is plain text, in which long options are never cut."""
+    """Return a typer application with plain-text help, which never truncates long options."""
     return typer.Typer(
         add_completion=False,
         no_args_is_help=True,
@@ -31,7 +31,7 @@ def new_app() -> typer.Typer:
 
 
 def run(app: typer.Typer, program: str, arguments: Sequence[str] | None) -> None:
-    """Return if the command succeeds, and exit otherwise."""
+    """Run an application. Return if the command succeeds, and exit the process otherwise."""
     try:
         code = app(arguments, prog_name=program, standalone_mode=False)
     except ModuleNotFoundError as error:
@@ -42,7 +42,7 @@ def run(app: typer.Typer, program: str, arguments: Sequence[str] | None) -> None
     except typer.Abort:
         code = INTERRUPTED
     except typer.TyperException as error:
-        _misused(program, error)
+        _exit_with_usage_error(program, error)
     if code == INTERRUPTED:
         leave(f"{program}: interrupted", code)
     if code:
@@ -50,16 +50,16 @@ def run(app: typer.Typer, program: str, arguments: Sequence[str] | None) -> None
 
 
 def leave(line: str, code: int) -> NoReturn:
-    """Exit with a message, which may quote a peer or a misplaced key."""
+    """Print an error and exit. Keys and control characters are removed: it may quote input."""
     typer.echo(printable(redacted(line)), err=True)
     sys.exit(code)
 
 
-def _misused(program: str, error: typer.TyperException) -> NoReturn:
-    """Say what is wrong with the arguments, or show the help if there were none."""
-    said = error.format_message()
-    if not said or said.startswith("Usage: "):
-        typer.echo(said)
+def _exit_with_usage_error(program: str, error: typer.TyperException) -> NoReturn:
+    """Report a usage error in one line, or show the help if no arguments were given."""
+    message = error.format_message()
+    if not message or message.startswith("Usage: "):
+        typer.echo(message)
         sys.exit(MISTAKE)
     path = getattr(getattr(error, "ctx", None), "command_path", program)
-    leave(f"{program}: {' '.join(said.split()).rstrip('.')}: see {path} --help", MISTAKE)
+    leave(f"{program}: {' '.join(message.split()).rstrip('.')}: see {path} --help", MISTAKE)

@@ -1,4 +1,4 @@
-"""What `broker`, `gateway` and `edge` share."""
+"""The settings and the run loop that `broker`, `gateway` and `edge` share."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from ztransport.cli._settings import Settings
 
 GC_THRESHOLD: Final = 20_000
-"""New objects that start a garbage collection. A few dozen calls in flight exceed Python's own."""
+"""Allocations between garbage collections. A few dozen calls in flight exceed Python's default."""
 
 SERVER: Final = (
     Setting("listen", ADDRESS, "Address to listen on; port 0 picks a free one.", "127.0.0.1:0"),
@@ -52,18 +52,18 @@ _logger = logging.getLogger("ztransport")
 
 
 class Service:
-    """What a running server offers to its operator. Commands with more to offer extend it."""
+    """A running server's readiness, metrics and reload. The edge's command extends it."""
 
     def __init__(self, *nodes: zt.Node) -> None:
         self.nodes = nodes
-        """The first one listens."""
+        """The server's nodes, of which the first is the one that listens."""
 
     def problems(self) -> list[str]:
-        """Return why it should get no calls."""
+        """Return the reasons why the server is not ready; empty if it is."""
         return []
 
     def snapshot(self) -> list[Any]:
-        """Return what `collect` needs from the event loop."""
+        """In the event loop: return the state from which `collect` builds metrics."""
         return []
 
     def collect(self, _snapshot: Iterable[Any], /) -> Iterable[Any]:
@@ -71,12 +71,12 @@ class Service:
         return ()
 
     def on_announced(self) -> None:
-        """React to the first line of output."""
+        """Run once the server has printed its addresses on standard output."""
 
     async def reload(self) -> None:
-        """Read files again. What cannot be used is logged, and the old content stays in force."""
+        """Reload the TLS files. Invalid ones are logged, and the old content stays in use."""
         for node in self.nodes:
-            with suppress(Exception):  # the node has logged it, or has no TLS
+            with suppress(Exception):  # the node has logged the error, or has no TLS
                 await node.reload_tls()
 
 

@@ -1,4 +1,4 @@
-"""Settings that are an option, a ``ZTRANSPORT_*`` variable and a key of ``--config`` at once."""
+"""Settings that can be given as an option, a ``ZTRANSPORT_*`` variable or a ``--config`` key."""
 
 from __future__ import annotations
 
@@ -31,20 +31,20 @@ OPTIONS: Final = "the command line"
 YAML: Final = (".yaml", ".yml")
 
 SECTIONS: Final = ("tls", "limits")
-"""Tables of a file, and prefixes of variables, under which settings may be grouped."""
+"""The TOML tables and variable prefixes under which settings may be grouped."""
 
 _SECTION: Final = re.compile(rf"^({'|'.join(SECTIONS)})_")
 _SECURITY: Final = re.compile(r"^(m?tls|ssl|security)(_|$)")
-"""What users put before the name of a security setting."""
+"""Prefixes that users tend to put before the name of a security setting."""
 
 _SECURITY_SWITCH: Final = re.compile(r"((enable|require|use)_)?(m?tls|ssl|security)(_enabled?)?")
-"""Variables that are meant to turn security on, which no setting does under such a name."""
+"""Variables such as ``ZTRANSPORT_TLS_ENABLED``, which seem to turn TLS on but are no settings."""
 
-_HARMLESS: Final = re.compile(
+_NOT_SECURITY: Final = re.compile(
     r"cluster|node_id|log_level|listen|advertise|metrics|workers|brokers?|partitions|end_with_stdin"
     r"|.*_(max|ms|count|bytes|timeout|grace)"
 )
-"""Settings that do not decide who is admitted or what is protected. All others may."""
+"""Settings that do not affect security. Any other is logged when it is overridden."""
 
 _KUBERNETES: Final = re.compile(r"(^|_)(service_(host|port.*)|port(_\d+_.*)?)$")
 """Variables that Kubernetes sets for a service whose name starts with ``ztransport``."""
@@ -64,17 +64,17 @@ class Setting:
     many: bool = False
     required: bool = False
     field: str = ""
-    """Its name in the library if that differs. Files and variables may use either."""
+    """The library's name for the setting, if different. Files and variables may use either."""
     leader: str = ""
-    """A setting that options may repeat, each time with its own value of this one."""
+    """A repeatable setting, such as ``issuer``, each of whose values has its own value of this."""
 
     @property
     def flag(self) -> str:
-        """The option."""
+        """The command-line option, such as ``--node-id``."""
         return f"--{self.name.replace('_', '-')}"
 
     def parameter(self) -> inspect.Parameter:
-        """Describe it to typer, which only collects the text: all sources share one `parse`."""
+        """Return the typer parameter. Typer only collects text, which `parse` then converts."""
         notes = ["repeatable"] * self.many + ["must be set"] * self.required
         if self.default is not None:
             values = self.default if self.many else [self.default]
@@ -90,7 +90,7 @@ class Setting:
         )
 
     def parse(self, value: object, place: str) -> Any:
-        """Read a value of any source. Raises `ConfigurationError` that names ``place``."""
+        """Convert a value from any source. Raises `ConfigurationError` that names ``place``."""
         try:
             if not self.many:
                 return self._parse_one(value)
@@ -116,7 +116,7 @@ def _text(value: object) -> str:
 
 
 class Settings:
-    """The values for one run. Options win over variables, and those over files."""
+    """A command's resolved settings. Options override variables, which override files."""
 
     def __init__(
         self,
@@ -127,27 +127,27 @@ class Settings:
         self.table = {one.name: one for one in table}
         self._by_key = {one.field: one for one in table if one.field} | self.table
         self.order = order
-        """The options as they were typed."""
+        """The command line's options as pairs of name and value, in order and with repeats."""
         self.worker: Worker | None = None
-        """Which of ``--workers`` this process is."""
+        """This process's identity under ``--workers``; `None` without a supervisor."""
         chosen = self._from_options(options)
         leaders = {one.leader for one in table if len(self.values_of(one.leader)) > 1}
         self._grouped = {one.name for one in table if one.leader in leaders} - leaders
-        """Settings whose options are each for one value of their leader, and override nothing."""
+        """Settings whose options each belong to one value of their `Setting.leader`."""
         variables = self._from_environment(chosen)
         files = (variables | chosen).get("config", ())
         for file in files:
             check_path("--config", file)
         self.zeebe_files = [file for file in files if _is_yaml(file)]
         self.given: dict[str, Any] = {}
-        """What the user has set, by name."""
+        """The values that the user has set in any source, by name."""
         self._places: dict[str, str] = {}
         for file in files:
             if file not in self.zeebe_files:
                 self._override(self._from_file(file), file)
         self._override(variables, "the environment")
-        self.underneath = dict(self.given)
-        """What variables and files have set."""
+        self.without_options = dict(self.given)
+        """The values from variables and files alone, before the command line is applied."""
         self._override(
             {name: chosen[name] for name in chosen if name not in self._grouped}, OPTIONS
         )
@@ -155,15 +155,15 @@ class Settings:
         self.warn_of_repeats([one for one in order if one[0] not in self._grouped | leaders])
 
     def values_of(self, name: str) -> list[object]:
-        """Return the different values that options give a setting."""
+        """Return the distinct values that the command line gives a setting."""
         return list(dict.fromkeys(value for one, value in self.order if one == name))
 
     def warn_of_repeats(self, options: Sequence[tuple[str, object]]) -> None:
-        """Log which value wins of each security option that takes one and has several."""
+        """Warn about each single-valued security option that is repeated, and name the winner."""
         counts = Counter(name for name, _ in options)
         for name, value in dict(options).items():
             setting = self.table[name]
-            if counts[name] > 1 and not setting.many and not _HARMLESS.fullmatch(name):
+            if counts[name] > 1 and not setting.many and not _NOT_SECURITY.fullmatch(name):
                 text = "%s is given %d times: the last wins, %s"
                 _logger.warning(text, setting.flag, counts[name], _shown(setting, value))
 
@@ -174,7 +174,7 @@ class Settings:
             self.given[name], self._places[name] = value, place
 
     def _warn_of_override(self, setting: Setting, value: object, winner: str, loser: str) -> None:
-        if not _HARMLESS.fullmatch(setting.name):
+        if not _NOT_SECURITY.fullmatch(setting.name):
             text = "%s is set in %s and in %s: the latter wins, %s"
             _logger.warning(text, setting.flag, loser, winner, _shown(setting, value))
 
@@ -182,7 +182,7 @@ class Settings:
         return self.given.get(name, self.table[name].default)
 
     def fields(self, table: Iterable[Setting]) -> dict[str, Any]:
-        """Return those that have a value, as keyword arguments for the library."""
+        """Return the settings of ``table`` that have a value, as library keyword arguments."""
         values = {one.field or one.name: self[one.name] for one in table}
         return {name: value for name, value in values.items() if value is not None}
 
@@ -238,10 +238,10 @@ class Settings:
         return found
 
     def _check_unknown(self, variable: str, key: str) -> None:
-        """Refuse a misspelt security setting. Any other variable may be the user's own."""
+        """Refuse a misspelt security variable. Only warn about others, which may be unrelated."""
         meant = _meant(_SECURITY.sub("", _SECTION.sub("", key)), list(self._by_key))
         hint = "" if meant is None else f": did you mean {PREFIX}{meant.upper()}?"
-        if meant is not None and not _HARMLESS.fullmatch(meant):
+        if meant is not None and not _NOT_SECURITY.fullmatch(meant):
             raise ConfigurationError(f"there is no setting {variable}{hint}")
         _logger.warning("%s is not a setting of this command%s", variable, hint)
 
@@ -275,7 +275,7 @@ def _shown(setting: Setting, value: object) -> str:
 
 
 def _check_switch(variable: str, key: str, text: str, chosen: Mapping[str, Any]) -> None:
-    """Refuse a variable that asks for TLS, unless the options provide what it asks for."""
+    """Refuse a variable such as ``ZTRANSPORT_MTLS=1``, unless the options enable that anyway."""
     is_provided = ("client_auth" if "mtls" in key else "private_key") in chosen
     if _SECURITY_SWITCH.fullmatch(key) and not is_provided and text.lower() not in FALSEHOODS:
         raise ConfigurationError(f"there is no setting {variable}: see --help, or unset it")
@@ -284,12 +284,12 @@ def _check_switch(variable: str, key: str, text: str, chosen: Mapping[str, Any])
 def _meant(word: str, names: Sequence[str]) -> str | None:
     """Return the name of which ``word`` is a misspelling, if there is one."""
     close = difflib.get_close_matches(word, names, 1, cutoff=0.85)
-    # One wrong letter puts a short name below any useful cutoff.
-    slips = (name for name in names if len(name) == len(word) > 4 and _is_slip(word, name))
-    return close[0] if close else next(slips, None)
+    # difflib's ratio misses one wrong letter in a short name, so test for that separately.
+    typos = (name for name in names if len(name) == len(word) > 4 and _is_typo(word, name))
+    return close[0] if close else next(typos, None)
 
 
-def _is_slip(word: str, name: str) -> bool:
+def _is_typo(word: str, name: str) -> bool:
     """Whether two words of one length differ by one letter, or by two that are swapped."""
     wrong = sum(ours != theirs for ours, theirs in zip(word, name, strict=True))
     return wrong == 1 or (wrong == 2 and sorted(word) == sorted(name))

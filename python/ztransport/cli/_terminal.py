@@ -1,4 +1,4 @@
-"""Text of peers and certificates on a terminal."""
+"""Makes untrusted text, such as peers' names and certificates, safe to print on a terminal."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The kinds of value that a setting can have. Parsers raise `ValueError` with what they expect."""
+"""The value types of settings. Parsers raise `ValueError` with the expected form."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _QUANTITY: Final = re.compile(r"\+?((?:\d+\.?\d*|\.\d+)(?:e[+-]?\d\d?)?) ?([a-z]
 
 @dataclass(frozen=True)
 class Kind:
-    """How a value is read, and how the help shows it."""
+    """A setting's value type: its placeholder in the help, its parser and its formatter."""
 
     metavar: str
     parse: Callable[[str], Any] = str
@@ -85,7 +85,7 @@ def _advertised(text: str) -> str:
 
 
 def choice(*choices: str) -> Kind:
-    """One of a few words, in any case."""
+    """Return a value type that accepts one of ``choices``, ignoring case."""
 
     def parse(text: str) -> str:
         if (word := text.strip().lower()) not in choices:

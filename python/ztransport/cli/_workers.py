@@ -1,7 +1,7 @@
 """``--workers N``: a supervisor that keeps N forked processes serving one port.
 
-A worker's standard input and output are pipes to the supervisor. It reports on one that it listens,
-and shuts down when the other is closed, so it also ends if the supervisor is killed.
+A worker's standard input and output are pipes to the supervisor. It prints its addresses once it
+listens, and shuts down when its input is closed, so it also ends if the supervisor is killed.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ _logger = logging.getLogger("ztransport")
 
 
 class Worker(NamedTuple):
-    """What a worker knows of itself."""
+    """A worker process's own number, and its access to the real standard output."""
 
     number: int
     output: Output
@@ -67,11 +67,11 @@ class Worker(NamedTuple):
 class _Worker:
     number: int
     pid: int = 0
-    """0 while it does not run."""
+    """The worker's process id; 0 while it is not running."""
     stdin: int = -1
     stdout: int = -1
     line: bytes = b""
-    """What it has printed."""
+    """The output that the worker has printed so far: its line with the addresses."""
     started_at: float = 0.0
     start_at: float = math.inf
     pause: float = 0.0
@@ -82,7 +82,7 @@ class _Worker:
 
 
 def fork_workers(settings: Settings) -> None:
-    """Return in each worker, with its own settings. The supervisor exits when all have ended.
+    """Fork the workers, and return in each with adjusted settings. The supervisor never returns.
 
     With one worker there is no supervisor. Raises `ConfigurationError`.
     """
@@ -107,9 +107,10 @@ def fork_workers(settings: Settings) -> None:
 
 
 def _reserve(stack: ExitStack, flag: str, address: str) -> str:
-    """Hold a port while workers come and go, and return the address with its number.
+    """Reserve a port across worker restarts, and return the address with the actual port.
 
-    Without ``SO_REUSEPORT`` this fails if another server listens there, instead of joining it.
+    The socket has no ``SO_REUSEPORT``, so this fails if another server listens there, instead of
+    sharing that server's port.
     """
     if address.startswith("unix:"):
         text = "processes cannot share a Unix socket's path"
@@ -126,11 +127,15 @@ def _reserve(stack: ExitStack, flag: str, address: str) -> str:
 
 
 class _Supervisor:
-    """``stack`` restores the process, which a worker needs right after the fork."""
+    """Starts, restarts and stops the workers.
+
+    ``stack`` undoes its signal handlers and closes its sockets, which each worker does after the
+    fork.
+    """
 
     def __init__(self, settings: Settings, stack: ExitStack, output: Output) -> None:
         self._output = output
-        output.lock()  # the line with the addresses comes first
+        output.lock()  # so that no audit line precedes the line with the addresses
         self._workers = [_Worker(number + 1) for number in range(settings["workers"])]
         self._drain_seconds: float = settings["drain_timeout"]
         self._is_announced = self._is_stopping = False
@@ -148,7 +153,7 @@ class _Supervisor:
 
     def run(self) -> int:
         """Return a worker's number in that worker; exit in the supervisor."""
-        # The first starts alone, so that a mistake in the settings is reported once.
+        # Start the first worker alone, so that a configuration error is reported only once.
         self._workers[0].start_at = 0.0
         while not self._is_stopping or any(worker.pid for worker in self._workers):
             for worker in self._workers:
@@ -158,7 +163,7 @@ class _Supervisor:
         sys.exit(self._exit_code)
 
     def _fork(self, worker: _Worker) -> bool:
-        """Start a worker; return whether this process is it."""
+        """Fork a worker. Return `True` in the child and `False` in the supervisor."""
         (stdin, worker.stdin), (worker.stdout, stdout) = os.pipe(), os.pipe()
         worker.line, worker.start_at, worker.started_at = b"", math.inf, time.monotonic()
         worker.pid = os.fork()
@@ -194,7 +199,7 @@ class _Supervisor:
     def _handle(self, number: int) -> None:
         if number == signal.SIGHUP:
             self._signal_all(number)
-        else:  # a second signal ends everything at once, as it ends a single process
+        else:  # a second signal kills the workers at once, as it does a single process
             self._stop(0.0 if self._is_stopping else self._drain_seconds + EXIT_SECONDS)
 
     def _signal_all(self, number: int) -> None:
@@ -211,7 +216,7 @@ class _Supervisor:
                 self._start_others()
 
     def _start_others(self) -> None:
-        """Once all listen, print their addresses as a single server does."""
+        """Start the remaining workers. Once all listen, print one line with their addresses."""
         for worker in self._workers:
             if not worker.pid:
                 worker.start_at = 0.0
@@ -246,7 +251,11 @@ class _Supervisor:
         _logger.warning(text, worker.number, pid, how, worker.pause)
 
     def _stop(self, seconds: float) -> None:
-        """Sends no signal: one sent to the whole process group would be a worker's second."""
+        """Stop the workers by closing their input, and kill them after ``seconds``.
+
+        No signal is sent: after one to the whole process group it would be a worker's second, which
+        aborts its drain.
+        """
         self._is_stopping = True
         self._output.unlock()
         self._kill_at = min(self._kill_at, time.monotonic() + seconds)

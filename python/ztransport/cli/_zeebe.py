@@ -1,4 +1,4 @@
-"""Zeebe's YAML file and variables as the lowest source of a server's settings."""
+"""Reads Zeebe's YAML file and variables as the lowest-priority source of a server's settings."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ DEFAULT_CLUSTER: Final = "zeebe-cluster"
 
 
 def add_zeebe(settings: Settings, role: Role) -> None:
-    """Fill in what Zeebe's configuration says, if there is one. Raises `ConfigurationError`."""
+    """Fill unset settings from Zeebe's configuration, if any. Raises `ConfigurationError`."""
     file = next(iter(settings.zeebe_files), None)
     if len(settings.zeebe_files) > 1:
         raise ConfigurationError("--config takes only one of Zeebe's YAML files: merge them")

@@ -36,8 +36,8 @@ def check(
     role: Annotated[list[str] | None, typer.Option(help="A role of the caller.")] = None,
     scope: Annotated[list[str] | None, typer.Option(help="A scope of its token.")] = None,
 ) -> None:
-    """Say whether CALLER may make CALL, and by which rule. The exit code is 1 if not."""
-    # The other commands start sooner without the edge.
+    """Show whether CALLER may make CALL, and by which rule. The exit code is 1 if not."""
+    # Imported here, so that the other commands start without loading the edge.
     from ztransport.edge import ANONYMOUS, Caller, Rule, calls, zeebe
     from ztransport.edge._grants import Table
     from ztransport.edge.access import ANYBODY, read

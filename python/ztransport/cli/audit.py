@@ -1,4 +1,4 @@
-"""The commands `ztransport audit key` and `ztransport audit verify`: they parse, call and print."""
+"""The commands `ztransport audit key` and `ztransport audit verify`."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from ztransport.cli._terminal import printable
 if TYPE_CHECKING:
     from ztransport.edge.signed_log import Summary
 
-# What needs the package cryptography is imported in the commands, so that all others run without.
+# The commands import cryptography themselves, so that all other commands run without it.
 
 __all__ = ["audit"]
 
@@ -30,7 +30,7 @@ def audit_key(
         str | None, typer.Option(help="The edge's own name; default: this machine's.")
     ] = None,
 ) -> None:
-    """Make a key that signs an edge's audit log, and print the verifier key, which checks it.
+    """Create a signing key for an audit log, and print its public verifier key.
 
     If FILE exists, this only prints its verifier key.
     """
@@ -66,9 +66,9 @@ def audit_verify(
         typer.Option(min=1, help="The worker that wrote it; default: N of a folder worker-N."),
     ] = None,
 ) -> None:
-    """Check that the lines of LOG, a folder or one file of it, are as they were written.
+    """Verify that LOG, an audit log's folder or one of its files, is unmodified.
 
-    The exit code is 2 if they are not. If LOG has the folders of --workers, each is checked.
+    The exit code is 2 if it is not. If LOG has the folders of --workers, each is verified.
     """
     from ztransport.edge.signed_log import VerifierKey, files_of, verify, worker_of
 
@@ -76,36 +76,38 @@ def audit_verify(
     folders = {worker_of(path.name): path for path in log.glob("worker-*/")}
     folders.pop(0, None)
     if files_of(log) or not folders:
-        typer.echo(_said(verify(log, verifier, checkpoint, first_file=first_file, worker=worker)))
+        typer.echo(
+            _describe(verify(log, verifier, checkpoint, first_file=first_file, worker=worker))
+        )
         return
     if checkpoint or worker:
         raise ConfigurationError(f"{log} has the logs of several workers: name the folder of one")
     for number in range(1, max(folders) + 1):
         found = verify(log / f"worker-{number}", verifier, first_file=first_file)
-        typer.echo(f"worker-{number}: {_said(found)}")
+        typer.echo(f"worker-{number}: {_describe(found)}")
 
 
-def _said(found: Summary) -> str:
-    said = f"unchanged: {_counted(found.signed, 'line')}"
+def _describe(found: Summary) -> str:
+    text = f"unchanged: {_counted(found.signed, 'line')}"
     if found.signed:
-        said += f", from {found.first} to {found.last}"
+        text += f", from {found.first} to {found.last}"
     if found.worker:
-        said += f"; signed by worker {found.worker}"
+        text += f"; signed by worker {found.worker}"
     if found.first_file > 1:
-        said += f"; files before number {found.first_file} were not checked"
+        text += f"; files before number {found.first_file} were not checked"
     if not found.is_closed:
-        said += "; the log is not marked as closed"
+        text += "; the log is not marked as closed"
     if found.torn_bytes:
-        said += f"; an incomplete last line, not signed: {_counted(found.torn_bytes, 'byte')}"
+        text += f"; an incomplete last line, not signed: {_counted(found.torn_bytes, 'byte')}"
     if found.others:
-        said += f"; not part of the log: {printable(', '.join(found.others))}"
+        text += f"; not part of the log: {printable(', '.join(found.others))}"
     if found.unsigned:
-        said += f"; after the last checkpoint, not signed yet: {_counted(found.unsigned, 'line')}"
+        text += f"; after the last checkpoint, not signed yet: {_counted(found.unsigned, 'line')}"
     if found.lost:
-        said += f"; without a line, because it could not be written: {_counted(found.lost, 'call')}"
+        text += f"; without a line, because it could not be written: {_counted(found.lost, 'call')}"
     if found.omitted:
-        said += f"; refused and only counted: {_counted(found.omitted, 'call')}"
-    return said
+        text += f"; refused and only counted: {_counted(found.omitted, 'call')}"
+    return text
 
 
 def _counted(number: int, thing: str) -> str:

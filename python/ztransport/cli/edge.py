@@ -87,7 +87,7 @@ async def _edge(settings: Settings) -> None:
     _check(settings)
     dial = settings["dial"]
     if settings["plaintext"] and (dial == "plaintext" or settings["upstream_trust"]):
-        settings.given.pop("dial", None)  # no contradiction: it is not about the listener
+        settings.given.pop("dial", None)  # allowed with --plaintext: it applies to upstreams
     settings.given.setdefault("cluster", "edge")
     arguments = server_arguments(settings)
     upstream = settings["upstream"] and upstream_arguments(settings, arguments["tls"], dial)
@@ -104,21 +104,21 @@ async def _edge(settings: Settings) -> None:
         if upstream:
             arguments["idle"] = "sleep"  # busy polling would not watch the upstreams' sockets
             edge = await stack.enter_async_context(open_upstream_edge(**arguments, **upstream))
-            said: dict[str, Any] = {"upstreams": edge.upstreams()}
+            startup_line: dict[str, Any] = {"upstreams": edge.upstreams()}
         else:
             arguments |= settings.fields(BROKERS)
             edge = await stack.enter_async_context(open_edge(**arguments))
-            said = {"brokers": edge.brokers.described()}
+            startup_line = {"brokers": edge.brokers.described()}
         if endpoint is not None:
-            said |= {"token_endpoint": endpoint.address, "token_url": endpoint.token_url}
+            startup_line |= {"token_endpoint": endpoint.address, "token_url": endpoint.token_url}
         tls = {"own": arguments["tls"], "upstream": upstream and upstream["upstream_tls"]}
-        await serve(settings, EdgeService(edge, tls, endpoint, copy), **said)
+        await serve(settings, EdgeService(edge, tls, endpoint, copy), **startup_line)
 
 
 async def _audit(
     stack: AsyncExitStack, settings: Settings
 ) -> tuple[AuditLog | None, LineCopy | None]:
-    """Open the audit log and its copy, if there are any."""
+    """Open the audit log and its copy to standard output, if they are configured."""
     if not settings["audit"]:
         return None, None
     worker, copy = settings.worker, None
@@ -141,7 +141,7 @@ async def _token_endpoint(
     tls: zt.TLSConfig | None,
     audit: AuditLog | None,
 ) -> TokenEndpoint | None:
-    """Open it if there is one."""
+    """Open the token endpoint, if one is configured."""
     if issuer is None:
         return None
     from ztransport.edge.token_endpoint import open_token_endpoint
@@ -154,7 +154,7 @@ async def _token_endpoint(
 
 def main(arguments: Sequence[str] | None = None) -> None:
     """Run an edge until it is stopped."""
-    _logger.setLevel(logging.INFO)  # it reports reloaded files
+    _logger.setLevel(logging.INFO)  # so that file reloads are logged
     node = node_table("edge", streams_max=STREAMS_MAX)
     table = [
         replace(one, required=False) if one.name in ("broker", "cluster") else one

@@ -24,11 +24,11 @@ if TYPE_CHECKING:
 KEY_FILE_BYTES_MAX: Final = 4_096
 VALUE_CHARACTERS_MAX: Final = 32
 ADDRESS_CHARACTERS_MAX: Final = 260
-"""The longest host name, a colon and a port."""
+"""The length of the longest host name with a colon and a port."""
 ANSWER_SECONDS_MAX: Final = 10.0
 HEADERS: Final = ("NAME", "ADDRESS", "STATE", "LIFE", "INC", "PROPERTIES")
 View = Literal["table", "changes", "once"]
-"""What is shown: the table as it changes, a line for each change, or the table once."""
+"""The output mode: a live table, one line per change, or the table once."""
 HOME_AND_CLEAR: Final = "\x1b[H\x1b[J"
 
 
@@ -47,7 +47,7 @@ class Observer:
     key_epoch: int = 0
 
     def __post_init__(self) -> None:
-        """Refuse what `open_cluster` would refuse, in the words of the command line."""
+        """Refuse the combinations that `open_cluster` would, naming the command's options."""
         if self.protocol == "zeebe":
             if self.key is not None or self.sealing not in (None, "none"):
                 text = "Zeebe's gossip is not sealed: omit --key-file and --sealing"
@@ -58,7 +58,7 @@ class Observer:
 
 
 def read_key(path: Path) -> bytes:
-    """Return the cluster key in a file: 32 bytes as they are, or 64 hexadecimal digits."""
+    """Return the cluster key in a file: 32 raw bytes, or 64 hexadecimal digits."""
     content = _files.read_bytes(path, "it should hold the cluster key", KEY_FILE_BYTES_MAX)
     if len(content) == 32:
         return content
@@ -69,7 +69,7 @@ def read_key(path: Path) -> bytes:
 
 
 def table(members: Iterable[Member]) -> str:
-    """Return members as aligned columns; what others said is shown printable and short."""
+    """Format members as aligned columns. Their names and properties are sanitized and truncated."""
     rows = [HEADERS, *map(_row, members)]
     widths = [max(len(row[column]) for row in rows) for column in range(len(HEADERS))]
     lines = []
@@ -81,26 +81,33 @@ def table(members: Iterable[Member]) -> str:
 
 def _row(member: Member) -> tuple[str, ...]:
     properties = " ".join(
-        f"{_shown(key)}={_shown(value.decode(errors='replace'))}"
+        f"{_sanitized(key)}={_sanitized(value.decode(errors='replace'))}"
         for key, value in member.properties.items()
     )
-    life, spoken = str(member.generation), str(member.incarnation)
-    return (_shown(member.name), _address(member), member.state, life, spoken, properties)
+    generation, incarnation = str(member.generation), str(member.incarnation)
+    return (
+        _sanitized(member.name),
+        _address(member),
+        member.state,
+        generation,
+        incarnation,
+        properties,
+    )
 
 
 def _address(member: Member) -> str:
-    # In Zeebe's gossip a host is any text.
-    return _shown(member.address, ADDRESS_CHARACTERS_MAX)
+    # Sanitize the address too: in Zeebe's gossip a host can be any text.
+    return _sanitized(member.address, ADDRESS_CHARACTERS_MAX)
 
 
-def _shown(text: str, characters_max: int = VALUE_CHARACTERS_MAX) -> str:
+def _sanitized(text: str, characters_max: int = VALUE_CHARACTERS_MAX) -> str:
     return printable(text if len(text) <= characters_max else f"{text[: characters_max - 1]}…")
 
 
 async def watch(observer: Observer, show: Callable[[str], None], view: View) -> None:
-    """Join, and show the table whenever it changes, or once, or the changes themselves.
+    """Join the cluster as an observer, and pass the output of ``view`` to ``show``.
 
-    Once is when this view is the others'.
+    For ``once``, the table is shown when the local view has converged.
     """
     name = f"observer-{secrets.token_hex(4)}"
     opened = zt.open_node(
@@ -124,16 +131,16 @@ async def watch(observer: Observer, show: Callable[[str], None], view: View) -> 
         ) as cluster,
     ):
         if view == "once":
-            await _answered(cluster, observer)
+            await _wait_for_convergence(cluster, observer)
             show(table(cluster.members))
         elif view == "table":
-            await _follow(cluster, show)
+            await _show_table(cluster, show)
         else:
-            await _tell(cluster, show)
+            await _show_changes(cluster, show)
 
 
-async def _answered(cluster: Cluster, observer: Observer) -> None:
-    """Wait until this view is the others'; who is slow to settle is shown as it is."""
+async def _wait_for_convergence(cluster: Cluster, observer: Observer) -> None:
+    """Wait a limited time for the view to converge. Raise if no member has answered at all."""
     with trio.move_on_after(ANSWER_SECONDS_MAX):
         await cluster.converged()
         return
@@ -144,19 +151,19 @@ async def _answered(cluster: Cluster, observer: Observer) -> None:
         raise zt.ConnectFailed(f"{text}, {options}; members ignore a mismatch")
 
 
-async def _tell(cluster: Cluster, show: Callable[[str], None]) -> None:
-    """Show who is there, and then a line for each change."""
+async def _show_changes(cluster: Cluster, show: Callable[[str], None]) -> None:
+    """Show a ``joined`` line for each present member, and then a line for each change."""
     show(line("joined", cluster.own))
     async for event in cluster.events():
         show(line(event.kind, event.member))
 
 
 def line(kind: EventKind, member: Member) -> str:
-    """Return a change as one line for other programs: what, who and where, between tabs."""
-    return f"{kind}\t{_shown(member.name)}\t{_address(member)}"
+    """Format a change for other programs: kind, name and address, separated by tabs."""
+    return f"{kind}\t{_sanitized(member.name)}\t{_address(member)}"
 
 
-async def _follow(cluster: Cluster, show: Callable[[str], None]) -> None:
+async def _show_table(cluster: Cluster, show: Callable[[str], None]) -> None:
     ended: dict[str, Member] = {}
     show(table(cluster.members))
     async for event in cluster.events():

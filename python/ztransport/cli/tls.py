@@ -1,4 +1,4 @@
-"""The commands `ztransport certs` and `ztransport tls`: they parse, call and print."""
+"""The commands `ztransport certs` and `ztransport tls`."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import typer
 from ztransport._errors import ConfigurationError
 from ztransport.cli._terminal import printable
 
-# What needs the package cryptography is imported in the commands, so that all others run without.
+# The commands import cryptography themselves, so that all other commands run without it.
 if TYPE_CHECKING:
     from cryptography import x509
 
@@ -38,7 +38,7 @@ Days = Annotated[
 
 @tls.callback()
 def _tls() -> None:
-    """Keep `check` a word of its own while it is the only command."""
+    """Keep `check` a subcommand: typer would collapse a group with only one command."""
 
 
 @certs.command("init")
@@ -68,11 +68,11 @@ def certs_init(
             raise ConfigurationError(f"{label} is named twice: write {label}=NAME,NAME")
         _refuse_replacement(folder, label)
         leaves[label] = _issue(authority, label, [names], days)
-    # Nothing is written before everything is known to be right.
+    # Write only now, so that an invalid argument leaves no files behind.
     folder.mkdir(parents=True, exist_ok=True)
-    _say(authority.write(folder))
+    _print_paths(authority.write(folder))
     for label, leaf in leaves.items():
-        _say(leaf.write(folder, label))
+        _print_paths(leaf.write(folder, label))
 
 
 @certs.command("issue")
@@ -95,7 +95,7 @@ def certs_issue(
         raise ConfigurationError(f"{folder}: cannot read the CA: {error}") from None
     if not replace:
         _refuse_replacement(folder, node)
-    _say(_issue(authority, node, names, days).write(folder, node))
+    _print_paths(_issue(authority, node, names, days).write(folder, node))
 
 
 def _refuse_replacement(folder: Path, node: str) -> None:
@@ -118,7 +118,7 @@ def _issue(authority: Authority, node: str, names: list[str], days: int) -> Leaf
         raise ConfigurationError(f"no certificate can name {', '.join(names)}: {error}") from None
 
 
-def _say(paths: tuple[Path, ...]) -> None:
+def _print_paths(paths: tuple[Path, ...]) -> None:
     for path in paths:
         typer.echo(path)
 

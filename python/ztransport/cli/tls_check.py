@@ -54,11 +54,11 @@ class Finding:
     severity: Severity
     """``"error"``: it will not work; ``"warning"``: it works but should be fixed."""
     subject: str
-    """The file, or the address and what was found there."""
+    """The file, certificate or address that the finding is about."""
     problem: str
-    """The problem."""
+    """A description of what was found."""
     remedy: str = ""
-    """What to do about it."""
+    """The action that fixes the problem; empty if none is needed."""
 
     def as_dict(self) -> dict[str, str]:
         """Return the four fields by name."""
@@ -66,7 +66,7 @@ class Finding:
 
 
 def has_errors(findings: Sequence[Finding]) -> bool:
-    """Whether any of them keeps a node from working."""
+    """Whether any finding is an error, which would keep a node from working."""
     return any(finding.severity == "error" for finding in findings)
 
 
@@ -76,7 +76,7 @@ class Choices:
 
     profile: Profile = "standard"
     trust: Trust = ()
-    """If empty: the chain itself for files, and the system's CAs for a listener."""
+    """The trusted CAs. If empty: the chain itself for files, and the system's for a listener."""
     password: Password | None = None
     verify_hostname: bool = True
     crl_paths: tuple[str | Path, ...] = ()
@@ -100,10 +100,10 @@ def check_files(paths: Sequence[Path], choices: Choices) -> list[Finding]:
             continue
         certificates = _certificates(content)
         for number, certificate in enumerate(certificates):
-            found += _judge(path, certificate, number, choices.profile)
+            found += _check_certificate(path, certificate, number, choices.profile)
         if certificates:
             chains.append(path)
-            found += _judge_chain(path, certificates)
+            found += _check_chain(path, certificates)
         if not certificates or b"PRIVATE KEY-----" in content:
             keys.append(path)
     if keys:
@@ -145,7 +145,7 @@ def _verify(path: Path, choices: Choices) -> Iterator[Finding]:
 
 
 def describe(found: x509.Certificate) -> dict[str, str]:
-    """Return the facts of a certificate that decide in a handshake, by name."""
+    """Return a certificate's subject, issuer, validity, names and usages, as text by label."""
     names = _extension(found, x509.SubjectAlternativeName) or ()
     usages = _extension(found, x509.ExtendedKeyUsage) or ()
     return {
@@ -157,7 +157,7 @@ def describe(found: x509.Certificate) -> dict[str, str]:
         "ends": f"{found.not_valid_after_utc:%Y-%m-%d %H:%M:%S} UTC",
         "names": ", ".join(str(name.value) for name in names),
         "usages": ", ".join(_USAGE_NAMES.get(usage, usage.dotted_string) for usage in usages),
-        "authority": "yes" if _is_authority(found) else "no",
+        "authority": "yes" if _is_ca(found) else "no",
     }
 
 
@@ -170,7 +170,7 @@ def _read(path: Path, found: list[Finding]) -> bytes | None:
 
 
 def _certificates(content: bytes) -> list[x509.Certificate]:
-    """All certificates of PEM, or the one of DER; none of a key or a PKCS#12 file."""
+    """Parse all certificates of a PEM file, or the one of a DER file; none for keys and PKCS#12."""
     try:
         found = Material.read_certificates(content)
         is_store = b"-----BEGIN" not in content and found != [content]
@@ -179,8 +179,10 @@ def _certificates(content: bytes) -> list[x509.Certificate]:
         return []
 
 
-def _judge(path: Path, found: x509.Certificate, number: int, profile: Profile) -> Iterator[Finding]:
-    """Findings about one certificate; those after the first are issuers."""
+def _check_certificate(
+    path: Path, found: x509.Certificate, number: int, profile: Profile
+) -> Iterator[Finding]:
+    """Check the certificate at index ``number`` of a chain: 0 is the leaf, the rest are issuers."""
     subject = f"{path}: certificate {number + 1}"
     name = found.subject.rfc4514_string() or "without a subject"
     yield Finding("info", subject, f"{name}, until {found.not_valid_after_utc:%Y-%m-%d %H:%M} UTC")
@@ -191,11 +193,11 @@ def _judge(path: Path, found: x509.Certificate, number: int, profile: Profile) -
         remedy = "issue it with a subjectAltName (openssl x509 -req -extfile)"
         yield Finding(lenient, subject, "is not of X.509 version 3", remedy)
         return
-    # Only peers know whether they need an issuer that has expired.
-    yield from _judge_dates(subject, found, "error" if number == 0 else "warning")
+    # An expired issuer is only a warning: peers may have another path to a trusted CA.
+    yield from _check_dates(subject, found, "error" if number == 0 else "warning")
     if number == 0:
-        yield from _judge_leaf(subject, found, profile)
-    elif not _is_authority(found):
+        yield from _check_leaf(subject, found, profile)
+    elif not _is_ca(found):
         remedy = "remove it; put the leaf first and its issuers after it"
         yield Finding("warning", subject, "can issue nothing: it has no CA:TRUE", remedy)
 
@@ -220,7 +222,7 @@ def _weakness(found: x509.Certificate) -> str | None:
     return None
 
 
-def _judge_dates(subject: str, found: x509.Certificate, severity: Severity) -> Iterator[Finding]:
+def _check_dates(subject: str, found: x509.Certificate, severity: Severity) -> Iterator[Finding]:
     now = datetime.datetime.now(datetime.UTC)
     begins, ends = found.not_valid_before_utc, found.not_valid_after_utc
     if begins > now:
@@ -231,7 +233,7 @@ def _judge_dates(subject: str, found: x509.Certificate, severity: Severity) -> I
         yield Finding("warning", subject, f"expires soon, at {ends}", "renew it")
 
 
-def _judge_leaf(subject: str, found: x509.Certificate, profile: Profile) -> Iterator[Finding]:
+def _check_leaf(subject: str, found: x509.Certificate, profile: Profile) -> Iterator[Finding]:
     strict: Severity = "error" if profile in ("strict", "spiffe") else "warning"
     if (usages := _extension(found, x509.ExtendedKeyUsage)) is None:
         remedy = "issue it with extendedKeyUsage = serverAuth, clientAuth"
@@ -246,7 +248,7 @@ def _judge_leaf(subject: str, found: x509.Certificate, profile: Profile) -> Iter
     if signing is not None and not signing.digital_signature:
         remedy = "issue it with keyUsage = digitalSignature"
         yield Finding(strict, subject, "may not sign handshakes", remedy)
-    if _is_authority(found):
+    if _is_ca(found):
         remedy = "issue leaves from a separate CA"
         yield Finding(strict, subject, "is a CA certificate (CA:TRUE)", remedy)
     if (names := _extension(found, x509.SubjectAlternativeName)) is None:
@@ -257,20 +259,20 @@ def _judge_leaf(subject: str, found: x509.Certificate, profile: Profile) -> Iter
         yield Finding("info", subject, f"is for {listed}")
 
 
-def _is_authority(found: x509.Certificate) -> bool:
+def _is_ca(found: x509.Certificate) -> bool:
     constraints = _extension(found, x509.BasicConstraints)
     return constraints is not None and constraints.ca
 
 
 def _extension(found: x509.Certificate, kind: Any) -> Any:
-    """The value of an extension; none if it is absent or cannot be read."""
+    """Return the value of an extension; `None` if it is absent or malformed."""
     try:
         return found.extensions.get_extension_for_class(kind).value
     except (x509.ExtensionNotFound, x509.DuplicateExtension, ValueError):
         return None
 
 
-def _judge_chain(path: Path, certificates: Sequence[x509.Certificate]) -> Iterator[Finding]:
+def _check_chain(path: Path, certificates: Sequence[x509.Certificate]) -> Iterator[Finding]:
     leaf = certificates[0]
     if all(one.subject != leaf.issuer for one in certificates):
         remedy = "append the issuer, or let every peer trust it by other means"
@@ -279,7 +281,7 @@ def _judge_chain(path: Path, certificates: Sequence[x509.Certificate]) -> Iterat
 
 
 def _load(chains: Sequence[Path], keys: Sequence[Path], choices: Choices) -> Iterator[Finding]:
-    """Findings of the engine itself, which has the last word."""
+    """Load the chain and key as a node would, and yield the resulting errors and warnings."""
     if len(chains) > 1 or len(keys) > 1:
         remedy = "check one node's chain and key at a time"
         several = ", ".join(map(str, (*chains, *keys)))
@@ -301,7 +303,7 @@ def _load(chains: Sequence[Path], keys: Sequence[Path], choices: Choices) -> Ite
 
 
 def _split(severity: Severity, text: str) -> Finding:
-    """A sentence of the engine names subject, problem and remedy in this order."""
+    """Parse an engine message of the form ``subject: problem; remedy`` into a finding."""
     subject, _, rest = text.partition(": ")
     problem, _, remedy = rest.partition("; ")
     return Finding(severity, subject, problem, remedy)
@@ -319,13 +321,13 @@ def check_listener(address: str, choices: Choices) -> list[Finding]:
         crl_paths=choices.crl_paths,
         allowed_identities=choices.allowed_identities,
     )
-    shown = list(_shown(address, choices.profile))
-    door = trio.run(_plaintext_door, address) if shown else []
-    return [*shown, trio.run(_dialled, address, config), *door]
+    shown = list(_check_presented_certificate(address, choices.profile))
+    plaintext = trio.run(_check_plaintext, address) if shown else []
+    return [*shown, trio.run(_check_dial, address, config), *plaintext]
 
 
-def _shown(address: str, profile: Profile) -> Iterator[Finding]:
-    """Findings about the certificate of a listener, without trusting it."""
+def _check_presented_certificate(address: str, profile: Profile) -> Iterator[Finding]:
+    """Fetch a listener's certificate without verifying it, and yield the findings about it."""
     host, _, port = address.rpartition(":")
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
@@ -338,15 +340,15 @@ def _shown(address: str, profile: Profile) -> Iterator[Finding]:
         ):
             der, version = secure.getpeercert(binary_form=True), secure.version()
     except (OSError, ValueError):
-        return  # The dial that follows says why, and by which type.
+        return  # The node's own dial follows, and reports the failure with its type.
     yield Finding("info", address, f"speaks {version}")
     if der is not None:
         leaf = x509.load_der_x509_certificate(der)
-        yield from _judge(Path(address), leaf, 0, profile)
+        yield from _check_certificate(Path(address), leaf, 0, profile)
 
 
-async def _plaintext_door(address: str) -> list[Finding]:
-    """Whether a listener that speaks TLS takes plaintext too."""
+async def _check_plaintext(address: str) -> list[Finding]:
+    """Return a warning if a TLS listener also accepts plaintext connections."""
     name = f"tls-check-{os.getpid()}"
     try:
         async with zt.open_node(None, cluster=name, node_id=name, tls=None) as node:
@@ -360,14 +362,14 @@ async def _plaintext_door(address: str) -> list[Finding]:
     return []
 
 
-async def _dialled(address: str, config: zt.TLSConfig) -> Finding:
+async def _check_dial(address: str, config: zt.TLSConfig) -> Finding:
     name = f"tls-check-{os.getpid()}"
     try:
         async with zt.open_node(None, cluster=name, node_id=name, tls=config) as node:
             with trio.fail_after(DIAL_TIMEOUT_SECONDS):
                 await node.connect(address, pooled=False)
     except zt.WrongCluster:
-        pass  # Its greeting came through TLS, which is all that was asked.
+        pass  # The server's HELLO arrived over TLS, so the handshake has succeeded.
     except zt.ClientCertificateRequired as error:
         return Finding("warning", address, str(error), "mutual TLS: dial with a certificate")
     except (zt.Error, trio.TooSlowError) as error:

@@ -18,11 +18,11 @@ tokens = typer.Typer(no_args_is_help=True, help="The signing keys of an edge's t
 
 @tokens.command("create")
 def create(file: Annotated[Path, typer.Argument(help="The edge's --token-keys.")]) -> None:
-    """Make signing keys for edges that share them or cannot write, and print the key's id.
+    """Create signing keys for edges that share them or cannot write files; print the key id.
 
-    If FILE exists, this only prints the id of the key that signs.
+    If FILE exists, this only prints the id of the current signing key.
     """
-    from ztransport.edge.token_endpoint import keys  # the other commands start sooner without
+    from ztransport.edge.token_endpoint import keys  # here, to keep other commands fast
 
     check_path("FILE", file)
     keys.create(file)
@@ -42,7 +42,7 @@ def rotate(
     ] = False,
 ) -> None:
     """Add a signing key and print its id. Tokens of the old key stay valid until they expire."""
-    from ztransport.edge.token_endpoint import keys  # the other commands start sooner without
+    from ztransport.edge.token_endpoint import keys  # here, to keep other commands fast
 
     try:
         delay = SECONDS.parse(after)

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from ztransport.cluster._base import Cluster
 
 Sealing = Literal["cluster-key", "none"]
-"""How gossip is protected. Plaintext must be chosen explicitly with ``none``."""
+"""How gossip is protected. Plaintext must be settings explicitly with ``none``."""
 
 Transport = Literal["udp", "tcp"]
 """The transport for gossip: UDP, or the node's connections."""
@@ -41,7 +41,7 @@ PROBE_TIMEOUT_MS_MIN: Final = 50
 
 FAILURE_TIMEOUT_MS_MAX: Final = 600_000
 SYNC_INTERVAL_MS_MIN: Final = 100
-"""The native protocol's range is narrower than Zeebe's."""
+"""Limits that the native protocol sets on `ClusterSettings`, beyond those for Zeebe's."""
 
 
 @asynccontextmanager
@@ -81,7 +81,7 @@ async def open_cluster(
     check_type("settings", settings, ClusterSettings)
     check_seconds("leave_timeout", leave_timeout)
     if protocol == "zeebe":
-        _refuse_what_zeebe_lacks(key, sealing, transport)
+        _check_zeebe_arguments(key, sealing, transport)
         joined = open_zeebe_cluster(
             node,
             seeds=seeds,
@@ -97,7 +97,8 @@ async def open_cluster(
     if transport not in ("udp", "tcp"):
         raise ConfigurationError(f"transport is 'udp' or 'tcp', not {transport!r}")
     check_range("key_epoch", key_epoch, 0, 0xFF)
-    # The engine waits for the name server when it looks this up: only after it has answered here.
+    # Resolve the advertised name here first: the engine's own lookup blocks the event loop, and
+    # would hang on an unresponsive name server.
     node._check_own_port()
     await _names.places(node._advertised()[0], node._driver.look_up)
     cluster = NativeCluster(
@@ -115,10 +116,10 @@ async def open_cluster(
         cluster._watch_seeds(seeds)
         yield cluster
     finally:
-        await cluster._shut(leave_timeout)
+        await cluster._shut_down(leave_timeout)
 
 
-def _refuse_what_zeebe_lacks(
+def _check_zeebe_arguments(
     key: bytes | None, sealing: Sealing | None, transport: Transport
 ) -> None:
     if key is not None or sealing not in (None, "none"):
@@ -128,16 +129,16 @@ def _refuse_what_zeebe_lacks(
 
 
 def native(settings: ClusterSettings | None) -> dict[str, int]:
-    """Return the native protocol's settings for Zeebe's; without any it has its own defaults."""
+    """Translate `ClusterSettings` for the native protocol; `None` keeps its defaults."""
     if settings is None:
         return {}
-    # What Zeebe takes and this protocol does not.
-    for name, least, greatest in (
+    # The native protocol accepts narrower ranges for these settings than Zeebe's does.
+    for name, least, most in (
         ("probe_timeout_ms", 1, settings.probe_interval_ms),
         ("failure_timeout_ms", 0, FAILURE_TIMEOUT_MS_MAX),
         ("sync_interval_ms", SYNC_INTERVAL_MS_MIN, DAY_MS),
     ):
-        check_range(name, getattr(settings, name), least, greatest)
+        check_range(name, getattr(settings, name), least, most)
     return {
         "gossip_interval_ms": settings.gossip_interval_ms,
         "gossip_fanout": settings.gossip_fanout,
@@ -154,12 +155,14 @@ def native(settings: ClusterSettings | None) -> dict[str, int]:
 class NativeCluster(membership.Cluster):
     """A membership that speaks the protocol of docs/protocol/gossip.md."""
 
-    def __init__(self, node: Node, properties: Mapping[str, bytes], **chosen: Any) -> None:
+    def __init__(self, node: Node, properties: Mapping[str, bytes], **settings: Any) -> None:
         super().__init__(node, Member(node.node_id, "", "alive", 0, 0, properties))
-        self._over = Bell(node.engine)
-        # The engine has forgotten the membership.
-        self._uncounted = False
-        self._core = Membership(node, properties=dict(properties), changed=self._take, **chosen)
+        self._ended_signal = Bell(node.engine)
+        # Set once the engine has dropped the membership, and its statistics with it.
+        self._is_released = False
+        self._core = Membership(
+            node, properties=dict(properties), changed=self._apply_changes, **settings
+        )
 
     async def converged(self) -> None:
         """Wait until this member has joined and its view matches those it receives.
@@ -207,27 +210,27 @@ class NativeCluster(membership.Cluster):
 
         Raises `Closed` once the block of `open_cluster` has ended or the node is closed.
         """
-        self._check_counted()
+        self._check_not_released()
         counted = self._core.statistics()
         counted["dropped"] = MappingProxyType(counted["dropped"])
         return ClusterStatistics(**counted, rotation=self._rotation())
 
-    def _check_counted(self) -> None:
-        if self._uncounted:
+    def _check_not_released(self) -> None:
+        if self._is_released:
             text = "the counters of a membership end with it: read them inside the block of"
             raise Closed(f"{text} open_cluster, before its node is closed")
 
     def _node_closed(self) -> None:
-        self._uncounted = True
+        self._is_released = True
         super()._node_closed()
 
     def _rotation(self) -> RotationProgress | None:
-        self._check_counted()
-        told = self._core.rotation()
-        return None if told is None else RotationProgress(*told)
+        self._check_not_released()
+        reported = self._core.rotation()
+        return None if reported is None else RotationProgress(*reported)
 
     async def _opened(self) -> None:
-        """Wait until the member knows itself."""
+        """Wait until the engine has reported this node's own member entry."""
         while self.own.generation == 0:
             await self._next_change()
 
@@ -239,15 +242,15 @@ class NativeCluster(membership.Cluster):
         self._check_member()
         await self._changed()
 
-    def _take(self) -> None:
+    def _apply_changes(self) -> None:
         members, end = self._core.take()
         for name, address, state, generation, incarnation, properties in members:
-            told = MappingProxyType(properties)
-            self._roster.put(Member(name, address, state, generation, incarnation, told))
+            reported = MappingProxyType(properties)
+            self._roster.put(Member(name, address, state, generation, incarnation, reported))
         if end is None or self._ended:
             return self._bell.ring()
         self._end(self._reason(end))
-        return self._over.ring()
+        return self._ended_signal.ring()
 
     def _reason(self, end: str) -> Error | None:
         if end == "left":
@@ -265,15 +268,17 @@ class NativeCluster(membership.Cluster):
         text = f"another member keeps the name {name!r}: give every node a node_id of its own"
         return ConfigurationError(text)
 
-    async def _shut(self, timeout: float) -> None:
-        """Tell the others, whatever is cancelled around, and end the thread."""
+    async def _shut_down(self, timeout: float) -> None:
+        """Announce the leave, shielded from cancellation, and stop the gossip thread."""
         try:
             if not self._ended:
                 self._core.leave()
-                await self.node._driver.wait_bounded(self._over.wait(), timeout, shield=True)
+                await self.node._driver.wait_bounded(
+                    self._ended_signal.wait(), timeout, shield=True
+                )
         finally:
             self._core.close()
-            self._uncounted = True
+            self._is_released = True
             if not self._ended:
                 self._end(None)
 
@@ -287,7 +292,7 @@ class _Rotation(KeyRotation):
 
     @property
     def progress(self) -> RotationProgress:
-        """How far it is."""
+        """The rotation's progress."""
         progress = self._cluster._rotation()
         assert progress is not None, "a rotation was begun"
         return progress
@@ -301,6 +306,6 @@ class _Rotation(KeyRotation):
             await self._cluster._next_change()
 
     def _is_finished(self) -> bool:
-        # Looked at once: between two looks the thread may install the key.
+        # Read the progress only once: the gossip thread may install the key between two reads.
         progress = self.progress
         return progress.epoch == self._epoch and not progress.is_running

@@ -32,7 +32,7 @@ MemberState = Literal["alive", "suspect", "dead", "left"]
 """A member's state. ``alive`` and ``suspect`` count as present."""
 
 EventKind = Literal["joined", "left", "failed", "suspected", "updated"]
-"""What happened to a member; ``updated`` also stands for the end of a suspicion."""
+"""The kind of a membership change. ``updated`` also reports the end of a suspicion."""
 
 _PRESENT: Final = frozenset({"alive", "suspect"})
 
@@ -50,7 +50,7 @@ ALONE: Final = (
 _logger = logging.getLogger("ztransport")
 
 PASSED_MEMBERS_MAX: Final = 65_536
-"""How many members that joined and ended unread a reader remembers. The oldest is dropped."""
+"""Limit of the members that joined and ended before a reader saw them; the oldest is dropped."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,17 +58,17 @@ class Member:
     """A member's entry in the local view."""
 
     name: str
-    """Its unique name: 1 to 255 bytes of UTF-8."""
+    """The member's unique name: 1 to 255 bytes of UTF-8."""
     address: str
-    """Its address, ``host:port``."""
+    """The member's advertised address, ``host:port``."""
     state: MemberState
-    """Its state."""
+    """The member's state: ``alive``, ``suspect``, ``dead`` or ``left``."""
     generation: int
-    """Its generation, which increases when it restarts."""
+    """The member's generation, which increases when it restarts."""
     incarnation: int
-    """Its incarnation, which increases with each refutation or update."""
+    """The member's SWIM incarnation, which increases with each refutation or update."""
     properties: Mapping[str, bytes] = field(hash=False)
-    """The properties that it advertises."""
+    """The key-value pairs that the member advertises."""
 
     @property
     def is_present(self) -> bool:
@@ -77,7 +77,7 @@ class Member:
 
     @property
     def broker_info(self) -> BrokerInfo | None:
-        """Its partitions, roles and terms if it is a Zeebe broker, else `None`.
+        """The member's partitions, roles and terms if it is a Zeebe broker, else `None`.
 
         Raises `ProtocolError` if the property is malformed.
         """
@@ -89,7 +89,7 @@ class MemberEvent:
     """A change of one member."""
 
     kind: EventKind
-    """What happened."""
+    """The kind of change, such as ``joined`` or ``failed``."""
     member: Member
     """The member after the change."""
 
@@ -107,7 +107,7 @@ class RotationProgress:
     installed: int
     """Members that have the newest key."""
     ready: int
-    """Members that have seen all others install it."""
+    """Members that know that all others have installed the newest key."""
     laggards: tuple[str, ...]
     """The names of up to 32 members without the newest key, which block the rotation."""
 
@@ -139,13 +139,13 @@ class ClusterStatistics:
     suspicions: int = 0
     """Suspicions raised by this member or learned from others."""
     refutations: int = 0
-    """Accusations against this member that it refuted."""
+    """Suspicions or death reports about this member that it has refuted."""
     deaths: int = 0
     """Members declared dead after their suspicion timed out."""
     syncs: int = 0
     """Anti-entropy exchanges started."""
     rumours_sent: int = 0
-    """Rumours written into messages."""
+    """Membership updates (rumours) piggybacked on sent messages."""
     streams: int = 0
     """Connections in use for this membership that it has dialled."""
     rotation: RotationProgress | None = None
@@ -158,7 +158,7 @@ class Roster:
     def __init__(
         self, own: Member, note_presence: Callable[[str, str, bool], None] = lambda *_: None
     ) -> None:
-        """``note_presence(name, address, is_present)`` is called when another joins or ends."""
+        """``note_presence(name, address, is_present)`` reports other members' joins and ends."""
         self.own_name: Final = own.name
         self._note_presence = note_presence
         self._members = {own.name: own}
@@ -178,9 +178,9 @@ class Roster:
         return self._members[self.own_name]
 
     def put(self, member: Member) -> None:
-        """Take what is known of a member now; readers learn of it if it is another one's.
+        """Store a member's current state, and notify the readers unless it is this member.
 
-        One that has ended and was not here has come and gone since the last time.
+        An ended member that is not in the roster has joined and ended since the last update.
         """
         before = self._members.get(member.name)
         if before == member:
@@ -201,7 +201,7 @@ class Roster:
             reader._note(before, member)
 
     def add_reader(self, reader: MemberEvents) -> None:
-        """Tell a reader all members and, as long as somebody holds it, all changes from now on."""
+        """Subscribe a reader, by weak reference, and give it all present members as joins."""
         self._readers.add(reader)
         for member in self.members:
             if member.name != self.own_name:
@@ -219,9 +219,9 @@ class MemberEvents:
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
-        # What was read of a member, and what is now.
+        # By name: the member's state that the reader saw last, and its current state.
         self._unread: dict[str, tuple[Member | None, Member]] = {}
-        # Those among them that came and went.
+        # The unread members that have both joined and ended, oldest first.
         self._passed: dict[str, None] = {}
         self._ready: deque[MemberEvent] = deque()
         cluster._roster.add_reader(self)
@@ -260,7 +260,7 @@ class MemberEvents:
 
 
 def changes(before: Member | None, now: Member) -> tuple[MemberEvent, ...]:
-    """Name what lies between two sights of a member; a new life also ends the old one."""
+    """Return the events between two states of a member. A restart is a failure and a join."""
     if before is None or not before.is_present:
         if now.is_present:
             return (MemberEvent("joined", now),)
@@ -275,8 +275,8 @@ def changes(before: Member | None, now: Member) -> tuple[MemberEvent, ...]:
         return (MemberEvent("failed", failed), MemberEvent("joined", now))
     if (before.state, now.state) == ("alive", "suspect"):
         return (MemberEvent("suspected", now),)
-    told = (before.state, before.address, before.properties)
-    if told != (now.state, now.address, now.properties):
+    previous = (before.state, before.address, before.properties)
+    if previous != (now.state, now.address, now.properties):
         return (MemberEvent("updated", now),)
     return ()
 
@@ -352,14 +352,14 @@ class Cluster(ABC):
         """Return counters since the cluster was opened."""
 
     def _watch_seeds(self, seeds: Sequence[str]) -> None:
-        """Log it if no seed answers: this member tries on and raises nothing."""
+        """Warn later if no seed has answered. The member keeps trying, and raises nothing."""
         if seeds:
-            self.node._begin(partial(self._tell_if_alone, seeds))
+            self.node._begin(partial(self._warn_if_alone, seeds))
 
-    async def _tell_if_alone(self, seeds: Sequence[str]) -> None:
+    async def _warn_if_alone(self, seeds: Sequence[str]) -> None:
         await self.node._driver.sleep(ALONE_SECONDS)
         if len(self.members) == 1 and not self._ended:
-            # Filters and handlers are the program's own: what they raise must not end a task here.
+            # An exception from the program's log filters or handlers must not end this task.
             with suppress(Exception):
                 _logger.warning(ALONE, self.own.name, ALONE_SECONDS, ", ".join(seeds))
 
@@ -368,12 +368,12 @@ class Cluster(ABC):
         await self._bell.wait()
 
     def _check_member(self) -> None:
-        """Raise what ended the membership, if it has ended."""
+        """If the membership has ended, raise its failure or `Closed`."""
         if self._ended:
             raise self._failure or Closed("this member has left the cluster")
 
     def _node_closed(self) -> None:
-        """The node is gone, and nothing will come any more."""
+        """End the membership with `Closed`, because its node was closed first."""
         if not self._ended:
             text = "the node was closed before its membership: exit open_cluster first"
             self._end(Closed(text))
@@ -384,9 +384,9 @@ class Cluster(ABC):
 
 
 def encoded(properties: Mapping[str, bytes | str] | None) -> Mapping[str, bytes]:
-    """Return properties with texts as UTF-8, in the order of their keys, not to be changed.
+    """Return a read-only copy of properties, sorted by key, with strings encoded as UTF-8.
 
-    Raises `ConfigurationError` for anything that is neither text nor bytes.
+    Raises `ConfigurationError` for a value that is neither a string nor bytes.
     """
     given = {} if properties is None else properties
     if not isinstance(given, Mapping):
@@ -409,7 +409,7 @@ def _value(key: object, value: object) -> bytes:
 
 
 def seed_list(seeds: Sequence[str]) -> list[str]:
-    """Return addresses of members as a list. Raises `ConfigurationError` for what is none."""
+    """Validate seed addresses and return them as a list. Raises `ConfigurationError`."""
     if isinstance(seeds, str) or not all(isinstance(seed, str) for seed in seeds):
         raise ConfigurationError(f'seeds is a list such as ["host:port"], not {seeds!r}')
     for seed in seeds:
@@ -418,7 +418,7 @@ def seed_list(seeds: Sequence[str]) -> list[str]:
 
 
 def key_bytes(key: object) -> bytes:
-    """Take a key that is bytes; how many they are is checked where they are used."""
+    """Convert a bytes-like cluster key to `bytes`. The engine checks its length."""
     if isinstance(key, bytes | bytearray | memoryview):
         return bytes(key)
     kind = type(key).__name__

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
 BROKER_INFO: Final = "brokerInfo"
-"""The key of the property."""
+"""The name of the member property in which a Zeebe broker publishes its `BrokerInfo`."""
 
 PartitionRole = Literal["leader", "follower", "inactive", "unknown"]
 """A broker's role in a partition; ``unknown`` is a value from a newer release."""
@@ -29,11 +29,11 @@ class BrokerInfo:
     node_id: int
     """The broker's number, from 0."""
     partitions_count: int
-    """Partitions of the cluster."""
+    """The number of partitions in the cluster."""
     cluster_size: int
-    """Brokers of the cluster."""
+    """The number of brokers in the cluster."""
     replication_factor: int
-    """Brokers that have each partition."""
+    """The number of brokers that hold each partition."""
     version: str
     """The broker's release."""
     addresses: Mapping[str, str] = field(hash=False)
@@ -41,7 +41,7 @@ class BrokerInfo:
     roles: Mapping[int, PartitionRole] = field(hash=False)
     """The broker's role by partition, at most 254."""
     terms: Mapping[int, int] = field(hash=False)
-    """Terms by partition, of those it leads."""
+    """The Raft term of each partition that the broker leads."""
     health: Mapping[int, PartitionHealth] = field(hash=False)
     """Health by partition."""
 

@@ -36,7 +36,7 @@ VERSION: Final = (8, 5, 8)
 """The Zeebe release that a member advertises by default: the one it was tested with."""
 
 CONNECTIONS_MAX: Final = 64
-"""Connections to members that are kept for the next request."""
+"""Limit of the idle connections to members that are kept for reuse."""
 
 REFUSED_CODE: Final = 1
 """The code of a rejected request: it is malformed, or this member has left."""
@@ -78,13 +78,13 @@ async def open_zeebe_cluster(
         cluster._watch_seeds(seeds)
         yield cluster
     finally:
-        await cluster._shut(leave_timeout)
+        await cluster._shut_down(leave_timeout)
 
 
 class ZeebeCluster(membership.Cluster):
     """A membership that speaks Zeebe's protocol."""
 
-    def __init__(self, node: Node, **chosen: Any) -> None:
+    def __init__(self, node: Node, **settings: Any) -> None:
         address, bound = _addresses(node)
         self._machine = ZeebeMembers(
             cluster=node.cluster,
@@ -93,10 +93,10 @@ class ZeebeCluster(membership.Cluster):
             wall_ms=time.time_ns() // 1_000_000,
             seed=secrets.randbits(64),
             now=time.monotonic(),
-            **chosen,
+            **settings,
         )
         super().__init__(node, _member(self._machine.own))
-        self._over = Bell(node.engine)
+        self._ended_signal = Bell(node.engine)
         self._background = node._driver.Background(self._failed)
         self._peers: dict[str, Peer] = {}
         self._closed = self._was_converged = False
@@ -165,20 +165,22 @@ class ZeebeCluster(membership.Cluster):
         )
 
     async def _open(self) -> None:
-        await self._background.open(self._due, self._datagrams.socket, self._read)
+        await self._background.open(self._on_timeout, self._datagrams.socket, self._read)
         for subject in (PROBE, SYNC):
-            self.node.handle(subject, functools.partial(self._answer, subject))
+            self.node.handle(subject, functools.partial(self._handle_direct, subject))
         self.node.handle(PROBE_REQUEST, self._relay)
         self._step()
 
-    async def _shut(self, timeout: float) -> None:
-        """Tell the others, whatever is cancelled around, and end all work."""
+    async def _shut_down(self, timeout: float) -> None:
+        """Announce the leave, shielded from cancellation, and stop all background work."""
         try:
             if not self._ended:
                 self._machine.leave()
                 self._step()
             if not self._ended:
-                await self.node._driver.wait_bounded(self._over.wait(), timeout, shield=True)
+                await self.node._driver.wait_bounded(
+                    self._ended_signal.wait(), timeout, shield=True
+                )
         finally:
             self._closed = True
             try:
@@ -194,28 +196,28 @@ class ZeebeCluster(membership.Cluster):
             self._end(None)
 
     def _failed(self, error: Exception) -> None:
-        """Work of ours has failed: this node is no longer a member."""
+        """End the membership after one of its background tasks has failed."""
         if not self._ended:
             failure = Error("the membership has failed: this node is no longer a member")
             failure.__cause__ = error
             self._machine.leave()
             self._end(failure)
-            self._over.ring()
+            self._ended_signal.ring()
 
     def _step(self) -> None:
-        """Take out of the machine what it has, and set the timer."""
+        """Process the state machine's events, requests and datagrams, and rearm its timer."""
         if self._closed or self._ended:
             return
         machine = self._machine
         is_converged = machine.is_converged
         changed = is_converged != self._was_converged
         self._was_converged = is_converged
-        while (told := machine.poll_event()) is not None:
+        while (reported := machine.poll_event()) is not None:
             changed = True
-            self._roster.put(_member(told))
+            self._roster.put(_member(reported))
         self._roster.put(_member(machine.own))
         while (request := machine.poll_request()) is not None:
-            self._background.start(self._ask, request)
+            self._background.start(self._request_in_background, request)
         while (datagram := machine.poll_transmit()) is not None:
             self._datagrams.send(*datagram)
         deadline = machine.poll_timeout()
@@ -223,11 +225,11 @@ class ZeebeCluster(membership.Cluster):
         self._background.arm(rest)
         if machine.is_departed:
             self._end(None)
-            self._over.ring()
+            self._ended_signal.ring()
         elif changed:
             self._bell.ring()
 
-    def _due(self) -> None:
+    def _on_timeout(self) -> None:
         self._machine.handle_timeout(time.monotonic())
         self._step()
 
@@ -236,17 +238,17 @@ class ZeebeCluster(membership.Cluster):
             self._machine.handle_datagram(time.monotonic(), data)
         self._step()
 
-    def _answer(self, subject: str, message: Message) -> bytes:
-        answer = self._taken(subject, message)
+    def _handle_direct(self, subject: str, message: Message) -> bytes:
+        answer = self._handle_request(subject, message)
         assert isinstance(answer, bytes), "only a probe for somebody else waits"
         return answer
 
     async def _relay(self, message: Message) -> bytes | None:
-        """Probe a member for somebody else."""
-        answer = self._taken(PROBE_REQUEST, message)
-        return answer if isinstance(answer, bytes) else await self._ended_by(answer)
+        """Handle an indirect probe: probe a member on behalf of the requester."""
+        answer = self._handle_request(PROBE_REQUEST, message)
+        return answer if isinstance(answer, bytes) else await self._run_request(answer)
 
-    def _taken(self, subject: str, message: Message) -> bytes | Request:
+    def _handle_request(self, subject: str, message: Message) -> bytes | Request:
         try:
             return self._machine.handle_request(time.monotonic(), subject, message.payload)
         except ValueError as error:
@@ -254,11 +256,11 @@ class ZeebeCluster(membership.Cluster):
         finally:
             self._step()
 
-    async def _ask(self, request: Request) -> None:
-        await self._ended_by(request)
+    async def _request_in_background(self, request: Request) -> None:
+        await self._run_request(request)
 
-    async def _ended_by(self, request: Request) -> bytes | None:
-        """Make a request and end it, however it goes."""
+    async def _run_request(self, request: Request) -> bytes | None:
+        """Send a request of the state machine, and report its reply or failure back to it."""
         token, host, port, subject, payload, timeout = request
         reply = None
         try:
@@ -271,10 +273,10 @@ class ZeebeCluster(membership.Cluster):
     async def _fetch(
         self, host: str, port: int, subject: str, payload: bytes, timeout: float
     ) -> bytes | None:
-        """Ask over the kept connection, or a new one; none for a failure of any kind.
+        """Send a request over a cached or new connection. Return `None` after any failure.
 
-        A connection is not used again after a failure, so that a member that was restarted is
-        never asked over the old one. A real member dials for each request.
+        A connection is closed after a failure, so that a restarted member is not asked over a stale
+        one. Zeebe's own members dial for each request.
         """
         address = _address(host, port)
         deadline = time.monotonic() + timeout
@@ -312,8 +314,8 @@ class ZeebeCluster(membership.Cluster):
             self._peers.pop(next(iter(self._peers)))._close()
 
 
-def _member(told: tuple[Any, ...]) -> Member:
-    name, host, port, state, generation, incarnation, properties = told
+def _member(reported: tuple[Any, ...]) -> Member:
+    name, host, port, state, generation, incarnation, properties = reported
     address = _address(host, port)
     return Member(name, address, state, generation, incarnation, MappingProxyType(properties))
 
@@ -323,7 +325,7 @@ def _address(host: str, port: int) -> str:
 
 
 def _addresses(node: Node) -> tuple[tuple[str, int], tuple[str, int]]:
-    """What others are told, and what was bound."""
+    """Return the node's advertised address and its bound address."""
     node._check_own_port()
     address, takes_zeebe = node._advertised()
     if not node.address:

@@ -1,4 +1,4 @@
-"""An edge: it authenticates, authorises and audits the gRPC calls of client applications."""
+"""The edge: a gRPC proxy that authenticates, authorizes and audits its clients' calls."""
 
 from ztransport.edge.access import Access, Rule
 from ztransport.edge.calls import ANONYMOUS, Call, Caller, Interceptor, Proceed

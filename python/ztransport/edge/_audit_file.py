@@ -76,8 +76,7 @@ class File:
         return read_log(self.path, self._key.verifier)
 
     def _cut_off_rest(self) -> int:
-        """Truncate a line that a power failure left incomplete. Return 1 if there was one, else 0.
-        """
+        """Truncate a line that a power failure left incomplete. Return 1 if so, else 0."""
         rest = os.fstat(self._descriptor).st_size - self.bytes_count
         if rest:
             _logger.warning("%s: the last %d bytes are no whole line and cut off", self.path, rest)

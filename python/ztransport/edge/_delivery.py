@@ -1,4 +1,4 @@
-"""The path of jobs to workers: each is checked, audited and remembered, or else returned."""
+"""Delivers Zeebe jobs to workers: each is authorized, audited and cached, or else returned."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from ztransport.edge.known_jobs import KnownJobs
 
 RETURN_SECONDS: Final = 5.0
-"""How long the edge tries to return the jobs of one worker. The rest time out at their source."""
+"""Time limit for returning a worker's undelivered jobs. The rest time out at the broker."""
 
 
 class Delivery(ABC):
@@ -33,22 +33,22 @@ class Delivery(ABC):
     def __init__(
         self, forwarder: Forwarder[Any], tasks: trio.Nursery, admit: Callable[[Call, str], None]
     ) -> None:
-        """``admit(call, tenant)`` raises unless a worker may have the jobs of another tenant."""
+        """``admit(call, tenant)`` raises unless the worker may get jobs of that tenant."""
         self._forwarder, self._tasks, self._admit = forwarder, tasks, admit
         self._waits: set[trio.CancelScope] = set()
         self._is_closed = False
 
     @abstractmethod
     async def _fetch(self, call: Call, fetched: deque[bytes]) -> None:
-        """Add a worker's responses to ``fetched`` and `_deliver` them, until its call ends."""
+        """Append job responses to ``fetched`` and `_deliver` them, until the call ends."""
 
     @abstractmethod
     def _known(self, key: int) -> KnownJobs:
-        """Return where a job is remembered."""
+        """Return the cache that holds the type and tenant of the job with this key."""
 
     async def answer(self, call: Call) -> None:
         """Serve a poll or a job stream until it ends, or the edge stops."""
-        if call.stream is None:  # gRPC's clients always open one, other nodes need not
+        if call.stream is None:  # gRPC clients always open a stream; ZT/1 nodes may not
             raise Rejected(Status.UNIMPLEMENTED, f"{call.name} answers on a stream: open one")
         fetched: deque[bytes] = deque()
         with trio.CancelScope() as scope:
@@ -59,18 +59,18 @@ class Delivery(ABC):
             finally:
                 self._waits.remove(scope)
                 self._return_soon(call, fetched)
-        if call.method == zeebe.STREAM:  # Java's client opens a stream again only after an error
+        if call.method == zeebe.STREAM:  # Java's client reopens a stream only after an error
             raise ShuttingDown("the edge is stopping: open the stream again")
         return None
 
     def close(self) -> None:
-        """End all polls without jobs, and all job streams with an error."""
+        """For shutdown: end all polls with an empty result, and all job streams with an error."""
         self._is_closed = True
         for scope in self._waits:
             scope.cancel()
 
     async def _deliver(self, call: Call, fetched: deque[bytes]) -> None:
-        """Send responses to their worker, whose rights may have ended while they were fetched."""
+        """Send fetched jobs to the worker, after checking that it is still authorized."""
         worker = call.stream
         assert worker is not None
         await trio.lowlevel.checkpoint_if_cancelled()
@@ -79,7 +79,7 @@ class Delivery(ABC):
         except DecodeError:
             raise Rejected(Status.INTERNAL, "the jobs for this worker cannot be read") from None
         call.check()
-        # A gateway may choose the tenants itself.
+        # A gateway may return jobs of tenants that the request did not name: authorize those too.
         for tenant in {job.tenantId for job in jobs} - {"", *call.tenants}:
             self._admit(call, tenant)
         if jobs:
@@ -101,7 +101,7 @@ class Delivery(ABC):
                 self._tasks.start_soon(self._return, call, jobs)
 
     async def _return(self, call: Call, jobs: list[Any]) -> None:
-        """Fail jobs without using up a retry, so that the next worker has them at once."""
+        """Fail undelivered jobs without using up a retry, so other workers get them at once."""
         deadline = trio.current_time() + RETURN_SECONDS
         failing = replace(call, method=zeebe.FAIL, deadline=deadline, recorder=None, details={})
         for job in jobs:

@@ -1,4 +1,4 @@
-"""Forwards a call and relays its response. What is behind the edge is a `Route`."""
+"""Forwards a call and relays its response, to brokers or upstreams through a `Route`."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ Choice = TypeVar("Choice")
 
 
 class Route(ABC, Generic[Choice]):
-    """Brokers or upstreams. A ``Choice`` is the one that gets a call."""
+    """The servers behind an edge. ``Choice`` is the type that identifies a call's destination."""
 
     @abstractmethod
     async def choose(self, call: Call, seconds: float) -> Choice:
-        """Choose where a call goes that has ``seconds`` left. Raises if there is no place."""
+        """Choose the destination of a call with ``seconds`` left. Raises if none is available."""
 
     @abstractmethod
     def metadata(self, call: Call) -> Metadata:
@@ -34,19 +34,19 @@ class Route(ABC, Generic[Choice]):
 
     @abstractmethod
     def request(self, choice: Choice, call: Call, metadata: Metadata) -> Awaitable[bytes]:
-        """Send a unary call."""
+        """Send a unary call to the chosen destination, and return its reply."""
 
     def open_stream(self, choice: Choice, first: bytes, metadata: Metadata) -> Awaitable[zt.Stream]:
         """Open a call of any kind, with a ``first`` message unless that is ``NO_PAYLOAD``."""
         raise NotImplementedError
 
     def status(self, call: Call, error: Error) -> Error:  # noqa: ARG002
-        """Return what the client gets for an error of the forwarded call."""
+        """Return the error that the client gets when the forwarded call fails with ``error``."""
         return error
 
 
 class Forwarder(Generic[Choice]):
-    """Audits calls and forwards them. None reaches a handler twice."""
+    """Audits calls and forwards them over a route. No call is processed twice."""
 
     def __init__(self, route: Route[Choice]) -> None:
         self._route = route
@@ -62,7 +62,7 @@ class Forwarder(Generic[Choice]):
             raise route.status(call, error) from None
 
     async def open(self, call: Call, first: bytes) -> zt.Stream:
-        """Open a stream for a call. The caller must close it."""
+        """Open the stream on which a call is forwarded. The caller must close it."""
         route = self._route
         choice = await route.choose(call, _seconds_left(call))
         call.record("STARTED")
@@ -72,12 +72,12 @@ class Forwarder(Generic[Choice]):
             raise route.status(call, error) from None
 
     async def stream(self, call: Call, client: zt.Stream) -> None:
-        """Forward a call of any kind: its messages, both ways, as fast as they are accepted."""
+        """Forward a call of any kind, relaying messages both ways under flow control."""
         is_complete = client.is_peer_finished
         arrived = await anext(client.batches(), []) if is_complete else []
         onward = await self.open(call, arrived[0] if arrived else NO_PAYLOAD)
         try:
-            if is_complete and len(arrived) <= 1:  # as most unary calls, which need no second task
+            if is_complete and len(arrived) <= 1:  # like most unary calls: no second task is needed
                 onward.finish()
                 await self.relay(call, onward, client.send_many)
             else:
@@ -88,7 +88,8 @@ class Forwarder(Generic[Choice]):
     async def _relay_both(
         self, call: Call, client: zt.Stream, onward: zt.Stream, arrived: list[bytes]
     ) -> None:
-        # Errors leave the nursery singly: grouped with a cancellation, one would look like a bug.
+        # Collect errors instead of raising them in the nursery: in an exception group with a
+        # cancellation, an ordinary status would be treated as an unexpected exception.
         errors: list[Error] = []
 
         async def send() -> None:
@@ -131,9 +132,10 @@ class Forwarder(Generic[Choice]):
 
 
 def note_reply(call: Call, client: zt.Stream) -> None:
-    """From its first reply on, a stream that loses its server or the edge ends with UNAVAILABLE.
+    """Record a call's first reply. If it is aborted from now on, its status is UNAVAILABLE.
 
-    Clients resume watches after that status, and gRPC never repeats a call that has had a reply.
+    That is safe because gRPC never retries a call that has had a reply, and it is the status after
+    which clients resume their watch streams.
     """
     if not call.has_replies:
         call.has_replies = True
@@ -146,7 +148,7 @@ async def _relay_request(client: zt.Stream, onward: zt.Stream, arrived: list[byt
         async for messages in client.batches():
             await onward.send_many(messages)
     except Error:
-        if not onward.is_closed:  # Otherwise its response says how it has ended.
+        if not onward.is_closed:  # If it is closed, the response carries its status.
             raise
     onward.finish()
 

@@ -1,4 +1,4 @@
-"""Rules indexed by caller, so that a decision reads only the rules of the one who calls."""
+"""An index of access rules by caller, so that a decision reads only that caller's rules."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ if TYPE_CHECKING:
     from ztransport.edge.calls import Caller
 
 DECISIONS_MAX: Final = 16_384
-"""Decisions that are cached, and callers whose rules are."""
+"""Limit of the cached decisions, and of the callers whose rules are cached."""
 
 RESOURCE_LENGTH_MAX: Final = 256
-"""Longer names are not cached, and are cut in errors: clients choose them."""
+"""Clients choose resource names, so longer ones are not cached, and are truncated in errors."""
 
 
 class _Grants(NamedTuple):
@@ -25,7 +25,7 @@ class _Grants(NamedTuple):
 
     all: dict[int, Rule]
     elsewhere: dict[int, Rule]
-    """Those that count outside the default physical tenant."""
+    """The subset of the rules that also applies outside the default physical tenant."""
 
 
 class Table:
@@ -34,7 +34,7 @@ class Table:
     def __init__(self, rules: tuple[Rule, ...]) -> None:
         self.rules = rules
         self._index: dict[tuple[str, str], list[int]] = defaultdict(list)
-        """Rules by a field that describes their callers, and the start of one of its patterns."""
+        """Rule numbers by a caller field and the literal prefix of one of that field's patterns."""
         for number, rule in enumerate(rules, 1):
             for key in _keys(rule):
                 self._index[key].append(number)
@@ -64,7 +64,7 @@ class Table:
     def tenants(
         self, caller: Caller, method: str, resource: str, physical_tenant: str
     ) -> list[str] | None:
-        """Return the tenants that rules name in full for a call; `None` if one allows any."""
+        """Return the tenants that rules grant by literal name; `None` if a rule grants all."""
         named = {
             tenant
             for rule in self._rules_of(caller, physical_tenant).values()
@@ -103,12 +103,12 @@ class Table:
 
 
 def _who(caller: Caller) -> tuple[object, ...]:
-    # Not `Caller` itself, whose equality ignores some of these.
+    # The cache key is not `Caller` itself, whose equality ignores some of these fields.
     return caller.name, caller.kind, caller.source, caller.groups, caller.roles, caller.scopes
 
 
 def _keys(rule: Rule) -> set[tuple[str, str]]:
-    """Return where a rule is indexed. All its fields must match, so the most selective will do."""
+    """Return a rule's index keys. All its fields must match, so only the most selective is used."""
     fields = (
         {(field, pattern.partition("*")[0]) for pattern in patterns}
         for field in ("callers", *MEMBERSHIPS)
@@ -118,10 +118,10 @@ def _keys(rule: Rule) -> set[tuple[str, str]]:
 
 
 def _is_confined(rules: Sequence[Rule]) -> bool:
-    """Whether ``tenants`` takes anything from the caller of these rules.
+    """Whether these rules restrict their caller to certain tenants for at least one call.
 
     Such a caller also has rules without ``tenants``, for calls that carry none, such as
-    ``CancelProcessInstance``. These must not open other physical tenants to it.
+    ``CancelProcessInstance``. Those rules must not give it access to other physical tenants.
     """
     limited: set[str] = set()
     free: set[str] = set()

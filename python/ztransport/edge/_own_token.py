@@ -1,4 +1,4 @@
-"""The edge's own header ``authorization`` for upstreams, and whether it is still good."""
+"""The ``authorization`` header that the edge sends to upstreams, and its validity."""
 
 from __future__ import annotations
 
@@ -24,7 +24,10 @@ if TYPE_CHECKING:
 AUTHORIZATION: Final = "authorization"
 
 REFUSED_SECONDS: Final = 30.0
-"""How long a refusal counts. An edge that is not ready gets no calls that could clear it."""
+"""Time for which an upstream's refusal of the token makes the edge unready.
+
+It must expire, because an unready edge gets no calls whose success could clear it.
+"""
 
 WARNING_SECONDS: Final = 60.0
 
@@ -41,9 +44,10 @@ class _Token(NamedTuple):
 
 
 class OwnToken:
-    """A value, ``env:NAME`` or ``file:PATH``. As the last interceptor it sees upstreams' statuses.
+    """The edge's own credentials for upstreams, from a literal, ``env:NAME`` or ``file:PATH``.
 
-    With ``is_fallback`` it is sent only for clients that have no such header themselves.
+    It is also the last interceptor, so it sees whether upstreams accept the credentials. With
+    ``is_fallback`` they are sent only for clients that have no ``authorization`` header.
     """
 
     def __init__(self, source: str, *, is_fallback: bool = False) -> None:
@@ -55,22 +59,22 @@ class OwnToken:
             self._fixed = _parse("upstream_authorization", given.decode(errors="replace"))
         self._is_fallback = is_fallback
         self._refused: tuple[_Token | None, float] = None, 0.0
-        """The token that was last refused, and until when that counts."""
+        """The token that an upstream last refused, and until when that makes the edge unready."""
         self._warned: dict[str, tuple[_Token, float]] = {}
 
     @property
     def header(self) -> bytes:
-        """The current value."""
+        """The current value of the ``authorization`` header."""
         return self._current().header
 
     @property
     def expires(self) -> float:
-        """When it expires, in seconds since 1970; infinite if it does not say."""
+        """The token's expiry in seconds since 1970; infinite if it is not a JWT with ``exp``."""
         return self._current().expires
 
     @property
     def problem(self) -> str:
-        """Why calls will fail; empty if the token is good as far as the edge knows."""
+        """The reason why calls will fail; empty unless the token has expired or was refused."""
         token, (refused, until) = self._current(), self._refused
         if token.expires <= time.time():
             self._warn(token, EXPIRED)
@@ -85,7 +89,7 @@ class OwnToken:
         try:
             reply = await proceed(call)
         except Rejected as error:
-            # The edge's own refusals have a reason already.
+            # A refusal without a reason comes from the upstream: the edge's own have one.
             if error.code == Status.UNAUTHENTICATED and "reason" not in call.details:
                 self._note_refusal(call, token)
             raise
@@ -95,7 +99,8 @@ class OwnToken:
     def _note_refusal(self, call: Call, token: _Token) -> None:
         call.details["reason"] = REFUSED
         self._warn(token, REFUSED, f" at {call.details.get('upstream', 'an upstream')}")
-        # A client chooses the physical tenant, and each may have a provider of its own.
+        # Clients choose the physical tenant, which may trust another identity provider. A refusal
+        # there must not let a client make the edge unready.
         if not call.physical_tenant:
             self._refused = token, time.monotonic() + REFUSED_SECONDS
 

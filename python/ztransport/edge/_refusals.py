@@ -1,8 +1,8 @@
-"""How much of the audit log refused calls may take. Anybody can cause them, at any rate.
+"""Rate limits for the audit lines of refused calls, which anybody can cause at any rate.
 
-Each source, an address and a name, has a budget of bytes. So do all anonymous sources together, and
-all named ones, so that a flood from outside hides nobody who has logged in. What exceeds a budget
-is only counted.
+Each source, meaning an address and a caller name, has a budget of bytes. All anonymous sources also
+share one budget, and all authenticated sources another, so that an anonymous flood cannot suppress
+the lines of callers who have logged in. Calls above a budget are only counted.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class Budget(NamedTuple):
-    """A token bucket."""
+    """The size and refill rate of a token bucket that counts bytes of audit lines."""
 
     burst_bytes: int
     bytes_per_second: int
@@ -27,13 +27,13 @@ SOURCE: Final = Budget(64 << 10, 32)
 TOGETHER: Final = Budget(512 << 10, 128)
 
 SOURCES_MAX: Final = 4_096
-"""Sources whose budget is remembered, and whose omitted calls are counted apart."""
+"""Limit of the sources that have a budget and a count of omitted calls of their own."""
 
 LISTED_MAX: Final = 8
-"""Sources that a summary names."""
+"""The number of sources, those with most omitted calls, that a summary line lists."""
 
 RESERVE_BYTES: Final = 128 << 20
-"""Free space that is left to allowed calls; on a small disk, a tenth of it."""
+"""Free disk space that only the lines of allowed calls may use; at most a tenth of the disk."""
 
 
 class Refusals:
@@ -41,12 +41,12 @@ class Refusals:
 
     def __init__(self) -> None:
         self.omitted = 0
-        """Calls without a line since the last summary."""
+        """The number of refused calls that got no line since the last summary."""
         self.omitted_total = 0
         self.is_disk_low = False
         self._sources: Counter[tuple[str, str]] = Counter()
         self._own: OrderedDict[tuple[str, str], float] = OrderedDict()
-        """When each source's budget is full again."""
+        """For each source, the time at which its token bucket is full again."""
         self._together = {False: 0.0, True: 0.0}
 
     def admit(self, address: str, actor: str, size: int, now: float) -> bool:
@@ -67,7 +67,7 @@ class Refusals:
         return True
 
     def summary(self) -> dict[str, object]:
-        """Return the fields of a line about the omitted calls, and start counting again."""
+        """Return the fields of a summary line about the omitted calls, and reset the counts."""
         sources = [
             {"address": address, "actor": actor, "count": count}
             for (address, actor), count in self._sources.most_common(LISTED_MAX)
@@ -77,7 +77,7 @@ class Refusals:
         return {"omitted": count, "sources": sources}
 
     def look_at_disk(self, folder: Path) -> None:
-        """Update `is_disk_low`. It may block."""
+        """Update `is_disk_low` from the free space of the log's file system. It may block."""
         with suppress(OSError):
             disk = os.statvfs(folder)
             reserve = min(RESERVE_BYTES, disk.f_blocks * disk.f_frsize // 10)
@@ -85,6 +85,6 @@ class Refusals:
 
 
 def _spend(budget: Budget, full_at: float, size: int, now: float) -> float | None:
-    """Return when a budget is full again after ``size`` bytes; `None` if it lacks them."""
+    """Return when the bucket is full again after spending ``size``; `None` if it has too little."""
     full_at = max(full_at, now) + size / budget.bytes_per_second
     return full_at if (full_at - now) * budget.bytes_per_second <= budget.burst_bytes else None

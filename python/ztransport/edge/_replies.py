@@ -1,4 +1,4 @@
-"""What the audit log takes from Zeebe's replies: the keys and ids of what a call has created."""
+"""Extracts from Zeebe's replies the keys and ids of created entities, for the audit log."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _DEFINITIONS: Final = {
     "decisionRequirements": ("dmnDecisionRequirementsId", "decisionRequirementsKey"),
     "form": ("formId", "formKey"),
 }
-"""What a deployment can hold, and the fields with its id and its key."""
+"""The kinds of definition in a deployment, each with the names of its id and key fields."""
 
 
 def _instance(reply: Any) -> dict[str, object]:
@@ -73,7 +73,7 @@ _READERS: Final[dict[str, tuple[Any, Callable[[Any], dict[str, object]]]]] = {
     for name, message, read in (
         ("BroadcastSignal", "KeyRequest", _key),
         ("CreateProcessInstance", "CreateProcessInstanceResponse", _instance),
-        # Its reply begins with the same four fields.
+        # This method's reply starts with the same four fields as the previous one's.
         ("CreateProcessInstanceWithResult", "CreateProcessInstanceResponse", _instance),
         ("DeployProcess", "DeployProcessResponse", _processes),
         ("DeployResource", "DeployResourceResponse", _resources),
@@ -86,7 +86,7 @@ _READERS: Final[dict[str, tuple[Any, Callable[[Any], dict[str, object]]]]] = {
 
 
 def add_details(call: Call, reply: bytes) -> None:
-    """Add a reply's keys and ids to a call's last audit line. The call has succeeded either way."""
+    """Add a reply's keys and ids to the call's audit fields. A malformed reply is only noted."""
     if reply and (reader := _READERS.get(call.method)) is not None:
         kind, read = reader
         try:

@@ -1,4 +1,4 @@
-"""Access rules: what one matches, the mistakes that it can have, and their file."""
+"""Access rules: matching, validation, warnings about likely mistakes, and the file format."""
 
 from __future__ import annotations
 
@@ -39,21 +39,21 @@ class Rule:
     """Allows calls that match all of its fields. A lone string is one pattern."""
 
     callers: Sequence[str] | None = None
-    """Names. Only ``anonymous`` matches callers without credentials."""
+    """Patterns for the caller's name. Only ``anonymous`` matches callers without credentials."""
     calls: Sequence[str]
     """Zeebe's calls by name, and any other as ``Service/Method``."""
     resources: Sequence[str] = ("*",)
     """Job types, processes, messages, signals or decisions."""
     sources: Sequence[str] = ("*",)
-    """``token``, ``certificate``, ``file``, ``directory`` or ``proxy``."""
+    """Sources of the name: ``token``, ``certificate``, ``file``, ``directory`` or ``proxy``."""
     tenants: Sequence[str] = ("*",)
-    """With a narrower pattern, the rule does not match calls that carry no tenant."""
+    """Patterns for the tenant. Only ``*`` matches calls that carry no tenant."""
     groups: Sequence[str] | None = None
-    """The caller must be in one of them."""
+    """Patterns for groups; the caller must be in one of them."""
     roles: Sequence[str] | None = None
-    """The caller's token must have one of them."""
+    """Patterns for roles; the caller's token must have one of them."""
     scopes: Sequence[str] | None = None
-    """The caller's token must have one of them."""
+    """Patterns for OAuth scopes; the caller's token must have one of them."""
     physical_tenants: Sequence[str] | None = None
     """Values of the header ``camunda-physical-tenant``; a call without it has ``default``.
 
@@ -65,7 +65,7 @@ class Rule:
     """Identifies the rule in the audit log, next to its number, which changes with the file."""
 
     def __post_init__(self) -> None:
-        """Refuse denials, rules for nobody, and calls and sources that do not exist."""
+        """Refuse negated patterns, rules that name no callers, and unknown calls and sources."""
         check_flag("unknown_jobs", self.unknown_jobs)
         if self.name is not None:
             check_given("name", self.name)
@@ -83,7 +83,7 @@ class Rule:
         for source in self.sources:
             check_choice("each of sources", source, (*get_args(Source), "*"))
         for call in self.calls:
-            if "/" not in call and not any(_fits(known, call) for known in zeebe.CALLS):
+            if "/" not in call and not any(_matches(known, call) for known in zeebe.CALLS):
                 close = difflib.get_close_matches(call, zeebe.CALLS, 1)
                 hint = f"did you mean {close[0]}? " if close else ""
                 raise zt.ConfigurationError(
@@ -104,20 +104,22 @@ class Rule:
         tenant: str = "",
         physical_tenant: str = "",
     ) -> bool:
-        """Whether this rule allows a call; with `None`, on some resource of some tenant."""
+        """Whether this rule allows a call. A ``resource`` of `None` means any resource."""
         return self._is_for(caller) and self._covers(method, resource, tenant, physical_tenant)
 
     def _covers(self, method: str, resource: str | None, tenant: str, physical_tenant: str) -> bool:
         if self.physical_tenants is None:
             if physical_tenant and "*" not in self.tenants:
                 return False
-        elif not _fits_any(physical_tenant or zeebe.DEFAULT_PHYSICAL_TENANT, self.physical_tenants):
+        elif not _matches_any(
+            physical_tenant or zeebe.DEFAULT_PHYSICAL_TENANT, self.physical_tenants
+        ):
             return False
         if not any(_is_call(one, method) for one in self.calls):
             return False
         may_be_unknown = self.unknown_jobs and method in _JOB_METHODS
         return resource is None or all(
-            (may_be_unknown and not value) or _fits_any(value, patterns)
+            (may_be_unknown and not value) or _matches_any(value, patterns)
             for value, patterns in ((resource, self.resources), (tenant, self.tenants))
         )
 
@@ -126,16 +128,16 @@ class Rule:
             return False
         for name in MEMBERSHIPS:
             patterns, own = getattr(self, name), getattr(caller, name)
-            if patterns is not None and not any(_fits_any(one, patterns) for one in own):
+            if patterns is not None and not any(_matches_any(one, patterns) for one in own):
                 return False
         names = ("*",) if self.callers is None else self.callers
         if caller.kind == "anonymous":
             return ANYBODY in names
-        return any(_fits(caller.name, name) for name in names if name != ANYBODY)
+        return any(_matches(caller.name, name) for name in names if name != ANYBODY)
 
 
-def _dead_grants(rule: Rule) -> Iterator[str]:
-    """Yield the parts of a rule that cannot match, or hardly as they were meant."""
+def _rule_warnings(rule: Rule) -> Iterator[str]:
+    """Yield a warning for each part of a rule that cannot match or is probably a mistake."""
     for name, patterns in rule.patterns.items():
         if not patterns:
             yield f"{name} is empty, so the rule can never match"
@@ -148,15 +150,15 @@ def _dead_grants(rule: Rule) -> Iterator[str]:
     if rule.unknown_jobs and not zeebe_calls(*rule.calls) & zeebe.JOB_CALLS:
         yield "unknown_jobs has no effect: it is for calls on a job, such as CompleteJob"
     for call in rule.calls:
-        yield from _dead_call(rule, call)
+        yield from _call_warnings(rule, call)
 
 
-def _dead_call(rule: Rule, call: str) -> Iterator[str]:
+def _call_warnings(rule: Rule, call: str) -> Iterator[str]:
     if call.count("/") > 1 or call != call.strip("/"):
         yield f"calls: {call!r} can never match: write Service/Method"
         return
     for kind, lacking in ("resource", zeebe.WITHOUT_RESOURCE), ("tenant", zeebe.WITHOUT_TENANT):
-        if not _fits_any("", getattr(rule, f"{kind}s")) and zeebe_calls(call) <= lacking:
+        if not _matches_any("", getattr(rule, f"{kind}s")) and zeebe_calls(call) <= lacking:
             yield f"{call} has no {kind} and can never match: use a rule without {kind}s"
 
 
@@ -168,10 +170,10 @@ def zeebe_calls(*patterns: str) -> frozenset[str]:
 
 
 def warn_of_unknown_jobs(place: object, rules: tuple[Rule, ...]) -> None:
-    """Log the rules that need the type of every job."""
+    """Warn about rules that would deny job calls when the edge does not know the job's type."""
     for number, rule in enumerate(rules, 1):
         is_open = rule.unknown_jobs or (
-            _fits_any("", rule.resources) and _fits_any("", rule.tenants)
+            _matches_any("", rule.resources) and _matches_any("", rule.tenants)
         )
         if not is_open and (calls := zeebe_calls(*rule.calls) & zeebe.JOB_CALLS):
             _logger.warning(
@@ -186,7 +188,7 @@ def warn(place: object, rules: tuple[Rule, ...]) -> None:
     if not rules:
         _logger.warning("%s has no rules, so it allows no call: add some", place)
     for number, rule in enumerate(rules, 1):
-        for problem in _dead_grants(rule):
+        for problem in _rule_warnings(rule):
             _logger.warning("%s, rule %d: %s", place, number, problem)
         if _admits_everybody(rule):
             text = "it admits everybody, without credentials, to all calls: list callers or calls"
@@ -199,18 +201,18 @@ def _admits_everybody(rule: Rule) -> bool:
 
 
 def _is_call(pattern: str, method: str) -> bool:
-    return _fits(method, pattern if "/" in pattern else f"{zeebe.SERVICE}/{pattern}")
+    return _matches(method, pattern if "/" in pattern else f"{zeebe.SERVICE}/{pattern}")
 
 
-def _fits(name: str, pattern: str) -> bool:
+def _matches(name: str, pattern: str) -> bool:
     """Whether a name matches a pattern, in which only ``*`` is special."""
-    if "*" not in pattern:  # with thousands of rules, these would thrash the cache of fnmatch
+    if "*" not in pattern:  # thousands of literal patterns would thrash fnmatch's cache
         return name == pattern
     return fnmatchcase(name, pattern.replace("[", "[[]").replace("?", "[?]"))
 
 
-def _fits_any(name: str, patterns: Sequence[str]) -> bool:
-    return any(_fits(name, pattern) for pattern in patterns)
+def _matches_any(name: str, patterns: Sequence[str]) -> bool:
+    return any(_matches(name, pattern) for pattern in patterns)
 
 
 def read(file: Path) -> tuple[Rule, ...]:

@@ -113,8 +113,7 @@ class Access:
         denial: zt.Rejected | None,
         physical_tenant: str,
     ) -> Mapping[str, object]:
-        """Check a call as `require` does, and return the audit fields that describe the decision.
-        """
+        """Check a call as `require` does, and return the decision's audit fields."""
         table, numbers = self._current(), []
         for tenant in tenants or ("",):
             if number := table.find(caller, method, resource, tenant, physical_tenant):

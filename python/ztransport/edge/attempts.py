@@ -14,13 +14,13 @@ BURST: Final = 5
 """Wrong passwords that one address may try for one name without waiting."""
 
 INTERVAL_SECONDS: Final = 2.0
-"""Time until it may try one more."""
+"""Time in which the rate limit restores one attempt."""
 
 BUCKETS_MAX: Final = 65_536
 
 
 class Attempts:
-    """A token bucket for each address and name, so that nobody locks out others elsewhere."""
+    """A token bucket per address and name, so guesses cannot lock a user out elsewhere."""
 
     def __init__(
         self,
@@ -31,7 +31,8 @@ class Attempts:
         self._burst, self._interval = burst, interval
         self._text = f"{text}: wait {interval:g} s"
         self._full_at: OrderedDict[int, float] = OrderedDict()
-        """By hash, because people type passwords as names."""
+        """The time at which each bucket is full again. Keys are hashes: a name may be a password.
+        """
 
     def take(self, host: str, name: str) -> None:
         """Count an attempt. Raises `Rejected` if there were too many."""
@@ -45,6 +46,6 @@ class Attempts:
             self._full_at.popitem(last=False)
 
     def refund(self, host: str, name: str) -> None:
-        """Take back an attempt that was not wrong."""
+        """Undo `take` for an attempt that turned out not to be a wrong guess."""
         if (key := hash((host, name))) in self._full_at:
             self._full_at[key] -= self._interval

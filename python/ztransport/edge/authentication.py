@@ -5,7 +5,7 @@
     )
     await authentication.check()
 
-Each authenticator handles one kind of credentials, and the first that accepts the client's names
+Each authenticator handles one kind of credentials, and the first one that accepts them identifies
 the caller. A call without any stays anonymous, and a later interceptor decides about it.
 """
 
@@ -51,13 +51,13 @@ if TYPE_CHECKING:
     from ztransport.edge.calls import Call, Proceed
 
 REMEMBERED_MAX: Final = 8_192
-"""Verified headers that an authenticator caches."""
+"""Limit of the verified ``authorization`` headers that an authenticator caches."""
 
 FORWARDED_MAX: Final = 1_024
-"""Certificates from proxies that are kept after they were read."""
+"""Limit of the parsed proxy headers, certificates or addresses, that are cached."""
 
 RECENT_MAX: Final = 16
-"""Accepted headers that are kept with a connection."""
+"""Limit of the accepted ``authorization`` headers that are cached per connection."""
 
 FORWARDED_FOR: Final = "x-forwarded-for"
 
@@ -69,46 +69,47 @@ class ClientCertificate:
     """A client's verified certificate."""
 
     identity: Identity
-    """The names in it."""
+    """The certificate's subject alternative names."""
     thumbprint: str
     """The SHA-256 of its DER form in base64url, as bound tokens hold it (RFC 8705 section 3.1)."""
     not_after: float = math.inf
-    """When it expires, in seconds since 1970."""
+    """The certificate's expiry, in seconds since 1970."""
 
 
 @dataclass(slots=True, eq=False)
 class Shown:
-    """The credentials of one call."""
+    """The credentials that a client presents with one call."""
 
     authorization: bytes = field(repr=False)
     """The header ``authorization``; empty if there is none."""
     certificate: ClientCertificate | None
-    """The certificate of its connection, or the one that a trusted proxy forwards."""
+    """The connection's client certificate, or the one that a trusted proxy forwards."""
     turn: trio.Lock = field(default_factory=trio.Lock, repr=False)
-    """One for each connection: expensive checks run for one of its calls at a time."""
+    """A lock per connection, which lets only one of its calls at a time run expensive checks."""
     host: str = ""
-    """The address that it connects from, without the port."""
+    """The client's IP address, without the port."""
     claimed: str = ""
-    """Set by an authenticator: the known user whose password was wrong."""
+    """The user name of the login, set by an authenticator if that user exists; for the audit log.
+    """
 
 
 class Proven(NamedTuple):
-    """An authenticated caller."""
+    """The result of a successful authentication: the caller, and how long that stays valid."""
 
     caller: Caller
     until: float = math.inf
-    """When its credentials expire, on Trio's clock."""
+    """The expiry of the credentials, on Trio's clock."""
     renew_at: float = math.inf
-    """When an open stream has to be authenticated again, on Trio's clock."""
+    """The time at which an open stream must be authenticated again, on Trio's clock."""
     is_revoked: Callable[[], bool] = lambda: False
-    """Whether they are known to be revoked. It is called often and must not wait."""
+    """Returns whether the credentials were revoked. It is called often and must not block."""
     version: str = ""
-    """Which of a user's passwords it was."""
+    """Identifies the password that matched, because a user may have two."""
 
 
 @runtime_checkable
 class _HasUsers(Protocol):
-    """An authenticator whose names no user of a directory may have."""
+    """An authenticator with a list of users, whose names take precedence over LDAP users'."""
 
     def has_user(self, name: str) -> bool: ...
 
@@ -118,7 +119,7 @@ class Authenticator(Protocol):
 
     @property
     def accepts(self) -> str:
-        """What it accepts, for the text of a refusal."""
+        """A description of the credentials that it accepts, for error messages."""
 
     async def authenticate(self, shown: Shown) -> Proven | None:
         """Return the caller, or None if this authenticator does not recognise the credentials.
@@ -156,7 +157,8 @@ class Authentication:
         self._files = [one for one in self._authenticators if isinstance(one, _HasUsers)]
         self._proxies = tuple(proxies)
         self._proxy_headers = {header for proxy in self._proxies for header in proxy.headers}
-        # Only this package's own classes promise that a `Proven` holds until it says otherwise.
+        # Results are cached per connection only with this package's own authenticators. Another
+        # class may decide differently for the same header, without expiry or revocation.
         self._may_reuse = all("_is_reusable" in vars(type(one)) for one in self._authenticators)
         self._connections: WeakKeyDictionary[zt.Peer, _Connection] = WeakKeyDictionary()
 
@@ -194,9 +196,10 @@ class Authentication:
         return await proceed(call)
 
     def _recent(self, call: Call, connection: _Connection) -> Caller | None:
-        """Return the caller if its connection has sent the same credentials, and they still hold.
+        """Return the cached caller if this connection has sent these credentials before.
 
-        Nearly all calls end here, without a digest of the header or a turn of each authenticator.
+        The result is `None` if they have expired or were revoked. This is the fast path of nearly
+        all calls: it neither hashes the header nor calls an authenticator.
         """
         metadata = call.metadata
         if (proven := connection.recent.get(metadata.get("authorization", b""))) is None:
@@ -228,7 +231,7 @@ class Authentication:
         return Guard(check, renew, proven.renew_at, proven.until)
 
     def _is_shadowed(self, caller: Caller) -> bool:
-        """Whether a user of a directory has the name of a user in a file."""
+        """Whether the caller is an LDAP user with the name of a user in a users file."""
         is_foreign = caller.source == "directory"
         return is_foreign and any(file.has_user(caller.name) for file in self._files)
 
@@ -240,7 +243,7 @@ class Authentication:
             except Rejected as error:
                 if error.code != Status.RESOURCE_EXHAUSTED:
                     raise
-                proven, throttled = None, error  # the caller may be the next one's
+                proven, throttled = None, error  # a later authenticator may accept it
             if proven is not None and not self._is_shadowed(proven.caller):
                 return proven
         if throttled is not None:
@@ -254,7 +257,7 @@ class Authentication:
         return _NOBODY
 
     def _read(self, call: Call, connection: _Connection) -> tuple[Shown, Proven | None]:
-        """Remove the credentials from the metadata; a trusted proxy may have named the caller."""
+        """Remove the credentials from the metadata. Return them, and any caller a proxy names."""
         authorization = call.metadata.pop("authorization", b"")
         forwarded = {name: call.metadata.pop(name, b"") for name in self._proxy_headers}
         shown = Shown(authorization, connection.certificate, connection.turn, connection.host)
@@ -276,7 +279,7 @@ class Authentication:
 
 
 def _set_address(call: Call, connection: _Connection) -> None:
-    """Audit the address that a trusted proxy reports, and let no client choose its own."""
+    """Audit the client address that a trusted proxy reports, and replace a client's own claim."""
     address = connection.host.strip("[]") if connection.host != "unix" else ""
     if connection.proxy is not None and (reported := connection.proxy._address(call.metadata)):
         call.details["client_address"] = address = reported
@@ -285,7 +288,7 @@ def _set_address(call: Call, connection: _Connection) -> None:
 
 
 def _check_expiry(*certificates: ClientCertificate | None) -> None:
-    """TLS checks the dates only during the handshake, and connections outlive certificates."""
+    """Refuse expired certificates: TLS checks dates only once, in the handshake."""
     for certificate in certificates:
         if certificate is not None and certificate.not_after < int(time.time()):
             raise refused("the client certificate has expired: connect again with a new one")
@@ -300,14 +303,14 @@ _NOBODY: Final = Proven(ANONYMOUS)
 
 
 class _Connection(NamedTuple):
-    """What is known of a connection for as long as it lasts."""
+    """The authentication state of one client connection."""
 
     certificate: ClientCertificate | None
     proxy: Proxy | None
     turn: trio.Lock
     host: str
     recent: dict[bytes, Proven]
-    """By the header ``authorization``."""
+    """Recently accepted callers, by the value of their ``authorization`` header."""
 
 
 class Certificates:
@@ -328,7 +331,7 @@ class Certificates:
         return Proven(Caller(names[0], "client", "certificate", "certificate")) if names else None
 
     async def check(self) -> None:
-        """Nothing can be wrong here."""
+        """Do nothing: this authenticator has no settings that could be wrong."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -340,8 +343,9 @@ class Proxy:
     """
 
     peers: tuple[str, ...]
-    """Where it connects from: addresses (``10.0.0.7``), networks (``10.0.0.0/24``), ``unix``, or
-    DNS names and URIs of its client certificate."""
+    """The proxy's addresses (``10.0.0.7``), networks (``10.0.0.0/24``), ``unix``, or DNS names and
+    URIs of its client certificate.
+    """
     identity_header: str = ""
     """The header with the caller's name, such as ``x-identity``; empty: none is trusted."""
     certificate_header: str = ""
@@ -351,7 +355,7 @@ class Proxy:
     Envoy's ``x-forwarded-client-cert`` with ``cert: true``. The proxy must have verified it.
     """
     proof: Proof = "token"
-    """How the proxy authenticates the callers that it names."""
+    """The kind of credentials with which the proxy authenticates the callers that it names."""
     address_header: str = ""
     """The header that ends with the client's address; by default ``x-forwarded-for``.
 
@@ -381,7 +385,7 @@ class Proxy:
         return [name for name in (self.identity_header, self.certificate_header) if name]
 
     def is_at(self, address: str, certificate: ClientCertificate | None) -> bool:
-        """Whether a connection is this proxy's."""
+        """Whether a connection with this address and certificate comes from this proxy."""
         if address.startswith("unix:"):
             return "unix" in self.peers
         identity = certificate.identity if certificate else Identity((), (), ())
@@ -399,16 +403,18 @@ class Proxy:
         """Return the caller that the proxy names."""
         name = forwarded.get(self.identity_header, b"").decode(errors="replace").strip()
         if "," in name or not name.isprintable():
-            raise _misread(self.identity_header, "more than one name")
+            raise _invalid_proxy_header(self.identity_header, "more than one name")
         return Proven(Caller(name, "client", self.proof, "proxy")) if name else None
 
     def certificate(self, forwarded: dict[str, bytes]) -> ClientCertificate | None:
         """Return the client's certificate that the proxy forwards."""
         header = forwarded.get(self.certificate_header, b"")
         try:
-            return _forwarded(header) if header else None
+            return _parse_certificate(header) if header else None
         except ValueError:
-            raise _misread(self.certificate_header, "no certificate that can be read") from None
+            raise _invalid_proxy_header(
+                self.certificate_header, "no certificate that can be read"
+            ) from None
 
 
 _HOPS_BYTES_MAX: Final = 512
@@ -416,7 +422,7 @@ _HOPS_BYTES_MAX: Final = 512
 
 @functools.lru_cache(FORWARDED_MAX)
 def _last_hop(header: bytes, proxies: tuple[str, ...]) -> str:
-    """Return the last address that is no trusted proxy's: a client can write those before it."""
+    """Return the rightmost address that is not a trusted proxy's. Clients can forge the others."""
     networks, found = [one for one in map(_network, proxies) if one is not None], ""
     for hop in reversed(header.decode("latin-1").split(",")):
         with_port = re.fullmatch(r"\[(.*)\](?::\d+)?|([\d.]+):\d+", hop := hop.strip())
@@ -430,15 +436,15 @@ def _last_hop(header: bytes, proxies: tuple[str, ...]) -> str:
     return found
 
 
-def _misread(header: str, found: str) -> Rejected:
-    """Describe the proxy's mistake. The client is not at fault and may retry."""
+def _invalid_proxy_header(header: str, found: str) -> Rejected:
+    """Return the error for an invalid proxy header: UNAVAILABLE, as the client is not at fault."""
     return Rejected(
         Status.UNAVAILABLE, f"the proxy sent {found} in {header}: it must set this header itself"
     )
 
 
 def _network(peer: str) -> ipaddress.IPv4Network | ipaddress.IPv6Network | None:
-    """Read an address or a network; anything else is a name in a certificate."""
+    """Parse an IP address or network; `None` for a certificate name or ``unix``."""
     try:
         return ipaddress.ip_network(peer)
     except ValueError as error:
@@ -452,8 +458,8 @@ _ENVOY_CERTIFICATE: Final = re.compile(rb'(?:^|[;,])Cert="([^"]*)"', re.IGNORECA
 
 
 @functools.lru_cache(FORWARDED_MAX)
-def _forwarded(header: bytes) -> ClientCertificate:
-    """Read a certificate as proxies write it. Raises ValueError."""
+def _parse_certificate(header: bytes) -> ClientCertificate:
+    """Parse a client certificate in any format of `Proxy.certificate_header`. Raises ValueError."""
     if b'="' in header or b";" in header:
         (header,) = _ENVOY_CERTIFICATE.findall(header)
     text = re.sub(rb"-----[A-Z ]+-----|\s", b"", unquote_to_bytes(header)).strip(b":")
@@ -477,9 +483,9 @@ def _thumbprint(der: bytes) -> str:
 
 
 class Remembered(Generic[Value]):
-    """A cache of what is known about headers.
+    """An LRU cache with expiry, keyed by ``authorization`` header.
 
-    It keeps the SHA-256 of a header and not the header. The least recently used is evicted.
+    It stores only the SHA-256 of each header, so that it holds no credentials.
     """
 
     def __init__(self, count_max: int = REMEMBERED_MAX) -> None:
@@ -487,7 +493,7 @@ class Remembered(Generic[Value]):
         self._found: OrderedDict[bytes, tuple[float, Value]] = OrderedDict()
 
     def get(self, header: bytes) -> Value | None:
-        """Return what was found out about a header, unless its time is up."""
+        """Return the value cached for a header, unless it has expired."""
         key = hashlib.sha256(header).digest()
         if (found := self._found.get(key)) is None:
             return None
@@ -499,13 +505,13 @@ class Remembered(Generic[Value]):
         return value
 
     def put(self, header: bytes, value: Value, until: float) -> None:
-        """Remember something about a header until a time on Trio's clock."""
+        """Cache a value for a header until ``until``, on Trio's clock."""
         self._found[hashlib.sha256(header).digest()] = until, value
         if len(self._found) > self._count_max:
             self._found.popitem(last=False)
 
     def forget(self, header: bytes) -> None:
-        """Forget a header."""
+        """Remove a header's entry, if there is one."""
         self._found.pop(hashlib.sha256(header).digest(), None)
 
 

@@ -111,8 +111,7 @@ class Call:
     """The value of the header ``camunda-physical-tenant``; empty for the default tenant."""
 
     def check(self, *more: Callable[[], object]) -> None:
-        """Run `checks` and ``more``. If one raises `Rejected`, note its reason for the audit log.
-        """
+        """Run `checks` and ``more``. If one raises `Rejected`, its reason is audited."""
         try:
             for check in self.checks + more:
                 check()

@@ -1,4 +1,4 @@
-"""The command `ztransport edge` for programs that start it themselves."""
+"""Entry point for running `ztransport edge` from a Python program."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Names, passwords and groups of an LDAP directory."""
+"""Authenticates callers against an LDAP directory, and looks up their groups."""
 
 from __future__ import annotations
 
@@ -35,10 +35,10 @@ if TYPE_CHECKING:
     from ztransport.security import Password
 
 REMEMBERED_SECONDS: Final = 60.0
-"""How long a directory's answer is cached."""
+"""Time for which a successful login and its groups are cached."""
 
 ANSWER_SECONDS: Final = 5
-"""The longest time that a directory may be silent."""
+"""The timeout for connecting to the directory, and for each of its responses."""
 
 USER_FILTER: Final = "(uid={name})"
 GROUP_FILTER: Final = "(|(member={dn})(uniqueMember={dn})(memberUid={name}))"
@@ -118,10 +118,10 @@ class Directory(Basic):
 
     async def find(self, name: str, password: str) -> Found | None:
         """Return the caller's name and groups if the password is right."""
-        # To bind without a password is to be anonymous, which a directory may accept (RFC 4513).
+        # A bind with an empty password is anonymous, and a directory may accept it (RFC 4513).
         if not name.strip() or not name.isprintable() or not password:
             return None
-        # The caller gets the very name that the directory accepts, so two people never share one.
+        # Bind with the canonical name that the caller gets, so two people never share one.
         name = self._canonical(name)
         try:
             found = await trio.to_thread.run_sync(self._log_in, name, password)
@@ -165,7 +165,7 @@ class Directory(Basic):
             return name, REMEMBERED_SECONDS, self._groups(connection, dn, name)
 
     def _locate(self, connection: ldap3.Connection, name: str) -> tuple[str, str] | None:
-        """Return a user's entry and name."""
+        """Return a user's DN and caller name; `None` unless exactly one entry matches."""
         if self._user_base is None:
             return str(self._user_dn).replace("{name}", escape_rdn(name)), name
         query = _filter(self._user_filter, name=name)
@@ -192,16 +192,16 @@ class Directory(Basic):
     def _search(
         self, connection: ldap3.Connection, base: str, query: str, attribute: str | None
     ) -> dict[str, list[str]]:
-        """Return the values of an attribute, by entry."""
+        """Search below ``base``, and return the values of ``attribute`` by each entry's DN."""
         try:
             connection.search(base, query, attributes=[attribute or ldap3.NO_ATTRIBUTES])
         except (LDAPInvalidDnError, LDAPInvalidFilterError) as error:
             text = f"the search below {base!r} is not valid ({error}): check its base and filter"
             raise ConfigurationError(text) from None
-        code, said = connection.result["result"], connection.result["description"]
+        code, description = connection.result["result"], connection.result["description"]
         if code != results.RESULT_SUCCESS:
             kind = ConnectFailed if code in BUSY else ConfigurationError
-            raise kind(f"{self._url} answers {said} to a search: check {base!r} and bind_dn")
+            raise kind(f"{self._url} answers {description} to a search: check {base!r} and bind_dn")
         entries = (one for one in connection.response or () if one["type"] == "searchResEntry")
         return {entry["dn"]: _texts(entry) for entry in entries}
 
@@ -211,18 +211,19 @@ class Directory(Basic):
             raise ConfigurationError(f"{self._url} refuses {self._bind_dn}: check bind_password")
 
     def _bind(self, connection: ldap3.Connection, dn: str, password: bytes) -> bool:
-        # As bytes, because ldap3 normalises text (SASLprep) and directories do not.
+        # Pass the password as bytes: ldap3 would normalize a string (SASLprep), and directories do
+        # not.
         connection.authentication, connection.user, connection.password = ldap3.SIMPLE, dn, password
         if connection.bind(read_server_info=False):
             return True
-        code, said = connection.result["result"], connection.result["description"]
+        code, description = connection.result["result"], connection.result["description"]
         if code not in WRONG:
-            raise ConnectFailed(f"{self._url} does not check passwords: it answers {said}")
+            raise ConnectFailed(f"{self._url} does not check passwords: it answers {description}")
         return False
 
     @contextmanager
     def _connected(self) -> Iterator[ldap3.Connection]:
-        """Raises `ConnectFailed` if the directory does not answer, or `ConfigurationError`."""
+        """Yield a TLS connection. Raises `ConnectFailed` or `ConfigurationError`."""
         server = ldap3.Server(
             self._url,
             connect_timeout=ANSWER_SECONDS,
@@ -243,17 +244,17 @@ class Directory(Basic):
         finally:
             with suppress(LDAPException):
                 connection.unbind()
-            if connection.socket is not None:  # it stays open where no server was reached
+            if connection.socket is not None:  # ldap3 leaves it open after a failed connect
                 connection.socket.close()
 
     def _failure(self, error: Exception) -> ConnectFailed | ConfigurationError:
-        said = str(error).strip("(),'")
-        if found := re.search(r"certificate verify failed: (.*?) \(_ssl", said):
+        description = str(error).strip("(),'")
+        if found := re.search(r"certificate verify failed: (.*?) \(_ssl", description):
             return ConfigurationError(
                 f"{self._url} is not trusted: {found[1]}. Set trust to a file with its CA "
                 "(--directory-trust)"
             )
-        return ConnectFailed(f"cannot reach {self._url}: {said}. Its users are UNAVAILABLE")
+        return ConnectFailed(f"cannot reach {self._url}: {description}. Its users are UNAVAILABLE")
 
 
 def _check_template(name: str, template: str | None, example: str) -> None:
@@ -263,7 +264,7 @@ def _check_template(name: str, template: str | None, example: str) -> None:
 
 
 def _filter(template: str, **values: str) -> str:
-    """Fill in a filter in one pass, so that no value is taken for a placeholder."""
+    """Substitute escaped values in one pass, so that no value is read as a placeholder."""
     placeholder = rf"\{{({'|'.join(values)})\}}"
     return re.sub(placeholder, lambda found: escape_filter_chars(values[found[1]]), template)
 
@@ -303,14 +304,14 @@ WRONG: Final = {
 
 
 class _VerifiedTLS(ldap3.Tls):
-    """TLS as the standard library does it, which also compares the server's name."""
+    """Makes ldap3 use the standard library's TLS context, which verifies the host name."""
 
     def __init__(self, trust: str | PathLike[str] | None) -> None:
         super().__init__(validate=ssl.CERT_REQUIRED)
         self._context = client_context(trust)
 
     def wrap_socket(self, connection: ldap3.Connection, do_handshake: bool = False) -> None:
-        """Begin TLS on the connection's socket; the handshake is done at once."""
+        """Wrap the connection's socket in TLS, always with an immediate handshake."""
         del do_handshake
         connection.socket = self._context.wrap_socket(
             connection.socket, server_hostname=connection.server.host

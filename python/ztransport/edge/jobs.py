@@ -1,9 +1,10 @@
-"""Workers that wait for jobs: they wait at the edge, so that brokers hold nothing for them.
+"""Long polling and job streams for an edge in front of brokers.
 
-A broker answers ``ActivateJobs`` at once, and announces on a stream of which types it has jobs. Of
-the workers that would take the same jobs one polls a broker, and the others wait for their turn. So
-a type without jobs costs nothing, however many workers wait for it. A broker that does not answer
-keeps one worker waiting, once: the next is sent there when it answers again.
+Workers wait at the edge, so brokers hold no state for them. A broker replies to ``ActivateJobs`` at
+once, and announces on a stream the job types for which it has jobs. Workers that would take the
+same jobs form a queue, from which only one at a time polls each broker, and only after an
+announcement. A type without jobs therefore costs nothing, however many workers wait for it. An
+unresponsive broker delays one worker of a queue, and is not polled again until it responds.
 """
 
 from __future__ import annotations
@@ -35,19 +36,19 @@ STREAM: Final = zeebe.STREAM
 FAIL: Final = zeebe.FAIL
 
 JOBS_AVAILABLE: Final = "jobs/available"
-"""The stream on which a broker names the types that it has jobs of, a message each."""
+"""The subject of the stream on which a broker announces job types, one per message."""
 
 JOB_TYPE: Final = "jobs/type"
-"""The request for the type of a job, by the 8 bytes of its key, little-endian."""
+"""The subject of the request for a job's type. The payload is its key, 8 bytes little-endian."""
 
 POLL_SECONDS: Final = 10.0
 """How long a poll without ``requestTimeout`` waits."""
 
 ASK_SECONDS: Final = 5.0
-"""How long a broker may take to answer."""
+"""The timeout of the edge's own requests to a broker."""
 
 STREAM_JOBS: Final = 32
-"""Jobs that are fetched at a time for a job stream."""
+"""The number of jobs that one poll fetches for a job stream."""
 
 LATER: Final = (
     zt.ConnectionLost,
@@ -57,10 +58,10 @@ LATER: Final = (
     zt.Overloaded,
     zt.ShuttingDown,
 )
-"""Errors of a broker that starts, stops, fails or is overloaded: it is polled again soon."""
+"""Transient errors of a broker that starts, stops, fails or is overloaded; it is retried."""
 
 TYPES_MAX: Final = ACTIVE_MAX
-"""Jobs of one broker whose types are remembered."""
+"""Limit of the cached job types per broker."""
 
 
 class _Worker:
@@ -72,7 +73,7 @@ class _Worker:
         self.type: str = request.type
         self.header = caller.header
         self.group = (caller.name, *sorted(request.tenantIds))
-        """Workers of the same group would take the same jobs."""
+        """The key of this worker's queue: workers with the same key would take the same jobs."""
         self.request: bytes = request.SerializeToString()
         self.is_polling = call.method == ACTIVATE
         self.jobs = fetched
@@ -83,7 +84,7 @@ class _Queue:
     """Workers that would take the same jobs, and the brokers that may have some."""
 
     def __init__(self, brokers: Iterable[int]) -> None:
-        self.turn = trio.Lock()
+        self.lock = trio.Lock()
         self.ready: dict[int, None] = dict.fromkeys(brokers)
         self.polled: set[int] = set()
         self.changed = trio.Event()
@@ -98,7 +99,7 @@ class _Queue:
         self.changed.set()
 
     async def take(self) -> int:
-        """Return the next broker to poll: one that may have jobs, and that nobody polls now."""
+        """Wait for a broker that may have jobs and that no other worker is polling."""
         await trio.lowlevel.checkpoint_if_cancelled()
         while (broker := next((b for b in self.ready if b not in self.polled), None)) is None:
             self.changed = trio.Event()
@@ -109,7 +110,7 @@ class _Queue:
 
 
 class Jobs(Delivery):
-    """Fetches jobs from brokers, each for one of the workers that wait."""
+    """Fetches jobs from brokers on behalf of the workers that wait at the edge."""
 
     def __init__(
         self,
@@ -122,27 +123,27 @@ class Jobs(Delivery):
         self._brokers = brokers
         self._queues: dict[str, dict[tuple[str, ...], _Queue]] = {}
         self._types: dict[int, KnownJobs] = {}
-        """By broker, while its stream is open: one that starts again may reuse its keys."""
-        self._silent = [trio.Event() for _ in range(brokers.count)]
-        """Set for each broker that has not answered."""
+        """A job cache per broker, dropped when its stream ends: a restarted broker reuses keys."""
+        self._unresponsive = [trio.Event() for _ in range(brokers.count)]
+        """An event per broker, which is set while that broker is unresponsive."""
 
     async def _fetch(self, call: Call, fetched: deque[bytes]) -> None:
         await (self._poll if call.method == ACTIVATE else self._stream)(call, fetched)
 
     async def _poll(self, call: Call, fetched: deque[bytes]) -> None:
-        """Answer with jobs, or with none when the time is over."""
+        """Serve ``ActivateJobs``: respond with jobs, or with none when the poll times out."""
         request = zeebe.parsed(zeebe.ActivateJobsRequest, call.payload)
         wait, amount = request.requestTimeout / 1000 or POLL_SECONDS, request.maxJobsToActivate
         if amount < 1 or not request.type:
             text = "give the type of the jobs, and maxJobsToActivate of at least 1"
             raise zt.Rejected(Status.INVALID_ARGUMENT, text)
         worker, call.is_idle = _Worker(request, amount, call, fetched), True
-        await (self._wait(worker, wait) if wait > 0 else self._look(worker))
+        await (self._wait(worker, wait) if wait > 0 else self._poll_once(worker))
         if fetched:
             await self._deliver(call, fetched)
 
     async def _stream(self, call: Call, fetched: deque[bytes]) -> None:
-        """Answer with jobs for as long as the client is there."""
+        """Serve ``StreamActivatedJobs`` by polling, for as long as the client stays."""
         asked = zeebe.parsed(zeebe.StreamActivatedJobsRequest, call.payload)
         request = zeebe.ActivateJobsRequest(
             type=asked.type,
@@ -176,14 +177,14 @@ class Jobs(Delivery):
         except zt.Error as error:
             text = f"cannot look up the type of the job {key}: {error.text}. Call again later"
             raise zt.Rejected(Status.UNAVAILABLE, text) from None
-        # A job that is not there yet may be there later.
+        # Do not cache a miss: the job may be created later.
         return self._known(key).learn(key, name.decode(errors="replace")) if name else None
 
     async def _wait(self, worker: _Worker, seconds: float) -> None:
-        """Wait until there are jobs, or the time is over."""
+        """Poll brokers until the worker has jobs, for at most ``seconds``."""
         with trio.move_on_after(seconds), self._queued(worker) as queue:
             while not worker.jobs:
-                async with queue.turn:
+                async with queue.lock:
                     broker = await queue.take()
                 await self._poll_for(queue, broker, worker)
 
@@ -192,8 +193,8 @@ class Jobs(Delivery):
         queues = self._queues.setdefault(worker.type, {})
         queue = queues.get(worker.group)
         if queue is None:
-            answering = (n for n, silent in enumerate(self._silent) if not silent.is_set())
-            queue = queues[worker.group] = _Queue(answering)
+            responsive = (n for n, event in enumerate(self._unresponsive) if not event.is_set())
+            queue = queues[worker.group] = _Queue(responsive)
         queue.workers += 1
         try:
             yield queue
@@ -208,18 +209,18 @@ class Jobs(Delivery):
         try:
             await self._activate(broker, worker)
         except (zt.ConnectFailed, *LATER):
-            return  # `listen` has it polled again once it is up
-        except zt.Error:  # of this worker's request: others may have more luck
+            return  # `listen` requeues the broker once it is up
+        except zt.Error:  # specific to this worker's request: let the others poll
             queue.add(broker)
             raise
         else:
-            if worker.jobs:  # there may be more, also if the worker wanted more
+            if worker.jobs:  # the broker may have more, even after a partial batch
                 queue.add(broker)
         finally:
             queue.answered(broker)
 
-    async def _look(self, worker: _Worker) -> None:
-        """Poll every broker once. Workers retry after UNAVAILABLE."""
+    async def _poll_once(self, worker: _Worker) -> None:
+        """Poll each broker once without waiting, until one has jobs. Else raise the last error."""
         error: zt.Error | None = None
         for broker in range(self._brokers.count):
             try:
@@ -234,7 +235,7 @@ class Jobs(Delivery):
             raise error
 
     async def _activate(self, broker: int, worker: _Worker) -> None:
-        """Fetch jobs. Whoever gives up meanwhile gets them first, and then returns them."""
+        """Fetch jobs. The request is shielded, so a cancelled worker's jobs can be returned."""
         with trio.CancelScope(shield=True):
             peer = self._brokers.at(broker)
             try:
@@ -242,7 +243,7 @@ class Jobs(Delivery):
                     ACTIVATE, worker.request, timeout=ASK_SECONDS, metadata=worker.header
                 )
             except LATER:
-                self._silent[broker].set()
+                self._unresponsive[broker].set()
                 raise
         try:
             jobs = zeebe.ActivateJobsResponse.FromString(answer).jobs
@@ -263,24 +264,24 @@ class Jobs(Delivery):
         """Follow a broker's announcements of job types for as long as the edge runs."""
         async with trio.open_nursery() as both:
             both.start_soon(self._follow, broker)
-            both.start_soon(self._try_again, broker)
+            both.start_soon(self._probe, broker)
 
-    async def _try_again(self, broker: int) -> None:
-        """Probe a broker that has not answered, until it does."""
+    async def _probe(self, broker: int) -> None:
+        """Whenever a broker becomes unresponsive, probe it until it responds again."""
         while True:
-            await self._silent[broker].wait()
+            await self._unresponsive[broker].wait()
             await trio.sleep(REDIAL_SECONDS)
             try:
                 await self._brokers.at(broker).request(JOB_TYPE, bytes(8), timeout=ASK_SECONDS)
             except (zt.HandlerFailure, zt.NoHandler, zt.Rejected):
-                pass  # an answer, too
+                pass  # an error reply also shows that it responds
             except zt.Error:
                 continue
             self._mark_up(broker)
 
     def _mark_up(self, broker: int) -> None:
-        if self._silent[broker].is_set():
-            self._silent[broker] = trio.Event()
+        if self._unresponsive[broker].is_set():
+            self._unresponsive[broker] = trio.Event()
         self._notify(broker, self._queues)
 
     async def _follow(self, broker: int) -> None:

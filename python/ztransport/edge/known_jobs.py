@@ -1,4 +1,4 @@
-"""The types and tenants of jobs, which calls such as ``CompleteJob`` do not carry."""
+"""A cache of each job's type and tenant, which calls such as ``CompleteJob`` do not carry."""
 
 from __future__ import annotations
 
@@ -7,21 +7,21 @@ from collections import OrderedDict
 from typing import Final, NamedTuple
 
 ACTIVE_MAX: Final = 131_072
-"""Activated jobs that are remembered; the oldest is forgotten first."""
+"""Limit of the cached activated jobs; the oldest is evicted first."""
 
 ENDED_MAX: Final = 4_096
-"""Ended jobs that are remembered, so that a repeated call gets ``NOT_FOUND`` and no denial."""
+"""Limit of the cached ended jobs, for which a repeated call gets ``NOT_FOUND``, not a denial."""
 
 SHARING_MAX: Final = 16
-"""Jobs of other physical tenants that are remembered under one key."""
+"""Limit of the jobs of other physical tenants that are cached under the same key."""
 
 
 class Job(NamedTuple):
-    """What rules need to know of a job."""
+    """The attributes of a Zeebe job that access rules match."""
 
     type: str
     tenants: tuple[str, ...] = ()
-    """Its tenant; empty if that is unknown."""
+    """The job's tenant as a tuple of one; empty if it is unknown."""
     physical_tenant: str = ""
 
 
@@ -48,7 +48,7 @@ class KnownJobs:
         return jobs[0] if jobs else None
 
     def learn(self, key: int, job_type: str, tenant: str = "", physical_tenant: str = "") -> Job:
-        """Remember a job, in place of any other with its key in its physical tenant."""
+        """Cache a job, replacing any with the same key and physical tenant."""
         job = Job(sys.intern(job_type), (sys.intern(tenant),) if tenant else (), physical_tenant)
         others = [
             one for one in self._active.pop(key, ()) if one.physical_tenant != physical_tenant
@@ -59,13 +59,13 @@ class KnownJobs:
         return job
 
     def end(self, key: int) -> None:
-        """Note that no worker has a job any more. A key that several jobs share stays active."""
+        """Move a job to the cache of ended jobs, unless several physical tenants share its key."""
         if len(self._active.get(key, ())) == 1:
             self._ended[key] = self._active.pop(key)
             if len(self._ended) > ENDED_MAX:
                 self._ended.popitem(last=False)
 
     def clear(self) -> None:
-        """Forget all jobs: their source may have started again, and reuse its keys."""
+        """Forget all jobs, because their server may have restarted and may reuse their keys."""
         self._active.clear()
         self._ended.clear()

@@ -1,4 +1,4 @@
-"""Names and passwords (HTTP Basic, RFC 7617), and the file of hashes that verifies them."""
+"""Password authentication (HTTP Basic, RFC 7617), and its implementation for users files."""
 
 from __future__ import annotations
 
@@ -32,30 +32,30 @@ if TYPE_CHECKING:
     from ztransport.edge.calls import Source
 
 CHECKS_MAX: Final = 2
-"""Passwords that are checked at a time; each hash of the file takes 64 MiB."""
+"""Limit of concurrent password checks; each argon2 hash needs 64 MiB."""
 
 WAITING_MAX: Final = 1_024
-"""Passwords that may wait for one connection, one address and in all; the next one is refused."""
+"""Limit of the checks that may wait per connection, per address and in total."""
 
 WRONG_SECONDS: Final = 10.0
 """How long a wrong password is cached, so that a client that repeats it costs nothing."""
 
 
 Found: TypeAlias = tuple[str, float] | tuple[str, float, frozenset[str]]
-"""A caller's name, the seconds for which its password is sure to be right, and its groups."""
+"""A successful login: the caller's name, the seconds to cache it, and optionally its groups."""
 
 _logger = logging.getLogger("ztransport.edge")
 
 
 class _Match(tuple[str, float]):
-    """What `Passwords.find` returns: it also says which of the user's passwords it was."""
+    """The result of `Passwords.find`, which also identifies the password that matched."""
 
     version = ""
 
 
 @asynccontextmanager
-async def _turn(queue: trio.Lock | trio.CapacityLimiter) -> AsyncIterator[None]:
-    """Wait for a turn. Raises `Rejected` if too many wait already."""
+async def _acquired(queue: trio.Lock | trio.CapacityLimiter) -> AsyncIterator[None]:
+    """Acquire a lock or limiter. Raises `Rejected` if too many tasks are waiting for it."""
     if queue.statistics().tasks_waiting >= WAITING_MAX:
         raise Rejected(
             Status.RESOURCE_EXHAUSTED, "too many passwords wait to be checked: call again later"
@@ -76,7 +76,7 @@ class Basic(ABC):
         self._attempts = Attempts()
         self._headers: WeakValueDictionary[bytes, trio.Lock] = WeakValueDictionary()
         self._hosts: WeakValueDictionary[str, trio.CapacityLimiter] = WeakValueDictionary()
-        self._turns = trio.CapacityLimiter(CHECKS_MAX)
+        self._checks = trio.CapacityLimiter(CHECKS_MAX)
 
     async def authenticate(self, shown: Shown) -> Proven | None:
         """Return the caller with this name and password; None if they are wrong."""
@@ -88,7 +88,7 @@ class Basic(ABC):
         name, password = _read(header[6:])
         if self._is_known(name := self._canonical(name)):
             shown.claimed = name
-        # Many calls come with the same header at once: the first is checked for all.
+        # A lock per header makes concurrent calls with the same password share one check.
         async with self._headers.setdefault(header, trio.Lock()):
             if self._wrong.get(header):
                 return None
@@ -102,7 +102,7 @@ class Basic(ABC):
 
     async def _attempt(self, shown: Shown, name: str, password: str) -> Proven | None:
         if self._right.get(shown.authorization) is not None:
-            # It was right before, so it is no guess, and those of others do not block it.
+            # A password that was right before is not a guess, so it bypasses the rate limit.
             return await self._verify(shown, name, password)
         self._attempts.take(shown.host, name)
         try:
@@ -115,9 +115,9 @@ class Basic(ABC):
         return proven
 
     async def _verify(self, shown: Shown, name: str, password: str) -> Proven | None:
-        # Taken first: the users may change while the check runs.
+        # Read these before the check, during which the users file may be reloaded.
         wrong, version = self._wrong, self._newest(name)
-        found = await self._find_in_turn(shown, name, password)
+        found = await self._find_queued(shown, name, password)
         version = found.version if isinstance(found, _Match) else version
         is_revoked = self._revocation(name, version)
         if found is None or is_revoked():
@@ -130,17 +130,17 @@ class Basic(ABC):
         self._right.put(shown.authorization, proven, math.inf)
         return proven
 
-    async def _find_in_turn(self, shown: Shown, name: str, password: str) -> Found | None:
+    async def _find_queued(self, shown: Shown, name: str, password: str) -> Found | None:
         """Share the checks fairly among addresses, and among the connections of each."""
         host = self._hosts.setdefault(shown.host, trio.CapacityLimiter(CHECKS_MAX))
-        async with _turn(shown.turn), _turn(host), _turn(self._turns):
+        async with _acquired(shown.turn), _acquired(host), _acquired(self._checks):
             return await self.find(name, password)
 
     def _canonical(self, name: str) -> str:
         return name
 
     def _is_known(self, _name: str, /) -> bool:
-        """Whether a name is surely a user's, and so may be logged."""
+        """Whether a user has this name. Others may be mistyped passwords, and are not logged."""
         return False
 
     def _newest(self, _name: str, /) -> str:
@@ -180,7 +180,7 @@ class Passwords(Basic):
         self._merge()
 
     async def check(self) -> None:
-        """Nothing can be wrong here: the files were read before."""
+        """Do nothing: the constructor has read and validated the files."""
 
     def has_user(self, name: str) -> bool:
         """Whether a file lists a name."""
@@ -196,7 +196,7 @@ class Passwords(Basic):
     _newest = version
 
     def _has_version(self, name: str, version: str) -> bool:
-        """Whether a user still has the password of which `version` was taken."""
+        """Whether a user still has the password that ``version`` identifies."""
         return version in map(_digest, self._current().get(name, ()))
 
     def _current(self) -> dict[str, tuple[str, ...]]:
@@ -219,24 +219,28 @@ class Passwords(Basic):
     def _revocation(self, name: str, version: str, /) -> Callable[[], bool]:
         return lambda: not self._has_version(name, version)
 
-    async def _find_in_turn(self, shown: Shown, name: str, password: str) -> Found | None:
-        """Let unknown names take as long as known ones, but only one of them a place in line."""
+    async def _find_queued(self, shown: Shown, name: str, password: str) -> Found | None:
+        """Check a password. Unknown names take as long as known ones, so timing hides them.
+
+        Only one unknown name at a time is hashed and the others sleep, so that a flood of them
+        cannot fill the queue of checks.
+        """
         if self.has_user(name):
-            return await super()._find_in_turn(shown, name, password)
+            return await super()._find_queued(shown, name, password)
         if self._is_hashing_decoy:
             await trio.sleep(self._hash_seconds)
             return None
         self._is_hashing_decoy = True
         try:
-            return await super()._find_in_turn(shown, name, password)
+            return await super()._find_queued(shown, name, password)
         finally:
             self._is_hashing_decoy = False
 
     async def find(self, name: str, password: str) -> tuple[str, float] | None:
-        """Return the name if the password is right; that stays so until the file changes."""
+        """Return the name if the password is right. The result is valid until the file changes."""
         # An unknown name is checked as well, so that it takes as long as a known one.
         hashes = self._hashes.get(name)
-        decoy = next(iter(self._hashes.values()), (_NOBODYS_HASH,))
+        decoy = next(iter(self._hashes.values()), (_DECOY_HASH,))
         for hashed in reversed(hashes or decoy[-1:]):
             start = trio.current_time()
             is_right = await trio.to_thread.run_sync(self._is_right, hashed, password)
@@ -256,16 +260,16 @@ class Passwords(Basic):
             return False
 
 
-_NOBODYS_HASH: Final = (
+_DECOY_HASH: Final = (
     "$argon2id$v=19$m=65536,t=3,p=4$AAAAAAAAAAAAAAAAAAAAAA"
     "$AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA"
 )
-"""What no password has, with the usual costs."""
+"""A hash with the default cost that matches no password: the decoy if there are no users."""
 
 
 @lru_cache(4_096)
 def _digest(hashed: str) -> str:
-    """Return what identifies a hash. Its random salt keeps this from revealing the password."""
+    """Return a short id of a password hash. The hash's salt keeps it from revealing anything."""
     return hashlib.sha256(hashed.encode()).hexdigest()[:32]
 
 

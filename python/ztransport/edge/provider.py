@@ -1,4 +1,4 @@
-"""The keys of an identity provider (RFC 7517): where they are, and when to fetch them again."""
+"""Discovers, fetches and caches the signing keys (JWKS, RFC 7517) of an identity provider."""
 
 from __future__ import annotations
 
@@ -34,31 +34,31 @@ if TYPE_CHECKING:
     from joserfc.jwk import Key
 
 KEYS_SECONDS: Final = 300.0
-"""After this time keys are fetched again."""
+"""Time after which the cached keys are fetched again."""
 
 FAILED_SECONDS: Final = 30.0
-"""The same after a fetch that failed."""
+"""Time after a failed fetch until the keys are due again."""
 
 RETRY_SECONDS: Final = 10.0
-"""The least time between two fetches, whatever keys the tokens name."""
+"""Minimum interval between fetches, so that unknown key ids cannot flood the provider."""
 
 FETCH_SECONDS: Final = 10.0
-"""The longest time that a call waits for keys, or twice the timeout if that is longer."""
+"""Time limit for a call that waits for keys; twice the request timeout if that is longer."""
 
 ANSWER_SECONDS: Final = 5.0
-"""How long the provider may be silent by default."""
+"""The default socket timeout of a request to the provider."""
 
 RSA_BITS_MIN: Final = 2_048
-"""RFC 7518, sections 3.3 and 3.5."""
+"""The minimum size of an RSA key (RFC 7518, sections 3.3 and 3.5)."""
 
 ANSWER_BYTES_MAX: Final = 1 << 20
-"""The longest document that is read."""
+"""Size limit of a discovery document or key set."""
 
 FILE: Final = "file:"
-"""Begins a ``jwks_url`` that is a path."""
+"""The prefix of a ``jwks_url`` that names a local file."""
 
 USER_AGENT: Final = "ztransport-edge"
-"""Web firewalls refuse that of urllib."""
+"""The User-Agent of requests to the provider. Some firewalls block urllib's default."""
 
 _WEAK: Final = "is an RSA key of fewer than 2,048 bits (RFC 7518): have the provider replace it"
 
@@ -67,8 +67,8 @@ _BUSY: Final = (http.client.REQUEST_TIMEOUT, http.client.TOO_MANY_REQUESTS)
 _logger = logging.getLogger("ztransport.edge")
 
 
-class _Known(NamedTuple):
-    """What the last fetch brought. Nobody changes it: the next fetch puts another in its place."""
+class _KeyCache(NamedTuple):
+    """The cached keys and the outcome of the last fetch. Immutable, as two threads use it."""
 
     keys: Mapping[str, Sequence[Key]]
     at: float
@@ -77,7 +77,7 @@ class _Known(NamedTuple):
 
 
 class Provider:
-    """Finds the key that a token names, and fetches keys no more often than it must."""
+    """The key cache for one identity provider, with rate-limited refreshes."""
 
     def __init__(
         self,
@@ -93,11 +93,11 @@ class Provider:
         self.fetches: Counter[str] = Counter(done=0, failed=0)
         self._timeout = timeout
         self._weak: frozenset[str] = frozenset()
-        """The names of RSA keys that are too short."""
+        """The ids of the provider's RSA keys that are refused as too short."""
         self._allow_http = allow_http
         self._issuer, self._jwks_url, self._trust = issuer, jwks_url, trust
         self._leeway, self._clock = leeway, clock
-        self._known = _Known({}, -math.inf, None)
+        self._known = _KeyCache({}, -math.inf, None)
         self._fetching = trio.CapacityLimiter(1)
         check_given("issuer", issuer)
         self._check_url(issuer)
@@ -110,11 +110,11 @@ class Provider:
 
     @property
     def due_at(self) -> float:
-        """When the keys are to be fetched again, on Trio's clock."""
+        """The time of the next regular fetch, on Trio's clock."""
         return self._known.at + (FAILED_SECONDS if self._known.problem else KEYS_SECONDS)
 
     def has_withdrawn(self, thumbprint: str) -> bool:
-        """Whether the provider no longer lists a key (RFC 7638)."""
+        """Whether the provider no longer lists the key with this thumbprint (RFC 7638)."""
         return thumbprint not in self._known.thumbprints
 
     async def check(self) -> None:
@@ -128,25 +128,25 @@ class Provider:
             raise ConfigurationError(f"{self._issuer} has no key for signatures: check jwks_url")
 
     async def reload(self) -> None:
-        """Fetch the keys now."""
+        """Fetch the provider's keys now, ignoring the rate limit."""
         await self._refresh(self._known)
 
     async def refreshed(self) -> bool:
-        """Fetch the keys unless that was just done; return whether they have changed."""
+        """Fetch the keys unless the rate limit forbids it. Return whether they have changed."""
         before = self._known
         if trio.current_time() - before.at >= RETRY_SECONDS:
             await self._refresh(before)
         return self._known.thumbprints != before.thumbprints
 
     async def key(self, name: str, token_age: float) -> Key:
-        """Return the first of `keys`."""
+        """Return the first key that `keys` finds for this key id."""
         return (await self.keys(name, token_age))[0]
 
     async def keys(self, name: str, token_age: float) -> Sequence[Key]:
-        """Return the keys with a name (``kid``); those of different types may share one.
+        """Return the keys with the id (``kid``) ``name``; keys of different types may share one.
 
-        ``token_age`` is in seconds. Raises `Rejected`: ``UNAVAILABLE`` if the provider may have a
-        newer key than those that are known, and else ``UNAUTHENTICATED``.
+        ``token_age`` is in seconds. If there is none, this raises `Rejected`: ``UNAVAILABLE`` if
+        the provider may have a newer key than the cached ones, and else ``UNAUTHENTICATED``.
         """
         before, arrived = self._known, trio.current_time()
         age = arrived - before.at
@@ -170,10 +170,10 @@ class Provider:
             )
         raise refused(f"the token's key is none of {self._issuer}: get a new token")
 
-    async def _refresh(self, before: _Known) -> None:
+    async def _refresh(self, before: _KeyCache) -> None:
         """Fetch the keys, unless another call has done so since ``before``.
 
-        A thread does it and keeps the result, so a caller that gives up takes nothing from others.
+        The worker thread stores the result itself, so it is not lost if this call is cancelled.
         """
         now = trio.current_time()
         seconds = FETCH_SECONDS * max(1, self._timeout / ANSWER_SECONDS)
@@ -185,23 +185,23 @@ class Provider:
             problem = ConnectFailed(f"{self._issuer} gave no keys within {seconds:.0f} s")
             self._known = before._replace(at=now, problem=problem)
 
-    def _fetch(self, before: _Known, now: float) -> None:
+    def _fetch(self, before: _KeyCache, now: float) -> None:
         if self._known is not before:
             return
         try:
             keys = self._download()
             thumbprints = frozenset(key.thumbprint() for same in keys.values() for key in same)
-            self._known = _Known(keys, now, None, thumbprints)
+            self._known = _KeyCache(keys, now, None, thumbprints)
             self.fetches["done"] += 1
         except Error as problem:
             self.fetches["failed"] += 1
-            # At the start `check` raises a mistake in the configuration.
+            # Do not log a configuration error of the first fetch: `check` raises it.
             if before.at > -math.inf or isinstance(problem, ConnectFailed):
                 _logger.warning("%s", problem)
             self._known = before._replace(at=now, problem=problem)
 
     def _download(self) -> Mapping[str, Sequence[Key]]:
-        url = self._jwks_url or self._find_keys()
+        url = self._jwks_url or self._discover_jwks_url()
         document = _read(url) if url.startswith(FILE) else self._get(url)
         keys: dict[str, list[Key]] = {}
         listed = document.get("keys")
@@ -209,7 +209,7 @@ class Provider:
             raise ConfigurationError(f"{url} has no key for signatures: check jwks_url")
         weak = set()
         for found in listed:
-            # One key of an unknown kind must not hide the others.
+            # Skip a key of an unsupported kind, so that the other keys stay usable.
             with suppress(JoseError, ValueError, TypeError, KeyError, AttributeError):
                 if found.get("use", "sig") != "sig":
                     continue
@@ -228,8 +228,8 @@ class Provider:
             keys.setdefault("", *keys.values())  # tokens need not name the only key
         return keys
 
-    def _find_keys(self) -> str:
-        """Find the keys in the provider's metadata (OpenID Connect Discovery, RFC 8414)."""
+    def _discover_jwks_url(self) -> str:
+        """Return the JWKS URL from the provider's metadata (OIDC Discovery, RFC 8414)."""
         parts = urlsplit(self._issuer)
         path = parts.path.rstrip("/")
         root = f"{parts.scheme}://{parts.netloc}"
@@ -287,10 +287,10 @@ class Provider:
 
 
 class _NoRedirects(urllib.request.HTTPRedirectHandler):
-    """Keys come from where the configuration says, and from nowhere else."""
+    """Refuses redirects, so that keys come only from the configured or discovered URL."""
 
     def redirect_request(self, *_: object) -> None:
-        """Let the answer be an error."""
+        """Follow no redirect, which makes urllib raise `HTTPError`."""
 
 
 def _is_weak(jwk: Any) -> bool:
@@ -326,7 +326,7 @@ def _document(url: str, text: bytes) -> dict[str, Any]:
 
 
 def _failure(url: str, error: Exception) -> Error:
-    """Explain why nothing was read, and whether waiting can help."""
+    """Convert a failed request to `ConnectFailed` if transient, else to `ConfigurationError`."""
     reason = getattr(error, "reason", error)
     if isinstance(error, urllib.error.HTTPError):
         error.close()

@@ -1,7 +1,7 @@
-"""Ends open streams whose credentials or permissions no longer hold.
+"""Ends open streams whose credentials or permissions have expired or were revoked.
 
-One task checks all streams of an event loop, and runs only while there are some. A timer for each
-stream would cost more than thousands of waiting workers otherwise do.
+One task checks all streams of an event loop, and runs only while there are streams. With thousands
+of waiting workers, a timer for each stream would be the edge's largest cost.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ CHECK_SECONDS: Final = 0.5
 """Time between two checks of an open stream."""
 
 RENEWALS_MAX: Final = 32
-"""Renewals that run at once, so that they do not fill the queue of logins."""
+"""Limit of concurrent reauthentications, so that they cannot fill the password check queue."""
 
 _CHECKS_PER_YIELD: Final = 256
 _EXPIRED: Final = "the token of this stream has expired: open it again with a new one"
@@ -32,15 +32,15 @@ _EXPIRED: Final = "the token of this stream has expired: open it again with a ne
 
 @dataclass(slots=True, eq=False)
 class Guard:
-    """Watches one stream, which ends with whatever the call's checks or ``renew`` raise."""
+    """Watches one stream, and ends it with any error that its checks or ``renew`` raise."""
 
     check: Callable[[], None]
-    """Added to the call's checks. They run often, so it must be cheap."""
+    """A check to add to `Call.checks`. Those run twice a second, so it must be cheap."""
     renew: Callable[[], Awaitable[float]] | None = None
     """Authenticates again at a provider or a directory, and returns the next `renew_at`."""
     renew_at: float = math.inf
     until: float = math.inf
-    """When the caller's token expires."""
+    """The expiry of the caller's token, on Trio's clock."""
     _call: Call = field(init=False)
     _scope: trio.CancelScope = field(init=False)
     _error: Exception | None = None
@@ -96,7 +96,7 @@ def _watched() -> set[Guard]:
     if (guards := _GUARDS.get()) is None:
         guards = set()
         _GUARDS.set(guards)
-        # Interceptors are plain callables: they have no nursery that outlives a call.
+        # A system task, because interceptors have no nursery that outlives a call.
         trio.lowlevel.spawn_system_task(_watch, guards)
     return guards
 

@@ -14,8 +14,8 @@
 Clients speak gRPC. Each call passes interceptors: the audit log, authentication, the access table,
 and then those of the program in their order. Then it goes to a broker:
 
-- **Zeebe's calls** go to the broker of their partition. Those that wait for jobs wait here.
-  ``Topology`` is answered here.
+- **Zeebe's calls** go to the broker of their partition. Long polls wait at the edge.
+  The edge answers ``Topology`` itself.
 - **Calls of other services** go where ``key`` or ``partition`` in their headers choose, as at a
   `ztransport.gateway`. Only unary calls are forwarded.
 
@@ -59,10 +59,10 @@ if TYPE_CHECKING:
 __all__ = ["CALL_SECONDS_MAX", "STREAMS_MAX", "TOPOLOGY", "Edge", "open_edge"]
 
 CALL_SECONDS_MAX: Final = 60.0
-"""How long a broker may take for a call without a deadline, beyond its ``requestTimeout``."""
+"""The timeout of a call without a deadline, in addition to its ``requestTimeout``."""
 
 WAIT_SECONDS_MAX: Final = 7 * 86_400.0
-"""The longest ``requestTimeout``."""
+"""The maximum ``requestTimeout``; a longer one is reduced to this."""
 
 
 class _Brokers(Route[tuple[zt.Peer, float]]):
@@ -70,20 +70,20 @@ class _Brokers(Route[tuple[zt.Peer, float]]):
 
     def __init__(self, brokers: Brokers) -> None:
         self._brokers = brokers
-        self._turns = itertools.count()
+        self._round_robin = itertools.count()
 
     async def choose(self, call: Call, seconds: float) -> tuple[zt.Peer, float]:
         timeout = CALL_SECONDS_MAX + call.wait if call.deadline is None else seconds
         return self._broker(call), timeout
 
     def _broker(self, call: Call) -> zt.Peer:
-        """Raises `ConnectFailed` if it is unreachable."""
+        """Return the broker for a call. Raises `ConnectFailed` if that broker is unreachable."""
         if not call.method.startswith(zeebe.SERVICE):
             return self._brokers.of(call.metadata)
         if call.partition:
             return self._brokers.at(call.partition - 1)
         up = [broker for broker in self._brokers.peers.values() if not broker.is_away]
-        return up[next(self._turns) % len(up)] if up else self._brokers.at(0)
+        return up[next(self._round_robin) % len(up)] if up else self._brokers.at(0)
 
     def metadata(self, call: Call) -> Metadata:
         call.metadata.pop(CALLER, None)
@@ -97,15 +97,15 @@ class _Brokers(Route[tuple[zt.Peer, float]]):
 
 
 class Edge(Front):
-    """Forwards clients' calls to brokers; `open_edge` makes one."""
+    """An edge that forwards clients' calls to ztransport brokers; `open_edge` creates one."""
 
     def __init__(self, node: zt.Node, brokers: Brokers, tasks: trio.Nursery) -> None:
         super().__init__(node)
         self.brokers = brokers
         self.membership: Cluster | None = None
-        """The membership of `node`, if the program has opened one.
+        """The cluster membership of `node`, if the program has opened and assigned one.
 
-        ``Topology`` then shows the brokers that are members, and without it those that are
+        ``Topology`` then lists the brokers that are members, and otherwise those that are
         connected.
         """
         self._forwarder = Forwarder(_Brokers(brokers))
@@ -137,7 +137,7 @@ class Edge(Front):
             return self._topology()
         return await self._forwarder.unary(call)
 
-    def _is_there(self, broker: zt.Peer) -> bool:
+    def _is_available(self, broker: zt.Peer) -> bool:
         if self.membership is None:
             return not broker.is_away
         return any(member.name == broker.node_id for member in self.membership.members)
@@ -152,7 +152,7 @@ class Edge(Front):
             gatewayVersion=zeebe.GATEWAY_VERSION,
         )
         for number, broker in sorted(known.peers.items()):
-            if self._is_there(broker):
+            if self._is_available(broker):
                 host, _, port = (broker.address or "").rpartition(":")
                 info = answer.brokers.add(nodeId=number, host=host)
                 info.port = int(port) if port.isdigit() else 0
@@ -180,14 +180,14 @@ async def open_edge(
     drain_timeout: float = DRAIN_TIMEOUT_SECONDS,
     **settings: Unpack[NodeSettings],
 ) -> AsyncIterator[Edge]:
-    """Forward the calls of client applications to brokers for the time of an ``async with`` block.
+    """Forward clients' gRPC calls to brokers while the ``async with`` block runs.
 
-    ``brokers`` are addresses to dial; the block begins when each was tried once. ``partitions`` is
-    their own number of them. ``access`` is an `Access`, without ``authentication`` every caller is
-    anonymous, and ``audit`` is an `AuditLog`. Further ``interceptors`` come after them. ``tls`` and
-    ``settings`` of `ztransport.open_node` hold for both sides.
+    ``brokers`` are addresses to dial; the block begins when each was tried once. ``partitions``
+    must match the brokers' setting. ``access`` is an `Access`, without ``authentication`` every
+    caller is anonymous, and ``audit`` is an `AuditLog`. Further ``interceptors`` run after those.
+    ``tls`` and the ``settings`` of `ztransport.open_node` apply to both clients and brokers.
 
-    Leaving the block ends polls and job streams, whose clients come again, and lets other calls
+    Leaving the block ends polls and job streams, whose clients reconnect, and lets other calls
     finish for at most ``drain_timeout`` seconds.
     """
     settings.setdefault("protocols", ("zt/1", "grpc"))

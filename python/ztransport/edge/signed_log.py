@@ -1,16 +1,16 @@
-"""Logs that show when somebody changes them: Merkle trees, signed checkpoints, and their check.
+"""The format of tamper-evident logs, and their verification.
 
 The lines of a file are the leaves of a Merkle tree (RFC 6962, section 2.1). Its root is signed in a
 checkpoint (https://c2sp.org/tlog-checkpoint) in a file next to it, so that tools for transparency
-logs can check it too.
+logs can verify it too.
 
-Some lines have a field ``signature``: that of the root of all lines before them in their file. It
-shows which part was changed. It signs the 32 bytes of the root and no text, so that nobody can make
-a checkpoint of it.
+Some lines have a field ``signature``, which signs the tree of all earlier lines in their file.
+These locate a change. They sign the raw 32 bytes of the root, not a text, so that they cannot be
+reused as the signature of a checkpoint.
 
 A checkpoint has a second signature line, under the name ``KEY/state``, which other tools skip. It
-signs a `State`, which marks the end of a file and chains it to the one before. Checkpoints of
-version 0.1.0 have none; their files are joined by the lines' ``sequence`` alone.
+signs a `State`, which marks the end of a file and chains it to the previous file. Checkpoints of
+version 0.1.0 have none; their files are linked only by the lines' ``sequence``.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ NOTE_BYTES_MAX: Final = 64 << 10
 """Size limit of a key file and of a checkpoint."""
 
 LINE_BYTES_MAX: Final = 32 << 20
-"""Longer than any line that an edge writes."""
+"""Read limit for one line, which exceeds any line that an edge writes."""
 
 KEY_BYTES: Final = 32
 SIGNATURE_BYTES: Final = 64
@@ -59,36 +59,36 @@ _NO_VERIFIER: Final = (
 
 
 class LogChanged(Error):
-    """A log is not as it was written. The text says which part of it."""
+    """Verification found that a log was modified. The message names the affected part."""
 
 
 class Checkpoint(NamedTuple):
-    """What a log held at one time."""
+    """The number of lines and the Merkle root of a log file at one point in time."""
 
     origin: str
-    """Which log it is: the name of its key, its worker if any, and the number of its file."""
+    """The file's identity: the key's name, the worker number if any, and the file number."""
     size: int
     root: bytes
 
     @property
     def text(self) -> str:
-        """The text that is signed."""
+        """The checkpoint in the text form that is signed."""
         return f"{self.origin}\n{self.size}\n{base64.b64encode(self.root).decode()}\n"
 
 
 class State(NamedTuple):
-    """Where a file stands in its log."""
+    """The signed extension of a checkpoint that closes a file and chains it to its predecessor."""
 
     is_closed: bool = False
-    """Whether the edge has finished it or shut down, so that no line may follow."""
+    """Whether the edge has rotated the file or shut down, so that no line may follow."""
     previous: bytes = b""
-    """The SHA-256 of the last checkpoint file of the file before; empty if there is none yet."""
+    """The SHA-256 of the previous file's final checkpoint; empty if there is none yet."""
 
     def __bytes__(self) -> bytes:
         return bytes([self.is_closed]) + self.previous
 
     def text(self, checkpoint: Checkpoint) -> bytes:
-        """Return what is signed. No checkpoint starts with a zero byte."""
+        """Return the bytes to sign. The leading zero byte keeps them distinct from a checkpoint."""
         return b"\0state\n" + checkpoint.text.encode() + bytes(self)
 
 
@@ -101,7 +101,7 @@ class Note(NamedTuple):
 
     @property
     def is_closed(self) -> bool:
-        """Whether no line may follow."""
+        """Whether the checkpoint marks its file as complete, so that no line may follow."""
         return self.state is not None and self.state.is_closed
 
 
@@ -109,7 +109,7 @@ class VerifierKey:
     """A public key with its name, as `ztransport audit key` prints it."""
 
     def __init__(self, text: str) -> None:
-        """Read ``NAME+ID+KEY``. Raises `ConfigurationError`."""
+        """Parse ``NAME+ID+KEY``. Raises `ConfigurationError`."""
         try:
             self.name, _, key = text.strip().split("+", 2)
             public = _key_bytes(key)
@@ -131,7 +131,7 @@ class VerifierKey:
         return self._text
 
     def accepts(self, signature: bytes, text: bytes) -> bool:
-        """Whether the holder of the private key has signed a text."""
+        """Whether ``signature`` is a valid signature of ``text`` under this key."""
         try:
             self._public.verify(signature, text)
         except InvalidSignature:
@@ -147,7 +147,7 @@ class VerifierKey:
         return self.read_note(path, cosigned=True).checkpoint
 
     def read_note(self, path: Path, *, cosigned: bool = False) -> Note:
-        """Read a checkpoint byte for byte; only if ``cosigned``, others may have signed it too."""
+        """Read and verify a checkpoint file. Extra signatures are allowed if ``cosigned``."""
         if not path.exists():
             raise LogChanged(f"the checkpoint {path} is missing")
         content = read_bytes(path, "it should hold a checkpoint", NOTE_BYTES_MAX)
@@ -195,10 +195,10 @@ class SigningKey:
         if not name or "+" in name or name.split() != [name] or not name.isprintable():
             raise ConfigurationError(f"{name!r} cannot name a key: leave out spaces and +")
         self.name = name
-        """The name of whoever signs, such as an edge's ``node_id``."""
+        """The signer's name, such as an edge's ``node_id``."""
         self._private = private
         self.verifier = VerifierKey(_verifier_text(name, private.public_key().public_bytes_raw()))
-        """The public key: give it to those who check the log."""
+        """The public key, which auditors need to verify the log."""
 
     @classmethod
     def load(cls, path: str | os.PathLike[str]) -> SigningKey:
@@ -208,7 +208,7 @@ class SigningKey:
         with suppress(ValueError):
             name, identifier, key = text.removeprefix(PRIVATE).split("+", 2)
             found = cls(name, Ed25519PrivateKey.from_private_bytes(_key_bytes(key)))
-            # Any 32 bytes are a private key, also those of a public one. The id tells them apart.
+            # A public key would also parse as a private key; only the key id detects that.
             if text.startswith(PRIVATE) and str(found.verifier).startswith(f"{name}+{identifier}+"):
                 return found
         raise ConfigurationError(
@@ -245,42 +245,44 @@ def _key_bytes(text: str) -> bytes:
 
 @dataclass
 class Log:
-    """What was read of one file."""
+    """The result of reading one log file and verifying it against a checkpoint."""
 
     note: Note
     tree: Tree = field(default_factory=Tree)
-    """Of all whole lines."""
+    """The Merkle tree of all complete lines."""
     signed: int = 0
-    """How many lines the checkpoint covers."""
+    """The number of lines that the checkpoint covers."""
     first: bytes = b""
     last_signed: bytes = b""
     last: bytes = b""
     bytes_count: int = 0
-    """The length of all whole lines."""
+    """The total size of all complete lines."""
     gaps: list[bytes] = field(default_factory=list)
-    """Lines that say how many lines before them were lost or omitted."""
+    """The lines with a field ``lost`` or ``omitted``, which count missing lines."""
     rest: bytes = b""
-    """The first line after the checkpoint that is not the next entry, or not whole."""
+    """The first line after the checkpoint that is incomplete or out of sequence."""
     worker: int = 0
-    """The worker that its checkpoint names; 0 if it names none."""
+    """The worker number in the checkpoint's origin; 0 if it has none."""
 
     @property
     def sequence(self) -> int:
-        """The number of the last line; 0 if there is none."""
+        """The sequence number of the last line; 0 if there is none."""
         return _sequence(self.last)
 
     def add(self, line: bytes) -> None:
-        """Take in the next line."""
-        self.tree.append(line[:-1] if line.endswith(b"\n") else line + b"\n")  # no leaf ends so
+        """Add the next line to the tree and to the totals."""
+        self.tree.append(
+            line[:-1] if line.endswith(b"\n") else line + b"\n"
+        )  # unterminated: no match
         self.first = self.first or line
         self.last = line
         self.bytes_count += len(line)
-        if b'"lost":' in line or b'"omitted":' in line:  # a text has escaped quotation marks
+        if b'"lost":' in line or b'"omitted":' in line:  # quotes inside values are escaped
             self.gaps.append(line)
 
 
 def origin_of(name: str, worker: int, path: Path) -> str:
-    """Return the first line of a file's checkpoints."""
+    """Return the origin of a log file, which is the first line of its checkpoints."""
     return f"{name}/worker-{worker}/{int(path.stem)}" if worker else f"{name}/{int(path.stem)}"
 
 
@@ -297,12 +299,12 @@ def check_worker(log: Log, worker: int, path: Path) -> None:
 
 
 def checkpoint_path(path: Path) -> Path:
-    """Return where the checkpoint of a log's file is."""
+    """Return the path of a log file's checkpoint."""
     return path.with_suffix(".checkpoint")
 
 
 def files_of(folder: Path) -> dict[int, Path]:
-    """Return the files of a log by their numbers, in their order."""
+    """Return the files of a log, keyed and sorted by file number."""
     found = filter(_is_numbered, folder.glob("*.jsonl")) if folder.is_dir() else [folder]
     return dict(sorted((int(path.stem), path) for path in found if path.stem.isdecimal()))
 
@@ -316,10 +318,10 @@ def _lines(file: BinaryIO) -> Iterator[bytes]:
 
 
 def read_log(path: Path, key: VerifierKey, checkpoint: Checkpoint | None = None) -> Log:
-    """Read a file and compare it with its own checkpoint, or with another one.
+    """Read a file and verify it against its own checkpoint, or against ``checkpoint``.
 
-    Raises `LogChanged`, or `OSError`. Lines after the checkpoint are taken as they are, up to the
-    first that is not the next entry.
+    Lines after the checkpoint are accepted unverified, up to the first that is out of sequence.
+    Raises `LogChanged` or `OSError`.
     """
     note = Note(checkpoint, None, b"") if checkpoint else key.read_note(checkpoint_path(path))
     checkpoint = note.checkpoint
@@ -331,7 +333,7 @@ def read_log(path: Path, key: VerifierKey, checkpoint: Checkpoint | None = None)
         for line in itertools.islice(_lines(file), checkpoint.size):
             log.add(line)
         if (log.tree.size, log.tree.root) != checkpoint[1:]:
-            raise LogChanged(_described(path, key, checkpoint.size))
+            raise LogChanged(_describe_change(path, key, checkpoint.size))
         log.signed, log.last_signed = log.tree.size, log.last
         for line in _lines(file):
             if note.is_closed:
@@ -371,7 +373,7 @@ def check_order(log: Log, after: Log, path: Path) -> None:
 
 
 def _fields(line: bytes) -> dict[str, object]:
-    """Read a line; one that somebody changed may have no fields."""
+    """Parse a line as a JSON object; a corrupted line gives no fields."""
     try:
         found = json.loads(line)
     except (ValueError, RecursionError):
@@ -379,7 +381,7 @@ def _fields(line: bytes) -> dict[str, object]:
     return found if isinstance(found, dict) else {}
 
 
-def _described(path: Path, key: VerifierKey, size: int) -> str:
+def _describe_change(path: Path, key: VerifierKey, size: int) -> str:
     """Describe which part of a file was changed."""
     first, last = _changed_part(path, key, size)
     before = f"; before line {first} nothing was changed" if first > 1 else ""
@@ -413,33 +415,33 @@ def _signs(line: bytes, key: VerifierKey, root: bytes) -> bool:
 
 @dataclass
 class Summary:
-    """What a log holds that is as it was written."""
+    """The totals of a log that has passed verification."""
 
     signed: int = 0
-    """Lines that are verified to be as they were written."""
+    """The number of lines that a valid checkpoint covers."""
     unsigned: int = 0
-    """Lines after the last checkpoint: they may have been changed."""
+    """The number of lines after the last checkpoint, which may have been changed."""
     lost: int = 0
-    """Lines that could not be written."""
+    """The number of lines that the edge could not write."""
     first: str = ""
-    """When the first of the signed lines was written."""
+    """The timestamp of the first signed line."""
     last: str = ""
-    """When the last of them was written."""
+    """The timestamp of the last signed line."""
     torn_bytes: int = 0
-    """Bytes of a last line that is not whole, as a power failure leaves it."""
+    """The size of an incomplete last line, such as a power failure leaves."""
     first_file: int = 1
-    """The number of the oldest file that is there."""
+    """The number of the oldest file in the folder."""
     is_closed: bool = False
-    """Whether the last checkpoint says that no line follows."""
+    """Whether the last checkpoint marks the log as closed."""
     others: list[str] = field(default_factory=list)
     """Names in the folder that are not part of the log."""
     worker: int = 0
-    """The worker that has signed its last file; 0 if that names none."""
+    """The worker number in the last file's checkpoint; 0 if it has none."""
     omitted: int = 0
-    """Refused calls that are only counted."""
+    """The number of refused calls that got no line of their own."""
 
     def add(self, log: Log) -> None:
-        """Add the next file."""
+        """Add the next file's counts to the totals."""
         self.signed += log.signed
         self.unsigned += log.tree.size - log.signed
         self.lost += sum(_number(line, "lost") for line in log.gaps)
@@ -460,13 +462,13 @@ def verify(
     first_file: int | None = None,
     worker: int | None = None,
 ) -> Summary:
-    """Check a whole log, or one file of it; also against a checkpoint that was ``kept`` elsewhere.
+    """Verify a log folder or one of its files, also against a checkpoint ``kept`` elsewhere.
 
-    No file from number ``first_file`` on may be missing. For a folder with ``kept`` that is 1 by
-    default; otherwise the log may begin anywhere. No other worker than ``worker`` may have signed
-    it; by default that is the one in the folder's name, ``worker-N``.
+    No file from number ``first_file`` on may be missing. For a folder with ``kept`` the default is
+    1; otherwise the log may begin anywhere. Only ``worker`` may have signed it; the default is the
+    N of a folder named ``worker-N``.
 
-    Raises `LogChanged` for the first part that is not as it was written, or `OSError`.
+    Raises `LogChanged` for the first modified part, or `OSError`.
     """
     names = sorted(folder.iterdir()) if folder.is_dir() else []
     if not (files := files_of(folder)):
@@ -508,7 +510,7 @@ def _check_complete(folder: Path, files: dict[int, Path], first: int) -> None:
 
 
 def _others(paths: list[Path], files: dict[int, Path]) -> Iterator[str]:
-    """Yield what else is in the folder. Raises `LogChanged` if it could pass for the log."""
+    """Yield the names of foreign files. Raises `LogChanged` if one looks like part of the log."""
     own = {*files.values(), *map(checkpoint_path, files.values())}
     for path in paths:
         if path in own:

@@ -1,4 +1,4 @@
-"""Access tokens that an identity provider has signed (RFC 9068), also bound ones (RFC 8705)."""
+"""Verifies JWT access tokens (RFC 9068), including certificate-bound ones (RFC 8705)."""
 
 from __future__ import annotations
 
@@ -41,24 +41,27 @@ ROLES: Final = ("roles", "realm_access.roles")
 SCOPES: Final = ("scope", "scp")
 
 NO_TYPE: Final = "none"
-"""In ``types``: a token without the header ``typ``."""
+"""The entry of ``types`` that accepts a token without a ``typ`` header."""
 
 LEEWAY_SECONDS: Final = 30.0
-"""How far clocks may differ by default."""
+"""The default clock skew that is tolerated for a token's times."""
 
 TIMEOUT_SECONDS_MAX: Final = 300.0
 
 HEADER_BYTES_MAX: Final = 16 * 1024
-"""The size of a token's header, which may hold a certificate chain."""
+"""Size limit of a token's header, which may hold a certificate chain."""
 
 _CLIENT_CLAIMS: Final = ("client_id", "azp", "cid", "appid")
 
 MALFORMED: Final = (JoseError, ValueError, TypeError, LookupError, AttributeError, RecursionError)
-"""What joserfc raises for a token whose fields have the wrong types."""
+"""The exceptions that joserfc raises for a malformed token, such as one with mistyped fields."""
 
 
 class _Integer(float):
-    """A whole number in a token: a float is safe to compute with at any length, but rounds."""
+    """A JSON integer in a token, as a float that keeps its exact digits for `str`.
+
+    Arithmetic with a huge `int` could overflow, and a plain float would round identifiers.
+    """
 
     def __init__(self, digits: str) -> None:
         self._digits = digits
@@ -70,7 +73,7 @@ class _Integer(float):
 class _Token(NamedTuple):
     proven: Proven
     thumbprint: str
-    """Of the certificate that the token is bound to; empty if it is bound to none."""
+    """The thumbprint of the certificate that the token is bound to; empty if it is unbound."""
 
 
 class Tokens:
@@ -165,7 +168,7 @@ class Tokens:
         await self._provider.check()
 
     async def authenticate(self, shown: Shown) -> Proven | None:
-        """Return the caller that a token names; None if it is another issuer's."""
+        """Return the caller of a bearer token; `None` without one, or if another issuer's."""
         authorization = shown.authorization
         if authorization[:7].lower() != b"bearer ":
             return None
@@ -191,7 +194,7 @@ class Tokens:
         age = self._clock() - claims.get("iat", self._clock())
         name = str(header.get("kid", ""))
         key = self._signer(signed, await self._provider.keys(name, age))
-        # Some providers replace a key and keep its name.
+        # Some providers replace a key without changing its `kid`, so refetch the keys.
         if key is None and await self._provider.refreshed():
             key = self._signer(signed, await self._provider.keys(name, age))
         if key is None:
@@ -210,7 +213,7 @@ class Tokens:
         return None
 
     def _check(self, header: dict[str, Any], claims: dict[str, Any]) -> None:
-        """Refuse a token that is not for this edge, not for now, or not signed safely."""
+        """Refuse a token with the wrong type, algorithm, validity period, audience or claims."""
         kind = _type(str(header.get("typ", "")))
         is_keycloaks = kind == "jwt" and claims.get("typ") == "Bearer" and "at+jwt" in self._types
         if kind not in self._types and not is_keycloaks:
@@ -240,7 +243,7 @@ class Tokens:
         except ClaimError as error:
             if error.claim not in {"iat", "nbf"}:
                 raise refused(f"the token is not for this edge ({error.description})") from None
-            # Waiting helps, and after UNAUTHENTICATED some clients never retry.
+            # Not UNAUTHENTICATED: a later retry will succeed, and some clients never retry that.
             raise Rejected(
                 Status.UNAVAILABLE,
                 "the token is not valid yet: call again later, and compare the edge's clock "
@@ -249,7 +252,7 @@ class Tokens:
 
     def _caller(self, claims: dict[str, Any]) -> Caller:
         for name in self._names:
-            # JSON may hold what breaks the lines of a log, or is no text at all.
+            # Control characters in a name could forge log lines, and a claim may be any JSON.
             if isinstance(value := _claim(claims, name), str) and value and value.isprintable():
                 return Caller(
                     value,
@@ -297,7 +300,7 @@ def _type(text: str) -> str:
 
 
 def _claim(claims: Any, name: str) -> Any:
-    """Look up a claim by its name, which may hold dots, or else by a path of names."""
+    """Look up a claim by its literal name, or else as a dotted path into nested objects."""
     if not isinstance(claims, dict):
         return None
     if name in claims:
@@ -307,7 +310,7 @@ def _claim(claims: Any, name: str) -> Any:
 
 
 def _values(claims: Any, names: Sequence[str], *, is_split: bool = False) -> frozenset[str]:
-    """Return the values of claims as text. ``is_split``: spaces separate them, as in ``scope``."""
+    """Return the claims' values as strings. ``is_split`` splits them at spaces, as for scopes."""
     found: list[str] = []
     for name in names:
         value = _claim(claims, name)
@@ -324,13 +327,13 @@ _SIGNATURES: Final = {
     for name, algorithm in jws.JWSRegistry.algorithms.items()
     if algorithm.key_type != "oct"
 }
-"""What can be verified with a public key alone."""
+"""The asymmetric signature algorithms, which a public key can verify."""
 
 
 def _parse(
     text: bytes, registry: jws.JWSRegistry
 ) -> tuple[jws.CompactSignature, dict[str, Any], dict[str, Any]]:
-    """Read a token whose signature nobody has verified yet."""
+    """Parse a token into its JWS, header and claims, without verifying the signature."""
     with suppress(*MALFORMED):
         signed = jws.extract_compact(text, registry=registry)
         header: object = signed.protected

@@ -1,4 +1,4 @@
-"""TLS towards identity providers and directories."""
+"""The TLS client context for connections to identity providers and LDAP directories."""
 
 from __future__ import annotations
 

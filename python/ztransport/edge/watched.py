@@ -1,4 +1,4 @@
-"""Files that an edge reloads when they change: its rules, and its names and passwords."""
+"""Reloads an edge's files when they change: access rules, users, keys and tokens."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 LOOK_SECONDS: Final = 0.25
-"""Time between two checks of a file."""
+"""Minimum interval between two checks of a file's metadata."""
 
 WRITTEN_SECONDS: Final = 0.5
-"""How long ago a file must have changed to be read: who writes it in place empties it first."""
+"""Time for which a file must be unchanged before it is read: in-place writes truncate first."""
 
 RETRY_SECONDS: Final = 1.0
-"""Time until a file that could not be used is read again, even if it has not changed."""
+"""Interval at which an invalid or unreadable file is retried, even if it has not changed."""
 
 Content = TypeVar("Content")
 
@@ -32,16 +32,17 @@ _all: WeakSet[Watched[Any]] = WeakSet()
 
 
 def reload_all() -> None:
-    """Read every file of this process now, changed or not."""
+    """Reload every watched file of this process now, whether or not it has changed."""
     for file in list(_all):
         file._problem = ""
         file._reload(stamp(file._path), time.monotonic())
 
 
 class Watched(Generic[Content]):
-    """What a file holds. Content that cannot be used is logged, and what was there before stays.
+    """The parsed content of a file, which `look` reloads when the file changes.
 
-    Raises what `read` does, at first.
+    If a reload fails, the error is logged and the previous content stays in use. The constructor
+    raises the errors of ``read``.
     """
 
     def __init__(self, path: Path, read: Callable[[Path], Content]) -> None:
@@ -55,7 +56,7 @@ class Watched(Generic[Content]):
         _all.add(self)
 
     def look(self) -> bool:
-        """Reload the file if it has changed and is not being written; return whether it was."""
+        """Reload the file if it has changed and is not being written. Return whether it did."""
         now = time.monotonic()
         if now < self._look_at:
             return False
@@ -74,7 +75,7 @@ class Watched(Generic[Content]):
             self._seen, self._problem, self._retry_at = seen, str(error), now + RETRY_SECONDS
             return False
         if stamp(self._path) != seen:
-            return False  # somebody writes it now
+            return False  # it changed while it was read
         if seen != self._seen or self._retry_at < math.inf:
             _logger.info("%s has changed and is in force", self._path)
         self._seen, self.content, self._retry_at = seen, content, math.inf
@@ -82,7 +83,7 @@ class Watched(Generic[Content]):
 
     def _may_be_unfinished(self, seen: Stamp | None, now: float) -> bool:
         if seen is not None and abs(time.time() - seen.written_ns / 1e9) < WRITTEN_SECONDS:
-            # A script that keeps changing the file must not hold up a removal.
+            # Bound the wait: constant rewriting must not delay the removal of a user or rule.
             self._overdue_at = min(self._overdue_at, now + 2 * WRITTEN_SECONDS)
             if now < self._overdue_at or not seen.size:
                 return True

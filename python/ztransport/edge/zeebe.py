@@ -1,9 +1,10 @@
-"""Zeebe's gateway protocol: the messages of an ordinary session, and what each call is about.
+"""The messages of Zeebe's gateway protocol, and the resource and tenants of each call.
 
-They are for the edge and for brokers behind it. Clients bring classes of their own for the same
-messages, and a process can hold only one kind under each name. So these stand in a pool of their
-own; protobuf keeps fields that are not named here as they came. Numbers and names are those of
-Zeebe 8.9's ``gateway.proto``; job leases and ``UpdateJobPriority`` follow 8.10's documentation.
+The edge and the brokers behind it use these message classes. Clients have their own generated
+classes, and a descriptor pool allows only one message per name, so these are in a private pool.
+They declare only the fields that are needed; protobuf preserves unknown fields. Numbers and names
+are those of Zeebe 8.9's ``gateway.proto``; job leases and ``UpdateJobPriority`` follow 8.10's
+documentation.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 try:
     from google.protobuf import descriptor_pb2, descriptor_pool, message, message_factory
-except ModuleNotFoundError:  # the package `google` is another one
+except ModuleNotFoundError:  # Python's own error names `google`, an unrelated package
     raise ModuleNotFoundError(
         "an edge needs the package protobuf: pip install protobuf", name="protobuf"
     ) from None
@@ -31,22 +32,22 @@ GATEWAY_VERSION: Final = "8.5.0"
 """The version of Zeebe that an edge in front of brokers reports."""
 
 PARTITION_BITS: Final = 51
-"""A key begins with the number of its partition, from 1 on; so many bits follow."""
+"""The low bits of a Zeebe key. The bits above them are the partition number, from 1."""
 
 DEFAULT_TENANT: Final = "<default>"
-"""The tenant of a call that could name one and does not."""
+"""The tenant of a request whose tenant field is empty."""
 
 PHYSICAL_TENANT: Final = "camunda-physical-tenant"
 """The header that selects one of a cluster's engines. Each has its own tenants and keys."""
 
 DEFAULT_PHYSICAL_TENANT: Final = "default"
-"""The physical tenant of a call without that header."""
+"""The physical tenant of a call without the header ``camunda-physical-tenant``."""
 
 TENANTS_MAX: Final = 1_024
-"""Tenants that one call may name."""
+"""Limit of the tenants that one call may name."""
 
 NAMES_MAX: Final = 1_024
-"""Names of deployed files that an audit line lists."""
+"""Limit of the deployed files that one audit line lists."""
 
 _TEXT: Final = descriptor_pb2.FieldDescriptorProto.TYPE_STRING
 _NUMBER: Final = descriptor_pb2.FieldDescriptorProto.TYPE_INT64
@@ -67,7 +68,7 @@ _MESSAGES: Final[dict[str, dict[str, tuple[int, int | str]]]] = {
         "partitions[]": (4, "Partition"),
         "version": (5, _TEXT),
     },
-    # Its role is LEADER and its health HEALTHY: both are 0.
+    # Role and health are left at their default, 0, which means LEADER and HEALTHY.
     "Partition": {"partitionId": (1, _NUMBER)},
     "DeployResourceRequest": {"resources[]": (1, "Resource"), "tenantId": (2, _TEXT)},
     "Resource": {"name": (1, _TEXT), "content": (2, _BYTES)},
@@ -166,7 +167,7 @@ _MESSAGES: Final[dict[str, dict[str, tuple[int, int | str]]]] = {
         "tenantIds[]": (6, _TEXT),
         "tenantFilter": (7, _NUMBER),
     },
-    # Each job is forwarded unchanged.
+    # The jobs are declared as bytes, so that each is forwarded unchanged.
     "ActivateJobsResponse": {"jobs[]": (1, _BYTES)},
     "ActivatedJob": {
         "key": (1, _NUMBER),
@@ -193,7 +194,7 @@ _MESSAGES: Final[dict[str, dict[str, tuple[int, int | str]]]] = {
         "retryBackOff": (4, _NUMBER),
         "jobLeaseToken": (6, _TEXT),
     },
-    # Every message that begins with the key of what it changes or has created.
+    # Stands for every message whose first field is the key of the affected entity.
     "KeyRequest": {"key": (1, _NUMBER)},
 }
 
@@ -220,7 +221,7 @@ _POOL: Final = _pool()
 
 
 def class_of(name: str) -> Any:
-    """Return the class of a message."""
+    """Return the protobuf class of a message in `_MESSAGES`."""
     return message_factory.GetMessageClass(_POOL.FindMessageTypeByName(f"edge.{name}"))
 
 
@@ -255,22 +256,22 @@ def parsed(kind: Any, payload: bytes) -> Any:
 
 @dataclasses.dataclass(slots=True)
 class Subject:
-    """What a call is about."""
+    """The facts of a Zeebe request that authorization, routing and the audit log need."""
 
     resource: str = ""
-    """The name that rules match."""
+    """The name that a rule's ``resources`` match, such as a job type or a process id."""
     job: int = 0
-    """The key of a job whose type is the resource."""
+    """The key of the job that the call acts on, whose type is then the resource; else 0."""
     partition: int = 0
-    """Where it is, from 1 on; 0 if any partition will do."""
+    """The partition that the call must go to, numbered from 1; 0 if any will do."""
     correlation: bytes | None = None
-    """What chooses the partition, if none is named; it may be empty."""
+    """A message's correlation key, which selects the partition. It may be empty."""
     details: dict[str, object] = dataclasses.field(default_factory=dict, compare=False)
-    """What only the audit log needs."""
+    """Extra fields for the audit log."""
     tenants: tuple[str, ...] = dataclasses.field(default=(), compare=False)
-    """The tenants that it names; empty if its message has no such field."""
+    """The tenants that the request names; empty if its message has no such field."""
     wait: float = dataclasses.field(default=0.0, compare=False)
-    """Seconds that it asks the broker to wait for a result."""
+    """Seconds for which the request asks the broker to wait for a result."""
     leaves_tenants_open: bool = dataclasses.field(default=False, compare=False)
     """Whether the gateway is to choose the tenants (``tenantFilter`` is ``ASSIGNED``)."""
 
@@ -322,10 +323,10 @@ def with_tenants(method: str, payload: bytes, granted: Sequence[str]) -> bytes:
     return changed
 
 
-def _either(key: int, name: str, tenant: str) -> Subject:
+def _of_key_or_name(key: int, name: str, tenant: str) -> Subject:
     """Describe a request that names its resource by key or by name.
 
-    A broker may heed the key alone, so a name next to it must not count for the rules.
+    If both are given, a broker may use only the key, so the rules must not see the name.
     """
     details = _key_detail(key)
     if tenant:
@@ -335,25 +336,25 @@ def _either(key: int, name: str, tenant: str) -> Subject:
 
 def _of_instance(payload: bytes) -> Subject:
     request = parsed(CreateProcessInstanceRequest, payload)
-    return _either(request.processDefinitionKey, request.bpmnProcessId, request.tenantId)
+    return _of_key_or_name(request.processDefinitionKey, request.bpmnProcessId, request.tenantId)
 
 
 def _of_result(payload: bytes) -> Subject:
     outer = parsed(_CreateWithResultRequest, payload)
     request = outer.request
-    subject = _either(request.processDefinitionKey, request.bpmnProcessId, request.tenantId)
+    subject = _of_key_or_name(request.processDefinitionKey, request.bpmnProcessId, request.tenantId)
     subject.wait = max(0.0, outer.requestTimeout / 1000)
     return subject
 
 
 def _of_decision(payload: bytes) -> Subject:
     request = parsed(_EvaluateRequest, payload)
-    return _either(request.decisionKey, request.decisionId, request.tenantId)
+    return _of_key_or_name(request.decisionKey, request.decisionId, request.tenantId)
 
 
 def _of_conditional(payload: bytes) -> Subject:
     request = parsed(_ConditionalRequest, payload)
-    return _either(request.processDefinitionKey, "", request.tenantId)
+    return _of_key_or_name(request.processDefinitionKey, "", request.tenantId)
 
 
 def _of_signal(payload: bytes) -> Subject:
@@ -437,7 +438,7 @@ FAIL: Final = f"{SERVICE}/FailJob"
 TOPOLOGY: Final = f"{SERVICE}/Topology"
 
 WORKER_CALLS: Final = frozenset((ACTIVATE, STREAM))
-"""The methods that answer with a stream of jobs. All others are unary."""
+"""The methods that respond with a stream of jobs. All others are unary."""
 
 JOB_ENDS: Final = frozenset(("CompleteJob", "FailJob", "ThrowError"))
 """Calls after which the worker no longer has the job."""
@@ -459,9 +460,9 @@ def undelivered(job: Any) -> bytes:
 
 
 def subject_of(method: str, payload: bytes) -> Subject | None:
-    """Return what a call is about; `None` if it is not of this protocol.
+    """Parse a request into its `Subject`; `None` if the method is not one of Zeebe's.
 
-    Raises `Rejected` with ``INVALID_ARGUMENT`` if its message cannot be read.
+    Raises `Rejected` with ``INVALID_ARGUMENT`` if the request is malformed.
     """
     read = _BY_METHOD.get(method)
     return read and read(payload)

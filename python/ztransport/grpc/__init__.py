@@ -51,7 +51,7 @@ _USE_SYNC_SERVER: Final = (
 
 
 class Status(enum.IntEnum):
-    """How a call may fail (https://grpc.io/docs/guides/status-codes/).
+    """The gRPC status codes of a failed call (https://grpc.io/docs/guides/status-codes/).
 
     A handler chooses one with ``raise Rejected(Status.NOT_FOUND, "no such order")``. Clients act on
     the code: many retry calls that ended with ``UNAVAILABLE``.
@@ -76,7 +76,7 @@ class Status(enum.IntEnum):
 
     @classmethod
     def of(cls, error: BaseException) -> Status:
-        """Return what a client gets when a handler raises ``error``."""
+        """Return the status that a client gets when a handler raises ``error``."""
         return cls(grpc_status(error))
 
 
@@ -92,13 +92,13 @@ def server(
     expose_errors: bool = True,
     **unknown: Never,
 ) -> Server:
-    """Make a server for asyncio, with the arguments and methods of ``grpc.aio.server``.
+    """Create a server for asyncio, with the arguments and methods of ``grpc.aio.server``.
 
     ``options`` override ``limits``. With ``expose_errors=False`` clients do not get the text of an
     unexpected exception, which ``grpc.aio`` sends them.
 
-    Warns of options that have no effect. Raises `ConfigurationError` for an option whose protection
-    is missing.
+    Warns about options that have no effect. Raises `ConfigurationError` for an option that asks for
+    a protection which ztransport does not implement.
     """
     from ztransport.grpc._options import parse
     from ztransport.grpc._server import Server
@@ -164,10 +164,10 @@ def mount(
     compression: grpc.Compression | None = None,
     expose_errors: bool = True,
 ) -> Services:
-    """Return what ``add_XServicer_to_server`` takes to serve on a node, under Trio or asyncio.
+    """Serve gRPC servicers on a node, under Trio or asyncio.
 
-    The node needs ``"grpc"`` in its ``protocols``, and its own `Limits` apply. The other arguments
-    are those of `server`.
+    Pass the result to ``add_XServicer_to_server``. The node needs ``"grpc"`` in its ``protocols``,
+    and its own `Limits` apply. The other arguments are those of `server`.
     """
     from ztransport.grpc._services import Services
 

@@ -1,4 +1,4 @@
-"""What a servicer gets beside its request: the state of a call, and grpc.aio's view of it."""
+"""The ``context`` argument of servicers: the state of a call, and its ``grpc.aio`` interface."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ _logger = logging.getLogger("ztransport")
 
 
 class Shared(NamedTuple):
-    """What the calls of one server have in common."""
+    """The settings and the event loop portal that all calls of one server share."""
 
     portal: Portal
     encoding: str | None
@@ -52,7 +52,7 @@ class Shared(NamedTuple):
 
 
 class ServicerFailure(Rejected):
-    """The status for an unexpected exception. The node logs that exception in its place."""
+    """The status for a servicer's unexpected exception. The node logs the original exception."""
 
     def __init__(self, code: int, text: str, original: BaseException) -> None:
         super().__init__(code, text)
@@ -63,21 +63,21 @@ class ServicerFailure(Rejected):
 
 
 class BaseContext:
-    """What async and synchronous servicers share. Its public methods work in any thread.
+    """The call state of both async and synchronous servicers. Any thread may use its methods.
 
-    Defaults are class attributes: most calls change none.
+    Defaults are class attributes, so that a call that changes none does not pay to set them.
     """
 
     _metadata: tuple[Metadatum, ...] | None = None
     _deadline: float | None = None
-    """On the monotonic clock, which any thread can read."""
+    """The client's deadline on the monotonic clock, which any thread can read."""
     _code: Any = None
     _details: Any = ""
     _trailers: Any = ()
     _has_status = False
-    """Whether any of those three was set."""
+    """Whether the servicer has set a status code, details or trailers."""
     _abort: Exception | None = None
-    """What `abort` or `cancel` has raised or would raise. The status is final then."""
+    """The exception of `abort` or `cancel`. Once it is set, the status cannot change."""
     _unparsable: Exception | None = None
     _has_sent_headers = False
     _skips_compression = False
@@ -144,7 +144,7 @@ class BaseContext:
         return None if key is None else self.auth_context()[key]
 
     def peer_identity_key(self) -> str | None:
-        """Return the key of `auth_context` that has those names, or `None`."""
+        """Return the key under which `auth_context` has the `peer_identities`, or `None`."""
         known, keys = self.auth_context(), (_peer.ALTERNATIVE_NAME, _peer.COMMON_NAME)
         return next((key for key in keys if key in known), None)
 
@@ -164,7 +164,7 @@ class BaseContext:
             raise
 
     def _in_order(self, function: Callable[[Any], object], argument: Any) -> None:
-        """Call a method of the call, after the messages that were written so far."""
+        """Run ``function(argument)`` after the responses written so far have been sent."""
         function(argument)
 
     def _send_headers(self, metadata: Pairs) -> None:
@@ -203,7 +203,7 @@ class BaseContext:
         return Rejected(code, self._text()) if (code := self._number()) else None
 
     def _status_after(self, error: BaseException) -> Error | None:
-        """Return the status of a servicer that has raised."""
+        """Return the status for a call whose servicer has raised ``error``."""
         error = sole_error(error) if isinstance(error, Exception) else error
         if self._abort is not None:
             return self._status()
@@ -217,7 +217,7 @@ class BaseContext:
         return unexpected(error, self._number(), self._shared)
 
     def _conclude(self, response: bytes | None, status: Error | None) -> bytes | None:
-        """In the loop: pass the trailers on. Return the unsent response, or raise the status."""
+        """In the loop: set the trailers, then raise the status or return any unsent response."""
         try:
             if self._trailers:
                 self._call.set_trailers(encoded(self._trailers))
@@ -228,15 +228,15 @@ class BaseContext:
             try:
                 raise status
             finally:
-                del status  # It refers to this frame through its traceback.
+                del status  # Breaks the reference cycle through its traceback.
         call = self._call
         if response is None or not isinstance(call, Stream) or call.peer.protocol != "grpc":
             return response
-        # The node would send it too, but perhaps after the callbacks.
+        # Send the response here: the node would send it too, but perhaps after the callbacks.
         return None if call.send_many_nowait([response]) else response
 
     def _send_status(self) -> None:
-        """In the loop: end the call with its status, although the servicer goes on."""
+        """In the loop: end the call with its status while the servicer is still running."""
         if self._is_done or (status := self._status()) is None:
             return
         self._call.set_trailers(encoded(self._trailers))
@@ -248,7 +248,7 @@ class BaseContext:
     def _add_callback(self, callback: Job) -> bool:
         if is_open := not self._is_done:
             self._callbacks.append(callback)
-        if is_open and self._is_done:  # It has ended meanwhile, in another thread.
+        if is_open and self._is_done:  # Another thread has just ended the call.
             self._schedule_callbacks()
         return is_open
 
@@ -273,7 +273,7 @@ class BaseContext:
 
 
 class Context(BaseContext):
-    """``grpc.aio.ServicerContext``."""
+    """The implementation of ``grpc.aio.ServicerContext`` for async servicers."""
 
     async def read(self) -> Any:
         """Return the next request, or ``grpc.aio.EOF``."""
@@ -287,8 +287,9 @@ class Context(BaseContext):
         except StopAsyncIteration:
             return EOF
         except Error:
-            await self._notice_end()
-            # The servicer's own task must not take a cancelled upload for a complete one.
+            await self._handle_stream_error()
+            # Other tasks get EOF. The servicer's own task gets the error, so that it cannot mistake
+            # a cancelled upload for a complete one.
             if self._shared.portal.current_worker() is None:
                 return EOF
             raise
@@ -306,7 +307,7 @@ class Context(BaseContext):
         except LimitExceeded:
             raise
         except Error:
-            await self._notice_end()
+            await self._handle_stream_error()
             raise
 
     async def send_initial_metadata(self, initial_metadata: Pairs) -> None:
@@ -351,8 +352,11 @@ class Context(BaseContext):
         if self._is_done:
             raise grpc.aio.UsageError("the call has ended")
 
-    async def _notice_end(self) -> None:
-        """The stream has failed. Servicers expect their abort or a cancellation, not an error."""
+    async def _handle_stream_error(self) -> None:
+        """After a stream error, raise the abort or yield, so a pending cancellation is raised.
+
+        Servicers written for ``grpc.aio`` expect one of those two, not a transport error.
+        """
         if self._abort is not None:
             raise self._abort from None
         self._is_cancelled = self._is_cancelled or not self._is_done

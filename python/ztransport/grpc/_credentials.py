@@ -1,4 +1,4 @@
-"""grpcio's server credentials, as the TLS settings of a node."""
+"""A replacement for ``grpc.ssl_server_credentials`` that returns a `TLSConfig`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Chains of interceptors, which find the handler of a call."""
+"""Composes server interceptors into one function that finds the handler of a call."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 def chain(interceptors: Iterable[Any], look_up: Find) -> Find:
-    """Return an async function. Synchronous interceptors may follow the async ones."""
+    """Chain interceptors into an async handler lookup. Synchronous ones must come last."""
     rest = list(interceptors)
     while rest and _is_sync(rest[-1]):
         look_up = functools.partial(rest.pop().intercept_service, look_up)
@@ -36,7 +36,7 @@ def chain(interceptors: Iterable[Any], look_up: Find) -> Find:
 
 
 def chain_sync(interceptors: Iterable[Any], look_up: Find) -> Find:
-    """Return a synchronous function."""
+    """Chain synchronous interceptors into a synchronous handler lookup."""
     for interceptor in reversed(list(interceptors)):
         if not _is_sync(interceptor):
             text = f"the interceptor {interceptor!r} is async"

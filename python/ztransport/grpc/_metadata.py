@@ -1,4 +1,4 @@
-"""Metadata between the forms of grpcio and of a node."""
+"""Converts call metadata between grpcio's representation and a node's."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ DROPPED: Final = frozenset(
         "upgrade",
     }
 )
-"""Names that belong to HTTP/2 or gRPC. A node refuses them, but grpcio lets servicers set them."""
+"""Reserved headers, dropped from servicers' metadata: grpcio allows them, a node does not."""
 
 
 class Metadatum(NamedTuple):
@@ -45,7 +45,7 @@ class Metadatum(NamedTuple):
 
 
 class CallDetails(NamedTuple):
-    """``grpc.HandlerCallDetails``."""
+    """The ``grpc.HandlerCallDetails`` that interceptors and generic handlers receive."""
 
     method: str
     invocation_metadata: tuple[Metadatum, ...]
@@ -69,7 +69,7 @@ def pairs(metadata: Pairs | None) -> tuple[tuple[str, str | bytes], ...]:
 
 
 def encoded(metadata: Pairs) -> list[tuple[str, bytes]]:
-    """Return what a node can send of a servicer's metadata."""
+    """Convert a servicer's metadata to pairs with bytes values, without reserved headers."""
     found = ((_text(key), value) for key, value in pairs(metadata))
     return [
         (key, value.encode() if isinstance(value, str) else value)

@@ -1,4 +1,4 @@
-"""A ``grpc.RpcMethodHandler``, examined once."""
+"""Inspects a ``grpc.RpcMethodHandler`` once, so that each call need not."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ RESOURCE_EXHAUSTED: Final = 8
 
 
 class Method:
-    """How to call a servicer's method."""
+    """A servicer's method with its serializers, its streaming kind and how it must be run."""
 
     __slots__ = (
         "behavior",

@@ -1,4 +1,4 @@
-"""grpcio's channel options, as the settings of a node."""
+"""Translates grpcio's server options into a node's limits and gRPC policy."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 MESSAGE_BYTES_MIN: Final = 64 << 10
 MESSAGE_BYTES_MAX: Final = 1 << 30
 MESSAGES_PER_CONNECTION: Final = 4
-"""The range of `Limits.message_bytes_max`, and how often it fits ``connection_bytes_max``."""
+"""The range of `Limits.message_bytes_max`, and the messages that a connection must hold."""
 
 METADATA_BYTES_MAX: Final = 16 << 20
 MILLISECONDS_MAX: Final = (1 << 31) - 1
@@ -34,7 +34,7 @@ LIMITS: Final = {
     "grpc.server_handshake_timeout_ms": ("handshake_timeout_ms", 1, DAY_MS),
     "grpc.max_allowed_incoming_connections": ("connections_max", 1, 1 << 20),
 }
-"""Options that are a field of `Limits`: its name, its minimum, and what larger values become."""
+"""Options that map to a field of `Limits`, each with that field's name and clamping range."""
 
 PING_POLICY: Final = (
     "grpc.keepalive_permit_without_calls",
@@ -44,7 +44,7 @@ PING_POLICY: Final = (
     "grpc.http2.min_recv_ping_interval_without_data_ms",
     "grpc.http2.min_time_between_pings_ms",
 )
-"""Servers set these to permit keepalive pings, which a node always does."""
+"""Options that permit keepalive pings. They are ignored silently: a node always permits them."""
 
 MISSING_PROTECTIONS: Final = {
     "grpc.authorization_policy_provider": "authorize calls in an interceptor",
@@ -52,24 +52,24 @@ MISSING_PROTECTIONS: Final = {
     "grpc.server.max_pending_requests": "set maximum_concurrent_rpcs",
     "grpc.server.max_pending_requests_hard_limit": "set maximum_concurrent_rpcs",
 }
-"""Options that a server must not ignore, and what to do instead."""
+"""Unsupported options that would be unsafe to ignore, each with an alternative."""
 
 
 @dataclasses.dataclass(frozen=True)
 class Options:
-    """What the options of a server come to."""
+    """The node settings that result from a server's gRPC options."""
 
     limits: Limits
     reuse_port: bool
     compression: Any
     request_bytes_max: int | None
-    """A receive limit below what `Limits` allows."""
+    """A request size limit that is below the minimum of `Limits`, and so is checked per call."""
     policy: dict[str, Any]
     """The arguments of ``Node._set_grpc_policy``."""
 
 
 def parse(options: Iterable[tuple[Any, Any]], limits: Limits | None) -> Options:
-    """Warn of options without effect. Raises `ConfigurationError` for a missing protection."""
+    """Translate gRPC options, and warn about those without effect. Raises `ConfigurationError`."""
     check_type("limits", limits, Limits)
     given = {key.decode() if isinstance(key, bytes) else key: value for key, value in options}
     for option in given.keys() & MISSING_PROTECTIONS:

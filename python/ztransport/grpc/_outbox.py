@@ -1,4 +1,4 @@
-"""What a servicer's thread has produced, on its way to the task of its call."""
+"""The queue that carries a synchronous servicer's output from its thread to the event loop."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ if TYPE_CHECKING:
     from ztransport.grpc._threads import Job, Portal
 
 QUEUED_BYTES_MAX: Final = 64 << 10
-"""How far a thread may get ahead of its client's flow-control credit."""
+"""Queued bytes above which a servicer's thread blocks until the client grants credit."""
 
 MESSAGE_OVERHEAD_BYTES: Final = 64
-"""What a message counts beyond its length, so that the number of empty ones is bounded too."""
+"""Bytes added to each message's size, so that the number of empty messages is bounded too."""
 
 
 class End(NamedTuple):
@@ -33,9 +33,9 @@ class Outbox:
 
     is_closed = False
     changed: threading.Condition
-    """What the threads of a streaming call wait on."""
+    """The condition on which a streaming call's threads wait for queue space or for requests."""
 
-    _is_rung = False
+    _is_wakeup_pending = False
     _is_blocked = False
     # One counter for the writer and one for the loop: without the GIL, `+=` can lose an update.
     _written_bytes = 0
@@ -52,8 +52,8 @@ class Outbox:
     def put(self, item: bytes | Job | End) -> None:
         """From any thread: queue an item."""
         self._items.append(item)
-        if not self._is_rung:
-            self._is_rung = True
+        if not self._is_wakeup_pending:
+            self._is_wakeup_pending = True
             self._portal.soon(self.bell.ring)
 
     def write(self, payload: bytes) -> None:
@@ -66,7 +66,7 @@ class Outbox:
                     self.changed.wait()
 
     async def send_all(self) -> End:
-        """Send the items as they come, until the end."""
+        """In the loop: send items as they are queued, and return the `End` item."""
         while True:
             await (self._call.wait_room() if self._is_blocked else self.bell.wait())
             if (end := self.flush()) is not None:
@@ -74,7 +74,7 @@ class Outbox:
 
     def flush(self) -> End | None:
         """In the loop: send what the client's credit allows. Return the end if it was reached."""
-        self._is_rung = self._is_blocked = False
+        self._is_wakeup_pending = self._is_blocked = False
         items, sent = self._items, 0
         while items:
             item = items[0]
@@ -95,7 +95,7 @@ class Outbox:
         return None
 
     def close(self) -> None:
-        """In the loop: the call has ended, so nobody may wait any more."""
+        """In the loop: discard the queue of an ended call, and wake all that wait on it."""
         self.is_closed = True
         self._items.clear()
         if self._streams:

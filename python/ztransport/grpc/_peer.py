@@ -1,4 +1,4 @@
-"""A client's address and certificate, in the forms of grpcio."""
+"""A client's address and certificate, formatted as grpcio's servicer context reports them."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ def _certificate_properties(der: bytes) -> list[tuple[str, bytes]]:
         if (key := keys.get(type(name))) is not None:
             value = str(name.value).encode()
             found += [(ALTERNATIVE_NAME, value), (key, value)]
-    # An X.509-SVID has exactly one URI.
+    # A SPIFFE certificate (X.509-SVID) has exactly one URI.
     uris = [value for key, value in found if key == "peer_uri"]
     if len(uris) == 1 and len(uris[0]) <= SPIFFE_ID_BYTES_MAX and SPIFFE_ID.fullmatch(uris[0]):
         found.append(("peer_spiffe_id", uris[0]))

@@ -1,4 +1,4 @@
-"""Listens on addresses as grpcio reads them."""
+"""Binds listeners to addresses in grpcio's syntax."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def listen(address: str, *, reuse_port: bool) -> tuple[list[Listener], int]:
 
 
 def _listen_tcp(address: str, reuse_port: bool) -> list[Listener]:
-    """Bind every address of a name to one port. Either wildcard stands for both families."""
+    """Bind every address of a host to one port. A wildcard host means both IPv4 and IPv6."""
     host, _, port = address.rpartition(":")
     if not port.isdecimal() or int(port) > PORT_MAX:
         raise OSError("write host:port, [v6]:port, unix:path or unix-abstract:name")

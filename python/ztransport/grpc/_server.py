@@ -27,11 +27,11 @@ if TYPE_CHECKING:
 FOREVER_SECONDS: Final = 1e9
 
 CLEANUP_SECONDS: Final = 0.1
-"""How long `Server.stop` waits after the grace for the servicers that it has cancelled."""
+"""Time that `Server.stop` waits, after the grace period, for cancelled servicers to end."""
 
 
 class Server(Services):
-    """What `ztransport.grpc.server` returns."""
+    """A replacement for ``grpc.aio.Server``, created by `ztransport.grpc.server`."""
 
     _idle: ClassVar[IdleStrategy | None] = None
 
@@ -78,13 +78,14 @@ class Server(Services):
             self._starting = asyncio.create_task(self._open())
         await asyncio.shield(self._starting)
 
-    # A program for grpc.server does not await `start`. Python's warning then shows this name.
+    # A program written for grpc.server does not await `start`. Python's "never awaited" warning
+    # prints the qualified name, so the name carries the remedy.
     start.__qualname__ = "Server.start (to replace grpc.server, use ztransport.grpc.sync_server)"
 
     async def stop(self, grace: float | None) -> None:
         """Refuse new calls, give running ones ``grace`` seconds, and abort the rest.
 
-        It may be called again; the grace that ends first counts.
+        It may be called again; the grace period that ends first applies.
         """
         await asyncio.shield(
             self._begin_stop(0 if grace is None else check_seconds("grace", grace))
@@ -123,7 +124,7 @@ class Server(Services):
     async def _open_node(self, tls: TLSConfig | None) -> Node:
         opened = open_node(
             None,
-            # Nobody knows this cluster, so only gRPC clients get in.
+            # A random cluster name keeps ZT/1 nodes out, so only gRPC clients are served.
             cluster=secrets.token_hex(16),
             node_id=f"grpc-{len(self._nodes) + 1}" if self._nodes else "grpc",
             tls=tls,
@@ -171,7 +172,8 @@ class Server(Services):
             self._shared.portal.remove_wakeup()
         for node in nodes:
             await node.aclose()
-        # The end of a loop's last node waits for its handlers, which may ignore their cancellation.
+        # Bound the wait: closing a loop's last node waits for handlers, which may ignore their
+        # cancellation.
         self._closing = asyncio.create_task(self._stack.aclose())
         await asyncio.wait([self._closing], timeout=CLEANUP_SECONDS)
 

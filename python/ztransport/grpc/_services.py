@@ -39,16 +39,16 @@ if TYPE_CHECKING:
     from ztransport.grpc._metadata import Metadatum
 
 _TABLE: Final = type(grpc.method_handlers_generic_handler("", {}))
-"""The generic handler of generated code, whose methods are known in advance."""
+"""The class of generated code's generic handlers, whose methods can be registered directly."""
 
 ONE_MESSAGE: Final = "a unary call needs exactly one message"
 
 
 class Services:
-    """The servicers of a server or node: what ``add_XServicer_to_server`` takes."""
+    """The servicers of a server or node. ``add_XServicer_to_server`` registers them here."""
 
     _shared: Shared
-    """Exists once there is a node."""
+    """The state that all calls share; set when the first node is attached."""
 
     def __init__(
         self,
@@ -65,7 +65,7 @@ class Services:
         self._pool = thread_pool
         self._dispatchers: dict[Executor | None, Dispatcher] = {}
         self._intercept = _interceptors.chain(interceptors, self._look_up) if interceptors else None
-        self._free = maximum_concurrent_rpcs or sys.maxsize
+        self._free_slots = maximum_concurrent_rpcs or sys.maxsize
         self._encoding = encoding_of(compression)
         self._expose_errors = expose_errors
         self._request_bytes_max = request_bytes_max
@@ -83,7 +83,7 @@ class Services:
     def add_generic_rpc_handlers(
         self, generic_rpc_handlers: Iterable[grpc.GenericRpcHandler]
     ) -> None:
-        """Serve the methods that these handlers find. The first to find a method has it."""
+        """Serve the methods of these generic handlers. For each, the first that has it wins."""
         for generic in generic_rpc_handlers:
             table = getattr(generic, "_method_handlers", None)
             if type(generic) is _TABLE and table is not None and not self._generic:
@@ -142,7 +142,7 @@ class Services:
             raise unexpected(error, 0, self._shared) from None
 
     async def _serve(self, method: Method | None, call: Message | Stream) -> bytes | None:
-        """Run one call. An async unary one without interceptors awaits nothing but its servicer."""
+        """Handle one call. An async unary call without interceptors awaits only its servicer."""
         metadata = None
         if method is None or self._intercept:
             metadata = received(call)
@@ -151,9 +151,9 @@ class Services:
             return await self._serve_sync(
                 self._sync_context(method, call, metadata), _copy_variables()
             )
-        if not self._free:
+        if not self._free_slots:
             raise _exhausted()
-        self._free -= 1
+        self._free_slots -= 1
         context = Context(call, method, self._shared)
         context._metadata = metadata
         try:
@@ -173,28 +173,28 @@ class Services:
             context._is_cancelled = True
             raise
         finally:
-            self._free += 1
+            self._free_slots += 1
             context._is_done = True
             if context._callbacks:
                 context._schedule_callbacks()
         try:
             return context._conclude(payload, status)
         finally:
-            del status  # It refers to this frame through its traceback.
+            del status  # Breaks the reference cycle through its traceback.
 
     def _sync_context(
         self, method: Method, call: Message | Stream, metadata: tuple[Metadatum, ...] | None
     ) -> SyncContext:
         context = SyncContext(call, method, self._shared)
         context._metadata = metadata
-        if method.is_non_blocking:  # Its callbacks may wait for a writer, which waits for the loop.
+        if method.is_non_blocking:  # Callbacks may block on a writer, so not in the loop.
             context._callback_runner = self._dispatcher(method).submit
         return context
 
     async def _serve_sync(
         self, context: SyncContext, variables: contextvars.Context
     ) -> bytes | None:
-        """Run a call in a thread. It counts as running until that is done, even if cancelled."""
+        """Run a call in a thread. Even if cancelled, it holds its slot until the thread is done."""
         call, method = context._call, context._method
         if method.request_streaming:
             payload = None
@@ -203,18 +203,18 @@ class Services:
                 raise Rejected(Status.INTERNAL, ONE_MESSAGE)
         else:
             payload = call.payload
-        if not self._free:
+        if not self._free_slots:
             raise _exhausted()
         job = functools.partial(variables.run, _sync_call.run, context, payload, self._release)
         try:
             self._dispatcher(method).submit(job)
         except RuntimeError as error:
             raise ServicerFailure(Status.UNAVAILABLE, "no thread can run the call", error) from None
-        self._free -= 1
+        self._free_slots -= 1
         return await _sync_call.respond(context, variables)
 
     def _release(self) -> None:
-        self._free += 1
+        self._free_slots += 1
 
     def _dispatcher(self, method: Method) -> Dispatcher:
         if (known := self._dispatchers.get(method.pool)) is None:
@@ -223,7 +223,7 @@ class Services:
         return known
 
 
-# grpcio-reflection chooses its async servicer by this.
+# grpcio-reflection tests for this class to choose its async servicer.
 grpc.aio.Server.register(Services)
 
 

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 def run(context: SyncContext, payload: bytes | None, release: Job) -> None:
     """In a thread: run the servicer, unless its call has ended while it was queued.
 
-    ``release`` frees the call's place in ``maximum_concurrent_rpcs`` before its status leaves.
+    ``release`` frees the call's slot of ``maximum_concurrent_rpcs`` before its status is sent.
     """
     context._thread, response, has_ended = threading.get_ident(), None, False
     try:
@@ -36,7 +36,7 @@ def run(context: SyncContext, payload: bytes | None, release: Job) -> None:
     context._shared.portal.soon(release)
     if has_ended:
         context._end(response, status)
-    del status  # It refers to this frame through a traceback.
+    del status  # Breaks the reference cycle through its traceback.
 
 
 def _call(context: SyncContext, payload: bytes | None) -> bytes | None:
@@ -66,7 +66,7 @@ def _call(context: SyncContext, payload: bytes | None) -> bytes | None:
 
 
 def _send_response(context: SyncContext, response: Any) -> None:
-    """What a method with ``experimental_non_blocking`` calls from any thread; `None` ends it."""
+    """The send callback of an ``experimental_non_blocking`` method. `None` ends the call."""
     try:
         if response is None:
             context._end(None, context._status())
@@ -77,7 +77,7 @@ def _send_response(context: SyncContext, response: Any) -> None:
 
 
 async def respond(context: SyncContext, variables: contextvars.Context) -> bytes | None:
-    """In the call's task: send what the thread produces, and return or raise the call's end."""
+    """In the call's task: send the thread's output, then return a response or raise a status."""
     try:
         try:
             response, status = await context._outbox.send_all()
@@ -90,7 +90,7 @@ async def respond(context: SyncContext, variables: contextvars.Context) -> bytes
         context._is_cancelled = context._is_cancelled or not isinstance(error, Exception)
         raise
     finally:
-        status = None  # It refers to this frame through a traceback.
+        status = None  # Breaks the reference cycle through its traceback.
         context._close()
 
 

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 
 class CallEnded(grpc.RpcError):
-    """The servicer has used a call that was cancelled or aborted."""
+    """Raised in a servicer that uses a call after it was cancelled or aborted."""
 
 
 class SyncContext(BaseContext):
@@ -36,18 +36,18 @@ class SyncContext(BaseContext):
 
     _is_active = True
     _thread: int | None = None
-    """The thread that runs the servicer, while it does."""
+    """The id of the thread that runs the servicer; `None` before and afterwards."""
     _is_iterating = False
     """Whether the servicer has returned its iterator of responses."""
     _callback_runner: Callable[[Job], object] | None = None
-    """Where callbacks run, if not in the event loop."""
+    """Submits the call's callbacks to a thread; `None` runs them in the event loop."""
 
     def __init__(self, call: Message | Stream, method: Method, shared: Shared) -> None:
         super().__init__(call, method, shared)
         self._outbox = Outbox(call, shared.portal, streams=not method.is_unary)
 
     def is_active(self) -> bool:
-        """Whether the call has not ended."""
+        """Whether the call is still in progress."""
         return self._is_active
 
     def add_callback(self, callback: Callable[[], object]) -> bool:
@@ -61,7 +61,7 @@ class SyncContext(BaseContext):
             self._abort, self._is_cancelled = CallEnded("the call was cancelled"), True
             self._end(None, self._status())
             if self._method.response_streaming:
-                self._shared.portal.soon(self._overtake_messages)
+                self._shared.portal.soon(self._send_cancellation)
 
     def send_initial_metadata(self, initial_metadata: Pairs) -> None:
         """Send the response headers now."""
@@ -90,7 +90,7 @@ class SyncContext(BaseContext):
         payload = self._method.serialize(response)
         if self._encoding is not None or self._skips_compression or not self._has_sent_headers:
             self._prepare_message()
-        # The servicer may reuse a buffer while this waits in the outbox.
+        # Copy a mutable buffer: the servicer may reuse it while the message is queued.
         return payload if type(payload) is bytes else bytes(memoryview(payload))
 
     def _write(self, response: Any) -> None:
@@ -98,7 +98,7 @@ class SyncContext(BaseContext):
             self._outbox.write(self._serialize(response))
 
     def _end(self, response: bytes | None, status: Error | None) -> None:
-        """From any thread: end the call. The first end counts; a later failure is only logged."""
+        """From any thread: end the call. If it has ended already, a failure is only logged."""
         if self._is_active:
             self._is_active = False
             self._outbox.put(End(response, status))
@@ -108,11 +108,11 @@ class SyncContext(BaseContext):
             portal = self._shared.portal
             portal.soon(functools.partial(portal.log.failed, self._call.subject, status))
 
-    def _overtake_messages(self) -> None:
-        """In the loop: a cancellation does not wait for a client that has stopped reading."""
+    def _send_cancellation(self) -> None:
+        """In the loop: send a cancellation ahead of responses that lack flow-control credit."""
         try:
             is_stalled = not self._is_done and self._outbox.flush() is None
-        except Error:  # The call's task meets it too.
+        except Error:  # The call's task gets the same error and handles it.
             return
         if is_stalled:
             self._send_status()
@@ -122,7 +122,7 @@ class SyncContext(BaseContext):
         self._end(None, None)
 
     def _close(self) -> None:
-        """In the loop: the call's task has ended."""
+        """In the loop, when the call has ended: wake its threads and schedule its callbacks."""
         self._is_done, self._is_active = True, False
         self._outbox.close()
         if self._callbacks:
@@ -139,9 +139,10 @@ grpc.ServicerContext.register(SyncContext)
 
 
 class SyncRequests:
-    """The request iterator. A task fetches all that has arrived whenever the last batch is used up.
+    """The request iterator of a synchronous servicer, fed in batches by a task in the loop.
 
-    Fetching acknowledges the batch before, so flow control covers what the servicer has not read.
+    The task fetches the next batch only when the last is used up. Fetching acknowledges the
+    previous batch, so flow control covers the requests that the servicer has not read.
     """
 
     def __init__(self, context: SyncContext, stream: Stream) -> None:

@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from ztransport.security import TLSConfig
 
 NO_DEADLINE_SECONDS: Final = float(2**63)
-"""Where ``grpc.server`` puts the deadline of a call that has none, on the wall clock."""
+"""The wall-clock deadline that ``grpc.server`` reports for a call without a deadline."""
 
 SIGNAL_INTERVAL_SECONDS: Final = 0.1
 
@@ -56,7 +56,7 @@ class State(NamedTuple):
 
 
 class ServerContext(SyncContext):
-    """The context as ``grpc.server`` has it, where that differs from ``grpc.aio``."""
+    """The servicer context of `SyncServer`, with ``grpc.server``'s differences from grpc.aio."""
 
     _details = None
     _trailers = None
@@ -77,7 +77,7 @@ class ServerContext(SyncContext):
         return NO_DEADLINE_SECONDS - time.time() if left is None else left
 
     def set_compression(self, compression: grpc.Compression) -> None:
-        """Compress the responses, unless the headers have left."""
+        """Compress the responses. It has no effect once the headers have been sent."""
         if not self._has_sent_headers:
             super().set_compression(compression)
 
@@ -92,8 +92,8 @@ class ServerContext(SyncContext):
     ) -> NoReturn:
         """End the call with this status, and raise.
 
-        In the servicer's own thread the status leaves once the exception has passed the
-        interceptors, which may change it. From any other thread it leaves at once.
+        In the servicer's own thread the status is sent once the exception has passed the
+        interceptors, which may change it. From any other thread it is sent at once.
         """
         if self._abort is None:
             is_valid = bool(_context.CODES.get(code))
@@ -124,15 +124,15 @@ class ServerContext(SyncContext):
         )
 
     def _failure_with(self, code: int, text: str, error: BaseException) -> ServicerFailure:
-        """The code and the details that the servicer has set take precedence."""
+        """Return a failure with this code and text, unless the servicer has set its own."""
         text = text if self._details is None else self._text()
         return ServicerFailure(self._number() or code, text, error)
 
 
 class ThreadedServer(Server):
-    """The asyncio server, with no code of the program in its event loop."""
+    """The asyncio server behind `SyncServer`. It runs all user code outside its event loop."""
 
-    _idle = "sleep"  # Polling would take CPU time from the servicers' threads.
+    _idle = "sleep"  # Busy polling would take CPU time from the servicers' threads.
 
     def __init__(self, options: Options, *, interceptors: Sequence[Any], **others: Any) -> None:
         super().__init__(options, interceptors=(), **others)
@@ -172,7 +172,10 @@ class ThreadedServer(Server):
 
 
 class SyncServer(grpc.Server):
-    """What `ztransport.grpc.sync_server` returns. Any thread or signal handler may use it."""
+    """A replacement for ``grpc.Server``, created by `ztransport.grpc.sync_server`.
+
+    Any thread or signal handler may use it.
+    """
 
     def __init__(self, server: ThreadedServer) -> None:
         self._server = server
@@ -189,7 +192,7 @@ class SyncServer(grpc.Server):
     def add_generic_rpc_handlers(
         self, generic_rpc_handlers: Iterable[grpc.GenericRpcHandler]
     ) -> None:
-        """Serve the methods that these handlers find. The first to find a method has it."""
+        """Serve the methods of these generic handlers. For each, the first that has it wins."""
         self._call(self._server.add_generic_rpc_handlers, list(generic_rpc_handlers))
 
     def add_registered_method_handlers(
@@ -219,8 +222,8 @@ class SyncServer(grpc.Server):
     def stop(self, grace: float | None) -> threading.Event:
         """Refuse new calls, give running ones ``grace`` seconds, and abort the rest.
 
-        Return an event that is set when the server has stopped; with `None`, wait for it. It may
-        be called again; the grace that ends first counts.
+        Return an event that is set when the server has stopped; with `None`, wait for it. It may be
+        called again; the grace period that ends first applies.
         """
         seconds = 0 if grace is None else check_seconds("grace", grace)
         if self._loop is None:
@@ -230,7 +233,7 @@ class SyncServer(grpc.Server):
         if grace is None:
             _wait(self._stopped, None)
         elif not self._stopped.is_set():
-            # The process must outlive the grace even if its main thread does not wait.
+            # A non-daemon thread keeps the process alive until the grace period has ended.
             with suppress(RuntimeError):  # The interpreter is exiting already.
                 threading.Thread(target=self._stopped.wait, daemon=False).start()
         return self._stopped
@@ -282,14 +285,17 @@ class SyncServer(grpc.Server):
     async def _serve(self, started: Future[None]) -> None:
         await self._server.start()
         self._loop = asyncio.get_running_loop()
-        for node in self.nodes:  # How `metrics.Collector` reaches a loop that the program cannot.
+        for node in self.nodes:  # Lets `metrics.Collector` reach this private loop.
             vars(node)["_call_soon"] = self._loop.call_soon_threadsafe
         started.set_result(None)
         await self._server.wait_for_termination()
 
 
 def _wait(event: threading.Event, timeout: float | None) -> bool:
-    """Wait in slices: a signal that another thread receives does not interrupt a wait."""
+    """Wait for an event in short steps, so that signal handlers run meanwhile.
+
+    A signal that another thread receives does not interrupt a wait.
+    """
     end = time.monotonic() + (math.inf if timeout is None else timeout)
     while not event.is_set() and (left := end - time.monotonic()) > 0:
         event.wait(min(left, SIGNAL_INTERVAL_SECONDS))

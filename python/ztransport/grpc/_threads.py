@@ -31,10 +31,10 @@ if TYPE_CHECKING:
     Job: TypeAlias = Callable[[], object]
 
 THREADS: Final = 64
-"""Synchronous servicers that run at once in a process, unless a thread pool is given."""
+"""The size of the shared thread pool, which serves servers that were given no pool."""
 
 RUNNER_SECONDS: Final = 0.005
-"""How long a pool's thread takes further calls before the pool's other users get their turn."""
+"""Time after which a runner returns its thread, so that the pool's other users are not starved."""
 
 _logger = logging.getLogger("ztransport")
 
@@ -46,7 +46,7 @@ def shared_pool() -> Executor:
 
 
 class Portal:
-    """Lets any thread run functions in the event loop of a node. Make it in that loop."""
+    """Lets any thread run functions in a node's event loop. It must be created in that loop."""
 
     def __init__(self, node: Node) -> None:
         self.log, self.start_task = node._log, node._begin
@@ -64,11 +64,11 @@ class Portal:
             self._call_soon = asyncio.get_running_loop().call_soon_threadsafe
 
     def is_inside(self) -> bool:
-        """Whether this is the loop's thread."""
+        """Whether the calling thread is the event loop's."""
         return threading.get_ident() == self._thread
 
     def soon(self, job: Job) -> None:
-        """Run a function in the loop, after those that were given before."""
+        """Schedule a function in the event loop. Functions run in the order of scheduling."""
         self._jobs.append(job)
         if self._is_woken:
             return
@@ -102,14 +102,14 @@ class Portal:
 class Dispatcher:
     """Runs jobs in a thread pool, with as much concurrency as one ``submit`` each would give.
 
-    The pool gets runners, each of which takes jobs until none is left. While jobs wait, one spare
-    runner is submitted and has not started. It gets the GIL when a job blocks, and submits the
-    next spare. So short jobs share a thread, and blocking ones get one each.
+    What is submitted to the pool is a runner, which takes jobs until none is left. While jobs wait,
+    one spare runner has been submitted but has not started. It gets the GIL when a job blocks, and
+    submits the next spare. So short jobs share a thread, and blocking ones get one each.
     """
 
     def __init__(self, pool: Executor) -> None:
         self._pool = pool
-        # A pool with its own `submit` may trace, limit or count each call.
+        # Do not batch if `submit` is overridden: the pool may trace, limit or count each call.
         self._batches = type(pool).submit is ThreadPoolExecutor.submit and "submit" not in vars(
             pool
         )
@@ -134,12 +134,12 @@ class Dispatcher:
     def _add_spare(self) -> None:
         self._has_spare = True
         try:
-            self._pool.submit(self._run).add_done_callback(self._notice_shutdown)
+            self._pool.submit(self._run).add_done_callback(self._on_runner_done)
         except RuntimeError:
             self._has_spare = False
             raise
 
-    def _notice_shutdown(self, runner: Future[None]) -> None:
+    def _on_runner_done(self, runner: Future[None]) -> None:
         if runner.cancelled():
             self._has_spare = False
 
@@ -168,14 +168,14 @@ class SerialThread:
         self.start, self.submit = self._thread.start, self._jobs.put
 
     def close(self, timeout: float) -> None:
-        """End the thread after the jobs that wait, and wait for that up to ``timeout`` seconds."""
+        """Stop the thread after its queued jobs, and wait up to ``timeout`` seconds for it."""
         self._jobs.put(None)
         self._thread.join(timeout)
 
     def _run(self) -> None:
         while (job := self._jobs.get()) is not None:
             _guarded(job)
-            del job  # It holds a call's request, and the next may be long in coming.
+            del job  # Release the call's request now: the next job may not come for a long time.
 
 
 def _guarded(job: Job) -> None:

@@ -1,4 +1,4 @@
-"""This package's TLS for the token endpoint, whose HTTP/1.1 the engine does not speak."""
+"""TLS over Trio sockets for the token endpoint, which the engine cannot serve: it is HTTP/1.1."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from ztransport.security import TLSConfig
 
 RELOAD_SECONDS: Final = 0.5
-"""Time between two checks of the files."""
+"""Interval at which the certificate, key and trust files are checked for changes."""
 
 _logger = logging.getLogger("ztransport.edge")
 
@@ -30,11 +30,11 @@ class Credentials:
         self._rotation = Rotation(tls)
 
     async def load(self) -> None:
-        """Load them for the first time. Raises `ConfigurationError`."""
+        """Load the TLS files for the first time. Raises `ConfigurationError`."""
         self.material = await trio.to_thread.run_sync(self._rotation.load)
 
     async def keep_current(self) -> None:
-        """Reload them until cancelled. Files that cannot be used are logged and ignored."""
+        """Reload changed TLS files until cancelled. Invalid files are logged and ignored."""
         logged = ""
         while self._rotation.files:
             await trio.sleep(RELOAD_SECONDS)
@@ -48,7 +48,7 @@ class Credentials:
 
 
 class TlsStream(trio.abc.Stream):
-    """TLS over a socket. An end without ``close_notify`` is an end: HTTP delimits its messages."""
+    """A TLS stream. EOF without ``close_notify`` is accepted, as HTTP detects truncation."""
 
     def __init__(self, socket: trio.SocketStream, tls: TlsFilter) -> None:
         self.filter = tls
@@ -56,7 +56,7 @@ class TlsStream(trio.abc.Stream):
         self._early = b""
 
     async def handshake(self) -> None:
-        """Raises `TLSError`, or `trio.BrokenResourceError` if the peer closes the connection."""
+        """Run the handshake. Raises `TLSError`, or `trio.BrokenResourceError` at EOF."""
         while True:
             await self._flush()
             if not self.filter.is_handshaking:
@@ -67,7 +67,7 @@ class TlsStream(trio.abc.Stream):
                 self._early += self.filter.open(bytes(data))
             except TLSError:
                 with suppress(trio.BrokenResourceError):
-                    await self._flush()  # the alert
+                    await self._flush()  # sends the TLS alert
                 raise
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:

@@ -23,14 +23,14 @@ if TYPE_CHECKING:
     from ztransport.edge.token_endpoint._tls import Credentials
 
 BYTES_MAX: Final = 16 * 1024
-"""The size of a request's head, and of its body."""
+"""Size limit of a request's head, and also of its body."""
 
 REQUEST_SECONDS: Final = 10.0
-"""Time for the handshake and the request, and again for the response."""
+"""Time limit for the handshake and the request together, and again for the response."""
 
 CONNECTIONS_MAX: Final = 4_096
 CONNECTIONS_PER_HOST_MAX: Final = 1_024
-"""Behind an ingress, all workers that start together come from one host."""
+"""The limit per address is high, because behind an ingress all clients share one address."""
 
 ACCEPT_PAUSE_SECONDS: Final = 0.1
 
@@ -38,11 +38,11 @@ _logger = logging.getLogger("ztransport.edge")
 
 
 class Request(NamedTuple):
-    """A complete request."""
+    """An HTTP request that has been read completely."""
 
     method: str
     path: str
-    """Without the query."""
+    """The request target without its query string."""
     headers: Mapping[bytes, bytes]
     body: bytes
     address: str
@@ -50,7 +50,7 @@ class Request(NamedTuple):
 
 
 class Response(NamedTuple):
-    """A response that is never cached."""
+    """An HTTP response with a JSON body. It is sent with headers that forbid caching."""
 
     status: HTTPStatus
     document: Mapping[str, object]
@@ -90,7 +90,7 @@ def address_of(name: tuple[str, int]) -> str:
 
 
 class Server:
-    """Answers requests with a function."""
+    """Accepts connections, and answers one request on each by calling ``respond``."""
 
     def __init__(
         self, respond: Callable[[Request], Awaitable[Response]], tls: Credentials | None
@@ -188,7 +188,7 @@ def _encoded(http: h11.Connection, response: Response, *, has_body: bool) -> byt
 
 
 async def _linger(socket: trio.SocketStream, stream: trio.abc.Stream) -> None:
-    """Wait for the client to close: unread input would reset the connection, and the response."""
+    """Wait for the client to close. Closing with unread input would reset and lose the response."""
     if isinstance(stream, TlsStream):
         await stream.send_close()
     await socket.send_eof()

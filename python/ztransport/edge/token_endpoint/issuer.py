@@ -103,10 +103,10 @@ class Issuer:
         return jwt.encode(header, claims, key), claims
 
     async def check(self) -> None:
-        """Do nothing: the files were read before."""
+        """Do nothing: the constructor has read and validated the files."""
 
     async def authenticate(self, shown: Shown) -> Proven | None:
-        """Return the client that a token names; `None` if no key of this edge has signed it."""
+        """Return the client of a bearer token; `None` if no key of this edge has signed it."""
         header = shown.authorization
         if header[:7].lower() != b"bearer ":
             return None
@@ -133,7 +133,7 @@ class Issuer:
                 return None
         except MALFORMED:
             return None
-        # The key identifies the issuer: edges that share it may have different URLs.
+        # `iss` is not checked: edges that share the key may have different URLs.
         claims = _verified_claims(signed, key)
         if claims["aud"] != self._audience:
             raise refused(f"the token is not for this edge, whose audience is {self._audience!r}")

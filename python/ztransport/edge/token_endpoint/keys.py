@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 ALGORITHM: Final = "ES256"
 
 LIFETIME_SECONDS_MAX: Final = 3_600
-"""The longest lifetime of a token."""
+"""The maximum lifetime that can be configured for issued tokens."""
 
 RETIRED_SECONDS: Final = 2 * LIFETIME_SECONDS_MAX
 """How long a key is still accepted after the next one has begun to sign."""
@@ -41,7 +41,7 @@ _logger = logging.getLogger("ztransport.edge")
 
 
 class SigningKey(NamedTuple):
-    """A private key, and from when it signs, in seconds since 1970."""
+    """A private key, and the time from which it signs tokens, in seconds since 1970."""
 
     key: ECKey
     start: float
@@ -87,7 +87,7 @@ def _can_sign(one: SigningKey) -> bool:
 
 
 def create(path: Path) -> None:
-    """Write a first key unless the file exists. Processes that start together agree on one."""
+    """Create the file with one key unless it exists. A lock makes concurrent starts agree."""
     if not path.exists():
         with locked(path) as real:
             if not real.exists():

@@ -1,4 +1,4 @@
-"""The client-credentials grant, the JWKS and the metadata, over HTTP."""
+"""The token endpoint's HTTP routes: the client-credentials grant, the JWKS and the metadata."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from ztransport.security import TLSConfig
 
 OPERATION: Final = "IssueToken"
-"""A token request in the audit log."""
+"""The ``operation`` of a token request in the audit log."""
 
 TOKEN_PATH: Final = "/oauth/token"  # noqa: S105 no secret
 JWKS_PATH: Final = "/.well-known/jwks.json"
@@ -49,7 +49,7 @@ GRANT: Final = "client_credentials"
 
 REQUESTS_BURST: Final = 100
 REQUESTS_PER_SECOND: Final = 20
-"""Failed requests of one address; it gets 429 for further ones. Successful ones do not count."""
+"""The rate limit for failed requests per address, above which failures get status 429."""
 
 SHUTDOWN_SECONDS: Final = 2.0
 
@@ -69,7 +69,7 @@ _logger = logging.getLogger("ztransport.edge")
 
 
 class _Client(NamedTuple):
-    """What the audit log reads of a peer."""
+    """A stand-in for `Call.peer` with the only attribute that the audit log reads."""
 
     address: str
 
@@ -86,14 +86,14 @@ class TokenEndpoint:
         proxies: Sequence[Proxy] = (),
     ) -> None:
         self.address = address
-        """Where it listens."""
+        """The ``HOST:PORT`` on which the endpoint listens."""
         self.url = url
         """The claim ``iss`` of its tokens, and the base of its other URLs."""
         self.token_url = url + TOKEN_PATH
-        """Where clients request tokens."""
+        """The URL at which clients request tokens."""
         self._issuer, self._proxies = issuer, proxies
         self._statuses: Counter[int] = Counter()
-        """Token requests by the status of their response."""
+        """The number of token requests by HTTP status, for the metrics."""
         self._grant = chained([audit] if audit else [], self._limited)
         self._requests = Attempts(
             REQUESTS_BURST, 1 / REQUESTS_PER_SECOND, "too many failed requests"
@@ -103,11 +103,15 @@ class TokenEndpoint:
     async def respond(self, request: Request) -> Response:
         """Answer one request."""
         if request.path in (TOKEN_PATH, "/token"):
-            return await self._token(request) if request.method == "POST" else _only("POST")
+            return (
+                await self._token(request)
+                if request.method == "POST"
+                else _method_not_allowed("POST")
+            )
         if request.path not in (JWKS_PATH, *METADATA_PATHS):
             return failure(HTTPStatus.NOT_FOUND, "not_found", f"request tokens at {TOKEN_PATH}")
         if request.method not in ("GET", "HEAD"):
-            return _only("GET")
+            return _method_not_allowed("GET")
         is_keys = request.path == JWKS_PATH
         return Response(HTTPStatus.OK, self._issuer.jwks() if is_keys else self._metadata())
 
@@ -136,9 +140,10 @@ class TokenEndpoint:
         return response
 
     async def _limited(self, call: Call) -> bytes:
-        """Issue a token. Only failures count against an address, which many clients may share.
+        """Issue a token, and rate-limit failures by address, which many clients may share.
 
-        Guesses are limited before they are checked, by address and name, in `Passwords`.
+        Password guesses have their own limit in `Passwords`, by address and name, which applies
+        before they are checked.
         """
         try:
             return await self._issue(call)
@@ -188,7 +193,7 @@ class TokenEndpoint:
             raise
 
 
-def _only(method: str) -> Response:
+def _method_not_allowed(method: str) -> Response:
     text = f"use {method}"
     return failure(HTTPStatus.METHOD_NOT_ALLOWED, "invalid_request", text, ("Allow", method))
 
@@ -216,7 +221,7 @@ def _fields(call: Call) -> dict[str, str]:
 
 
 def _credentials(header: bytes, fields: Mapping[str, str]) -> list[tuple[str, str]]:
-    """Return the readings of the client's id and secret."""
+    """Return the candidate pairs of client id and secret: as sent, and form-decoded."""
     if not header:
         if "client_id" not in fields or "client_secret" not in fields:
             raise refused("send client_id and client_secret, in the body or with HTTP Basic")
@@ -258,11 +263,11 @@ async def open_token_endpoint(
     reuse_port: bool = False,
     proxies: Sequence[Proxy] = (),
 ) -> AsyncIterator[TokenEndpoint]:
-    """Serve tokens at ``HOST:PORT`` for the time of an ``async with`` block.
+    """Serve tokens at ``HOST:PORT`` while the ``async with`` block runs.
 
-    ``tls`` gives the certificate; clients are never asked for one. ``url`` is the address by which
-    clients know the endpoint. Behind ``proxies``, the audit log gets the address that they report.
-    Raises `ConfigurationError`.
+    ``tls`` gives the certificate; clients are never asked for one. ``url`` is the endpoint's public
+    URL. Behind ``proxies``, the audit log gets the client address that they report. Raises
+    `ConfigurationError`.
     """
     host, _, port = address.rpartition(":")
     if not host or not port.isdecimal() or int(port) >= 1 << 16:

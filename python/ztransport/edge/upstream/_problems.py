@@ -1,4 +1,4 @@
-"""Explains in one line why an upstream gets no calls, and which option mends that."""
+"""Explains in one line why an upstream gets no calls, and which option fixes that."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _TLS_REMEDIES: Final[dict[type[errors.Error], str]] = {
 
 
 def problem_of(replica: Replica, *, has_tls: bool) -> str:
-    """Return why it is down; empty while it is up, or is expected to be in a moment."""
+    """Return why an upstream is down; empty while it is up or still connecting."""
     if not replica.is_connected and not replica.is_pending and replica.last_error is not None:
         return _of_dial(replica.last_error, has_tls=has_tls)
     if replica.health == "silent":
@@ -37,7 +37,7 @@ def problem_of(replica: Replica, *, has_tls: bool) -> str:
 
 
 def _of_dial(error: errors.Error, *, has_tls: bool) -> str:
-    # Without the label of its counter and the number of a system error.
+    # Strip the metric label before the cause and the OS error number after it.
     cause = re.sub(r"^\w+: |^cannot be reached: | \(os error \d+\)$", "", error.cause)
     if isinstance(error, errors.ConnectFailed):
         return f"is unreachable ({cause.lower()}): start it, or check --upstream"

@@ -60,8 +60,7 @@ method is meant.
 
 
 class Attempts(group.Call):
-    """The attempts of one call. Unlike a group's call, it fails at once if all upstreams are down.
-    """
+    """One call's attempts. Unlike a group's call, it fails at once if all upstreams are down."""
 
     def __init__(self, upstreams: Upstreams, call: Call, seconds: float) -> None:
         super().__init__(upstreams.pool, call.method, None, 0.0, None)
@@ -91,8 +90,7 @@ class Attempts(group.Call):
         return replica
 
     def _is_last_resort(self, replica: Replica) -> bool:
-        """Whether to use an upstream that reports NOT_SERVING, because no healthy one is expected.
-        """
+        """Whether to use an upstream that reports NOT_SERVING, for lack of a healthy one."""
         return replica.health != "silent" and not self._is_healthy_one_expected()
 
     def _is_healthy_one_expected(self) -> bool:

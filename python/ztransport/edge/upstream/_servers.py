@@ -1,4 +1,4 @@
-"""The upstreams as a group of gRPC servers, and which of them are down."""
+"""Connects to the upstreams as a load-balanced group, and reports which of them are down."""
 
 from __future__ import annotations
 
@@ -21,19 +21,19 @@ if TYPE_CHECKING:
     from ztransport.edge._own_token import OwnToken
 
 CALLS_MAX: Final = 4_096
-"""Unary calls, and also streams, on one connection."""
+"""Limit of the unary calls on one upstream connection, and also of its streams."""
 
 WINDOW_BYTES: Final = 256 * 1024
-"""What an upstream may send on a call whose client does not read."""
+"""The flow-control window per call: the most that is buffered for a client that does not read."""
 
 START_SECONDS: Final = 30.0
-"""How long the edge waits for its first dials, which normally end by their own timeouts."""
+"""Time limit for the first connection attempts, which normally end by their own timeouts."""
 
 _logger = logging.getLogger("ztransport.edge")
 
 
 class Upstreams:
-    """Each address of each name is a member of the group."""
+    """The upstream servers. Each address that a configured name resolves to is one replica."""
 
     def __init__(self, pool: Pool, names: Names) -> None:
         self.pool, self._names = pool, names
@@ -41,7 +41,7 @@ class Upstreams:
         """Called when no upstream has a connection or can be reached."""
 
     def problems(self, name: str) -> dict[str, str]:
-        """Return why each address of an upstream is down, or ``""``."""
+        """Return for each address of an upstream why it is down, or ``""`` if it is up."""
         if not (addresses := self._names.targets[name]):
             reason = "is unreachable (its name does not resolve): start it, or check --upstream"
             return {name: f"upstream {name} {reason}"}
@@ -60,7 +60,7 @@ class Upstreams:
         ]
 
     async def watch(self) -> None:
-        """Log each change, for as long as the edge runs."""
+        """Log each upstream that goes down or comes up, and report outages, until cancelled."""
         logged: dict[tuple[str, str], str] = {}
         while True:
             found = {
@@ -98,7 +98,7 @@ def _checked(address: str) -> str:
 
 
 def _for_dialling(limits: zt.Limits) -> zt.Limits:
-    """The edge's limits, without those that are meant for its clients."""
+    """Adapt the edge's limits, which are meant for clients, to its upstream connections."""
     return replace(
         limits,
         request_window_count=CALLS_MAX,
@@ -122,9 +122,9 @@ async def open_upstreams(
     limits: zt.Limits,
     idle: IdleStrategy | None,
 ) -> AsyncIterator[Upstreams]:
-    """Keep upstreams connected for the time of a block, which begins when each was tried once.
+    """Keep the upstreams connected during the block, which begins when each was tried once.
 
-    They have a node of their own, because their certificates and CAs need not be the clients'.
+    They get a node of their own, because their certificates and CAs may differ from the clients'.
     """
     if not (addresses := as_names("upstreams", addresses)):
         raise zt.ConfigurationError("give the address of at least one upstream")

@@ -21,7 +21,7 @@ class JobRelay(Delivery):
 
     @cached_property
     def known(self) -> KnownJobs:
-        """The jobs of all upstreams, which are gateways of one cluster."""
+        """One job cache for all upstreams, because they are gateways of the same cluster."""
         return KnownJobs()
 
     def _known(self, key: int) -> KnownJobs:  # noqa: ARG002
@@ -38,5 +38,5 @@ class JobRelay(Delivery):
             await self._forwarder.relay(call, onward, deliver)
         finally:
             with suppress(Error, StopAsyncIteration):
-                fetched.extend(onward._batch() or ())  # They have arrived, and go back.
+                fetched.extend(onward._batch() or ())  # Undelivered jobs will be returned.
             onward.close()

@@ -1,4 +1,4 @@
-"""The edge between client applications and gRPC servers."""
+"""The edge in front of gRPC servers (upstreams), such as Zeebe's gateways."""
 
 from __future__ import annotations
 
@@ -44,11 +44,11 @@ class UpstreamEdge(Front):
         upstreams.on_outage = self._jobs.known.clear
 
     def upstreams(self) -> list[dict[str, str]]:
-        """Return each upstream's ``address``, and the reason as ``down`` if none of it is up."""
+        """Return each upstream's ``address``, with a reason as ``down`` if it is unavailable."""
         return self._upstreams.described()
 
     def release_workers(self) -> None:
-        """End polls and job streams, now and from now on, so that workers go to another edge."""
+        """End current and future polls and job streams, so that workers move to another edge."""
         self._jobs.close()
 
     def _add_handlers(self) -> None:
@@ -127,10 +127,10 @@ async def open_upstream_edge(
     drain_timeout: float = DRAIN_TIMEOUT_SECONDS,
     **settings: Unpack[NodeSettings],
 ) -> AsyncIterator[UpstreamEdge]:
-    """Forward gRPC calls to ``upstreams`` (``HOST:PORT``) for the time of an ``async with`` block.
+    """Forward gRPC calls to ``upstreams`` (``HOST:PORT``) while the ``async with`` block runs.
 
     - The block begins when each upstream was tried once. One that is down is logged and skipped.
-      Each address of a name gets calls, and is asked for its health.
+      Each address of a name gets calls, and is health-checked.
     - ``tls`` is for clients and ``upstream_tls`` for upstreams; `None` is plaintext.
       ``server_name`` replaces the host in the check of an upstream's certificate.
     - A call passes ``audit``, ``authentication``, ``access`` and then ``interceptors``.
@@ -138,7 +138,7 @@ async def open_upstream_edge(
       ``file:PATH``. With ``forward_credentials``, the client's header is sent if it has one.
     - ``settings`` are those of `ztransport.open_node`.
 
-    Leaving the block ends polls and job streams, whose clients come again, and lets other calls
+    Leaving the block ends polls and job streams, whose clients reconnect, and lets other calls
     finish for at most ``drain_timeout`` seconds.
     """
     check_flag("forward_credentials", forward_credentials)
