@@ -20,6 +20,7 @@ try:
     from ztransport.cli import audit as audit_commands
     from ztransport.cli import members
     from ztransport.cli import tls as tls_commands
+    from ztransport.cli._help import GroupedCommand
     from ztransport.cli._run import INTERRUPTED, MISTAKE, leave, new_app, run
     from ztransport.cli.access import access
     from ztransport.cli.tokens import tokens
@@ -34,12 +35,20 @@ except KeyboardInterrupt:
 __all__ = ["INTERRUPTED", "MISTAKE", "main"]
 
 app = new_app()
-app.add_typer(tls_commands.certs, name="certs")
-app.add_typer(tls_commands.tls, name="tls")
-app.add_typer(audit_commands.audit, name="audit")
-app.add_typer(users, name="users")
-app.add_typer(tokens, name="tokens")
-app.add_typer(access, name="access")
+
+
+def _add_group(name: str, group: typer.Typer) -> None:
+    for command in group.registered_commands:
+        command.cls = GroupedCommand
+    app.add_typer(group, name=name)
+
+
+_add_group("certs", tls_commands.certs)
+_add_group("tls", tls_commands.tls)
+_add_group("audit", audit_commands.audit)
+_add_group("users", users)
+_add_group("tokens", tokens)
+_add_group("access", access)
 
 
 def _show_version(wanted: bool) -> None:
@@ -88,32 +97,57 @@ def request_command(context: typer.Context) -> None:
     serving.run_command("request", context.args)
 
 
-@app.command("members")
+@app.command("members", cls=GroupedCommand)
 def members_command(
     seeds: Annotated[
         list[str], typer.Argument(metavar="HOST:PORT", help="Seeds: members to join.")
     ],
-    cluster: Annotated[str, typer.Option(help="The cluster's name.")],
+    cluster: Annotated[str, typer.Option(help="The cluster's name.", rich_help_panel="Cluster")],
     key_file: Annotated[
-        Path | None, typer.Option(help="The cluster key: 32 bytes or 64 hexadecimal digits.")
+        Path | None,
+        typer.Option(
+            help="The cluster key: 32 bytes or 64 hexadecimal digits.",
+            rich_help_panel="Gossip encryption",
+        ),
     ] = None,
     key_epoch: Annotated[
-        int, typer.Option(min=0, max=255, help="How often the key was rotated, modulo 256.")
+        int,
+        typer.Option(
+            min=0,
+            max=255,
+            help="How often the key was rotated, modulo 256.",
+            rich_help_panel="Gossip encryption",
+        ),
     ] = 0,
-    sealing: Annotated[str | None, typer.Option(help="Set to none for plaintext gossip.")] = None,
-    protocol: Annotated[str, typer.Option(help="Membership protocol: zt/1 or zeebe.")] = "zt/1",
-    transport: Annotated[str, typer.Option(help="Gossip transport: udp or tcp.")] = "udp",
+    sealing: Annotated[
+        str | None,
+        typer.Option(help="Set to none for plaintext gossip.", rich_help_panel="Gossip encryption"),
+    ] = None,
+    protocol: Annotated[
+        str, typer.Option(help="Membership protocol: zt/1 or zeebe.", rich_help_panel="Cluster")
+    ] = "zt/1",
+    transport: Annotated[
+        str, typer.Option(help="Gossip transport: udp or tcp.", rich_help_panel="Cluster")
+    ] = "udp",
     listen: Annotated[
-        str, typer.Option(help="HOST:PORT of the observer; members must reach it.")
+        str,
+        typer.Option(
+            help="HOST:PORT of the observer; members must reach it.", rich_help_panel="Cluster"
+        ),
     ] = "127.0.0.1:0",
     certificate_chain: Annotated[
-        Path | None, typer.Option(help="TLS certificate and issuers.")
+        Path | None, typer.Option(help="TLS certificate and issuers.", rich_help_panel="TLS")
     ] = None,
-    private_key: Annotated[Path | None, typer.Option(help="The certificate's key.")] = None,
+    private_key: Annotated[
+        Path | None, typer.Option(help="The certificate's key.", rich_help_panel="TLS")
+    ] = None,
     trust: Annotated[
-        list[str] | None, typer.Option(help="Trusted CAs: a file, chain (default) or system.")
+        list[str] | None,
+        typer.Option(help="Trusted CAs: a file, chain (default) or system.", rich_help_panel="TLS"),
     ] = None,
-    once: Annotated[bool, typer.Option(help="Show the table once and exit.")] = False,
+    once: Annotated[
+        bool, typer.Option(help="Show the table once and exit.", rich_help_panel="Output")
+    ] = False,
 ) -> None:
     """Show the members of a cluster.
 

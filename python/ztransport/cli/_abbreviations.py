@@ -35,7 +35,8 @@ _logger = logging.getLogger("ztransport")
 def written_out(command: str, table: Sequence[Setting], arguments: Sequence[str]) -> list[str]:
     """Return the arguments with abbreviated options in full, and warn about each."""
     released = [f"--{name}" for name in _OPTIONS.get(command, "").split()]
-    takes_value = {one.flag: one.kind is not FLAG for one in table} | {"--help": False}
+    takes_value = {one.flag: one.kind is not FLAG for one in table}
+    takes_value |= {"--help": False, "--help-all": False}
     result: list[str] = []
     is_value = False
     for argument in arguments:

@@ -12,27 +12,27 @@ from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING, Any, Final
 
 import trio
-from typer.core import TyperCommand
 
 from ztransport._errors import ConfigurationError
 from ztransport.cli import _run, _zeebe
 from ztransport.cli._abbreviations import in_order, written_out
+from ztransport.cli._help import GroupedCommand
 from ztransport.cli._settings import Settings
 from ztransport.cli._workers import WORKERS, fork_workers
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Sequence
+    from collections.abc import Awaitable, Callable, Collection, Sequence
 
     from ztransport.cli._settings import Setting
     from ztransport.zeebe_settings import Role
 
 HELP: Final = """
 
-Each option is also a variable (ZTRANSPORT_NODE_ID) and a key of --config (node_id). Options win
-over variables, and those over files. Times and sizes may have a unit: 250ms, 5s, 64MiB."""
+Each option is also an environment variable (ZTRANSPORT_NODE_ID) and a key of --config (node_id),
+in that order of precedence. Times and sizes may have a unit: 250ms, 5s, 64MiB."""
 
 
-class _TextCommand(TyperCommand):
+class _TextCommand(GroupedCommand):
     """Skips typer's value conversion, which imports the slow pydantic: `Setting` converts."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
@@ -49,10 +49,13 @@ def run_with_settings(
     table: Sequence[Setting],
     arguments: Sequence[str] | None,
     zeebe_role: Role | None = None,
+    *,
+    common: Collection[str],
 ) -> None:
     """Run ``body(settings, ...)`` as a command, with one option for each entry of ``table``.
 
     The other parameters of ``body`` are the positional arguments, and its docstring is the help.
+    ``--help`` describes the settings named in ``common``, and ``--help-all`` all of them.
     """
     _, *positional = inspect.signature(body, eval_str=True).parameters.values()
 
@@ -78,7 +81,7 @@ def run_with_settings(
                 fork_workers(settings)
             trio.run(body, settings, *(options[one.name] for one in positional))
 
-    parameters = [*positional, *(setting.parameter() for setting in table)]
+    parameters = [*positional, *(one.parameter(is_common=one.name in common) for one in table)]
     command.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]
     command.__annotations__ = {one.name: one.annotation for one in parameters}
     app = _run.new_app()

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ztransport.cli._issuers import each_issuer
 from ztransport.cli._node import mapping
-from ztransport.cli._settings import Setting
+from ztransport.cli._settings import Setting, under
 from ztransport.cli._values import ADDRESS, FILE, FLAG, NAME, PAIR, PASSWORD, SECONDS, Kind
 from ztransport.edge.authentication import Authentication, Authenticator, Certificates, Proxy
 
@@ -35,84 +35,118 @@ PREFIX_BITS_LOW: Final = 7
 
 _logger = logging.getLogger("ztransport.edge")
 
-ENDPOINT: Final = (
-    Setting("token_endpoint", ADDRESS, "Issue tokens to the clients in --users at this address."),
-    Setting("token_endpoint_url", URL, "The endpoint as clients reach it; the claim iss."),
+ENDPOINT: Final = under(
+    "Token endpoint",
+    Setting(
+        "token_endpoint", ADDRESS, "Issue OAuth tokens to the clients in --users at this address."
+    ),
+    Setting("token_endpoint_url", URL, "The endpoint's public URL, used as the iss claim."),
     Setting(
         "token_keys",
         FILE,
         f"Signing keys, created if missing; default: {KEYS_FILE} next to the last --users.",
     ),
     Setting("token_lifetime", SECONDS, "Lifetime of issued tokens, at most 1h.", 600.0),
-    Setting("token_audience", NAME, "The claim aud of issued tokens.", "zeebe-api"),
+    Setting("token_audience", NAME, "The aud claim of issued tokens.", "zeebe-api"),
 )
 
-PROVIDER: Final = (
+PROVIDER: Final = under(
+    "Identity provider",
     Setting(
         "issuer",
         URL,
-        "Accept access tokens of this identity provider. Repeat it for several, each followed by "
-        "its own options and, last, its --audience.",
+        "Accept this provider's access tokens. For several, follow each with its own options, "
+        "ending with its --audience.",
     ),
-    Setting("audience", NAME, "The claim aud that tokens must have.", many=True),
+    Setting("audience", NAME, "Required aud claim.", many=True),
     Setting("without_audience", FLAG, "Do not check aud; needs --required-claim.", False),
     Setting("required_claim", PAIR, "A claim, and a value that it must have.", many=True),
     Setting(
         "token_type",
         NAME,
-        "Accepted header typ: at+jwt (includes Keycloak's default), jwt, or none if it is absent.",
+        "Accepted typ header: at+jwt (includes Keycloak's default), jwt, or none if it is absent.",
         ("at+jwt",),
         many=True,
     ),
-    Setting("token_algorithm", NAME, "Accepted signature.", ("ES256", "RS256", "PS256"), many=True),
+    Setting(
+        "token_algorithm",
+        NAME,
+        "Accepted signature algorithm.",
+        ("ES256", "RS256", "PS256"),
+        many=True,
+    ),
     Setting(
         "name_claim",
         CLAIM,
-        "The first that a token has names the caller.",
+        "Claim that names the caller; the first present wins.",
         ("client_id", "azp", "sub"),
         many=True,
     ),
-    Setting("groups_claim", CLAIM, "Holds groups.", ("groups", "cognito:groups"), many=True),
-    Setting("roles_claim", CLAIM, "Holds roles.", ("roles", "realm_access.roles"), many=True),
-    Setting("scopes_claim", CLAIM, "Holds scopes.", ("scope", "scp"), many=True),
-    Setting("jwks_url", URL, "The provider's keys, or file:PATH; by default found by discovery."),
+    Setting(
+        "groups_claim",
+        CLAIM,
+        "Claim with the caller's groups.",
+        ("groups", "cognito:groups"),
+        many=True,
+    ),
+    Setting(
+        "roles_claim",
+        CLAIM,
+        "Claim with the caller's roles.",
+        ("roles", "realm_access.roles"),
+        many=True,
+    ),
+    Setting("scopes_claim", CLAIM, "Claim with the token's scopes.", ("scope", "scp"), many=True),
+    Setting(
+        "jwks_url", URL, "URL or file:PATH of the provider's keys; by default found by discovery."
+    ),
     Setting("issuer_trust", FILE, "CAs for the provider; by default the system's."),
     Setting("issuer_allow_http", FLAG, "Fetch keys without TLS, on a trusted network.", False),
-    Setting("issuer_timeout", SECONDS, "How long the provider may be silent.", 5.0),
+    Setting("issuer_timeout", SECONDS, "Timeout of requests to the provider.", 5.0),
 )
 
-DIRECTORY: Final = (
-    Setting("directory", URL, "Accept the passwords of this LDAP server."),
+DIRECTORY: Final = under(
+    "LDAP",
+    Setting("directory", URL, "Check passwords at this LDAP server."),
     Setting("directory_trust", FILE, "CAs for the directory; by default the system's."),
-    Setting("user_dn", DN, "A user's entry, as in uid={name},ou=people,dc=example."),
-    Setting("user_base", DN, "Search for a user's entry below this, in place of --user-dn."),
-    Setting("user_filter", FILTER, "Finds a user below --user-base.", "(uid={name})"),
-    Setting("name_attribute", NAME, "Names a user who was searched for; by default the login."),
-    Setting("bind_dn", DN, "The account for searches; by default none."),
-    Setting("bind_password", PASSWORD, "Its password: env:NAME or file:PATH."),
-    Setting("group_base", DN, "Search for a user's groups below this."),
+    Setting("user_dn", DN, "Template of a user's DN, such as uid={name},ou=people,dc=example."),
+    Setting("user_base", DN, "Base DN of the user search, instead of --user-dn."),
+    Setting("user_filter", FILTER, "Filter of the user search.", "(uid={name})"),
+    Setting("name_attribute", NAME, "Attribute that names the caller; by default the login name."),
+    Setting("bind_dn", DN, "Account for searches; by default none."),
+    Setting("bind_password", PASSWORD, "Password of --bind-dn: env:NAME or file:PATH."),
+    Setting("group_base", DN, "Base DN of the group search."),
     Setting(
         "group_filter",
         FILTER,
-        "Finds a user's groups.",
+        "Filter of the group search.",
         "(|(member={dn})(uniqueMember={dn})(memberUid={name}))",
     ),
-    Setting("group_attribute", NAME, "Names a group.", "cn"),
+    Setting("group_attribute", NAME, "Attribute with a group's name.", "cn"),
 )
 
 CALLERS: Final = (
-    Setting("users", FILE, "Accept the passwords in this file of `ztransport users`.", many=True),
+    *under(
+        "Authentication",
+        Setting("users", FILE, "Password file, made by `ztransport users`.", many=True),
+        Setting("certificates", FLAG, "Identify callers by their client certificates.", False),
+        Setting("leeway", SECONDS, "Allowed clock skew for all tokens.", 30.0),
+    ),
     *ENDPOINT,
     *(replace(one, leader="issuer") for one in PROVIDER),
-    Setting("leeway", SECONDS, "Clock skew that is allowed for all tokens.", 30.0),
     *DIRECTORY,
-    Setting("certificates", FLAG, "Name callers by their client certificates.", False),
-    Setting(
-        "proxy", Kind("PEER"), "Address, network or certificate name of a trusted proxy.", many=True
+    *under(
+        "Trusted proxies",
+        Setting(
+            "proxy",
+            Kind("PEER"),
+            "Address, network or certificate name of a trusted proxy.",
+            many=True,
+        ),
+        Setting("proxy_identity", HEADER, "Header in which the proxy names the caller."),
+        Setting("proxy_certificate", HEADER, "Header with the client's certificate."),
+        Setting("proxy_address", HEADER, "Header with the client's address.", "x-forwarded-for"),
     ),
-    Setting("proxy_identity", HEADER, "Header in which the proxy names the caller."),
-    Setting("proxy_certificate", HEADER, "Header with the client's certificate."),
-    Setting("proxy_address", HEADER, "Header that ends with its address.", "x-forwarded-for"),
 )
 
 

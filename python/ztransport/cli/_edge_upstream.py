@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 import ztransport as zt
-from ztransport.cli._settings import Setting
+from ztransport.cli._settings import Setting, under
 from ztransport.cli._values import ADDRESS, FILE, FLAG, NAME, PASSWORD
 
 if TYPE_CHECKING:
@@ -14,21 +14,24 @@ if TYPE_CHECKING:
 _TLS: Final = (
     Setting("upstream_trust", FILE, "CAs for upstreams, or system; by default --trust.", many=True),
     Setting("upstream_certificate_chain", FILE, "The edge's client certificate for upstreams."),
-    Setting("upstream_private_key", FILE, "Its key: PEM, DER or PKCS#12."),
-    Setting("upstream_private_key_password", PASSWORD, "Its password: env:NAME or file:PATH."),
+    Setting("upstream_private_key", FILE, "Private key for upstreams: PEM, DER or PKCS#12."),
+    Setting(
+        "upstream_private_key_password", PASSWORD, "That key's password: env:NAME or file:PATH."
+    ),
     Setting("upstream_crl", FILE, "Certificate revocation list for upstreams.", many=True),
 )
 
-UPSTREAM: Final = (
-    Setting("upstream", ADDRESS, "A gRPC server, such as Zeebe's gateway.", many=True),
+UPSTREAM: Final = under(
+    "Upstreams",
+    Setting("upstream", ADDRESS, "gRPC server, such as Zeebe's gateway.", many=True),
     *_TLS,
     Setting("upstream_server_name", NAME, "The name in upstreams' certificates, if not the host."),
     Setting(
         "upstream_authorization",
         PASSWORD,
-        "The edge's own token or header authorization for upstreams: env:NAME or file:PATH.",
+        "The edge's own token or authorization header for upstreams: env:NAME or file:PATH.",
     ),
-    Setting("forward_credentials", FLAG, "Forward clients' header authorization.", False),
+    Setting("forward_credentials", FLAG, "Forward clients' authorization header.", False),
 )
 
 

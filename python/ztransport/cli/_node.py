@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, get_args
 
 import ztransport as zt
 from ztransport import config, security
-from ztransport.cli._settings import Setting
+from ztransport.cli._settings import Setting, under
 from ztransport.cli._values import (
     BYTES,
     COUNT,
@@ -31,14 +31,20 @@ if TYPE_CHECKING:
 
 _logger = logging.getLogger("ztransport")
 
-TLS: Final = (
+NODE_COMMON: Final = frozenset(
+    ("config", "cluster", "node_id", "certificate_chain", "private_key", "trust", "plaintext")
+)
+"""The node settings that most users need, which ``--help`` describes."""
+
+TLS: Final = under(
+    "TLS",
     Setting(
         "certificate_chain",
         FILE,
-        "This node's certificate, then its issuers.",
+        "This node's certificate and its issuers.",
         field="certificate_chain_path",
     ),
-    Setting("private_key", FILE, "Its key: PEM, DER or PKCS#12.", field="private_key_path"),
+    Setting("private_key", FILE, "Private key: PEM, DER or PKCS#12.", field="private_key_path"),
     Setting("private_key_password", PASSWORD, "The key's password: env:NAME or file:PATH."),
     Setting(
         "client_certificate_chain",
@@ -46,7 +52,12 @@ TLS: Final = (
         "Another certificate, for outgoing connections.",
         field="client_certificate_chain_path",
     ),
-    Setting("client_private_key", FILE, "The key for it.", field="client_private_key_path"),
+    Setting(
+        "client_private_key",
+        FILE,
+        "Private key for outgoing connections.",
+        field="client_private_key_path",
+    ),
     Setting("trust", FILE, "Trusted CAs: a file, chain or system.", ("chain",), many=True),
     Setting(
         "client_auth",
@@ -58,7 +69,7 @@ TLS: Final = (
     Setting(
         "allowed_identity",
         Kind("PATTERN"),
-        "Admit only peers with such a name in their certificate; !PATTERN denies.",
+        "Admit only peers whose certificate has a matching name; !PATTERN denies.",
         many=True,
         field="allowed_identities",
     ),
@@ -78,10 +89,20 @@ TLS: Final = (
     ),
     Setting("profile", choice(*get_args(security.Profile)), "Certificate policy.", "standard"),
     Setting("crl", FILE, "Certificate revocation list.", many=True, field="crl_paths"),
-    Setting("accept", choice(*get_args(config.Accept)), "What the listener accepts.", "tls"),
-    Setting("dial", choice(*get_args(config.Dial)), "What outgoing connections use.", "tls"),
+    Setting(
+        "accept",
+        choice(*get_args(config.Accept)),
+        "Accept TLS, plaintext, or both (permissive).",
+        "tls",
+    ),
+    Setting(
+        "dial",
+        choice(*get_args(config.Dial)),
+        "Use TLS or plaintext for outgoing connections.",
+        "tls",
+    ),
     Setting("close_at_expiry", FLAG, "Replace a connection when its certificate expires.", False),
-    Setting("require_alpn", FLAG, "Refuse servers that do not answer ALPN.", True),
+    Setting("require_alpn", FLAG, "Refuse servers that do not negotiate ALPN.", True),
     Setting("accept_absent_alpn", FLAG, "Accept clients without ALPN, such as scanners.", False),
     Setting(
         "cipher_suite",
@@ -102,20 +123,20 @@ TLS: Final = (
 
 def node_table(node_id: str, **limits: int) -> tuple[Setting, ...]:
     """Return the settings of any node, with this default name and these default limits."""
-    return (
-        Setting("config", FILE, "TOML file with these settings.", many=True),
-        Setting("cluster", NAME, "Cluster name; nodes of another are refused.", required=True),
-        Setting("node_id", NAME, "This node's name in the cluster.", node_id),
+    node = under(
+        "Node",
+        Setting("config", FILE, "Settings file.", many=True),
+        Setting("cluster", NAME, "Cluster name, which peers must share.", required=True),
+        Setting("node_id", NAME, "This node's name.", node_id),
         Setting(
             "log_level",
             choice("debug", "info", "warning", "error"),
-            "Lowest level that is logged.",
+            "Minimum level of log messages.",
             "warning",
         ),
-        Setting("plaintext", FLAG, "Use no TLS at all.", False),
-        *TLS,
-        *_limits(limits),
     )
+    plaintext = Setting("plaintext", FLAG, "Disable TLS.", False, heading="TLS")
+    return (*node, *TLS, plaintext, *under("Limits", *_limits(limits)))
 
 
 def _limits(defaults: dict[str, int]) -> list[Setting]:

@@ -12,7 +12,7 @@ import trio
 
 from ztransport import serving
 from ztransport.cli._node import node_arguments
-from ztransport.cli._settings import Setting
+from ztransport.cli._settings import Setting, under
 from ztransport.cli._values import ADDRESS, ADVERTISED, COUNT, FLAG, HOST_AND_PORT, SECONDS
 from ztransport.config import DRAIN_TIMEOUT_SECONDS
 
@@ -25,13 +25,14 @@ if TYPE_CHECKING:
 GC_THRESHOLD: Final = 20_000
 """Allocations between garbage collections. A few dozen calls in flight exceed Python's default."""
 
-SERVER: Final = (
+SERVER: Final = under(
+    "Server",
     Setting("listen", ADDRESS, "Address to listen on; port 0 picks a free one.", "127.0.0.1:0"),
-    Setting("advertise", ADVERTISED, "Address that others should dial, if not that of --listen."),
+    Setting("advertise", ADVERTISED, "Address that peers should dial; by default --listen."),
     Setting(
         "metrics",
         HOST_AND_PORT,
-        "Serve Prometheus metrics, /livez and /readyz here, over plain HTTP.",
+        "Serve Prometheus metrics, /livez and /readyz here, over HTTP.",
     ),
     Setting(
         "drain_timeout",
@@ -42,9 +43,10 @@ SERVER: Final = (
     Setting("end_with_stdin", FLAG, "Shut down when standard input is closed.", False),
 )
 
-BROKERS: Final = (
+BROKERS: Final = under(
+    "Brokers",
     Setting("broker", ADDRESS, "Address of a broker.", many=True, required=True, field="brokers"),
-    Setting("partitions", COUNT, "Number of partitions that the brokers have.", 1),
+    Setting("partitions", COUNT, "Number of partitions; must match the brokers'.", 1),
 )
 
 

@@ -8,7 +8,7 @@ import logging
 import os
 import re
 from collections import Counter
-from dataclasses import KW_ONLY, dataclass
+from dataclasses import KW_ONLY, dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -67,24 +67,34 @@ class Setting:
     """The library's name for the setting, if different. Files and variables may use either."""
     leader: str = ""
     """A repeatable setting, such as ``issuer``, each of whose values has its own value of this."""
+    heading: str = "Options"
+    """The section of the help in which the option is listed."""
 
     @property
     def flag(self) -> str:
         """The command-line option, such as ``--node-id``."""
         return f"--{self.name.replace('_', '-')}"
 
-    def parameter(self) -> inspect.Parameter:
-        """Return the typer parameter. Typer only collects text, which `parse` then converts."""
+    def parameter(self, *, is_common: bool) -> inspect.Parameter:
+        """Return the typer parameter. Typer only collects text, which `parse` then converts.
+
+        Only common options are described by ``--help``, and the others by ``--help-all``.
+        """
         notes = ["repeatable"] * self.many + ["must be set"] * self.required
         if self.default is not None:
             values = self.default if self.many else [self.default]
             notes.append(f"default: {', '.join(map(self.kind.show, values))}")
         text = f"{self.help} [{'; '.join(notes)}]" if notes else self.help
         kind: object = list[str] | None if self.many else str | None
-        option = typer.Option(None, self.flag, metavar=self.kind.metavar, help=text)
+        shown: dict[str, Any] = {
+            "help": text,
+            "rich_help_panel": self.heading,
+            "hidden": not is_common,
+        }
+        option = typer.Option(None, self.flag, metavar=self.kind.metavar, **shown)
         if self.kind is _values.FLAG:
             flags = f"{self.flag}/--no-{self.flag[2:]}"
-            kind, option = bool | None, typer.Option(None, flags, help=text)
+            kind, option = bool | None, typer.Option(None, flags, **shown)
         return inspect.Parameter(
             self.name, inspect.Parameter.KEYWORD_ONLY, default=option, annotation=kind
         )
@@ -105,6 +115,11 @@ class Setting:
         if self.kind.parse is str and not isinstance(value, str):
             raise ValueError("is one string, in quotation marks")
         return self.kind.parse(_text(value))
+
+
+def under(heading: str, *settings: Setting) -> tuple[Setting, ...]:
+    """Return the settings with the heading under which the help lists them."""
+    return tuple(replace(one, heading=heading) for one in settings)
 
 
 def _text(value: object) -> str:
@@ -212,7 +227,7 @@ class Settings:
             setting = self._by_key.get(key.replace("-", "_"))
             if setting is None or setting.name == "config":
                 close = difflib.get_close_matches(key, self._by_key.keys() - {"config"}, 1)
-                hint = f"did you mean {close[0]}?" if close else "see --help for the names"
+                hint = f"did you mean {close[0]}?" if close else "see --help-all for the names"
                 if isinstance(value, dict):
                     hint = "write keys at the top level, or under [tls] and [limits]"
                 raise ConfigurationError(f"{file}: there is no setting {key!r}: {hint}")
@@ -278,7 +293,7 @@ def _check_switch(variable: str, key: str, text: str, chosen: Mapping[str, Any])
     """Refuse a variable such as ``ZTRANSPORT_MTLS=1``, unless the options enable that anyway."""
     is_provided = ("client_auth" if "mtls" in key else "private_key") in chosen
     if _SECURITY_SWITCH.fullmatch(key) and not is_provided and text.lower() not in FALSEHOODS:
-        raise ConfigurationError(f"there is no setting {variable}: see --help, or unset it")
+        raise ConfigurationError(f"there is no setting {variable}: see --help-all, or unset it")
 
 
 def _meant(word: str, names: Sequence[str]) -> str | None:

@@ -34,6 +34,7 @@ WORKERS: Final = Setting(
     COUNT,
     "Processes that share the port. Each has its own audit folder and --metrics port.",
     1,
+    heading="Server",
 )
 WORKERS_MAX: Final = 256
 

@@ -16,8 +16,8 @@ if TYPE_CHECKING:
 
 HELP: Final = """
 
---config also takes Zeebe's own file (.yaml or .yml). TLS, the cluster name, the node id and the
-number of partitions are read from it and from ZEEBE_* and CAMUNDA_* variables, unless set here."""
+TLS, cluster name, node id and partitions default to Zeebe's own settings: a YAML file as --config,
+and ZEEBE_* and CAMUNDA_* variables."""
 
 DEFAULT_CLUSTER: Final = "zeebe-cluster"
 

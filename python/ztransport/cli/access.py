@@ -18,23 +18,36 @@ access = typer.Typer(no_args_is_help=True, help="Test the access rules of an edg
 
 @access.command("check")
 def check(
-    file: Annotated[Path, typer.Argument(help="The rules.")],
+    file: Annotated[Path, typer.Argument(help="File with the access rules.")],
     caller: Annotated[str, typer.Argument(help="A caller's name, or anonymous.")],
     call: Annotated[str, typer.Argument(help="One of Zeebe's calls, or Service/Method.")],
     resource: Annotated[str, typer.Argument(help="A job type, process or other resource.")] = "",
     source: Annotated[
         str | None,
-        typer.Option(help="The caller's source: token, certificate, file, directory or proxy."),
+        typer.Option(
+            help="The caller's source: token, certificate, file, directory or proxy.",
+            rich_help_panel="Caller",
+        ),
     ] = None,
     tenant: Annotated[
-        str | None, typer.Option(help="The call's tenant; default: <default>, if it carries one.")
+        str | None,
+        typer.Option(
+            help="The call's tenant; default: <default>, if it carries one.", rich_help_panel="Call"
+        ),
     ] = None,
     physical_tenant: Annotated[
-        str, typer.Option(help="The call's header camunda-physical-tenant.")
+        str, typer.Option(help="The call's camunda-physical-tenant header.", rich_help_panel="Call")
     ] = "default",
-    group: Annotated[list[str] | None, typer.Option(help="A group of the caller.")] = None,
-    role: Annotated[list[str] | None, typer.Option(help="A role of the caller.")] = None,
-    scope: Annotated[list[str] | None, typer.Option(help="A scope of its token.")] = None,
+    group: Annotated[
+        list[str] | None, typer.Option(help="A group of the caller.", rich_help_panel="Caller")
+    ] = None,
+    role: Annotated[
+        list[str] | None, typer.Option(help="A role of the caller.", rich_help_panel="Caller")
+    ] = None,
+    scope: Annotated[
+        list[str] | None,
+        typer.Option(help="A scope of the caller's token.", rich_help_panel="Caller"),
+    ] = None,
 ) -> None:
     """Show whether CALLER may make CALL, and by which rule. The exit code is 1 if not."""
     # Imported here, so that the other commands start without loading the edge.

@@ -20,14 +20,14 @@ if TYPE_CHECKING:
 
 __all__ = ["audit"]
 
-audit = typer.Typer(no_args_is_help=True, help="Keys of audit logs, and whether a log was changed.")
+audit = typer.Typer(no_args_is_help=True, help="Create signing keys and verify audit logs.")
 
 
 @audit.command("key")
 def audit_key(
     file: Annotated[Path, typer.Argument(help="File of the private key.")],
     name: Annotated[
-        str | None, typer.Option(help="The edge's own name; default: this machine's.")
+        str | None, typer.Option(help="The edge's own name; default: the host name.")
     ] = None,
 ) -> None:
     """Create a signing key for an audit log, and print its public verifier key.
@@ -53,17 +53,20 @@ def audit_key(
 @audit.command("verify")
 def audit_verify(
     log: Annotated[Path, typer.Argument(help="The folder of the log, or one file of it.")],
-    key: Annotated[str, typer.Option(help="What `ztransport audit key` printed, or its FILE.")],
+    key: Annotated[
+        str,
+        typer.Option(help="The verifier key that `ztransport audit key` printed, or a key file."),
+    ],
     checkpoint: Annotated[
         Path | None, typer.Option(help="A copy of a checkpoint that was kept elsewhere.")
     ] = None,
     first_file: Annotated[
         int | None,
-        typer.Option(min=1, help="Oldest file that must be there; default with --checkpoint: 1."),
+        typer.Option(min=1, help="Oldest file that must exist; default with --checkpoint: 1."),
     ] = None,
     worker: Annotated[
         int | None,
-        typer.Option(min=1, help="The worker that wrote it; default: N of a folder worker-N."),
+        typer.Option(min=1, help="Worker that wrote the log; default: N of a folder worker-N."),
     ] = None,
 ) -> None:
     """Verify that LOG, an audit log's folder or one of its files, is unmodified.

@@ -8,22 +8,24 @@ from typing import TYPE_CHECKING, Final
 from ztransport._errors import ConfigurationError
 from ztransport.broker import CREDIT_TIMEOUT_SECONDS, SUBSCRIBER_GRACE_SECONDS, open_broker
 from ztransport.cli._command import run_with_settings
-from ztransport.cli._node import node_table
+from ztransport.cli._node import NODE_COMMON, node_table
 from ztransport.cli._server import SERVER, serve, server_arguments
-from ztransport.cli._settings import Setting, Settings
+from ztransport.cli._settings import Setting, Settings, under
 from ztransport.cli._values import BYTES, COUNT, SECONDS
 from ztransport.topics import Topics
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-TOPICS: Final = (
+TOPICS: Final = under(
+    "Topics",
     Setting("partitions", COUNT, "Partitions of each topic.", 1),
     Setting("topics_max", COUNT, "Maximum number of topics.", 256),
     Setting("queue_messages_max", COUNT, "Maximum messages queued per partition.", 131_072),
     Setting("queue_bytes_max", BYTES, "Maximum bytes queued per partition.", 64 << 20),
 )
-SUBSCRIBERS: Final = (
+SUBSCRIBERS: Final = under(
+    "Subscribers",
     Setting(
         "credit_timeout",
         SECONDS,
@@ -33,11 +35,15 @@ SUBSCRIBERS: Final = (
     Setting(
         "subscriber_grace",
         SECONDS,
-        "Keep the place of a lost subscriber for this long.",
+        "Keep a disconnected subscriber's position for this long.",
         SUBSCRIBER_GRACE_SECONDS,
     ),
 )
-ONE_WORKER: Final = Setting("workers", COUNT, "Must be 1: queues live in one process.", 1)
+ONE_WORKER: Final = Setting(
+    "workers", COUNT, "Must be 1: queues live in one process.", 1, heading="Server"
+)
+
+_COMMON: Final = {*NODE_COMMON, "listen", "client_auth", "partitions"}
 
 
 async def _broker(settings: Settings) -> None:
@@ -60,4 +66,4 @@ async def _broker(settings: Settings) -> None:
 def main(arguments: Sequence[str] | None = None) -> None:
     """Run a broker until it is stopped."""
     table = (*SERVER, *TOPICS, *SUBSCRIBERS, ONE_WORKER, *node_table("broker"))
-    run_with_settings("broker", _broker, table, arguments, "broker")
+    run_with_settings("broker", _broker, table, arguments, "broker", common=_COMMON)

@@ -16,7 +16,7 @@ from ztransport.cli._edge_upstream import UPSTREAM, upstream_arguments
 from ztransport.cli._node import node_table
 from ztransport.cli._output import LineCopy, Output
 from ztransport.cli._server import BROKERS, SERVER, serve, server_arguments
-from ztransport.cli._settings import Setting, Settings
+from ztransport.cli._settings import Setting, Settings, under
 from ztransport.cli._values import FILE, FLAG, Kind, choice
 from ztransport.cli._workers import WORKERS
 from ztransport.edge import Access, Edge, UpstreamEdge, open_edge, open_upstream_edge
@@ -32,24 +32,32 @@ if TYPE_CHECKING:
 _logger = logging.getLogger("ztransport.edge")
 
 EDGE: Final = (
-    Setting("access", FILE, "Access rules (TOML).", required=True),
-    Setting(
-        "only_log_refusals",
-        FLAG,
-        "Log and allow what the rules would deny. Bad credentials are still refused.",
-        False,
-    ),
-    Setting("audit", Kind("FOLDER"), "Write a signed audit log here."),
-    Setting("audit_key", FILE, "Its signing key, made by `ztransport audit key`."),
-    Setting("audit_stdout", FLAG, "Copy the audit log's lines to standard output.", False),
-    Setting(
-        "audit_failure",
-        choice(*get_args(OnFailure)),
-        "What happens to calls while the audit log cannot be written.",
-        "refuse",
+    *under(
+        "Access rules and audit log",
+        Setting("access", FILE, "Access rules (TOML).", required=True),
+        Setting(
+            "only_log_refusals",
+            FLAG,
+            "Log and allow what the rules would deny. Bad credentials are still refused.",
+            False,
+        ),
+        Setting("audit", Kind("FOLDER"), "Folder for the signed audit log."),
+        Setting("audit_key", FILE, "Signing key, made by `ztransport audit key`."),
+        Setting("audit_stdout", FLAG, "Copy the audit log's lines to standard output.", False),
+        Setting(
+            "audit_failure",
+            choice(*get_args(OnFailure)),
+            "Refuse or continue calls while the audit log cannot be written.",
+            "refuse",
+        ),
     ),
     *CALLERS,
 )
+
+_COMMON: Final = {
+    *("listen", "upstream", "access", "audit", "audit_key", "users", "issuer", "audience"),
+    *("config", "upstream_trust", "certificate_chain", "private_key", "plaintext"),
+}
 
 NEEDS: Final = {
     **_edge_callers.NEEDS,
@@ -83,7 +91,7 @@ def _check(settings: Settings) -> None:
 
 
 async def _edge(settings: Settings) -> None:
-    """Authenticate, authorise and audit the gRPC calls of client applications."""
+    """Authenticate, authorize and audit the gRPC calls of client applications."""
     _check(settings)
     dial = settings["dial"]
     if settings["plaintext"] and (dial == "plaintext" or settings["upstream_trust"]):
@@ -160,4 +168,4 @@ def main(arguments: Sequence[str] | None = None) -> None:
         replace(one, required=False) if one.name in ("broker", "cluster") else one
         for one in (*SERVER, WORKERS, *UPSTREAM, *BROKERS, *EDGE, *node)
     ]
-    run_with_settings("edge", _edge, table, arguments)
+    run_with_settings("edge", _edge, table, arguments, common=_COMMON)

@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from ztransport.cli._command import run_with_settings
-from ztransport.cli._node import node_table
+from ztransport.cli._node import NODE_COMMON, node_table
 from ztransport.cli._server import BROKERS, SERVER, serve, server_arguments
-from ztransport.cli._settings import Setting, Settings
+from ztransport.cli._settings import Setting, Settings, under
 from ztransport.cli._values import COUNT
 from ztransport.cli._workers import WORKERS
 from ztransport.gateway import RELAYS_MAX, WAITING_MAX, open_gateway
@@ -15,11 +15,14 @@ from ztransport.gateway import RELAYS_MAX, WAITING_MAX, open_gateway
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-GATEWAY: Final = (
+GATEWAY: Final = under(
+    "Brokers",
     *BROKERS,
     Setting("waiting_max", COUNT, "Maximum requests waiting for one broker.", WAITING_MAX),
     Setting("relays_max", COUNT, "Maximum number of streams forwarded at once.", RELAYS_MAX),
 )
+
+_COMMON: Final = {*NODE_COMMON, "listen", "client_auth", "broker", "partitions"}
 
 
 async def _gateway(settings: Settings) -> None:
@@ -31,4 +34,4 @@ async def _gateway(settings: Settings) -> None:
 def main(arguments: Sequence[str] | None = None) -> None:
     """Run a gateway until it is stopped."""
     table = (*SERVER, WORKERS, *GATEWAY, *node_table("gateway"))
-    run_with_settings("gateway", _gateway, table, arguments, "gateway")
+    run_with_settings("gateway", _gateway, table, arguments, "gateway", common=_COMMON)

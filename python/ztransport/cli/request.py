@@ -11,9 +11,9 @@ import typer
 
 import ztransport as zt
 from ztransport.cli._command import run_with_settings
-from ztransport.cli._node import mapping, node_arguments, node_table
+from ztransport.cli._node import NODE_COMMON, mapping, node_arguments, node_table
 from ztransport.cli._run import FAILED, leave
-from ztransport.cli._settings import Setting, Settings
+from ztransport.cli._settings import Setting, Settings, under
 from ztransport.cli._terminal import printable
 from ztransport.cli._values import PAIR, SECONDS
 from ztransport.config import REQUEST_TIMEOUT_SECONDS
@@ -21,10 +21,13 @@ from ztransport.config import REQUEST_TIMEOUT_SECONDS
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-REQUEST: Final = (
+REQUEST: Final = under(
+    "Request",
     Setting("timeout", SECONDS, "Time to connect and get the reply.", REQUEST_TIMEOUT_SECONDS),
     Setting("metadata", PAIR, "Metadata of the request.", many=True),
 )
+
+_COMMON: Final = {*NODE_COMMON, "timeout", "metadata"} - {"node_id"}
 
 
 async def _request(
@@ -71,4 +74,4 @@ async def _call(
 def main(arguments: Sequence[str] | None = None) -> None:
     """Send one request."""
     table = (*REQUEST, *node_table(f"request-{os.getpid()}"))
-    run_with_settings("request", _request, table, arguments)
+    run_with_settings("request", _request, table, arguments, common=_COMMON)

@@ -44,13 +44,18 @@ def _tls() -> None:
 @certs.command("init")
 def certs_init(
     folder: Folder,
-    nodes: Annotated[list[str] | None, typer.Argument(metavar="NODE=NAME[,NAME]...")] = None,
+    nodes: Annotated[
+        list[str] | None,
+        typer.Argument(metavar="NODE=NAME[,NAME]...", help="The nodes and their names."),
+    ] = None,
     name: Annotated[str, typer.Option(help="The CA's common name.")] = "cluster.local",
     days: Days = LEAF_DAYS,
 ) -> None:
     """Create a CA, and a chain and key for each NODE.
 
-    NAME is a host name, an address or a URI: ztransport certs init pki a=127.0.0.1 b=b.example
+    NAME is a host name, an IP address or a URI.
+
+    Example: ztransport certs init pki a=127.0.0.1 b=b.example
     """
     from ztransport.certs import AUTHORITY_NAMES, COMMON_NAME_LENGTH_MAX, create_authority
 
@@ -124,7 +129,9 @@ def _print_paths(paths: tuple[Path, ...]) -> None:
 
 
 @certs.command("show")
-def certs_show(files: list[Path], as_json: Json = False) -> None:
+def certs_show(
+    files: Annotated[list[Path], typer.Argument(help="Certificate files.")], as_json: Json = False
+) -> None:
     """Show every certificate of FILES."""
     from ztransport.certs import read_certificates
 
@@ -146,23 +153,40 @@ def _facts(path: Path, found: x509.Certificate) -> dict[str, str]:
 
 @tls.command("check")
 def tls_check_command(
-    targets: Annotated[list[str], typer.Argument(metavar="FILES | HOST:PORT")],
+    targets: Annotated[
+        list[str], typer.Argument(metavar="FILES | HOST:PORT", help="A chain and key, or a server.")
+    ],
     profile: Annotated[
-        str, typer.Option(help="Policy: standard, strict, zeebe or spiffe.")
+        str,
+        typer.Option(
+            help="Policy: standard, strict, zeebe or spiffe.", rich_help_panel="Verification"
+        ),
     ] = "standard",
     trust: Annotated[
         list[str] | None,
-        typer.Option(help="Trusted CAs: a file, chain (default) or system (default for servers)."),
+        typer.Option(
+            help="Trusted CAs: a file, chain (default) or system (default for servers).",
+            rich_help_panel="Verification",
+        ),
     ] = None,
     password: Annotated[
         str | None, typer.Option(help="env:NAME or file:PATH of the key's password.")
     ] = None,
-    verify_hostname: Annotated[bool, typer.Option(help="Verify the server's host name.")] = True,
+    verify_hostname: Annotated[
+        bool, typer.Option(help="Verify the server's host name.", rich_help_panel="Verification")
+    ] = True,
     crl: Annotated[
-        list[Path] | None, typer.Option(help="Certificate revocation list; repeatable.")
+        list[Path] | None,
+        typer.Option(
+            help="Certificate revocation list; repeatable.", rich_help_panel="Verification"
+        ),
     ] = None,
     allowed_identity: Annotated[
-        list[str] | None, typer.Option(help="Pattern for its names; !PATTERN denies; repeatable.")
+        list[str] | None,
+        typer.Option(
+            help="Pattern for the certificate's names; !PATTERN denies; repeatable.",
+            rich_help_panel="Verification",
+        ),
     ] = None,
     as_json: Json = False,
 ) -> None:

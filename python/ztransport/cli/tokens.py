@@ -13,7 +13,9 @@ from ztransport._formats.files import check_path
 from ztransport.cli._values import SECONDS
 from ztransport.config import DAY_MS
 
-tokens = typer.Typer(no_args_is_help=True, help="The signing keys of an edge's token endpoint.")
+tokens = typer.Typer(
+    no_args_is_help=True, help="Manage the signing keys of an edge's token endpoint."
+)
 
 
 @tokens.command("create")
@@ -38,7 +40,7 @@ def rotate(
         typer.Option(metavar="SECONDS", help="Time for the file to reach all edges; 2s, 5m."),
     ] = "2s",
     revoke: Annotated[
-        bool, typer.Option("--revoke", help="Drop the old keys now, and so end their tokens.")
+        bool, typer.Option("--revoke", help="Drop the old keys now, which revokes their tokens.")
     ] = False,
 ) -> None:
     """Add a signing key and print its id. Tokens of the old key stay valid until they expire."""
