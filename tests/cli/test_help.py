@@ -66,3 +66,11 @@ def test_help_all_describes_every_setting_under_a_heading(help_of, monkeypatch, 
     assert described(short) == {flags[name] for name in arguments["common"]}
     assert described(short) >= {one.flag for one in arguments["table"] if one.required}
     assert "--help-all" in short
+
+
+@pytest.mark.parametrize("command", SERVERS)
+def test_help_on_a_wide_terminal_names_every_option_in_two_screens(help_of, monkeypatch, command):
+    monkeypatch.setenv("COLUMNS", "200")
+    short = help_of(command, "--help")
+    assert set(re.findall(r"--[\w-]+", short)) >= described(help_of(command, "--help-all"))
+    assert len(short.splitlines()) <= 48

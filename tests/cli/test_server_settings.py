@@ -196,7 +196,10 @@ async def test_a_broker_configured_by_zeebes_yaml_enforces_mutual_tls_and_serves
 ):
     monkeypatch.setenv("ZEEBE_BROKER_NETWORK_SECURITY_CLIENTAUTH", "REQUIRED")
     own = ("--certificate-chain=a.chain.pem", "--private-key=a.key.pem", "--trust=chain")
-    async with running_server("broker", "--config=zeebe.yaml", "--metrics=127.0.0.1:0") as (_, startup):
+    async with running_server("broker", "--config=zeebe.yaml", "--metrics=127.0.0.1:0") as (
+        _,
+        startup,
+    ):
         done = await request(startup["address"], "echo", "-", *own)
         assert (done.returncode, done.stdout, done.stderr) == (0, b"\xff\n", b"")
         done = await request(startup["address"], "echo", "--trust=ca.pem")

@@ -51,7 +51,7 @@ ENDPOINT: Final = under(
 )
 
 PROVIDER: Final = under(
-    "Identity provider",
+    "Authentication",
     Setting(
         "issuer",
         URL,
@@ -64,7 +64,7 @@ PROVIDER: Final = under(
     Setting(
         "token_type",
         NAME,
-        "Accepted typ header: at+jwt (includes Keycloak's default), jwt, or none if it is absent.",
+        "Accepted typ header: at+jwt (includes Keycloak's), jwt, or none if it is absent.",
         ("at+jwt",),
         many=True,
     ),

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import copy
+import textwrap
 from typing import Any, Final
 
 from typer.core import TyperCommand
 
 _HELP_ALL: Final = "--help-all"
-_NAMED_OPTIONS_MAX: Final = 24
-"""``--help`` names up to this many of the options that it omits; beyond that, their headings."""
+_LINES_MAX: Final = 48
+"""The length of two screens, which ``--help`` does not exceed to name the options it omits."""
 
 _Row = tuple[str, str]
 
@@ -33,7 +34,7 @@ class GroupedCommand(TyperCommand):
     def format_options(self, ctx: Any, formatter: Any) -> None:
         """Write one section per heading, and then a summary of the omitted options."""
         shown: dict[str, list[_Row]] = {}
-        omitted: dict[str, list[str]] = {}
+        omitted: dict[str, list[Any]] = {}
         parameter: Any
         for parameter in self.params:
             visible = copy.copy(parameter)
@@ -41,7 +42,7 @@ class GroupedCommand(TyperCommand):
             row = visible.get_help_record(ctx)
             heading = parameter.rich_help_panel or f"{parameter.param_type_name.capitalize()}s"
             if parameter.hidden and not ctx.meta.get(_HELP_ALL):
-                omitted.setdefault(heading, []).append(row[0])
+                omitted.setdefault(heading, []).append(parameter)
             else:
                 shown.setdefault(heading, []).append(row)
         flags = ", ".join(sorted(ctx.help_option_names, key=len))
@@ -55,19 +56,23 @@ class GroupedCommand(TyperCommand):
             _write_omitted(formatter, omitted)
 
 
-def _write_omitted(formatter: Any, omitted: dict[str, list[str]]) -> None:
-    usages = [usage for group in omitted.values() for usage in group]
+def _write_omitted(formatter: Any, omitted: dict[str, list[Any]]) -> None:
+    """Name the omitted options if the help then fits, and otherwise count them by heading."""
+    options = [option for group in omitted.values() for option in group]
+    switches = [flag for one in options if one.is_flag for flag in one.opts + one.secondary_opts]
+    others = [flag for one in options if not one.is_flag for flag in one.opts]
     with formatter.section(f"More options (see {_HELP_ALL})"):
-        if len(usages) > _NAMED_OPTIONS_MAX:
+        indent = " " * formatter.current_indent
+        width = formatter.width - len(indent)
+        lines = _wrapped(switches, width, "") + _wrapped(others, width, " VALUE")
+        if formatter.getvalue().count("\n") + len(lines) <= _LINES_MAX:
+            formatter.write("".join(f"{indent}{line}\n" for line in lines))
+        else:
             counts = (f"{heading} ({len(group)})" for heading, group in omitted.items())
             formatter.write_text(", ".join(counts))
-            return
-        # The formatter would break lines at hyphens, and between a flag and its value.
-        lines = [usages[0]]
-        for usage in usages[1:]:
-            if len(joined := f"{lines[-1]}, {usage}") <= formatter.width - formatter.current_indent:
-                lines[-1] = joined
-            else:
-                lines.append(usage)
-        for line in lines:
-            formatter.write(f"{'':{formatter.current_indent}}{line}\n")
+
+
+def _wrapped(flags: list[str], width: int, suffix: str) -> list[str]:
+    """Join flags into lines that end with ``suffix``. The formatter would break at hyphens."""
+    lines = textwrap.wrap(", ".join(flags), width - len(suffix), break_on_hyphens=False)
+    return [line.removesuffix(",") + suffix for line in lines]

@@ -31,9 +31,10 @@ if TYPE_CHECKING:
 
 _logger = logging.getLogger("ztransport")
 
-NODE_COMMON: Final = frozenset(
-    ("config", "cluster", "node_id", "certificate_chain", "private_key", "trust", "plaintext")
-)
+NODE_COMMON: Final = {
+    *("config", "cluster", "node_id", "plaintext"),
+    *("certificate_chain", "private_key", "private_key_password", "trust"),
+}
 """The node settings that most users need, which ``--help`` describes."""
 
 TLS: Final = under(

@@ -56,7 +56,7 @@ EDGE: Final = (
 
 _COMMON: Final = {
     *("listen", "upstream", "access", "audit", "audit_key", "users", "issuer", "audience"),
-    *("config", "upstream_trust", "certificate_chain", "private_key", "plaintext"),
+    *("token_type", "certificate_chain", "private_key", "plaintext"),
 }
 
 NEEDS: Final = {
