@@ -8,6 +8,7 @@ from grpc_tools import protoc
 
 from tests.support.tools import built
 from ztransport.edge import Call, _replies, zeebe
+from ztransport.edge._zeebe_messages import _MESSAGES
 
 NEWER = {"UpdateJobPriority", "jobLeaseToken"}
 """Names from Zeebe 8.10's documentation that this ``gateway.proto`` does not have yet."""
@@ -43,7 +44,7 @@ def filled(descriptor, depth=0):
 
 
 def test_field_numbers_and_wire_types_match_gateway_proto(protocol):
-    for name in zeebe._MESSAGES.keys() - {"KeyRequest"}:
+    for name in _MESSAGES.keys() - {"KeyRequest"}:
         theirs = protocol.message_types_by_name[name].fields_by_name
         for ours in zeebe.class_of(name).DESCRIPTOR.fields:
             if ours.name not in NEWER:
