@@ -66,7 +66,7 @@ RUST_SOURCES := $(shell find rust -path rust/fuzz -prune -o \( -name '*.rs' -o -
 BUILD_SOURCES := Cargo.toml Cargo.lock pyproject.toml bench/pyproject.toml $(RUST_SOURCES)
 FUZZ_TARGETS = $(patsubst rust/fuzz/fuzz_targets/%.rs,%,$(wildcard rust/fuzz/fuzz_targets/*.rs))
 
-.PHONY: help prerequisites build develop test test-tools test-all lint lint-tools audit docs rustdoc
+.PHONY: help prerequisites build develop test test-tools test-oldest test-all lint lint-tools audit docs rustdoc
 .PHONY: bench notebook contenders zeebe membership sim stress other-stress abuse rolling honesty storm edge endurance fuzz
 .PHONY: replicas interop licences scanner grpc-clients wheels lock clean
 
@@ -121,6 +121,9 @@ test-all: test test-tools ## also test the benchmark, and against Java, Go and N
 test-tools: develop interop scanner grpc-clients #+ the tests that `make test-all` runs beyond `make test`
 	@$(BIN)/python scripts/proxies.py
 	$(PYTEST) --dist=loadfile -m tools $(PYTEST_ARGS)
+
+test-oldest: develop grpc-clients #+ test with every dependency at its lower bound; needs Python 3.11
+	scripts/test_oldest.sh $(VENV) target/oldest --numprocesses=$(PYTEST_WORKERS) $(PYTEST_ARGS)
 
 lint: develop ## check formatting, lints, types and import layers
 	cargo fmt --all --check

@@ -8,9 +8,9 @@ python=$1
 tools=$(mktemp -d)
 trap 'rm -rf "$tools"' EXIT
 "$python" -m pip install --quiet --disable-pip-version-check --target "$tools" uv
+format=(--generate-hashes --no-header --no-annotate --no-emit-index-url --no-emit-find-links --quiet)
 compile() {
-    "$tools/bin/uv" pip compile "$@" --universal --python-version 3.11 --generate-hashes --no-header \
-        --no-annotate --no-emit-index-url --no-emit-find-links --quiet
+    "$tools/bin/uv" pip compile "$@" --universal --python-version 3.11 "${format[@]}"
 }
 compile pyproject.toml bench/pyproject.toml requirements/dev.in --all-extras \
     --no-emit-package ztransport --no-emit-package ztransport-bench --output-file requirements/dev.txt
@@ -18,6 +18,12 @@ for name in runtime notebook; do # they share .venv with dev.txt, and so its ver
     compile pyproject.toml bench/pyproject.toml "requirements/$name.in" --constraints requirements/dev.txt \
         --no-emit-package ztransport --no-emit-package ztransport-bench --output-file "requirements/$name.txt"
 done
+# Every direct dependency at its lower bound. Old releases have wheels only for old Pythons.
+"$tools/bin/uv" pip compile pyproject.toml bench/pyproject.toml requirements/oldest.in \
+    --extra dask --extra grpc --extra metrics --extra proxies --extra tracing --extra zeebe \
+    --resolution lowest-direct --python-platform linux --python-version 3.11 --only-binary :all: \
+    --no-binary ztransport --no-binary ztransport-bench "${format[@]}" \
+    --no-emit-package ztransport --no-emit-package ztransport-bench --output-file requirements/oldest.txt
 compile requirements/scanner.in --output-file requirements/scanner.txt
 compile requirements/wheels.in --output-file requirements/wheels.txt
 compile requirements/audit.in --output-file requirements/audit.txt

@@ -30,6 +30,17 @@ jobs:
       - run: rustup toolchain install 1.88 --profile minimal
       - run: cargo +1.88 check --workspace --locked
 
+  oldest-dependencies:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+      - uses: Swatinem/rust-cache@v2
+      - run: make test-oldest
+
   test:
     strategy:
       fail-fast: false

@@ -1,0 +1,32 @@
+"""`make test-oldest` installs exactly the lower bounds that both packages declare."""
+
+import re
+import tomllib
+
+import pytest
+from packaging.requirements import Requirement
+from packaging.version import Version
+
+from tests.support import tree
+
+PINNED = dict(re.findall(r"^(\S+)==(\S+)", tree.text_of("requirements/oldest.txt"), re.MULTILINE))
+
+
+def declared(file):
+    """Return the third-party requirements of a package and its extras, except the test tools."""
+    project = tomllib.loads(tree.text_of(file))["project"]
+    extras = (texts for name, texts in project["optional-dependencies"].items() if name != "test")
+    texts = [text for group in (project["dependencies"], *extras) for text in group]
+    return [Requirement(text) for text in texts if not text.startswith("ztransport")]
+
+
+@pytest.mark.parametrize("file", ["pyproject.toml", "bench/pyproject.toml"])
+def test_every_dependency_has_only_a_lower_bound_which_is_its_oldest_pin(file):
+    for requirement in declared(file):
+        (bound,) = requirement.specifier
+        pinned = Version(PINNED[requirement.name])
+        assert (bound.operator, Version(bound.version)) == (">=", pinned), requirement.name
+
+
+def test_both_packages_install_together_with_protobuf_4():
+    assert Version(PINNED["protobuf"]).major == 4
