@@ -6,6 +6,7 @@ import pickle
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from typing import NamedTuple
+from unittest.mock import ANY
 
 import grpc
 import pytest
@@ -144,7 +145,14 @@ def test_auth_context_equals_grpcios(uris):
         with secured(stack, [SERVER], CA.certificate, True) as call:
             with_issuer = own.key, own.certificate + CA.certificate
             seen.append([pickle.loads(call(one).result()) for one in (own, with_issuer)])
-    assert seen[0] == seen[1]
+    # grpcio 1.86 reports these properties and 1.83 does not. If grpcio has a value, it is used.
+    newer = {
+        "ssl_tls_version": [b"TLSv1.3"],
+        "ssl_negotiated_key_exchange_group": [ANY],  # depends on the client's TLS library
+        "ssl_requested_server_name": [b"localhost"],
+        "x509_local_principal": [b"CN=localhost,O=shop"],
+    }
+    assert seen[1] == [(newer | properties, *identity) for properties, *identity in seen[0]]
     assert ("peer_spiffe_id" in seen[1][0][0]) == (len(uris) == 1)
 
 
