@@ -188,6 +188,8 @@ async def test_calls_beyond_the_servers_stream_limit_wait():
         async with client(server.address) as peer:
             assert await peer.request_many("a.B/Count", [b"x"] * 50, timeout=30) == [b"x"] * 50
             first, second = await peer.open_stream(HANG), await peer.open_stream(HANG)
+            # The server may refuse a stream at first, which leaves its slot free until the retry.
+            await until(lambda: server.names.count("Hang") == 2)
             for call in (
                 peer.request(ECHO, b"", timeout=0.05),
                 peer.open_stream(ECHO, timeout=0.05),

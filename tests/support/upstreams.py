@@ -14,6 +14,7 @@ import pytest
 import trio
 
 from tests.support.edges import EVERYTHING, ZeebeClient
+from tests.support.threads import IS_FREE_THREADED
 from ztransport.certs import Leaf
 from ztransport.edge import UpstreamEdge, open_upstream_edge, zeebe
 
@@ -48,6 +49,11 @@ class Upstream(grpc.GenericRpcHandler):
         self.cancelled = threading.Event()
         self.address = address
         self._options = [(f"grpc.{name}", value) for name, value in options.items()]
+        if IS_FREE_THREADED:
+            # grpcio's overload protection counts a finished call against `max_concurrent_streams`
+            # until the call is freed. Without the GIL that can take seconds, in which the idle
+            # server refuses every stream. The limit on open streams is still enforced.
+            self._options.append(("grpc.http.overload_protection", 0))
         self._credentials = leaf and grpc.ssl_server_credentials(
             [(leaf.key_pem, leaf.chain_pem)], client_ca, client_ca is not None
         )
