@@ -153,7 +153,7 @@ bench: $(BUILD_STAMP) ## measure what encryption costs, in the process and at a 
 notebook: $(BUILD_STAMP) $(VENV)/.stamp-notebook ## open the latest run in JupyterLab
 	$(BIN)/jupyter lab $(NOTEBOOK_ARGS) notebooks/tls_or_proxy.ipynb
 
-contenders: build $(CONTENDERS)/bin/nats-server #+ compare ztransport with pyzmq, gRPC, NATS and others (5 minutes)
+contenders: build $(CONTENDERS)/bin/nats-server #+ compare ztransport with pyzmq, gRPC, NATS and others (10 minutes)
 	$(BIN)/python -m ztransport_bench.comparisons.contenders $(CONTENDERS_ARGS)
 	-$(BIN)/python -m ztransport_bench.comparisons.grpc_calls
 	-$(BIN)/python -m ztransport_bench.comparisons.grpc_servicers
