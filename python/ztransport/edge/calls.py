@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
-from inspect import isroutine
+from inspect import getattr_static, isfunction
+from types import MethodType
 from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 
 from ztransport._errors import Rejected
@@ -149,5 +150,6 @@ def chained(interceptors: Iterable[Interceptor], last: Proceed) -> Proceed:
 
 def _before(interceptor: Interceptor, proceed: Proceed) -> Proceed:
     # The interpreter calls a bound method faster than an object with `__call__`.
-    step = interceptor if isroutine(interceptor) else interceptor.__call__
+    method = getattr_static(type(interceptor), "__call__", None)
+    step: Interceptor = MethodType(method, interceptor) if isfunction(method) else interceptor
     return lambda call: step(call, proceed)
