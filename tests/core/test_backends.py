@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-import gc
 import subprocess
 import sys
 import threading
-from pathlib import Path
 from types import ModuleType
 from typing import Any
 
@@ -24,6 +22,7 @@ from tests.support.backends import (
     open_node,
     pair,
 )
+from tests.support.descriptors import leaked_descriptors
 from ztransport.certs import Authority
 
 
@@ -42,9 +41,12 @@ def test_importing_ztransport_does_not_import_trio() -> None:
 
 
 PROGRAM = """
-import asyncio, threading
+import asyncio, logging, threading
 import ztransport as zt
 
+# On a busy machine, the thread may be preempted in the handler, which is then reported as slow.
+SLOW = "the synchronous handler of 'echo' took"
+logging.getLogger("ztransport").addFilter(lambda record: SLOW not in record.getMessage())
 up = threading.Event()
 
 async def main():
@@ -161,9 +163,6 @@ def test_a_node_left_open_ends_with_its_loop_without_an_async_generator_warning(
     assert "asynchronous generator" not in caplog.text
 
 
-DESCRIPTORS = Path("/proc/self/fd")
-
-
 @every_backend
 def test_a_loop_that_ends_closes_its_descriptors(backend: Backend) -> None:
     async def main() -> None:
@@ -171,13 +170,7 @@ def test_a_loop_that_ends_closes_its_descriptors(backend: Backend) -> None:
             server.handle("echo", lambda message: message.payload)
             assert await peer.request("echo", b"x") == b"x"
 
-    def left_open() -> int:
-        backend.run(main)
-        gc.collect()
-        return len(list(DESCRIPTORS.iterdir()))
-
-    left_open()  # Warm-up: without the GIL, earlier tests' garbage may survive one collection.
-    assert left_open() == left_open()
+    assert not leaked_descriptors(lambda: backend.run(main))
 
 
 @every_backend

@@ -6,14 +6,12 @@ import gc
 import sys
 import weakref
 from collections.abc import Awaitable, Callable
-from pathlib import Path
 from typing import Any
 
 import pytest
 
 from tests.support.backends import Backend, every_backend, pair
-
-DESCRIPTORS = Path("/proc/self/fd")
+from tests.support.descriptors import leaked_descriptors
 
 
 class Marker:
@@ -157,12 +155,7 @@ def test_a_loop_in_which_something_failed_closes_its_descriptors(
         async with pair(backend) as (server, peer):
             await fail(backend, server, peer, [])
 
-    def left_open() -> int:
-        backend.run(main)
-        gc.collect()
-        return len(list(DESCRIPTORS.iterdir()))
-
-    assert left_open() == left_open()
+    assert not leaked_descriptors(lambda: backend.run(main))
 
 
 @every_backend
