@@ -26,14 +26,15 @@ if TYPE_CHECKING:
 
 __all__ = ["answer", "latest", "load", "measure"]
 
-# The finder goes first, or the path finder would load second copies of a moved package's modules.
+# The alias finder must precede Python's path finder, which would load a second copy of each module
+# in a moved package.
 sys.meta_path.insert(0, Aliases())
 
-# The functions import lazily, because every measured process imports this package too.
+# The public functions below import lazily, because every measured process imports this package too.
 
 
 def measure(config: Path | str | None = None, /, **settings: Any) -> Runs:
-    """Run a benchmark, write its record and page, and return it. Raises BenchError.
+    """Run a benchmark, write its record and HTML report, and return the results. Raises BenchError.
 
     The settings are the options of `ztransport bench run`, on top of those of a TOML file.
     `handler` and `servicer` may be functions, `payload` bytes or a function, and `metadata` a
@@ -57,21 +58,21 @@ def measure(config: Path | str | None = None, /, **settings: Any) -> Runs:
 
 
 def _shown(name: str, value: object) -> str:
-    """Format a setting for the record's command line, hiding payloads, metadata and targets."""
+    """Format a setting for the recorded command line, hiding payloads, metadata and targets."""
     if isinstance(value, bytes) or name in ("metadata", "target"):
         return "..."
     return getattr(value, "__qualname__", None) or repr(value)
 
 
 def load(path: Path | str) -> Runs:
-    """Read a run directory into columns. Raises BenchError with the remedy."""
+    """Load a stored benchmark run as a table of numpy columns. Raises BenchError."""
     from ztransport_bench.analysis import columns
 
     return columns.load(path)
 
 
 def latest(*folders: Path | str) -> Path:
-    """Return the newest record in the first of `folders` that has one (default: `results`)."""
+    """Return the newest run's directory in the first of `folders` with one (default: `results`)."""
     from ztransport_bench.analysis.record import WINDOWS
     from ztransport_bench.host.errors import BenchError
 
@@ -82,7 +83,7 @@ def latest(*folders: Path | str) -> Path:
 
 
 def answer(runs: Runs) -> Answer:
-    """Summarise a run as the terminal and the page do. Print it, or display it in Jupyter."""
+    """Summarise a run as the terminal and HTML report do. Print it, or display it in Jupyter."""
     from ztransport_bench.report.answer import of
 
     return of(runs.summary())

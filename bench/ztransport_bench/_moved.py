@@ -77,7 +77,7 @@ class Aliases(Loader):
         return ModuleSpec(name, self, origin=real.origin, is_package=is_package)
 
     def exec_module(self, module: ModuleType) -> None:
-        """Replace the placeholder with the real module."""
+        """Replace the empty module created for the old name with the moved module itself."""
         sys.modules[module.__name__] = importlib.import_module(str(_target(module.__name__)))
 
     def get_code(self, name: str) -> CodeType:

@@ -44,7 +44,9 @@ PROGRAMS = {
     "sim": ("sim", "Simulate the membership protocol in large clusters."),
     "update-docs": ("update_docs", "Write a record's figures into the documentation."),
 }
-"""The commands that are programs under `comparisons`, with their own parsers: module and help."""
+"""The subcommands that run a separate program of the package `comparisons`, which parses its own
+arguments. Each maps to its module and help text.
+"""
 
 app = typer.Typer(
     add_completion=False,
@@ -295,7 +297,8 @@ def _run(job: Job, *, verbose: bool) -> None:
             done = job.run(progress, lambda begun: progress.show(_provisional(begun)))
         report_command(done.path, csv=job.csv, verbose=verbose)
     except (KeyboardInterrupt, HostLost) as error:
-        with suppress(BenchError):  # the run is unfinished, or has not begun
+        # The report raises BenchError for an unfinished run, or for one without a record yet.
+        with suppress(BenchError):
             if job.directory is not None and record.open_run(job.directory).windows:
                 report_command(job.directory, csv=job.csv, verbose=verbose)
         cause = str(error) or "interrupted"
@@ -419,7 +422,8 @@ for _name, (_module, _text) in PROGRAMS.items():
 
 def main(arguments: Sequence[str]) -> int:
     """Run one command and return its exit code."""
-    if isinstance(sys.stdout, io.TextIOWrapper):  # not every terminal has every character
+    # Replace characters that the terminal's encoding lacks, such as µ, instead of failing.
+    if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(errors="replace")
     try:
         code = app(list(arguments), prog_name="ztransport bench", standalone_mode=False)

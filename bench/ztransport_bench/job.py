@@ -19,7 +19,7 @@ PORT_MAX = 65_000
 
 
 class Job:
-    """A benchmark with validated settings. `directory` is its record's path, once known."""
+    """A benchmark with validated settings. `directory` is where its results go, once known."""
 
     def __init__(self, settings: Settings, command: str, results: Path = manifest.RESULTS) -> None:
         """Validate the settings. Raises BenchError for one that cannot work."""

@@ -34,7 +34,9 @@ PYTEST_BENCHMARK = ("benchmark", "pytest_benchmark.plugin")  # its names when au
 MARKER = "ztransport_benchmark"
 SKIPPED = "measures for minutes: give --benchmark or --benchmark=PROFILE"
 WITH_LATENCY = "request-128-x64"
-"""Released tests read this workload's latency, so pytest still measures it in open loop."""
+"""A workload that pytest measures in open loop even if the profile asks only for its throughput,
+because tests written for earlier releases read its latency.
+"""
 BASELINES = ("plain", "plain-twin-1")
 # The environment keys that identify the machine and do not change between runs.
 MACHINE_FACTS = ("architecture", "cpu_model", "cpu_count", "cpu_flags", "kernel", "governor")
@@ -49,7 +51,7 @@ class Cell(NamedTuple):
 
 @dataclass(frozen=True)
 class Measurement:
-    """A run, its statistics and its HTML page. `fault` is the error if no page was written."""
+    """A run, its statistics and its HTML report. `fault` is the error if that was not written."""
 
     run: Run
     summary: Summary
@@ -72,22 +74,22 @@ class Cost:
 
     @property
     def p50_us(self) -> float | None:
-        """The median open-loop latency at the reported rate."""
+        """The median latency in open loop, at the offered rate that the run's summary shows."""
         return self.figures.get("open_response_p50_us")
 
     @property
     def p99_us(self) -> float | None:
-        """The open-loop p99 latency at the reported rate; None with fewer than 1,000 messages."""
+        """The p99 latency at the summary's offered rate; None with fewer than 1,000 messages."""
         return self.figures.get("open_response_p99_us")
 
     @property
     def cores(self) -> float | None:
-        """The cores that all processes use at the reported rate; None for an external target."""
+        """The cores that all processes use at the summary's offered rate; None for a `--target`."""
         return self.figures.get("open_cores")
 
 
 class NotMeasured(Exception):
-    """A variant has no usable window. Raising this makes pytest-benchmark omit the test."""
+    """A variant has no usable measurement. Raising this makes pytest-benchmark omit the test."""
 
 
 class Replay:
@@ -104,7 +106,7 @@ class Replay:
         return self._now
 
     def advance(self) -> None:
-        """Advance the clock by the next window's value. Raises NotMeasured if none is left."""
+        """Advance the fake clock by the next measured time. Raises NotMeasured if none is left."""
         if self._next == len(self.seconds):
             raise NotMeasured
         self._now += self.seconds[self._next]
@@ -131,11 +133,12 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_load_initial_conftests(early_config: pytest.Config, args: list[str]) -> None:
-    """Let a path that follows the flag select tests, as after any other flag of pytest."""
+    """Treat a test path after `--benchmark` as a test path, not as the flag's optional value."""
     for index, (word, following) in enumerate(pairwise(args)):
         if word == FLAG and _is_test_path(following):
             args[index] = f"{FLAG}={DEFAULT_PROFILE}"
-            early_config.known_args_namespace.file_or_dir.append(following)  # for its conftest.py
+            # Make pytest load the conftest.py of that path too.
+            early_config.known_args_namespace.file_or_dir.append(following)
 
 
 def _is_test_path(word: str) -> bool:
@@ -146,7 +149,7 @@ def _is_test_path(word: str) -> bool:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """With the flag, refuse settings that cannot work and select the benchmark's tests."""
+    """With `--benchmark`, refuse settings that cannot work and select the benchmark's tests."""
     config.addinivalue_line("markers", f"{MARKER}(**settings): {SKIPPED}")
     config.stash[MEASUREMENTS] = {}
     if config.getoption(DESTINATION) is None:
@@ -161,7 +164,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
-    """Make one test of every variant of every workload."""
+    """Parametrise each benchmark test with every combination of workload and variant."""
     if "ztransport_cell" in metafunc.fixturenames:
         cells = _cells(metafunc.config, _settings(metafunc.definition))
         metafunc.parametrize("ztransport_cell", cells, ids=["-".join(cell) for cell in cells])
@@ -169,7 +172,7 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 
 @pytest.hookimpl(tryfirst=True)  # pytest-benchmark looks for its own tests in the same hook
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Skip the marked tests without the flag; with it, register them with pytest-benchmark."""
+    """Skip the marked tests without `--benchmark`; with it, register them with pytest-benchmark."""
     if config.getoption(DESTINATION) is None:
         _skip(items, SKIPPED)
     elif any(map(config.pluginmanager.has_plugin, PYTEST_BENCHMARK)):
@@ -179,7 +182,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 @pytest.fixture(scope="session")
 def ztransport_measurement(request: pytest.FixtureRequest) -> Measurement:
-    """The run with the flag's settings, measured when the first test requests it."""
+    """The run with the settings of `--benchmark`, measured when the first test requests it."""
     return _measurement(request.session, {})
 
 
@@ -251,7 +254,10 @@ def _settings(node: pytest.Item) -> dict[str, Any]:
 
 
 def _job(config: pytest.Config, own: dict[str, Any]) -> Job:
-    """Build a job from the flag's settings, overridden by a marker's, plus presets named by -k."""
+    """Build a job from the settings of `--benchmark`, overridden by a test marker's (`own`).
+
+    Preset workloads that pytest's -k names are added.
+    """
     from ztransport_bench.host.errors import BenchError
     from ztransport_bench.job import Job
     from ztransport_bench.plan import settings, workloads
@@ -278,7 +284,8 @@ def _cells(config: pytest.Config, own: dict[str, Any]) -> list[Cell]:
 
     job = _job(config, own)
     tools = proxies.found()[0] if config.getoption(DESTINATION) else {}
-    if job.settings.scheduler or job.settings.hosts:  # the proxies are those of other hosts
+    # A multi-host run uses the proxies of the remote hosts, so ignore the local ones.
+    if job.settings.scheduler or job.settings.hosts:
         tools = {}
     profile = job.profile.resolved(tools)
     return [Cell(work, one.name) for work in profile.workloads for one in profile.variants_of(work)]
@@ -366,7 +373,7 @@ def _progress_callback(config: pytest.Config) -> Callable[[str], None]:
 
 
 def _cost(measured: Measurement, cell: Cell) -> tuple[Cost, list[float]]:
-    """A cell's figures, and the seconds per message of each closed-loop window."""
+    """Return a workload's results for one variant, and each closed loop's seconds per message."""
     from ztransport_bench.report import answer
 
     sweep = answer.sweep_of(measured.summary, cell.workload)

@@ -1,1 +1,1 @@
-"""Records and the statistics computed from them."""
+"""Stores benchmark results, and computes statistics from them."""

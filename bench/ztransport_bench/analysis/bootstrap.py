@@ -1,8 +1,9 @@
-"""Medians with bootstrap confidence intervals, for measurements with independent rounds.
+"""Medians with bootstrap confidence intervals, for measurements with independent repetitions.
 
-The comparisons with other systems use these; the correlated windows of `bench run` need
-`intervals`. Ratios are paired within a round, and whole rounds are resampled (Efron and Tibshirani,
-An Introduction to the Bootstrap, chapter 13: percentile intervals). No outlier is dropped.
+The comparisons with other systems use these; the correlated measurements of `bench run` need the
+module `intervals`. Ratios are paired within a repetition (a round), and whole rounds are resampled
+(Efron and Tibshirani, An Introduction to the Bootstrap, chapter 13: percentile intervals). No
+outlier is dropped.
 """
 
 from __future__ import annotations
@@ -39,10 +40,10 @@ LOW_PERCENT, HIGH_PERCENT = 2.5, 97.5
 
 
 def ratio(over: Mapping[int, float], base: Mapping[int, float], seed: int) -> Estimate | None:
-    """Estimate the median of the paired ratios over/base; None if no block has both.
+    """Estimate the median of the paired ratios over/base; None if they share no key.
 
-    The mappings hold positive values by block number. The resamples depend only on the seed and the
-    number of blocks, so an interval does not depend on which others are computed.
+    The mappings hold positive values by block (repetition) number. The resamples depend only on the
+    seed and the number of blocks, so an interval does not depend on which others are computed.
     """
     blocks = sorted(over.keys() & base.keys())
     if not blocks:
@@ -52,7 +53,7 @@ def ratio(over: Mapping[int, float], base: Mapping[int, float], seed: int) -> Es
 
 
 def level(values: Mapping[int, float], seed: int) -> Estimate | None:
-    """Estimate the median of per-block values, with its interval; None if there are none."""
+    """Estimate the median of one value per repetition, with its interval; None if empty."""
     if not values:
         return None
     return _median(np.array([values[block] for block in sorted(values)]), seed)

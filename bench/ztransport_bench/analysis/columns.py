@@ -1,4 +1,4 @@
-"""A run as a column-oriented table: one row per window, one numpy array per field."""
+"""A benchmark run as a table: one row per measurement window, one numpy array per field."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class Runs(Mapping[str, Column]):
     """
 
     def __init__(self, run: Run, summary: Summary, columns: Mapping[str, Column]) -> None:
-        """Wrap finished columns. Callers use `load` instead."""
+        """Wrap columns that are already computed. To read a stored run, use `load` instead."""
         self.run = run
         self._summary = summary
         self._columns = dict(columns)
@@ -52,7 +52,7 @@ class Runs(Mapping[str, Column]):
 
     @property
     def rows(self) -> int:
-        """Number of windows."""
+        """The number of rows, one for each measurement window."""
         return len(self._columns["block"])
 
     def where(self, **equal: object) -> Runs:
@@ -63,12 +63,12 @@ class Runs(Mapping[str, Column]):
         return Runs(self.run, self._summary, {name: column[kept] for name, column in self.items()})
 
     def summary(self) -> Summary:
-        """The statistics of the whole run, with intervals and verdicts."""
+        """The whole run's statistics, with confidence intervals and significance verdicts."""
         return self._summary
 
 
 def load(path: Path | str) -> Runs:
-    """Read a run directory into columns. Raises BenchError with the remedy."""
+    """Load a stored benchmark run as a table of numpy columns. Raises BenchError."""
     run = open_run(Path(path))
     summary = st.summarise(run)
     scenes = {(scene.workload, scene.load, scene.rate): scene for scene in summary.scenes}

@@ -1,8 +1,9 @@
-"""Decides whether a run has enough valid blocks, for exit codes, notes, tables and tests.
+"""Decides whether enough of a run's blocks (repetitions) are valid to trust its results.
 
-Blocks are counted, not windows: an invalid window that was repeated in its block loses nothing, and
-a window without a plaintext window to pair with adds nothing. At least half of a variant's blocks
-must be usable. On a busy machine one block suffices, and the result is labelled rough.
+Exit codes, notes, tables and tests all use this rule. It counts blocks, not single measurement
+windows: an invalid window that was repeated in its block loses nothing, and a window without a
+plaintext window to pair with adds nothing. At least half of a variant's blocks must be usable. On a
+busy machine one block suffices, and the result is labelled rough.
 """
 
 from __future__ import annotations
@@ -15,17 +16,17 @@ ROUGH = "rough: the machine was busy"
 
 
 def answers(costs: Costs) -> bool:
-    """Whether a variant has enough usable blocks for a result, even if only a rough one."""
+    """Whether a variant has enough usable repetitions for a result, even one labelled rough."""
     return not costs.is_thin or (costs.rough and costs.blocks_counted > 0)
 
 
 def counted(costs: Costs) -> str:
-    """Describe a variant's usable blocks: "5 of 12 blocks count"."""
+    """Say how many of a variant's blocks (repetitions) are usable: "5 of 12 blocks count"."""
     return f"{costs.blocks_counted} of {costs.blocks} blocks count"
 
 
 def doubts(summary: Summary) -> list[str]:
-    """List the variants with too few valid blocks, in one line per workload and load."""
+    """List the variants with too few valid repetitions, in one line per workload and load."""
     found = []
     for scene in summary.scenes:
         if lacking := [costs for costs in scene.costs if costs.is_thin]:

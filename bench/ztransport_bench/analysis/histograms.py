@@ -181,7 +181,7 @@ def _varints(data: bytes) -> Numbers:
 
 
 def decoded(window: Mapping[str, Any], kind: str) -> Histogram | None:
-    """Decode a window's histogram of one of `KINDS`; None if it is missing or empty.
+    """Decode a measurement window's histogram of one of `KINDS`; None if missing or empty.
 
     Raises BenchError if the stored text is not a histogram.
     """
@@ -199,7 +199,7 @@ def decoded(window: Mapping[str, Any], kind: str) -> Histogram | None:
 
 
 def encoded(found: Histogram | None) -> str | None:
-    """Encode a histogram as base64, the form in which records store it."""
+    """Encode a histogram as base64, the form in which a run's results file stores it."""
     return base64.b64encode(found.encode()).decode() if found else None
 
 
@@ -221,7 +221,8 @@ def resampled(
     present = {number: one._counts for number, one in enumerate(parts) if one is not None}
     slots = np.flatnonzero(sum(present.values()))
     below = np.array([np.cumsum(counts[slots]) for counts in present.values()], np.float64)
-    # A matrix product would start BLAS threads, which would still spin during the next window.
+    # einsum instead of a matrix product: that would start BLAS threads, which keep spinning
+    # afterwards and would disturb the next measurement.
     sums = np.einsum("rp,ps->rs", weights[:, list(present)].astype(np.float64), below)
     values, totals = np.maximum(_upper_bounds(slots), 1), sums[:, -1]
     ranks = [(sums >= np.ceil(share * totals)[:, None]).argmax(axis=1) for share in shares]
@@ -241,7 +242,10 @@ def percentile_us(found: Histogram | None, share: float) -> float | None:
 
 
 def curve_us(found: Histogram) -> tuple[Sequence[float], Sequence[float]]:
-    """Return a percentile plot: log-spaced x = 1/(1-p), and µs, while samples suffice."""
+    """Return the points of a percentile plot: log-spaced x = 1/(1-p), and y = latency in µs.
+
+    The curve ends at the highest percentile that has enough samples beyond it.
+    """
     step = 10 ** (1 / CURVE_POINTS_PER_DECADE)
     odds = [step]
     while odds[-1] * step * SAMPLES_BEYOND_MIN <= found.count:

@@ -1,8 +1,8 @@
 """Geometric means and percentiles with 95 % confidence intervals, and tests of ratios.
 
-A generation is one start of all processes. Its windows share memory layout and connections, so they
-are not independent, however many there are. The generation is therefore the sampling unit: means
-use Student's t with a cluster-robust standard error, and percentiles a standard error from
+A generation is one start of all processes. Its measurements share memory layout and connections, so
+they are not independent, however many there are. The generation is therefore the sampling unit:
+means use Student's t with a cluster-robust standard error, and percentiles a standard error from
 resampling whole generations. No outlier is dropped.
 """
 
@@ -43,7 +43,9 @@ __all__ = [
 ]
 
 BLOCKS_MIN = 6
-"""The fewest blocks for a verdict: with fewer, the variance estimate is too uncertain."""
+"""The fewest blocks (repetitions of the experiment) that allow a verdict on significance. With
+fewer, the variance estimate is too uncertain.
+"""
 TIE_SHARE = 0.05
 """The equivalence margin: two variants tie if their ratio's whole interval is this close to 1."""
 DIFFERENCE_MIN = 1.01
@@ -61,7 +63,10 @@ Floats = npt.NDArray[np.float64]
 
 
 class Round(NamedTuple):
-    """Identifies a round, which has one window per variant. Only these windows are paired."""
+    """Identifies a round: one measurement of each variant, taken back to back.
+
+    Ratios between variants only pair measurements of the same round.
+    """
 
     generation: int
     block: int
@@ -73,10 +78,11 @@ Values = Mapping[Round, float]
 
 @dataclass(frozen=True, slots=True)
 class Estimate:
-    """A point estimate and its 95 % interval; with a single generation, its values' range.
+    """A point estimate and its 95 % confidence interval.
 
     `median` is the point estimate. In a run's summary it is a percentile of all messages, or a
-    geometric mean, which estimates the median of values with multiplicative noise.
+    geometric mean, which estimates the median of values with multiplicative noise. If the processes
+    were started only once (one generation), `low` and `high` are just the range of the values.
     """
 
     median: float
@@ -92,7 +98,7 @@ class Estimate:
 
     @property
     def excludes_one(self) -> bool:
-        """Whether the interval of a ratio excludes equality."""
+        """Whether the confidence interval of this ratio excludes 1, the value for no difference."""
         return not self.low <= 1 <= self.high
 
     def scaled(self, factor: float) -> Estimate:
@@ -122,7 +128,7 @@ def level(values: Values) -> Estimate | None:
 
 
 def ratio(over: Values, base: Values) -> Estimate | None:
-    """Estimate the geometric mean of the paired ratios over/base; None if no round has both."""
+    """Estimate the geometric mean of the paired ratios over/base; None if they share no key."""
     return level(
         {round_key: over[round_key] / base[round_key] for round_key in over.keys() & base.keys()}
     )
@@ -168,7 +174,8 @@ def percentiles(
 ) -> dict[float, Percentile]:
     """Bootstrap those quantiles in `shares` that have enough samples.
 
-    The resamples depend only on the seed and the number of generations, so variants can be paired.
+    `by_generation` has one histogram for each start of the processes. The resamples depend only on
+    the seed and the number of histograms, so the results of two variants can be paired.
     """
     whole, count = histograms.merged(by_generation), len(by_generation)
     values = {share: us for share in shares if (us := histograms.percentile_us(whole, share))}
@@ -186,7 +193,11 @@ def percentiles(
 
 
 def noise_floor(control: Estimate | None) -> float | None:
-    """The bound of the A/A control's interval that is farther from 1, as a ratio of at least 1."""
+    """Return the largest ratio that noise alone could explain (at least 1), or None if unknown.
+
+    `control` is the ratio between two identical configurations (an A/A control). The result is the
+    bound of its interval that is farther from 1, inverted if it is below 1.
+    """
     if control is None or not control.has_verdict:
         return None
     return max(control.high, 1 / control.low, 1.0)
@@ -195,8 +206,8 @@ def noise_floor(control: Estimate | None) -> float | None:
 def finding(estimate: Estimate, control: Estimate | None = None) -> str:
     """Classify a ratio as a difference, a tie or inconclusive.
 
-    A difference has an interval that excludes 1, and exceeds both 1 % and the effect that the A/A
-    control shows.
+    A difference has an interval that excludes 1, and exceeds both 1 % and the effect in `control`,
+    the ratio between two identical configurations.
     """
     if not estimate.has_verdict:
         return INCONCLUSIVE
@@ -208,7 +219,7 @@ def finding(estimate: Estimate, control: Estimate | None = None) -> str:
 
 
 def verdict(estimate: Estimate, control: Estimate | None = None) -> str:
-    """Classify a ratio as JSON and CSV do: resolved, not resolved or too few blocks."""
+    """Classify a ratio for JSON and CSV output: "resolved" means a significant difference."""
     if not estimate.has_verdict:
         return TOO_FEW
     return RESOLVED if finding(estimate, control) == DIFFERENCE else NOT_RESOLVED
@@ -219,7 +230,10 @@ def _effect_size(one: Estimate) -> float:
 
 
 def _t(freedom: int) -> float:
-    """The 97.5 % quantile of Student's t; beyond the table, by Cornish-Fisher within 0.02 %."""
+    """Return the 97.5 % quantile of Student's t for these degrees of freedom.
+
+    Beyond the table `T_975`, a Cornish-Fisher expansion approximates it within 0.02 %.
+    """
     if freedom <= len(T_975):
         return T_975[freedom - 1]
     return 1.96 + 2.3723 / freedom + 2.8225 / freedom**2 + 2.556 / freedom**3

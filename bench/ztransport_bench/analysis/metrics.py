@@ -1,4 +1,4 @@
-"""Metrics of single windows, and a variant's utilisation, bottleneck and overload."""
+"""Metrics of single measurement windows, and a variant's CPU use, bottleneck and overload."""
 
 from __future__ import annotations
 
@@ -35,21 +35,27 @@ __all__ = [
 CPU, SERVER_CPU, THROUGHPUT, P50, P99 = "cpu", "server_cpu", "throughput", "p50", "p99"
 SHARES = {P50: 0.5, P99: 0.99}
 SERVER, PROXY, GENERATOR, IN_FLIGHT = "server", "proxy", "load generator", "in flight"
-"""The possible bottlenecks of a closed loop."""
+"""The possible bottlenecks of a closed-loop measurement. `IN_FLIGHT` means that nothing was
+saturated, so the number of concurrent messages limited throughput.
+"""
 ON_SERVER = tuple(role for role in ROLES if role not in ON_CLIENT)
 SUMMED = {CPU: ROLES, SERVER_CPU: ON_SERVER, **{role: (role,) for role in ROLES}}
 PARTS = {"generator": GENERATOR, "client_proxy": PROXY, "server_proxy": PROXY}
 LAG_SHARE_MAX = 0.1
-"""An open-loop window is overloaded if it overruns its planned length by this fraction."""
+"""An open-loop measurement counts as overloaded if it overruns its planned length by this fraction.
+"""
 LIMITING_SHARE, PLATEAU_SHARE = 0.85, 0.6
-"""The utilisation at which a core is a closed loop's bottleneck. The lower one applies if raising
-the concurrency gained no throughput.
+"""The utilisation at which a core counts as the bottleneck of a closed-loop measurement.
+`PLATEAU_SHARE` applies if raising the concurrency gained no throughput.
 """
 PART_SHARE_MIN, SHARED_CORE_MAX = 0.25, 1.05
 
 
 def value(window: Record, metric: str) -> float | None:
-    """Return a window's metric, or a role's CPU µs per message; None if it is unknown."""
+    """Return one metric of a measurement window; None if it is unknown.
+
+    If `metric` names a process role, such as "broker", the result is its CPU µs per message.
+    """
     if metric in SUMMED:
         return sum(window["cpu_us"].get(role) or 0.0 for role in SUMMED[metric]) or None
     if metric == THROUGHPUT:
@@ -58,12 +64,15 @@ def value(window: Record, metric: str) -> float | None:
 
 
 def round_of(window: Record) -> Round:
-    """Return the round that a window belongs to. Older records have one round per block."""
+    """Return the key of the round (one measurement per variant) that a window belongs to.
+
+    Older records have no round number, because each of their blocks was a single round.
+    """
     return Round(window["generation"], window["block"], window.get("round", 0))
 
 
 def by_round(windows: Sequence[Record], metric: str) -> dict[Round, float]:
-    """Return a metric's value per round, averaging a window with its repeats."""
+    """Return a metric's value for each round, averaging measurements that were repeated."""
     found: dict[Round, list[float]] = {}
     for one in windows:
         if (known := value(one, metric)) is not None:
@@ -72,13 +81,13 @@ def by_round(windows: Sequence[Record], metric: str) -> dict[Round, float]:
 
 
 def cores(window: Record, roles: Sequence[str] = ROLES) -> float:
-    """The average number of cores that the given roles kept busy during a window."""
+    """The average number of cores that the processes in `roles` kept busy during a measurement."""
     used_us: float = sum(window["cpu_us"].get(role) or 0.0 for role in roles) * window["count"]
     return used_us / 1e6 / _duration(window)
 
 
 def _duration(window: Record) -> float:
-    """The time under load. An open loop's wait for its last reply is not part of it."""
+    """The seconds that a measurement was under load, without an open loop's final wait."""
     seconds, planned_s = float(window["seconds"] or math.inf), window.get("seconds_asked")
     if window["load"] == "closed" or planned_s is None:
         return seconds
@@ -95,7 +104,7 @@ def _fastest_s(window: Record) -> float:
 
 
 def outcomes(windows: Sequence[Record]) -> dict[str, Any]:
-    """Count offered, rejected, failed and unfinished messages, in invalid windows too."""
+    """Count offered, rejected, failed and unfinished messages, in invalid measurements too."""
     errors = sum((Counter(one.get("errors", {})) for one in windows), Counter[str]())
     unfinished = sum(errors[name] for name in validity.UNFINISHED)
     refused = errors["Overloaded"]  # shed by a queue or limit, so it has no latency sample
@@ -126,8 +135,8 @@ def utilisation(used: Sequence[Record], manifest: Record) -> dict[str, Any]:
         "cores": total,
         "server_cores": fmean(cores(one, ON_SERVER) for one in used),
         "server_is_saturated": server >= validity.SATURATED_SHARE,
-        # A closed loop saturates some core by design, so flag the generator only if it is the
-        # bottleneck.
+        # A closed loop saturates some core by design, so there the load generator is flagged only
+        # if it is the bottleneck.
         "generator_is_saturated": client >= validity.SATURATED_SHARE
         and (is_open or GENERATOR in str(limit)),
         "is_overloaded": is_open and _is_mostly_overloaded(used, manifest),
@@ -136,7 +145,10 @@ def utilisation(used: Sequence[Record], manifest: Record) -> dict[str, Any]:
 
 
 def _target_utilisation(used: Sequence[Record], manifest: Record) -> dict[str, Any]:
-    """`utilisation` for an external target, where only the generator's CPU use is known."""
+    """Return the saturation, bottleneck and overload fields for an endpoint given by --target.
+
+    Only the load generator's CPU use is known, because the run did not start the server.
+    """
     client = median(one.get("client_busy_share") or 0.0 for one in used)
     is_full = client >= validity.SATURATED_SHARE and used[0].get("in_flight") != 1
     if used[0]["load"] == "open":
@@ -173,21 +185,21 @@ def _bottleneck(used: Sequence[Record], server: float, client: float, manifest: 
     side = ON_SERVER if server > client else ON_CLIENT
     return "+".join(
         _busy_components(used, ROLES if server == client else side)
-    )  # equal: a single core
+    )  # with equal utilisation, client and server share one core
 
 
 def _busy_components(used: Sequence[Record], roles: Sequence[str]) -> list[str]:
-    """Name the components among `roles` that use a substantial share of the busiest core."""
+    """Name the components (server, proxy, load generator) that use much of the busiest core."""
     work = dict.fromkeys((SERVER, GENERATOR, PROXY), 0.0)
     for role in roles:
         work[PARTS.get(role, SERVER)] += fmean(cores(one, (role,)) for one in used)
-    if sum(work.values()) > SHARED_CORE_MAX:  # they run on separate cores
+    if sum(work.values()) > SHARED_CORE_MAX:  # the components run on separate cores
         return [max(work, key=work.__getitem__)]
     return [part for part, own in work.items() if own >= PART_SHARE_MIN * sum(work.values())]
 
 
 def _is_overloaded(window: Record, manifest: Record) -> bool:
-    """Whether an open-loop window gave up on messages, or ended long after its last one was due."""
+    """Whether an open-loop measurement gave up on messages, or ended far behind its schedule."""
     if validity.OVERLOAD_ERRORS & window.get("errors", {}).keys():
         return True
     planned_s = window.get("seconds_asked") or manifest["scenario"].get("open_s")

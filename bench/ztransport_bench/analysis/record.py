@@ -52,11 +52,15 @@ __all__ = [
 KIND = "ztransport bench"
 MANIFEST, WINDOWS = "manifest.json", "windows.jsonl"
 BROKEN = "windows.broken"
-"""The file to which a resumed run moves unreadable lines, so that nothing is discarded."""
+"""The file to which a resumed run moves the unreadable lines of `WINDOWS`, so that nothing is
+discarded.
+"""
 FAULT_CHARACTERS_MAX = 160
 NO_OBJECT = "no JSON object"
 FILE_BYTES_MAX, OBJECT_BYTES_MAX = 512 << 20, 8 << 20
-"""Size limits for the windows file, and for one window or manifest. A default run has some MiB."""
+"""Size limits for the file `WINDOWS`, and for one of its lines or the manifest. A default run
+writes a few MiB.
+"""
 BROKEN_LINES_MAX = 10_000
 NUMBER_MAX = 1e18
 
@@ -80,7 +84,7 @@ class RunDirectory:
     """A run directory open for writing. A failed write leaves the earlier lines readable."""
 
     def __init__(self, path: Path, manifest: Record, windows: list[Record]) -> None:
-        """Wrap an existing directory. Callers use `create` or `resume` instead."""
+        """Wrap an existing run directory. To open one, use `create` or `resume` instead."""
         self.path = path
         self.manifest = manifest
         self.windows = windows
@@ -108,7 +112,7 @@ class RunDirectory:
 
     @classmethod
     def resume(cls, path: Path) -> RunDirectory:
-        """Reopen a partial record, moving unreadable lines to `BROKEN`. Raises BenchError."""
+        """Reopen an unfinished run, moving unreadable lines to `BROKEN`. Raises BenchError."""
         found = open_run(path)
         run = cls(path, found.manifest, found.windows)
         lines = list(_lines(path))
@@ -125,10 +129,10 @@ class RunDirectory:
         return run
 
     def append(self, window: Record) -> None:
-        """Append one window to the file, unbuffered.
+        """Append the result of one measurement window to the file `WINDOWS`, unbuffered.
 
         Raises BenchError if the write fails, after removing any partial line, and ValueError if the
-        window violates its schema.
+        result violates its schema.
         """
         _require_valid("window", window)
         line = json.dumps(window, allow_nan=False).encode() + b"\n"

@@ -12,7 +12,7 @@ from ztransport_bench.host import environment
 
 SCHEMA_VERSION = 1
 KEPT = Path("bench/records")
-"""The folder of the committed records that the documentation quotes."""
+"""The folder of the committed benchmark results that the documentation quotes."""
 
 Record = dict[str, Any]
 
@@ -42,12 +42,12 @@ def write(path: Path, record: Record) -> None:
 
 
 def kept_today(kind: str) -> Path:
-    """Return the path under `KEPT` for a record of this kind with today's date."""
+    """Return the path in bench/records for a new result file of this kind, with today's date."""
     return KEPT / time.strftime(f"{kind}-%Y-%m-%d.json", time.gmtime())
 
 
 def newest(kind: str) -> Path:
-    """Return the newest record of a kind under `KEPT`; exit with advice if there is none."""
+    """Return the newest result file of a kind in bench/records; exit with advice if none exists."""
     kept = sorted(KEPT.glob(f"{kind}-*.json"))
     if not kept:
         raise SystemExit(f"there is no {kind}-*.json in {KEPT}: run with --run first")

@@ -1,14 +1,14 @@
-"""Summarises a run's windows: costs by role, and ratios with confidence intervals.
+"""Summarises a run's measurements: CPU time by process role, and ratios with confidence intervals.
 
-Every variant is compared with `plain` within each round. Further pairs separate the costs:
-`proxy-plain` to `plain` is the extra hop, `tls` to `plain` the encryption in the process,
-`proxy-tls` to `proxy-plain` the encryption at the proxy, and `proxy-tls` or `proxy-mesh` to `tls`
-the headline. The first A/A control (`plain-twin-1`) measures the noise between equal variants. The
-second is used in no verdict, so it tests them for false positives. External targets are compared
-with the first target instead of `plain`.
+Every variant is compared with `plain` within each round (one measurement of each variant). Further
+pairs separate the costs: `proxy-plain` to `plain` is the extra hop, `tls` to `plain` the encryption
+in the process, `proxy-tls` to `proxy-plain` the encryption at the proxy, and `proxy-tls` or
+`proxy-mesh` to `tls` the headline result. The first A/A control (`plain-twin-1`) measures the noise
+between equal variants. The second is used in no verdict, so it tests the verdicts for false
+positives. External targets are compared with the first target instead of `plain`.
 
-Statistics use the valid windows. If a busy machine leaves too few, they use all windows without
-errors, and are labelled rough.
+Statistics use the valid measurements. If a busy machine leaves too few, they use all measurements
+without errors, and are labelled rough.
 """
 
 from __future__ import annotations
@@ -71,7 +71,8 @@ TOTAL, FLOOR, TWIN = "total", "noise floor", "second twin"
 HOP, CRYPTO, PROXIED, HEADLINE = "hop", "crypto", "proxied crypto", "headline"
 
 BLOCK_SHARE_MIN = 0.5
-"""The fraction of a variant's blocks that must be usable: of twelve, the six that a verdict needs.
+"""The fraction of a variant's blocks (repetitions) that must be usable. Of the default twelve, that
+is the six that a verdict on significance needs.
 """
 
 
@@ -143,7 +144,7 @@ class Costs:
 
     @property
     def is_thin(self) -> bool:
-        """Whether fewer than half of the blocks are usable for the ratio to the baseline."""
+        """Whether fewer than half of this variant's repetitions can be paired with the baseline."""
         return self.blocks_counted < BLOCK_SHARE_MIN * self.blocks
 
 
@@ -151,8 +152,8 @@ class Costs:
 class Scene:
     """The results of all variants for one workload, in closed loop or at one open-loop rate.
 
-    `rate` is in messages per second. `floors` has the noise floor by metric, from the A/A control's
-    interval; it is None if the control has too few blocks.
+    `rate` is in messages per second. `floors` has the noise floor by metric, which comes from
+    comparing two identical plaintext variants; it is None if they have too few repetitions.
     """
 
     workload: str
@@ -172,15 +173,18 @@ class Scene:
 
     @property
     def rough(self) -> bool:
-        """Whether the machine was so busy that disturbed windows are used too."""
+        """Whether the machine was so busy that measurements disturbed by other load count too."""
         return any(costs.rough for costs in self.costs)
 
     def counts(self, window: Record) -> bool:
-        """Whether the statistics of this scene use the given window."""
+        """Whether the given measurement window is valid enough to enter these statistics."""
         return validity.counts(window, rough=self.rough)
 
     def windows(self, run: Run, variant: str | None = None) -> list[Record]:
-        """Return all this scene's windows, or the usable ones of one variant or the reference."""
+        """Return the run's measurement windows for this workload and load.
+
+        With `variant`, which may also name the reference echo, return only its usable ones.
+        """
         key = self.workload, self.load, self.rate
         if variant is None:
             return [one for one in measured(run) if scene_key(one) == key]
@@ -188,7 +192,7 @@ class Scene:
         return list(filter(self.counts, own))
 
     def of(self, variant: str) -> Costs | None:
-        """The costs of a variant, if it was measured."""
+        """The results of the named variant, or None if it was not measured."""
         return next((one for one in self.costs if one.variant == variant), None)
 
     def between(self, over: str, base: str, metric: str) -> Comparison | None:
@@ -198,7 +202,7 @@ class Scene:
         return next(every, None)
 
     def find(self, kind: str, metric: str) -> list[Comparison]:
-        """The comparisons of one kind in one metric, in the order of the variants."""
+        """Return the comparisons of one kind, such as `HOP`, for one metric, in variant order."""
         return [one for one in self.comparisons if (one.kind, one.metric) == (kind, metric)]
 
 
@@ -234,17 +238,21 @@ def summarise(run: Run) -> Summary:
 
 
 def measured(run: Run) -> list[Record]:
-    """Return a run's windows without those of the reference echo, which only tracks drift."""
+    """Return a run's measurements, except those of the echo that tracks the machine's speed."""
     return [one for one in run.windows if one["variant"] != REFERENCE.name]
 
 
 def scene_key(window: Record) -> tuple[str, str, float | None]:
-    """Return the workload, load and offered rate by which windows are grouped into scenes."""
+    """Return the key that groups measurements into a `Scene`: workload, load and offered rate."""
     return window["workload"], window["load"], window["rate_asked"]
 
 
 def _scene(run: Run, windows: Sequence[Record]) -> Scene:
-    """Summarise one scene, using disturbed windows too if a variant lacks blocks without them."""
+    """Summarise the measurements of one workload under one load.
+
+    Those disturbed by other programs are used too if a variant has too few repetitions without
+    them.
+    """
     variants, first = run.manifest["scenario"]["variants"], windows[0]
     ran = sorted({one["variant"] for one in windows}, key=lambda name: _sort_key(variants, name))
     by_variant = {name: [one for one in windows if one["variant"] == name] for name in ran}
@@ -275,7 +283,11 @@ def _scene(run: Run, windows: Sequence[Record]) -> Scene:
 def _usable_blocks(
     by_variant: Mapping[str, Sequence[Record]], baseline: str, *, rough: bool
 ) -> dict[str, int]:
-    """Count per variant the blocks with a round in which it and the baseline are both usable."""
+    """Count each variant's usable blocks (repetitions of the experiment).
+
+    A block is usable if one of its rounds has a usable measurement of both the variant and the
+    baseline, so that they can be paired.
+    """
     rounds = {
         name: {metrics.round_of(one) for one in own if validity.counts(one, rough=rough)}
         for name, own in by_variant.items()
@@ -320,7 +332,7 @@ def _pairs(variants: Sequence[str], baseline: str) -> Iterator[tuple[str, str, s
 
 
 class _Row:
-    """The windows of one variant in a scene."""
+    """The measurements of one variant for one workload and load, and their statistics."""
 
     def __init__(
         self,
@@ -353,9 +365,10 @@ class _Row:
         return own.over(other).estimate() if own and other else None
 
     def _level(self, metric: str, baseline: _Row) -> Estimate | None:
-        """Estimate a metric as the baseline's geometric mean times the paired ratio.
+        """Estimate a metric as the baseline's geometric mean times this variant's ratio to it.
 
-        Two printed figures then divide to their printed ratio, even if some rounds are missing.
+        The two printed figures then divide to the printed ratio, even if some measurements have no
+        counterpart to pair with.
         """
         own, base = (intervals.level(one._values[metric]) for one in (self, baseline))
         if own is None or base is None or (ratio := self.over(baseline, metric)) is None:

@@ -1,4 +1,4 @@
-"""Decides whether a window is valid. An invalid one is still recorded, with its reasons.
+"""Decides whether a measurement window is valid. An invalid one is recorded with its reasons.
 
 A window has failed if it had errors, and is only disturbed if the machine was busy with other work.
 Overload and a saturated core are neither: they are results, and the report marks them. If few
@@ -20,7 +20,9 @@ SATURATED_SHARE = 0.9
 STEAL_SHARE_MAX = 0.05
 FOREIGN_SHARE_MAX = 0.10
 OVERLOAD = "overload"
-"""A reason in older records, which called an overloaded window invalid."""
+"""A reason for invalidity that only older result files contain. It is ignored, because overload now
+counts as a result.
+"""
 OF_THE_MACHINE = {"generator-bound", "load", "steal"}
 UNFINISHED = {"Unsent", "Unanswered", "DeadlineExceeded"}
 OVERLOAD_ERRORS = {*UNFINISHED, "Overloaded"}
@@ -34,17 +36,18 @@ def faults(
     send_delay_p99_ns: int,
     expected: Mapping[str, Any] | None,
 ) -> list[str]:
-    """List the reasons why a window is invalid, the worst first; empty if it is valid.
+    """List the reasons why a measurement window is invalid, the worst first; empty if it is valid.
 
-    `result` is the generator's, `rate` is the offered rate or None in closed loop, and `expected`
-    holds the TLS parameters that had to be negotiated.
+    `result` comes from the load generator, `rate` is the offered rate or None in closed loop, and
+    `expected` holds the TLS parameters that had to be negotiated.
     """
     found = [_errors(result["errors"], is_open=rate is not None)]
     if result["negotiated"] != expected:
         found.append(f"cipher mismatch: {shown(result['negotiated'])} instead of {shown(expected)}")
     if not result["completed"]:
         found.append("nothing was completed")
-    # If the generator sends late although its core is not saturated, the machine has stalled it.
+    # If the load generator sends late although its core is not saturated, something else on the
+    # machine has stalled it.
     if send_delay_p99_ns > SEND_DELAY_MS_MAX * 1e6 and spent.client_busy_share < SATURATED_SHARE:
         late = f"{send_delay_p99_ns / 1e6:.1f} ms > {SEND_DELAY_MS_MAX:.0f} ms"
         found.append(f"generator-bound: send delay p99 {late}" if rate else "")
@@ -63,17 +66,20 @@ def faults(
 
 
 def is_of_the_machine(reasons: Sequence[str]) -> bool:
-    """Whether all reasons are disturbances by other load, so that a repeat could be valid."""
+    """Whether a measurement is invalid only because the machine was busy, so a repeat may help."""
     return _kinds(reasons) <= OF_THE_MACHINE
 
 
 def is_disturbed(window: Mapping[str, Any]) -> bool:
-    """Whether the machine did other work during a recorded window."""
+    """Whether other work on the machine disturbed a recorded measurement window."""
     return bool(_kinds(window["reasons"]) & OF_THE_MACHINE)
 
 
 def counts(window: Mapping[str, Any], *, rough: bool) -> bool:
-    """Whether statistics use a window: always if valid, and if disturbed only when `rough`."""
+    """Whether a measurement enters the statistics.
+
+    A valid one always does. One that other load on the machine disturbed does only with `rough`.
+    """
     if not window["seconds"] or not window["count"]:
         return False
     return _kinds(window["reasons"]) <= (OF_THE_MACHINE if rough else set())
@@ -89,7 +95,10 @@ def _kinds(reasons: Sequence[str]) -> set[str]:
 
 
 def _errors(errors: Mapping[str, int], *, is_open: bool) -> str:
-    """Describe the errors that invalidate a window: not gRPC statuses or open-loop overload."""
+    """Describe the errors that invalidate a measurement; empty if there are none.
+
+    gRPC statuses, and overload errors in open loop, are results and do not invalidate it.
+    """
     failed = sorted(errors.keys() - statuses.FAILURES - (OVERLOAD_ERRORS if is_open else set()))
     return f"errors: {', '.join(f'{name} {errors[name]}' for name in failed)}" if failed else ""
 

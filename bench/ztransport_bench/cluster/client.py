@@ -1,4 +1,4 @@
-"""The Dask client of a multi-host run: assigns roles to workers and calls their agents."""
+"""The Dask client of a multi-host run: assigns roles to workers, and calls each one's `Agent`."""
 
 from __future__ import annotations
 
@@ -26,11 +26,14 @@ __all__ = ["open_hosts", "placed"]
 ROLES = ("generator", "proxy", "gateway", "broker")
 CONNECT_S_MAX = 10.0
 CALL_S_MAX = 60.0
-"""The timeout of a call to a worker, in addition to the length of a window."""
+"""The timeout of a call to a Dask worker. The length of one measurement is added to it."""
 
 
 class Remote:
-    """An RPC proxy for the `Agent` on a Dask worker. It also renews that agent's lease."""
+    """An RPC proxy for the `Agent` that manages the benchmark's processes on a Dask worker.
+
+    It also renews the agent's lease, without which the worker terminates those processes.
+    """
 
     def __init__(self, client: Any, name: str, address: str, call_s_max: float) -> None:
         self.name, self._client, self._address = name, client, address
@@ -57,7 +60,7 @@ class Remote:
             raise HostLost(f"worker {self.name} is lost ({type(error).__name__})") from None
 
     def begin(self, first_port: int) -> None:
-        """Check that the worker has the same version, and create its agent. Raises BenchError."""
+        """Check the worker's benchmark version, and create an `Agent` there. Raises BenchError."""
         try:
             theirs = self._on_worker(metadata.version, "ztransport-bench")
             theirs = self._on_worker(worker.version)
@@ -75,12 +78,12 @@ class Remote:
         threading.Thread(target=self._renew, daemon=True).start()
 
     def _renew(self) -> None:
-        with suppress(Exception):  # the next call reports a lost worker
+        with suppress(Exception):  # the next regular call will report the lost worker
             while not self._is_over.wait(worker.LEASE_S / 4):
                 self._on_worker(worker.renew, self._run)
 
     def end(self) -> None:
-        """End the lease, which terminates all of the agent's processes."""
+        """End this run's lease on the worker, which terminates the run's processes there."""
         with suppress(HostLost):
             self._on_worker(worker.end, self._run)
         self._is_over.set()
@@ -119,10 +122,10 @@ def open_hosts(settings: Settings, first_port: int, window_s: float) -> Iterator
 def placed(
     places: Sequence[str], workers: Sequence[str], *, serves: bool = True
 ) -> dict[str, list[str]]:
-    """Assign workers to roles, from ROLE=WORKER words; a bare name joins the previous role.
+    """Assign Dask workers to roles, from ROLE=WORKER words; a bare name joins the previous role.
 
-    By default the first free worker serves and the others generate load. Without `serves`, as for
-    external targets, all generate load. Raises BenchError.
+    By default the first unassigned worker runs the server and the others generate load. If `serves`
+    is false, as for external targets, all generate load. Raises BenchError.
     """
     if not workers:
         raise BenchError("the cluster has no workers: start one with dask worker on each host")
@@ -150,7 +153,7 @@ def placed(
 
 
 def _security(settings: Settings) -> Any:
-    """The client's credentials: those given, or else those of Dask's own configuration."""
+    """Return the Dask client's TLS credentials: from the settings, or else Dask's configuration."""
     given = {
         "tls_ca_file": settings.tls_ca_file,
         "tls_client_cert": settings.tls_cert,
@@ -165,7 +168,9 @@ def _security(settings: Settings) -> Any:
 
 def _connect(address: str, security: Any) -> Any:
     try:
-        with warnings.catch_warnings():  # ignore mismatches of numpy etc.; `begin` checks ours
+        # Dask warns if versions of numpy etc. differ between hosts. Only ztransport's must match,
+        # and `Remote.begin` checks that.
+        with warnings.catch_warnings():
             warnings.simplefilter("ignore", VersionMismatchWarning)
             return Client(address, security=security, timeout=CONNECT_S_MAX, set_as_default=False)
     except (OSError, ValueError, RuntimeError, TypeError) as error:

@@ -40,7 +40,10 @@ OPTIONS = {
 
 
 class _WithCredentials:
-    """Copies the TLS credentials to the host first; Dask would put them on a command line."""
+    """A mixin for Dask's SSH processes that copies the TLS credentials to the host before starting.
+
+    Dask itself would put them on a command line.
+    """
 
     address: str
     connect_options: dict[str, Any]
@@ -72,7 +75,8 @@ class _WithCredentials:
         )
         self._process.stdin.write(json.dumps(self._pem) + "\n")
         while not (line := await self._process.stdout.readline()).startswith('{"file"'):
-            if not line:  # other lines are the login shell's
+            # Skip any output of the login shell. EOF means that the helper did not start.
+            if not line:
                 last = (await self._process.stderr.read()).strip().rpartition("\n")[2]
                 raise BenchError(
                     f"{last}; install the wheels and Dask there, or give --remote-python"
@@ -119,7 +123,8 @@ def cluster(hosts: Sequence[str], python: str | None) -> Iterator[tuple[str, Any
         }
         workers[name] = {"cls": _Worker, "options": {**common, **_connect_options(host), **own}}
     for noisy in ("distributed.deploy", "tornado.application", "asyncio"):
-        logging.getLogger(noisy).setLevel(logging.CRITICAL)  # `faults` reports errors in one line
+        # Silence Dask's own error logs, because `faults` reports each failure in one line.
+        logging.getLogger(noisy).setLevel(logging.CRITICAL)
     try:
         with dask.config.set(CONFIG):
             running = SpecCluster(workers, scheduler, security=security)

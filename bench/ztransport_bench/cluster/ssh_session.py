@@ -21,7 +21,10 @@ def _wait_for_end_of_session() -> None:
 
 
 def dask_setup(_server: object) -> None:
-    """Exit when the SSH session ends. The reaper then kills a worker's child processes."""
+    """Dask's preload hook: make this scheduler or worker exit when its SSH session ends.
+
+    The cleanup process of `host.reaper` then kills a worker's child processes.
+    """
 
     def exit_at_end() -> None:
         _wait_for_end_of_session()
@@ -31,7 +34,10 @@ def dask_setup(_server: object) -> None:
 
 
 def main() -> None:
-    """Read the PEM, and print its file and the address at which this host was reached."""
+    """Save the credentials from standard input in a temporary file until the SSH session ends.
+
+    Prints the file's path, and the address at which SSH reached this host.
+    """
     # The import fails with a clear message on a host without Dask.
     import distributed  # noqa: F401
 

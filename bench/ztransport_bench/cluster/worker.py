@@ -1,4 +1,4 @@
-"""The Dask worker's side of a run: an agent that exists while the client renews its lease."""
+"""The Dask worker's side of a run: an `Agent` that lives while the client renews its lease."""
 
 from __future__ import annotations
 
@@ -31,7 +31,8 @@ class _Lease:
             self.renewed.clear()
         self.is_over = True
         del _leases[run]
-        # The reaper also kills a process that a call in another thread is starting right now.
+        # Kill through the reaper process, which also catches a child that another thread is
+        # starting right now.
         if not _leases:
             processes.reap()
         self.agent.close()
@@ -50,20 +51,23 @@ def version() -> str:
 
 
 def begin(run: str, name: str, host: str, first_port: int) -> None:
-    """Create this worker's agent for a run, and start its lease."""
+    """Create the `Agent` that manages a run's processes on this worker, and start its lease."""
     logging.getLogger("distributed.worker").addFilter(_is_not_of_a_run)
     _leases[run] = lease = _Lease(run, Agent(name, host, first_port))
     lease.watcher.start()
 
 
 def _is_not_of_a_run(record: logging.LogRecord) -> bool:
-    """Filter out Dask's log line per call: thousands block a worker whose log is not read."""
+    """Drop the line that Dask logs for each of our remote calls.
+
+    Thousands of them would fill the pipe, and block a worker whose log nobody reads.
+    """
     is_call = str(record.msg).startswith("Run out-of-band function")
     return not (is_call and record.args in ((call.__name__,), (renew.__name__,)))
 
 
 def renew(run: str) -> None:
-    """Extend a run's lease."""
+    """Extend a run's lease, so that this worker keeps the run's processes alive."""
     if lease := _leases.get(run):
         lease.renewed.set()
 

@@ -180,7 +180,7 @@ NAMES = (
 
 
 def cargo(act: str, *last: str) -> list[str]:
-    """Return the command that builds or runs the bare server."""
+    """Return the cargo command that builds or runs the baseline server on the bare `h2` crate."""
     return ["cargo", act, "--release", "--locked", "--quiet", *EXAMPLE, *last]
 
 
@@ -196,7 +196,8 @@ class Server(Role):
             name,
             "--folder",
         ]
-        # `cargo run` replaces itself with the server, so the pid is the server's.
+        # `cargo run` replaces itself with the server, so the pid whose CPU time is measured is the
+        # server's.
         command = cargo("run", "--") if name == BARE else own
         super().__init__(name, [*command, str(folder)], folder / "errors", core=core)
         self.address = self.line()

@@ -28,12 +28,14 @@ from ztransport_bench.host.tcp_relay import TcpRelay
 
 OURS = "ztransport.grpc"
 SERVERS = (OURS, "grpc.aio", "pygrpc_native.aio")
-"""Modules with a function ``server``."""
+"""The gRPC implementations to compare, as modules that each have a function ``server``."""
 
 SERVICE = "bench.Calls"
 SERVER_CORE, CLIENT_CORE = placement()["broker"], placement()["generator"]
 LOADS = {"16 B": (16, 4, 16), "1 MiB": (1 << 20, 4, 2)}
-"""Bytes each way, connections, and calls in flight on each."""
+"""By workload title: message bytes in each direction, connections, and calls in flight per
+connection.
+"""
 
 UPLOAD_BYTES = 3_000_000
 ROUND_TRIP_SECONDS = 0.1
@@ -94,7 +96,7 @@ def load(port: int, pids: list[int], method: str, shape: tuple[int, int, int]) -
 
 
 async def upload_round_trips(port: int) -> float:
-    """Time the first upload on a new connection, through a relay that delays all bytes."""
+    """Count the round trips that a connection's first upload takes, through a delaying relay."""
     message = BytesValue(value=bytes(UPLOAD_BYTES)).SerializeToString()
     with TcpRelay(("127.0.0.1", port), delay_s=ROUND_TRIP_SECONDS / 2) as relay:
         async with grpc.aio.insecure_channel(relay.address) as channel:
@@ -106,7 +108,7 @@ async def upload_round_trips(port: int) -> float:
 
 
 def compare(harness: h2load.Harness) -> None:
-    """Measure the servers. The samples of large calls also get the round trips of an upload."""
+    """Measure each installed server under h2load, and the round trips that a 3 MB upload takes."""
     modules = [one for one in SERVERS if importlib.util.find_spec(one.partition(".")[0])]
     with ExitStack() as stack:
         servers = {

@@ -36,7 +36,9 @@ LOADS = {
     "unary with peer(), 64 in flight": ("Peer", 4, 16, 1),
     "streamed message, 4 streams": ("Stream", 4, 1, STREAM_MESSAGES),
 }
-"""The method, the connections, the calls in flight on each, and the responses of a call."""
+"""By workload title: the method, connections, calls in flight per connection, and responses per
+call.
+"""
 
 
 def _echo(request: BytesValue, _: Any) -> BytesValue:
@@ -72,7 +74,7 @@ def serve(name: str) -> None:
 
 
 def compare(harness: h2load.Harness) -> None:
-    """Measure the servers. The CPU time is that of all their threads."""
+    """Measure each installed server under h2load, counting the CPU time of all its threads."""
     names = [one for one in SERVERS if importlib.util.find_spec(one.partition(".")[0])]
     with ExitStack() as stack:
         servers = {}

@@ -1,6 +1,7 @@
-"""The harness of all gRPC comparisons: servers under nghttp2's h2load, in interleaved windows.
+"""The harness of all gRPC comparisons: servers take turns under load from nghttp2's h2load.
 
-Each window is one run of h2load. Its handshakes and a warm-up come first, and are not counted.
+Each measurement window is one run of h2load. Its handshakes and a warm-up come first, and are not
+counted.
 """
 
 from __future__ import annotations
@@ -34,15 +35,15 @@ SECONDS = 0.5
 WARM_UP_MS = 50
 PREFIX_BYTES = 5
 LATENCIES_MIN = 20
-"""A window lasts at least this many call latencies. Calls count when they end, so the count can be
-off by one latency at each edge of the window.
+"""A measurement lasts at least this many call latencies. Calls count when they end, so the count
+can be off by one latency at both its start and its end.
 """
 WINDOW_S_MAX = 5.0
 
 
 @dataclass(frozen=True, slots=True)
 class Cell:
-    """One row of the table. Its ratio is to the first server with the same workload."""
+    """A workload on one server: a table row, compared with the first server of that workload."""
 
     work: str
     server: str
@@ -53,7 +54,7 @@ class Cell:
 
 @dataclass(frozen=True, slots=True)
 class Load:
-    """The calls that h2load sends for one cell, and the processes whose CPU time is measured."""
+    """The calls that h2load sends to one server, and the processes whose CPU time is measured."""
 
     url: str
     pids: Sequence[int]
@@ -71,7 +72,7 @@ class Load:
 
 @dataclass(slots=True)
 class Harness:
-    """Runs h2load against servers, and collects the samples of each cell."""
+    """Runs h2load against servers, and collects the samples of each server and workload."""
 
     folder: Path
     seconds: float = SECONDS
@@ -81,7 +82,7 @@ class Harness:
     samples: dict[Cell, list[Sample]] = field(default_factory=dict)
 
     def compare(self, loads: Mapping[Cell, Load]) -> None:
-        """Measure cells, interleaving those of one workload. Raises BenchError if a call fails."""
+        """Measure each load, alternating the servers of a workload. Raises BenchError on errors."""
         works: dict[str, list[Cell]] = {}
         for cell in loads:
             works.setdefault(cell.work, []).append(cell)
@@ -106,7 +107,7 @@ class Harness:
         self.samples |= found
 
     def _shortest_window(self, cell: Cell, load: Load) -> float:
-        """Find the window length in seconds that spans `LATENCIES_MIN` of a cell's latencies."""
+        """Find how many seconds a measurement must last to span `LATENCIES_MIN` call latencies."""
         needed = LATENCIES_MIN * load.connections * load.in_flight * load.responses
         seconds = LONG_WINDOW_S
         while not (count := self._window(cell, load, seconds).count) and seconds < WINDOW_S_MAX:
@@ -157,7 +158,7 @@ def _responses(cell: Cell, load: Load, printed: str) -> int:
     data = re.search(r"\((\d+)\) data", printed)
     count = int(calls[1]) * load.responses if calls else 0
     # h2load counts a gRPC error as a success, so check that the response bytes arrived too. Calls
-    # in flight at the start of the window may have received theirs before it.
+    # that were in flight when the measurement started may have received their bytes before it.
     begun = load.connections * load.in_flight * load.responses
     if not (calls and data) or int(data[1]) < (count - begun) * (
         PREFIX_BYTES + load.response_bytes
@@ -167,7 +168,7 @@ def _responses(cell: Cell, load: Load, printed: str) -> int:
 
 
 def table(found: record.Record) -> str:
-    """Format a record as a table. Raises ValueError if it is not of a gRPC comparison."""
+    """Format stored results as a table. Raises ValueError if they are not of a gRPC comparison."""
     if found.get("kind") != KIND:
         raise ValueError(f"this is a record of {found.get('kind')!r}, not of a gRPC comparison")
     bases: dict[str, list[Sample]] = {}
@@ -191,7 +192,7 @@ def parser(program: str, description: str | None) -> argparse.ArgumentParser:
 
 
 def main(program: str, given: argparse.Namespace, measure: Callable[[Harness], None]) -> None:
-    """Measure or load a record, and print its table; exit with the reason on failure."""
+    """Measure, or load stored results, and print their table; exit with the reason on failure."""
     try:
         found = record.read(given.show) if given.show else _measured(program, given, measure)
         if given.record:

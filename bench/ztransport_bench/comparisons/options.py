@@ -11,7 +11,7 @@ from ztransport_bench.analysis.intervals import BLOCKS_MIN
 def add_common(
     parser: argparse.ArgumentParser, seconds: float
 ) -> tuple[argparse._ArgumentGroup, argparse._ArgumentGroup]:
-    """Add the groups of options "measurement" and "records", and return them for further ones."""
+    """Add the option groups "measurement" and "records"; return them so callers can add more."""
     measurement = parser.add_argument_group("measurement")
     measurement.add_argument(
         "--seconds",

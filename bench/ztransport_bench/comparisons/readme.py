@@ -1,4 +1,4 @@
-"""The README's measured claims, as sentences that follow from a record."""
+"""Generates the README's sentences about performance from stored benchmark results."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def rates_without_polling(record: Record) -> str:
 
 
 def proxy_cost(summary: Summary) -> str:
-    """How TLS in the process compares with TLS at a proxy, or without one, with plaintext."""
+    """Return a sentence comparing in-process TLS with TLS at a proxy, or else with plaintext."""
     return claims.sentences(main_sweep(summary), ())[:2][-1]
 
 
@@ -64,7 +64,7 @@ def zeebe_rates(record: Record) -> str:
 
 
 def machine(record: Any) -> str:
-    """The commit and the hardware of a comparison's record."""
+    """Describe the commit and the hardware on which a comparison was measured."""
     found = record["environment"]
     return (
         f"at commit {str(found['commit'])[:7]}, on {found['cpu_count']} "

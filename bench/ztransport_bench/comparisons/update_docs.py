@@ -67,7 +67,7 @@ def section(record: Path, summary: Summary) -> str:
 
 
 def costs(record: Path, summary: Summary) -> str:
-    """The README's chart of a run with its caption, marks included."""
+    """Build the README's throughput chart and caption, between their HTML marker comments."""
     found = answer.of(summary)
     lines = [f"![{COSTS_TITLE}]({COSTS_CHART})", ""]
     caption = f"Workload: {main_sweep(summary).title}. {found.sentences[0]} {found.conditions}"
@@ -75,7 +75,7 @@ def costs(record: Path, summary: Summary) -> str:
 
 
 def grpc(record: Path, summary: Summary) -> str:
-    """The gRPC table of docs/benchmarks/results.md with the link to its chart, marks included."""
+    """Build the marked gRPC section of docs/benchmarks/results.md: a table and a chart link."""
     if (scene := grpc_scene(summary)) is None:
         return _marked("grpc", record, ["This record has no gRPC workload; `make bench` has one."])
     shared = sweep_of(summary, scene.workload).proxy_shares_core
@@ -106,13 +106,13 @@ def _origin(summary: Summary) -> str:
 
 
 def speeds(record: Path) -> str:
-    """The contenders' rates in docs/benchmarks/comparisons.md, marks included."""
+    """Build the marked section of docs/benchmarks/comparisons.md with each transport's rates."""
     table = tables.speeds(tables.samples_of(records.read(record)))
     return _marked("speeds", record, [table])
 
 
 def ratios(record: Path) -> str:
-    """The contenders' ratios in docs/benchmarks/comparisons.md, marks included."""
+    """Build the ratio table of docs/benchmarks/comparisons.md, between its marker comments."""
     found = records.read(record)
     origin = (
         f"Measured {readme.machine(found)}, in {found['rounds']} rounds of "
@@ -125,7 +125,10 @@ def ratios(record: Path) -> str:
 
 
 def sections(record: Path) -> list[tuple[Path, str]]:
-    """Every marked text that follows from a record, with its page. Raises SystemExit."""
+    """Return (page, generated text) for each docs section that shows these stored results.
+
+    Raises SystemExit if the results cannot be read or shown.
+    """
     if record.suffix != ".json":
         return _sections_of_run(record, summary_of(record))
     try:
@@ -183,12 +186,15 @@ def _draw_run(summary: Summary) -> None:
 
 
 def _marked(name: str, record: Path, lines: list[str], separator: str = "\n") -> str:
-    """Lines between two marks. Without a separator, the text can stand inside a paragraph."""
+    """Wrap lines in the two HTML comments that delimit a generated section of a page.
+
+    With an empty `separator`, the result can stand inside a paragraph.
+    """
     return separator.join([f"<!-- {name}: {record} -->", *lines, f"<!-- end of {name} -->"])
 
 
 def named_record(text: str, name: str) -> Path:
-    """Return the record named in a page's marker comment `name`. Exits if there is none."""
+    """Return the results path in a page's comment `<!-- name: PATH -->`. Exits if there is none."""
     found = re.search(rf"<!-- {name}: (\S+) -->", text)
     if found is None:
         raise SystemExit(f"there is no mark '<!-- {name}: RECORD -->' to write behind")

@@ -23,13 +23,15 @@ __all__ = [
 ]
 
 WINDOW_S = 0.03
-"""The default window length. A shared machine's speed jumps several times a second, so only windows
-that are close in time compare well.
+"""The default length of one measurement. A shared machine's speed jumps several times a second, so
+only measurements that are close in time compare well.
 """
 WARM_UP_SHARE = 0.1
-"""The warm-up as a fraction of the window. It refills caches that other contenders have evicted."""
+"""The warm-up before each measurement, as a fraction of its length. It refills the CPU caches,
+which the other transports have used in the meantime.
+"""
 WARM_UP_S = 0.2
-"""The warm-up before a single long window that is not interleaved with others."""
+"""The warm-up before a single long measurement that is not interleaved with others."""
 CALLS_FOR_P99_MIN = 100
 
 
@@ -65,7 +67,7 @@ class Window:
 
 
 def phase(seconds: float) -> Phase:
-    """Start a phase that ends after `seconds`."""
+    """Return a period of load that starts now and ends after `seconds`."""
     return Phase(time.perf_counter_ns() + int(seconds * 1e9))
 
 
@@ -76,7 +78,7 @@ def reading(pids: Sequence[int]) -> Reading:
 
 
 async def repeat(call: Callable[[], Awaitable[object]], stretch: Phase) -> None:
-    """Run one caller's closed loop: call repeatedly until the phase ends, timing each call."""
+    """Run one caller's closed loop: call repeatedly until `stretch` ends, timing each call."""
     clock, record, end = time.perf_counter_ns, stretch.latencies_ns.append, stretch.end_ns
     begin = clock()
     while begin < end:
@@ -87,7 +89,7 @@ async def repeat(call: Callable[[], Awaitable[object]], stretch: Phase) -> None:
 
 
 def window(begin: Reading, end: Reading, count: int, latencies_ns: Sequence[int] = ()) -> Window:
-    """Compute the window between two readings. It has a p99 only with at least 100 calls."""
+    """Compute time and CPU use between two clock readings. A p99 needs at least 100 calls."""
     found = Window(
         count=count,
         seconds=(end.at_ns - begin.at_ns) / 1e9,
@@ -108,7 +110,7 @@ async def measure(
     pids: Sequence[int],
     warm_up_s: float = WARM_UP_S,
 ) -> Window:
-    """Warm up and measure; `run` returns when all callers of a phase have ended."""
+    """Warm up and measure a closed loop. `run` must call until the given `Phase` has ended."""
     await run(phase(warm_up_s))
     stretch, begin = phase(seconds), reading(pids)
     await run(stretch)

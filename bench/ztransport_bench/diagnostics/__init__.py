@@ -1,1 +1,1 @@
-"""Commands that examine the machine and the variants, and measure nothing."""
+"""The commands `doctor` and `wiretap`, which check the machine and which hops are encrypted."""

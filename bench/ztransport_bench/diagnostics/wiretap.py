@@ -46,7 +46,7 @@ class Tap:
     port: int = 0
 
     def is_clear(self, marker: bytes) -> bool:
-        """Whether the marker can be read in either direction."""
+        """Whether the marker payload appears unencrypted in either direction of this hop."""
         return marker in self.towards or marker in self.back
 
     def is_as_expected(self, marker: bytes) -> bool:
@@ -57,7 +57,7 @@ class Tap:
 
 
 def possible(tools: Collection[str]) -> list[Variant]:
-    """List the ZT/1 variants that these proxies allow, without the duplicate A/A controls."""
+    """List the ZT/1 variants that the installed proxies allow, without plaintext's duplicates."""
     every = [
         one
         for one in variants.VARIANTS.values()
@@ -67,14 +67,17 @@ def possible(tools: Collection[str]) -> list[Variant]:
 
 
 def prove(chosen: Sequence[Variant]) -> tuple[list[Tap], bytes]:
-    """Send a fresh marker through some variants. Raises BenchError and zt.Error."""
+    """Send a random marker through each variant; return the recorded hops and the marker.
+
+    Raises BenchError and zt.Error.
+    """
     marker = b"marker-" + secrets.token_hex(16).encode()
     with scratch_folder("wiretap") as folder:
         return trio.run(_prove, chosen, tls_settings.issue(folder), marker), marker
 
 
 def table(taps: list[Tap], marker: bytes) -> str:
-    """Format the taps as a table, with one row per variant and hop."""
+    """Format the recorded hops as a table, with one row per variant and hop."""
     order = list(variants.VARIANTS)
     ordered = sorted(taps, key=lambda tap: (order.index(tap.variant), tap.hop))
     return report.table(HEADERS, [_row(tap, marker) for tap in ordered])
@@ -119,7 +122,7 @@ def _start_path(
     port: int,
     start_tap: Callable[[str, str, int], int],
 ) -> int:
-    """Start a variant's proxies with a tap on each hop, and return the port to dial."""
+    """Start a variant's proxies with a recording relay on each hop; return the port to dial."""
     if variant.proxy is None:
         return start_tap("client – broker", variant.dialled, port)
     kind, ports = KINDS[variant.proxy], Ports()

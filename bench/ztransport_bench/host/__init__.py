@@ -1,1 +1,1 @@
-"""The machine and the processes on it."""
+"""Inspects the machine that a benchmark runs on, and manages child processes there."""

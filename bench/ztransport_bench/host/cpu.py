@@ -1,4 +1,4 @@
-"""CPU accounting for a window: time by role, steal time, and the load of other programs."""
+"""CPU accounting for a measurement: time by process role, steal time, and other programs' load."""
 
 from __future__ import annotations
 
@@ -27,7 +27,9 @@ STAT = Path("/proc/stat")
 TICK_S = 1 / os.sysconf("SC_CLK_TCK")
 IDLE, IOWAIT, STEAL = 3, 4, 7  # columns of a cpu line, proc_stat(5)
 TICK_ERRORS = 3
-"""The tolerance for tick-based CPU shares, in standard errors."""
+"""The tolerance, in standard errors, for CPU shares that are estimated from the clock ticks in
+/proc/stat.
+"""
 
 POOLED_TICKS = 100
 """The load of other programs is averaged over at least this many ticks, summed over the cores."""
@@ -53,20 +55,23 @@ class Reading:
     cpu_ns: dict[str, int]
     ticks: Ticks
     cores: Mapping[str, int] = field(default_factory=TWO_SIDES.copy)
-    """The core of each role."""
+    """The core that each process role, such as "broker", is pinned to."""
 
 
 @dataclass(frozen=True, slots=True)
 class Spent:
-    """CPU use between two readings: seconds by role, and steal and other load as fractions."""
+    """CPU use between two readings: seconds by process role, and the cores' share lost to others.
+
+    `steal_share` went to the hypervisor, and `foreign_share` to other programs.
+    """
 
     seconds: float
     cpu_s: dict[str, float | None]
     steal_share: float
     foreign_share: float
     foreign_error: float = 0.0
-    """The error of `foreign_share`: many kernels charge a whole tick to the task that runs at its
-    end.
+    """The uncertainty of `foreign_share`, the load of other programs. It arises because many
+    kernels charge a whole clock tick to whichever task runs when the tick ends.
     """
     parts: tuple[Spent, ...] = ()
     """The CPU use of each host, if this is the sum of several."""
@@ -75,18 +80,18 @@ class Spent:
 
     @property
     def generator_busy_share(self) -> float:
-        """The part of the time that the busiest generator was on a CPU."""
+        """The fraction of the time that the busiest load generator was on a CPU."""
         hosts = self.parts or [self]
         return max(host.cpu_s["generator"] or 0.0 for host in hosts) / self.seconds
 
     @property
     def client_busy_share(self) -> float:
-        """The part of the time that the busiest client core worked for the run."""
+        """The fraction of the time that the busiest client core ran the benchmark's processes."""
         return self._busy(ON_CLIENT)
 
     @property
     def server_busy_share(self) -> float:
-        """The part of the time that the busiest server core worked for the run."""
+        """The fraction of the time that the busiest server core ran the benchmark's processes."""
         return self._busy([role for role in ROLES if role not in ON_CLIENT])
 
     def _busy(self, roles: Collection[str]) -> float:
@@ -108,7 +113,7 @@ class Spent:
 
 
 def read(pids: Mapping[str, Collection[int]], cores: Collection[int]) -> Reading:
-    """Read the clocks of the processes of each role and of the cores."""
+    """Read the CPU time of each role's processes, and the clock ticks of the given cores."""
     cpu = {role: sum(map(environment.cpu_ns, of_role)) for role, of_role in pids.items()}
     return Reading(time.perf_counter_ns(), cpu, ticks(STAT.read_text(), cores))
 
@@ -139,10 +144,10 @@ def _foreign_error(ticks: int) -> float:
 
 
 def pooled(recent: Sequence[Spent]) -> Spent:
-    """Return the latest window, with steal and other load averaged over the recent ones.
+    """Return the latest measurement's CPU use, with steal and other load averaged over `recent`.
 
-    A short window has too few ticks for a reliable estimate. Its own shares are kept only if they
-    are worse than the average even after their error is subtracted.
+    A short measurement has too few clock ticks for a reliable estimate. Its own shares are kept
+    only if they are worse than the average even after their error is subtracted.
     """
     last, used = recent[-1], list[Spent]()
     for one in reversed(recent):
@@ -158,7 +163,7 @@ def pooled(recent: Sequence[Spent]) -> Spent:
 
 
 def combined(hosts: Sequence[Spent], seconds: float) -> Spent:
-    """Sum the hosts' CPU use in a window. Steal and other load are those of the worst host."""
+    """Sum the hosts' CPU use in one measurement. Steal and other load are the worst host's."""
     used = {role: [own for one in hosts if (own := one.cpu_s[role]) is not None] for role in ROLES}
     worst = max(hosts, key=lambda one: one.foreign_share - one.foreign_error)
     return Spent(
@@ -172,7 +177,7 @@ def combined(hosts: Sequence[Spent], seconds: float) -> Spent:
 
 
 def unmeasured() -> dict[str, object]:
-    """Return the record fields of a window that produced no measurement."""
+    """Return placeholder result fields for a measurement window that failed."""
     return {
         "count": 0,
         "sent": 0,

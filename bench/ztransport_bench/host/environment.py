@@ -111,7 +111,7 @@ def collect() -> Environment:
 
 
 def idle_strategies() -> dict[str, str]:
-    """Return each role's idle strategy. Relays and proxies are not listed: they always block."""
+    """Return whether each ztransport process sleeps or polls when idle. Proxies always sleep."""
     served = "adaptive"  # the default of `open_node`
     return {"generator": generator.about()["idle"], "gateway": served, "broker": served}
 
@@ -156,7 +156,7 @@ def pin(pid: int, core: int) -> None:
     """Pin all threads of a process to one core. The number wraps around the CPU count."""
     cores = {core % (os.cpu_count() or 1)}
     for thread in psutil.Process(pid).threads():
-        with suppress(ProcessLookupError):  # it has ended since it was listed
+        with suppress(ProcessLookupError):  # the thread ended after it was listed
             os.sched_setaffinity(thread.id, cores)
 
 
@@ -204,7 +204,11 @@ def _version(package: str) -> str | None:
 
 
 def _git(*arguments: str) -> str | None:
-    """Run git in this checkout. Returns None if installed, even inside another repository."""
+    """Run git in the checkout that holds this package, and return its output.
+
+    Returns None if git fails, or if the package is an installed copy, even one that lies inside
+    another repository.
+    """
     if not ((CHECKOUT / ".git").exists() and (CHECKOUT / "rust/py/Cargo.toml").is_file()):
         return None
     command = ["git", "-C", str(CHECKOUT), *arguments]

@@ -23,7 +23,7 @@ OFFLOADS = {
     "generic-segmentation": 0x23,
     "generic-receive": 0x2B,
 }
-"""Names and the kernel's ETHTOOL_G… commands of linux/ethtool.h."""
+"""Maps each offload's name to the ETHTOOL_G… command of linux/ethtool.h that queries it."""
 
 RTM_GETLINK, NLM_F_REQUEST, IFLA_QDISC = 18, 1, 6
 NETLINK_HEADER, LINK_HEADER, ATTRIBUTE_HEADER = "=IHHII", "=BxHiII", "=HH"

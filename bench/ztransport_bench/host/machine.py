@@ -56,7 +56,7 @@ Facts = dict[str, object]
 def described() -> Facts:
     """Processor, kernel settings, memory, limits of this process, and the interface used."""
     info = read(Path("/proc/cpuinfo")) or ""
-    flags = _field(info, "flags")  # only x86 has them
+    flags = _field(info, "flags")  # only x86 has a "flags" line
     return {
         "microcode": _field(info, "microcode"),
         "is_virtual": None if flags is None else "hypervisor" in flags.split(),
@@ -122,7 +122,10 @@ def _cgroups() -> Iterator[Path]:
 
 
 def is_emulated() -> bool:
-    """Whether QEMU emulates the CPU: the kernel's architecture differs, or the implementer is 0."""
+    """Whether QEMU emulates the CPU.
+
+    The signs are a kernel of another architecture than this process, or ARM's "CPU implementer" 0.
+    """
     kernel = read(Path("/proc/sys/kernel/arch")) or platform.machine()
     if (read(CPU / "modalias") or "").startswith("cpu:type:x86"):
         kernel = "x86_64"

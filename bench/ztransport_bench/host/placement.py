@@ -37,11 +37,12 @@ def placement(generators: int = 1, own: int = 0) -> Placement:
 def assigned(
     usable: list[int], siblings: Siblings, quota: float | None = None, generators: int = 1
 ) -> list[Placement]:
-    """The placement for each load generator of a machine.
+    """Return the core of each process role, as one mapping for each load generator of a machine.
 
     The first generator and the server get a core each. Spare cores go to further generators, then
-    to the server's proxy, then to the clients' proxies; a role without one shares its side's core.
-    A hardware thread of a used core is not spare, nor is a core that the CPU quota does not cover.
+    to the server's proxy, then to the clients' proxies; a proxy without one shares the core of its
+    server or generator. A hardware thread of a used core is not spare, nor is a core that the CPU
+    quota does not cover.
     """
     client, server = two_cores(usable, siblings)
     cores = [client, server]
@@ -55,12 +56,12 @@ def assigned(
 
 
 def spare_core(roles: Placement) -> int:
-    """A core that no role uses, or else the load generator's."""
+    """Return a core that no benchmark process is pinned to, or else the load generator's."""
     return max(os.sched_getaffinity(0) - set(roles.values()), default=roles["generator"])
 
 
 def two_cores(usable: list[int], siblings: Siblings) -> tuple[int, int]:
-    """The client's core and the server's, of at least one usable core."""
+    """Choose a client and a server core from `usable`, on two physical cores if possible."""
     first = usable[0]
     apart = [core for core in usable[1:] if core not in siblings(first)]
     return first, (apart or usable[1:] or usable)[0]

@@ -88,7 +88,7 @@ class Program:
 
     @property
     def pid(self) -> int:
-        """The process's id, which is its group's too."""
+        """The process id, which is also the id of its process group."""
         return self._process.pid
 
     @property
@@ -109,7 +109,7 @@ class Program:
         return f"ended with status {status}"
 
     def last_words(self) -> str:
-        """The last lines it printed on standard error, in one line."""
+        """Return the last lines that the process printed on standard error, joined into one."""
         lines = [line.strip() for line in self._errors.read_text(errors="replace").splitlines()]
         last_lines = [line for line in lines if line][-LAST_LINES_MAX:]
         return " / ".join(last_lines) or "no error was printed"
@@ -159,7 +159,7 @@ class Role(Program):
         return _pipe(self._process.stdout).fileno()
 
     def heard(self) -> list[str] | None:
-        """Read once, and return the lines that are complete; None when it has ended."""
+        """Read standard output once, and return the complete lines; None at EOF."""
         data = os.read(self.fileno(), READ_BYTES_MAX)
         if not data:
             return None
@@ -290,7 +290,7 @@ def _notify_reaper(line: str) -> None:
 
 @atexit.register
 def reap() -> None:
-    """Kill all remaining child processes, by ending the reaper."""
+    """Kill all remaining child processes, by closing the input of the `reaper` cleanup process."""
     with _reaper_lock:
         while _reapers:
             _reapers.pop().communicate()
@@ -309,7 +309,7 @@ def _on_core(core: int | None) -> Iterator[None]:
 
 
 def _raise_descriptor_limit() -> None:
-    """Hundreds of connections through a proxy need more descriptors than some shells give."""
+    """Raise the soft limit on open files, which hundreds of proxied connections can exceed."""
     soft, hard = environment.descriptors()
     if soft != hard:
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))

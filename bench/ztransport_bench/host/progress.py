@@ -12,7 +12,7 @@ __all__ = ["Progress"]
 
 
 class Progress:
-    """Shows a run's progress: in place on a terminal, otherwise one line per block or stage.
+    """Shows a run's progress: in place on a terminal, otherwise one line per stage or repetition.
 
     It has no refresh thread, so it takes no CPU time during a measurement.
     """
@@ -33,7 +33,7 @@ class Progress:
         self._shown.stop()
 
     def __call__(self, line: str) -> None:
-        """Show one line in place of the last."""
+        """Show a progress line, replacing the previous one on a terminal."""
         stage = line.partition(",")[0]
         if self._console.is_terminal:
             self._shown.update(Text(line, no_wrap=True), refresh=True)

@@ -22,7 +22,7 @@ def main() -> None:
         try:
             os.killpg(int(group), signal.SIGKILL)
         except ProcessLookupError:
-            continue  # it has ended by itself
+            continue  # the process group has already exited
     for folder in kept["folder"]:
         shutil.rmtree(folder, ignore_errors=True)
 

@@ -44,7 +44,7 @@ SIGNATURES = {
 
 @dataclass(frozen=True, slots=True)
 class Files:
-    """The paths of a run's PEM files. All servers, proxies and clients use the same leaf."""
+    """The paths of a run's PEM files. All servers, proxies and clients use one certificate."""
 
     chain_path: str
     key_path: str
@@ -82,14 +82,14 @@ def issue(directory: Path) -> Files:
 
 
 def certificate(chain_pem: bytes) -> dict[str, object]:
-    """Describe the run's certificate chain and its handshake signature, for the record.
+    """Describe the run's certificate chain and its handshake signature, for the stored results.
 
-    No capture is needed: the run's CA has issued only this leaf, and TLS 1.3 allows one signature
-    scheme per curve (RFC 8446 section 4.2.3).
+    The signature scheme is known without capturing a handshake: the run's CA has issued only this
+    leaf, and TLS 1.3 allows one scheme per curve (RFC 8446 section 4.2.3).
     """
     chain = x509.load_pem_x509_certificates(chain_pem)
     key = chain[0].public_key()
-    assert isinstance(key, ec.EllipticCurvePublicKey)  # `issue` makes no others
+    assert isinstance(key, ec.EllipticCurvePublicKey)  # `issue` only makes ECDSA keys
     return {
         "key": f"ECDSA {key.curve.name}",
         "signature": SIGNATURES[key.curve.name],

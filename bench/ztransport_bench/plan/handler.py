@@ -28,11 +28,11 @@ class Handler:
 
     `paths` are searched for modules. `source` is the module's text if it is one file, for hosts
     that lack it. `loop` is the event loop, or None until one is found that can run the function.
-    `option` is the flag that named it.
+    `option` is the command-line flag that named the function.
 
-    The preflight check fills in the rest: `code` is a hash of all the user's code that it can
-    reach, `busy_s` the time for which a call excludes other calls, and `blocked_s` the part of that
-    time without CPU use.
+    A trial run (`run.preflight`) fills in the rest: `code` is a hash of all the user's code that
+    the function can reach, `busy_s` the time for which a call keeps other calls from running, and
+    `blocked_s` the part of that time without CPU use.
     """
 
     name: str
@@ -102,7 +102,10 @@ def named(text: str, directory: Path, loop: str | None, option: str = "--handler
 
 
 def _importable(file: Path, directory: Path) -> tuple[Path, str]:
-    """Return a file's import root and module name, within its package if it imports relatively."""
+    """Return the folder to import a Python file from, and its module name.
+
+    A file with relative imports is named as a module of its package, so that they work.
+    """
     if not RELATIVE_IMPORT.search(_source(file) or b""):
         return file.parent, file.stem
     root = next(one for one in file.parents if not (one / "__init__.py").exists())
@@ -121,7 +124,8 @@ def of_function(
     where = module.__name__ if module else "function"
     name = f"{where}:{getattr(function, '__qualname__', type(function).__name__)}"
     file = getattr(module, "__file__", None)
-    # pytest can import a test module from a place that no other process would search.
+    # pytest can import a test module from a folder that no other process would search, so such a
+    # module is pickled by value.
     is_hidden = file is not None and PathFinder.find_spec(where.partition(".")[0]) is None
     if is_hidden:
         cloudpickle.register_pickle_by_value(module)

@@ -29,7 +29,9 @@ __all__ = [
 
 SIZE_MAX = zt.Limits().message_bytes_max
 BYTES_MAX = 256 << 20
-"""The limit on all bodies of a window together, which the load generator holds in memory."""
+"""The limit on the total size of the message bodies for one measurement, which the load generator
+holds in memory.
+"""
 FUNCTION = re.compile(r".+:[^\W\d][\w.]*")
 KEY_BYTES_MAX, PAIR_OVERHEAD_BYTES = 255, 3
 HEADER = re.compile(r"(?!grpc-|(?:te|content-type|host|connection)$)[0-9a-z_.-]+")

@@ -16,7 +16,7 @@ SIZES = {
     **{f"{one}{end}": 1024**n for n, one in enumerate("kmg", 1) for end in ("", "i", "ib")},
     **{f"{one}b": 1000**n for n, one in enumerate("kmg", 1)},
 }
-"""A bare k or M is binary, as in dd, fio and nginx."""
+"""Bytes per size suffix. A bare k or M is binary, as in dd, fio and nginx."""
 TIMES = {
     "ns": Fraction(1, 10**9),
     **dict.fromkeys(("us", "usec", "\N{GREEK SMALL LETTER MU}s"), Fraction(1, 10**6)),

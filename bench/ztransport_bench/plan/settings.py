@@ -47,7 +47,9 @@ SIZE, TIMESTAMP_BYTES = 128, 16
 CONNECTIONS_MAX, IN_FLIGHT_MAX = 9_000, 65_536
 RATE_MAX, RTT_S_MAX = 1e7, 1.0
 IN_FLIGHT = {"request": 64, "gateway": 64, "publish": 256, "connect": 16, "grpc": 64}
-"""Messages in flight at which the search for capacity starts, unless they are large or slow."""
+"""By messaging pattern, the messages in flight at which the search for peak throughput starts.
+Large messages or a slow handler lower it.
+"""
 PATHS = ("payload", "descriptor_set", "csv", "directory", "tls_ca_file", "tls_cert", "tls_key")
 OF_A_WORKLOAD = (
     *("size", "payload", "connections", "in_flight", "pattern", "handler", "loop", "metadata"),
@@ -152,10 +154,10 @@ def read(path: Path) -> Settings:
 
 
 def profile_of(settings: Settings) -> Profile:
-    """Validate the settings and build the profile that a run measures. Raises BenchError."""
+    """Validate the settings and build the `Profile`, the plan of the run. Raises BenchError."""
     profile, endpoints = workloads.profile(str(settings.profile)), _targets(settings)
     if endpoints and not settings.capacity and settings.in_flight is None:
-        # A target may be in production, so it is saturated by a closed loop only on explicit
+        # An external target may be in production, so a closed loop saturates it only on explicit
         # request.
         open_s = profile.open_s + profile.closed_s_of(profile.workloads[0])
         profile = dataclasses.replace(profile, open_s=open_s, closed_s=0.0)
@@ -238,7 +240,8 @@ def _workload(settings: Settings, endpoints: Sequence[Target]) -> Workload | Non
         publishers=connections if publishes else 1,
         subscribers=int(publishes),
         window=math.ceil((in_flight or IN_FLIGHT[pattern]) / connections),
-        # With TLS at two proxies a new connection costs ten times what it does in plaintext.
+        # Offer new connections at a low share of plaintext's capacity: with TLS at two proxies,
+        # each costs ten times as much.
         rate_share=0.04 if pattern == "connect" else 0.3,
         window_is_fixed=in_flight is not None,
         handler=_servicer(settings) if pattern == GRPC else _handler(settings, publishes=publishes),
@@ -248,7 +251,7 @@ def _workload(settings: Settings, endpoints: Sequence[Target]) -> Workload | Non
 
 
 def _pattern(settings: Settings, endpoints: Sequence[Target]) -> str:
-    """The pattern that was given, or that the other settings imply."""
+    """Return the messaging pattern: `--pattern`, or the one that the other settings imply."""
     given = settings.pattern and _choice("--pattern", settings.pattern, [*PATTERNS])
     if endpoints:
         if given not in (None, "request", GRPC):
@@ -328,7 +331,9 @@ def _function(
 def _size(given: Number | None, payload: bytes | Bodies | None, pattern: str) -> int:
     """Return the message size in bytes; for a folder, the mean size of its files."""
     wanted = None if given is None else quantities.size("--size", given)
-    stamp = TIMESTAMP_BYTES if pattern == "publish" else 0  # prepended, or overwriting random bytes
+    # A published message carries timestamps, which are prepended to the user's payload or overwrite
+    # the start of a random one.
+    stamp = TIMESTAMP_BYTES if pattern == "publish" else 0
     if payload is None:
         sizes, low, high = [SIZE if wanted is None else wanted], stamp, SIZE_MAX
     else:

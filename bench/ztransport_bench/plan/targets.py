@@ -74,7 +74,7 @@ class Target:
 
     @property
     def is_mutual(self) -> bool:
-        """Whether the generator presents a certificate."""
+        """Whether the load generator presents a client certificate to this target."""
         return "cert" in dict(self.pems)
 
     def sent(self, common: Metadata) -> Metadata:
@@ -91,7 +91,7 @@ class Target:
             raise BenchError(f"{self.title}: {error}") from None
 
     def described(self) -> dict[str, object]:
-        """Describe the target for the record, without keys, tokens, metadata values or hashes."""
+        """Describe the target for the stored results, without keys, tokens, or metadata values."""
         return {
             "name": self.name,
             "url": self.url,
@@ -103,7 +103,7 @@ class Target:
 
 
 def parsed(given: Given) -> tuple[Target, ...]:
-    """The targets in their order, with their files read. Raises BenchError."""
+    """Parse the `--target` values in order, and read their PEM files. Raises BenchError."""
     found = []
     for name, table in _tables(given).items():
         try:
@@ -127,7 +127,7 @@ def anchored(given: Given, directory: Path) -> dict[str, Table]:
 
 
 def redacted(word: str) -> str:
-    """NAME=URL without the values of its metadata."""
+    """Return a `--target` value (NAME=URL) with the metadata values in its query hidden."""
     url, mark, query = word.partition("?")
     options = (
         f"{key}=..." if unquote(key).replace("-", "_").startswith("metadata.") else f"{key}={value}"

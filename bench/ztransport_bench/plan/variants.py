@@ -43,21 +43,27 @@ PLAIN, TLS, MTLS, EDGE = "plain", "tls", "mtls", "edge"
 TWINS = ("plain-twin-1", "plain-twin-2")
 AUTO = "auto"
 TARGET = "target:"
-"""The prefix for a target whose name collides with that of a built-in variant."""
+"""The prefix for an external target whose name collides with that of a built-in variant."""
 PREFERRED = ("nginx", "haproxy", "envoy")
 """The proxies that `auto` can select, in order of preference. Only these support HTTP/2."""
 
 
 @dataclass(frozen=True, slots=True)
 class Variant:
-    """A path to the server: the generator's security (`dialled`), and any proxy and topology."""
+    """A path from the load generator to the server.
+
+    `dialled` is the security of the generator's own connection. `proxy` names the proxy program, if
+    any, and `shape` where TLS begins and ends around it.
+    """
 
     name: str
     dialled: str
     shape: str | None = None
     proxy: str | None = None
     broker: str = "ztransport.broker"
-    """The module to run as the broker. The self-test substitutes one with a known extra cost."""
+    """The module to run as the broker. The benchmark's own tests substitute one with a known extra
+    cost.
+    """
     protocol: str = ZT
     target: Target | None = None
 
@@ -82,7 +88,7 @@ class Variant:
 
     @property
     def require_alpn(self) -> bool:
-        """Whether the generator can require ALPN from the proxy or server that it dials."""
+        """Whether the proxy or server that the load generator dials supports ALPN."""
         return self.proxy is None or KINDS[self.proxy].answers_alpn
 
     @property
@@ -97,7 +103,7 @@ class Variant:
 
     @property
     def is_mutual(self) -> bool:
-        """Whether the client of its TLS hop presents a certificate."""
+        """Whether the client of this variant's TLS hop presents a certificate."""
         return MTLS in (self.dialled, self.shape)
 
 
@@ -118,7 +124,7 @@ REFERENCE = Variant("reference", PLAIN)
 
 
 def of_target(target: Target) -> Variant:
-    """The variant that dials a target."""
+    """Return the variant in which the load generator dials an external `--target` endpoint."""
     is_taken = target.name in {name.partition(":")[0] for name in (*VARIANTS, REFERENCE.name)}
     dialled = MTLS if target.is_mutual else TLS if target.is_encrypted else PLAIN
     name = TARGET * is_taken + target.name
@@ -165,10 +171,11 @@ def resolved(
 def _automatic(
     tools: Mapping[str, Tool], without: Collection[str], protocols: Collection[str]
 ) -> list[str]:
-    """Choose proxies for `auto`: the first system proxy, or all of them in a gRPC-only run.
+    """Choose the proxies that replace `auto` in variant names.
 
-    ZT/1 falls back to the built-in relay. That has no HTTP/2, so gRPC falls back to a third-party
-    build from PyPI, and then to a missing proxy, which the run reports with the remedy.
+    That is the first proxy installed on the system, or all of them in a gRPC-only run. Without one,
+    ZT/1 falls back to the built-in relay. The relay has no HTTP/2, so gRPC falls back to a
+    third-party build from PyPI, and then to a missing proxy, which the run reports with the remedy.
     """
     wanted = [name for name in PREFERRED if name not in without]
     present = [name for name in wanted if name in tools]

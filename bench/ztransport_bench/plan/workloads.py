@@ -25,13 +25,18 @@ Entry = Literal["broker", "gateway"]
 Table = Mapping[str, Any]
 T = TypeVar("T")
 SENDS_MIN = 5
-"""The minimum expected number of messages in an open-loop window, so that it is rarely empty."""
+"""The minimum expected number of messages in an open-loop measurement, so that it is rarely empty.
+"""
 START_S = 0.4
 """The estimated time to start and stop one variant's processes, for planning."""
 SPARSE_BLOCKS = 6
-"""The number of blocks for a workload listed in `sparse`: the minimum for a verdict."""
+"""The number of blocks (repetitions) for a workload listed in `Profile.sparse`: the minimum for a
+verdict on significance.
+"""
 CLOSED_OVERHEAD, OPEN_OVERHEAD = 1.35, 1.15
-"""Elapsed time per second measured, including warm-ups and the reference, for planning."""
+"""Elapsed time per second measured, in closed and open loop, for estimating a run's duration. It
+includes warm-ups and the reference echo that tracks the machine's speed.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -49,7 +54,9 @@ class Workload:
     rate_share: float = 0.3
     via: Entry = "broker"
     window_is_fixed: bool = True
-    """Whether the concurrency `window` is fixed. If not, the search for capacity starts from it."""
+    """Whether `window`, the messages in flight per connection, is fixed. If not, the search for
+    peak throughput starts from it.
+    """
     payload: bytes | None = field(default=None, repr=False)
     """A fixed payload to send instead of random bytes."""
     bodies: Bodies | None = None
@@ -58,7 +65,7 @@ class Workload:
     handler: Handler | None = None
     """The user's function that replaces the echo; for gRPC, the function that adds servicers."""
     method: str | None = None
-    """The gRPC method or the ZT/1 subject of a servicer or a target."""
+    """The gRPC method or ZT/1 subject to call on the user's servicer or on an external target."""
     server: str = "ztransport"
     """The gRPC server implementation: "ztransport" or "grpcio"."""
 
@@ -105,15 +112,16 @@ class Profile:
     closed_factors: tuple[float, float] = (1.0, 1.0)
     throughput_only: tuple[str, ...] = ()
     sparse: tuple[str, ...] = ()
-    """Workloads that get only `SPARSE_BLOCKS` of the blocks."""
+    """Workloads that are measured in only `SPARSE_BLOCKS` of the repetitions, to save time."""
     targets: tuple[Target, ...] = ()
     """External endpoints to measure instead of starting servers. `variants` holds their names."""
     without: tuple[str, ...] = ()
     """Variants and proxies to leave out."""
     skipped: tuple[str, ...] = ()
-    """The keys of variants that cannot run."""
+    """The `Variant.key` of each variant that cannot run, for example because its proxy is missing.
+    """
     custom: Workload | None = None
-    """The user's workload, which `workloads` names."""
+    """The workload built from the user's options, if any. `workloads` then holds its name."""
     is_checked: bool = False
     """Whether the preflight check has already run the user's handler and payload function."""
     rates: tuple[float, ...] = ()
@@ -123,7 +131,7 @@ class Profile:
     """The emulated round-trip time."""
     label: str | None = None
     p99_s: float | None = None
-    """The latency budget of the recommendation."""
+    """The p99 latency in seconds that a variant must meet to be recommended."""
 
     def work(self, name: str) -> Workload:
         """Look up a workload by name: the user's own, or a preset."""
@@ -173,7 +181,7 @@ class Profile:
         return list(dict.fromkeys(one for name in self.workloads for one in self.variants_of(name)))
 
     def blocks_of(self, name: str) -> range:
-        """The blocks that measure a workload."""
+        """The numbers of the blocks (repetitions) in which the named workload is measured."""
         step = max(1, self.blocks // SPARSE_BLOCKS) if name in self.sparse else 1
         return range(0, self.blocks, step)
 
@@ -183,12 +191,12 @@ class Profile:
         return (self.sweep[len(self.sweep) // 2],) if self.single_rate else self.sweep
 
     def closed_s_of(self, name: str) -> float:
-        """The time for which a block measures one variant of a workload in closed loop."""
+        """The seconds of closed-loop measurement per variant and repetition, for this workload."""
         return self.closed_s * self.closed_factors[name != self.workloads[0]]
 
     @property
     def seconds_expected(self) -> float:
-        """The time of a whole run with a fast handler, without calibration."""
+        """The expected duration of the whole run with a fast handler, excluding calibration."""
         return sum(map(self._seconds_expected_of, self.protocols))
 
     def _seconds_expected_of(self, protocol: str) -> float:
@@ -203,12 +211,12 @@ class Profile:
 
     @property
     def start_s(self) -> float:
-        """The average time per block spent on starting one variant's processes."""
+        """The time spent on starting one variant's processes, averaged per repetition."""
         return 0.0 if self.targets else START_S / self.blocks_per_generation
 
     @property
     def seconds_max(self) -> float:
-        """The time limit, at which a run ends with the blocks measured so far."""
+        """The run's time limit, at which it ends with the repetitions measured so far."""
         return self.seconds_expected + self.spare_s
 
 

@@ -1,4 +1,4 @@
-"""HAProxy in TCP mode, or in HTTP mode for gRPC; one thread."""
+"""Finds and configures HAProxy: in TCP mode, or in HTTP mode for gRPC, with one thread."""
 
 from __future__ import annotations
 

@@ -42,7 +42,9 @@ UNPACKED = environment.CHECKOUT / "target" / "proxies"
 CONNECTIONS_MAX = 10_100
 SPARE_DESCRIPTORS = 100
 STREAMS_MAX = 1_024
-"""Calls that a gRPC proxy admits on one connection. The defaults, from 100, would limit it."""
+"""The concurrent calls that a gRPC proxy admits on one connection. The proxies' defaults, as low as
+100, would limit their throughput.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +58,7 @@ class Tool:
     module: str | None = None
     """The path of a dynamic module that the program must load to proxy TCP, if any."""
     is_repack: bool = False
-    """Whether it is a third party's build from PyPI."""
+    """Whether the program is a third party's build from PyPI, rather than the system's."""
 
     def described(self) -> dict[str, str]:
         """Describe the program for the record, without its path."""
@@ -126,8 +128,8 @@ class Ports:
     def take(self) -> int:
         """Return a port that was not returned before. Raises BenchError if it is in use."""
         for _ in range(PORT_TRIES_MAX):
-            # The kernel may offer a port again if the process that we gave it to is not listening
-            # yet.
+            # The kernel may offer a free port twice, if the process that got it the first time is
+            # not listening yet.
             with self._lock:
                 if (port := self._free()) not in self._taken:
                     self._taken.add(port)
@@ -197,7 +199,7 @@ def first_usable(
 
 
 def connections_max() -> int:
-    """Connections that a proxy can carry with the descriptors that it may have; each takes two."""
+    """Return how many connections fit a proxy's limit on open files, at two descriptors each."""
     _, hard = environment.descriptors()
     return min(CONNECTIONS_MAX, (hard - SPARE_DESCRIPTORS) // 2)
 

@@ -49,9 +49,13 @@ GRPC_SETTINGS = (
     "grpc_socket_keepalive on",
 )
 UPSTREAM_SETTINGS = (f"keepalive {STREAMS_MAX}", "keepalive_requests 1000000")
-"""These and `GRPC_SETTINGS` match docs/proxies/nginx.conf, which a test checks."""
+"""nginx's directives for a gRPC upstream. They and `GRPC_SETTINGS` match docs/proxies/nginx.conf,
+which a test checks.
+"""
 TEMPORARY = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
-"""Modules whose temporary folders lie outside the prefix unless they are named."""
+"""The nginx modules that need a `*_temp_path` directive. Without one, their temporary files would
+go outside the folder that nginx runs in.
+"""
 GRPC_SERVER = """\
     upstream leg{port} {{
         server {upstream};
@@ -180,7 +184,7 @@ def _server(tool: Tool, leg: Leg, files: Files) -> str:
 
 
 def command(tool: Tool, folder: Path) -> list[str]:
-    """Run nginx in the foreground, with the folder as its prefix."""
+    """Return the command that runs nginx in the foreground, with `folder` as its prefix path."""
     return [tool.path, "-p", str(folder), "-c", "nginx.conf", "-e", "stderr"]
 
 

@@ -35,15 +35,15 @@ def key_grids(summary: Summary) -> list[Grid]:
 
 
 def cost_grid(scene: Scene) -> Grid:
-    """One row for each variant: speed, CPU in all and by role, outcomes, blocks."""
+    """Tabulate each variant's speed, CPU time, failed messages and usable repetitions."""
     return grids.costs(scene)
 
 
 def part_grid(scene: Scene) -> Grid:
-    """Tabulate the cost's components: the encryption, the proxy's hop, and both together."""
+    """Tabulate the cost of encryption, of the extra hop through a proxy, and of both together."""
     return grids.parts(scene)
 
 
 def ratio(one: Comparison | None) -> str:
-    """A comparison as a change with its interval, or as a tie or inconclusive."""
+    """Format a comparison as a percentage change with its interval, a tie, or inconclusive."""
     return words.change(one)

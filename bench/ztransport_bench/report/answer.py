@@ -1,4 +1,4 @@
-"""A run's one-screen summary, as the terminal, the page, the notebook and the README show it."""
+"""A run's one-screen summary, for the terminal, the HTML report, notebooks and the README."""
 
 from __future__ import annotations
 
@@ -19,7 +19,8 @@ from ztransport_bench.report.words import Grid
 __all__ = ["Answer", "Sweep", "main_sweep", "of", "sentences", "sweep_of"]
 
 LINES_MAX = 29
-"""The height of the summary. The command adds a line with the page's path, for 30 in all."""
+"""The summary's height in lines. The command adds one with the HTML report's path, for 30 in all.
+"""
 NOTES_MAX, RECOMMENDATION_LINES_MAX, ROWS_MIN = 4, 5, 6
 MORE = "More variants or workloads: see --verbose."
 
@@ -34,7 +35,9 @@ class Answer:
     others: Grid
     sentences: list[str]
     brief_sentences: list[str]
-    """The sentences without the open-loop figures, which `at_rate` already shows."""
+    """A shorter form of `sentences` without the open-loop figures, which the table `at_rate`
+    already shows.
+    """
     caption: str
     """Notes under the tables: the generator's share of the latency, and failed or rejected
     messages.
@@ -45,7 +48,7 @@ class Answer:
 
     @property
     def legend(self) -> str:
-        """The explanation of the marks that appear in the tables."""
+        """The legend for the symbols in the tables, such as "!" for overloaded."""
         return _legend(self.table, self.at_rate, self.others)
 
     def table_text(self) -> str:
@@ -72,7 +75,8 @@ class Answer:
                 len(one.rows) for one in tables
             )
             shorter = [self.sentences, brief, brief[:2], brief[1:2] or brief]
-            # The sentences repeat the main table, so the other workloads may displace them.
+            # The sentences only repeat the main table, so drop them entirely if that makes room for
+            # the table of other workloads.
             for claims in (*shorter, *[[]] * (len(tables) > len(main))):
                 lines = [*self._tables(tables), *self._end(claims, [MORE] * left_out)]
                 yield lines

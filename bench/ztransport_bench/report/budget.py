@@ -26,7 +26,10 @@ MEETS, UNSURE, MISSES = "within", "inconclusive", "over"
 
 @dataclass(frozen=True, slots=True)
 class Point:
-    """A variant's figures at one rate, NaN if unknown. `fault` is why it cannot sustain that."""
+    """A variant's latency and CPU use at one offered rate, NaN if unknown.
+
+    `fault` is the reason why it cannot sustain that rate, if any.
+    """
 
     variant: str
     marks: str
@@ -75,7 +78,8 @@ def at_rate(summary: Summary, rate: float) -> list[Point]:
 def _figures(scene: Scene, costs: Costs) -> list[float]:
     """Return the numeric fields of a `Point`, in order, for one measured rate."""
     p99, server = costs.p99_us, costs.server_cores
-    # Use the paired ratio's interval, because a variant's own also includes the machine's drift.
+    # For the uncertainty of CPU use, take the interval of the paired ratio to plaintext. The
+    # interval of the variant's absolute CPU time also includes the drift of the machine's speed.
     paired = scene.between(costs.variant, st.PLAIN, st.SERVER_CPU)
     cpu = paired.ratio if paired else costs.server_cpu_us
     figures = [
@@ -94,7 +98,8 @@ def _figures(scene: Scene, costs: Costs) -> list[float]:
 def _fault(sweep: Sweep, costs: Costs, rate: float) -> str | None:
     if costs.failed or not costs.completed:
         return "messages failed"
-    # A rate just above capacity builds its backlog too slowly to show in one window.
+    # Also compare with the closed-loop capacity: a rate just above it builds a backlog too slowly
+    # to show in one short measurement.
     capacity = sweep.throughput(costs.variant) if sweep.is_capacity else None
     if costs.is_overloaded or costs.unfinished or (capacity and rate > capacity):
         return "overloaded"
@@ -119,7 +124,10 @@ def recommendation(summary: Summary, rate: float | None = None, p99_s: float | N
 
 
 def _of_targets(points: Sequence[Point], p99_s: float | None) -> Iterator[str]:
-    """Name the targets that meet the budget. None is called cheapest: their CPU is unknown."""
+    """Name the external endpoints that meet the p99 budget.
+
+    None is called cheapest, because their CPU use is unknown.
+    """
     met = [one for one in points if one.judged(p99_s) == MEETS]
     named = [f"{words.way(one.variant)} (p50 {words.duration(one.p50_us)})" for one in met]
     yield f"met by {'; '.join(named)}." if met else "no target is shown to meet it."
@@ -127,7 +135,7 @@ def _of_targets(points: Sequence[Point], p99_s: float | None) -> Iterator[str]:
 
 
 def _cheapest(points: Sequence[Point]) -> list[Point]:
-    """Return the variant with the fewest server cores, and those whose intervals overlap its."""
+    """Return the variant that needs the fewest server cores, and any not measurably costlier."""
     best = min(points, key=lambda one: one.server_cores, default=None)
     return [one for one in points if best and not one.server_low > best.server_high]
 

@@ -46,7 +46,7 @@ def _bars(
     show: Callable[[float], str],
     label: str,
 ) -> Figure:
-    """A bar with its interval for each variant."""
+    """Draw a bar chart of `value`, with one bar and confidence interval for each variant."""
     costs = scene.costs if scene else []
     known = [(one.variant, found) for one in costs if (found := value(one))][::-1]
     with mpl.rc_context(STYLE):
@@ -150,7 +150,7 @@ def _against_rate(sweep: Sweep, value: Callable[[Costs], float | None]) -> tuple
 
 
 def _line(panel: Axes, variant: str, points: Sequence[tuple[float, float, str]]) -> None:
-    """A variant's line; a ring marks saturation or overload."""
+    """Draw one variant's curve, with a ring around each point of saturation or overload."""
     if not points:
         return
     xs, ys, marks = zip(*points, strict=True)

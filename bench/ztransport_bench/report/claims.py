@@ -30,7 +30,7 @@ def sentences(sweep: Sweep, at_rate: Sequence[str] = (st.CPU, st.P50)) -> list[s
     single, pair = sweep.proxies
     pair_counterpart = st.MTLS if pair and pair.startswith(st.PROXY_MTLS) else st.TLS
     first = sweep.best(st.TLS) or sweep.best(st.MTLS) or single or pair or st.TLS
-    # The first sentence about a proxy also states whether it shared the server's core.
+    # Only the first sentence that mentions a proxy says whether the proxy shared the server's core.
     shared = ", which shares one core with the server" * sweep.proxy_shares_core
     wanted = [
         ("plaintext", first, st.PLAIN, at_rate),
@@ -57,7 +57,7 @@ def sentence(summary: Summary) -> str:
 
 
 def _of_targets(sweep: Sweep, at_rate: Sequence[str]) -> list[str]:
-    """Compare each target with the first one, the baseline, in one sentence each."""
+    """Compare each external endpoint with the first one, the baseline, in one sentence each."""
     return [
         f"Against {words.way(sweep.variants[0])}, {words.way(own)} {text}."
         for own in sweep.variants[1:]
@@ -85,7 +85,11 @@ def of_grpc(scene: Scene) -> str:
 
 
 def _proxy(sweep: Sweep, variant: str) -> str:
-    """Name a proxy, as "the best" only if its interval lies above all other real proxies'."""
+    """Return a proxy's name, calling it "the best proxy" if it is measurably the fastest.
+
+    For that, its throughput interval must lie above those of all other proxies except the built-in
+    relay.
+    """
     real = [one for one in sweep.variants if one.startswith(st.PROXY_TLS) and "relay" not in one]
     changes = {
         one: found.ratio

@@ -31,7 +31,10 @@ SAME_BUILD = ("library_sha256", "python")
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """One metric of one variant in both runs, and B over A without the machine's drift."""
+    """One metric of one variant in runs A and B, and the ratio B/A.
+
+    Where possible, the ratio is corrected for the change in the machine's speed between the runs.
+    """
 
     title: str
     variant: str
@@ -42,7 +45,7 @@ class Change:
 
     @property
     def is_tie(self) -> bool:
-        """Whether the ratio's whole interval lies within the equivalence margin around 1."""
+        """Whether the ratio's whole confidence interval lies within 5 % of 1."""
         return intervals.finding(self.ratio) == intervals.TIE
 
     def is_worse_than(self, threshold: float) -> bool:
@@ -123,7 +126,7 @@ class _Side:
 
     @property
     def reference(self) -> dict[intervals.Round, float]:
-        """The reference's throughput in the closed-loop rounds of the workload."""
+        """The throughput, by round, of the plaintext echo that tracks the machine's speed."""
         windows = self.closed.windows(self.run, REFERENCE.name) if self.closed else []
         return metrics.by_round(windows, st.THROUGHPUT)
 
@@ -133,7 +136,11 @@ class _Side:
         return min(1.0, costs.cores) if costs and costs.cores is not None else 1.0
 
     def adjusted(self, variant: str, metric: str, exponent: float) -> Estimate | None:
-        """Estimate a metric with each generation scaled by its reference throughput ** exponent."""
+        """Estimate a metric, corrected for the machine's speed at the time.
+
+        The values from each start of the processes (generation) are multiplied by the reference
+        echo's throughput in that generation, raised to `exponent`.
+        """
         speeds: dict[int, list[float]] = {}
         for round_key, rate in self.reference.items():
             speeds.setdefault(round_key.generation, []).append(rate)
@@ -195,7 +202,7 @@ def _variants(run: Run) -> list[str]:
 
 
 def _pairs(runs: tuple[Run, Run], summaries: tuple[Summary, Summary]) -> Iterator[list[_Side]]:
-    """Pair the two runs' scenes by workload and rate, closed loops first."""
+    """Pair the two runs' results by workload and offered rate, closed-loop results first."""
     theirs = {(one.workload, one.rate): one for one in summaries[1].scenes}
     for scene in sorted(summaries[0].scenes, key=lambda one: one.load != "closed"):
         if other := theirs.get((scene.workload, scene.rate)):
@@ -206,7 +213,7 @@ def _pairs(runs: tuple[Run, Run], summaries: tuple[Summary, Summary]) -> Iterato
 
 
 def _without_reference(a: Run, b: Run) -> str | None:
-    """Explain why the machine's drift cannot be corrected for; None if it can."""
+    """Explain why the runs cannot be corrected for a change in machine speed; None if they can."""
     loads = [one.manifest["scenario"].get("reference") for one in (a, b)]
     builds = [[*map(one.manifest["environment"].get, SAME_BUILD)] for one in (a, b)]
     if not all(loads) or loads[0] != loads[1]:
@@ -219,7 +226,7 @@ def _without_reference(a: Run, b: Run) -> str | None:
 
 
 def _speed(sides: Sequence[_Side]) -> Estimate | None:
-    """Estimate the machine's change in speed: the reference's throughput in B over that in A."""
+    """Estimate the machine's change in speed: the reference echo's throughput in B over A."""
     a, b = (intervals.level(side.reference) for side in sides)
     return intervals.quotient(b, a) if a and b else None
 
@@ -253,7 +260,7 @@ def _changes(sides: Sequence[_Side], *, has_reference: bool) -> Iterator[Change]
 
 
 def _without_drift(sides: Sequence[_Side], variant: str, metric: str, raw: Estimate) -> Estimate:
-    """Correct a ratio for the machine's drift, which affects only CPU-bound time."""
+    """Correct a ratio for the machine's change in speed, which affects only CPU-bound time."""
     share = 1.0 if metric == st.CPU else fmean(side.cpu_share(variant) for side in sides)
     if metric in metrics.SHARES:
         speed = _speed(sides)
@@ -264,7 +271,7 @@ def _without_drift(sides: Sequence[_Side], variant: str, metric: str, raw: Estim
 
 
 def _unmeasured(a: Summary, b: Summary) -> Iterator[str]:
-    """Report the workloads of A that B planned too, but has no window of."""
+    """Report the workloads of run A that run B planned too, but never measured."""
     lacking = set(b.manifest["scenario"]["workloads"]) - {one.workload for one in b.scenes}
     yield from (f"{one.workload} is missing" for one in a.scenes if one.workload in lacking)
 
@@ -285,7 +292,8 @@ def _fault(before: Costs, after: Costs | None, gated: set[str], threshold: float
         return f"is broken ({coverage.counted(after)})"
     if after.blocks < min(intervals.BLOCKS_MIN, before.blocks):
         return f"has too few blocks ({after.blocks})"
-    # A handler that rejects everything would otherwise look like a speed-up.
+    # Fail if more messages are rejected: a handler that rejects everything would otherwise look
+    # like a speed-up.
     was, now = (one.rejected / max(1, one.offered) for one in (before, after))
     if now > was + max(threshold, intervals.TIE_SHARE):
         return f"rejects {words.percent(now)} of the messages, up from {words.percent(was)}"

@@ -56,7 +56,7 @@ def command(manifest: Record) -> str:
         return given
     try:
         kept, rest = list[str](), iter(shlex.split(given))
-    except ValueError:  # the record was edited
+    except ValueError:  # the stored command was edited, and its quotes do not match
         return given
     for word in rest:
         if not re.match(r"--(directory|seed)(=|$)", word):
@@ -67,12 +67,12 @@ def command(manifest: Record) -> str:
 
 
 def notes(summary: Summary) -> list[str]:
-    """List the caveats about the machine, proxies and blocks, the most important first."""
+    """List the caveats about the machine, proxies and repetitions, the most important first."""
     return [*_of_machines(summary.manifest), *_of_proxies(summary.manifest), *_of_blocks(summary)]
 
 
 def caveats(summary: Summary) -> list[str]:
-    """List all caveats of a run, including damage to its record and invalid windows."""
+    """List all caveats of a run, including damage to its result files and invalid measurements."""
     found = [*filter(None, [summary.cut]), *notes(summary), *coverage.doubts(summary)]
     if summary.invalid:
         rough = any(scene.rough for scene in summary.scenes)

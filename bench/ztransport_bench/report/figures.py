@@ -52,7 +52,7 @@ PANELS_IN_ROW_MAX = 2
 
 
 def ratios(summary: Summary) -> Figure:
-    """CPU per message over plaintext for each workload, with intervals and the noise band."""
+    """Plot each variant's CPU per message over plaintext's, per workload, with the noise band."""
     scenes = list({one.workload: one for one in reversed(summary.scenes)}.values())[::-1]
     columns = min(len(scenes), PANELS_IN_ROW_MAX)
     rows = -(-len(scenes) // columns)
@@ -98,7 +98,7 @@ def cost_parts(scene: Scene) -> Figure:
 
 
 def latencies(run: Run, scene: Scene) -> Figure:
-    """Plot latency percentiles of the usable windows: response time solid, service time dotted."""
+    """Plot each variant's latency percentiles: response time solid, service time dotted."""
     with mpl.rc_context(STYLE):
         figure = Figure((WIDTH_INCHES, CURVE_INCHES), layout="constrained")
         panel = figure.subplots()
@@ -118,7 +118,7 @@ def latencies(run: Run, scene: Scene) -> Figure:
 
 
 def blocks(run: Run, scene: Scene) -> Figure:
-    """Every window in the order it ran: CPU in µs per message; unused ones are hollow and red."""
+    """Plot each measurement's CPU µs per message in running order; unused ones are red rings."""
     with mpl.rc_context(STYLE):
         figure = Figure((WIDTH_INCHES, CURVE_INCHES), layout="constrained")
         panel = figure.subplots()
@@ -207,7 +207,10 @@ def _stack(
 
 
 def _parts(scene: Scene) -> Iterator[tuple[str, dict[str, float]]]:
-    """Split each encrypted variant's CPU by differences of means, clamping negative parts to 0."""
+    """Split each encrypted variant's CPU time into plaintext, proxy hop and encryption.
+
+    The parts are differences between the variants' means, and a negative one becomes 0.
+    """
     cost = {one.variant: one.cpu_us.median for one in scene.costs if one.cpu_us is not None}
     plain = cost.get(st.PLAIN)
     if plain is None:

@@ -1,4 +1,4 @@
-"""The tables of a result. Terminal, page and documentation all choose among these columns."""
+"""Builds the result tables that the terminal, the HTML report and the documentation share."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ def costs(scene: Scene) -> Grid:
 
 
 def parts(scene: Scene) -> Grid:
-    """Tabulate the cost's components: the encryption, the proxy's hop, and both together."""
+    """Tabulate the cost of encryption, of the extra hop through a proxy, and of both together."""
     names = st.METRICS[scene.load]
     rows = [
         [
@@ -102,7 +102,10 @@ def others(summary: Summary, main: Sweep) -> Grid:
 
 
 def _cell(scene: Scene, variant: str, pair: str | None) -> str:
-    """Format one cell. gRPC has no proxy pair, so the edge's result takes that column."""
+    """Format a variant's throughput as a table cell.
+
+    gRPC has no variant with two proxies, so the edge's result takes that column.
+    """
     if variant == pair and scene.of(EDGE):
         return f"edge {_brief(scene, EDGE)}"
     return _brief(scene, variant)

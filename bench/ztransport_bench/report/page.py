@@ -29,7 +29,7 @@ class Chart(NamedTuple):
 
 
 class Section(NamedTuple):
-    """The collapsible section of the page for one workload and load."""
+    """A collapsible section of the HTML report, for one workload and load."""
 
     title: str
     grids: list[Grid]
@@ -37,13 +37,13 @@ class Section(NamedTuple):
 
 
 def build(run: Run, summary: Summary) -> Path:
-    """Write the page into the run directory. Raises BenchError when it cannot be written."""
+    """Write the HTML report into the run directory, and return its path. Raises BenchError."""
     remedy = f"the record is whole: fix that, and run ztransport bench report {run.path}"
     return _write(run.path / PAGE, render(run, summary), remedy)
 
 
 def render(run: Run, summary: Summary) -> str:
-    """The page of a run as text."""
+    """Render a run's HTML report as a string."""
     found = answer.of(summary)
     return _filled(
         "page",
@@ -61,7 +61,7 @@ def render(run: Run, summary: Summary) -> str:
 
 
 def build_comparison(path: Path, comparison: RunComparison) -> Path:
-    """Write the page of two runs side by side. Raises BenchError."""
+    """Write an HTML report that shows two runs side by side. Raises BenchError."""
     sweeps = list(map(answer.main_sweep, comparison.summaries))
     most = max((one.throughput(name) or 0 for one in sweeps for name in one.variants), default=0)
     drawn = [

@@ -52,7 +52,7 @@ def colour(variant: str) -> str:
 
 
 def marker(variant: str) -> str | None:
-    """The marker of a variant, if it has one."""
+    """Return the matplotlib marker for a variant's data points, if it has one."""
     return next((own for start, own in MARKERS.items() if variant.startswith(start)), None)
 
 

@@ -16,7 +16,11 @@ MAIN_WORKLOADS = ("request-128", "request-128-x64")
 
 @dataclass(frozen=True, slots=True)
 class Sweep:
-    """One workload's results: in closed loop, at each open-loop rate, and at the reported rate."""
+    """One workload's results under all loads.
+
+    `closed` has the closed-loop results, `rates` those at each open-loop rate, and `stated` those
+    at the one rate that the summary shows.
+    """
 
     title: str
     closed: Scene | None
@@ -37,21 +41,21 @@ class Sweep:
 
     @property
     def proxies(self) -> tuple[str | None, str | None]:
-        """The best single proxy and the best pair."""
+        """The names of the fastest variant with TLS at one proxy, and between two proxies."""
         return self.best(st.PROXY_TLS), self.best(st.PROXY_MTLS) or self.best(st.PROXY_MESH)
 
     @property
     def leading(self) -> list[str]:
-        """The variants that a short table shows."""
+        """The most important variants, which are kept when a table must be shortened."""
         wanted = (st.PLAIN, st.TWIN_1, st.TLS, st.MTLS, *self.proxies, EDGE)
         return [one for one in self.variants if one in wanted]
 
     def in_closed_loop(self, variant: str) -> Costs | None:
-        """A variant's costs in closed loop."""
+        """Return a variant's closed-loop results, or None if it has none."""
         return self.closed.of(variant) if self.closed else None
 
     def throughput(self, variant: str) -> float | None:
-        """Messages a second in closed loop."""
+        """Return a variant's closed-loop throughput in messages per second, if measured."""
         costs = self.in_closed_loop(variant)
         return costs.throughput.median if costs and costs.throughput else None
 
@@ -77,7 +81,10 @@ def main_sweep(summary: Summary) -> Sweep:
 
 
 def sweep_of(summary: Summary, workload: str) -> Sweep:
-    """Collect a workload's results. The reported rate is the user's, or the highest sustained."""
+    """Collect a workload's results under all loads, and choose the rate that the summary shows.
+
+    That is the highest rate at which no variant was overloaded, among the user's rates if given.
+    """
     scenario = summary.manifest["scenario"]
     scenes = [scene for scene in summary.scenes if scene.workload == workload]
     rates = [scene for scene in scenes if scene.load == "open"]

@@ -37,7 +37,7 @@ def details(summary: Summary) -> str:
 
 
 def reasons(scene: Scene) -> list[str]:
-    """Count invalid windows by reason, in one line for each variant that has any."""
+    """Count invalid measurements by reason, in one line for each variant that has any."""
     return [
         f"{words.way(one.variant)}: "
         + ", ".join(f"{text} ({n})" for text, n in one.invalid.items())

@@ -48,7 +48,7 @@ COLUMNS = (
 
 
 class Column(NamedTuple):
-    """A metric of the main workload under one load."""
+    """A column of the result table: one metric of the main workload under one load."""
 
     title: str
     scene: Scene

@@ -57,10 +57,10 @@ class Grid(NamedTuple):
 
 
 def aligned(grid: Grid) -> list[str]:
-    """Format a table without rules: the first column left-aligned, the others right-aligned.
+    """Format a table without borders: the first column left-aligned, the others right-aligned.
 
     A table wider than `WIDTH` loses the spaces before its percent signs, and then one space between
-    columns. If even that is not enough, it keeps both and its first column is truncated.
+    columns. If even that is not enough, it keeps all spaces and its first column is truncated.
     """
     lines = [[printable(cell) for cell in line] for line in (grid.headers, *grid.rows)]
     tight = [[name, *(cell.replace(" %", "%") for cell in cells)] for name, *cells in lines]
@@ -132,14 +132,14 @@ def proxy(variant: str) -> str:
 
 
 def title(scene: Scene) -> str:
-    """A scene in words: "request/reply 128 B at 50,000 messages/s" or "…, closed loop"."""
+    """Name a workload and its load, as in "request/reply 128 B at 50,000 messages/s"."""
     if scene.load == "closed":
         return f"{scene.title}, closed loop"
     return f"{scene.title} at {scene.rate or 0:,.0f} messages/s"
 
 
 def marked(text: str, *scenes: Scene) -> str:
-    """Append the "rough" label to a title if any of the scenes used disturbed windows."""
+    """Append "rough" to a title if the results include measurements disturbed by other load."""
     return f"{text}, {coverage.ROUGH}" if any(scene.rough for scene in scenes) else text
 
 
@@ -150,7 +150,7 @@ def marks(costs: Costs) -> str:
 
 
 def noise(scene: Scene, metric: str) -> str:
-    """Format a metric's noise floor, from the A/A control: "± 1.4 %"."""
+    """Format how much a metric varies between two identical variants: "± 1.4 %"."""
     floor = scene.floors.get(metric)
     return "unknown" if floor is None else f"± {percent(floor - 1)}"
 
@@ -204,7 +204,7 @@ def brief_change(one: Comparison) -> str:
 
 
 def estimate(one: Estimate | None, digits: int = 2) -> str:
-    """A figure with its interval."""
+    """Format an estimate with its confidence interval: "1.20 (1.10 to 1.30)"."""
     if one is None:
         return UNKNOWN
     return f"{one.median:.{digits}f} ({one.low:.{digits}f} to {one.high:.{digits}f})"

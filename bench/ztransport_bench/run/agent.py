@@ -1,6 +1,6 @@
 """Manages the processes of a run on one host.
 
-A local run has one agent, in the runner's process. In a multi-host run each Dask worker has one. So
+A local run has one `Agent`, in the main process. In a multi-host run each Dask worker has one. So
 every argument and result must be picklable, and each clock is read on its own host.
 """
 
@@ -31,11 +31,12 @@ from ztransport_bench.run.tap import capture
 __all__ = ["Agent"]
 
 KEPT_CONNECTIONS_MAX = 8_192
-"""The limit on connections kept open between windows, over all variants. The keepalives of more
-would disturb the variant that is being measured.
+"""The limit on connections kept open between measurements, over all variants. With more, their
+keepalives would disturb the variant that is being measured.
 """
 CAPTURE_S = 0.05
-# The capture uses two connections, to detect whether the second resumes the first's TLS session.
+# The workload whose TLS handshakes are captured. It uses two connections, to detect whether the
+# second resumes the first's TLS session.
 CAPTURED = Workload(
     name="capture", title="", pattern="request", payload_bytes=65_536, connections=2
 )
@@ -59,14 +60,14 @@ class Agent:
         self._supply: Supply | None = None
         self._credentials: edge.Credentials | None = None
         self._pems: dict[str, dict[str, str]] = {}
-        """By target, the paths of its PEM files on this host."""
+        """The paths of each external target's PEM files on this host, by target name."""
 
     @cached_property
     def _proxies(self) -> tuple[dict[str, Tool], dict[str, str]]:
         return proxies.found()
 
     def proxies(self) -> tuple[dict[str, Tool], dict[str, str]]:
-        """The proxies of this host, and the reason for each that is missing."""
+        """Return this host's usable proxy programs, and the reason for each that is missing."""
         return self._proxies
 
     def describe(self) -> dict[str, Any]:
@@ -78,7 +79,7 @@ class Agent:
         }
 
     def share_machine(self, generators: int, own: int) -> None:
-        """Use the cores of generator number `own`, of `generators` that share this machine."""
+        """Choose cores for load generator number `own`, of `generators` on the same machine."""
         self._placement = placement(generators, own)
 
     check_bodies = staticmethod(preflight.checked_bodies)
@@ -100,7 +101,7 @@ class Agent:
         self._credentials = credentials
 
     def open_target(self, target: Target) -> None:
-        """Write a target's certificates and key to files with mode 0600."""
+        """Write an external target's certificates and key to files with mode 0600."""
         paths = self._pems.setdefault(target.name, {})
         with needing_room(self._folder):
             for name, pem in target.pems:
@@ -109,7 +110,7 @@ class Agent:
                 paths[name] = str(path)
 
     def open_bodies(self, bodies: Bodies, generators: int, own: int) -> None:
-        """Start supplying message bodies for generator number `own` of the run's `generators`."""
+        """Start supplying message bodies to load generator number `own` of `generators`."""
         with needing_room(self._folder):
             if bodies.function is not None:
                 bodies = Bodies(function=preflight.shipped(bodies.function, self._folder))
@@ -122,7 +123,7 @@ class Agent:
             self._stop_all()
 
     def reset(self) -> None:
-        """Stop all processes, and prepare cores and ports for the next generation."""
+        """Stop all processes, and prepare cores and ports for starting them again."""
         self._stop_all()
         cores = {**self._placement, NETWORK: spare_core(self._placement)}
         ports = Ports(self._first_port)
@@ -137,7 +138,7 @@ class Agent:
             self.stacks, self._generator = {}, None
 
     def raise_handler_failure(self) -> None:
-        """Raise HandlerError if the handler has raised in any server of this host."""
+        """Raise HandlerError if the user's handler has raised in any server of this host."""
         if self._job and self._work and self._work.handler:
             preflight.raise_failure(self._work.handler, self._job)
 
@@ -145,7 +146,10 @@ class Agent:
         return self.stacks.setdefault(variant.key, Stack(variant))
 
     def boot_aside(self, variant: Variant) -> None:
-        """Make a variant's servers start on the generator's core, and move once they listen."""
+        """Make a variant's servers start up on the load generator's idle core.
+
+        Each moves to the server's core once it listens. Two variants can then start in parallel.
+        """
         self._stack(variant).boots_aside = True
 
     def start_server(
@@ -167,7 +171,7 @@ class Agent:
 
     def start_edge(self, variant: Variant, upstream: Endpoint, *, public: bool) -> Endpoint:
         """Start the edge in front of a gRPC server."""
-        assert self._credentials is not None  # the session has called `open_edge`
+        assert self._credentials is not None  # `Session` has called `open_edge`
         host = self._host if public else LOOPBACK
         with needing_room(self._folder):
             return self._stack(variant).start_edge(self._site, host, upstream, self._credentials)
@@ -183,7 +187,7 @@ class Agent:
             )
 
     def aim(self, variant: Variant, entries: Mapping[str, Endpoint]) -> None:
-        """Set the addresses that this host's generator dials for a variant."""
+        """Set the addresses that this host's load generator dials for a variant."""
         stack = self._stack(variant)
         for entry, (stack.host, port) in entries.items():
             stack.entries[entry] = port
@@ -207,11 +211,11 @@ class Agent:
     @property
     def generator(self) -> Generator:
         """The running load generator."""
-        assert self._generator is not None  # the session starts it first
+        assert self._generator is not None  # `Session` calls `start_generator` first
         return self._generator
 
     def prepare(self, spec: Asked) -> None:
-        """Make the generator connect and warm up for a window."""
+        """Make the load generator connect and warm up for the measurement that `spec` describes."""
         kept_max = min(KEPT_CONNECTIONS_MAX, environment.descriptors()[1] // 2)
         if spec.work.senders * len(self.stacks) > kept_max:
             spec = replace(spec, keeps_connections=False)
@@ -239,15 +243,15 @@ class Agent:
         self.generator.wait_ready()
 
     def go(self) -> None:
-        """Start the measured part of the window."""
+        """Tell the warmed-up load generator to start the timed measurement."""
         self.generator.go()
 
     def wait_end(self) -> None:
-        """Wait until all of the window's messages have completed."""
+        """Wait until all messages of the current measurement have completed."""
         self.generator.wait_end()
 
     def result(self) -> Result:
-        """Fetch the generator's result for the window that has ended."""
+        """Fetch the load generator's result for the measurement that has just ended."""
         result = self.generator.result()
         if self._spec.work.bodies is not None and self._supply is not None:
             self._supply.note(self._spec, result)

@@ -1,7 +1,8 @@
-"""The seeded random order of a run's windows, in blocks that consist of rounds.
+"""The seeded random order of a run's measurement windows.
 
-A round has one window of each variant, in random order. The machine's speed drifts, so only the
-windows of one round are compared with each other.
+A run repeats the experiment in blocks, each of which consists of rounds. A round has one window of
+each variant, in random order. The machine's speed drifts, so only the windows of one round are
+compared with each other.
 """
 
 from __future__ import annotations
@@ -18,14 +19,16 @@ __all__ = ["CLOSED", "OPEN", "Cell", "Place", "Series", "plan", "schedule_seed"]
 Load = Literal["open", "closed"]
 OPEN: Load = "open"
 CLOSED: Load = "closed"
-SEED_BITS = 52  # exact in every JSON reader, even with a generator's index added
+# A seed of this size is exact in every JSON reader, even with a load generator's index added.
+SEED_BITS = 52
 REFERENCE_EVERY = 2
-"""Every nth closed-loop round also has a window of the reference echo."""
+"""Every nth closed-loop round also measures the reference echo, which tracks the machine's speed.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Cell:
-    """The variant, workload and load that one window measures."""
+    """The variant, workload and load of one measurement."""
 
     variant: str
     workload: str
@@ -35,20 +38,27 @@ class Cell:
 
 @dataclass(frozen=True, slots=True)
 class Series:
-    """The rounds of a workload in each block: at one open-loop rate, or in closed loop if None."""
+    """A workload at one open-loop `rate`, or in closed loop if that is None.
+
+    Each block (repetition of the experiment) measures every variant `rounds` times with it.
+    """
 
     workload: str
     rate: float | None
     rounds: int = 1
     variants: Container[str] | None = None
-    """The variants to include, counting the reference as one; None for all."""
+    """The names of the variants to measure, which may include the reference echo; None for all."""
     blocks: Container[int] | None = None
-    """The numbers of the blocks that include this series; None for all."""
+    """The numbers of the blocks (repetitions) that measure this workload and load; None for all."""
 
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """A window's slot in the schedule: `order` counts within its block, `round` in its series."""
+    """One measurement's position in the schedule.
+
+    `block` numbers the repetition of the experiment, `order` the measurement within that block, and
+    `round` the pass over all variants for this workload and load.
+    """
 
     block: int
     order: int
@@ -56,7 +66,7 @@ class Place:
     round: int = 0
 
     def is_in_round_of(self, other: Place) -> bool:
-        """Whether two slots of the same block belong to the same round."""
+        """Whether two measurements of one block belong to the same pass over the variants."""
         own, theirs = ((one.cell.workload, one.cell.rate, one.round) for one in (self, other))
         return own == theirs
 
@@ -64,7 +74,10 @@ class Place:
 def plan(
     variants: Sequence[str], series: Sequence[Series], blocks: int, seed: int
 ) -> Iterator[Place]:
-    """Yield all slots in running order. A block's order depends only on the seed and its number."""
+    """Yield every measurement of a run, in running order.
+
+    The order within a block (repetition) depends only on the seed and the block's number.
+    """
     for block in range(blocks):
         rng = random.Random(f"{seed}/{block}")
         own = (one for one in series if one.blocks is None or block in one.blocks)
@@ -86,6 +99,6 @@ def _rounds(
 
 
 def schedule_seed(place: Place, seed: int) -> int:
-    """Return the seed of a window's Poisson arrivals, shared by the variants of one block."""
+    """Return the seed of a measurement's Poisson arrivals; a repetition's variants share it."""
     drawn = random.Random(f"{seed}/{place.block}/{place.cell.workload}/{place.cell.rate}")
     return drawn.getrandbits(SEED_BITS)

@@ -1,4 +1,4 @@
-"""Supplies per-message bodies, in a file that the load generator reads before each window."""
+"""Supplies per-message bodies, in a file that the load generator reads before each measurement."""
 
 from __future__ import annotations
 
@@ -17,11 +17,12 @@ from ztransport_bench.run.driver import Asked, Result
 __all__ = ["SAMPLES", "Supply"]
 
 SAMPLES = 6
-"""The number of bodies used for the handler's preflight check. They get the first message numbers.
+"""The number of bodies used for the trial run of the user's handler. They get the first message
+numbers.
 """
 CLOSED_MARGIN, COUNT_MIN = 2.0, 64
-"""A closed-loop window gets this multiple of the bodies that the previous one used, plus a minimum.
-It ends early if they run out.
+"""A closed-loop measurement gets `CLOSED_MARGIN` times the message bodies that the previous one
+used, plus `COUNT_MIN`. It ends early if they run out.
 """
 POISSON_DEVIATIONS = 8
 
@@ -45,14 +46,14 @@ class Supply:
         self._maker = Role(bodies.function.title, command, folder / "body-maker.log")
 
     def samples(self) -> tuple[list[bytes], str]:
-        """The first bodies, and a hash of the code that made them."""
+        """Return the first few message bodies, and a hash of the user's code that made them."""
         if self._maker is None:
             return list(self._bodies.files[:SAMPLES]), ""
         code = self._make(SAMPLES, with_hash=True)
         return payloads.unpacked(self._file.read_bytes()), code
 
     def prepare(self, spec: Asked) -> dict[str, object]:
-        """Write a window's bodies, and return the generator options that point to them."""
+        """Write one measurement's bodies; return the load generator options that name them."""
         if self._maker is None:
             return {"bodies_file": str(self._file), "bodies_repeat_from": self._next}
         seconds = spec.seconds + spec.warm_up_s
@@ -65,7 +66,11 @@ class Supply:
         return {"bodies_file": str(self._file)}
 
     def note(self, spec: Asked, result: Result) -> None:
-        """Record a window's use of bodies, to continue the cycle or to size the next supply."""
+        """Note how many bodies a measurement sent.
+
+        The next one continues the cycle of files from there, or gets a fitting number of new
+        bodies.
+        """
         if self._maker is None:
             self._next += result["sent"]
         elif spec.rate is None:

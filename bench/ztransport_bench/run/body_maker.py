@@ -1,4 +1,4 @@
-"""The process that calls the user's payload function, between windows.
+"""The process that calls the user's payload function, between measurements.
 
 Its argument is the file of the pickled function. Each input line requests the bodies for a range of
 message numbers, which it writes to a file in the load generator's format.
@@ -23,7 +23,7 @@ __all__ = ["main"]
 
 
 def _bodies(function: Callable[[int], Any], numbers: range) -> Iterator[bytes]:
-    """Yield the body for each message number, until the generator's memory limit is reached."""
+    """Yield the body for each message number, up to the load generator's memory limit."""
     total, most = 0, payloads.SIZE_MAX - TIMESTAMP_BYTES
     for number in numbers:
         made = function(number)

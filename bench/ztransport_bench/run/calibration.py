@@ -1,4 +1,4 @@
-"""Calibrates each workload before a run: its window length, concurrency and offered rates."""
+"""Calibrates each workload before a run: its measurement length, concurrency and offered rates."""
 
 from __future__ import annotations
 
@@ -31,23 +31,29 @@ __all__ = [
 ]
 
 WINDOW_S = 0.03
-"""The length of a closed-loop window. A shared machine's speed jumps several times a second, so
-short windows pair better; much shorter ones would spend too much time on ramp-up and draining.
+"""The length of one closed-loop measurement. A shared machine's speed jumps several times a second,
+so short measurements compare better; much shorter ones would spend too much time on ramp-up and
+draining.
 """
 HANDLER_WINDOW_S = 0.015
-"""With the user's handler few messages are in flight, so a window starts and drains quickly. A
-block then has twice the rounds, of closer neighbours."""
+"""The length of one closed-loop measurement with the user's handler. Few messages are in flight
+then, so the load ramps up and drains quickly. Halving the length gives twice as many paired
+measurements, closer together in time.
+"""
 ROUNDS_MAX = 60
 LATENCIES, LATENCIES_MIN, GROWN_S_MAX = 20, 5, 4.0
-"""A closed-loop window lasts at least `LATENCIES` message latencies, because the server idles for
-one of them. If that exceeds `GROWN_S_MAX` seconds it is shortened, but not below `LATENCIES_MIN`.
+"""A closed-loop measurement lasts at least `LATENCIES` times the message latency, because the
+server idles for one latency of it. If that exceeds `GROWN_S_MAX` seconds, the measurement is
+shortened, but not below `LATENCIES_MIN` latencies.
 """
 SEARCH_S, SEARCH_ROUNDS_MAX = 0.15, 4
-"""The capacity search's time per variant and concurrency level, and its maximum number of windows.
+"""For the search for peak throughput: the time per variant and concurrency level, and the most
+measurements that this time is divided into.
 """
 PEAK_S = 1.0
 START_BYTES, START_S = 256 << 10, 0.01
-"""The capacity search starts with at most this many bytes, and seconds of handler work, in flight.
+"""The search for peak throughput starts with at most this many bytes, and seconds of handler work,
+in flight.
 """
 IN_FLIGHT_BYTES_MAX = 32 << 20
 """The limit on bytes in flight: one connection's buffer, and half of a broker's queue."""
@@ -57,23 +63,25 @@ them all at once, so they must fit into the listen backlog.
 """
 LATENCY_FACTOR = 4
 SENDS_MAX = 16e6
-"""The most messages that the generator can schedule in one open-loop window."""
+"""The most messages that the load generator can schedule in one open-loop measurement."""
 
 
 @dataclass(frozen=True, slots=True)
 class Calibration:
-    """A workload's calibration results. The record stores them, so that a run can resume."""
+    """A workload's calibration results. They are stored, so that an interrupted run can resume."""
 
     latency_s: float
     """The latency of a single message, in the slowest variant that was probed."""
     in_flight: dict[str, int]
     """The closed-loop concurrency by variant."""
     is_plateau: bool
-    """Whether the capacity search found that more concurrency gains no throughput."""
+    """Whether throughput stopped growing when the concurrency was raised."""
     blocked_s: float
     """The time for which a call of the handler blocks the server without using CPU."""
     overhead_s: float = 0.004
-    """The runner's overhead per window, which is largest if it controls the hosts through Dask."""
+    """The time that starting and ending one measurement takes, which is largest if the hosts are
+    controlled through Dask.
+    """
 
 
 class Calibrator:
@@ -87,9 +95,9 @@ class Calibrator:
         self._overhead_s = math.inf
 
     def calibrate(self) -> Calibration:
-        """Probe the latency, and search the concurrency unless the workload fixes it."""
+        """Measure the latency, and find the concurrency for peak throughput unless it is fixed."""
         work, first = self._work, self._names[0]
-        if not self._profile.closed_s:  # external targets that must not be saturated
+        if not self._profile.closed_s:  # no closed loop: external targets must not be saturated
             latency_s = self._session.target_latency_s
             return Calibration(latency_s, {}, is_plateau=False, blocked_s=0.0)
         single = replace(work, connections=1, publishers=1, window=1)
@@ -97,13 +105,14 @@ class Calibrator:
         probed = [self._rate(name, single, WINDOW_S / 2) for name in ends]
         if not (
             probed[0] and self._rate(first, single, WINDOW_S / 2)
-        ):  # this probe reuses the connection
+        ):  # the second probe of the first variant reuses its connection
             raise self._cannot_carry()
         latency_s = 1 / min(filter(None, probed))
         found = Capacity({first: work.in_flight}, is_plateau=False)
         if not work.window_is_fixed:
             found = self._search(latency_s)
-        # The A/A controls are not searched: they must get exactly plaintext's concurrency.
+        # Variants that were not searched are the A/A controls, duplicates of plaintext, and must
+        # get exactly its concurrency.
         in_flight = {
             name: found.in_flight.get(name, found.in_flight[first]) for name in self._names
         }
@@ -113,7 +122,8 @@ class Calibrator:
     def peak(self, found: Calibration) -> float:
         """Measure the first variant's closed-loop throughput, on which offered rates are based.
 
-        For gRPC it is the last variant's, because a proxy may reach a tenth of plaintext's.
+        For gRPC the last variant is measured, because a proxy may reach only a tenth of plaintext's
+        throughput.
         """
         name = self._names[-1 if self._work.protocol == GRPC else 0]
         seconds = closed_windows(self._profile, self._work.name, found)[0]
@@ -126,8 +136,8 @@ class Calibrator:
     def _search(self, latency_s: float) -> Capacity:
         work, (first, *others) = self._work, self._names
         together = [first, *(name for name in others if name not in variants.TWINS)]
-        # A gRPC proxy peaks at a far lower concurrency and degrades above it, so each is searched
-        # alone.
+        # A gRPC proxy peaks at a far lower concurrency than a direct connection and degrades above
+        # it, so each proxied gRPC variant gets its own search.
         alone = [one for one in together if work.protocol == GRPC and self._variants[one].has_front]
         groups = [[one for one in together if one not in alone], *([one] for one in alone)]
         found = [self._search_among(names, latency_s) for names in groups if names]
@@ -168,14 +178,18 @@ class Calibrator:
 
 
 def start_of_search(work: Workload) -> int:
-    """Return the search's initial concurrency: lower for large messages or a slow handler."""
+    """Return the concurrency at which the search for peak throughput starts.
+
+    It is lower for large messages or a slow handler.
+    """
     busy_s = work.handler.busy_s if work.handler else 0.0
     fit = min(START_BYTES / max(1, work.payload_bytes), START_S / max(busy_s, 1e-9))
     return work.with_in_flight(min(work.in_flight, 2 ** int(math.log2(max(1, fit))))).in_flight
 
 
 def _most_in_flight(work: Workload, dials_max: int) -> int:
-    if work.pattern == "connect":  # a proxy needs two descriptors for each, and some are closing
+    # A proxy needs two file descriptors per connection, and closing connections still hold theirs.
+    if work.pattern == "connect":
         return min(dials_max, environment.descriptors()[1] // 4)
     return min(IN_FLIGHT_MAX, IN_FLIGHT_BYTES_MAX // max(1, work.payload_bytes))
 
@@ -197,7 +211,7 @@ def title(work: Workload, found: Calibration) -> str:
 
 
 def closed_windows(profile: Profile, name: str, found: Calibration) -> tuple[float, int]:
-    """The length of a workload's closed-loop windows, and how many a variant gets in a block."""
+    """Return a closed-loop measurement's seconds, and how many a variant gets per repetition."""
     total_s, latency_s = profile.closed_s_of(name), found.latency_s
     grown_s = min(LATENCIES * latency_s, max(GROWN_S_MAX, LATENCIES_MIN * latency_s))
     short_s = max(
@@ -208,12 +222,15 @@ def closed_windows(profile: Profile, name: str, found: Calibration) -> tuple[flo
 
 
 def open_window_s(profile: Profile, rate: float, latency_s: float) -> float:
-    """The length of an open-loop window."""
+    """Return the length in seconds of one open-loop measurement at this rate."""
     return min(max(profile.open_s, LATENCIES_MIN * latency_s), SENDS_MAX / rate)
 
 
 def sweep(profile: Profile, work: Workload, peak: float) -> list[float]:
-    """Return the offered rates, ascending. One --rate replaces the nearest; several replace all."""
+    """Return a workload's offered rates in ascending order, as fractions of its `peak` throughput.
+
+    A single --rate replaces the nearest of them, and several replace all.
+    """
     if len(profile.rates) > 1:
         return list(profile.rates)
     rates = {float(f"{step * work.rate_share * peak:.2g}") for step in profile.steps}

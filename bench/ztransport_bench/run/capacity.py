@@ -11,19 +11,23 @@ from statistics import median
 __all__ = ["BACKLOG_S", "Capacity", "Measure", "search"]
 
 STEP = 4
-"""The factor by which each step raises the concurrency: large enough that a real gain stands out
-from the noise of a few windows.
+"""The factor by which each step of the search raises the concurrency: large enough that a real gain
+in throughput stands out from the noise of a few measurements.
 """
 GROWTH_MIN, OWN_GROWTH_MIN, DECLINE = 1.1, 1.3, 0.95
-"""Throughput ratios of one step: a real gain for all variants together, a real gain for a single
-variant, and a real loss.
+"""Thresholds for the throughput ratio after raising the concurrency by one step: a real gain for
+all variants together, a real gain for a single variant, and a real loss.
 """
 QUEUEING = 20
 BACKLOG_S = 0.5
-"""The longest queueing delay that the search may cause at a server. More would end in timeouts."""
+"""The longest queueing delay that raising the concurrency may cause at a server. More would end in
+timeouts.
+"""
 
 Measure = Callable[[str, int], float | None]
-"""Measures a variant's messages per second at a concurrency; returns None if the window failed."""
+"""A function that measures a variant's messages per second at a concurrency, or returns None on
+failure.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,8 +45,9 @@ def search(
 
     They get the same concurrency, so that they do the same work. A variant keeps a lower one only
     if it fails, or has stopped growing and would build up a backlog. Each step is decided by
-    `rounds` pairs of windows, one at each level; with one round the lower level is not measured
-    again. `levels` has the bounds, and `latency_s` is the latency of a single message.
+    `rounds` pairs of measurements, one at the old and one at the new concurrency; with a single
+    pair, the old one is not measured again. `levels` has the bounds, and `latency_s` is the latency
+    of a single message.
     """
     chosen, climbing, level = dict.fromkeys(variants, levels.start), list(variants), levels.start
     measure = cache(measure) if rounds == 1 else measure
@@ -50,12 +55,13 @@ def search(
         if not (pairs := _pairs(climbing, level, rounds, measure)):
             return Capacity(chosen, is_plateau=False)
         gains = {name: [high / low for low, high in own] for name, own in pairs.items()}
-        # Use the median, so that a single slow window neither ends the search nor prolongs it.
+        # Use the median gain, so that a single slow measurement neither ends the search nor
+        # prolongs it.
         together = median(chain.from_iterable(gains.values()))
         growing = [name for name, own in gains.items() if min(own) >= OWN_GROWTH_MIN]
         waits_s = {name: higher / own[-1][1] for name, own in pairs.items()}
-        # If messages mostly wait in queues, a small gain is noise, and a longer queue slows every
-        # window.
+        # If messages mostly wait in queues, require a larger gain: a small one is noise, and a
+        # longer queue slows every later measurement.
         is_queueing = min(waits_s.values()) > QUEUEING * latency_s
         keep, proceed = (GROWTH_MIN, OWN_GROWTH_MIN) if is_queueing else (DECLINE, GROWTH_MIN)
         if growing or together >= keep:
@@ -70,7 +76,7 @@ def search(
 def _pairs(
     variants: Sequence[str], level: int, rounds: int, measure: Measure
 ) -> dict[str, list[tuple[float, float]]]:
-    """Measure throughput at `level` and the next, dropping any variant whose window fails."""
+    """Measure throughput at concurrency `level` and the next step, dropping variants that fail."""
     found: dict[str, list[tuple[float, float]]] = {name: [] for name in variants}
     for _ in range(rounds):
         for name in list(found):

@@ -1,4 +1,4 @@
-"""Controls the load generator: the specification of a window, the process, and its results."""
+"""Controls the load generator's process: describes each measurement to it, and reads results."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ __all__ = [
 WAIT_S_MAX = 30.0
 IN_FLIGHT_MAX = 65_536
 KEPT_WARM_UP_SHARE = 0.1
-"""The warm-up on connections that are already open, as a fraction of the window's length."""
+"""The warm-up on connections that are already open, as a fraction of the measurement's length."""
 CLUSTER, SUBJECT, TOPIC = "bench", "echo", "bench"
 GRPC_ECHO = "ztransport.bench.Echo/Echo"
 
@@ -43,12 +43,12 @@ Result = Mapping[str, Any]
 
 
 class Refused(BenchError):
-    """The generator could not run a window, but remains usable for the next."""
+    """The load generator could not run a measurement, but remains usable for the next."""
 
 
 @dataclass(frozen=True, slots=True)
 class Asked:
-    """The specification of one window. `rate` is in messages/s, or None for a closed loop."""
+    """The specification of one measurement. `rate` is in messages/s, or None for a closed loop."""
 
     variant: Variant
     work: Workload
@@ -58,16 +58,16 @@ class Asked:
     seed: int = 0
     in_flight_max: int = IN_FLIGHT_MAX
     keeps_connections: bool = False
-    """Whether the connections stay open for later windows of the same variant and workload."""
+    """Whether the connections stay open for later measurements of the same variant and workload."""
     calls_max: int | None = None
     """If set, a closed loop ends after this many calls."""
 
     @property
     def subject(self) -> str:
-        """The subject, gRPC method or topic that the generator sends to.
+        """The subject, gRPC method or topic that the load generator sends to.
 
-        A topic is named after the seed, so that messages left in its queue by a failed window are
-        not delivered in the next block.
+        A topic is named after the seed, so that messages left in its queue by a failed measurement
+        are not delivered in the next repetition.
         """
         if self.work.pattern == "publish":
             return f"{TOPIC}-{self.seed}"
@@ -89,7 +89,7 @@ class Asked:
         return [replace(part, seed=self.seed + number) for number in range(generators)]
 
     def line(self, port: int, files: Files, host: str = LOOPBACK) -> dict[str, Any]:
-        """Build the generator's JSON request for this window, against a server of the run."""
+        """Build the load generator's JSON request to measure a server that the run started."""
         return {
             **self._load(f"{host} {port}"),
             "address": address(host, port),
@@ -103,13 +103,18 @@ class Asked:
         }
 
     def line_to(self, target: Target, pems: Mapping[str, str]) -> dict[str, Any]:
-        """Build the generator's JSON request for a target, which chooses suite and group."""
+        """Build the load generator's JSON request to measure an external target.
+
+        The target chooses the TLS cipher suite and key exchange group.
+        """
         return {
-            # Connections keep their metadata, so a renewed token needs new ones.
+            # Open connections keep the metadata they began with. Its hash is part of their reuse
+            # key, so that a renewed token gets new connections.
             **self._load(f"{target.name} {hash(self.work.metadata)}"),
             "address": address(target.host, target.port),
             "server_name": target.server_name,
-            "require_alpn": target.protocol == GRPC,  # the user's TCP proxy may have none
+            # Only gRPC requires ALPN, because the user's TCP proxy for ZT/1 may not support it.
+            "require_alpn": target.protocol == GRPC,
             "chain": pems.get("cert"),
             "key": pems.get("key"),
             "trust": pems.get("ca"),
@@ -150,7 +155,7 @@ class Asked:
 
 @dataclass(frozen=True, slots=True)
 class Measured:
-    """A measured window: the generators' result (`said`), CPU use, and the required TLS values."""
+    """A measurement: the load generators' result (`said`), CPU use, and required TLS parameters."""
 
     said: Result
     spent: Spent
@@ -182,9 +187,9 @@ def merged(results: Sequence[Result]) -> Result:
 class Generator:
     """Controls the load generator's process.
 
-    A window takes the calls `prepare`, `wait_ready`, `go`, `wait_end` and `result`. The generator
-    is idle after each wait, so CPU clocks read then are exact even if a remote call is slow.
-    Waiting raises Refused, or BenchError if the generator is no longer usable.
+    One measurement takes the calls `prepare`, `wait_ready`, `go`, `wait_end` and `result`. The
+    generator is idle after each wait, so CPU clocks read then are exact even if a remote call is
+    slow. Waiting raises Refused, or BenchError if the generator is no longer usable.
     """
 
     def __init__(self, folder: Path, core: int | None) -> None:
@@ -193,7 +198,10 @@ class Generator:
         self._seconds_max = WAIT_S_MAX
 
     def prepare(self, line: Mapping[str, Any]) -> None:
-        """Send a window's request, so that the generator connects and warms up."""
+        """Send the load generator the JSON description of the next measurement.
+
+        It then connects and warms up, and waits for `go`.
+        """
         self.role.tell({**line, "gated": True})
         self._seconds_max = WAIT_S_MAX + line["warm_up_s"] + line["seconds"]
 
@@ -202,15 +210,15 @@ class Generator:
         self._expect("begin")
 
     def go(self) -> None:
-        """Start the measured part of the window."""
+        """Tell the warmed-up load generator to start the timed measurement."""
         self.role.say("")
 
     def wait_end(self) -> None:
-        """Wait until all of the window's messages have completed."""
+        """Wait until all messages of the current measurement have completed."""
         self._expect("end")
 
     def result(self) -> Result:
-        """Fetch the figures of the window that has ended."""
+        """Fetch the load generator's result for the measurement that has just ended."""
         self.role.say("")
         return self._expect("result")
 

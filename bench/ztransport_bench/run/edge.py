@@ -1,4 +1,4 @@
-"""Our edge as a variant: it verifies a token, applies a rule and writes a signed audit log."""
+"""Sets up ztransport's edge for the benchmark: a token, an access rule and a signed audit log."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ RULES = f'[[allow]]\ncallers = "{CALLER}"\ncalls = "*/*"\n'
 
 @dataclass(frozen=True, slots=True)
 class Credentials:
-    """The header that the generator sends, and the public keys that the edge checks it with."""
+    """The load generator's authorization header, and the edge's public keys to verify it."""
 
     authorization: str = field(repr=False)
     keys: str
@@ -50,7 +50,7 @@ def write(folder: Path, credentials: Credentials, upstream_authorization: str | 
 
 
 def command(folder: Path, upstream: str) -> list[str]:
-    """Return the command for an edge with the files in `folder`, without listener and TLS."""
+    """Return the command for an edge with the files in `folder`, without --listen and TLS flags."""
     own = folder / "authorization"
     return [
         *(sys.executable, "-m", "ztransport.cli", "edge", "--end-with-stdin"),

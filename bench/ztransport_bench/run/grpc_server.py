@@ -60,7 +60,8 @@ async def _started(options: argparse.Namespace, register: Callable[..., Any]) ->
 
 def _credentials(options: argparse.Namespace) -> Any:
     is_mutual = options.client_auth == "required"
-    if options.server == "grpcio":  # no suite or group to set: the generator offers only one
+    # grpcio has no setting for the cipher suite or group, but the load generator offers only one.
+    if options.server == "grpcio":
         pair = options.private_key.read_bytes(), options.certificate_chain.read_bytes()
         trust = options.trust.read_bytes() if is_mutual else None
         return grpc.ssl_server_credentials([pair], trust, is_mutual)

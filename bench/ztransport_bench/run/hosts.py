@@ -1,4 +1,4 @@
-"""Maps the roles of a run (generator, proxy, gateway, broker) to the agents of their hosts."""
+"""Maps the roles of a run (generator, proxy, gateway, broker) to the `Agent` of each one's host."""
 
 from __future__ import annotations
 
@@ -19,7 +19,10 @@ class HostLost(BenchError):
 
 @dataclass(frozen=True, slots=True)
 class Hosts:
-    """The agents by role. A generator's host also runs the client's proxy of a pair."""
+    """The `Agent` (process manager) of each role's host.
+
+    In a variant with two proxies, the client's proxy runs on the load generator's host.
+    """
 
     generators: tuple[Agent, ...]
     proxy: Agent
@@ -39,19 +42,19 @@ class Hosts:
         return list(dict.fromkeys((*self.generators, self.proxy, self.gateway, self.broker)))
 
     def roles(self, agent: Agent) -> list[str]:
-        """List the roles that an agent runs."""
+        """List the roles, such as "broker", that run on this agent's host."""
         own = ["generator"] if agent in self.generators else []
         return own + [one for one in ("proxy", "gateway", "broker") if getattr(self, one) is agent]
 
     def share_machines(self) -> None:
-        """Give agents that run on the same machine a common plan for its cores."""
+        """Divide the cores among Dask workers that turn out to run on the same machine."""
         machines = {agent: agent.describe()["machine_id"] or agent.name for agent in self.all}
         for agent, machine in machines.items():
             local = [one for one in self.generators if machines[one] == machine]
             agent.share_machine(max(1, len(local)), local.index(agent) if agent in local else 0)
 
     def checked(self, profile: Profile) -> Profile:
-        """Run the user's code once, and return the profile with the findings; see `preflight`."""
+        """Try the user's code once, and return the profile with its hash, event loop and timing."""
         work = profile.custom
         if work is None or profile.is_checked:
             return profile

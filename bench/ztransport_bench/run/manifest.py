@@ -50,10 +50,13 @@ SETTINGS = {
     "rates_asked": "rates (--rate)",
     "placement": "cores (see taskset)",
 }
-"""The wording in errors for the scenario's keys that have a flag. Other keys come from the profile.
+"""How error messages name each setting that differs when a run is resumed. Settings without a
+command-line flag are not listed, and appear under their key.
 """
 MEASURED = ("peaks", "rates", "sweeps", "titles", "calibration")
-"""The keys of a scenario that calibration fills in. They may differ when a run is resumed."""
+"""The keys of the manifest's "scenario" that calibration fills in. They may differ when a run is
+resumed.
+"""
 SAME = ("commit", "cpu_model", "kernel", "packages", "built_with", "library_sha256")
 
 
@@ -133,7 +136,7 @@ def _described(work: Workload) -> Record:
     """Describe a workload for the record, with hashes in place of the user's data and code."""
     names = ("pattern", "via", "payload_bytes", "connections", "publishers", "window")
     handler = work.handler
-    if work.bodies is not None:  # a function's sizes may be random
+    if work.bodies is not None:  # a payload function's sizes may differ from run to run
         work = replace(work, payload_bytes=0 if work.bodies.function else work.payload_bytes)
     return {
         **{name: getattr(work, name) for name in names},
@@ -153,7 +156,10 @@ def _described(work: Workload) -> Record:
 
 
 def opened(directory: Path, new: Record) -> RunDirectory:
-    """Create a record, or resume the directory's if it matches `new`. Raises BenchError."""
+    """Start a run in `directory`, or resume the one there if its manifest matches `new`.
+
+    Raises BenchError.
+    """
     if not (directory / MANIFEST).exists():
         seed = secrets.randbits(DRAWN_SEED_BITS) if new["seed"] is None else new["seed"]
         return RunDirectory.create(directory, {**new, "seed": seed})
@@ -240,7 +246,7 @@ def alone(directory: Path) -> Iterator[None]:
     finally:
         os.close(descriptor)
         if made:
-            with suppress(OSError):  # something was put into it
+            with suppress(OSError):  # the directory is no longer empty
                 directory.rmdir()
 
 

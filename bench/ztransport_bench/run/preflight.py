@@ -1,4 +1,4 @@
-"""Runs the user's code once before recording, to fail early and to hash and time it."""
+"""Runs the user's code once before measuring, to fail early and to hash and time it."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def write_job(work: Workload, folder: Path, samples: list[bytes]) -> Path:
 
 
 def raise_failure(handler: Handler, job: Path) -> None:
-    """Raise HandlerError if the handler has raised in any server of a job."""
+    """Raise HandlerError if the user's handler has raised in a server that loaded `job`."""
     if (file := server.failure_file(job)).exists():
         raise HandlerError(f"{handler.title} failed: {file.read_text(encoding='utf-8').rstrip()}")
 
@@ -75,7 +75,10 @@ def checked_bodies(work: Workload) -> tuple[Workload, list[bytes]]:
 
 
 def checked_handler(work: Workload, samples: list[bytes]) -> Workload:
-    """Run the handler, and add its event loop, hash and timing to the workload, or raise."""
+    """Try the user's handler, and add its event loop, hash and timing to the workload.
+
+    Raises BenchError if the handler fails.
+    """
     assert work.handler is not None  # checked by the caller
     with scratch_folder("check") as folder, needing_room(folder):
         job = write_job(work, folder, samples)

@@ -36,7 +36,7 @@ def of_call(method: str, name: str, text: str) -> str:
 
 
 def of_connection(refusal: str, *, is_encrypted: bool) -> str:
-    """Explain a failed connection, replacing the library's remedy with one for `--target`."""
+    """Explain a failed connection, replacing ztransport's advice with advice about `--target`."""
     cause = COPY.sub(r"its \1", refusal.rpartition("; ")[0] or refusal)
     # A server that wants a client certificate may just close the connection.
     otherwise = "check its scheme, ca, server_name, cert and key" if is_encrypted else ADDRESS

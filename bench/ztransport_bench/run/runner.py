@@ -1,4 +1,4 @@
-"""Executes a run: calibrates, measures block by block, and records each window at once."""
+"""Executes a run: calibrates, takes the scheduled measurements, and stores each at once."""
 
 from __future__ import annotations
 
@@ -28,11 +28,13 @@ __all__ = ["faults", "run", "window"]
 
 REPEATS_MAX = 3
 REPEATS_SHARE_MAX = 0.5
-"""The fraction of a run's spare time that repeats may use. The rest is for calibration and slow
-windows.
+"""The fraction of a run's spare time that may go to repeating disturbed measurements. The rest is
+for calibration and for measurements that overrun.
 """
 PROVISIONAL_S = 18.0
-"""After this time a provisional table is shown, at the end of the current round."""
+"""After this many seconds a provisional result table is shown, as soon as the current pass over the
+variants ends.
+"""
 
 Told = Callable[[str], None]
 Shown = Callable[[RunDirectory], None]
@@ -52,10 +54,9 @@ def run(
     """Measure a profile into a directory, or resume what an earlier run left there.
 
     Without a seed one is drawn, or the earlier run's is kept. `tell` gets a line of progress before
-    each step, and `provisional` gets the record once, as soon as it has a first result. Raises
-    BenchError; windows measured until then are kept, as they are on KeyboardInterrupt.
-
-    `planned` is the result of `manifest.planned` for these arguments, if the caller has it already.
+    each step, and `provisional` gets the run directory once, as soon as it has a first result.
+    Raises BenchError; the measurements so far are kept, as they are on KeyboardInterrupt. `planned`
+    is the result of `manifest.planned` for these arguments, if the caller has it already.
     """
     hosts = hosts or Hosts.local()
     profile = hosts.checked(profile)
@@ -98,12 +99,12 @@ class _Run:
         self._session, self._record, self._profile, self._progress = session, record, profile, tell
         self._provisional = provisional
         self._peaks: dict[tuple[str, str], float] = {}
-        """By workload and variant: the rate of the last closed-loop window."""
+        """The latest closed-loop throughput, by workload and variant."""
         self._seed = record.manifest["seed"]
         self._generation = 1 + max((one["generation"] for one in record.windows), default=-1)
 
     def measure(self) -> None:
-        """Measure the missing windows until time runs out, but at least one block."""
+        """Take the missing measurements until time runs out, but at least one full repetition."""
         self._started = time.monotonic()
         self._schedule, profile = self._prepare(), self._profile
         done = {(one["block"], one.get("round", 0), _cell(one)) for one in self._record.windows}
@@ -114,8 +115,8 @@ class _Run:
         self._start_s = profile.start_s * len(profile.variants)
         planned_s = [sum(map(self._expected_s, places)) for places in blocks]
         self._left_s = sum(planned_s)
-        # If windows are long, drop blocks to end in time, but keep the `BLOCKS_MIN` that a verdict
-        # needs.
+        # The deadline drops later blocks (repetitions) if measurements are slow, but leaves time
+        # for the `BLOCKS_MIN` that a verdict on significance needs.
         needed = time.monotonic() + sum(planned_s[:BLOCKS_MIN])
         self._end = max(self._started + profile.seconds_expected, needed) + profile.spare_s
         for number, places in enumerate(blocks):
@@ -130,7 +131,7 @@ class _Run:
         return self._schedule.expected_s(place.cell) + (0 if place.order else self._start_s)
 
     def _measure_block(self, places: list[Place], *, is_last: bool) -> None:
-        """Measure a block's windows, then repeat the disturbed ones while there is time."""
+        """Take one repetition's measurements, then redo disturbed ones while time allows."""
         disturbed = []
         for before, place in pairwise([places[0], *places]):
             if place.block and time.monotonic() > self._end:
@@ -186,7 +187,7 @@ class _Run:
             show(self._record)
 
     def _measure_place(self, place: Place) -> bool:
-        """Record a window; return False if the machine disturbed it."""
+        """Take and store one scheduled measurement; return False if other load disturbed it."""
         cell = place.cell
         left_s = round(max(0.0, min(self._left_s, self._end - time.monotonic())))
         self._progress(
@@ -230,7 +231,7 @@ def _cell(window: Record) -> Cell:
 
 
 def window(place: Place, spec: Asked, started_at: str, outcome: Outcome) -> Record:
-    """Build the record of one window, including its validity."""
+    """Build the stored JSON object for one measurement window, including its validity."""
     cell, measured = place.cell, outcome.measured
     reasons = [*outcome.mishaps, *(faults(spec, measured) if measured else [])]
     return {
@@ -249,18 +250,20 @@ def window(place: Place, spec: Asked, started_at: str, outcome: Outcome) -> Reco
         "valid": not reasons,
         "reasons": reasons,
         **(_numbers(measured) if measured else unmeasured()),
-        # A target's CPU time is unknown, and the generator's alone would be mistaken for the total.
+        # An external target's CPU time is unknown, and the load generator's alone would be mistaken
+        # for the total.
         **({"cpu_us": unmeasured()["cpu_us"]} if spec.variant.target else {}),
     }
 
 
 def faults(spec: Asked, measured: Measured) -> list[str]:
-    """List the reasons why a measured window is invalid; see `validity`."""
+    """List the reasons why a measurement is invalid; the module `validity` has the rules."""
     delays = decoded(measured.said, "send_delay")
     p99_ns = delays.value_at(0.99) if delays else 0
     expected = None if spec.variant.dialled == variants.PLAIN else measured.expected
     spent = measured.spent
-    if spec.variant.target is not None:  # a local target would count as foreign load
+    # Ignore the load of other programs: an external target on this machine would count as such.
+    if spec.variant.target is not None:
         expected, spent = measured.said["negotiated"], replace(spent, foreign_share=0.0)
     return validity.faults(spec.rate, measured.said, spent, p99_ns, expected)
 

@@ -1,4 +1,4 @@
-"""Turns a run's calibration into its schedule: the order, length and load of each window."""
+"""Turns a run's calibration into its schedule: the order, length and load of each measurement."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ REFERENCE_S_MAX = 0.25
 
 
 class Schedule:
-    """The windows of a calibrated run. Pure: it neither measures nor reads a clock."""
+    """The planned measurements of a calibrated run. Pure: it neither measures nor reads a clock."""
 
     def __init__(
         self,
@@ -39,7 +39,10 @@ class Schedule:
         }
 
     def places(self) -> Iterator[Place]:
-        """Yield all slots. A workload's closed loop is first, as its open loop needs the peak."""
+        """Yield every planned measurement in running order.
+
+        A workload's closed loop comes first, because its open loop needs the peak throughput.
+        """
         profile = self._profile
         closed = [None] if profile.closed_s else []
         reference = [] if profile.targets else [variants.REFERENCE.name]
@@ -57,16 +60,19 @@ class Schedule:
         return blocks.plan(profile.variants, series, profile.blocks, self._seed)
 
     def is_only_window(self, cell: Cell) -> bool:
-        """Whether a cell has a single window per block, so that losing it loses the block."""
+        """Whether a variant, workload and load are measured only once per repetition.
+
+        If so, one invalid measurement loses that whole repetition for them.
+        """
         return cell.rate is not None or self._closed(cell.workload)[1] == 1
 
     def expected_s(self, cell: Cell) -> float:
-        """The time that a window takes, with its warm-up and the wait for its last reply."""
+        """The seconds that a measurement takes, with warm-up and the wait for the last reply."""
         found = self._calibrations[cell.workload]
         return self._seconds(cell) * (1 + KEPT_WARM_UP_SHARE) + found.latency_s + found.overhead_s
 
     def asked(self, place: Place, peak: float) -> Asked:
-        """Specify a slot's window. `peak` is its variant's closed-loop throughput."""
+        """Specify the measurement at `place`. `peak` is its variant's closed-loop throughput."""
         cell, seconds = place.cell, self._seconds(place.cell)
         warm_up_s = max(self._profile.warm_up_s, seconds * KEPT_WARM_UP_SHARE)
         if cell.variant == variants.REFERENCE.name:

@@ -37,7 +37,9 @@ __all__ = ["LIMITS", "SUBJECT", "Job", "failure_file"]
 SUBJECT = "work"
 CHECK_CALLS, TIMEOUT_S = 3, 5.0
 BLOCKED_S_MIN = 2e-4
-"""A shorter blocking time is indistinguishable from noise in so few calls, and counts as 0."""
+"""If the user's handler blocks for less than this, the time counts as 0: the few trial calls cannot
+distinguish it from noise.
+"""
 REJECTIONS = (zt.Rejected, zt.Overloaded)
 """Errors that a handler raises on purpose. They count as replies, not as failures."""
 LIMITS: dict[str, Any] = {
@@ -46,10 +48,12 @@ LIMITS: dict[str, Any] = {
     "handshakes_per_source_max": 8_192,
 }
 """The raised limits of every benchmark server. One load generator simulates many clients, so the
-default limits for one client would make it queue.
+default limits for one client would make its requests queue.
 """
 REJECTED = 0x80
-"""The bit in the last byte of a published message's timestamps that reports a rejection."""
+"""The flag that tells the load generator that the handler rejected a published message. It is set
+in the last byte of the timestamps at the start of the payload.
+"""
 
 Function = Callable[..., Any]
 T = TypeVar("T")
@@ -161,7 +165,7 @@ async def _publish(broker: Broker, handle: Function, skip: int, stream: zt.Strea
                         await result
                 except (
                     REJECTIONS
-                ):  # deliver only the flagged timestamps, for the generator to count
+                ):  # deliver only the timestamps, flagged as rejected for the load generator
                     *stamps, last = payload[:TIMESTAMP_BYTES]
                     batch[index] = bytes([*stamps, last | REJECTED])
             taken = partition.append(batch)
@@ -172,7 +176,7 @@ async def _publish(broker: Broker, handle: Function, skip: int, stream: zt.Strea
 
 
 async def _timed(job: Job, handle: Function, samples: Iterator[bytes]) -> dict[str, float]:
-    """Measure how long a call keeps other calls from running, and its part without CPU use."""
+    """Time the user's handler: how long a call blocks other calls, and its part without CPU use."""
 
     async def discarding(message: zt.Message) -> None:
         if inspect.isawaitable(result := handle(message)):

@@ -30,12 +30,14 @@ __all__ = ["Outcome", "Session"]
 PROBE_S = 0.05
 PROBE_BYTES = 128
 TARGET_CALLS, TARGET_S = 3, 2.0
-"""A target's check makes up to this many sequential calls, which must start within this time."""
+"""Checking an external target takes up to `TARGET_CALLS` sequential calls, which must start within
+`TARGET_S` seconds.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """A window's measurement, or None if it failed, and any process failures (`mishaps`)."""
+    """One measurement's result, or None if it failed, and any process failures (`mishaps`)."""
 
     generation: int
     measured: Measured | None
@@ -70,7 +72,7 @@ class Session:
         self.target_latency_s = 0.0
         """The median latency of a single call to the slowest target."""
         self._running = set[str]()
-        """The protocols whose variants this generation has started."""
+        """The wire protocols whose variants have been started since the last restart."""
 
     def __enter__(self) -> Self:
         self.pems = tls_settings.new_pems()
@@ -127,9 +129,10 @@ class Session:
                 self.skipped[variant.key] = str(error)
 
     def restart(self, generation: int) -> None:
-        """Stop all processes and start a new generation. Raises BenchError if one fails.
+        """Stop all processes and start new ones. Raises BenchError if one fails.
 
-        The processes of a second protocol start at its first window, as not every block has one.
+        The processes for a second wire protocol start only when it is first measured, as not every
+        repetition includes it.
         """
         self._reset(generation)
         self._running = set()
@@ -142,8 +145,9 @@ class Session:
             self._start_each(own)
             return
         # Python's imports take half of the run time of the gRPC workload, so half of the servers
-        # start on the idle generator's core. That half is chosen at random to avoid bias, because a
-        # process keeps the memory that it allocated on its first core.
+        # start up in parallel on the load generator's core, which is idle. That half is chosen at
+        # random to avoid bias, because a process keeps the memory that it allocated on its first
+        # core.
         random.Random(self.generation).shuffle(own)
         for variant in own[::2]:
             self.hosts.broker.boot_aside(variant)
@@ -204,7 +208,8 @@ class Session:
     def verify(self, variant: Variant) -> None:
         """Check that a variant replies, and that its wire carries the required TLS parameters.
 
-        Raises BenchError if it does not reply, and InvalidMeasurement if it negotiates others.
+        Raises BenchError if it does not reply, and InvalidMeasurement if it negotiates other
+        parameters.
         """
         for entry in self._entries_of(variant):
             self._probe(variant, entry)
@@ -255,7 +260,7 @@ class Session:
             self.target_latency_s = max(self.target_latency_s, times.value_at(0.5) / 1e9)
 
     def measure(self, spec: Asked) -> Outcome:
-        """Measure one window; a process that cleanup meanwhile is reported and restarted.
+        """Take one measurement. A process that exited during it is reported and restarted.
 
         Raises HandlerError, HostLost, or BenchError when something cannot be restarted.
         """
@@ -277,7 +282,9 @@ class Session:
 
     def _measured(self, spec: Asked) -> Measured:
         generators = self.hosts.generators
-        if spec.work.bodies is not None:  # the agents already have them, and they can be large
+        # Strip the message bodies from the request: each host already has them, and they can be
+        # large.
+        if spec.work.bodies is not None:
             spec = replace(spec, work=replace(spec.work, bodies=Bodies()))
         if (target := spec.variant.target) is not None:
             metadata = target.sent(spec.work.metadata)
@@ -303,5 +310,6 @@ class Session:
 
 
 def _close(agent: Agent) -> None:
-    with suppress(HostLost):  # its processes died with it, or stop when their lease expires
+    # A lost host's processes died with it, or stop when their lease expires.
+    with suppress(HostLost):
         agent.close()

@@ -55,15 +55,15 @@ class Site:
     ports: Ports
     job: Path | None = None
     work: Workload | None = None
-    """The user's workload."""
+    """The workload built from the user's options, if any."""
 
 
 @dataclass(slots=True)
 class Stack:
-    """A variant's processes on one host, by role, and the ports that the generator dials.
+    """A variant's processes on one host, by role, and the ports that the load generator dials.
 
-    `spare` is an extra route of the client's proxy that leads to a free port. A tap on that port
-    forwards to `peer`, the server's proxy, and so captures the handshake between the two.
+    `spare` is an extra route of the client's proxy that leads to a free port. A recording relay on
+    that port forwards to `peer`, the server's proxy, and so captures the handshake between the two.
     """
 
     variant: Variant
@@ -74,14 +74,17 @@ class Stack:
     spare: Leg | None = None
     peer: Endpoint | None = None
     boots_aside: bool = False
-    """Whether the servers start on the generator's core, and move to their own once they listen."""
+    """Whether the servers start up on the load generator's core, and move to the server's core once
+    they listen.
+    """
     _cleanup: ExitStack = field(default_factory=ExitStack)
 
     @property
     def ended(self) -> str | None:
         """Describe a process that has exited or been replaced; None if all are unchanged.
 
-        A proxy may replace a killed worker, as nginx does. The window's CPU time is then unknown.
+        A proxy may replace a killed worker, as nginx does. The measurement's CPU time is then
+        unknown.
         """
         for role, program in self.programs.items():
             named = (
@@ -96,7 +99,7 @@ class Stack:
         return None
 
     def pids_of(self, entry: str) -> dict[str, list[int]]:
-        """Return the pids that serve the broker or gateway `entry`, by their reported role."""
+        """Return the pids, by role, that handle traffic sent to `entry` ("broker" or "gateway")."""
         idle = ("broker",) if entry == "gateway" else ("gateway", BACKEND)
         working = {role: pids for role, pids in self.pids.items() if role not in idle}
         return {"broker" if role == BACKEND else role: pids for role, pids in working.items()}

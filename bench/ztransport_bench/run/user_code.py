@@ -23,7 +23,7 @@ INSTALLED = {"site-packages", "dist-packages"}
 
 
 def answering() -> Callable[[object], None]:
-    """Return a function that sends JSON to the runner, and discard the user's standard output."""
+    """Return a function that sends JSON to the parent process; discard other standard output."""
     replies = os.fdopen(os.dup(sys.stdout.fileno()), "w")
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
@@ -46,8 +46,9 @@ def described(error: BaseException) -> str:
 def digest() -> str:
     """A hash of the code that this process has imported, apart from Python's and ours.
 
-    An installed module counts by its size and time. For any other module, all source files in the
-    folder that it was imported from count, because a function may import them only later.
+    An installed module is hashed by its file's size and modification time. For any other module,
+    all source files in the folder that it was imported from are hashed, because a function may
+    import them only later.
     """
     facts, roots = set[str](), set[Path]()
     for name, module in list(sys.modules.items()):
@@ -76,7 +77,7 @@ def _sources(folder: Path) -> Iterator[Path]:
 def _stamp(path: Path) -> object:
     try:
         return path.stat().st_size, path.stat().st_mtime_ns
-    except OSError:  # it lies in an archive
+    except OSError:  # the module was imported from an archive
         return None
 
 

@@ -66,7 +66,10 @@ def _names(known: Collection[str]) -> Callable[[str], list[str]]:
 
 
 def _installed(options: argparse.Namespace) -> dict[str, str]:
-    """Return the selected contenders' versions. Only those in `--only` must be installed."""
+    """Return the versions of the transports to measure, skipping any that is not installed.
+
+    Raises BenchError if a missing one was named in `--only`.
+    """
     found = {}
     for name in options.only or [*plan.OURS, *plan.PEERS, *plan.BASELINES]:
         if (version := plan.version_of(name, options.environment)) is not None:

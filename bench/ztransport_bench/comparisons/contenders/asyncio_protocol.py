@@ -27,7 +27,7 @@ GATHERED_BYTES_MAX = 65_536
 
 
 class Server(asyncio.Protocol):
-    """One accepted connection."""
+    """The server's side of one connection; its first byte selects echoing or counting."""
 
     def __init__(self, tally: frames.Tally) -> None:
         self._tally = tally
@@ -133,7 +133,7 @@ class Sender(asyncio.Protocol):
             self._out.clear()
 
     async def send(self, blob: bytes, messages: int, phase: Phase) -> None:
-        """Write a prebuilt batch of `messages` frames repeatedly until the phase ends."""
+        """Write a prebuilt batch of `messages` frames repeatedly until `phase.end_ns`."""
         write, writable, end = self.transport.write, self._writable, phase.end_ns
         while time.perf_counter_ns() < end:
             write(blob)
@@ -143,7 +143,7 @@ class Sender(asyncio.Protocol):
 
 
 class ProtocolContender:
-    """asyncio's Protocol API on a given loop."""
+    """The baseline transport built on asyncio's Protocol API, on the loop of `loop_factory`."""
 
     def __init__(self, loop_factory: LoopFactory = None) -> None:
         self._loop_factory = loop_factory
@@ -154,7 +154,7 @@ class ProtocolContender:
             runner.run(_serve(config, ready))
 
     def drive(self, config: Config) -> Sample:
-        """Measure one window."""
+        """Run the client for the workload in `config`, and return its last measurement."""
         with asyncio.Runner(loop_factory=self._loop_factory) as runner:
             return runner.run(_drive(config))
 

@@ -1,4 +1,4 @@
-"""Measures request/reply calls for the contenders that run on asyncio."""
+"""Measures request/reply calls for the compared transports that run on asyncio."""
 
 from __future__ import annotations
 

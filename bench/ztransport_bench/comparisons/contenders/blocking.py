@@ -1,4 +1,4 @@
-"""Measures the contenders that have a blocking API."""
+"""Measures the compared transports that have a blocking API."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Draws a record of the contenders as one picture; the arguments are RECORD and PICTURE.
+"""Draws the results of `bench contenders` as one picture; the arguments are RECORD and PICTURE.
 
-One panel for each work over TLS across cores; a bar is the median of the rounds, its whisker the
-lowest and highest round.
+There is one panel for each workload, measured over TLS with client and server on separate cores. A
+bar is the median of the repetitions, and its whisker spans the lowest to the highest.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ WIDTH_INCHES, HEAD_INCHES, ROW_INCHES = 8.6, 0.6, 0.27
 
 
 def rates(found: record.Record, work: str) -> dict[str, list[float]]:
-    """Return each contender's rate per round, in messages or, for bulk workloads, bytes."""
+    """Return each transport's rate per repetition: messages/s, or bytes/s for bulk workloads."""
     cells: Any = found["cells"]
     scale = ALL_WORKS[work].payload_bytes if ALL_WORKS[work].is_bulk else 1
     shown = {
@@ -44,7 +44,7 @@ def rates(found: record.Record, work: str) -> dict[str, list[float]]:
 
 
 def draw(found: record.Record, picture: Path) -> None:
-    """Draw all panels side by side; the file's suffix selects its format."""
+    """Draw one bar chart per workload, side by side; the file's suffix selects the format."""
     by_work = {work: rates(found, work) for work in PANELS}
     names = [name for name in reversed(CONTENDERS) if any(name in one for one in by_work.values())]
     with mpl.rc_context({**charts.STYLE, "svg.hashsalt": "contenders"}):

@@ -26,7 +26,7 @@ def frame(identity: int, payload: bytes) -> bytes:
 
 
 def blob_messages(payload_bytes: int) -> int:
-    """The number of messages in a `blob` of this payload size."""
+    """The number of frames that `blob` packs into one write for this payload size."""
     return 1 if payload_bytes >= BULK_BYTES_MIN else MESSAGES_PER_BLOB
 
 
@@ -65,7 +65,11 @@ class Tally:
 
 
 def echo(data: bytes, tally: Tally) -> tuple[bytes, bytes]:
-    """Reply to all complete calls, and return the unparsed rest too; `COUNT_ID` gets the count."""
+    """Return the replies to all complete frames in `data`, and the unparsed remainder.
+
+    Each reply echoes its request, except that the id `COUNT_ID` gets the number of one-way messages
+    received.
+    """
     frames, rest = split(data)
     parts: list[bytes] = []
     for identity, payload in frames:

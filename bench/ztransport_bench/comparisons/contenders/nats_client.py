@@ -1,4 +1,8 @@
-"""nats-py on uvloop through a real nats-server, which may use both cores and counts as server."""
+"""nats-py on uvloop, through a real nats-server.
+
+nats-server may run on both the client's and the server's core, and its CPU time is counted as the
+server's.
+"""
 
 from __future__ import annotations
 
@@ -49,7 +53,7 @@ def serve(config: Config, ready: Callable[[int], None]) -> None:
 
 
 def drive(config: Config) -> Sample:
-    """Measure one window."""
+    """Run the client for the workload in `config`, and return its last measurement."""
     return uvloop.run(_drive(config))
 
 

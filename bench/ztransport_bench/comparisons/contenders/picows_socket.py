@@ -76,7 +76,7 @@ def serve(config: Config, ready: Callable[[int], None]) -> None:
 
 
 def drive(config: Config) -> Sample:
-    """Measure one window."""
+    """Run the client for the workload in `config`, and return its last measurement."""
     return uvloop.run(_drive(config))
 
 

@@ -1,4 +1,4 @@
-"""The list of contenders, and the cells (contender, workload, security, cores) of a run."""
+"""The transports to compare (contenders), and the configurations (cells) to measure them in."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from ztransport_bench.comparisons.contenders.rounds import Scene
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """A contender: its title, the workloads it supports, and the package and program it needs."""
+    """A transport to compare: its title, supported workloads, and required package and program."""
 
     title: str
     works: frozenset[str]
@@ -56,7 +56,7 @@ PEERS = {
     "grpc": Entry("grpc.aio", COMMON, "grpcio"),
 }
 BASELINES = {SSL: Entry("blocking `ssl`", frozenset({works.PARTS}))}
-"""Contenders that only serve as the baseline of a single workload."""
+"""Transports that are measured in a single workload only, as its baseline."""
 REFERENCES = {
     "trio": Entry("Trio, own framing", FRAMED),
     "asyncio": Entry("asyncio, own framing", FRAMED | COMMON),
@@ -88,11 +88,16 @@ COMPARED_WITH = {
     works.MANY_CONTEXT: works.MANY,
     works.MANY_WAITS: works.MANY,
 }
-"""Workloads that are compared with another workload, so their windows must be interleaved."""
+"""Maps a workload to the one that it is compared with. Their measurements must alternate in time,
+so that both see the same machine speed.
+"""
 
 
 def cells(contenders: Iterable[str], asked: Iterable[str], *, before: bool = False) -> list[Cell]:
-    """List the cells of a round. With `before`, ztransport's appear once for each checkout."""
+    """List every combination of transport, workload, security and core placement to measure.
+
+    With `before`, ztransport's combinations appear a second time, for the earlier checkout.
+    """
     found = [
         Cell(contender, work, security, placement)
         for work in dict.fromkeys(asked)
@@ -105,12 +110,12 @@ def cells(contenders: Iterable[str], asked: Iterable[str], *, before: bool = Fal
 
 
 def is_usual(cell: Cell) -> bool:
-    """Whether a cell is measured by default, when `--placements` is not given."""
+    """Whether a configuration is measured by default, when `--placements` is not given."""
     return cell.placement in (CROSS, SLEEP) or cell.work == works.SPREAD
 
 
 def scenes(chosen: Sequence[Cell]) -> list[Scene[Cell]]:
-    """Group the cells that are compared with each other."""
+    """Group the configurations that are compared, so that their measurements can alternate."""
     groups: dict[tuple[str, str], list[Cell]] = {}
     for cell in chosen:
         groups.setdefault((COMPARED_WITH.get(cell.work, cell.work), cell.security), []).append(cell)
@@ -126,14 +131,18 @@ def _configurations(contender: str, work: str) -> Iterator[tuple[str, str]]:
         if contender.startswith("zt-"):
             yield TLS, SPIN
     if work == works.SPREAD:
-        # On two cores, the speed of the client decides how often the server sleeps.
+        # Also measure with both sides on one core, because on two cores the client's speed decides
+        # how often the server sleeps.
         yield TLS, SAME
     if work == works.PING and contender in OURS.keys() - {SYNC}:
         yield TLS, SLEEP
 
 
 def version_of(contender: str, others: Path | None) -> str | None:
-    """The versions of what a contender needs, empty if it needs nothing; None if one is missing."""
+    """Return the versions of the package and program that a transport needs.
+
+    The result is empty if it needs neither, and None if one is not installed.
+    """
     entry, variables = CONTENDERS[contender], variables_of(others)
     if entry.package is None:
         return ""

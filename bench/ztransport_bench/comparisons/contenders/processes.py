@@ -1,4 +1,4 @@
-"""Starts each contender's server and driver (client) process, and requests their windows."""
+"""Starts each compared transport's server and driver (client) process, and measures them."""
 
 from __future__ import annotations
 
@@ -25,7 +25,9 @@ FIFO_PRIORITY = 10
 TLS, PLAIN = "tls", "plain"
 CROSS, SAME, SPIN, SLEEP = "cross", "same", "spin", "sleep"
 PLACEMENTS = {CROSS: None, SLEEP: "sleep", SPIN: "spin", SAME: "sleep"}
-"""ztransport's idle strategy by placement; None is its default. Only `SAME` uses one core."""
+"""ztransport's idle strategy for each value of `--placements`; None is its default. Only `SAME`
+puts client and server on one core.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,7 +40,7 @@ class Cell:
     placement: str = CROSS
     protocol: str = "zt/1"
     is_before: bool = False
-    """Whether the cell runs the ztransport of the `--before` checkout."""
+    """Whether this configuration runs the ztransport of the `--before` checkout."""
 
     def __str__(self) -> str:
         return f"{self.contender} {self.work} {self.security} {self.placement}"
@@ -48,9 +50,10 @@ class Cell:
 def open_stage(
     *, realtime: bool = False, before: Path | None = None, others: Path | None = None
 ) -> Iterator[Stage]:
-    """Yield a `Stage`, and terminate its processes when the context ends.
+    """Yield the `Stage` that owns a comparison's processes, and terminate them afterwards.
 
-    `before` is a built checkout, and `others` the environment of the other systems.
+    `before` is a built checkout of an earlier ztransport, and `others` the virtual environment of
+    the other transports.
     """
     python = None if before is None else before.resolve() / ".venv/bin/python"
     if python is not None and not python.exists():
@@ -60,7 +63,7 @@ def open_stage(
 
 
 class Stage:
-    """Owns the processes of one run. Each starts on first use, and again in each round."""
+    """Owns a comparison's server and client processes, which are restarted for each repetition."""
 
     def __init__(
         self,
@@ -89,10 +92,13 @@ class Stage:
     def opened(
         self, cells: Sequence[Cell], number: int
     ) -> Iterator[Callable[[Cell, float], Sample]]:
-        """Connect the given cells for one round; yield a function that measures one window."""
+        """Connect client and server of each configuration in `cells`, for repetition `number`.
+
+        Yields a function that measures one configuration for a given number of seconds.
+        """
         if number != self._round:
-            # A process's memory layout changes its speed by some percent, so each round samples a
-            # new one.
+            # A process's memory layout changes its speed by a few percent, so each repetition
+            # starts new processes to sample another layout.
             self._round, self._servers, self._drivers = number, {}, {}
             self._roles.close()
         if all(EVERY_WORK[cell.work].window_s is None for cell in cells):
@@ -109,7 +115,7 @@ class Stage:
             sample.negotiated = drivers[cell].ask(None)["negotiated"]
 
     def measure(self, cell: Cell, seconds: float) -> Sample:
-        """Measure one cell in a single window, on connections of its own."""
+        """Measure one configuration once, against a new server and on new connections."""
         # Memory growth is only visible in a fresh server, which has no freed memory to reuse.
         with closing(self._start("serve", cell, self._config(cell), self.server_core)) as server:
             driver = self._driver(cell, 0)
@@ -117,7 +123,10 @@ class Stage:
             return Sample(**driver.ask(asdict(config)))
 
     def _connect(self, cells: Sequence[Cell]) -> dict[Cell, Role]:
-        """Give each cell a driver of its own. All processes start before the first is awaited."""
+        """Start and connect a separate client process for each configuration in `cells`.
+
+        All processes are started before the first is awaited, so that they start up in parallel.
+        """
         taken, pairs = Counter[tuple[str, bool]](), {}
         for cell in cells:
             kind = cell.contender, cell.is_before
@@ -133,7 +142,7 @@ class Stage:
         return replace(config, cores=sorted({self.client_core, self.server_core}))
 
     def _driver_config(self, cell: Cell, server: Role, driver: Role) -> Config:
-        """Wait until the server listens, and return the configuration for its driver."""
+        """Wait until the server listens, and return the configuration for its client process."""
         if server not in self._ports:
             self._ports[server] = port_of(server.answer()["address"])
         if self._realtime:
@@ -160,7 +169,8 @@ class Stage:
     def _start(self, role: str, cell: Cell, config: Config, core: int) -> Role:
         python, variables = sys.executable, variables_of(self._others)
         if cell.is_before:
-            # This harness drives both checkouts, so that they do the same work.
+            # Run the earlier checkout's ztransport under this checkout's benchmark code, so that
+            # both versions do the same work.
             python, variables = str(self._python_before), {"PYTHONPATH": str(self._harness())}
         command = [python, "-m", ROLE, role, cell.contender, json.dumps(asdict(config))]
         title, errors = f"{cell.contender} ({role})", self.folder / f"{cell.contender}-{role}.err"

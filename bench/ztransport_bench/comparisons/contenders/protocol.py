@@ -1,4 +1,4 @@
-"""The interface of a contender, its workloads, and the measuring loops that all share.
+"""The interface of a contender (a transport under test), the workloads, and the measuring loops.
 
 A contender has a server process and a driver (client) process. The server echoes calls and counts
 one-way messages. It reports that count on request, so one-way throughput is counted at the
@@ -46,7 +46,8 @@ KEEPALIVE = "keepalive10000"
 SUBSCRIBERS = 500
 SETTLE_S_MAX = 5.0
 LONG_WINDOW_S = 0.1
-"""The window length for workloads whose queues take milliseconds to fill and to drain."""
+"""The length of one measurement for workloads whose queues take milliseconds to fill and to drain.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +58,9 @@ class Work:
     callers: int = 0
     subject: str = "echo"
     window_s: float | None = WINDOW_S
-    """The window length; `None` measures the workload alone, in one window with a new server."""
+    """The length of one measurement. With `None`, the workload is not interleaved with others, but
+    measured once per repetition against a new server.
+    """
 
     @property
     def is_bulk(self) -> bool:
@@ -109,7 +112,7 @@ EVERY_WORK = ALL_WORKS | {
 
 @dataclass(frozen=True, slots=True)
 class Config:
-    """The settings of a server or driver process. `trust_path` None means plaintext."""
+    """The settings of a server or client process. `trust_path` None means plaintext."""
 
     host: str = "127.0.0.1"
     port: int = 0
@@ -117,16 +120,18 @@ class Config:
     key_path: str | None = None
     trust_path: str | None = None
     idle: str | None = None
-    """ztransport's idle strategy. The other contenders always sleep when idle."""
+    """ztransport's idle strategy. The other transports always sleep when idle."""
     work: str = PING
     seconds: float = 1.0
     server_pids: list[int] = field(default_factory=list)
     cores: list[int] = field(default_factory=list)
-    """The cores of the server and the driver together."""
+    """The cores that the server and the client process are pinned to."""
     protocol: str = "zt/1"
-    """The wire protocol of ztransport's nodes. The other contenders ignore it."""
+    """The wire protocol of ztransport's nodes. The other transports ignore it."""
     is_paced: bool = False
-    """Whether the parent process requests each window; if not, there is one of `seconds`."""
+    """Whether the parent process requests each measurement on standard input. If not, the client
+    takes a single measurement of `seconds`.
+    """
 
     def server_context(self) -> ssl.SSLContext | None:
         """TLS 1.3 for a server on Python's ssl; None for plaintext."""
@@ -145,7 +150,8 @@ class Config:
 
 def _tls13(context: ssl.SSLContext) -> ssl.SSLContext:
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    # Python 3.15 can choose the TLS 1.3 suite. On older versions, it is only recorded.
+    # Python 3.15 can choose the TLS 1.3 cipher suite. On older versions, the negotiated suite is
+    # only recorded.
     choose = getattr(context, "set_ciphersuites", None)
     if choose is not None:
         choose("TLS_AES_128_GCM_SHA256")
@@ -154,7 +160,7 @@ def _tls13(context: ssl.SSLContext) -> ssl.SSLContext:
 
 @dataclass(slots=True)
 class Sample:
-    """The result of a window: message count, bytes, duration, CPU seconds and latencies in µs."""
+    """One measurement's result: messages, bytes, duration, CPU seconds and latencies in µs."""
 
     count: int
     payload_bytes: int
@@ -174,11 +180,11 @@ class Contender(Protocol):
         """Serve until the process is ended; call `ready` with the port once it listens."""
 
     def drive(self, config: Config) -> Sample:
-        """Connect, warm up, and measure the windows of `config.work`; return the last."""
+        """Run the client for the workload in `config`, and return its last measurement."""
 
 
 def sample_of(config: Config, measured: windows.Window, calls_each: int = 1) -> Sample:
-    """Convert a window to a `Sample`, counting each call as `calls_each` messages."""
+    """Convert a timed measurement to a `Sample`, counting each call as `calls_each` messages."""
     count = measured.count * calls_each
     return Sample(
         count=count,
@@ -197,7 +203,10 @@ def tell(message: object) -> None:
 
 
 def _requested_windows() -> Iterator[float]:
-    """Yield each window length that the parent requests. Waiting blocks the event loop."""
+    """Yield the length in seconds of each measurement that the parent process requests.
+
+    Waiting for the next request blocks the event loop.
+    """
     tell("connected")
     while line := sys.stdin.readline():
         if (seconds := json.loads(line)) is None:
@@ -208,7 +217,7 @@ def _requested_windows() -> Iterator[float]:
 async def in_windows(
     config: Config, measure: Callable[[float, float], Awaitable[Sample]]
 ) -> Sample:
-    """Call ``measure(seconds, warm_up_s)`` for each window, and return the last sample."""
+    """Call ``measure(seconds, warm_up_s)`` for each requested measurement; return the last one."""
     if not config.is_paced:
         return await measure(config.seconds, WARM_UP_S)
     sample = Sample(0, 0, 0.0)
@@ -221,7 +230,7 @@ async def in_windows(
 async def measure_calls(
     config: Config, run: Callable[[Phase], Awaitable[None]], calls_each: int = 1
 ) -> Sample:
-    """Warm up and measure a closed loop; `run` returns when all callers of a phase have ended."""
+    """Warm up and measure a closed loop. `run` must call until the given `Phase` has ended."""
 
     async def measure(seconds: float, warm_up_s: float) -> Sample:
         measured = await windows.measure(run, seconds, config.server_pids, warm_up_s)
@@ -235,7 +244,7 @@ async def measure_one_way(
     run: Callable[[Phase], Awaitable[None]],
     received: Callable[[], Awaitable[bytes]],
 ) -> Sample:
-    """Warm up and measure a one-way sender. A window lasts until its messages have arrived.
+    """Warm up and measure a one-way sender. A measurement lasts until its messages have arrived.
 
     `run` counts them in `Phase.sent`. `received` fetches the server's count over a separate
     connection, so that this request does not queue behind the messages.
@@ -289,7 +298,7 @@ def free_port(config: Config) -> int:
 
 
 def write_trust(directory: Path, chain_pem: bytes, key_pem: bytes, trust_pem: bytes) -> Config:
-    """Write one certificate for all contenders and return the paths as a config."""
+    """Write the PEM files that all compared transports share; return their paths as a `Config`."""
     paths = [directory / name for name in ("chain.pem", "key.pem", "trust.pem")]
     paths[1].touch(mode=0o600)
     for path, pem in zip(paths, (chain_pem, key_pem, trust_pem), strict=True):

@@ -25,7 +25,10 @@ JOIN_PAUSE_S = 0.1
 
 
 def serve(config: Config, ready: Callable[[int], None]) -> None:
-    """Serve each pattern on its own socket and thread. A plaintext socket lists them."""
+    """Serve each messaging pattern on its own socket and thread.
+
+    The reported port is a plaintext socket that tells clients the other ports and the server's key.
+    """
     context, tally, (public, secret) = zmq.Context(), Tally(), zmq.curve_keypair()
     ports: dict[str, int] = {}
 
@@ -65,7 +68,7 @@ def _pull(socket: Any, tally: Tally) -> None:
 
 
 def drive(config: Config) -> Sample:
-    """Measure one window."""
+    """Run the client for the workload in `config`, and return its last measurement."""
     context = zmq.Context()
     context.set(zmq.MAX_SOCKETS, 2 * SUBSCRIBERS)
     try:
@@ -86,7 +89,7 @@ def _dialler(config: Config, context: Any) -> Callable[[str, int], Any]:
             socket.curve_serverkey = server_key.encode()
             socket.curve_publickey, socket.curve_secretkey = keys
         if EVERY_WORK[config.work].is_bulk:
-            # The default queues 1,000 messages, however large they are.
+            # Limit the send queue: by default it holds 1,000 messages, however large they are.
             socket.sndhwm = 16
         socket.connect(f"tcp://{config.host}:{ports[name]}")
         return socket

@@ -1,8 +1,9 @@
-"""The entry point of a contender's process: `serve` runs its server, `drive` its client.
+"""The entry point of a compared transport's process: `serve` runs its server, `drive` its client.
 
-The server prints its address. The driver reads a JSON `Config` and connects. If the config is
-paced, the driver then reads window lengths and prints a sample for each, until it reads `null`. It
-prints the last sample and reads the next config. Both exit at EOF on standard input.
+The server prints its address. The client reads a JSON `Config` and connects. With
+`Config.is_paced`, it then reads the length of each measurement and prints its result, until it
+reads `null`. It prints the last result and reads the next config. Both exit at EOF on standard
+input.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ MODULES = {
 
 
 def load(key: str) -> Contender:
-    """Import the contender with this name."""
+    """Import the benchmark adapter of the transport with this name."""
     module = importlib.import_module(f"ztransport_bench.comparisons.contenders.{MODULES[key]}")
     return cast("Contender", getattr(module, "CONTENDER", module))
 
@@ -59,7 +60,7 @@ def _drive(contender: Contender) -> None:
 
 
 def main(role: str, key: str, config: str) -> None:
-    """Run the server or the driver of the contender named `key`."""
+    """Run the server (`role` "serve") or the client of the transport named `key`."""
     if role == "serve":
         _serve(load(key), Config(**json.loads(config)))
     else:

@@ -1,7 +1,7 @@
-"""Runs interleaved rounds, each of which yields one sample per cell (measured configuration).
+"""Runs a comparison in rounds (repetitions), each with one sample per cell (configuration).
 
-A sample is the sum of short windows, which alternate with those of the cells that it is compared
-with. So changes in the machine's speed affect all of them alike.
+A sample is the sum of short measurement windows, which alternate with those of the cells that it is
+compared with. So changes in the machine's speed affect all of them alike.
 """
 
 from __future__ import annotations
@@ -19,15 +19,18 @@ from ztransport_bench.comparisons.contenders.protocol import Sample
 Key = TypeVar("Key", bound=Hashable)
 Figure = Callable[[Sample], float | None]
 Measure = Callable[[Key, float], Sample]
-"""Measures one window of a cell, given its length in seconds."""
+"""A function that measures one configuration for the given number of seconds."""
 
 SEED = 0
-"""The bootstrap's seed. It is fixed, so that a record always gives the same intervals."""
+"""The bootstrap's seed. It is fixed, so that stored results always give the same intervals."""
 
 
 @dataclass(frozen=True, slots=True)
 class Scene(Generic[Key]):
-    """Cells whose windows alternate. With `window_s` None, each has one window and no warm-up."""
+    """Configurations that are compared, and so are measured in turns of `window_s` seconds each.
+
+    With `window_s` None, each is measured in one piece and without a warm-up.
+    """
 
     cells: Sequence[Key]
     window_s: float | None
@@ -42,9 +45,10 @@ def run_scenes(
     seed: int,
     tell: Callable[[str], None],
 ) -> dict[Key, list[Sample]]:
-    """Measure all scenes, and return for each cell one sample of about `seconds` per round.
+    """Measure every configuration for about `seconds` in each of `rounds` repetitions.
 
-    ``opened(cells, round)`` keeps the connections of a scene open for its windows.
+    Returns one sample per configuration and repetition. ``opened(cells, round)`` keeps the
+    connections of one `Scene` open while its configurations take turns.
     """
     samples: dict[Key, list[Sample]] = {cell: [] for scene in scenes for cell in scene.cells}
     order = random.Random(seed)
@@ -68,12 +72,12 @@ def _alternate(
     for _ in range(count + 1):
         for cell in order.sample(scene.cells, len(scene.cells)):
             windows[cell].append(measure(cell, seconds / count))
-    # The first window of a connection only warms it up.
+    # Discard each configuration's first measurement, which only warms up its connection.
     return {cell: found[1:] for cell, found in windows.items()}
 
 
 def total(windows: Sequence[Sample]) -> Sample:
-    """Combine windows into one sample: sum counts and times, take the median of percentiles."""
+    """Combine measurements into one: sum counts and times, and take the median of percentiles."""
 
     def known(name: str) -> list[float]:
         return [value for one in windows if (value := getattr(one, name)) is not None]
@@ -101,7 +105,7 @@ def run(
     measure: Callable[[Key], Sample],
     tell: Callable[[str], None],
 ) -> dict[Key, list[Sample]]:
-    """Measure each cell once per round, in shuffled order and without interleaving windows."""
+    """Measure each configuration in one piece per repetition, in shuffled order."""
     samples: dict[Key, list[Sample]] = {cell: [] for cell in cells}
     order = random.Random(seed)
     for number in range(1, rounds + 1):
@@ -112,7 +116,7 @@ def run(
 
 
 def stored(samples: dict[Any, list[Sample]]) -> list[dict[str, object]]:
-    """Convert the samples by cell to the list that a JSON record stores."""
+    """Convert the samples of each configuration to the list that a JSON result file stores."""
     return [
         {**asdict(cell), "samples": [asdict(sample) for sample in found]}
         for cell, found in samples.items()
@@ -120,7 +124,7 @@ def stored(samples: dict[Any, list[Sample]]) -> list[dict[str, object]]:
 
 
 def loaded(cells: Any, kind: Callable[..., Key]) -> dict[Key, list[Sample]]:
-    """Rebuild the samples by cell from a JSON record; `kind` is the class of the cells."""
+    """Rebuild each configuration's samples from a JSON result file; `kind` is the keys' class."""
     return {
         kind(**{name: value for name, value in cell.items() if name != "samples"}): [
             Sample(**sample) for sample in cell["samples"]
@@ -135,7 +139,7 @@ def rate(sample: Sample) -> float:
 
 
 def per_cpu_second(sample: Sample) -> float | None:
-    """Messages per second of CPU time, on both sides together."""
+    """Messages per second of CPU time, of client and server together."""
     seconds = (sample.client_cpu_s or 0) + (sample.server_cpu_s or 0)
     return sample.count / seconds if seconds else None
 
@@ -151,14 +155,14 @@ def server_percent(sample: Sample) -> float | None:
 
 
 def level(samples: Sequence[Sample], figure: Figure) -> bootstrap.Estimate | None:
-    """The median of a figure over the rounds."""
+    """Estimate the median of `figure` over the samples, one of which comes from each repetition."""
     return bootstrap.level(_by_round(samples, figure), SEED)
 
 
 def ratio(
     over: Sequence[Sample], base: Sequence[Sample], figure: Figure
 ) -> bootstrap.Estimate | None:
-    """Estimate the median of a figure's ratios over/base, paired by round."""
+    """Estimate the median of the ratios over/base of `figure`, pairing samples by repetition."""
     return bootstrap.ratio(_by_round(over, figure), _by_round(base, figure), SEED)
 
 

@@ -28,7 +28,7 @@ def serve(config: Config, ready: Callable[[int], None]) -> None:
 
 
 def _fill(connection: socket.socket, target: memoryview) -> bool:
-    """Return whether a whole array has arrived."""
+    """Read from the connection until `target` is full; return False if it closes first."""
     filled = 0
     while filled < len(target) and (count := connection.recv_into(target[filled:])):
         filled += count
@@ -36,7 +36,7 @@ def _fill(connection: socket.socket, target: memoryview) -> bool:
 
 
 def drive(config: Config) -> Sample:
-    """Measure the windows."""
+    """Run the client for the workload in `config`, and return its last measurement."""
     context, source = config.client_context(), array(config.work)
     plain = socket.create_connection((config.host, config.port))
     with (

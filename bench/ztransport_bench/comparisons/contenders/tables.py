@@ -1,4 +1,4 @@
-"""The tables of a run, as Markdown."""
+"""Formats the results of `bench contenders` as Markdown tables."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ COLUMNS = {
 
 @dataclass(frozen=True, slots=True)
 class Comparison:
-    """A table row: one cell of ztransport, divided by the best of the `bases` cells."""
+    """A table row: the `figure` of a ztransport configuration, divided by the best of `bases`."""
 
     title: str
     cell: Cell
@@ -92,7 +92,7 @@ def _comparisons() -> Iterator[Comparison]:
 
 
 def samples_of(record: Record) -> Samples:
-    """The samples of a record of the contenders."""
+    """Load each configuration's samples from stored results, also the `--before` checkout's."""
     earlier = rounds.loaded(record.get("cells_before", []), Cell)
     before = {replace(cell, is_before=True): found for cell, found in earlier.items()}
     return rounds.loaded(record["cells"], Cell) | before
@@ -133,7 +133,7 @@ def ratios(samples: Samples) -> str:
 
 
 def details(samples: Samples) -> str:
-    """Every cell: rate, latency and CPU time, and their change since the earlier checkout."""
+    """Tabulate each configuration's rate, latency and CPU time, and any change since `--before`."""
     has_before = any(cell.is_before for cell in samples)
     headers = ["work", "contender", "rate", "p50 µs", "p99 µs", "CPU µs", "other"]
     rows = []
@@ -169,7 +169,7 @@ def _rate(samples: Samples, cell: Cell, *, interval: bool = False) -> str:
 
 
 def rate_text(found: Estimate | None) -> str:
-    """A rate with its interval."""
+    """Format a rate with its confidence interval."""
     if found is None:
         return NONE
     middle, low, high = map(report.quantity, (found.median, found.low, found.high))
@@ -177,7 +177,7 @@ def rate_text(found: Estimate | None) -> str:
 
 
 def ratio_text(found: Estimate | None) -> str:
-    """A ratio with its interval."""
+    """Format a ratio with its confidence interval."""
     if found is None:
         return NONE
     digits = 3 if found.median < 0.1 else 2
@@ -196,7 +196,7 @@ def _median(samples: list[Sample], figure: rounds.Figure, digits: int) -> str:
 
 
 def cpu_micros(samples: list[Sample], name: str) -> str:
-    """The median CPU time per message of one side."""
+    """Format the median CPU µs per message; `name` is the client's or the server's CPU field."""
     return _median(
         samples, lambda one: one.count and (getattr(one, name) or 0) * 1e6 / one.count, 2
     )

@@ -31,15 +31,15 @@ from ztransport_bench.comparisons.windows import Phase, repeat
 
 
 class TrioAlone:
-    """A pseudo-contender that only suspends and wakes tasks, in the driver's process."""
+    """A stand-in for a transport that only suspends and wakes tasks, in the client's process."""
 
     def serve(self, config: Config, ready: Callable[[int], None]) -> None:
-        """Idle in place of a server, since the driver sends nothing."""
+        """Idle in place of a server, since the client sends nothing."""
         ready(config.port)
         threading.Event().wait()
 
     def drive(self, config: Config) -> Sample:
-        """Measure one window."""
+        """Run the suspending tasks, and return the last measurement."""
         return trio.run(_drive, config)
 
 

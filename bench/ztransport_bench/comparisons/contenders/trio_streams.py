@@ -75,14 +75,14 @@ class Calls:
 
 
 class TrioStreams:
-    """Trio's streams as its documentation uses them."""
+    """The baseline transport built on Trio's streams, used as Trio's documentation shows."""
 
     def serve(self, config: Config, ready: Callable[[int], None]) -> None:
         """Serve until the process is ended."""
         trio.run(_serve, config, ready)
 
     def drive(self, config: Config) -> Sample:
-        """Measure one window."""
+        """Run the client for the workload in `config`, and return its last measurement."""
         return trio.run(_drive, config)
 
 
@@ -98,7 +98,7 @@ async def _serve(config: Config, ready: Callable[[int], None]) -> None:
         try:
             await _serve_stream(stream, tally)
         except trio.BrokenResourceError:
-            return  # the client ended its window by closing
+            return  # the client closed the connection after its measurement
 
     await trio.serve_listeners(accepted, listeners)
 

@@ -21,7 +21,7 @@ def _open(config: Config, port: int, *, is_server: bool) -> Any:
         "mode": "peer" if is_server else "client",
         f"{'listen' if is_server else 'connect'}/endpoints": [endpoint],
         "scouting/multicast/enabled": False,
-        # Large messages would bypass the encrypted connection.
+        # With shared memory, large messages would bypass the encrypted connection.
         "transport/shared_memory/enabled": False,
         "transport/link/tls": {
             "root_ca_certificate": config.trust_path,
@@ -60,7 +60,7 @@ def _querier(session: Any, key: str, *, express: bool) -> Any:
 
 
 def drive(config: Config) -> Sample:
-    """Measure one window."""
+    """Run the client for the workload in `config`, and return its last measurement."""
     work = EVERY_WORK[config.work]
     with _open(config, config.port, is_server=False) as session:
         if work.callers:

@@ -51,7 +51,9 @@ IDLE_CONNECTIONS = 1_000
 KEPT_CONNECTIONS = 10_000
 DIALLERS = 4
 LIVENESS_TIMEOUT_MS = 300_000
-"""Between its windows a driver blocks its event loop, for longer than the default timeout."""
+"""A raised liveness timeout: while a client process waits for its turn to be measured, it blocks
+its event loop for longer than the default allows.
+"""
 REQUEST_ID: ContextVar[bytes] = ContextVar("request_id")
 Job = Callable[[], Awaitable[None]]
 
@@ -81,7 +83,7 @@ class FaceContender:
         self._loop.run(partial(self._serve, config, ready))
 
     def drive(self, config: Config) -> Sample:
-        """Measure one window."""
+        """Run the client for the workload in `config`, and return its last measurement."""
         sample: Sample = self._loop.run(partial(_drive, self._loop, config))
         return sample
 
@@ -120,7 +122,7 @@ class FaceContender:
 
 
 def settings(config: Config, *, is_server: bool) -> dict[str, Any]:
-    """The arguments of `open_node`."""
+    """Return the keyword arguments of `open_node` for the benchmark's server or client."""
     tls = None
     if config.trust_path is not None:
         own = (config.chain_path, config.key_path) if is_server else (None, None)
@@ -246,7 +248,7 @@ async def _drive_fanout(config: Config, node: Any, address: str) -> Sample:
 
 
 async def _drive_spread(loop: Face, config: Config, node: Any, address: str) -> Sample:
-    """Give each caller a connection of its own."""
+    """Measure calls with a separate connection for each concurrent caller."""
     work = EVERY_WORK[config.work]
     peers = [await node.connect(address, pooled=False) for _ in range(work.callers)]
     calls = [partial(peer.request, work.subject, bytes(work.payload_bytes)) for peer in peers]

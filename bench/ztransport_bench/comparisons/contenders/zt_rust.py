@@ -24,7 +24,7 @@ class RustToRust:
         os.execv(command[0], [*command, *_spin(config)])
 
     def drive(self, config: Config) -> Sample:
-        """Measure each window in a process of its own. Compiled code needs no warm-up."""
+        """Run the Rust client once for each measurement. Compiled code needs no warm-up."""
 
         async def measure(seconds: float, _warm_up_s: float) -> Sample:
             return self._window(config, seconds)

@@ -1,4 +1,4 @@
-"""`ztransport.sync`: blocking on both sides."""
+"""Benchmarks `ztransport.sync`, with a blocking client and a blocking server."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def serve(config: Config, ready: Callable[[int], None]) -> None:
 
 
 def drive(config: Config) -> Sample:
-    """Measure one window."""
+    """Run the client for the workload in `config`, and return its last measurement."""
     work, address = EVERY_WORK[config.work], f"{config.host}:{config.port}"
     with zt.open_node(**settings(config, is_server=False)) as node:
         peer = node.connect(address)

@@ -1,1 +1,1 @@
-"""Compares ztransport's membership with kinship's, on real processes in the same run."""
+"""Compares ztransport's cluster membership with the library kinship, on real processes."""

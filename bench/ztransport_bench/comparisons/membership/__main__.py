@@ -24,7 +24,8 @@ from ztransport_bench.host.processes import Role
 
 SIZES, LOSSES = (20, 50), (0.0, 1.0, 10.0)
 TRIAL_SECONDS_MAX = 300
-# The delay between the starts of two groups, whose join waves take a few seconds each.
+# The delay between the starts of two member groups. All members of a group join at once, which
+# takes a few seconds and should not overlap with another group's.
 BETWEEN_SECONDS = 5.0
 
 
@@ -61,12 +62,12 @@ class Trial(Role):
 
 
 def _measure(cells: list[Cell], commands: dict[str, list[str]]) -> list[dict[str, Any]]:
-    """Run groups concurrently, with staggered join waves. Raises BenchError."""
+    """Measure several member groups concurrently, starting them in turn. Raises BenchError."""
     with tempfile.TemporaryDirectory(prefix="ztransport-membership-") as folder:
         trials = [Trial(cell, commands[cell.contender], Path(folder)) for cell in cells]
         try:
             for trial in trials:
-                trial.line(TRIAL_SECONDS_MAX)  # its members have started
+                trial.line(TRIAL_SECONDS_MAX)  # wait until the group's members have started
             for trial in trials:
                 trial.say("go")
                 time.sleep(BETWEEN_SECONDS)

@@ -16,7 +16,8 @@ from ztransport_bench.comparisons.membership import isolation, loss
 from ztransport_bench.comparisons.membership.group import SEEDS, Fact, Group, Process
 from ztransport_bench.host.errors import BenchError
 
-# The intervals let the gossip about one departure (nearly) finish before the next.
+# How many members are killed or leave, and the pause after each. The pause lets the gossip about
+# one departure (nearly) finish before the next.
 KILLS, KILL_EVERY_SECONDS = 10, 8.5
 LEAVES, LEAVE_EVERY_SECONDS = 8, 1.5
 WAVE_SECONDS_MAX = 15.0
@@ -30,7 +31,7 @@ READY = "ready"
 
 @dataclass(frozen=True, slots=True)
 class Cell:
-    """One measured configuration: the contender, the group's size, and UDP loss in percent."""
+    """One measured configuration: the membership library, group size, and UDP loss in percent."""
 
     contender: str
     size: int
@@ -38,7 +39,7 @@ class Cell:
 
 
 class Scene:
-    """Takes one group through a join wave, an idle period, kills and graceful leaves."""
+    """Takes one group of members through a mass join, an idle period, kills and graceful leaves."""
 
     def __init__(self, cell: Cell, group: Group) -> None:
         self._cell = cell
@@ -174,9 +175,9 @@ def _summary(values: list[float]) -> dict[str, float | None]:
 
 
 def main(given: list[str]) -> None:
-    """Measure one cell in this process's network namespace, and print the results as JSON.
+    """Measure one member group in this process's network namespace, and print the results as JSON.
 
-    It prints "ready" once its members have started, and then waits for a line on standard input.
+    It prints "ready" once the members have started, and then waits for a line on standard input.
     """
     arguments = json.loads(given[0])
     cell = Cell(**arguments["cell"])

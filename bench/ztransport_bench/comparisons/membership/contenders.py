@@ -15,7 +15,7 @@ REASON_CHARACTERS_MAX = 300
 
 
 def available() -> tuple[dict[str, list[str]], dict[str, str]]:
-    """Return each contender's command to start a member, and its version or why it is missing."""
+    """Return each library's command to start a member, and its version or why it is missing."""
     commands = {OURS: [sys.executable, "-m", "ztransport_bench.comparisons.membership.own_member"]}
     versions = {OURS: metadata.version("ztransport")}
     fault = _install()

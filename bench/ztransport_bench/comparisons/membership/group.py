@@ -23,7 +23,8 @@ SEEDS = 3
 PACKAGES = Path(__file__).parents[3]
 """The PYTHONPATH through which kinship's environment finds this package."""
 START_SECONDS_MAX = 150.0
-# Both contenders use member names of sixteen bytes, so that their traffic is comparable.
+# ztransport and kinship both get member names of sixteen bytes, so that their traffic is
+# comparable.
 NAME = "member-{:09d}"
 
 
@@ -44,7 +45,7 @@ class Process(Role):
         whole = [*command, json.dumps(asdict(spec))]
         super().__init__(spec.name, whole, errors, variables={"PYTHONPATH": str(PACKAGES)})
         self.name = spec.name
-        self.running = True  # until it is killed or commanded to leave
+        self.running = True  # until the member is killed or told to leave
 
     def leave(self) -> None:
         """Command the member to leave the group gracefully and exit."""
@@ -52,7 +53,7 @@ class Process(Role):
         self.say("leave")
 
     def kill(self) -> float:
-        """Send SIGKILL, and return the monotonic time of that."""
+        """Send SIGKILL, and return the `time.monotonic` at which it was sent."""
         self.running = False
         at = time.monotonic()
         self._signal(signal.SIGKILL)

@@ -64,7 +64,7 @@ def attach(place: socket.socket, share: float) -> None:
 def _is_socket(entry: Path) -> bool:
     try:
         return entry.readlink().name.startswith("socket:")
-    except OSError:  # closed meanwhile
+    except OSError:  # the descriptor was closed after it was listed
         return False
 
 

@@ -73,7 +73,7 @@ def _rows(cells: list[Results]) -> list[tuple[str, ...]]:
 
 
 def overview(found: record.Record) -> str:
-    """The same figures as `table`, with one column for each cluster size and loss."""
+    """Tabulate the membership comparison compactly: a column per cluster size and loss rate."""
     cells = {(one["size"], one["loss"], one["contender"]): one for one in found["cells"]}
     columns = sorted({key[:2] for key in cells})
 

@@ -75,7 +75,10 @@ def _name(cell: list[str]) -> str:
 
 
 def _traces(options: argparse.Namespace) -> dict[str, str]:
-    """Check determinism: return both builds' traces of one seed. Raises BenchError if unequal."""
+    """Check determinism: return the trace of one seed from the release and the debug simulator.
+
+    Raises BenchError if the two differ.
+    """
     builds = {"release": options.simulator, "debug": options.unoptimized}
     found = {
         build: str(_call(path, plan.trace())["results"]["trace"]) for build, path in builds.items()
@@ -86,7 +89,10 @@ def _traces(options: argparse.Namespace) -> dict[str, str]:
 
 
 def _begin(options: argparse.Namespace) -> dict[str, Any]:
-    """Start or resume a record's body. Raises BenchError if the protocol's trace has changed."""
+    """Start a new set of results, or load the one that `--run` resumes.
+
+    Raises BenchError if the stored results came from a protocol version with a different trace.
+    """
     traces = _traces(options)
     if not options.run.exists():
         return {"traces": traces, "cells": [], "missing": []}

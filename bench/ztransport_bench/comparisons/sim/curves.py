@@ -80,7 +80,10 @@ def _bytes(axes: Axes, found: record.Record) -> None:
 
 
 def draw(found: record.Record, picture: Path) -> None:
-    """Draw all panels side by side. The file's suffix selects the format."""
+    """Plot dissemination, failure detection, false deaths and idle traffic side by side.
+
+    The file's suffix selects the format.
+    """
     panels = (_dissemination, _detection, _false_deaths, _bytes)
     width, height = PANEL_INCHES
     figure, axes = plt.subplots(1, len(panels), figsize=(width * len(panels), height))

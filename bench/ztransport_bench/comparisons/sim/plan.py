@@ -10,20 +10,23 @@ SIZES = (100, 1_000, 10_000)
 LOSSES = (0, 10, 30)
 RUNS = {100: 100, 1_000: 50, 10_000: 10}
 KILLS = {100: 200, 1_000: 40, 10_000: 20}
-# The experiments with CPU-starved members: seeds per configuration, and per simulator call.
+# For the experiments with CPU-starved members: runs per configuration, and runs per invocation of
+# the simulator.
 STARVED_RUNS, STARVED_RUNS_AT_ONCE = 200, 50
-STARVED_CELLS = tuple(itertools.product((1, 3, 5), (1, 5, 10)))  # loss and starved, in percent
+# The configurations as (packet loss, share of CPU-starved members), both in percent.
+STARVED_CELLS = tuple(itertools.product((1, 3, 5), (1, 5, 10)))
 PLAIN_RUNS = 50
-# In larger clusters one run takes up to minutes of CPU, so they get fewer seeds, and the largest
-# only these (loss %, starved %) configurations.
+# With CPU-starved members, one run of a large cluster takes up to minutes of CPU. So large clusters
+# get fewer runs, and the largest only three (loss %, starved members %) configurations.
 STARVED_LARGE, STARVED_LARGE_RUNS = 1_000, 5
 STARVED_LARGEST, STARVED_LARGEST_CELLS = 10_000, ((1, 1), (1, 5), (3, 1))
-# Runs and seconds by cluster size. A partition's cost is quadratic in the size: 10,000 members take
-# 12 GiB, and an hour on a shared machine.
+# The network partition experiment: (runs, simulated seconds) by cluster size. Its cost is quadratic
+# in the size: 10,000 members take 12 GiB, and an hour on a shared machine.
 PARTITIONS = {1_000: (3, 120), 4_000: (1, 60), 10_000: (1, 120)}
-# (members, seconds) by loss in percent: long enough to detect a 10 % deviation from the analytic
-# rate of false suspicions, up to an hour. Gossip about them makes large lossy clusters slow to
-# simulate, and the rate does not depend on the size, so high loss is also run with fewer members.
+# The experiment that counts false suspicions: (members, simulated seconds) by packet loss in
+# percent. Each run is long enough to detect a 10 % deviation from the analytic rate, up to an hour.
+# Gossip about suspicions makes large lossy clusters slow to simulate, and the rate does not depend
+# on the size, so high loss is also run with fewer members.
 SUSPICIONS = {
     1: ((10_000, 3_600),),
     3: ((10_000, 600),),

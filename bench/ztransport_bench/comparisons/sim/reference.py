@@ -19,7 +19,11 @@ TICKS_MAX = 40
 
 @dataclass(frozen=True, slots=True)
 class Reference:
-    """Median ticks until half, 99 % and all are reached, and the mean share after each tick."""
+    """How fast a rumour spreads under ideal gossip.
+
+    `half`, `most` and `all` are the median gossip ticks until it reaches 50 %, 99 % and 100 % of
+    the members. `curve` is the mean share of members reached after each tick.
+    """
 
     half: float
     most: float
@@ -46,9 +50,9 @@ def _history(members: int, loss: float, random: np.random.Generator) -> list[int
 
 
 def reference(members: int, loss: float, runs: int, seed: int) -> Reference:
-    """Simulate `runs` disseminations among `members`, with a loss probability from 0 to 1.
+    """Simulate the spread of a rumour among `members`, `runs` times, with `loss` from 0 to 1.
 
-    Each median covers only the runs that reach that coverage, and is NaN if none does.
+    Each median covers only the runs that reach its share of the members, and is NaN if none does.
     """
     random = np.random.default_rng(seed)
     histories = np.array([_history(members, loss, random) for _ in range(runs)])

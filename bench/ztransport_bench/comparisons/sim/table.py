@@ -14,11 +14,13 @@ from ztransport_bench.comparisons.sim.reference import reference
 HEADERS = ("experiment", "at", "bar", "found", "holds")
 TICKS_APART_MAX = 1.0
 REFERENCE_RUNS = {100: 400, 1_000: 200, 10_000: 40}
-# The coverage by loss in percent if each member forwards a rumour once to two others: the fixed
-# point of s = 1 - exp(-2 s (1 - loss)).
+# The share of members that a rumour reaches, by packet loss in percent, if each member forwards it
+# once to two others: the fixed point of s = 1 - exp(-2 s (1 - loss)).
 ONE_SHOT = {0: 0.797, 10: 0.732, 30: 0.511}
 ONE_SHOT_APART_MAX = 0.05
-# The targets with default settings: ticks of 200 ms to reach 99 % and all, by loss in percent.
+# The dissemination targets for `EAGER_NODES` members with default settings. By packet loss in
+# percent: the most gossip ticks (200 ms each) that a rumour may take to reach 99 % of the members,
+# and to reach all of them.
 EAGER_NODES = 10_000
 EAGER_BARS = {0: (10, 13), 10: (10, 13), 30: (None, 16)}
 STARVED_BAD_RUNS_MAX, STARVED_RUNS = 20, 3_600
@@ -29,7 +31,7 @@ Cell = dict[str, Any]
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """One table row. `bar` is the target, and `holds` is None if there is none."""
+    """One table row. `bar` is the target value, and `holds` whether it is met (None: no target)."""
 
     experiment: str
     at: str
@@ -68,8 +70,8 @@ def _dissemination(found: record.Record) -> Iterator[Row]:
             (results["rounds_to_99_percent"]["p50"], ideal.most),
             (results["rounds_to_all"]["p50"], ideal.all),
         ]
-        # Simulated times are whole ticks plus network delay, so round them to compare with the
-        # model.
+        # Simulated times are whole gossip ticks plus network delay, so round them to compare with
+        # the ideal model, which has no delay.
         apart = max(abs(round(ours) - theirs) for ours, theirs in pairs)
         bar = " / ".join(f"{theirs:g}" for _, theirs in pairs)
         shown = " / ".join(f"{ours:.1f}" for ours, _ in pairs)
@@ -87,7 +89,10 @@ def _dissemination(found: record.Record) -> Iterator[Row]:
 
 
 def _eager(cell: Cell) -> Row:
-    """The row for dissemination with default settings. Only 10,000 members have a target."""
+    """Build the row for the gossip ticks that a rumour needs to spread with default settings.
+
+    Only the cluster of 10,000 members has a target.
+    """
     most, all_ = (cell["results"][f"rounds_to_{share}"]["p50"] for share in ("99_percent", "all"))
     bars = EAGER_BARS if cell["nodes"] == EAGER_NODES else {}
     bar_most, bar_all = bars.get(cell["loss_percent"], (None, None))
@@ -145,7 +150,10 @@ def _suspicions(found: record.Record) -> Iterator[Row]:
 
 
 def grid(found: record.Record, arm: str) -> dict[tuple[int, float, float], tuple[int, int]]:
-    """Count (runs with a false death, all runs) by cluster size, loss and starved percentage."""
+    """Count the runs that declared a live member dead, and all runs, with CPU-starved members.
+
+    The key is the cluster size, the packet loss and the percentage of starved members.
+    """
     sums: dict[tuple[int, float, float], tuple[int, int]] = {}
     for cell in select(found, "starved", arm=arm):
         key = (cell["nodes"], cell["loss_percent"], cell["starved_percent"])
@@ -155,7 +163,10 @@ def grid(found: record.Record, arm: str) -> dict[tuple[int, float, float], tuple
 
 
 def _sums(found: record.Record, arm: str, sizes: tuple[int, ...]) -> tuple[int, int, int]:
-    """Count the configurations at these sizes, their runs with a false death, and all runs."""
+    """Total the CPU-starvation runs at these cluster sizes.
+
+    Returns the number of configurations, of runs that declared a live member dead, and of all runs.
+    """
     pairs = [pair for (nodes, *_), pair in grid(found, arm).items() if nodes in sizes]
     return len(pairs), sum(bad for bad, _ in pairs), sum(runs for _, runs in pairs)
 
@@ -171,7 +182,8 @@ def _starved(found: record.Record) -> Iterator[Row]:
         if runs:
             shown = f"{bad} of {runs:,} runs with a false death"
             yield Row("starved grid", f"N = {nodes:,}, {cells} cells", "0 runs", shown, bad == 0)
-    # Plain SWIM has so few false deaths here that a ratio to it would be meaningless.
+    # Show plain SWIM's count without a target: it declares so few live members dead in this
+    # experiment that a ratio to it would be meaningless.
     cells, bad, runs = _sums(found, "plain", (50,))
     shown = f"{bad} of {runs:,} runs with a false death"
     yield Row("… of plain SWIM", f"N = 50, {cells} cells", "", shown)
@@ -189,7 +201,7 @@ def _joining(found: record.Record) -> Iterator[Row]:
 
 
 def _memory(name: str, at: str, results: dict[str, Any]) -> Iterator[Row]:
-    """Yield a row for the simulator's peak memory, unless the record is too old to have it."""
+    """Yield a row for the simulator's peak memory, unless the results predate that figure."""
     if (peak := results.get("memory_peak_bytes")) is not None:
         shown = f"{peak / 2**30:.2f} GiB"
         yield Row(name, at, "≤ 16 GiB", shown, peak <= MEMORY_BYTES_MAX)

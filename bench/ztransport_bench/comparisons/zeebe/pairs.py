@@ -16,7 +16,9 @@ INTEROP = Path("target/interop")
 CLUSTER = "zeebe-cluster"
 HEAP = "-Xmx1g"
 WARM_UP_OF_ZEEBE_S = 24.0
-"""The warm-up of each pair of JVMs. It covers every workload, so that the JIT has seen them all."""
+"""The warm-up time of each client and server JVM. It covers every workload, so that the JIT
+compiler has seen them all.
+"""
 PATIENCE_S = 60.0
 
 
@@ -57,7 +59,7 @@ def _classes() -> str:
 
 
 class RealPair:
-    """Two JVMs with Zeebe's own messaging. They are warm only after `warm_up`."""
+    """A client and a server JVM with Zeebe's own messaging. Call `warm_up` before measuring."""
 
     def __init__(self, stage: Stage, security: str) -> None:
         files = (str(stage.secured.chain_path), str(stage.secured.key_path))
@@ -71,7 +73,7 @@ class RealPair:
             self._run(work, WARM_UP_OF_ZEEBE_S / len(works))
 
     def measure(self, work: str, seconds: float) -> Sample:
-        """Measure one closed-loop window, after a short warm-up."""
+        """Measure a workload in closed loop for `seconds`, after a short warm-up."""
         self._run(work, seconds * WARM_UP_SHARE)
         return self._run(work, seconds)
 
@@ -89,5 +91,5 @@ class RealPair:
 
 
 def works_of(secured: bool) -> list[str]:
-    """List the workloads of a pair. New connections are only measured with TLS."""
+    """List the workloads to run on real Zeebe nodes. Connection setup is only measured with TLS."""
     return [work for work in WORKS if secured or work != CONNECT]

@@ -24,7 +24,7 @@ REAL = "zeebe"
 
 @dataclass(frozen=True, slots=True)
 class Own:
-    """A pair of ztransport nodes: the contender module that runs both, and their protocol."""
+    """A ztransport entry in the comparison: the adapter that runs its nodes, and their protocol."""
 
     role: str
     protocol: str
@@ -53,7 +53,7 @@ WORKS = {
     CONNECT: "128 B, new connection per call",
 }
 IDLE = "adaptive"
-"""ztransport's default idle strategy, which applies unless a row names another."""
+"""ztransport's default idle strategy, which applies unless a workload's title names another."""
 PLACEMENTS = {PING_SLEEP: SLEEP, PING_SPIN: SPIN}
 SECURITIES = {TLS: "TLS 1.3", PLAIN: "plaintext"}
 
@@ -70,15 +70,16 @@ class Cell:
         return f"{self.contender} {self.work} {self.security}"
 
     def staged(self) -> processes.Cell:
-        """Convert a ztransport cell to the equivalent cell of the contenders' harness."""
+        """Convert a ztransport configuration to the form that `contenders.processes` runs."""
         own, placement = OWN[self.contender], PLACEMENTS.get(self.work, CROSS)
         return processes.Cell(own.role, self.work, self.security, placement, own.protocol)
 
 
 def cells() -> list[Cell]:
-    """List the cells of a round. New connections are only measured with TLS.
+    """List the configurations to measure. Connection setup is only measured with TLS.
 
-    A real Zeebe has no idle strategies, so in the rows that name one it repeats the plain ping.
+    A real Zeebe has no idle strategies, so in the workloads that name one it repeats the ordinary
+    workload with one call in flight.
     """
     return [
         Cell(contender, work, security)
@@ -90,7 +91,7 @@ def cells() -> list[Cell]:
 
 
 def scenes(chosen: Sequence[Cell]) -> list[Scene[Cell]]:
-    """Group the cells by table row, so that each row's windows are interleaved."""
+    """Group the configurations by workload and security, so that each group is interleaved."""
     rows: dict[tuple[str, str], list[Cell]] = {}
     for cell in chosen:
         rows.setdefault((cell.work, cell.security), []).append(cell)

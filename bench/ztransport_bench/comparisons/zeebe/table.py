@@ -29,7 +29,7 @@ IDLE_NOTES = {
 The other rows use the default, `idle="adaptive"`, which busy-polls
 for up to 100 µs, and only during ping-pong traffic. """,
 }
-"""The note on the record's default idle strategy. Records that name none used "sleep"."""
+"""The table's note for each default idle strategy. Stored results that name none used "sleep"."""
 
 
 def tables(record: Record) -> str:
@@ -98,7 +98,7 @@ def _ratios(samples: dict[Cell, list[Sample]], security: str) -> str:
 
 
 def _compared(samples: dict[Cell, list[Sample]]) -> Iterator[tuple[Cell, float, float]]:
-    """Ratios of calls per second and of p99 to the real Zeebe in the same round."""
+    """Yield each ztransport configuration with its rate and p99, both divided by real Zeebe's."""
     for cell, own in samples.items():
         base = samples.get(Cell(REAL, cell.work, cell.security))
         if cell.contender == REAL or not base:
@@ -113,6 +113,6 @@ def _works(samples: dict[Cell, list[Sample]], security: str) -> list[tuple[str, 
 
 
 def _median(samples: list[Sample], name: str) -> str:
-    """Format a percentile's median over the rounds; a dash if there were too few calls."""
+    """Format a latency percentile's median over the repetitions; a dash with too few calls."""
     found = rounds.level(samples, attrgetter(name))
     return "–" if found is None else f"{found.median:,.0f}"

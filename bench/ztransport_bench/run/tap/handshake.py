@@ -1,7 +1,8 @@
 """Parses the negotiated TLS parameters from a captured ServerHello.
 
 In TLS 1.3 the ServerHello is the last unencrypted message (RFC 8446 section 4.1.3), and names the
-version, suite and group. So a capture can verify a hop between programs that report none.
+version, suite and group. So a capture can verify these even between programs that do not report
+them.
 """
 
 from __future__ import annotations
