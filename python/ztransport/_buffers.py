@@ -1,4 +1,4 @@
-"""Buffers of any item type and shape as bytes, in the order of ``tobytes()``."""
+"""Views buffers of any item type and shape as bytes, in the order of ``tobytes()``."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def contiguous_view(buffer: Any, what: str = "messages are") -> memoryview:
 
 
 def byte_buffer(buffer: Any, what: str = "messages are") -> memoryview:
-    """Return any buffer as unsigned bytes. The extension calls this for other item types."""
+    """Return any buffer as unsigned bytes. Rust calls this for buffers of another item type."""
     view = contiguous_view(buffer, what)
     return view if view.c_contiguous else memoryview(view.tobytes())
 
@@ -49,7 +49,7 @@ def snapshot(payload: Any) -> bytes:
     if type(payload) is bytes:
         return payload
     view = checked_view(payload)
-    # As in the extension, a buffer of unsigned bytes need not be contiguous.
+    # Accept a non-contiguous buffer of unsigned bytes, as the Rust extension does.
     return (view if view.format == "B" else contiguous_view(payload)).tobytes()
 
 

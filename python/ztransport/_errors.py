@@ -11,7 +11,7 @@ from typing import ClassVar, Final, Literal, Self
 RetryClass = Literal["not_started", "unknown", "failed"]
 
 REJECTED_WIRE_MIN: Final = 0x1000
-"""The offset of application codes on the wire."""
+"""The number that is added to the code of a `Rejected` error on the wire."""
 
 REJECTED_CODE_MAX: Final = 0xFFFF - REJECTED_WIRE_MIN
 """The largest code of a rejection."""
@@ -75,7 +75,9 @@ class Error(Exception):
     _is_passed_on = False
 
     _is_deliberate = False
-    """Whether the application created it. The binding clears it on the errors that it creates."""
+    """Whether application code created this error. The Rust extension clears it on the errors that
+    it creates.
+    """
 
     def __init__(self, text: str = "", retry: RetryClass | None = None) -> None:
         super().__init__(text)
@@ -118,17 +120,18 @@ class Error(Exception):
         return self
 
     def _retry_after_handler(self) -> RetryClass:
-        """Return the retry class for the caller of a handler that has ended with this error.
+        """Return the `retry` value to send to the caller of a handler that raised this error.
 
-        An error of the library says only that one operation has not started. Whether the handler
-        has done work before that operation is known to the handler alone.
+        If the library raised it, "not_started" says only that one operation inside the handler has
+        not started. The handler may have done work before that operation, so the caller gets
+        "unknown".
         """
         has_only_forwarded = self._call is not None and self._call[0] == "forward"
         is_vouched_for = self._is_deliberate or self._is_passed_on or has_only_forwarded
         return "unknown" if self.retry_safe and not is_vouched_for else self.retry
 
     def _has_escaped(self) -> bool:
-        """Whether this came from a handler's nested call, and was not propagated on purpose."""
+        """Whether this error came from a call that a handler made, without `passed_on`."""
         is_of_a_call = self._call[0] != "forward" if self._call else self.peer is not None
         return is_of_a_call and not self._is_passed_on
 
@@ -136,7 +139,8 @@ class Error(Exception):
         """Whether this error is a handler's intended reply, and so is not logged as a failure."""
         if self._is_passed_on:
             return True
-        # `HandlerFailure` is always logged, because its remedy refers the caller to that log.
+        # An error with the fault code of `HandlerFailure` is always logged, because the caller is
+        # told to look into this node's log.
         return not self._has_escaped() and self.fault_code != HandlerFailure.fault_code
 
 
@@ -292,7 +296,10 @@ class ConfigurationError(Error, ValueError):
         super().__init__(redacted(str(text)), retry)
 
     def _has_escaped(self) -> bool:
-        """Always hide the text, which names local files and addresses, unless `passed_on`."""
+        """Keep this error's text from a handler's caller, unless `passed_on` was called.
+
+        The text names local files and addresses.
+        """
         return not self._is_passed_on
 
 

@@ -19,7 +19,8 @@ sockets: WeakSet[socket.socket] = WeakSet()
 
 
 def _in_child() -> None:
-    # Two processes must not share sequence numbers and nonces.
+    # Make the inherited engines unusable: parent and child must not share sequence numbers and TLS
+    # nonces.
     Engine.forked()
     # Iterate over a copy instead of using `pop`: at the fork, another thread may have been in the
     # middle of removing a dead entry.

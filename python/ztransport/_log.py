@@ -19,11 +19,15 @@ if TYPE_CHECKING:
 INTERVAL_SECONDS: Final = 1.0
 
 KINDS_MAX: Final = 256
-"""The maximum number of line kinds that are rate-limited separately; all others share one limit."""
+"""The maximum number of kinds of log message that are rate-limited separately; all others share one
+limit.
+"""
 
 OUTAGES_MAX: Final = 16_384
 REASONS_MAX: Final = 4
-"""The maximum number of unreachable peers that are remembered, and of warnings about each."""
+"""The maximum number of unreachable peers that are remembered, and of distinct reasons that are
+logged as warnings for each.
+"""
 
 CLOSED: Final = "the peer closed the connection"
 """The default reason for a disconnect. Without TLS, a killed peer looks like one that closed."""
@@ -43,7 +47,8 @@ class Log:
     """The log of one loop; `call_later` calls a function with its arguments after an interval."""
 
     def __init__(self, call_later: Callable[..., object]) -> None:
-        # Separate limits, so that subjects chosen by peers cannot crowd out handler failures.
+        # Separate rate limits, so that warnings about subjects that peers choose cannot crowd out
+        # handler failures.
         self._handlers = _RateLimited(_logger, call_later)
         self._peers = _RateLimited(_logger, call_later)
         self._connections = _RateLimited(_connections, call_later)
@@ -134,7 +139,7 @@ class Log:
         return True
 
     def ejected(self, group: str, peer: str, reason: str) -> None:
-        """Log that a group has ejected a peer."""
+        """Log that a group has stopped sending calls to a failing peer."""
         parts = "the group %s avoids %s until it passes a probe: %s", group, peer, reason
         self._connections.write(logging.WARNING, parts, (group, peer))
 
@@ -144,7 +149,7 @@ class Log:
         self._connections.write(logging.INFO, parts, object())
 
     def tell_rest(self) -> None:
-        """Log the counts of suppressed lines now, because the loop ends before their timers."""
+        """Log the counts of suppressed lines now, as the event loop ends before they are due."""
         for one in (self._handlers, self._peers, self._connections):
             one.write_rest()
 
@@ -203,6 +208,9 @@ class _Suppressed:
 
 
 def _lines(error: BaseException) -> tuple[tuple[str, int], ...]:
-    """Return all lines of a traceback. Its last alone could be the same for different bugs."""
+    """Return the file and line of every frame of a traceback, to tell different bugs apart.
+
+    The innermost frame alone could be the same for several.
+    """
     frames = traceback.walk_tb(error.__traceback__)
     return tuple((frame.f_code.co_filename, line) for frame, line in frames)

@@ -44,14 +44,15 @@ class Aliases(Loader):
         return None
 
     def exec_module(self, module: ModuleType) -> None:
-        """Replace the placeholder with the real module."""
+        """Replace the empty module created for the old name with the moved module itself."""
         assert module.__spec__ is not None
         sys.modules[module.__name__] = importlib.import_module(str(module.__spec__.origin))
 
 
 def install() -> None:
-    """Make the released paths importable. Each loads on first use."""
-    # Insert it first, or the path finder would load second copies of the benchmark's modules.
+    """Make the old import paths of moved modules work. Each module loads on first use."""
+    # The alias finder must precede Python's path finder, which would load second copies of the
+    # benchmark's modules.
     sys.meta_path.insert(0, Aliases())
     package = vars(sys.modules["ztransport"])
     # Modules that are already loaded also become attributes of the package under their old names.

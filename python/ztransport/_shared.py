@@ -47,7 +47,8 @@ from ztransport.security import Identity, TLSConfig, TLSSession
 from ztransport.statistics import NodeStatistics, PeerStatistics
 from ztransport.zeebe_settings import zeebe_membership, zeebe_security
 
-# A tuple, so that `+=` in each of the two modules creates a copy instead of changing this one.
+# A tuple, so that `__all__ +=` in `ztransport` and `ztransport.sync` creates a copy instead of
+# changing this one.
 __all__: tuple[str, ...] = (
     "ALPNRefused",
     "AlreadyAnswered",

@@ -56,10 +56,11 @@ OFFSET: Final = Struct("<Q")
 """The wire format of an offset."""
 
 CREDIT_TIMEOUT_SECONDS: Final = 5.0
-"""Default for how long a subscriber that is behind may acknowledge nothing."""
+"""The default time after which a subscriber that is behind and acknowledges nothing is dropped."""
 
 SUBSCRIBER_GRACE_SECONDS: Final = 60.0
-"""Default for how long a lost subscriber keeps its place."""
+"""The default time for which a disconnected subscriber's offset, and its unread messages, are kept.
+"""
 
 PUSH_MESSAGES_MAX: Final = 4_096
 """The maximum batch of messages for one subscriber."""
@@ -80,12 +81,13 @@ class _Feed:
         self._lead = trio.Lock()
 
     async def follow(self, stream: zt.Stream) -> None:
-        """Serve an up-to-date subscriber, until it fails to accept a message and falls behind."""
+        """Push new messages to an up-to-date subscriber; return once it lacks credit for one."""
         self._push()
         with trio.CancelScope() as scope:
             self._followers[stream] = scope
             try:
-                # One follower's task does the work. When it leaves, the next takes over.
+                # The task of one waiting subscriber pushes to all of them. When it leaves, the next
+                # takes over.
                 async with self._lead:
                     while True:
                         await self._partition.wait_beyond(self._offset)
@@ -107,7 +109,7 @@ def _takes_all(stream: zt.Stream, messages: list[bytes]) -> bool:
     try:
         return stream.send_many_nowait(messages) == len(messages)
     except zt.Error:
-        return False  # The stream's own task will try again, and raise.
+        return False  # the subscriber's own task will send again, and raise the error
 
 
 class Broker:
@@ -144,7 +146,7 @@ class Broker:
                 if not partition.append([message.payload]):
                     raise zt.Overloaded(QUEUE_FULL)
         except zt.LimitExceeded as error:
-            error.passed_on()  # Nothing was queued.
+            error.passed_on()  # nothing was queued, so the caller may see this error unchanged
             raise
         return OFFSET.pack(offset)
 
@@ -168,7 +170,8 @@ class Broker:
             epoch = self.topics.epoch if "with_epoch" in stream.metadata else b""
 
             def release(count: int) -> None:
-                # The first message was only the offset.
+                # Subtract one: the stream's first message held the starting offset, not a queued
+                # message.
                 partition.acknowledge(subscription, start + count - 1)
 
             with stream.on_acknowledged(release):
@@ -180,7 +183,7 @@ class Broker:
 
     @contextmanager
     def _subscribed(self, stream: zt.Stream, partition: Partition) -> Iterator[Subscription]:
-        """Subscribe, and keep the place afterwards unless the subscriber closed the stream."""
+        """Subscribe during the block. A subscriber that did not close its stream can resume."""
         relayed = stream.metadata.get(SUBSCRIBER_KEY, b"").decode(errors="replace")
         name = relayed or stream.peer.node_id
         with partition.subscribe(name, self._subscriber_grace) as subscription:
@@ -190,10 +193,11 @@ class Broker:
                 subscription.is_closed = stream.is_closed_by_peer
 
     async def _push(self, stream: zt.Stream, partition: Partition, start: int) -> None:
-        """Send what is queued from ``start`` on, as far as the subscriber gives credit."""
+        """Send the queued messages from offset ``start`` on, as the subscriber's credit allows."""
         feed = self._feeds.setdefault(partition, _Feed(partition))
         while True:
-            # The first message was only the offset.
+            # Subtract one: the stream's first message held the starting offset, not a queued
+            # message.
             messages = partition.read(start + stream.sent_count - 1, PUSH_MESSAGES_MAX)
             if not messages:
                 await feed.follow(stream)
@@ -211,8 +215,9 @@ class Broker:
 
     @contextmanager
     def _expecting_progress(self, stream: zt.Stream) -> Iterator[None]:
-        """Bound a wait, and cut the subscriber off if it acknowledges nothing in that time."""
-        before = max(stream.acknowledged_count, 1)  # The first message was only the offset.
+        """Limit the block to ``credit_timeout``; raise if that passes without acknowledgement."""
+        # Acknowledging the first message, which holds only the starting offset, is no progress.
+        before = max(stream.acknowledged_count, 1)
         with trio.move_on_after(self._credit_timeout) as scope:
             yield
         if scope.cancelled_caught and stream.acknowledged_count <= before:

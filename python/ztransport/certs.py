@@ -142,7 +142,7 @@ def create_authority(common_name: str, *, days: float = VALIDITY_DAYS) -> Author
 def load_authority(directory: Path) -> Authority:
     """Load the CA that `Authority.write` saved. Raises `OSError` or `ValueError` if it cannot."""
     certificate, key = (directory / name for name in AUTHORITY_NAMES)
-    key.stat()  # a missing key is an OSError
+    key.stat()  # so that a missing key file raises OSError
     try:
         own = read_certificates(certificate)[0]
         pem = without_mark(read_bytes(key, "it should hold the key of the CA"))
@@ -174,7 +174,10 @@ def read_certificates(path: Path) -> list[x509.Certificate]:
 
 
 def _write_private(path: Path, content: bytes) -> None:
-    """Write a key to a new file with mode 0600; others could have an existing file open."""
+    """Write a key to a new file with mode 0600, and rename that into place.
+
+    An existing file is not overwritten, because other users could already have it open.
+    """
     with tempfile.TemporaryDirectory(dir=path.parent, prefix=".key-") as folder:
         new = Path(folder, path.name)
         new.touch(mode=0o600)

@@ -59,13 +59,17 @@ UNREACHABLE: Final = (zt.ConnectFailed, zt.ConnectionLost, zt.HandshakeTimeout, 
 """The errors of a broker that is down, stalled or shutting down, and may come back."""
 
 REDIAL_SECONDS: Final = 0.5
-"""The time between attempts to reach a broker that has no pooled peer."""
+"""The time between attempts to connect to a broker that was never reached, or whose peer has closed
+for good.
+"""
 
 OPEN_TIMEOUT_SECONDS: Final = 5.0
 """How long a stream may wait to be opened at a broker."""
 
 LINGER_SECONDS: Final = 4.0
-"""How long a reset waits behind messages that its receiver does not read."""
+"""After a stream is reset, how long the gateway keeps trying to deliver its remaining messages to a
+receiver that makes no progress.
+"""
 
 WAITING_MAX: Final = 8_192
 """The default maximum of requests that wait for one broker."""
@@ -77,7 +81,9 @@ RELAYS_MAX: Final = 4_096
 """The default maximum of forwarded streams: four times what one client may open."""
 
 IDLE_SECONDS: Final = 1.0
-"""A client's connection to a broker closes after one to two such periods without a stream."""
+"""The gateway has a separate broker connection for each client's streams. It closes after one to
+two of these periods without a stream.
+"""
 
 
 class Gateway:
@@ -186,8 +192,8 @@ class _Upstream:
                 try:
                     yield onward
                 except BaseException:
-                    # Reset instead of closing, so that the broker keeps the lost subscriber's
-                    # place.
+                    # Reset the stream instead of closing it, so that the broker treats the
+                    # subscriber as lost and keeps its offset for when it returns.
                     if stream.subject == "subscribe" and not stream.is_closed_by_peer:
                         onward.reset(zt.ConnectionLost("the gateway has lost its client"))
                     raise
@@ -208,7 +214,10 @@ class _Upstream:
         raise zt.Overloaded("the broker did not accept the stream in time")
 
     async def keep(self, node: zt.Node, client: zt.Peer) -> None:
-        """Dial, and return when that has failed, the connection is idle or the client is gone."""
+        """Connect to the broker, and wait until the connection is no longer needed.
+
+        That is when dialling has failed, no stream has used it for a while, or the client is gone.
+        """
         try:
             self._peer = await node.connect(
                 self._address, pool=str(id(self)), wait=OPEN_TIMEOUT_SECONDS

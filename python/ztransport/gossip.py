@@ -107,13 +107,14 @@ class Alive:
     incarnation: int
     """The incarnation, which increases with each refutation or update: 31 bits."""
     version: int
-    """The incarnation in which the fields below changed last."""
+    """The incarnation in which the member's description, the fields after this one, changed last.
+    """
     reach: int
     """The member's transports: `REACH_DATAGRAM`, `REACH_STREAM` or both."""
     installed: int
     """The newest key epoch that the member holds, modulo 256."""
     ready: int
-    """The newest key epoch that it has seen all members hold."""
+    """The newest key epoch that the member has seen all other members hold."""
     address: str
     """The member's IP address and port."""
     name: str
@@ -174,19 +175,28 @@ class Refute(_Rumour):
 
 @dataclass(frozen=True, slots=True)
 class Digest:
-    """One half of each bucket's digest. It requests the entries that differ."""
+    """A digest of the sender's member list. The receiver replies with the entries that differ.
+
+    Members are hashed into 256 buckets, each with a 64-bit digest. One message carries half of
+    every bucket's digest.
+    """
 
     code: ClassVar[int] = 10
     """The type code of this message on the wire."""
     half: int
-    """0 for the lower 32 bits of each bucket, 1 for the upper."""
+    """Which half of each bucket's digest this message carries: 0 for the lower 32 bits, 1 for the
+    upper.
+    """
     buckets: bytes
-    """256 halves of 4 bytes, little-endian."""
+    """The 256 half digests, one per bucket, each as 4 bytes in little-endian order."""
 
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """Marks a response to a digest. The messages that follow it are not retransmitted."""
+    """Marks a datagram as part of the response to a `Digest`.
+
+    The messages that follow it in the datagram are not gossiped further.
+    """
 
     code: ClassVar[int] = 11
     """The type code of this message on the wire."""
@@ -248,7 +258,7 @@ class HelloReply:
     code: ClassVar[int] = 15
     """The type code of this message on the wire."""
     echo: int
-    """The counter of the hello."""
+    """The datagram counter of the `Hello` that this replies to."""
     status: int
     """The result.
 
@@ -256,7 +266,9 @@ class HelloReply:
     the replying member has the same name.
     """
     generation: int
-    """The highest generation known for the name under another id, or 0."""
+    """The highest generation that the replying member knows for the sender's name under another
+    member id, or 0.
+    """
 
 
 if TYPE_CHECKING:

@@ -88,7 +88,7 @@ HISTOGRAMS: Final = {
 }
 KINDS: Final = ("requests", "replies", "faults", "sends", "streams")
 
-Result = TypeVar("Result")  # Released under this name.
+Result = TypeVar("Result")  # unused, but earlier releases exported this name
 
 
 class Collector(PrometheusCollector):

@@ -186,7 +186,7 @@ class TLSConfig:
         return getattr(self, f"{name}_path") if given is None else _source(name, given)
 
     def _other_certificates(self) -> list[tuple[bytes, bytes]]:
-        """Return further chains and their keys, among which a client's server name chooses."""
+        """Return further (chain, key) pairs, among which a client's server name (SNI) selects."""
         return []
 
     def load(self) -> Material:
@@ -250,7 +250,10 @@ def is_pem(value: object) -> bool:
 
 
 def _source(name: str, given: PEM | PathLike[str]) -> bytes | str | PathLike[str]:
-    """Return content as bytes, or a path that errors may quote."""
+    """Resolve a certificate or key setting to its content as bytes, or to a file path.
+
+    A path is checked not to be key material, because error messages quote it.
+    """
     found = given() if callable(given) else given
     if isinstance(found, bytes):
         return found

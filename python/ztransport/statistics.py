@@ -91,13 +91,15 @@ class PeerStatistics(_Counters):
     """Incoming requests that await a reply."""
 
     request_credit: int = 0
-    """Further requests that one subject may send, if all in flight are its own."""
+    """How many further requests flow control allows on one subject, assuming that all requests in
+    flight are on that subject.
+    """
 
     request_credit_bytes: int = 0
-    """Further bytes of requests that one subject may send."""
+    """How many further bytes of requests flow control allows on one subject."""
 
     streams_open: int = 0
-    """Streams of both sides."""
+    """Open streams, whichever side opened them."""
 
     expired: int = 0
     """Our requests whose deadline passed."""
@@ -106,7 +108,7 @@ class PeerStatistics(_Counters):
     """Replies to requests that were cancelled or had expired."""
 
     ignored_ids: int = 0
-    """Frames for ids that are unknown; they were dropped."""
+    """Frames that were dropped because they named an unknown request or stream."""
 
     dropped_unstarted: int = 0
     """The peer's requests that had expired before they were started."""
@@ -205,7 +207,7 @@ class NodeStatistics(_Counters):
     """Always 0: a full subscription slows its senders down and drops nothing."""
 
     unanswered: int = 0
-    """Deferred replies that were dropped."""
+    """Replies that a handler deferred with `Message.defer` and then dropped without sending."""
 
     handler_failures: int = 0
     """Handlers that raised an unexpected exception."""
@@ -214,7 +216,9 @@ class NodeStatistics(_Counters):
     """Synchronous handlers that exceeded ``handler_budget_ms``, by subject."""
 
     long_waits: dict[str, int] = field(default_factory=dict)
-    """Messages, requests and streams that waited for 2 seconds or more, by limit."""
+    """Messages, requests and streams that waited 2 seconds or more for flow control, by the name of
+    the limit that held them.
+    """
 
     grpc_calls: dict[str, GrpcMethod] = field(default_factory=dict)
     """Finished gRPC calls by method. Those of unknown methods are under ``"other"``."""

@@ -72,17 +72,21 @@ class Subscription:
     """The offset of the first message that the subscriber has not acknowledged."""
 
     name: str | None = None
-    """The name under which it keeps its place when it ends; `None` to keep none."""
+    """The subscriber's name, under which its offset is kept after it disconnects so that it can
+    resume; `None` to keep nothing.
+    """
 
     is_closed: bool = False
-    """Set it if the subscriber leaves on purpose: no place is then kept under its name."""
+    """Set this if the subscriber leaves on purpose. Its offset is then not kept for it to resume.
+    """
 
 
 class Partition:
     """The queue of one partition.
 
-    ``messages_max`` and ``bytes_max`` bound it; bytes are those of the payloads. ``label``
-    names it in the log, and ``on_place_lost`` is called when an absent subscriber loses its place.
+    ``messages_max`` and ``bytes_max`` bound it; bytes are those of the payloads. ``label`` names it
+    in the log. ``on_place_lost`` is called when the offset kept for a disconnected subscriber is
+    given up.
     """
 
     def __init__(
@@ -102,13 +106,19 @@ class Partition:
         self._bytes = 0
         self._subscriptions: set[Subscription] = set()
         self._absent: dict[Subscription, trio.CancelScope] = {}
-        """The places of absent subscribers, longest absent first, and their timers."""
+        """The disconnected subscribers whose offsets are kept, longest absent first, each with the
+        timer of its grace period.
+        """
         self._needed = begin
-        """The offset of the oldest message that would be kept if no subscriber were absent."""
+        """The offset of the oldest message that would be kept if disconnected subscribers were
+        ignored.
+        """
         self._consumed = begin
         """The highest value of `_needed` so far, where new subscribers start."""
         self._holding_oldest = 0
-        """How many subscriptions are at `_needed`. Nothing can be released before they move on."""
+        """How many connected subscribers are still at the offset `_needed`. No message can be
+        dropped before they acknowledge more.
+        """
         self._label = label
         self._on_place_lost = on_place_lost
         self._appended = ParkingLot()
@@ -127,12 +137,12 @@ class Partition:
 
     @property
     def absent_count(self) -> int:
-        """The number of absent subscribers whose places are kept."""
+        """The number of disconnected subscribers whose offsets are kept so that they can resume."""
         return len(self._absent)
 
     @property
     def is_consumed(self) -> bool:
-        """Whether its messages, if it has any, are kept for absent subscribers alone."""
+        """Whether the queue is empty, or keeps messages only for disconnected subscribers."""
         return self._needed == self.end
 
     @property
@@ -143,7 +153,8 @@ class Partition:
     def append(self, batch: Sequence[bytes]) -> int:
         """Queue as many messages as fit, in order, and return their number.
 
-        To make them fit, the absent subscribers that are furthest behind lose their places.
+        To make room, the messages kept for disconnected subscribers are given up, starting with the
+        subscriber that is furthest behind.
         """
         count, size = self._fitting(batch)
         while count < len(batch) and self.begin < self._needed and self._may_fit(batch[count]):
@@ -192,8 +203,8 @@ class Partition:
     def subscribe(self, name: str | None = None, grace: float = math.inf) -> Iterator[Subscription]:
         """Subscribe for the duration of the block, from the oldest unacknowledged message.
 
-        With a ``name``, it resumes at the place that was kept under that name. When the block ends,
-        its own place is kept for ``grace`` seconds, unless `Subscription.is_closed` was set.
+        With a ``name``, it resumes at the offset that was kept under that name. When the block
+        ends, its own offset is kept for ``grace`` seconds, unless `Subscription.is_closed` was set.
 
         Raises `Overloaded` if the partition has the maximum number of subscribers.
         """
@@ -219,18 +230,19 @@ class Partition:
         timer = self._absent[place] = trio.CancelScope()
         if grace < math.inf:
             timer.deadline = trio.current_time() + grace
-            # The place outlives the stream's task, and the broker too if another takes over.
+            # A system task, because the kept offset outlives the subscriber's task, and the broker
+            # too if another broker takes over these topics.
             trio.lowlevel.spawn_system_task(self._expire, place, timer)
 
     def _places_of(self, name: str | None) -> list[Subscription]:
         return [place for place in self._absent if place.name == name]
 
     def _take_place(self, name: str | None) -> int:
-        """Return the offset at which a subscriber starts, and remove one place kept under its name.
+        """Return the offset at which a subscriber starts, and remove one kept under its name.
 
         Several streams may share a name, and a lost one may not have been noticed yet. So the
-        subscriber starts at the earliest offset of its name. It removes the latest place, which
-        leaves the earlier ones for subscribers that return after it.
+        subscriber starts at the earliest offset of its name. The latest kept offset is removed,
+        which leaves the earlier ones for subscribers that return later.
         """
         places = self._places_of(name)
         namesakes = [one for one in self._subscriptions if name is not None and one.name == name]
@@ -244,7 +256,7 @@ class Partition:
         self._absent.pop(place).cancel()
 
     def _release_place(self, place: Subscription, reason: str) -> None:
-        """Give up an absent subscriber's place, and log what it will miss."""
+        """Stop keeping messages for a disconnected subscriber, and log how many it will miss."""
         if (missed := self._consumed - place.offset) > 0:
             text = "the absent subscriber %r loses its place in %s and misses %d messages: %s"
             _logger.warning(text, place.name, self._label, missed, reason)
@@ -264,7 +276,7 @@ class Partition:
                 self._release_place(place, reason)
 
     def release_places(self, reason: str) -> None:
-        """Give up the places of all absent subscribers. ``reason`` is for the log."""
+        """Stop keeping messages for any disconnected subscriber. ``reason`` is for the log."""
         for place in list(self._absent):
             self._release_place(place, reason)
 
@@ -276,7 +288,7 @@ class Partition:
             self._release()
 
     def _release(self) -> None:
-        """Drop the messages that all subscribers, including absent ones, have consumed.
+        """Drop the messages that all subscribers, including disconnected ones, have consumed.
 
         After the last subscriber has left, the unconsumed messages stay.
         """
@@ -301,7 +313,7 @@ class _Topic:
         self.users = 0
 
     def is_needed(self) -> bool:
-        """Whether the topic would be kept even if no subscriber were absent."""
+        """Whether the topic is in use, or has messages not just for disconnected subscribers."""
         return self.users > 0 or not all(one.is_consumed for one in self.partitions)
 
 
@@ -344,7 +356,7 @@ class Topics:
 
     @contextmanager
     def using(self, topic: bytes, metadata: Mapping[str, bytes]) -> Iterator[Partition]:
-        """Use the result of `partition` for the duration of the block.
+        """Yield the partition that a topic's name and metadata select; a new topic is created.
 
         An empty topic is removed when its last user exits, so that mistyped and obsolete names do
         not count towards ``topics_max``.
@@ -391,7 +403,7 @@ class Topics:
         return Partition(*self._bounds, self._forgotten_end, label=label, on_place_lost=tidy)
 
     def _evict_topic(self) -> None:
-        """Remove a topic that is kept for absent subscribers alone, or raise `LimitExceeded`."""
+        """Remove a topic kept only for disconnected subscribers, or raise `LimitExceeded`."""
         unneeded = [topic for topic in self._topics.values() if not topic.is_needed()]
         if not unneeded:
             raise zt.LimitExceeded(f"the broker has {self._topics_max} topics: topics_max")

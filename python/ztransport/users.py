@@ -152,7 +152,10 @@ def _hashes_of(file: Path, known: dict[str, tuple[str, ...]], name: str) -> tupl
 
 
 def _hash(password: str, hashes: tuple[str, ...]) -> str:
-    """Hash a password. An unchanged one keeps its hash, because its tokens are tied to that."""
+    """Hash a password, or return its existing hash among ``hashes``.
+
+    Issued tokens are tied to the hash, so setting the same password again must not change it.
+    """
     from argon2.exceptions import VerificationError
 
     for hashed in hashes:
@@ -208,7 +211,7 @@ def _changing(path: Path) -> Iterator[dict[str, tuple[str, ...]]]:
 
 
 def _updated(lines: list[str], known: dict[str, tuple[str, ...]]) -> Iterator[str]:
-    """Yield the lines for these users, with comments where they were."""
+    """Yield the file's lines updated to the users in ``known``, keeping its comments in place."""
     left = {name: " ".join(hashes) for name, hashes in known.items()}
     for line in lines:
         name, _, rest = line.partition(":")

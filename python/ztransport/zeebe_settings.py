@@ -64,7 +64,9 @@ OPTIONS: Final = (
     "accept",
     "dial",
 )
-"""The keys of a section: Zeebe's five, then ours, named as the fields of `TLSConfig`."""
+"""The keys of a security section: Zeebe's own five, then ztransport's additions, which are named
+after the fields of `TLSConfig`.
+"""
 
 MAY_BE_EMPTY: Final = OPTIONS[1:6]
 """The paths and passwords that Zeebe's templates leave empty. Omitting them weakens no check."""
@@ -230,7 +232,7 @@ class _Section:
         self._properties.check_keys(self._unified, (UNIFIED_KEYS.get(key, key) for key in keys))
 
     def check_not_empty(self, keys: Iterable[str]) -> None:
-        """Refuse keys that are there without a value, as a template may leave them."""
+        """Refuse keys that are present without a value, as in an unfilled template."""
         for key in keys:
             if not all(item.strip(", \t\r\n") for item in self._values(key)):
                 raise self._error(key, "is empty: give it a value or remove it")
@@ -365,7 +367,10 @@ class _Section:
         return f"{self._legacy}.{key}", f"{self._unified}.{UNIFIED_KEYS.get(key, key)}"
 
     def name_of(self, key: str) -> str:
-        """Return the full name and the variable of a key, in the section that is in use."""
+        """Name a key for messages: its full property name and its environment variable.
+
+        The name is the ``camunda.*`` one if that section is in use, and else the ``zeebe.*`` one.
+        """
         legacy, unified = self._names(key)
         is_unified = self._properties.has_section(self._unified)
         name = unified if is_unified and not self._properties.get(legacy) else legacy

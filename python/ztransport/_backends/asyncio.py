@@ -76,11 +76,11 @@ async def _pause(engine: Engine) -> None:
 
 
 async def raise_if_cancelled() -> None:
-    """Do nothing: asyncio delivers a pending cancellation even if the wait has just ended."""
+    """Do nothing: asyncio itself raises a pending cancellation, even if the wait has just ended."""
 
 
 def deferring_cancellation() -> contextlib.AbstractContextManager[None]:
-    """Defer nothing: asyncio raises a cancellation only once, so it must not be dropped."""
+    """Suppress no cancellation: asyncio raises each only once, so a suppressed one is lost."""
     return contextlib.nullcontext()
 
 
@@ -241,8 +241,9 @@ class Loop:
         self._tasks: dict[asyncio.Task[None], Worker | None] = {}
         self._loop.add_reader(self.engine.fileno(), self._turn)
 
-    # This is not an `asynccontextmanager`: at shutdown, asyncio closes all open async generators at
-    # once, but a node's own generator needs this block to outlive it.
+    # Entering and leaving are methods, not an `asynccontextmanager`. At shutdown, asyncio closes
+    # all open async generators at once, but the generator of `open_node` needs the engine to
+    # outlive it.
     async def __aenter__(self) -> Self:
         """Register one more node as a user of this loop."""
         self.users += 1
@@ -266,7 +267,8 @@ class Loop:
         self.log.tell_rest()
         self.engine.flush()
         self.engine.clear()
-        # The engine's hooks refer to this object, and the cycle would keep its descriptors open.
+        # The engine's callbacks refer to this object. Break that reference cycle, which would keep
+        # the engine's descriptors open.
         del self.engine
 
     @contextlib.contextmanager
@@ -284,7 +286,8 @@ class Loop:
         self._start(task())
 
     def _turn(self) -> None:
-        # At most one turn per loop iteration, so that the tasks it resumed run before the next.
+        # Run the engine's I/O and dispatch step (a turn) at most once per loop iteration, so that
+        # the tasks it resumed run before the next.
         if self.users == 0 or self._is_turn_scheduled:
             return
         if self.engine.turn():
@@ -298,7 +301,7 @@ class Loop:
         self._turn()
 
     def _spin(self) -> None:
-        """Busy-poll for the next message, now that the tasks resumed by the last turn have run."""
+        """Busy-poll for the next message, now that the tasks which the engine resumed have run."""
         # Do not delay other ready callbacks. Only the standard library's loop exposes `_ready`.
         if self.users == 0 or getattr(self._loop, "_ready", None):
             return
@@ -314,7 +317,7 @@ class Loop:
             self.engine.flush()
 
     def current_worker(self) -> Worker | None:
-        """Return the current task's worker, or `None` if it is not a pooled handler task."""
+        """Return the current task's handle in the pool of handler tasks, if it is in that pool."""
         return self._tasks.get(_current_task())
 
     def _resolve_soon(self, seed: Seed, host: str, port: int) -> None:
@@ -352,7 +355,8 @@ class Loop:
         Cancelling a request cancels this task, and the pool creates another when it needs one.
         """
         task = _current_task()
-        # From here on, `finally` cleans up, which saves a callback in the next loop iteration.
+        # From here on, the `finally` below cleans up. Removing the done callback saves running it
+        # in a later loop iteration.
         task.remove_done_callback(self._forget)
         try:
             job = worker.start(task.cancel)
@@ -379,8 +383,8 @@ class Loop:
         finally:
             self._tasks.pop(task, None)
             worker.end()
-            # Break a cycle: a cancelled task holds its exception, which holds this frame and so the
-            # message.
+            # Break a reference cycle: a cancelled task holds its exception, which holds this frame
+            # and so the handler's message.
             del task
             watch = NO_REUSE
 
@@ -395,7 +399,10 @@ _loops: WeakKeyDictionary[asyncio.AbstractEventLoop, Loop] = WeakKeyDictionary()
 
 
 def serving(idle: IdleStrategy | None, default: IdleStrategy = "adaptive") -> Loop:
-    """Return the running loop's `Loop`, which lives as long as any node is inside its block."""
+    """Return the engine wrapper of the running asyncio loop, creating it for the first node.
+
+    It lives as long as any node is inside its ``async with`` block.
+    """
     running = asyncio.get_running_loop()
     loop = _loops.get(running)
     if loop is None:

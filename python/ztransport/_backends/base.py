@@ -27,10 +27,12 @@ class Loop(Protocol):
     log: Log
 
     is_broken: bool
-    """Whether the engine is no longer driven, so that a wait for it would never end."""
+    """Whether the event loop has stopped running the engine, so that waiting for the engine would
+    never end.
+    """
 
     def current_worker(self) -> Worker | None:
-        """Return the current task's worker, or `None` if it is not a pooled handler task."""
+        """Return the current task's handle in the pool of handler tasks, if it is in that pool."""
 
     def block(
         self, task: Callable[[], Coroutine[Any, Any, None]] | None
@@ -51,7 +53,8 @@ class Loader(Protocol):
 class Background(Protocol):
     """Runs background tasks, one timer and one socket reader, until it is closed.
 
-    Exceptions from a task or a callback are passed to the function that it was created with.
+    Exceptions from a task or a callback are passed to the ``failed`` function given to
+    `Driver.Background`.
     """
 
     async def open(

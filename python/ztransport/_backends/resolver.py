@@ -28,7 +28,7 @@ async def resolve_for_engine(seed: Seed, look_up: Callable[[], Awaitable[list[An
 
 
 async def places(address: str, look_up: Callable[[str, int], Awaitable[list[Any]]]) -> list[str]:
-    """Resolve ``host:port`` to one or more numeric addresses. Other forms need no lookup.
+    """Resolve ``host:port`` to one or more numeric addresses. IP and Unix addresses need no lookup.
 
     Raises `ListenFailed` for an unknown name, the same error as for any address that a node cannot
     bind.

@@ -32,7 +32,9 @@ if TYPE_CHECKING:
 _IS_CPYTHON: Final = sys.implementation.name == "cpython"
 
 _is_watchable: dict[type, bool] = {}
-"""For each task class, whether its watch has passed the self-test."""
+"""For each task class, whether a self-test has shown that `Watch` detects every kind of change to
+such a task.
+"""
 
 
 class Watch:
@@ -41,14 +43,18 @@ class Watch:
     __slots__ = ()
 
     def begin(self) -> None:
-        """Record the task's state. No caller may hold a temporary reference to the task."""
+        """Record the task's state.
+
+        No caller may hold a temporary reference to the task, which would distort its reference
+        count.
+        """
 
     def is_untouched(self) -> bool:
         """Whether the task is unchanged since `begin`."""
         return False
 
     def touch(self) -> Iterator[None]:
-        """For the self-test: make one kind of change before each ``yield``, then undo it."""
+        """For the self-test: change the task in one way before each ``yield``, then undo that."""
         yield from ()
 
 
@@ -60,7 +66,7 @@ class AsyncioWatch(Watch):
 
     __slots__ = ("_factory", "_referents", "_strong", "_task", "_weak")
 
-    # In a free-threaded build, `get_referents` stops all other threads.
+    # Free-threaded builds are excluded, because there `get_referents` stops all other threads.
     is_supported = _IS_CPYTHON and "t" not in sys.abiflags
 
     def __init__(self, task: asyncio.Task[Any]) -> None:
@@ -72,7 +78,7 @@ class AsyncioWatch(Watch):
         self._referents = get_referents(self._task)
 
     def is_untouched(self) -> bool:
-        """Whether the task is unchanged, has swallowed no cancellation, and has no task factory."""
+        """Whether the task is unchanged, swallowed no cancellation, and no task factory is set."""
         return (
             sys.getrefcount(self._task) == self._strong
             and getweakrefcount(self._task) == self._weak
@@ -82,7 +88,7 @@ class AsyncioWatch(Watch):
         )
 
     def touch(self) -> Iterator[None]:
-        """Refer to the task, and give it a callback, a name and an attribute."""
+        """For the self-test: reference the task, then add a callback, a name and an attribute."""
         yield from _refer_to(self)
         self._task.add_done_callback(id)
         yield
@@ -117,7 +123,7 @@ class TrioWatch(Watch):
         self._name, self._instruments = self._task.name, self._task._runner.instruments["_all"]
 
     def is_untouched(self) -> bool:
-        """Whether the task is unchanged, and no instrument observes it."""
+        """Whether the task is unchanged, and no Trio instrument observes tasks."""
         return (
             sys.getrefcount(self._task) == self._strong
             and getweakrefcount(self._task) == self._weak
@@ -126,7 +132,7 @@ class TrioWatch(Watch):
         )
 
     def touch(self) -> Iterator[None]:
-        """Refer to the task, rename it, and add an instrument."""
+        """For the self-test: reference the task, rename it, and add a Trio instrument."""
         import trio
 
         yield from _refer_to(self)
@@ -149,9 +155,9 @@ def _refer_to(watch: AsyncioWatch | TrioWatch) -> Iterator[None]:
 
 
 def validated(watch: AsyncioWatch | TrioWatch) -> Watch:
-    """Return the watch if it has passed the self-test for its task's class, else `NO_REUSE`.
+    """Return ``watch`` if it is known to detect all changes to its task, and else `NO_REUSE`.
 
-    The first task of a class runs that self-test, and is not reused itself.
+    The first task of each class runs a self-test to find that out, and is not reused itself.
     """
     if not watch.is_supported:
         return NO_REUSE
@@ -159,11 +165,13 @@ def validated(watch: AsyncioWatch | TrioWatch) -> Watch:
         return watch if is_watchable else NO_REUSE
     try:
         watch.begin()
-        # If the program currently observes all tasks, the self-test is left to a later task.
+        # A task factory or instrument makes every task look changed. While one is installed, leave
+        # the self-test to a later task.
         if watch.is_untouched():
             noticed = [not watch.is_untouched() for _ in watch.touch()]
             _is_watchable[kind] = all(noticed)
     except (AttributeError, LookupError, TypeError):
         _is_watchable[kind] = False
-    # The self-test may have left the task in a state that hides a handler's changes.
+    # Never reuse the task that ran the self-test: it may be left in a state that hides a handler's
+    # changes.
     return NO_REUSE

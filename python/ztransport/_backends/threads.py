@@ -14,10 +14,10 @@ Result = TypeVar("Result")
 
 
 def result_in(context: Context, outcome: Future[Result]) -> Result:
-    """Return or raise the outcome of a call that ran in ``context``, a copy of the task's.
+    """Return or raise the outcome of a call that a thread ran in a copy of this task's context.
 
-    The task takes over the variables that the thread has set, so that the log record of a failure
-    has them.
+    On failure, the task takes over the context variables that the thread has set, so that the log
+    record of the failure has them.
     """
     try:
         return outcome.result()

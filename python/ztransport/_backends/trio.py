@@ -98,7 +98,7 @@ class Loader:
     """Runs blocking calls in a thread, one at a time. A hung call does not block exit."""
 
     def __init__(self) -> None:
-        # A separate limiter, because the program may have exhausted Trio's default one.
+        # Use a separate thread limiter, because the program may have exhausted Trio's default one.
         self._limiter = trio.CapacityLimiter(1)
 
     async def run(self, load: Callable[[], Loaded]) -> Loaded:
@@ -137,7 +137,8 @@ class Background:
         if not self._opened:
             return
         with trio.CancelScope(shield=True):
-            # The caller of `open` may have been cancelled before the system task started.
+            # Wait for the nursery to exist: the caller of `open` may have been cancelled before the
+            # system task started.
             await self._started.wait()
             assert self._nursery is not None
             self._nursery.cancel_scope.cancel()
@@ -260,7 +261,8 @@ class Loop:
     async def stop(self) -> None:
         """Stop the tasks, and wait for their end unless this task is cancelled."""
         with trio.CancelScope(shield=True):
-            # The caller of `start` may have been cancelled before the system task started.
+            # Wait for the nursery to exist: the caller of `start` may have been cancelled before
+            # the system task started.
             await self._started.wait()
             assert self._nursery is not None
             self._nursery.cancel_scope.cancel()
@@ -309,8 +311,8 @@ class Loop:
         finally:
             self.log.tell_rest()
             self.engine.clear()
-            # The engine's hooks refer to this object, and the cycle would keep its descriptors
-            # open.
+            # The engine's callbacks refer to this object. Break that reference cycle, which would
+            # keep the engine's descriptors open.
             del self.engine
             self._stopped.set()
 
@@ -320,7 +322,8 @@ class Loop:
             if not self._is_safe_mode:
                 spins = self.idle != "sleep"
                 await trio_poller.drive(self.engine, self._turn, spins=spins, failed=self._break)
-            # Safe mode is on, or this version of Trio cannot be hooked: use ordinary tasks.
+            # Reached in safe mode, or if `trio_poller` does not recognise this Trio version's
+            # internals. Run the engine from ordinary tasks instead.
             self.begin(self._flush)
             with _spinning(self.engine, self.idle):
                 await self._pump()
@@ -331,7 +334,7 @@ class Loop:
 
     @enable_ki_protection
     async def _guard(self, serve: Callable[..., Awaitable[None]], *arguments: Any) -> None:
-        """Run a background task. If it raises, all nodes' blocks end with that exception."""
+        """Run a background task. If it raises, so does every node's ``async with`` block."""
         try:
             await serve(*arguments)
         except trio.Cancelled:
@@ -341,18 +344,22 @@ class Loop:
 
     @enable_ki_protection
     def _fail(self, error: BaseException) -> None:
-        """Cancel the blocks of all nodes, which still drain, and have them raise ``error``."""
+        """Cancel every node's ``async with`` block; each node drains and then raises ``error``."""
         self._failure = self._failure or error
         for block in self._blocks:
             block.cancel()
 
     def _break(self, error: BaseException) -> None:
-        """Like `_fail`, but the engine is no longer driven, so the nodes cannot drain."""
+        """Like `_fail`, for an error that stops the engine, so that the nodes cannot drain."""
         self.is_broken = True
         self._fail(error)
 
     def _turn(self) -> bool:
-        """Run an engine turn. Ctrl-C or `sys.exit` in a handler ends the nodes, not the engine."""
+        """Let the engine do its pending I/O and dispatch once; return whether more is pending.
+
+        Ctrl-C or `sys.exit` in a handler closes the nodes, but the engine keeps running to drain
+        them.
+        """
         try:
             return _interruptible(self.engine)
         except (KeyboardInterrupt, SystemExit) as error:
@@ -363,9 +370,9 @@ class Loop:
         turn, descriptor = self._turn, self.engine.fileno()
         while True:
             if turn():
-                # Trio shuffles the tasks of each loop iteration. After one checkpoint, the next
-                # turn could run before this turn's handlers, and read more from a peer that their
-                # replies should pause.
+                # Yield twice, because Trio shuffles the tasks of each loop iteration. After only
+                # one checkpoint, the engine could run again before the handlers that it has just
+                # started, and read more from a peer that their replies should pause.
                 await checkpoint()
                 await checkpoint()
             else:
@@ -379,7 +386,7 @@ class Loop:
             await engine.park_flusher()
 
     def current_worker(self) -> Worker | None:
-        """Return the current task's worker, or `None` if it is not a pooled handler task."""
+        """Return the current task's handle in the pool of handler tasks, if it is in that pool."""
         return self._workers.get(current_task())
 
     @enable_ki_protection
@@ -421,7 +428,7 @@ class Loop:
 
 @disable_ki_protection
 def _interruptible(engine: Engine) -> bool:
-    """Run an engine turn with Ctrl-C enabled, so that it interrupts a synchronous handler."""
+    """Run the engine once with Ctrl-C enabled, so that Ctrl-C interrupts a synchronous handler."""
     return engine.turn()
 
 
@@ -437,7 +444,11 @@ async def _within(scope: trio.CancelScope, task: Callable[[], Awaitable[None]]) 
 
 @disable_ki_protection
 async def _handle(worker: Worker, job: Job | None, watch: Watch) -> Job | None:
-    """Run jobs until the task should end, or return the first that needs another context."""
+    """Run handler calls (jobs) one after another in this pooled task.
+
+    Returns `None` when the task should end, or the first job that needs another `contextvars`
+    context.
+    """
     while job is not None:
         try:
             result = await job[0](job[1])
@@ -466,8 +477,8 @@ def _run_in(context: Context, steps: Coroutine[Any, Any, Result]) -> Generator[A
     """
     current_task().context = context
     try:
-        # A list that is popped, not a variable: the yielded object refers to this task, and keeping
-        # that reference would prevent the task's reuse.
+        # Keep the yielded object in a list that is popped, not in a variable: it refers to this
+        # task, and a lasting reference would prevent the task's reuse.
         traps = [context.run(steps.send, None)]
         while True:
             try:
@@ -504,7 +515,10 @@ _loop: RunVar[Loop | None] = RunVar("ztransport", None)
 
 @asynccontextmanager
 async def serving(idle: IdleStrategy | None) -> AsyncIterator[Loop]:
-    """Yield this Trio run's `Loop`, which lives as long as any node is inside this block."""
+    """Yield the engine wrapper of this Trio run, creating it for the first node.
+
+    It lives as long as any node is inside this context manager.
+    """
     loop = _loop.get()
     if loop is None:
         loop = Loop(idle or "adaptive")
@@ -515,7 +529,8 @@ async def serving(idle: IdleStrategy | None) -> AsyncIterator[Loop]:
     try:
         await loop.start()
         yield loop
-        # Ctrl-C may have hit a handler during the drain, after the node's block.
+        # Raise a Ctrl-C that hit a handler while the node drained, after its ``async with`` body
+        # had ended.
         loop.raise_failure(again=False)
     finally:
         loop.users -= 1

@@ -1,7 +1,7 @@
 """Drives an engine from inside Trio's I/O step, which saves a loop iteration for each message.
 
-It relies on Trio's private I/O manager. `drive` first checks these assumptions, and returns
-immediately if they do not hold. The backend then uses only tasks and public functions.
+It relies on Trio's private I/O manager. `drive` first checks that Trio's internals are as expected,
+and returns immediately if not. The backend then uses only tasks and public functions.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ def _run_context() -> Any:
         manager: Any = runner.io_manager
         is_known = (
             GLOBAL_RUN_CONTEXT.task is current_task()
-            # In Trio's guest mode, another thread waits for I/O.
+            # Trio's guest mode is unsupported, because there another thread waits for I/O.
             and not runner.is_guest
             and type(manager) is EpollIOManager
             and hasattr(manager._epoll, "register")
@@ -50,7 +50,10 @@ async def drive(
     spins: bool,
     failed: Callable[[BaseException], None],
 ) -> None:
-    """Drive the engine until cancelled. In synchronous handlers, this is the current task."""
+    """Run the engine from Trio's I/O step until cancelled.
+
+    Synchronous handlers see the task that called this as Trio's current task.
+    """
     if (context := _run_context()) is None:
         return
     runner, descriptor = context.runner, engine.fileno()
@@ -62,7 +65,8 @@ async def drive(
     try:
         if await _is_called(stand_in):
             manager._epoll.register(descriptor, select.EPOLLIN)
-            # Add an entry to this defaultdict: Trio polls for as many events as it has entries.
+            # Looking the descriptor up adds it to this defaultdict. That is needed because Trio
+            # asks epoll for only as many events as the dictionary has entries.
             manager._registered[descriptor]
             try:
                 _hook(stand_in, manager, context, engine, turn, spins=spins, failed=failed)
@@ -72,12 +76,13 @@ async def drive(
                 manager._epoll.unregister(descriptor)
     finally:
         runner.io_manager = manager
-        # The hooks refer to the proxy, and the cycle would keep the engine's descriptors open.
+        # The replaced methods refer to the proxy. Break that reference cycle, which would keep the
+        # engine's descriptors open.
         vars(stand_in).clear()
 
 
 async def _is_called(stand_in: SimpleNamespace) -> bool:
-    """Whether one Trio loop iteration calls both hooks, in order and with the right arguments."""
+    """Whether a Trio loop iteration calls ``get_events``, then ``process_events``, as expected."""
     calls: list[tuple[str, object]] = []
 
     def watched(name: str, method: Any) -> Callable[..., Any]:
@@ -126,7 +131,8 @@ def _hook(
             return
         if len(events) > 1:
             process([event for event in events if event != readable])
-        # Expire cancel scopes first, or the calls in them would raise their own timeouts instead.
+        # Expire Trio's cancel scopes before the engine runs. Otherwise a call inside an expired
+        # scope would raise the engine's own timeout instead of being cancelled.
         expire(now())
         context.task = task
         try:

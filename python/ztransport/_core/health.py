@@ -25,7 +25,7 @@ NOT_FOUND: Final = 5
 VARINT: Final = 0
 LENGTH_DELIMITED: Final = 2
 FIXED_BYTES: Final = {1: 8, 5: 4}
-"""Wire types of Protocol Buffers."""
+"""The wire types of Protocol Buffers; `FIXED_BYTES` has the size of each fixed-width type."""
 
 REQUEST_BYTES_MAX: Final = 4_096
 """The size limit of a health check, because any client may send one and Python parses it."""

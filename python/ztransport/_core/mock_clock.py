@@ -64,7 +64,7 @@ class MockClockPeer(Peer):
         async def request_next() -> None:
             number, payload = (
                 unsent.popleft()
-            )  # Tasks start in any order, so each takes the oldest.
+            )  # tasks start in any order, so each takes the oldest unsent payload
             try:
                 replies[number] = await self.request(
                     subject, payload, timeout=timeout, metadata=metadata

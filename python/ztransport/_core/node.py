@@ -67,10 +67,14 @@ UNREACHABLE: Final = (ConnectFailed, ConnectionLost, HandshakeTimeout, ShuttingD
 """The errors of dialling a peer that is down, starting or stopping, and may come back."""
 
 FIRST_HANDLER_SECONDS: Final = 1.0
-"""How long a new node holds calls for which it has no handler yet, in seconds."""
+"""How long a new node lets incoming calls wait for the program to register its first handler, in
+seconds.
+"""
 
 NEXT_HANDLER_SECONDS: Final = 0.1
-"""How long a new node keeps holding calls after a handler is registered, since more may follow."""
+"""How much longer a new node lets incoming calls wait after a handler is registered, since more
+handlers may follow.
+"""
 
 REDIAL_SECONDS_MIN: Final = 0.05
 REDIAL_SECONDS_MAX: Final = 1.0
@@ -78,7 +82,9 @@ REDIAL_SECONDS_MAX: Final = 1.0
 
 MANY_PEERS: Final = 256
 GATHER_SECONDS_PER_PEER: Final = 2e-6
-"""From `MANY_PEERS` peers on, `Node.peers_changed` waits this long per peer for further changes."""
+"""With at least `MANY_PEERS` peers, `Node.peers_changed` waits this long per peer, so that it
+reports several changes at once.
+"""
 
 _Handler = TypeVar("_Handler", bound="Handler")
 _StreamHandler = TypeVar("_StreamHandler", bound="StreamHandler")
@@ -319,7 +325,10 @@ class Node(Rotating):
         await self._gather_peer_changes()
 
     async def _gather_peer_changes(self) -> None:
-        """Report changes in batches when there are many peers: the caller may copy `peers`."""
+        """With many peers, pause so that connects and disconnects are reported in batches.
+
+        The caller may copy `peers` after each report, which takes time for every peer.
+        """
         count = self._peer_count()
         if count >= MANY_PEERS and self._driver.is_real_time():
             await self._driver.sleep(count * GATHER_SECONDS_PER_PEER)
@@ -337,7 +346,10 @@ class Node(Rotating):
         return registered if handler is _LATER else registered(handler)
 
     def _expect_handlers(self, seconds: float) -> None:
-        """Let calls wait ``seconds`` more for their handlers, within the node's first second."""
+        """Let incoming calls without a handler wait ``seconds`` more for one to be registered.
+
+        The wait never extends beyond the node's first second.
+        """
         now = self._driver.now()
         self._handlers_due = min(now + seconds, self._opened_at + FIRST_HANDLER_SECONDS)
         self._set_grace(max(0.0, self._handlers_due - now))
@@ -348,7 +360,7 @@ class Node(Rotating):
             self._keep_early(None)
 
     async def _wait_for_handlers(self) -> bool:
-        """Wait until handlers change. Return `False` at once if no more are expected."""
+        """Wait until a handler is added or removed; return `False` at once if none is expected."""
         left = self._handlers_due - self._driver.now()
         if left <= 0 or (waiter := self._handlers_changed()) is None:
             return False
@@ -532,7 +544,7 @@ class Node(Rotating):
             self._close()
             for membership in tuple(self._memberships):
                 membership._node_closed()
-            # This turn fails the calls that still wait for the node's peers.
+            # Run the engine once more, to fail the calls that still wait for this node's peers.
             self.engine.turn()
 
 

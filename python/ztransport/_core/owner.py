@@ -24,7 +24,7 @@ A node must keep serving even if the program no longer refers to it.
 
 
 class Owner(Generic[Held]):
-    """A task that stays inside an ``async with`` block until it is released or cancelled."""
+    """A task that keeps an ``async with`` block open until it is released or cancelled."""
 
     def __init__(self, block: AbstractAsyncContextManager[Held]) -> None:
         self._entered: asyncio.Future[Held] = asyncio.get_running_loop().create_future()

@@ -24,20 +24,24 @@ CHUNK_BYTES: Final = 63 << 10
 """A message of this size fits into one frame, so the receiver's engine reassembles nothing."""
 
 PARTS_BYTES_MAX: Final = 64 << 20
-"""The default for ``bytes_max``."""
+"""The default limit on the total size of the buffers that `Stream.receive_parts` accepts."""
 
 PARTS_MAX: Final = 1 << 20
 FREE_PARTS_MAX: Final = 1 << 16
-"""Beyond this many parts, a unit may have at most ``bytes_max``: empty parts cost memory too."""
+"""A receiver always accepts this many buffers in one `send_parts` call. Beyond it, their number may
+not exceed ``bytes_max``, because empty buffers cost memory too.
+"""
 
 MAGIC: Final = b"ZTP\x01"
 HEAD: Final = struct.Struct("<4sIQ")
-"""A unit's header: the magic, the number of parts, and the sum of their sizes."""
+"""The header of the buffers of one `send_parts` call: `MAGIC`, their number, and their total size.
+"""
 
 END: Final = b"ZTP\x00"
-"""The last message of a unit that spans several.
+"""The end marker of a `send_parts` call that spans several messages.
 
-The receiver misses it if another task has sent or taken a message in between, and so detects that.
+If another task has sent or taken a message in between, the marker is not where the receiver expects
+it, which reveals the mistake.
 """
 
 
@@ -77,7 +81,7 @@ def _check_sole_sender(stream: Stream, count: int) -> None:
 
 @asynccontextmanager
 async def _exclusively(stream: Stream) -> AsyncIterator[None]:
-    """Let tasks send their units one after another, in the order of their calls."""
+    """Serialise the `send_parts` calls on a stream, in the order in which they were made."""
     if not hasattr(stream, "_part_senders"):
         stream._part_senders = deque()
     queue, turn = stream._part_senders, Bell(stream.peer._engine)
@@ -93,7 +97,7 @@ async def _exclusively(stream: Stream) -> AsyncIterator[None]:
 
 
 def _chunks(views: list[memoryview]) -> Iterator[Payload]:
-    """Cut the concatenation into chunks. Only a chunk that spans several views is copied."""
+    """Cut the concatenated ``views`` into messages. Only one that spans several views is copied."""
     joined = bytearray()
     for view in chain.from_iterable(map(_blocks, views)):
         start = 0
@@ -112,7 +116,7 @@ def _chunks(views: list[memoryview]) -> Iterator[Payload]:
 
 
 def _blocks(view: memoryview) -> Iterator[memoryview]:
-    """Yield flat views. An array in Fortran order is rearranged a few rows at a time."""
+    """Yield a buffer's bytes in C order. A Fortran-order array is copied a few rows at a time."""
     if view.c_contiguous:
         yield view
         return
@@ -124,7 +128,7 @@ def _blocks(view: memoryview) -> Iterator[memoryview]:
 async def receive(
     stream: Stream, bytes_max: int, allocate: Callable[[int], Part]
 ) -> list[Part] | None:
-    """Receive one unit, or `None` if the peer has finished instead."""
+    """Receive the buffers of one `send_parts` call, or `None` if the peer has finished instead."""
     check_range("bytes_max", bytes_max, 0, (1 << 64) - 1)
     if not callable(allocate):
         raise ConfigurationError(f"allocate is a function that takes a size, not {allocate!r}")
@@ -156,7 +160,7 @@ def _target(part: Any, size: int) -> memoryview:
 
 
 class _Reader:
-    """Reads the messages of one unit as a sequence of bytes."""
+    """Reads the messages of one `send_parts` call as a sequence of bytes."""
 
     def __init__(self, stream: Stream, first: bytes) -> None:
         self._stream = stream
@@ -164,7 +168,7 @@ class _Reader:
         self._has_several = False
 
     async def sizes(self, bytes_max: int) -> tuple[int, ...]:
-        """Read the header, and check it before anything is allocated for the parts."""
+        """Read the sizes of the buffers, and check them before any buffer is allocated."""
         if len(self._rest) < HEAD.size or bytes(self._rest[: len(MAGIC)]) != MAGIC:
             raise ProtocolError("this message begins no parts: the peer must use send_parts")
         _, count, total = HEAD.unpack_from(self._rest)
@@ -180,7 +184,7 @@ class _Reader:
         return sizes
 
     async def fill(self, target: memoryview) -> None:
-        """Fill ``target`` with the unit's next bytes, receiving messages as needed."""
+        """Fill ``target`` with the next bytes, receiving further messages as needed."""
         start = 0
         while start < len(target):
             if not self._rest:
@@ -190,7 +194,7 @@ class _Reader:
             self._rest, start = self._rest[len(piece) :], start + len(piece)
 
     async def finish(self) -> None:
-        """Check that the unit ends here."""
+        """Check that nothing but the end marker follows the last buffer."""
         if self._rest or (self._has_several and await self._next() != END):
             raise ProtocolError("the parts are longer than announced, or mixed with other messages")
 

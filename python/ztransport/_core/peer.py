@@ -23,7 +23,9 @@ if TYPE_CHECKING:
     from ztransport._core.stream import Payload
 
     Metadata: TypeAlias = Mapping[str, bytes] | Sequence[tuple[str, bytes]]
-    """Only gRPC servers take pairs, in which a name may repeat."""
+    """A call's metadata: a mapping or, for gRPC servers only, a list of pairs in which a name may
+    repeat.
+    """
 
 
 class Peer(Link):
@@ -36,10 +38,14 @@ class Peer(Link):
     __slots__ = ("_begin", "_users")
 
     _begin: Callable[[Callable[[], Coroutine[Any, Any, None]]], None]
-    """Starts a background task. It is set only on gRPC servers, to retry refused streams."""
+    """Starts a background task. It is set only if the peer is a gRPC server, to retry streams that
+    the server refuses.
+    """
 
     _users: int
-    """The number of `Node.connect` calls that returned this peer, less the blocks that exited."""
+    """The number of `Node.connect` calls that returned this peer, less the ``async with`` blocks on
+    it that have exited.
+    """
 
     async def __aenter__(self) -> Self:
         """Return the peer, which is already connected."""
@@ -54,7 +60,8 @@ class Peer(Link):
         """Close the connection gracefully, unless the pooled peer has other users."""
         self._users = getattr(self, "_users", 1) - 1
         if self._users <= 0:
-            # A cancellation must not replace the exception of the block.
+            # If the ``async with`` body raised, a cancellation during the close must not replace
+            # that exception.
             with nullcontext() if error is None else _loop.running().deferring_cancellation():
                 await self.aclose()
 

@@ -14,7 +14,10 @@ if TYPE_CHECKING:
 
 
 async def pause_if_due(engine: Engine) -> None:
-    """Yield if the task's time slice is used up, so that calls that never wait starve no task."""
+    """Yield to the event loop if this task has used up its time slice.
+
+    Otherwise a task whose calls never need to wait would starve all others.
+    """
     if (pause := engine.pause_if_due()) is not None:
         await pause
 
@@ -22,8 +25,9 @@ async def pause_if_due(engine: Engine) -> None:
 async def before_failing(engine: Engine) -> None:
     """Raise a pending cancellation before a failed call raises its own error.
 
-    A cancel scope's deadline is sent with a request. If the process is paused, the resulting
-    timeout can arrive before Trio has checked the scope.
+    The deadline of an enclosing Trio cancel scope is sent with a request. If the process is paused,
+    the request's timeout can arrive before Trio has checked the scope, but the caller should see
+    the cancellation.
     """
     await _loop.running().raise_if_cancelled()
     await pause_if_due(engine)
@@ -32,7 +36,7 @@ async def before_failing(engine: Engine) -> None:
 async def wait_in_queue(
     ticket: Ticket, attempt: Callable[[], bool] | None = None, timeout: float | None = None
 ) -> None:
-    """Wait in a queue of senders, and keep the place there until ``attempt`` returns `True`."""
+    """Wait in line with other blocked senders, and stay first until ``attempt`` returns `True`."""
     deadline = 0.0 if timeout is None else _loop.running().now() + timeout
     try:
         while True:

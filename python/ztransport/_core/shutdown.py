@@ -30,7 +30,10 @@ async def drain(node: Node, timeout: float, *, shield: bool) -> bool:
 
 @contextmanager
 def excluding_caller(node: Node, *, is_handler: bool) -> Iterator[None]:
-    """Keep a one-way handler that drains its own node from waiting for itself."""
+    """If the caller is a handler of a one-way message, leave it out of the drain's wait.
+
+    Otherwise a handler that drains its own node would wait for itself.
+    """
     if not is_handler:
         yield
         return
@@ -50,7 +53,7 @@ class Leftovers:
         self._logged: dict[str, int] = {}
 
     def report(self, counted: NodeStatistics, unread: int = 0) -> None:
-        """Log each count that is not zero."""
+        """Log how many messages are unconfirmed, unfinished or unread, unless 0 or unchanged."""
         counts = {UNCONFIRMED: counted.unconfirmed, UNFINISHED: counted.unfinished, UNREAD: unread}
         for state, count in counts.items():
             if count not in {0, self._logged.get(state)}:

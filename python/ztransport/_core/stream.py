@@ -38,7 +38,9 @@ class _NoPayload(bytes):
 
 
 NO_PAYLOAD: Final[bytes] = _NoPayload()
-"""The default payload, distinct from ``b""``, which a gRPC server would get as a message."""
+"""The default payload of `open_stream`. It is distinct from ``b""``, which a gRPC server would get
+as a first message.
+"""
 
 
 class Done:
@@ -74,7 +76,9 @@ class Stream(StreamCore):
 
     _part_senders: deque[Bell]
     _next_peer: Callable[[Error], Awaitable[Peer]]
-    """Set by a group: returns the peer at which a refused gRPC call is retried, or raises."""
+    """Set on streams that a `Group` opens: returns the peer at which a refused gRPC call is
+    retried, or raises.
+    """
 
     def _opened_within(self, timeout: float | None) -> Self:
         seconds = None if timeout is None else check_seconds("timeout", timeout)
@@ -111,7 +115,10 @@ class Stream(StreamCore):
             self._give_up(final)
 
     def _count_refusal(self, error: Error) -> None:
-        """Count a refusal, and raise it if no retry is left. `Overloaded` is retried only once."""
+        """Count a gRPC server's refusal of this stream, and raise ``error`` if no retry is left.
+
+        `Overloaded` is retried only once.
+        """
         earlier: tuple[type[Error], ...] = getattr(self, "_refusals", ())
         if len(earlier) >= REOPENINGS_MAX or (type(error) is Overloaded and Overloaded in earlier):
             raise error

@@ -52,7 +52,8 @@ class Rotation:
     def __init__(self, tls: TLSConfig) -> None:
         self._tls = tls
         self.files = tls.files()
-        # Taken before the first load, so that the first check sees changes made during it.
+        # Record the files' metadata before the first load, so that the first check sees changes
+        # made during that load.
         self._seen = self._stamps()
         self._retry_at = math.inf
         self._refused: str | None = None
@@ -65,7 +66,7 @@ class Rotation:
         return self._tls.load()
 
     def look(self) -> Material | None:
-        """Like `load`, but return `None` unless a file has changed or a retry is due."""
+        """Load the TLS settings if a file has changed or a retry is due; else return `None`."""
         stamps = self._stamps()
         if stamps == self._seen and time.monotonic() < self._retry_at:
             return None
@@ -111,7 +112,7 @@ class Stamp(NamedTuple):
 
 
 def stamp(file: Path) -> Stamp | None:
-    """Return a file's stamp, following symbolic links; `None` if the file is inaccessible."""
+    """Return the metadata that reveals a file's change, following symlinks; `None` on an error."""
     try:
         found = file.stat()
     except OSError:

@@ -103,7 +103,8 @@ def value_of(text: str) -> str:
 def read_toml(path: AnyPath, remedy: str, bytes_max: int = SETTINGS_BYTES_MAX) -> dict[str, Any]:
     """Read a TOML file."""
     text = read_text(path, remedy, bytes_max)
-    if _DEEP_KEY.search(text):  # tomllib needs quadratic time and memory for these
+    # Refuse deeply dotted keys before parsing: tomllib needs quadratic time and memory for them.
+    if _DEEP_KEY.search(text):
         raise too_deep(path)
     try:
         document = tomllib.loads(text)

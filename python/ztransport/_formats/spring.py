@@ -43,13 +43,16 @@ class _Source:
     is_supported: bool = True
 
     def spellings(self, name: str) -> set[str]:
-        """Return a name's keys: a variable may also spell ``clientAuth`` as ``CLIENT_AUTH``."""
+        """Return the keys under which this source may hold a property.
+
+        An environment variable may also spell ``clientAuth`` as ``CLIENT_AUTH``.
+        """
         if not self.is_environment:
             return {canonical(name)}
         return {canonical(name), re.sub(r"(?<=[a-z])(?=[A-Z])|[-_]", ".", name).lower()}
 
     def get(self, name: str) -> list[str]:
-        """Return the value, the items of a list, or nothing."""
+        """Return a property's values: one for a scalar, several for a list, none if unset."""
         found = [items for key in self.spellings(name) if (items := self._items(key))]
         if any(items != found[0] for items in found):
             raise ConfigurationError(f"{self.name} sets {name} in two spellings: keep one")
@@ -70,7 +73,8 @@ class Properties:
             raise ConfigurationError(f"{path}: .properties files are not supported: use YAML")
         documents = [] if path is None else _read(path)
         outer = [_environment(environ), *_inline(environ)]
-        # Later sources win. Documents with a condition cannot activate profiles.
+        # Later sources win. YAML documents that apply only under a condition, such as a profile,
+        # cannot themselves activate profiles.
         self._sources = [*(one for one in documents if not _has_condition(one)), *outer]
         self._profiles = self._active_profiles()
         self._has_groups = self.has_section("spring.profiles.group")
@@ -79,7 +83,7 @@ class Properties:
         self._sources = [*others, *self._sources]
 
     def get(self, name: str) -> list[str]:
-        """Return the value, the items of a list, or nothing; placeholders are resolved."""
+        """Return a property's values (one, a list's items, or none), with ``${…}`` resolved."""
         return [self._resolve(name, text) for text in self._raw(name)]
 
     def has_section(self, section: str) -> bool:
@@ -188,7 +192,11 @@ class Properties:
         return [one / f"{stem}.yaml" if one.is_dir() else one for one in found for stem in stems]
 
     def _variants(self, path: Path) -> Iterator[Path]:
-        """Yield a file in all formats, and its files for profiles that may be active."""
+        """Yield the existing files that Spring may read for ``path``.
+
+        These are ``NAME`` and ``NAME-PROFILE``, for each profile that may be active, in every
+        format.
+        """
         profiles = self._profiles | self._uncertain_profiles()
         stems = {path.stem, *(f"{path.stem}-{profile}" for profile in profiles)}
         for file in path.parent.glob("*"):
@@ -243,7 +251,7 @@ def _first_placeholder(text: str) -> tuple[int, int] | None:
 
 
 def _environment(environ: Mapping[str, str]) -> _Source:
-    # Of two spellings, Spring prefers the one in capitals.
+    # If two variables name the same property, Spring prefers the one in capitals.
     names = sorted(environ, key=str.isupper)
     values = {canonical(name.strip("_").replace("_", ".")): environ[name] for name in names}
     return _Source("the environment", values, is_environment=True)
@@ -288,7 +296,7 @@ def _document(path: Path, document: object) -> _Source:
 
 
 def _flatten(value: object, name: str = "") -> Iterator[tuple[str, str]]:
-    """Yield each leaf as Java prints it, with its canonical name."""
+    """Yield each scalar of a nested document as (canonical property name, text as in Java)."""
     if len(name) > NAME_LENGTH_MAX:
         raise ConfigurationError(f"a key of the settings is over {NAME_LENGTH_MAX} characters long")
     if value in (None, [], {}):

@@ -28,7 +28,10 @@ def check_owner_writes(path: Path) -> None:
 
 
 def is_shared_with_own_group(path: Path) -> bool:
-    """Whether only the owner and a group of this process have access, as after ``fsGroup``."""
+    """Whether only the file's owner and one of this process's groups have access to it.
+
+    Kubernetes leaves the files of a volume like that if the pod has an ``fsGroup``.
+    """
     found = path.stat()
     return not found.st_mode & stat.S_IRWXO and found.st_gid in (os.getegid(), *os.getgroups())
 

@@ -17,7 +17,7 @@ NODES_MAX: Final = 50_000
 
 
 class _Loader(yaml.SafeLoader):  # type: ignore[misc]
-    """Checks each document before it is constructed, because merge keys are expanded then."""
+    """A YAML loader that limits size and depth before it expands aliases and merge keys."""
 
     def __init__(self, path: Path) -> None:
         super().__init__(read_text(path, "it should hold settings in YAML"))
@@ -59,7 +59,7 @@ class _Loader(yaml.SafeLoader):  # type: ignore[misc]
             seen.add(key.value)
 
 
-# Spring leaves dates as they are written.
+# Keep timestamps as text, because Spring does not convert them to dates.
 _Loader.add_constructor("tag:yaml.org,2002:timestamp", _Loader.construct_yaml_str)
 
 

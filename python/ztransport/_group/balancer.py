@@ -23,7 +23,9 @@ FAILURES_MAX: Final = 5
 
 EJECTION_SECONDS_MIN: Final = 1.0
 EJECTION_SECONDS_MAX: Final = 10.0
-"""The ejection period, which doubles with each failed trial."""
+"""The range of the time for which a failing peer gets no calls (is ejected). It doubles whenever
+the first call after an ejection fails too.
+"""
 
 HEALTHY_SHARE_MIN: Final = 1 / 3
 """The minimum share of the connected endpoints that ejection leaves in service."""
@@ -45,7 +47,7 @@ class Endpoint:
         self.is_responsive = True
         """Whether the endpoint has replied to a probe since it was ejected."""
         self.is_unhealthy = False
-        """Whether it has failed its latest health check."""
+        """Whether the peer has failed its latest gRPC health check."""
         self.is_on_trial = False
         self.trial_at = 0.0
         self.ejection_seconds = 0.0
@@ -64,19 +66,23 @@ class Balancer(Generic[Item]):
         self._ejected: list[Item] = []
 
     def connected(self, endpoint: Item) -> None:
-        """Put an endpoint into service. If it is ejected, its handshake counts as a probe."""
+        """Make a newly connected peer eligible for calls.
+
+        If it was ejected for failures, it stays so, but its handshake shows that it responds, so it
+        may get a trial call at once.
+        """
         endpoint.is_connected = endpoint.is_responsive = True
         endpoint.trial_at = -math.inf
         (self._ejected if endpoint.is_ejected else self.healthy).append(endpoint)
 
     def disconnected(self, endpoint: Item) -> None:
-        """Take an endpoint out of service, if it is in service."""
+        """Stop choosing a peer whose connection has ended."""
         if endpoint.is_connected:
             endpoint.is_connected = False
             (self._ejected if endpoint.is_ejected else self.healthy).remove(endpoint)
 
     def pick(self, now: float, key: bytes | None, tried: Collection[Item] = ()) -> Item | None:
-        """Choose the least busy endpoint, or the owner of ``key``. Ties go round robin."""
+        """Choose the least busy peer, or the one that ``key`` hashes to. Ties go round robin."""
         healthy = self.healthy
         if tried or self._ejected or not healthy:
             return self._pick_degraded(now, key, tried)
@@ -96,7 +102,8 @@ class Balancer(Generic[Item]):
         responsive = [each for each in ejected if each.is_responsive]
         due = [each for each in responsive if each.trial_at <= now and not each.is_unhealthy]
         preferred = (due or healthy) if key is None else due + healthy
-        # A peer that may be frozen is used only if there is no other connection at all.
+        # An ejected peer that has not replied to a probe may be frozen, so it is used only if no
+        # other peer is connected.
         candidates = preferred or responsive or ([] if self.healthy else ejected)
         if not candidates:
             return None
@@ -106,7 +113,11 @@ class Balancer(Generic[Item]):
         return chosen
 
     def succeeded(self, endpoint: Item) -> None:
-        """Record a reply. A late one, to a call from before an ejection, does not end that."""
+        """Record that a peer has replied to a call.
+
+        That ends an ejection only during a trial call. A late reply to a call from before the
+        ejection does not.
+        """
         if not endpoint.is_ejected:
             endpoint.failures = 0
         elif endpoint.is_on_trial:
@@ -137,8 +148,8 @@ class Balancer(Generic[Item]):
     def _eject(self, endpoint: Item, now: float) -> bool:
         connected = len(self.healthy) + len(self._ejected)
         if len(self.healthy) - 1 < connected * HEALTHY_SHARE_MIN:
-            # Too few would remain. So the ejected ones were no outliers, and must share the load
-            # again.
+            # Ejecting this peer would leave too few in service. With so many failing, those already
+            # ejected are no outliers, so put the responsive ones back.
             for other in [each for each in self._ejected if each.is_responsive]:
                 self._restore(other)
             return False
@@ -165,9 +176,9 @@ def _begin_ejection(endpoint: Endpoint, now: float, seconds: float) -> None:
 
 
 def _owner(endpoints: Iterable[Item], key: bytes) -> Item:
-    """Rendezvous hashing, with a multiply-shift hash for each endpoint.
+    """Return the peer that ``key`` belongs to, by rendezvous hashing with a multiply-shift hash.
 
-    Clients of all versions must agree on the owner, so the scores must never change.
+    Clients of all versions must agree on that peer, so the scores must never change.
     """
     hashed, highest = crc32(key, 1), -1
     for endpoint in endpoints:

@@ -42,7 +42,7 @@ async def at_replica(
 
 
 class Broadcast:
-    """A request to every replica, each in a task that outlives the caller's wait."""
+    """Sends a request to every replica, in tasks that continue if the caller stops waiting."""
 
     def __init__(self, call: Call, payload: bytes, metadata: Metadata | None) -> None:
         self._call = call

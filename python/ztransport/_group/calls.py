@@ -29,7 +29,8 @@ if TYPE_CHECKING:
     from ztransport._ztransport import Waiter
 
 ATTEMPTS_MIN: Final = 3
-"""A call tries each peer once. If that makes fewer attempts than this, it pauses and tries again.
+"""A call through a group tries each peer once. If that makes fewer attempts than this, it pauses
+and tries the peers again.
 """
 
 PAUSE_SECONDS: Final = 0.05
@@ -120,7 +121,8 @@ class Call:
         if replica.is_connected:
             self.tried += (replica,)
             self._attempts += 1
-            # A copy has no traceback, which would hold this call and its payload in a cycle.
+            # Keep a copy of the error, which has no traceback. The original's would hold this call
+            # and its payload in a reference cycle.
             self._error = copy.copy(error)
         return True
 
@@ -128,7 +130,9 @@ class Call:
         if self.pool.is_grpc:
             if isinstance(error, LimitExceeded | NotSupported):
                 return "never"  # The call itself is at fault, and must not use up the budget.
-            # That includes `Closed`: a connection may end just before a stream opens on it.
+            # A gRPC call that never started because its connection ended is retried without using
+            # the budget. That includes `Closed`: a connection may end just before a stream opens on
+            # it.
             if isinstance(error, ConnectionLost | ShuttingDown) and error.retry_safe:
                 return "free"
         return retry_cost(
@@ -139,13 +143,13 @@ class Call:
         )
 
     def withdraw_retry(self, replica: Replica) -> bool:
-        """Withdraw one retry from the group's budget, or count it as denied at ``replica``."""
+        """Pay for a retry from the group's budget, or else count a denial at ``replica``."""
         is_paid = self.pool.budget.withdraw(self.pool.now())
         replica.retries_denied += not is_paid
         return is_paid
 
     def final(self, error: Error) -> Error:
-        """Make an error the whole call's result: it is retry-safe only if all attempts were."""
+        """Turn an attempt's error into the whole call's: retry-safe only if every attempt was."""
         if self.has_run and error.retry_safe:
             error.retry = "unknown"
         error._call = error._call or ("call", self.subject, f"<Group {self.pool.name}>")
@@ -153,7 +157,11 @@ class Call:
 
 
 class StreamCall(Call):
-    """Balances streams by their own count, so that an idle stream does not repel requests."""
+    """The opening of a stream through a group.
+
+    Streams are balanced by their own count, not with requests, so that an idle stream does not keep
+    requests away from its peer.
+    """
 
     async def next_replica(self) -> Replica:
         """Choose the replica with the fewest streams."""
@@ -207,9 +215,10 @@ def abandon(pool: Pool, replica: Replica, waiter: Waiter | None) -> None:
 async def open_stream(
     call: Call, payload: bytes, metadata: Metadata | None, deadline: float = math.inf
 ) -> Stream:
-    """Open a stream within the time of ``call``. ``deadline`` is that of a whole gRPC call.
+    """Open a stream at one of a group's peers, within the timeout of ``call``.
 
-    If a gRPC server refuses the open stream, ``call`` chooses where it is opened again.
+    ``deadline`` is that of the whole gRPC call. If a gRPC server refuses the stream after it was
+    opened, ``call`` chooses the peer at which it is opened again.
     """
     pool = call.pool
     pool.budget.calls += pool.is_grpc
@@ -250,7 +259,10 @@ async def ask(
     metadata: Metadata | None,
     began: Callable[[Waiter], object] = id,
 ) -> bytes:
-    """Make one attempt at a request. ``began`` gets its waiter, in order to interrupt it."""
+    """Send a request to one replica, and return the reply.
+
+    ``began`` is called with the request's waiter, through which the caller can interrupt it.
+    """
     pool, peer, waiter = call.pool, replica.connection(), None
     try:
         began(waiter := begin(pool, replica, call.subject, payload, call.left(), metadata))

@@ -40,10 +40,12 @@ if TYPE_CHECKING:
     from ztransport.cluster._base import Cluster, Member
 
 FIRST_DIAL_SECONDS: Final = 1.0
-"""How long `open_group` waits for its first dials."""
+"""How long `open_group` waits for its first connection attempts to end."""
 
 CREDIT_WAIT_SECONDS: Final = 0.1
-"""How long a one-way message without a key waits at one peer before it tries the others again."""
+"""How long a one-way message without a routing key waits for flow-control credit at one peer before
+it tries the others again.
+"""
 
 
 class _ForOpening(float):
@@ -51,7 +53,9 @@ class _ForOpening(float):
 
 
 FOR_OPENING: Final[float] = _ForOpening(REQUEST_TIMEOUT_SECONDS)
-"""The default timeout of a stream. Unlike an explicit one, it sets no deadline on a gRPC call."""
+"""The default timeout for opening a stream. Unlike an explicit timeout, it sets no deadline on the
+whole gRPC call.
+"""
 
 
 class Group:
@@ -117,7 +121,7 @@ class Group:
         Raises what `Peer.request` does. The error is `retry_safe` only if no attempt has run.
         """
         pool, call = self._pool, None
-        # Every attempt sends the same bytes.
+        # Copy a mutable payload, so that every retry sends the same bytes.
         payload = payload if type(payload) is bytes else snapshot(payload)
         key = key if key is None or type(key) is bytes else _key_bytes(key)
         pool.budget.calls += 1
@@ -142,8 +146,8 @@ class Group:
                 call = call or Call(pool, subject, key, now, timeout, idempotent)
                 call.has_run |= self._hedger.has_backup(waiter)
                 call.report(replica, peer, error)
-                # A cancel scope's deadline is sent with the attempt, and its expiry must not cause
-                # a retry.
+                # The deadline of an enclosing Trio cancel scope is sent with the request. If that
+                # has expired, raise the cancellation instead of retrying.
                 await _loop.running().raise_if_cancelled()
                 if not call.retries(replica, error):
                     raise
@@ -220,7 +224,10 @@ class Group:
     def _send_to_any(
         self, first: Replica, subject: str, payload: Payload, metadata: Metadata | None
     ) -> bool:
-        """Send to the first peer with credit. Errors are left to the waiting attempt after it."""
+        """Send to the first peer with flow-control credit; return whether there was one.
+
+        Errors are ignored here. The caller then waits at one peer, which reports them.
+        """
         for replica in (first, *self._pool.balancer.healthy):
             with suppress(Error):
                 if self._pool.usable(replica)._send(subject, payload, metadata):
@@ -241,7 +248,8 @@ class Group:
         try:
             await peer.send(call.subject, payload, metadata=metadata, timeout=seconds)
         except Error as error:
-            # A short wait for credit is back-pressure and no failure.
+            # A timeout of the short wait for flow-control credit is backpressure, and does not
+            # count against the peer.
             if not isinstance(error, DeadlineExceeded) or call.key is not None:
                 self._pool.report(replica, error)
             raise
@@ -351,7 +359,7 @@ def _key_bytes(key: object) -> bytes:
 
 
 def check_node(node: object, kind: type) -> None:
-    """Refuse anything but a node of the same API, async or blocking, as ``open_group``."""
+    """Raise unless ``node`` is of the API, async or blocking, whose ``open_group`` was called."""
     if not isinstance(node, kind):
         remedy = "take open_node and open_group from the same module"
         raise ConfigurationError(f"a group needs an open node, not {node!r}: {remedy}")
@@ -389,7 +397,7 @@ def open_group(
     found = source_of(source, where)
 
     async def opened() -> Group:
-        node.statistics()  # It raises if the node is closed, or belongs to another thread.
+        node.statistics()  # raises if the node is closed or belongs to another thread
         pool = Pool(node, name or found.name, protocol)
         try:
             group = Group(pool)

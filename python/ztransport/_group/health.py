@@ -16,17 +16,19 @@ CHECK_SECONDS: Final = 1.0
 """The time between two checks."""
 
 REPLY_SECONDS: Final = 3.0
-"""The timeout of a health check. The engine probes the connection meanwhile."""
+"""The timeout of a health check. Meanwhile the engine sends an HTTP/2 frame that must be
+acknowledged, so a live server sends bytes even if its handlers are busy.
+"""
 
 FIRST_REPLY_SECONDS: Final = 0.5
 """The longest time that a new connection stays unused while its first health check runs."""
 
 
 async def check(peer: Peer, seconds: float, metadata: Metadata | None) -> Health | None:
-    """Check a server's health. `None` means that the result is inconclusive.
+    """Check a gRPC server's health. `None` means that the result is inconclusive.
 
-    Only ``NOT_SERVING`` and silence count against a server. One without the service, one that
-    refuses the check, and one whose handlers are merely busy are serving.
+    Only ``NOT_SERVING`` and silence count against a server. A server counts as serving if it lacks
+    the health service, refuses the check, or only has busy handlers.
     """
     try:
         received = peer.statistics().bytes_received

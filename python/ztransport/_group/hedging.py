@@ -32,14 +32,18 @@ if TYPE_CHECKING:
     """
 
 BACKUPS_MAX: Final = 2
-"""The maximum number of backups of an attempt. Each is due after half of the remaining time."""
+"""The maximum number of duplicate requests (backups) that go to other peers while the first is
+unanswered. Each is due after half of the remaining time.
+"""
 
 SCAN_SECONDS_MIN: Final = 0.01
-"""The minimum time between scans for due backups, since each visits all idempotent requests."""
+"""The minimum time between two scans for requests that are due to be duplicated, since each scan
+visits all idempotent requests in flight.
+"""
 
 
 class Superseded(Exception):
-    """Interrupts an attempt because another one has ended the call, with this outcome."""
+    """Interrupts the wait for a request because a duplicate sent to another peer ended the call."""
 
     def __init__(self, outcome: bytes | Rejected = b"") -> None:
         self._outcome = outcome
@@ -52,31 +56,36 @@ class Superseded(Exception):
 
 
 class Hedger:
-    """The one timer for all idempotent requests of a group; a timer for each would cost more."""
+    """Sends duplicates of a group's slow idempotent requests to other peers.
+
+    It has one timer for all requests, because a timer for each would cost more.
+    """
 
     def __init__(self, pool: Pool) -> None:
         self._pool = pool
         self._attempts: dict[Waiter | None, Attempt] = {}
         self._races: dict[Waiter | None, _Race] = {}
-        """The attempts that became due for a backup, moved here from ``_attempts``."""
+        """The requests that have been unanswered for half of their timeout, moved here from
+        ``_attempts``.
+        """
         self._scan_at = math.inf
         self._rescheduled = Bell(pool.node.engine)
         pool.bells.append(self._rescheduled)
         pool.tasks.start(self._run)
 
     def watch(self, waiter: Waiter, attempt: Attempt) -> None:
-        """Schedule a backup for an attempt."""
+        """Schedule a duplicate of this request for when half of its timeout has passed."""
         self._attempts[waiter] = attempt
         if (due := attempt[0] + attempt[1] / 2) < self._scan_at:
             self._scan_at = due
             self._rescheduled.ring()
 
     def has_backup(self, waiter: Waiter | None) -> bool:
-        """Whether a backup of this attempt was sent to another peer."""
+        """Whether a duplicate of this request was sent to another peer."""
         return waiter in self._races and bool(self._races[waiter].backups)
 
     def forget(self, waiter: Waiter | None) -> None:
-        """Stop watching an attempt that has ended, and cancel its backups."""
+        """Stop watching a request that has ended, and cancel its duplicates."""
         if self._attempts.pop(waiter, None) is None and waiter in self._races:
             self._races.pop(waiter).end()
 
@@ -88,7 +97,7 @@ class Hedger:
             await pool.wait(self._rescheduled, max(self._scan_at - now, SCAN_SECONDS_MIN))
 
     def _scan(self, now: float) -> float:
-        """Start the backups that are due, and return when the next is."""
+        """Send the duplicate requests that are due, and return when the next one is."""
         dues = {waiter: each[0] + each[1] / 2 for waiter, each in self._attempts.items()}
         for waiter in [waiter for waiter, due in dues.items() if due <= now]:
             assert waiter is not None
@@ -99,7 +108,7 @@ class Hedger:
 
 
 class _Race:
-    """An attempt whose peer is silent, and its backups, each of which runs in a background task."""
+    """An unanswered request and its duplicates at other peers, each in a background task."""
 
     def __init__(self, pool: Pool, waiter: Waiter, attempt: Attempt) -> None:
         began, timeout, self._silent, peer, subject, key, self._payload, self._metadata = attempt
@@ -113,7 +122,10 @@ class _Race:
         self._has_ended = False
 
     def advance(self, now: float) -> float:
-        """Start a backup if one is due, and there is a peer and a budget. Returns the next time."""
+        """Send a duplicate if it is due, and a peer and retry budget are available.
+
+        Returns the time at which the next one is due.
+        """
         if now >= self._due:
             call, silent = self._call, self._silent
             replica = call.pool.balancer.pick(now, call.key, [silent, *self.backups])
@@ -135,12 +147,12 @@ class _Race:
             if not rejection.retry_safe:
                 self._supersede(copy.copy(rejection))
         except (Error, Superseded, TypeError):
-            # The original attempt decides the outcome. A `TypeError` means that the caller has
-            # mutated its metadata meanwhile.
+            # Ignore the duplicate's failure: the original request decides the outcome. A
+            # `TypeError` means that the caller has mutated its metadata meanwhile.
             return
 
     def _supersede(self, outcome: bytes | Rejected) -> None:
-        """Wake the caller's task with a backup's outcome, and count its attempt as timed out."""
+        """Wake the caller with a duplicate's outcome; count the original request as timed out."""
         if self._interrupt(self._waiter, Superseded(outcome)):
             overtaken = DeadlineExceeded("no answer before that of a second attempt")
             self._call.pool.report(self._silent, overtaken)

@@ -40,7 +40,9 @@ REDIAL_SECONDS_MAX: Final = 1.0
 """The range of the backoff between dials. A connection that outlives the maximum resets it."""
 
 PROBE_SUBJECT: Final = "zt/probe"
-"""No node handles this reserved subject, so any node whose loop runs replies with `NoHandler`."""
+"""The subject of a liveness probe. No node handles it, so any node whose event loop runs replies
+with `NoHandler`.
+"""
 
 PROBE_SECONDS: Final = 1.0
 
@@ -48,7 +50,8 @@ STOP_SECONDS: Final = 1.0
 """How long closing waits for the pool's tasks, which normally end in the next loop iteration."""
 
 PEER_FAILURES: Final = (ConnectionLost, DeadlineExceeded, HandlerFailure, Overloaded, ShuttingDown)
-"""Errors that count against a peer's health. The others are about the call."""
+"""Errors that count against a peer's health. Any other error is blamed on the call, not the peer.
+"""
 
 
 class Target(NamedTuple):
@@ -144,9 +147,9 @@ class Tasks:
 
 
 class Pool:
-    """Keeps one connection to each replica.
+    """Keeps one connection to each replica of a group.
 
-    The connections are not the node's pooled ones, which hold calls back while they reconnect. An
+    It does not use the node's pooled connections, which hold calls back while they reconnect. An
     unpooled connection also closes with its last reference, so one that is dropped here first
     serves its running calls and streams to their end.
     """
@@ -169,12 +172,16 @@ class Pool:
         self.budget = RetryBudget(self.now())
         self.tasks = Tasks(node)
         self.changed = Bell(node.engine)
-        """Rings when a dial ends, the replicas or their health change, or the pool closes."""
+        """Wakes its waiters when a dial ends, the replicas or their health change, or the pool
+        closes.
+        """
         self.source_error = ""
         self.is_closed = False
         self._closed = Bell(node.engine)
         self.bells = [self.changed, self._closed]
-        """The notifiers that the pool's tasks wait on. Closing the pool rings all of them."""
+        """The notifiers that the pool's tasks wait on. Closing the pool wakes the waiters of all of
+        them.
+        """
         self._peers: WeakSet[Peer] = WeakSet()
         node._memberships.add(self)
 
@@ -243,7 +250,7 @@ class Pool:
         raise replica.unreachable()
 
     def report(self, replica: Replica, error: Error) -> None:
-        """Account for a call that has ended with an error."""
+        """Update a replica's counters and health after a call to it has failed."""
         if isinstance(error, Rejected) and not error.retry_safe:
             self.balancer.succeeded(
                 replica
@@ -255,14 +262,16 @@ class Pool:
             self._disconnected(replica)
             return
         replica.note_error(error)
-        # A gRPC server's GOAWAY may have been for a connection that is replaced by now.
+        # `ShuttingDown` from a gRPC server does not count against it: its GOAWAY may have been for
+        # a connection that is replaced by now.
         if isinstance(error, self.failures) and not (self.is_grpc and type(error) is ShuttingDown):
             self._count_failure(replica, error)
 
     def queued(self, replica: Replica) -> None:
-        """Count a one-way message or a stream as a call.
+        """Count a one-way message or a stream that was handed to a replica.
 
-        It ends an ejected peer's trial. Having no reply, it does not reset a count of failures.
+        If the replica was ejected and this was its trial call, it returns to service. Otherwise its
+        count of failures stays, because there is no reply to show that it works.
         """
         replica.calls += 1
         if replica.is_on_trial:
@@ -281,7 +290,7 @@ class Pool:
                 self.log.ejected(self.name, replica.name, reason)
 
     def probe(self, replica: Replica) -> None:
-        """Find out in the background whether a peer's loop is running, and eject it if not."""
+        """Check in the background that a peer's event loop responds; if not, stop using it."""
         if replica.is_connected and not replica.is_probed and not self.is_grpc:
             replica.is_probed = True
             self.tasks.start(self._probe, replica)
@@ -306,7 +315,7 @@ class Pool:
         return None if peer is None else await health.check(peer, seconds, self.check_metadata())
 
     async def _follow_health(self, replica: Replica, peer: Peer) -> None:
-        """Check a gRPC server for as long as ``peer`` is its connection."""
+        """Check a gRPC server's health periodically, for as long as ``peer`` is its connection."""
         await self.sleep(health.CHECK_SECONDS)
         while replica.peer is peer and replica.is_connected:
             found = await self._check(replica, health.REPLY_SECONDS)
@@ -326,7 +335,7 @@ class Pool:
                 self._log_ejection(replica, error.cause)
 
     def widen(self, replica: Replica, connections_max: int) -> None:
-        """Dial a spare connection in the background, and ring `changed` when it is there."""
+        """Dial a further connection to a replica in the background; signal `changed` once up."""
         replica.spares = [each for each in replica.spares if each._takes_calls]
         if not replica.is_widening and 1 + len(replica.spares) < connections_max:
             replica.is_widening = True
@@ -377,7 +386,11 @@ class Pool:
             backoff = min(max(2 * backoff, REDIAL_SECONDS_MIN), REDIAL_SECONDS_MAX)
 
     def _log_failed_dial(self, replica: Replica, place: str, pause: float) -> None:
-        """Log a failed dial. ``place`` must match the peer's name in the log when it reconnects."""
+        """Log a failed dial.
+
+        ``place`` must be the name under which the log reports this peer's reconnection, so that the
+        outage is seen to end.
+        """
         is_down = not replica.is_pending and not replica.is_removed
         if is_down and self.log is not None and replica.last_error is not None:
             cause, pause_ms = replica.last_error.cause, round(1_000 * pause)

@@ -17,14 +17,16 @@ from ztransport._errors import (
 )
 
 RETRIES_PER_CALL: Final = 0.2
-"""The share of a retry that each call adds to the budget."""
+"""The fraction of one retry that each call adds to a group's retry budget."""
 
 RETRIES_SAVED_MAX: Final = 100
-"""The size of the budget, and so of a burst of retries."""
+"""The most retries that the retry budget can save up, and so the size of a burst of retries."""
 
 RETRIES_RESERVE: Final = 20
 RETRIES_PER_SECOND: Final = 10
-"""The budget starts with a reserve, which refills with time, so that rare calls can retry too."""
+"""The retry budget starts with a reserve, which refills at this rate, so that a group with few
+calls can retry too.
+"""
 
 LOCAL_ERRORS: Final = (Closed, ConfigurationError, UsedAfterFork, WrongThread)
 """Errors of this process, which no other peer would avoid."""
@@ -36,11 +38,11 @@ Cost = Literal["never", "free", "budget"]
 
 
 def retry_cost(error: Error, *, idempotent: bool, is_connected: bool, has_run: bool) -> Cost:
-    """Classify the retry after an error.
+    """Decide whether a failed call is retried: never, for free, or from the retry budget.
 
     ``is_connected`` is whether the peer still takes calls, and ``has_run`` whether an earlier
-    attempt may have run. A free retry adds no load: no handler has seen the call, or, once, the
-    peer that had it is gone.
+    attempt may have run. A free retry adds no load: either no handler has seen the call, or the
+    only peer that had it is gone.
     """
     if isinstance(error, LOCAL_ERRORS):
         return "never"
@@ -56,7 +58,7 @@ class RetryBudget:
 
     def __init__(self, now: float) -> None:
         self.calls = 0
-        """Calls since the last withdrawal, counted by the caller."""
+        """Calls since `withdraw` last ran. The group increments this directly."""
         self._tokens = float(RETRIES_RESERVE)
         self._refilled_at = now
 

@@ -50,7 +50,7 @@ def source_of(source: object, where: Where | None) -> Source:
 
 
 async def first_dials(pool: Pool, source: Source, seconds: float) -> None:
-    """Start a source, and wait for at most ``seconds`` until each of its peers was tried."""
+    """Start finding a group's peers, and wait up to ``seconds`` until each was dialled once."""
     source.start(pool)
     deadline = pool.now() + seconds
     while not source.is_known or any(each.is_pending for each in pool.replicas.values()):
@@ -108,7 +108,8 @@ class Names:
     def start(self, pool: Pool) -> None:
         """Resolve the names until the pool closes."""
         for name in self.targets:
-            # This is not one of the pool's tasks, because closing must not wait for a name server.
+            # Run this as a task of the node, not of the pool: closing the pool waits for its tasks,
+            # and must not wait for a name server.
             pool.node._begin(functools.partial(self._follow, pool, name))
 
     async def _follow(self, pool: Pool, name: str) -> None:
@@ -134,7 +135,8 @@ class Names:
         self.errors.pop(name, None)
         host = name.rpartition(":")[0]
         is_name = found != [name] and not host.startswith("[")
-        # TLS verifies the host name, and gRPC sends it with each call even in plaintext.
+        # Keep the host name only where it is needed: TLS verifies it, and gRPC sends it with each
+        # call even in plaintext.
         is_needed = is_name and (pool.node._dials_tls or pool.is_grpc)
         server_name = self._server_name or (host if is_needed else None)
         if found:
@@ -154,8 +156,11 @@ class Members:
         self._failed: set[str] = set()
 
     def start(self, pool: Pool) -> None:
-        """Follow the membership until it ends or the pool closes. The last peers are kept."""
-        self._update(pool, self._where)  # Here, an error in `where` reaches the caller.
+        """Keep the pool's peers in step with the cluster's members, until either ends.
+
+        If the membership ends first, the pool keeps its last peers.
+        """
+        self._update(pool, self._where)  # only here does an error in `where` reach the caller
         pool.bells.append(self._cluster._bell)
         pool.tasks.start(self._follow, pool)
 
@@ -171,7 +176,7 @@ class Members:
         pool.update({each.name: Target(each.address, None, each.generation) for each in selected})
 
     def _selects(self, member: Member) -> bool:
-        """Apply ``where``. If it raises, log that once and exclude the member."""
+        """Apply the user's ``where`` filter. If it raises, log that once and exclude the member."""
         try:
             return bool(self._where(member))
         except Exception:

@@ -11,20 +11,28 @@ class GroupPeerStatistics:
     """The state of one peer of a group, and its counters since it entered the group."""
 
     state: Literal["healthy", "ejected", "disconnected"]
-    """An ejected peer is connected, but avoided after a timeout, failures or a health check."""
+    """The peer's state. An ejected peer is connected, but avoided after a timeout, repeated
+    failures or a failed health check.
+    """
     calls_in_flight: int
-    """Requests that await its reply, and messages that wait for its credit."""
+    """Requests that await this peer's reply, and one-way messages that wait for its flow-control
+    credit.
+    """
     calls: int
     """Attempts at requests, one-way messages and streams."""
     errors: int
     """Attempts that have failed, timeouts included. A `Rejected` counts as a reply."""
     timeouts: int
-    """Attempts that have timed out, or that a second attempt has overtaken."""
+    """Attempts that have timed out, or whose duplicate at another peer was answered first."""
     retries: int
-    """Attempts at this peer that were followed by a retry or a backup."""
+    """Attempts at this peer that were followed by a retry, or by a duplicate at another peer."""
     retries_denied: int
     """Attempts at this peer that were not retried because the group's retry budget was empty."""
     ejections: int
-    """The number of times that the peer was ejected, including each failed trial."""
+    """The number of times that the peer was taken out of service, including each time that it
+    failed its first call afterwards.
+    """
     last_error: str
-    """The latest error of a call or of its connection, even if it has recovered since."""
+    """The latest error of a call to this peer or of its connection, even if the peer has recovered
+    since.
+    """

@@ -49,7 +49,10 @@ def written_out(command: str, table: Sequence[Setting], arguments: Sequence[str]
 
 
 def in_order(table: Sequence[Setting], arguments: Sequence[str]) -> list[tuple[str, str | bool]]:
-    """Return each option's name and value in command-line order, with repeats: typer drops both."""
+    """Return each option's name and value in command-line order, including repeated options.
+
+    typer reports neither the order nor the repeats.
+    """
     by_flag = {one.flag: one for one in table}
     negated = {f"--no-{one.flag[2:]}": one for one in table if one.kind is FLAG}
     found: list[tuple[str, str | bool]] = []

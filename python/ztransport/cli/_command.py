@@ -33,7 +33,10 @@ in that order of precedence. Times and sizes may have a unit: 250ms, 5s, 64MiB."
 
 
 class _TextCommand(GroupedCommand):
-    """Skips typer's value conversion, which imports the slow pydantic: `Setting` converts."""
+    """A typer command that leaves option values as text, for `Setting` to convert.
+
+    typer's own conversion imports pydantic, which is slow.
+    """
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         values, rest, _ = self.make_parser(ctx).parse_args(list(args))
@@ -93,8 +96,9 @@ def run_with_settings(
 
 
 def _raise_open_files_limit() -> None:
-    """Raise the soft limit, usually 1,024, to the hard one: each connection needs a descriptor."""
+    """Raise the soft limit on open files (often 1,024) to the hard one, for more connections."""
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    # A sandbox may forbid it. A listener that then runs out of descriptors logs the remedy.
+    # A sandbox may forbid raising the limit. A listener that then runs out of descriptors logs the
+    # remedy.
     with suppress(OSError, ValueError):
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))

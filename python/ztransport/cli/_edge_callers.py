@@ -31,7 +31,9 @@ KEYS_FILE: Final = "token-keys.json"
 
 LEEWAY_SECONDS_HIGH: Final = 300.0
 PREFIX_BITS_LOW: Final = 7
-"""A longer ``--leeway``, or a ``--proxy`` network wider than any private one, is warned of."""
+"""The edge warns about a ``--leeway`` above `LEEWAY_SECONDS_HIGH`, and about a ``--proxy`` network
+with a prefix shorter than `PREFIX_BITS_LOW`, which is wider than any private network.
+"""
 
 _logger = logging.getLogger("ztransport.edge")
 
@@ -174,7 +176,7 @@ NEEDS: Final = {
 
 
 def authentication_of(settings: Settings) -> tuple[Authentication, Issuer | None]:
-    """Build the configured authenticators. Their modules are slow, so import only those used."""
+    """Build the configured authenticators, importing only their modules, which load slowly."""
     found: list[Authenticator] = []
     issuer = passwords = None
     if settings["users"]:

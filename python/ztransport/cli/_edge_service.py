@@ -44,7 +44,11 @@ METRICS: Final = {
 
 
 class EdgeService(Service):
-    """The edge's `Service`. ``tls`` has the keys ``own``, for the listener, and ``upstream``."""
+    """The edge's readiness, metrics and reload.
+
+    ``tls`` has the TLS settings of the listener under ``"own"``, and of outgoing connections under
+    ``"upstream"``.
+    """
 
     def __init__(
         self,
@@ -64,7 +68,10 @@ class EdgeService(Service):
         return self._edge._problems()
 
     def on_announced(self) -> None:
-        """Start copying audit lines only now: programs expect the addresses in the first line."""
+        """Start copying audit lines to standard output, now that the addresses are printed.
+
+        Programs expect the addresses in the first line.
+        """
         if self._copy is not None:
             self._copy.start()
 
@@ -76,7 +83,7 @@ class EdgeService(Service):
             await provider.reload()
 
     def snapshot(self) -> list[Sample]:
-        """Return the metrics that only the event loop may read."""
+        """Read the edge's metric values, which is only safe in the event loop's thread."""
         found: list[Sample] = [("ready", (), self._edge.is_healthy)]
         if isinstance(self._edge, UpstreamEdge):
             upstreams = self._edge.upstreams()
@@ -117,7 +124,8 @@ class EdgeService(Service):
     def _providers(self) -> Iterator[Provider]:
         for step in self._edge._steps:
             if isinstance(step, Authentication):
-                # No isinstance test: importing `Tokens` would slow the start of edges without it.
+                # Find token authenticators by attribute, not with isinstance: importing `Tokens`
+                # would slow the start of edges that do not use it.
                 yield from (
                     one._provider for one in step._authenticators if hasattr(one, "_provider")
                 )
@@ -141,7 +149,7 @@ class _Expiry:
             self._read()
 
     def current(self) -> dict[str, float]:
-        """Return the ``server`` and ``client`` expiries in seconds since 1970. It may block."""
+        """Return when the server and client certificates expire, in Unix time. It may block."""
         with self._scraping, suppress(Error, ValueError):
             if self._rotation.look() is not None:
                 self._read()
@@ -150,7 +158,8 @@ class _Expiry:
     def _read(self) -> None:
         ends, password = {}, read_password(self._tls.private_key_password)
         for purpose, prefix in ("server", ""), ("client", "client_"):
-            # Without a chain, the key is a PKCS#12 file that holds it.
+            # If no certificate chain is configured, the key file is a PKCS#12 store that holds the
+            # chain too.
             own = self._tls._own
             if source := own(f"{prefix}certificate_chain") or own(f"{prefix}private_key"):
                 leaf = x509.load_der_x509_certificate(

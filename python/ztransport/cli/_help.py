@@ -10,7 +10,9 @@ from typer.core import TyperCommand
 
 _HELP_ALL: Final = "--help-all"
 _LINES_MAX: Final = 48
-"""The length of two screens, which ``--help`` does not exceed to name the options it omits."""
+"""The length of two screens. ``--help`` lists the names of the rare options only if it then stays
+within this.
+"""
 
 _Row = tuple[str, str]
 
@@ -23,7 +25,7 @@ class GroupedCommand(TyperCommand):
     """
 
     def get_help_option_names(self, ctx: Any) -> list[str]:
-        """Add ``--help-all`` last, because typer names the parameter after the first long flag."""
+        """Add ``--help-all`` as the last help flag: typer names the option after the first."""
         return [*sorted(super().get_help_option_names(ctx)), _HELP_ALL]
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
@@ -73,6 +75,6 @@ def _write_omitted(formatter: Any, omitted: dict[str, list[Any]]) -> None:
 
 
 def _wrapped(flags: list[str], width: int, suffix: str) -> list[str]:
-    """Join flags into lines that end with ``suffix``. The formatter would break at hyphens."""
+    """Wrap flags into lines that end with ``suffix``; typer would split them at hyphens."""
     lines = textwrap.wrap(", ".join(flags), width - len(suffix), break_on_hyphens=False)
     return [line.removesuffix(",") + suffix for line in lines]

@@ -49,7 +49,8 @@ def _check(
             raise ConfigurationError(f"each of several issuers needs its own audience: {_FORM}")
     end = max(place for place, (name, _) in enumerate(last) if name in AUDIENCES)
     for name, _ in last[end + 1 :]:
-        # A trailing option is unambiguous only if every provider has its own value of it.
+        # An option after the last issuer's --audience could be meant for that issuer or for all. It
+        # is unambiguous only if every issuer has its own value of it.
         if not all(name in dict(options) for options in groups.values()):
             raise ConfigurationError(
                 f"{settings.table[name].flag} at the end could be for the last issuer or for all: "
@@ -66,7 +67,7 @@ def _for_one(settings: Settings, shared: Options, own: Options) -> Settings:
     for options in (shared, own):
         for name in dict(options):
             value = _value(settings, name, [value for key, value in options if key == name])
-            if name == "required_claim":  # a provider's claims add to the shared ones
+            if name == "required_claim":  # an issuer's own required claims add to the shared ones
                 value = tuple(dict.fromkeys((*one.given.get(name, ()), *value)))
             one.given[name] = value
     return one

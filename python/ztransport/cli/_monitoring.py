@@ -32,7 +32,7 @@ class _Handler(WSGIRequestHandler):
     timeout = 10  # a client that sends nothing must not keep its thread
 
     def log_message(self, *_: object) -> None:
-        """Log nothing: probes come every few seconds."""
+        """Suppress the access log, because health probes arrive every few seconds."""
 
 
 class _Server(ThreadingWSGIServer):

@@ -33,8 +33,8 @@ class Output:
 
     def __init__(self) -> None:
         self._descriptor = os.dup(STDOUT)
-        # A POSIX record lock is released if its holder dies. It is held on a pipe, which needs no
-        # writable folder.
+        # Use a POSIX record lock, which is released if its holder dies. It is taken on a pipe, so
+        # that no writable folder is needed.
         reader, self._lock = os.pipe()
         os.close(reader)
 
@@ -69,7 +69,9 @@ class LineCopy:
         self._output = output
         self._lines: deque[bytes] = deque()
         self._added_bytes = self._taken_bytes = 0
-        """Two counters instead of one, so that each is changed by only one thread."""
+        """The queued bytes are the difference of these two counters, so that each is changed by
+        only one thread.
+        """
         self._is_broken = False
         self._warn_at = 0.0
         self._closing = threading.Event()

@@ -50,7 +50,7 @@ def run(app: typer.Typer, program: str, arguments: Sequence[str] | None) -> None
 
 
 def leave(line: str, code: int) -> NoReturn:
-    """Print an error and exit. Keys and control characters are removed: it may quote input."""
+    """Print an error and exit. It may quote input, so keys and control characters are removed."""
     typer.echo(printable(redacted(line)), err=True)
     sys.exit(code)
 

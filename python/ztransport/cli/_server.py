@@ -23,7 +23,9 @@ if TYPE_CHECKING:
     from ztransport.cli._settings import Settings
 
 GC_THRESHOLD: Final = 20_000
-"""Allocations between garbage collections. A few dozen calls in flight exceed Python's default."""
+"""Allocations between garbage collections. Python's default is so low that a few dozen calls in
+flight would trigger one.
+"""
 
 SERVER: Final = under(
     "Server",

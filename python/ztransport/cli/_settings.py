@@ -66,7 +66,9 @@ class Setting:
     field: str = ""
     """The library's name for the setting, if different. Files and variables may use either."""
     leader: str = ""
-    """A repeatable setting, such as ``issuer``, each of whose values has its own value of this."""
+    """The name of a repeatable setting, such as ``issuer``, that this one belongs to. Each issuer
+    can then have its own value of this setting.
+    """
     heading: str = "Options"
     """The section of the help in which the option is listed."""
 
@@ -148,7 +150,9 @@ class Settings:
         chosen = self._from_options(options)
         leaders = {one.leader for one in table if len(self.values_of(one.leader)) > 1}
         self._grouped = {one.name for one in table if one.leader in leaders} - leaders
-        """Settings whose options each belong to one value of their `Setting.leader`."""
+        """The settings that are given separately for each value of a repeated option, such as
+        ``--audience`` for each ``--issuer``.
+        """
         variables = self._from_environment(chosen)
         files = (variables | chosen).get("config", ())
         for file in files:
@@ -253,7 +257,10 @@ class Settings:
         return found
 
     def _check_unknown(self, variable: str, key: str) -> None:
-        """Refuse a misspelt security variable. Only warn about others, which may be unrelated."""
+        """Refuse an unknown environment variable that looks like a misspelt security setting.
+
+        Any other unknown variable only gets a warning, as it may be meant for another program.
+        """
         meant = _meant(_SECURITY.sub("", _SECTION.sub("", key)), list(self._by_key))
         hint = "" if meant is None else f": did you mean {PREFIX}{meant.upper()}?"
         if meant is not None and not _NOT_SECURITY.fullmatch(meant):
@@ -264,7 +271,7 @@ class Settings:
 def _of_variable(setting: Setting, text: str) -> str | list[str]:
     text = text.rstrip("\r\n") if setting.kind is _values.PASSWORD else text.strip()
     if not setting.many or (setting.kind is _values.FILE and os.path.isfile(text)):  # noqa: PTH113
-        return text  # the name of a file may hold commas
+        return text  # a file's name may hold commas, so do not split it
     return [item.strip() for item in text.split(",")]
 
 
@@ -290,7 +297,10 @@ def _shown(setting: Setting, value: object) -> str:
 
 
 def _check_switch(variable: str, key: str, text: str, chosen: Mapping[str, Any]) -> None:
-    """Refuse a variable such as ``ZTRANSPORT_MTLS=1``, unless the options enable that anyway."""
+    """Refuse a variable such as ``ZTRANSPORT_MTLS=1``, which seems to enable TLS but does not.
+
+    It is tolerated if the command line enables that protection anyway.
+    """
     is_provided = ("client_auth" if "mtls" in key else "private_key") in chosen
     if _SECURITY_SWITCH.fullmatch(key) and not is_provided and text.lower() not in FALSEHOODS:
         raise ConfigurationError(f"there is no setting {variable}: see --help-all, or unset it")
@@ -311,7 +321,7 @@ def _is_typo(word: str, name: str) -> bool:
 
 
 def _is_yaml(file: str) -> bool:
-    """Zeebe ships its files as ``broker.yaml.template``."""
+    """Whether a file name is that of a YAML file, also as Zeebe's ``broker.yaml.template``."""
     return Path(file.lower().removesuffix(".template")).suffix in YAML
 
 

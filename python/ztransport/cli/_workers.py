@@ -44,7 +44,9 @@ SHARED_PORTS: Final = ("listen", "token_endpoint")
 STABLE_SECONDS: Final = 10.0
 RESTART_SECONDS_MIN: Final = 0.1
 RESTART_SECONDS_MAX: Final = 5.0
-"""A worker that ends within `STABLE_SECONDS` is replaced after a pause, which doubles."""
+"""A worker process that exits within `STABLE_SECONDS` of its start is restarted after a pause,
+which doubles from the minimum to the maximum.
+"""
 
 EXIT_SECONDS: Final = 10.0
 """How long a worker may outlast ``--drain-timeout`` before it is killed."""
@@ -136,7 +138,8 @@ class _Supervisor:
 
     def __init__(self, settings: Settings, stack: ExitStack, output: Output) -> None:
         self._output = output
-        output.lock()  # so that no audit line precedes the line with the addresses
+        # Hold standard output until the addresses are printed, so that no audit line precedes them.
+        output.lock()
         self._workers = [_Worker(number + 1) for number in range(settings["workers"])]
         self._drain_seconds: float = settings["drain_timeout"]
         self._is_announced = self._is_stopping = False
@@ -153,7 +156,10 @@ class _Supervisor:
             self._selector.register(STDIN, selectors.EVENT_READ)
 
     def run(self) -> int:
-        """Return a worker's number in that worker; exit in the supervisor."""
+        """Supervise the workers until all have ended, then exit the process.
+
+        It returns only in a newly forked worker, with that worker's number.
+        """
         # Start the first worker alone, so that a configuration error is reported only once.
         self._workers[0].start_at = 0.0
         while not self._is_stopping or any(worker.pid for worker in self._workers):
@@ -254,8 +260,8 @@ class _Supervisor:
     def _stop(self, seconds: float) -> None:
         """Stop the workers by closing their input, and kill them after ``seconds``.
 
-        No signal is sent: after one to the whole process group it would be a worker's second, which
-        aborts its drain.
+        They are not signalled. A signal to the whole process group may have reached them already,
+        and a second one would abort their drain.
         """
         self._is_stopping = True
         self._output.unlock()

@@ -56,7 +56,7 @@ def check(
     from ztransport.edge.access import ANYBODY, read
 
     check_given("CALLER", caller)
-    Rule(callers="*", calls=call)  # refuses a misspelt call
+    Rule(callers="*", calls=call)  # built only to raise an error for a misspelt call
     method = call.removeprefix("/") if "/" in call else f"{zeebe.SERVICE}/{call}"
     name = method.removeprefix(f"{zeebe.SERVICE}/")
     if resource and name not in zeebe.CALLS - zeebe.WITHOUT_RESOURCE:

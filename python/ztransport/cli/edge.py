@@ -95,7 +95,8 @@ async def _edge(settings: Settings) -> None:
     _check(settings)
     dial = settings["dial"]
     if settings["plaintext"] and (dial == "plaintext" or settings["upstream_trust"]):
-        settings.given.pop("dial", None)  # allowed with --plaintext: it applies to upstreams
+        # --plaintext excludes TLS settings, but here --dial is for the upstreams, so allow it.
+        settings.given.pop("dial", None)
     settings.given.setdefault("cluster", "edge")
     arguments = server_arguments(settings)
     upstream = settings["upstream"] and upstream_arguments(settings, arguments["tls"], dial)

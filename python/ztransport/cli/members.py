@@ -140,7 +140,7 @@ async def watch(observer: Observer, show: Callable[[str], None], view: View) -> 
 
 
 async def _wait_for_convergence(cluster: Cluster, observer: Observer) -> None:
-    """Wait a limited time for the view to converge. Raise if no member has answered at all."""
+    """Wait a limited time until the member list is complete. Raise if no member has answered."""
     with trio.move_on_after(ANSWER_SECONDS_MAX):
         await cluster.converged()
         return

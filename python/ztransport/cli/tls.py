@@ -73,7 +73,8 @@ def certs_init(
             raise ConfigurationError(f"{label} is named twice: write {label}=NAME,NAME")
         _refuse_replacement(folder, label)
         leaves[label] = _issue(authority, label, [names], days)
-    # Write only now, so that an invalid argument leaves no files behind.
+    # Write the files only after all certificates are issued, so that an invalid argument leaves
+    # none behind.
     folder.mkdir(parents=True, exist_ok=True)
     _print_paths(authority.write(folder))
     for label, leaf in leaves.items():

@@ -76,7 +76,9 @@ class Choices:
 
     profile: Profile = "standard"
     trust: Trust = ()
-    """The trusted CAs. If empty: the chain itself for files, and the system's for a listener."""
+    """The trusted CAs. If empty, files are checked against their own chain, and a listener against
+    the system's CAs.
+    """
     password: Password | None = None
     verify_hostname: bool = True
     crl_paths: tuple[str | Path, ...] = ()
@@ -136,7 +138,8 @@ def _verify(path: Path, choices: Choices) -> Iterator[Finding]:
     except zt.Error as error:
         problem, _, remedy = str(error).partition("; ")
         remedy = remedy or "use the chain and the CA that belong together"
-        # Nodes that share one certificate and trust "chain" accept it by its bytes.
+        # Without explicit trust settings this is only a warning: nodes that all share this
+        # certificate and trust "chain" accept it by comparing its bytes.
         is_sure = named or choices.crl_paths or choices.allowed_identities
         who = "peers with these settings" if is_sure else "peers with another certificate"
         yield Finding(
@@ -170,7 +173,7 @@ def _read(path: Path, found: list[Finding]) -> bytes | None:
 
 
 def _certificates(content: bytes) -> list[x509.Certificate]:
-    """Parse all certificates of a PEM file, or the one of a DER file; none for keys and PKCS#12."""
+    """Parse all certificates of a PEM or DER file; return none for a key or a PKCS#12 file."""
     try:
         found = Material.read_certificates(content)
         is_store = b"-----BEGIN" not in content and found != [content]
@@ -340,7 +343,7 @@ def _check_presented_certificate(address: str, profile: Profile) -> Iterator[Fin
         ):
             der, version = secure.getpeercert(binary_form=True), secure.version()
     except (OSError, ValueError):
-        return  # The node's own dial follows, and reports the failure with its type.
+        return  # `_check_dial` runs next, and reports the failure with its type
     yield Finding("info", address, f"speaks {version}")
     if der is not None:
         leaf = x509.load_der_x509_certificate(der)

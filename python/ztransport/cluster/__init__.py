@@ -28,7 +28,9 @@ if TYPE_CHECKING:
     from ztransport.cluster._base import Cluster
 
 Sealing = Literal["cluster-key", "none"]
-"""How gossip is protected. Plaintext must be settings explicitly with ``none``."""
+"""How gossip is protected: encrypted with the cluster key, or not at all, which must be chosen
+explicitly with ``none``.
+"""
 
 Transport = Literal["udp", "tcp"]
 """The transport for gossip: UDP, or the node's connections."""
@@ -37,11 +39,15 @@ ClusterProtocol = Literal["zt/1", "zeebe"]
 """The membership protocol."""
 
 PROBE_TIMEOUT_MS_MIN: Final = 50
-"""The minimum probe timeout, unless the maximum is lower."""
+"""The lower bound of the native protocol's adaptive probe timeout, unless
+`ClusterSettings.probe_timeout_ms` is lower still.
+"""
 
 FAILURE_TIMEOUT_MS_MAX: Final = 600_000
 SYNC_INTERVAL_MS_MIN: Final = 100
-"""Limits that the native protocol sets on `ClusterSettings`, beyond those for Zeebe's."""
+"""Limits on `ClusterSettings` that apply only to the native protocol, and are stricter than those
+for Zeebe's.
+"""
 
 
 @asynccontextmanager
@@ -129,7 +135,7 @@ def _check_zeebe_arguments(
 
 
 def native(settings: ClusterSettings | None) -> dict[str, int]:
-    """Translate `ClusterSettings` for the native protocol; `None` keeps its defaults."""
+    """Convert `ClusterSettings` for the native gossip protocol; `None` keeps its defaults."""
     if settings is None:
         return {}
     # The native protocol accepts narrower ranges for these settings than Zeebe's does.
@@ -153,12 +159,12 @@ def native(settings: ClusterSettings | None) -> dict[str, int]:
 
 
 class NativeCluster(membership.Cluster):
-    """A membership that speaks the protocol of docs/protocol/gossip.md."""
+    """A node's cluster membership over the native gossip protocol (docs/protocol/gossip.md)."""
 
     def __init__(self, node: Node, properties: Mapping[str, bytes], **settings: Any) -> None:
         super().__init__(node, Member(node.node_id, "", "alive", 0, 0, properties))
         self._ended_signal = Bell(node.engine)
-        # Set once the engine has dropped the membership, and its statistics with it.
+        # True once the engine has freed this membership, after which its statistics cannot be read.
         self._is_released = False
         self._core = Membership(
             node, properties=dict(properties), changed=self._apply_changes, **settings
@@ -269,7 +275,7 @@ class NativeCluster(membership.Cluster):
         return ConfigurationError(text)
 
     async def _shut_down(self, timeout: float) -> None:
-        """Announce the leave, shielded from cancellation, and stop the gossip thread."""
+        """Announce that this member leaves, even if cancelled, and stop the gossip thread."""
         try:
             if not self._ended:
                 self._core.leave()

@@ -40,7 +40,7 @@ LEAVE_TIMEOUT_SECONDS: Final = 5.0
 """The default time that ``open_cluster`` waits on exit for the leave to be announced."""
 
 ALONE_SECONDS: Final = 5
-"""The time after which a member that has reached no seed logs a warning."""
+"""The time after which a member that has found no other member logs a warning."""
 
 ALONE: Final = (
     "%s has found no other member for %d s and keeps trying. Its seeds: %s. Unless it is the first "
@@ -50,7 +50,9 @@ ALONE: Final = (
 _logger = logging.getLogger("ztransport")
 
 PASSED_MEMBERS_MAX: Final = 65_536
-"""Limit of the members that joined and ended before a reader saw them; the oldest is dropped."""
+"""How many members an event iterator remembers that joined and then left or failed before it
+reported the join. Beyond that, the oldest is never reported.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,13 +103,13 @@ class RotationProgress:
     epoch: int
     """The number of the newest key, modulo 256."""
     is_running: bool
-    """Whether the old key is still held here."""
+    """Whether this member still holds the old cluster key."""
     present: int
     """Members present, this one among them."""
     installed: int
     """Members that have the newest key."""
     ready: int
-    """Members that know that all others have installed the newest key."""
+    """The number of members that know that all others have installed the newest key."""
     laggards: tuple[str, ...]
     """The names of up to 32 members without the newest key, which block the rotation."""
 
@@ -119,7 +121,9 @@ class ClusterStatistics:
     members: int = 0
     """Members present now, this one among them."""
     health: int = 0
-    """Lifeguard's local health score, from 0 (healthy) to 8."""
+    """This member's local health score (from SWIM's Lifeguard extension): 0 is healthy, 8 the
+    worst.
+    """
     loop_lag_ms: float = 0.0
     """The event loop's response time at the last check, or its current delay."""
     datagrams_sent: int = 0
@@ -147,18 +151,22 @@ class ClusterStatistics:
     rumours_sent: int = 0
     """Membership updates (rumours) piggybacked on sent messages."""
     streams: int = 0
-    """Connections in use for this membership that it has dialled."""
+    """The number of connections that this member has dialled and uses for membership traffic."""
     rotation: RotationProgress | None = None
     """The progress of key rotation; `None` for plaintext gossip."""
 
 
 class Roster:
-    """The present members, and the readers of their events."""
+    """The cluster's present members, and the iterators that report their changes."""
 
     def __init__(
         self, own: Member, note_presence: Callable[[str, str, bool], None] = lambda *_: None
     ) -> None:
-        """``note_presence(name, address, is_present)`` reports other members' joins and ends."""
+        """Start with only the local member, ``own``.
+
+        ``note_presence(name, address, is_present)`` is called when another member joins, leaves or
+        fails.
+        """
         self.own_name: Final = own.name
         self._note_presence = note_presence
         self._members = {own.name: own}
@@ -178,9 +186,10 @@ class Roster:
         return self._members[self.own_name]
 
     def put(self, member: Member) -> None:
-        """Store a member's current state, and notify the readers unless it is this member.
+        """Store a member's current state and, for other members, notify the event iterators.
 
-        An ended member that is not in the roster has joined and ended since the last update.
+        A member that is reported as left or dead without being stored here has both joined and gone
+        since the last update.
         """
         before = self._members.get(member.name)
         if before == member:
@@ -201,7 +210,7 @@ class Roster:
             reader._note(before, member)
 
     def add_reader(self, reader: MemberEvents) -> None:
-        """Subscribe a reader, by weak reference, and give it all present members as joins."""
+        """Register an event iterator by weak reference, and queue a join for every other member."""
         self._readers.add(reader)
         for member in self.members:
             if member.name != self.own_name:
@@ -219,9 +228,11 @@ class MemberEvents:
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
-        # By name: the member's state that the reader saw last, and its current state.
+        # The changes that this iterator has not reported yet. By member name: the state that it
+        # reported last (None if it never did), and the current state.
         self._unread: dict[str, tuple[Member | None, Member]] = {}
-        # The unread members that have both joined and ended, oldest first.
+        # The names in `_unread` of members that joined and then left or failed before this iterator
+        # reported the join, oldest first. Their number is bounded by `PASSED_MEMBERS_MAX`.
         self._passed: dict[str, None] = {}
         self._ready: deque[MemberEvent] = deque()
         cluster._roster.add_reader(self)
@@ -352,7 +363,7 @@ class Cluster(ABC):
         """Return counters since the cluster was opened."""
 
     def _watch_seeds(self, seeds: Sequence[str]) -> None:
-        """Warn later if no seed has answered. The member keeps trying, and raises nothing."""
+        """Log a warning later if no seed address has answered. Joining keeps being retried."""
         if seeds:
             self.node._begin(partial(self._warn_if_alone, seeds))
 

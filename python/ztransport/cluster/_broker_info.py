@@ -39,17 +39,18 @@ class BrokerInfo:
     addresses: Mapping[str, str] = field(hash=False)
     """Addresses by purpose, such as ``commandApi``."""
     roles: Mapping[int, PartitionRole] = field(hash=False)
-    """The broker's role by partition, at most 254."""
+    """The broker's role in each partition, by partition number; at most 254 entries."""
     terms: Mapping[int, int] = field(hash=False)
     """The Raft term of each partition that the broker leads."""
     health: Mapping[int, PartitionHealth] = field(hash=False)
-    """Health by partition."""
+    """The health of each partition on this broker, by partition number."""
 
     @classmethod
     def decode(cls, value: bytes) -> BrokerInfo:
-        """Read the property's value: Base64 around SBE, template 201, at most 32 KiB.
+        """Decode the ``brokerInfo`` member property, which is at most 32 KiB.
 
-        Raises `ProtocolError` for anything else.
+        It is Base64 text of a message in Simple Binary Encoding (SBE), template 201. Raises
+        `ProtocolError` for anything else.
         """
         try:
             fields = _ztransport.decode_broker_info(value)

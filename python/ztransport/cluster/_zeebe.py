@@ -39,7 +39,9 @@ CONNECTIONS_MAX: Final = 64
 """Limit of the idle connections to members that are kept for reuse."""
 
 REFUSED_CODE: Final = 1
-"""The code of a rejected request: it is malformed, or this member has left."""
+"""The rejection code for a membership request that is malformed, or arrives after this member has
+left.
+"""
 
 
 @asynccontextmanager
@@ -82,7 +84,7 @@ async def open_zeebe_cluster(
 
 
 class ZeebeCluster(membership.Cluster):
-    """A membership that speaks Zeebe's protocol."""
+    """A node's cluster membership over Zeebe's SWIM protocol."""
 
     def __init__(self, node: Node, **settings: Any) -> None:
         address, bound = _addresses(node)
@@ -172,7 +174,7 @@ class ZeebeCluster(membership.Cluster):
         self._step()
 
     async def _shut_down(self, timeout: float) -> None:
-        """Announce the leave, shielded from cancellation, and stop all background work."""
+        """Announce that this member leaves, even if cancelled, and stop all background work."""
         try:
             if not self._ended:
                 self._machine.leave()

@@ -34,9 +34,9 @@ class File:
     def __init__(self, path: Path, key: SigningKey, worker: int, *, is_last: bool = True) -> None:
         """Open or create the file, and verify it, which may take seconds.
 
-        Checkpoints of earlier releases have no worker number in their origin line. The log's last
-        file gets the number with its next checkpoint. An older file keeps its origin, because its
-        successor is chained to the hash of that checkpoint.
+        A checkpoint's first line, its origin, identifies the file. In earlier releases it had no
+        worker number. The log's last file gets the number with its next checkpoint. An older file
+        keeps its origin, because its successor is chained to the hash of that checkpoint.
 
         Raises `LogChanged` or `OSError`.
         """
@@ -63,14 +63,16 @@ class File:
         self._signed, self._state, _ = log.note
         self.previous = self._state.previous if self._state else b""
         self._is_closed = log.note.is_closed
-        """Whether the checkpoint marks the file as closed. Lines are buffered until it is reopened.
+        """Whether the checkpoint on disk marks the file as closed. New lines are then buffered
+        until `save` has replaced that checkpoint with an open one.
         """
         if unsigned := log.tree.size - log.signed:
             _logger.warning("%s: the last %d lines are signed only now", path, unsigned)
 
     def _read(self) -> Log:
         if not checkpoint_path(self.path).exists() and not os.fstat(self._descriptor).st_size:
-            # Sign before the first line, so that a missing checkpoint always indicates tampering.
+            # Sign an empty checkpoint before the first line is written, so that a missing
+            # checkpoint always indicates tampering.
             self._sign(Checkpoint(self._origin, 0, Tree().root), State())
             _sync_folder(self.path.parent)
         return read_log(self.path, self._key.verifier)
@@ -125,7 +127,8 @@ class File:
         """Write the buffered lines and sign a checkpoint. Raises `OSError`."""
         if self._is_closed and (self.waiting or not closing):
             await trio.to_thread.run_sync(self._sign, self._signed, State(False, self.previous))
-            # Make the rename durable: a power failure must not leave new lines in a closed file.
+            # Make the new checkpoint durable before writing lines. Otherwise a power failure could
+            # leave them in a file that is still marked as closed.
             await trio.to_thread.run_sync(_sync_folder, self.path.parent)
             self._is_closed = False
         self.write_waiting()

@@ -50,7 +50,7 @@ class Checkpoint(NamedTuple):
 
 
 class State(NamedTuple):
-    """The signed extension of a checkpoint that closes a file and chains it to its predecessor."""
+    """Extra signed fields of a checkpoint: whether its log file is closed, and its predecessor."""
 
     is_closed: bool = False
     """Whether the edge has rotated the file or shut down, so that no line may follow."""
@@ -61,7 +61,7 @@ class State(NamedTuple):
         return bytes([self.is_closed]) + self.previous
 
     def text(self, checkpoint: Checkpoint) -> bytes:
-        """Return the bytes to sign. The leading zero byte keeps them distinct from a checkpoint."""
+        """Return the bytes to sign. A leading zero byte sets them apart from a checkpoint."""
         return b"\0state\n" + checkpoint.text.encode() + bytes(self)
 
 
@@ -120,7 +120,7 @@ class VerifierKey:
         return self.read_note(path, cosigned=True).checkpoint
 
     def read_note(self, path: Path, *, cosigned: bool = False) -> Note:
-        """Read and verify a checkpoint file. Extra signatures are allowed if ``cosigned``."""
+        """Read and verify a checkpoint file. With ``cosigned``, other keys may have signed too."""
         if not path.exists():
             raise LogChanged(f"the checkpoint {path} is missing")
         content = read_bytes(path, "it should hold a checkpoint", NOTE_BYTES_MAX)
@@ -181,7 +181,8 @@ class SigningKey:
         with suppress(ValueError):
             name, identifier, key = text.removeprefix(PRIVATE).split("+", 2)
             found = cls(name, Ed25519PrivateKey.from_private_bytes(_key_bytes(key)))
-            # A public key would also parse as a private key; only the key id detects that.
+            # A public key's bytes would also parse as a private key. Only comparing the key id
+            # detects that mistake.
             if text.startswith(PRIVATE) and str(found.verifier).startswith(f"{name}+{identifier}+"):
                 return found
         raise ConfigurationError(
@@ -209,7 +210,7 @@ class SigningKey:
 
 
 def _key_bytes(text: str) -> bytes:
-    """Read a key of a signed note. Raises `ValueError`."""
+    """Decode a Base64 key with its type byte into the raw Ed25519 bytes. Raises `ValueError`."""
     found = base64.b64decode(text, validate=True)
     if len(found) != 1 + KEY_BYTES or found[:1] != ED25519:
         raise ValueError("no Ed25519 key")

@@ -33,7 +33,9 @@ class ClientCertificate:
     identity: Identity
     """The certificate's subject alternative names."""
     thumbprint: str
-    """The SHA-256 of its DER form in base64url, as bound tokens hold it (RFC 8705 section 3.1)."""
+    """The SHA-256 of the certificate's DER form in base64url, as certificate-bound tokens hold it
+    (RFC 8705 section 3.1).
+    """
     not_after: float = math.inf
     """The certificate's expiry, in seconds since 1970."""
 
@@ -66,7 +68,9 @@ class Proven(NamedTuple):
     is_revoked: Callable[[], bool] = lambda: False
     """Returns whether the credentials were revoked. It is called often and must not block."""
     version: str = ""
-    """Identifies the password that matched, because a user may have two."""
+    """Identifies which of the user's passwords matched, because a user may have two during a
+    change.
+    """
 
 
 def thumbprint_of(der: bytes) -> str:

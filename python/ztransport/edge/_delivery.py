@@ -1,4 +1,4 @@
-"""Delivers Zeebe jobs to workers: each is authorized, audited and cached, or else returned."""
+"""Delivers Zeebe jobs to workers, authorizing and auditing each, and returns undelivered ones."""
 
 from __future__ import annotations
 
@@ -24,7 +24,9 @@ if TYPE_CHECKING:
     from ztransport.edge.known_jobs import KnownJobs
 
 RETURN_SECONDS: Final = 5.0
-"""Time limit for returning a worker's undelivered jobs. The rest time out at the broker."""
+"""Time limit for handing a worker's undelivered jobs back to the broker. Any that remain are
+offered again when their activation times out.
+"""
 
 
 class Delivery(ABC):
@@ -40,14 +42,14 @@ class Delivery(ABC):
 
     @abstractmethod
     async def _fetch(self, call: Call, fetched: deque[bytes]) -> None:
-        """Append job responses to ``fetched`` and `_deliver` them, until the call ends."""
+        """Fetch jobs for a worker into ``fetched`` and `_deliver` them, until its call ends."""
 
     @abstractmethod
     def _known(self, key: int) -> KnownJobs:
         """Return the cache that holds the type and tenant of the job with this key."""
 
     async def answer(self, call: Call) -> None:
-        """Serve a poll or a job stream until it ends, or the edge stops."""
+        """Serve ``ActivateJobs`` or ``StreamActivatedJobs`` until it ends, or the edge stops."""
         if call.stream is None:  # gRPC clients always open a stream; ZT/1 nodes may not
             raise Rejected(Status.UNIMPLEMENTED, f"{call.name} answers on a stream: open one")
         fetched: deque[bytes] = deque()

@@ -1,4 +1,4 @@
-"""Forwards a call and relays its response, to brokers or upstreams through a `Route`."""
+"""Forwards a client's call to the server that a `Route` chooses, and relays the response."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ class Route(ABC, Generic[Choice]):
 
 
 class Forwarder(Generic[Choice]):
-    """Audits calls and forwards them over a route. No call is processed twice."""
+    """Writes a call's audit line and forwards it to a server. No call is processed twice."""
 
     def __init__(self, route: Route[Choice]) -> None:
         self._route = route
@@ -132,10 +132,10 @@ class Forwarder(Generic[Choice]):
 
 
 def note_reply(call: Call, client: zt.Stream) -> None:
-    """Record a call's first reply. If it is aborted from now on, its status is UNAVAILABLE.
+    """Note that a call has had a reply, so that an abort from now on has the status UNAVAILABLE.
 
-    That is safe because gRPC never retries a call that has had a reply, and it is the status after
-    which clients resume their watch streams.
+    That is safe because gRPC never retries a call that has had a reply. It is also the status after
+    which clients reopen long-lived streams, such as watches.
     """
     if not call.has_replies:
         call.has_replies = True
@@ -148,7 +148,8 @@ async def _relay_request(client: zt.Stream, onward: zt.Stream, arrived: list[byt
         async for messages in client.batches():
             await onward.send_many(messages)
     except Error:
-        if not onward.is_closed:  # If it is closed, the response carries its status.
+        # If the server has ended the call, the task that relays its response reports the status.
+        if not onward.is_closed:
             raise
     onward.finish()
 

@@ -17,7 +17,9 @@ DECISIONS_MAX: Final = 16_384
 """Limit of the cached decisions, and of the callers whose rules are cached."""
 
 RESOURCE_LENGTH_MAX: Final = 256
-"""Clients choose resource names, so longer ones are not cached, and are truncated in errors."""
+"""The longest resource name whose access decision is cached. Clients choose these names, so longer
+ones are also truncated in errors.
+"""
 
 
 class _Grants(NamedTuple):
@@ -25,7 +27,9 @@ class _Grants(NamedTuple):
 
     all: dict[int, Rule]
     elsewhere: dict[int, Rule]
-    """The subset of the rules that also applies outside the default physical tenant."""
+    """Those of the caller's rules that also apply to calls for a Zeebe physical tenant other than
+    the default.
+    """
 
 
 class Table:
@@ -34,7 +38,10 @@ class Table:
     def __init__(self, rules: tuple[Rule, ...]) -> None:
         self.rules = rules
         self._index: dict[tuple[str, str], list[int]] = defaultdict(list)
-        """Rule numbers by a caller field and the literal prefix of one of that field's patterns."""
+        """The index of the rules. The key is a field that names callers, such as "groups", and the
+        text before the first ``*`` of one of its patterns. The value lists the numbers of those
+        rules.
+        """
         for number, rule in enumerate(rules, 1):
             for key in _keys(rule):
                 self._index[key].append(number)
@@ -64,7 +71,10 @@ class Table:
     def tenants(
         self, caller: Caller, method: str, resource: str, physical_tenant: str
     ) -> list[str] | None:
-        """Return the tenants that rules grant by literal name; `None` if a rule grants all."""
+        """Return the tenants that the rules name for a caller and call; `None` means all.
+
+        Patterns with a wildcard are left out.
+        """
         named = {
             tenant
             for rule in self._rules_of(caller, physical_tenant).values()
@@ -103,12 +113,16 @@ class Table:
 
 
 def _who(caller: Caller) -> tuple[object, ...]:
-    # The cache key is not `Caller` itself, whose equality ignores some of these fields.
+    # Return the cache key for a caller. `Caller` itself will not do, because its equality ignores
+    # fields that rules match, such as the groups.
     return caller.name, caller.kind, caller.source, caller.groups, caller.roles, caller.scopes
 
 
 def _keys(rule: Rule) -> set[tuple[str, str]]:
-    """Return a rule's index keys. All its fields must match, so only the most selective is used."""
+    """Return the keys under which a rule is indexed: (field, literal prefix of a pattern).
+
+    A caller must match all of the rule's fields, so indexing the most selective one is enough.
+    """
     fields = (
         {(field, pattern.partition("*")[0]) for pattern in patterns}
         for field in ("callers", *MEMBERSHIPS)

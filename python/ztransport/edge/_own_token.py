@@ -24,9 +24,9 @@ if TYPE_CHECKING:
 AUTHORIZATION: Final = "authorization"
 
 REFUSED_SECONDS: Final = 30.0
-"""Time for which an upstream's refusal of the token makes the edge unready.
+"""How long the edge reports itself as not ready after an upstream server has refused its token.
 
-It must expire, because an unready edge gets no calls whose success could clear it.
+The state must expire, because an unready edge gets no calls whose success could clear it.
 """
 
 WARNING_SECONDS: Final = 60.0
@@ -40,7 +40,7 @@ _logger = logging.getLogger("ztransport.edge")
 class _Token(NamedTuple):
     header: bytes
     expires: float
-    """The claim ``exp`` of a JWT; infinite for other credentials."""
+    """When the token expires, from a JWT's ``exp`` claim; infinite for other credentials."""
 
 
 class OwnToken:
@@ -89,7 +89,8 @@ class OwnToken:
         try:
             reply = await proceed(call)
         except Rejected as error:
-            # A refusal without a reason comes from the upstream: the edge's own have one.
+            # UNAUTHENTICATED without an audited reason comes from the upstream server, because the
+            # edge records a reason for its own refusals.
             if error.code == Status.UNAUTHENTICATED and "reason" not in call.details:
                 self._note_refusal(call, token)
             raise
@@ -99,8 +100,9 @@ class OwnToken:
     def _note_refusal(self, call: Call, token: _Token) -> None:
         call.details["reason"] = REFUSED
         self._warn(token, REFUSED, f" at {call.details.get('upstream', 'an upstream')}")
-        # Clients choose the physical tenant, which may trust another identity provider. A refusal
-        # there must not let a client make the edge unready.
+        # Only a refusal in Zeebe's default physical tenant makes the edge unready. Clients choose
+        # the physical tenant, and another may trust a different identity provider, so any client
+        # could provoke a refusal there.
         if not call.physical_tenant:
             self._refused = token, time.monotonic() + REFUSED_SECONDS
 

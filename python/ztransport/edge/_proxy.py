@@ -25,7 +25,8 @@ if TYPE_CHECKING:
 
 
 FORWARDED_MAX: Final = 1_024
-"""Limit of the parsed proxy headers, certificates or addresses, that are cached."""
+"""The size of the caches of parsed proxy headers: one for client certificates, one for addresses.
+"""
 
 FORWARDED_FOR: Final = "x-forwarded-for"
 
@@ -53,9 +54,10 @@ class Proxy:
     proof: Proof = "token"
     """The kind of credentials with which the proxy authenticates the callers that it names."""
     address_header: str = ""
-    """The header that ends with the client's address; by default ``x-forwarded-for``.
+    """The header whose last entry is the client's address; by default ``x-forwarded-for``.
 
-    The address goes into the audit log. Give this alone for a proxy that names nobody.
+    The address goes into the audit log. For a proxy that reports addresses but no caller
+    identities, set only this header.
     """
 
     def __post_init__(self) -> None:
@@ -118,7 +120,11 @@ _HOPS_BYTES_MAX: Final = 512
 
 @functools.lru_cache(FORWARDED_MAX)
 def _last_hop(header: bytes, proxies: tuple[str, ...]) -> str:
-    """Return the rightmost address that is not a trusted proxy's. Clients can forge the others."""
+    """Return the client's address from a header such as ``x-forwarded-for``.
+
+    That is the rightmost address that is not a trusted proxy's. Clients can forge those to its
+    left.
+    """
     networks, found = [one for one in map(_network, proxies) if one is not None], ""
     for hop in reversed(header.decode("latin-1").split(",")):
         with_port = re.fullmatch(r"\[(.*)\](?::\d+)?|([\d.]+):\d+", hop := hop.strip())

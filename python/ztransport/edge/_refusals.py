@@ -27,30 +27,39 @@ SOURCE: Final = Budget(64 << 10, 32)
 TOGETHER: Final = Budget(512 << 10, 128)
 
 SOURCES_MAX: Final = 4_096
-"""Limit of the sources that have a budget and a count of omitted calls of their own."""
+"""The most clients (pairs of address and caller name) whose refused calls are rate-limited and
+counted separately.
+"""
 
 LISTED_MAX: Final = 8
-"""The number of sources, those with most omitted calls, that a summary line lists."""
+"""The number of clients that a summary line of the audit log lists: those with the most refused
+calls that were not logged.
+"""
 
 RESERVE_BYTES: Final = 128 << 20
-"""Free disk space that only the lines of allowed calls may use; at most a tenth of the disk."""
+"""Disk space that is kept for the audit lines of allowed calls: with less free, refused calls are
+only counted. At most a tenth of the disk is reserved.
+"""
 
 
 class Refusals:
-    """Decides which refused calls get a line, and counts the others."""
+    """Decides which refused calls are written to the audit log, and counts the others."""
 
     def __init__(self) -> None:
         self.omitted = 0
-        """The number of refused calls that got no line since the last summary."""
+        """The number of refused calls that were left out of the audit log since the last summary.
+        """
         self.omitted_total = 0
         self.is_disk_low = False
         self._sources: Counter[tuple[str, str]] = Counter()
         self._own: OrderedDict[tuple[str, str], float] = OrderedDict()
-        """For each source, the time at which its token bucket is full again."""
+        """For each client address and caller name, the time at which its token bucket is full
+        again.
+        """
         self._together = {False: 0.0, True: 0.0}
 
     def admit(self, address: str, actor: str, size: int, now: float) -> bool:
-        """Whether a line of ``size`` bytes may be written. If not, its call is counted."""
+        """Whether a refused call may get an audit line of ``size`` bytes; if not, count it."""
         source, is_named = (address, actor), bool(actor)
         own = _spend(SOURCE, self._own.get(source, now), size, now)
         together = _spend(TOGETHER, self._together[is_named], size, now)
@@ -67,7 +76,7 @@ class Refusals:
         return True
 
     def summary(self) -> dict[str, object]:
-        """Return the fields of a summary line about the omitted calls, and reset the counts."""
+        """Return the audit fields that sum up the unlogged refused calls, and reset the counts."""
         sources = [
             {"address": address, "actor": actor, "count": count}
             for (address, actor), count in self._sources.most_common(LISTED_MAX)
@@ -85,6 +94,9 @@ class Refusals:
 
 
 def _spend(budget: Budget, full_at: float, size: int, now: float) -> float | None:
-    """Return when the bucket is full again after spending ``size``; `None` if it has too little."""
+    """Spend ``size`` bytes from a token bucket that would be full at the time ``full_at``.
+
+    Returns the new time at which it is full, or `None` if it holds too little.
+    """
     full_at = max(full_at, now) + size / budget.bytes_per_second
     return full_at if (full_at - now) * budget.bytes_per_second <= budget.burst_bytes else None

@@ -73,7 +73,8 @@ _READERS: Final[dict[str, tuple[Any, Callable[[Any], dict[str, object]]]]] = {
     for name, message, read in (
         ("BroadcastSignal", "KeyRequest", _key),
         ("CreateProcessInstance", "CreateProcessInstanceResponse", _instance),
-        # This method's reply starts with the same four fields as the previous one's.
+        # This reply is parsed as a CreateProcessInstanceResponse, because it starts with the same
+        # four fields.
         ("CreateProcessInstanceWithResult", "CreateProcessInstanceResponse", _instance),
         ("DeployProcess", "DeployProcessResponse", _processes),
         ("DeployResource", "DeployResourceResponse", _resources),

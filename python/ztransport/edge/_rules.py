@@ -43,9 +43,11 @@ class Rule:
     calls: Sequence[str]
     """Zeebe's calls by name, and any other as ``Service/Method``."""
     resources: Sequence[str] = ("*",)
-    """Job types, processes, messages, signals or decisions."""
+    """Patterns for the call's resource: a job type, process, message, signal or decision."""
     sources: Sequence[str] = ("*",)
-    """Sources of the name: ``token``, ``certificate``, ``file``, ``directory`` or ``proxy``."""
+    """How the caller was identified: ``token``, ``certificate``, ``file``, ``directory`` or
+    ``proxy``.
+    """
     tenants: Sequence[str] = ("*",)
     """Patterns for the tenant. Only ``*`` matches calls that carry no tenant."""
     groups: Sequence[str] | None = None
@@ -55,14 +57,17 @@ class Rule:
     scopes: Sequence[str] | None = None
     """Patterns for OAuth scopes; the caller's token must have one of them."""
     physical_tenants: Sequence[str] | None = None
-    """Values of the header ``camunda-physical-tenant``; a call without it has ``default``.
+    """Patterns for the header ``camunda-physical-tenant``; a call without it counts as ``default``.
 
-    Without this field, a caller that ``tenants`` confines has only ``default``, and others any.
+    If this is not set, a caller whose rules restrict it to certain ``tenants`` may use only
+    ``default``, and any other caller may use all.
     """
     unknown_jobs: bool = False
     """Also allow calls on jobs whose type or tenant the edge does not know."""
     name: str | None = None
-    """Identifies the rule in the audit log, next to its number, which changes with the file."""
+    """Identifies the rule in the audit log, next to its number, which changes when the file is
+    edited.
+    """
 
     def __post_init__(self) -> None:
         """Refuse negated patterns, rules that name no callers, and unknown calls and sources."""
@@ -142,7 +147,7 @@ def _rule_warnings(rule: Rule) -> Iterator[str]:
         if not patterns:
             yield f"{name} is empty, so the rule can never match"
         for one in patterns:
-            is_list = "," in one and name != "groups"  # a group may be a DN
+            is_list = "," in one and name != "groups"  # a group name may be an LDAP DN
             if not one or one != one.strip() or is_list or (name == "scopes" and " " in one):
                 yield f"{name}: {one!r} is compared literally: check it for spaces and commas"
     if ANYBODY in (rule.callers or ()) and "*" not in rule.sources:
@@ -164,7 +169,7 @@ def _call_warnings(rule: Rule, call: str) -> Iterator[str]:
 
 @lru_cache(1_024)
 def zeebe_calls(*patterns: str) -> frozenset[str]:
-    """Return the names of Zeebe's calls that match."""
+    """Return the names of the Zeebe gateway methods that match any of the patterns."""
     methods = {name: f"{zeebe.SERVICE}/{name}" for name in zeebe.CALLS}
     return frozenset(name for name in methods if any(_is_call(p, methods[name]) for p in patterns))
 
@@ -230,7 +235,8 @@ def read(file: Path) -> tuple[Rule, ...]:
 
 
 def _rule(file: Path, number: int, given: dict[str, Any]) -> Rule:
-    for name in given.keys() & MEMBERSHIPS:  # claims may be numbers or booleans
+    # Token claims may be numbers or booleans, which rules match as text.
+    for name in given.keys() & MEMBERSHIPS:
         value = given[name]
         given[name] = list(map(as_text, value)) if isinstance(value, list) else as_text(value)
     try:

@@ -14,7 +14,7 @@ from typing import Any, Final
 try:
     from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
     from google.protobuf.message import DecodeError
-except ModuleNotFoundError:  # Python's own error names `google`, an unrelated package
+except ModuleNotFoundError:  # Python's error would name `google`, an unrelated package
     raise ModuleNotFoundError(
         "an edge needs the package protobuf: pip install protobuf", name="protobuf"
     ) from None
@@ -40,7 +40,8 @@ _MESSAGES: Final[dict[str, dict[str, tuple[int, int | str]]]] = {
         "partitions[]": (4, "Partition"),
         "version": (5, _TEXT),
     },
-    # Role and health are left at their default, 0, which means LEADER and HEALTHY.
+    # Zeebe's role and health fields are omitted, so clients read their default, 0, which means
+    # LEADER and HEALTHY.
     "Partition": {"partitionId": (1, _NUMBER)},
     "DeployResourceRequest": {"resources[]": (1, "Resource"), "tenantId": (2, _TEXT)},
     "Resource": {"name": (1, _TEXT), "content": (2, _BYTES)},
@@ -166,7 +167,8 @@ _MESSAGES: Final[dict[str, dict[str, tuple[int, int | str]]]] = {
         "retryBackOff": (4, _NUMBER),
         "jobLeaseToken": (6, _TEXT),
     },
-    # Stands for every message whose first field is the key of the affected entity.
+    # A generic message, used to parse any Zeebe message whose first field is the key of the
+    # affected entity.
     "KeyRequest": {"key": (1, _NUMBER)},
 }
 

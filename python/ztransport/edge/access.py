@@ -69,7 +69,8 @@ class Access:
 
     async def __call__(self, call: Call, proceed: Proceed) -> bytes:
         """Continue a call, or raise `Rejected`."""
-        # Copy the fields now: later interceptors may change the call before a stream is rechecked.
+        # Copy the call's fields now. A stream's permission is checked again periodically, and later
+        # interceptors may have changed the call by then.
         asked = (
             call.caller,
             call.method,
@@ -144,7 +145,7 @@ class Access:
         tenant: str = "",
         physical_tenant: str = "",
     ) -> bool:
-        """Whether some rule allows a call; with `None`, on some resource of some tenant."""
+        """Whether a rule allows a call. A ``resource`` of `None` means any resource and tenant."""
         return self._current().find(caller, method, resource, tenant, physical_tenant) > 0
 
     def _tenants_of(self, call: Call, resource: str) -> list[str] | None:

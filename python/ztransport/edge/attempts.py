@@ -20,7 +20,7 @@ BUCKETS_MAX: Final = 65_536
 
 
 class Attempts:
-    """A token bucket per address and name, so guesses cannot lock a user out elsewhere."""
+    """Limits attempts per address and user name, so guesses cannot lock a user out elsewhere."""
 
     def __init__(
         self,
@@ -31,7 +31,8 @@ class Attempts:
         self._burst, self._interval = burst, interval
         self._text = f"{text}: wait {interval:g} s"
         self._full_at: OrderedDict[int, float] = OrderedDict()
-        """The time at which each bucket is full again. Keys are hashes: a name may be a password.
+        """The time at which each token bucket is full again. The keys are hashes of address and
+        name, because users sometimes type their password as the name.
         """
 
     def take(self, host: str, name: str) -> None:

@@ -69,7 +69,9 @@ TEXT_LENGTH_MAX: Final = 512
 """Length to which `audit_fields` truncates each text field."""
 
 SUMMARY_SECONDS: Final = 60.0
-"""Minimum interval between summary lines, which count the refused calls that got no line."""
+"""Minimum interval between summary lines, which count the refused calls that the rate limit kept
+out of the log.
+"""
 
 DENIED: Final = (Status.UNAUTHENTICATED, Status.PERMISSION_DENIED)
 
@@ -151,7 +153,8 @@ class AuditLog:
         self._warn_at = 0.0
         self._written = trio.Event()
         self._is_saved = True
-        """False once `_written` is set. Testing this flag for each line is cheaper than setting it.
+        """Whether no line was appended since the last checkpoint began. It mirrors `_written`,
+        because testing a flag for each line is cheaper than setting that event.
         """
         self._saving = trio.Lock()
 
@@ -186,7 +189,8 @@ class AuditLog:
             first = first or self._sequence + 1
             details = {"jobs": list(map(str, jobs)), **call.details} if jobs else call.details
             self._append(audit_fields(call, event, "", first, details))
-            if self._failure is not None and event != "RETURNED":  # returns are never refused
+            # Handing jobs back to the broker goes ahead even if the log cannot be written.
+            if self._failure is not None and event != "RETURNED":
                 self._require_writable()
 
         call.recorder = record
@@ -229,13 +233,13 @@ class AuditLog:
                 await self._files[0].save(closing=closing)
                 if not closing:
                     await self._begin_next_file()
-            except (OSError, LogChanged) as error:  # LogChanged: a foreign next file exists
+            except (OSError, LogChanged) as error:  # LogChanged: the next file is not ours
                 self._failed(error)
             else:
                 self._works_again()
 
     def _summarise(self, *, closing: bool) -> None:
-        """Write a summary line, if one is due, that counts the refused calls without a line."""
+        """If one is due, write a line that counts the refused calls which were not logged."""
         now = trio.current_time()
         is_due = now >= self._summary_at and not self._refusals.is_disk_low
         if self._refusals.omitted and (is_due or closing):
@@ -267,7 +271,7 @@ class AuditLog:
             self._close()
 
     def _open(self) -> None:
-        """Open the last file, and the one before it, whose last checkpoint may be missing."""
+        """Open the log's last two files: the older one may still lack its final checkpoint."""
         self._files.clear()
         try:
             self._folder.mkdir(parents=True, exist_ok=True)
@@ -313,10 +317,12 @@ class AuditLog:
     def _record_failure(self, call: Call, error: BaseException, first: int) -> None:
         status, details = _status(call, error), call.details
         result = _result(call, status, was_started=first > 0)
-        # After forwarding, the error text comes from the upstream and may quote the payload.
+        # Log the error text only if the call was not forwarded. Afterwards the text comes from the
+        # upstream server, and may quote the payload.
         if not first and isinstance(error, Error):
             details.setdefault("reason", error.text)
-        if result == "DENIED":  # unauthorized callers must not be able to write long lines
+        # Drop list fields, so that unauthorized callers cannot make the log write long lines.
+        if result == "DENIED":
             details = {name: one for name, one in details.items() if not isinstance(one, list)}
         body = audit_fields(call, result, status.name, first, details)
         was_allowed = "rule" in details and result != "DENIED"
@@ -324,7 +330,7 @@ class AuditLog:
             self._append(body)
 
     def _admits(self, call: Call, body: bytes) -> bool:
-        """Whether the rate limit for refused calls allows a line for this call."""
+        """Whether the rate limit on logging refused calls lets this one be logged."""
         address = call.details.get("client_address") or (call.peer.address or "").rpartition(":")[0]
         self._written.set()
         size = len(body) + _FRAME_BYTES
@@ -406,7 +412,8 @@ def _fields(**values: object) -> bytes:
 
 
 def _result(call: Call, status: Status, *, was_started: bool) -> str:
-    # Every call of an unknown method arrives as a stream; before its first reply it may be unary.
+    # CLOSED is for long-lived streams that the client ends. Every call of an unknown method arrives
+    # as a stream, but may be unary, so it counts as a stream only after its first reply.
     is_stream = call.stream is not None and (call.is_retry_safe or call.has_replies)
     if is_stream and status in (Status.CANCELLED, Status.DEADLINE_EXCEEDED):
         return "CLOSED"

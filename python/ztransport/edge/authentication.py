@@ -112,8 +112,9 @@ class Authentication:
         self._files = [one for one in self._authenticators if isinstance(one, _HasUsers)]
         self._proxies = tuple(proxies)
         self._proxy_headers = {header for proxy in self._proxies for header in proxy.headers}
-        # Results are cached per connection only with this package's own authenticators. Another
-        # class may decide differently for the same header, without expiry or revocation.
+        # Cache results per connection only if all authenticators are this package's own. A user's
+        # class may decide differently for the same header later, without signalling an expiry or
+        # revocation.
         self._may_reuse = all("_is_reusable" in vars(type(one)) for one in self._authenticators)
         self._connections: WeakKeyDictionary[zt.Peer, _Connection] = WeakKeyDictionary()
 
@@ -212,13 +213,17 @@ class Authentication:
         return _NOBODY
 
     def _read(self, call: Call, connection: _Connection) -> tuple[Shown, Proven | None]:
-        """Remove the credentials from the metadata. Return them, and any caller a proxy names."""
+        """Remove the credentials from a call's metadata, and return them.
+
+        The second result is the caller that a trusted proxy has already identified, if any.
+        """
         authorization = call.metadata.pop("authorization", b"")
         forwarded = {name: call.metadata.pop(name, b"") for name in self._proxy_headers}
         shown = Shown(authorization, connection.certificate, connection.turn, connection.host)
         if (proxy := connection.proxy) is None:
             return shown, None
-        # The connection's own certificate names the proxy and never its clients.
+        # Behind a proxy, the connection's certificate identifies the proxy itself, so use the
+        # client certificate that it forwards.
         shown.certificate = proxy.certificate(forwarded)
         return shown, proxy.caller(forwarded)
 
@@ -234,7 +239,11 @@ class Authentication:
 
 
 def _set_address(call: Call, connection: _Connection) -> None:
-    """Audit the client address that a trusted proxy reports, and replace a client's own claim."""
+    """Record the client's address for the audit log if a trusted proxy reports it.
+
+    An ``x-forwarded-for`` header is replaced by the address that the edge knows, since clients can
+    forge it.
+    """
     address = connection.host.strip("[]") if connection.host != "unix" else ""
     if connection.proxy is not None and (reported := connection.proxy._address(call.metadata)):
         call.details["client_address"] = address = reported

@@ -25,7 +25,9 @@ Source = Literal["token", "certificate", "file", "directory", "proxy"]
 """The system that vouches for a caller's name."""
 
 Event = Literal["STARTED", "ACTIVATED", "RETURNED"]
-"""An action that is audited before it happens: forwarding a call, delivering or returning jobs."""
+"""An action that is written to the audit log before it happens: forwarding a call, delivering jobs
+to a worker, or handing undelivered jobs back.
+"""
 
 CALLER: Final = "caller"
 """The header that carries the caller's name to brokers and upstreams. A client cannot set it."""
@@ -87,7 +89,8 @@ class Call:
     partition: int = 0
     """The partition that the call must go to, numbered from 1; 0 if any will do."""
     is_idle: bool = False
-    """Whether the call was a poll that found no jobs, which needs no audit line."""
+    """Whether the call was an ``ActivateJobs`` poll that found no jobs, which needs no audit line.
+    """
     details: dict[str, object] = field(default_factory=dict)
     """Extra fields for the call's audit lines, such as ``key`` and ``tenant``."""
     checks: tuple[Callable[[], None], ...] = field(default=(), repr=False)
@@ -99,7 +102,9 @@ class Call:
     wait: float = 0.0
     """Seconds for which the request asks a broker to wait for a result."""
     denial: zt.Rejected | None = field(default=None, repr=False)
-    """The error to raise instead of the usual one if no rule matches; set for unknown jobs."""
+    """The error to raise instead of the usual one if no access rule matches; set if the call names
+    a job that the edge does not know.
+    """
     request: zt.Message | zt.Stream | None = field(default=None, repr=False)
     """The request as the node received it. Response headers and trailers are set on it."""
     is_retry_safe: bool = True
@@ -107,7 +112,7 @@ class Call:
     has_replies: bool = False
     """Whether at least one response message has arrived for the call."""
     is_guarded: bool = False
-    """Whether a revocation guard runs `checks` periodically for this stream."""
+    """Whether a `revocation.Guard` already runs `checks` periodically for this stream."""
     physical_tenant: str = ""
     """The value of the header ``camunda-physical-tenant``; empty for the default tenant."""
 
@@ -149,7 +154,8 @@ def chained(interceptors: Iterable[Interceptor], last: Proceed) -> Proceed:
 
 
 def _before(interceptor: Interceptor, proceed: Proceed) -> Proceed:
-    # The interpreter calls a bound method faster than an object with `__call__`.
+    # Bind `__call__` once, because the interpreter calls a bound method faster than a callable
+    # object.
     method = getattr_static(type(interceptor), "__call__", None)
     step: Interceptor = MethodType(method, interceptor) if isfunction(method) else interceptor
     return lambda call: step(call, proceed)

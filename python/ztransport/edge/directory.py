@@ -73,15 +73,15 @@ class Directory(Basic):
         group_filter: str = GROUP_FILTER,
         group_attribute: str = "cn",
     ) -> None:
-        """Describe the directory.
+        """Configure the connection to the LDAP server, and how users and groups are found.
 
-        - ``url`` is ``ldaps://host``, or ``ldap://host`` with StartTLS. ``trust`` is a file of
-          CAs for it, by default the system's.
-        - ``user_dn`` makes a name into an entry, as in ``uid={name},ou=people,dc=example``.
+        - ``url`` is ``ldaps://host``, or ``ldap://host`` with StartTLS. ``trust`` is a file of CAs
+          for it, by default the system's.
+        - ``user_dn`` is the template of a user's DN, as in ``uid={name},ou=people,dc=example``.
           Instead, ``user_filter`` can search for the one entry below ``user_base``; its
           ``name_attribute``, if given, then names the caller.
-        - With ``group_base``, a caller's groups are the ``group_attribute`` of the entries below
-          it that match ``group_filter``, which may use ``{dn}`` and ``{name}``.
+        - With ``group_base``, a caller's groups are the ``group_attribute`` of the entries below it
+          that match ``group_filter``, which may use ``{dn}`` and ``{name}``.
         - Searches run as ``bind_dn`` with ``bind_password`` (or ``env:NAME``, ``file:PATH``).
           Without them, users are searched anonymously, and groups as the user.
         """
@@ -107,9 +107,11 @@ class Directory(Basic):
         self._logged_at = -math.inf
 
     async def check(self) -> None:
-        """Connect to the directory, and try the search account and the searches.
+        """Test the LDAP settings against the server, before the first login.
 
-        Raises `ConfigurationError` if one is wrong. An unreachable directory is a warning.
+        It binds as ``bind_dn`` and runs the user and group searches, as far as those are
+        configured. Raises `ConfigurationError` if the server's certificate is not trusted, or if it
+        refuses that account or a search. If the server is unreachable, only a warning is logged.
         """
         try:
             await trio.to_thread.run_sync(self._try_settings, abandon_on_cancel=True)
@@ -118,10 +120,12 @@ class Directory(Basic):
 
     async def find(self, name: str, password: str) -> Found | None:
         """Return the caller's name and groups if the password is right."""
-        # A bind with an empty password is anonymous, and a directory may accept it (RFC 4513).
+        # Refuse an empty password: LDAP treats such a bind as anonymous, and may accept it (RFC
+        # 4513).
         if not name.strip() or not name.isprintable() or not password:
             return None
-        # Bind with the canonical name that the caller gets, so two people never share one.
+        # Normalise the name before the LDAP bind, so that the name which is verified is the one
+        # that the caller gets. Two people then never share a caller name.
         name = self._canonical(name)
         try:
             found = await trio.to_thread.run_sync(self._log_in, name, password)
@@ -230,7 +234,8 @@ class Directory(Basic):
             get_info=ldap3.NONE,
             tls=_VerifiedTLS(self._trust),
         )
-        # A referral would send passwords to a server that the directory chooses.
+        # Do not follow LDAP referrals, which would send passwords to a server that the directory
+        # chooses.
         connection = ldap3.Connection(server, receive_timeout=ANSWER_SECONDS, auto_referrals=False)
         try:
             connection.open()
@@ -244,7 +249,7 @@ class Directory(Basic):
         finally:
             with suppress(LDAPException):
                 connection.unbind()
-            if connection.socket is not None:  # ldap3 leaves it open after a failed connect
+            if connection.socket is not None:  # ldap3 leaves the socket open if connecting fails
                 connection.socket.close()
 
     def _failure(self, error: Exception) -> ConnectFailed | ConfigurationError:
@@ -264,7 +269,10 @@ def _check_template(name: str, template: str | None, example: str) -> None:
 
 
 def _filter(template: str, **values: str) -> str:
-    """Substitute escaped values in one pass, so that no value is read as a placeholder."""
+    """Fill an LDAP filter template with escaped values.
+
+    It takes a single pass, so that a value which looks like a placeholder is not replaced again.
+    """
     placeholder = rf"\{{({'|'.join(values)})\}}"
     return re.sub(placeholder, lambda found: escape_filter_chars(values[found[1]]), template)
 
@@ -275,7 +283,10 @@ def _texts(entry: dict[str, Any]) -> list[str]:
 
 
 def _server_url(url: str) -> str:
-    """Return scheme, host and port. The error does not quote the URL, which may hold a password."""
+    """Reduce an LDAP URL to scheme, host and port, or raise `ConfigurationError`.
+
+    The error does not quote the URL, which may hold a password.
+    """
     with suppress(ValueError):
         parts = urlsplit(url.strip())
         has_more = parts.path.strip("/") or parts.query or parts.fragment or "@" in parts.netloc

@@ -1,4 +1,4 @@
-"""The client-facing half that both kinds of edge share: interceptors and health reporting."""
+"""The client-facing half of `Edge` and `UpstreamEdge`: interceptors and health reporting."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ class Front(ABC):
 
     @property
     def is_healthy(self) -> bool:
-        """Whether a call can be forwarded now, with a valid token and an audit line."""
+        """Whether calls can succeed now: a server is up, and the audit log and own token work."""
         return not self._problems()
 
     def _problems(self) -> list[str]:
@@ -105,10 +105,10 @@ class Front(ABC):
         return reply
 
     def _fix_tenants(self, call: Call, subject: zeebe.Subject) -> zeebe.Subject:
-        """Write the granted tenants into the request of a worker that is restricted to some.
+        """If a job worker may use only some tenants, write those into its request for jobs.
 
-        Otherwise the gateway would use the tenants of the edge's own token, and activate jobs that
-        this worker may not see.
+        Otherwise Zeebe's gateway would use the tenants of the edge's own token, and activate jobs
+        that this worker may not see.
         """
         for table in self._tables:
             if (granted := table._tenants_of(call, subject.resource)) is not None:

@@ -58,7 +58,9 @@ LATER: Final = (
     zt.Overloaded,
     zt.ShuttingDown,
 )
-"""Transient errors of a broker that starts, stops, fails or is overloaded; it is retried."""
+"""Transient errors of a broker that starts, stops, fails or is overloaded. After one, the broker is
+polled again later.
+"""
 
 TYPES_MAX: Final = ACTIVE_MAX
 """Limit of the cached job types per broker."""
@@ -73,15 +75,17 @@ class _Worker:
         self.type: str = request.type
         self.header = caller.header
         self.group = (caller.name, *sorted(request.tenantIds))
-        """The key of this worker's queue: workers with the same key would take the same jobs."""
+        """The key of the queue in which this worker waits. Workers of one job type with the same
+        caller and tenants would take the same jobs.
+        """
         self.request: bytes = request.SerializeToString()
         self.is_polling = call.method == ACTIVATE
         self.jobs = fetched
-        """The responses that were fetched and are not delivered yet."""
+        """The fetched jobs, as response messages, that have not been sent to the worker yet."""
 
 
 class _Queue:
-    """Workers that would take the same jobs, and the brokers that may have some."""
+    """The waiting workers that would take the same jobs, and the brokers that may have any."""
 
     def __init__(self, brokers: Iterable[int]) -> None:
         self.lock = trio.Lock()
@@ -123,7 +127,9 @@ class Jobs(Delivery):
         self._brokers = brokers
         self._queues: dict[str, dict[tuple[str, ...], _Queue]] = {}
         self._types: dict[int, KnownJobs] = {}
-        """A job cache per broker, dropped when its stream ends: a restarted broker reuses keys."""
+        """A cache of job types for each broker. It is dropped when the broker's announcement stream
+        ends, because a restarted broker reuses job keys.
+        """
         self._unresponsive = [trio.Event() for _ in range(brokers.count)]
         """An event per broker, which is set while that broker is unresponsive."""
 
@@ -163,9 +169,10 @@ class Jobs(Delivery):
         return (await self.find(key) or Job("")).type
 
     async def find(self, key: int) -> Job | None:
-        """Return a job; `None` if its broker has none. Its type is empty if brokers give none.
+        """Look up a job by its key; `None` if its broker has no such job.
 
-        Raises `Rejected` with ``UNAVAILABLE`` if the broker cannot answer now.
+        The job's type is empty if the broker does not support this lookup. Raises `Rejected` with
+        ``UNAVAILABLE`` if the broker cannot answer now.
         """
         if (known := self._known(key).get(key)) is not None:
             return known
@@ -209,8 +216,8 @@ class Jobs(Delivery):
         try:
             await self._activate(broker, worker)
         except (zt.ConnectFailed, *LATER):
-            return  # `listen` requeues the broker once it is up
-        except zt.Error:  # specific to this worker's request: let the others poll
+            return  # `listen` has the broker polled again once it is back
+        except zt.Error:  # only this worker's request failed: let other workers poll
             queue.add(broker)
             raise
         else:
@@ -220,7 +227,10 @@ class Jobs(Delivery):
             queue.answered(broker)
 
     async def _poll_once(self, worker: _Worker) -> None:
-        """Poll each broker once without waiting, until one has jobs. Else raise the last error."""
+        """Poll each broker once, without long polling, until one has jobs for the worker.
+
+        If none has, the last error is raised, if there was one.
+        """
         error: zt.Error | None = None
         for broker in range(self._brokers.count):
             try:
@@ -235,7 +245,11 @@ class Jobs(Delivery):
             raise error
 
     async def _activate(self, broker: int, worker: _Worker) -> None:
-        """Fetch jobs. The request is shielded, so a cancelled worker's jobs can be returned."""
+        """Fetch jobs for a worker from one broker.
+
+        The request is shielded from cancellation, so that the jobs of a worker that has gone can be
+        handed back.
+        """
         with trio.CancelScope(shield=True):
             peer = self._brokers.at(broker)
             try:
@@ -274,7 +288,7 @@ class Jobs(Delivery):
             try:
                 await self._brokers.at(broker).request(JOB_TYPE, bytes(8), timeout=ASK_SECONDS)
             except (zt.HandlerFailure, zt.NoHandler, zt.Rejected):
-                pass  # an error reply also shows that it responds
+                pass  # an error reply also shows that the broker responds
             except zt.Error:
                 continue
             self._mark_up(broker)

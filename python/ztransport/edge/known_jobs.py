@@ -10,10 +10,14 @@ ACTIVE_MAX: Final = 131_072
 """Limit of the cached activated jobs; the oldest is evicted first."""
 
 ENDED_MAX: Final = 4_096
-"""Limit of the cached ended jobs, for which a repeated call gets ``NOT_FOUND``, not a denial."""
+"""Limit of the completed or failed jobs that stay cached, so that a repeated call for one gets
+Zeebe's ``NOT_FOUND`` instead of being denied as a job of unknown type.
+"""
 
 SHARING_MAX: Final = 16
-"""Limit of the jobs of other physical tenants that are cached under the same key."""
+"""Limit of the further jobs that are cached under one job key. Zeebe's physical tenants number
+their jobs separately, so their keys can collide.
+"""
 
 
 class Job(NamedTuple):
@@ -26,9 +30,9 @@ class Job(NamedTuple):
 
 
 class KnownJobs:
-    """The jobs that have passed through this process.
+    """A cache of the type and tenant of each job that this process has delivered or looked up.
 
-    Physical tenants count their keys separately, so a key may have a job in each.
+    Zeebe's physical tenants number their jobs separately, so one key may have a job in each.
     """
 
     def __init__(self) -> None:
@@ -36,10 +40,11 @@ class KnownJobs:
         self._ended: OrderedDict[int, tuple[Job, ...]] = OrderedDict()
 
     def get(self, key: int, physical_tenant: str = "") -> Job | None:
-        """Return a job, if it is known.
+        """Return the cached job with this key and physical tenant; `None` for an unknown key.
 
-        Failing that, return the job of another physical tenant. Older gateways ignore the header,
-        so a made-up value must not turn a known job into an unknown one.
+        If the key is known only in another physical tenant, that job is returned. Older gateways
+        ignore the header that names one, so a made-up value must not turn a known job into an
+        unknown one.
         """
         jobs = self._active.get(key, ()) + self._ended.get(key, ())
         for job in jobs:

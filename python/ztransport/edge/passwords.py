@@ -35,7 +35,8 @@ CHECKS_MAX: Final = 2
 """Limit of concurrent password checks; each argon2 hash needs 64 MiB."""
 
 WAITING_MAX: Final = 1_024
-"""Limit of the checks that may wait per connection, per address and in total."""
+"""Limit of the password checks that may wait; it applies per connection, per address and in total.
+"""
 
 WRONG_SECONDS: Final = 10.0
 """How long a wrong password is cached, so that a client that repeats it costs nothing."""
@@ -115,7 +116,8 @@ class Basic(ABC):
         return proven
 
     async def _verify(self, shown: Shown, name: str, password: str) -> Proven | None:
-        # Read these before the check, during which the users file may be reloaded.
+        # Take the cache of wrong passwords and the password's version before the check, during
+        # which the users file may be reloaded.
         wrong, version = self._wrong, self._newest(name)
         found = await self._find_queued(shown, name, password)
         version = found.version if isinstance(found, _Match) else version
@@ -131,7 +133,7 @@ class Basic(ABC):
         return proven
 
     async def _find_queued(self, shown: Shown, name: str, password: str) -> Found | None:
-        """Share the checks fairly among addresses, and among the connections of each."""
+        """Check a password, queueing fairly among client addresses and their connections."""
         host = self._hosts.setdefault(shown.host, trio.CapacityLimiter(CHECKS_MAX))
         async with _acquired(shown.turn), _acquired(host), _acquired(self._checks):
             return await self.find(name, password)
@@ -140,7 +142,7 @@ class Basic(ABC):
         return name
 
     def _is_known(self, _name: str, /) -> bool:
-        """Whether a user has this name. Others may be mistyped passwords, and are not logged."""
+        """Whether a user has this name. Unknown names are not logged: they may be passwords."""
         return False
 
     def _newest(self, _name: str, /) -> str:
@@ -166,7 +168,7 @@ class Passwords(Basic):
     accepts = "names and passwords (HTTP Basic)"
     source = "file"
     _is_reusable = True
-    _wrong_seconds = math.inf  # until the file changes
+    _wrong_seconds = math.inf  # a wrong password stays cached until a users file changes
 
     def __init__(self, path: str | PathLike[str], *more: str | PathLike[str]) -> None:
         super().__init__()
@@ -264,7 +266,9 @@ _DECOY_HASH: Final = (
     "$argon2id$v=19$m=65536,t=3,p=4$AAAAAAAAAAAAAAAAAAAAAA"
     "$AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA"
 )
-"""A hash with the default cost that matches no password: the decoy if there are no users."""
+"""A hash with the default cost that matches no password. If there are no users, unknown names are
+checked against it, so that they take the usual time.
+"""
 
 
 @lru_cache(4_096)

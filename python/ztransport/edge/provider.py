@@ -37,7 +37,7 @@ KEYS_SECONDS: Final = 300.0
 """Time after which the cached keys are fetched again."""
 
 FAILED_SECONDS: Final = 30.0
-"""Time after a failed fetch until the keys are due again."""
+"""Time after a failed fetch of the provider's keys until the next regular fetch."""
 
 RETRY_SECONDS: Final = 10.0
 """Minimum interval between fetches, so that unknown key ids cannot flood the provider."""
@@ -143,14 +143,15 @@ class Provider:
         return (await self.keys(name, token_age))[0]
 
     async def keys(self, name: str, token_age: float) -> Sequence[Key]:
-        """Return the keys with the id (``kid``) ``name``; keys of different types may share one.
+        """Return the keys whose id (``kid``) is ``name``; keys of different types may share an id.
 
-        ``token_age`` is in seconds. If there is none, this raises `Rejected`: ``UNAVAILABLE`` if
-        the provider may have a newer key than the cached ones, and else ``UNAUTHENTICATED``.
+        ``token_age`` is in seconds. If no key has that id, this raises `Rejected`: ``UNAVAILABLE``
+        if the provider may have a newer key than the cached ones, and else ``UNAUTHENTICATED``.
         """
         before, arrived = self._known, trio.current_time()
         age = arrived - before.at
-        # Calls with a known key do not wait while another one is already fetching.
+        # If the key is cached, refresh only when no other call is fetching already, so that this
+        # call does not wait behind that one.
         if name in before.keys:
             is_due = arrived >= self.due_at and not self._fetching.borrowed_tokens
         else:
@@ -225,7 +226,7 @@ class Provider:
         if self._known.keys and not keys:
             _logger.warning("%s has withdrawn all signing keys: no token is accepted", url)
         if len(keys) == 1:
-            keys.setdefault("", *keys.values())  # tokens need not name the only key
+            keys.setdefault("", *keys.values())  # with a single key, a token needs no key id
         return keys
 
     def _discover_jwks_url(self) -> str:
@@ -278,7 +279,7 @@ class Provider:
             ahead = self._clock() - parsedate_to_datetime(date).timestamp()
         except ValueError:
             return
-        if abs(ahead) > self._leeway + 1:  # the header has whole seconds
+        if abs(ahead) > self._leeway + 1:  # the Date header has only whole seconds
             _logger.warning(
                 "this machine's clock is %.0f s %s that of %s, so good tokens may be refused: "
                 "synchronize both clocks (NTP)",

@@ -35,9 +35,13 @@ class Guard:
     """Watches one stream, and ends it with any error that its checks or ``renew`` raise."""
 
     check: Callable[[], None]
-    """A check to add to `Call.checks`. Those run twice a second, so it must be cheap."""
+    """A function that raises if the stream must end. It is added to `Call.checks`, which run twice
+    a second, so it must be cheap.
+    """
     renew: Callable[[], Awaitable[float]] | None = None
-    """Authenticates again at a provider or a directory, and returns the next `renew_at`."""
+    """Authenticates the caller again at its identity provider or LDAP server, and returns the next
+    `renew_at`.
+    """
     renew_at: float = math.inf
     until: float = math.inf
     """The expiry of the caller's token, on Trio's clock."""
@@ -65,7 +69,7 @@ class Guard:
         raise error
 
     def poll(self, renewals: trio.Nursery, limiter: trio.CapacityLimiter, now: float) -> None:
-        """Run the checks, and start a renewal that is due."""
+        """Run the stream's checks once, and start reauthenticating its caller if that is due."""
         if self.until <= now:
             self._end(Rejected(Status.UNAVAILABLE, _EXPIRED))
         try:

@@ -59,7 +59,9 @@ if TYPE_CHECKING:
 __all__ = ["CALL_SECONDS_MAX", "STREAMS_MAX", "TOPOLOGY", "Edge", "open_edge"]
 
 CALL_SECONDS_MAX: Final = 60.0
-"""The timeout of a call without a deadline, in addition to its ``requestTimeout``."""
+"""The timeout of a call for which the client set no deadline. Any ``requestTimeout`` in its Zeebe
+request is added.
+"""
 
 WAIT_SECONDS_MAX: Final = 7 * 86_400.0
 """The maximum ``requestTimeout``; a longer one is reduced to this."""

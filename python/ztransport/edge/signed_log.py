@@ -82,11 +82,15 @@ class Log:
     bytes_count: int = 0
     """The total size of all complete lines."""
     gaps: list[bytes] = field(default_factory=list)
-    """The lines with a field ``lost`` or ``omitted``, which count missing lines."""
+    """The lines with a field ``lost`` or ``omitted``, which report how many other lines were not
+    written.
+    """
     rest: bytes = b""
     """The first line after the checkpoint that is incomplete or out of sequence."""
     worker: int = 0
-    """The worker number in the checkpoint's origin; 0 if it has none."""
+    """The number of the ``--workers`` process that signed this file; 0 if its checkpoint names
+    none.
+    """
 
     @property
     def sequence(self) -> int:
@@ -97,16 +101,17 @@ class Log:
         """Add the next line to the tree and to the totals."""
         self.tree.append(
             line[:-1] if line.endswith(b"\n") else line + b"\n"
-        )  # unterminated: no match
+        )  # a line without its newline must not hash like the complete line
         self.first = self.first or line
         self.last = line
         self.bytes_count += len(line)
-        if b'"lost":' in line or b'"omitted":' in line:  # quotes inside values are escaped
+        # A substring test is enough, because quotes inside JSON values are escaped.
+        if b'"lost":' in line or b'"omitted":' in line:
             self.gaps.append(line)
 
 
 def origin_of(name: str, worker: int, path: Path) -> str:
-    """Return the origin of a log file, which is the first line of its checkpoints."""
+    """Return the name that identifies a log file in the first line (origin) of its checkpoints."""
     return f"{name}/worker-{worker}/{int(path.stem)}" if worker else f"{name}/{int(path.stem)}"
 
 
@@ -117,7 +122,10 @@ def worker_of(name: str) -> int:
 
 
 def check_worker(log: Log, worker: int, path: Path) -> None:
-    """Raise `LogChanged` if another worker has signed a file. Earlier releases named none."""
+    """Raise `LogChanged` if a different worker process has signed a log file.
+
+    Files of earlier releases name no worker, and are accepted.
+    """
     if worker and log.worker not in (0, worker):
         raise LogChanged(f"{path} is a file of worker {log.worker}, not of worker {worker}")
 
@@ -262,7 +270,9 @@ class Summary:
     worker: int = 0
     """The worker number in the last file's checkpoint; 0 if it has none."""
     omitted: int = 0
-    """The number of refused calls that got no line of their own."""
+    """The number of refused calls that were only counted, because of the rate limit on logging
+    them.
+    """
 
     def add(self, log: Log) -> None:
         """Add the next file's counts to the totals."""
@@ -299,7 +309,8 @@ def verify(
         raise ConfigurationError(f"{folder} holds no audit log: name its folder, or a file of it")
     _check_complete(folder, files, first_file or (1 if kept and names else min(files)))
     summary = Summary(first_file=min(files), others=list(_others(names, files)))
-    # Newest first: while an edge writes, a file is complete once the next one has begun.
+    # Read the newest file first. If an edge is still writing, each older file is then already
+    # complete when it is read.
     logs = {number: read_log(files[number], key) for number in reversed(files)}
     worker = worker or worker_of(Path(os.path.abspath(files[min(files)])).parent.name)  # noqa: PTH100
     for number, path in files.items():
@@ -334,7 +345,11 @@ def _check_complete(folder: Path, files: dict[int, Path], first: int) -> None:
 
 
 def _others(paths: list[Path], files: dict[int, Path]) -> Iterator[str]:
-    """Yield the names of foreign files. Raises `LogChanged` if one looks like part of the log."""
+    """Yield the names of the files in a log's folder that do not belong to the log.
+
+    Raises `LogChanged` if one of them looks like a log file, or like the checkpoint of a missing
+    one.
+    """
     own = {*files.values(), *map(checkpoint_path, files.values())}
     for path in paths:
         if path in own:
@@ -347,7 +362,7 @@ def _others(paths: list[Path], files: dict[int, Path]) -> Iterator[str]:
 
 
 def _follows(log: Log, kept: Note) -> bool:
-    """Whether a file's own checkpoint is the kept one, or one that an edge wrote later."""
+    """Whether a log file's checkpoint is ``kept``, a copy stored elsewhere, or a later one."""
     if log.signed != kept.checkpoint.size or kept.state is None:
         return log.signed >= kept.checkpoint.size
     state, has_more = log.note.state, log.tree.size > log.signed or bool(log.rest)

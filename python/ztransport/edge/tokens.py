@@ -168,7 +168,7 @@ class Tokens:
         await self._provider.check()
 
     async def authenticate(self, shown: Shown) -> Proven | None:
-        """Return the caller of a bearer token; `None` without one, or if another issuer's."""
+        """Return a bearer token's caller; `None` if the call has no token of this issuer."""
         authorization = shown.authorization
         if authorization[:7].lower() != b"bearer ":
             return None
@@ -243,7 +243,8 @@ class Tokens:
         except ClaimError as error:
             if error.claim not in {"iat", "nbf"}:
                 raise refused(f"the token is not for this edge ({error.description})") from None
-            # Not UNAUTHENTICATED: a later retry will succeed, and some clients never retry that.
+            # UNAVAILABLE, not UNAUTHENTICATED: the token will become valid, and some clients never
+            # retry after UNAUTHENTICATED.
             raise Rejected(
                 Status.UNAVAILABLE,
                 "the token is not valid yet: call again later, and compare the edge's clock "
@@ -252,7 +253,8 @@ class Tokens:
 
     def _caller(self, claims: dict[str, Any]) -> Caller:
         for name in self._names:
-            # Control characters in a name could forge log lines, and a claim may be any JSON.
+            # Accept only printable text as a name: a claim may be any JSON value, and control
+            # characters could forge log lines.
             if isinstance(value := _claim(claims, name), str) and value and value.isprintable():
                 return Caller(
                     value,

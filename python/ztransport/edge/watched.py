@@ -19,7 +19,9 @@ LOOK_SECONDS: Final = 0.25
 """Minimum interval between two checks of a file's metadata."""
 
 WRITTEN_SECONDS: Final = 0.5
-"""Time for which a file must be unchanged before it is read: in-place writes truncate first."""
+"""Time for which a file must be unchanged before it is read, because a program that rewrites it in
+place truncates it first.
+"""
 
 RETRY_SECONDS: Final = 1.0
 """Interval at which an invalid or unreadable file is retried, even if it has not changed."""
@@ -75,7 +77,7 @@ class Watched(Generic[Content]):
             self._seen, self._problem, self._retry_at = seen, str(error), now + RETRY_SECONDS
             return False
         if stamp(self._path) != seen:
-            return False  # it changed while it was read
+            return False  # the file changed while it was read
         if seen != self._seen or self._retry_at < math.inf:
             _logger.info("%s has changed and is in force", self._path)
         self._seen, self.content, self._retry_at = seen, content, math.inf

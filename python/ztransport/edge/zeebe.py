@@ -20,13 +20,17 @@ GATEWAY_VERSION: Final = "8.5.0"
 """The version of Zeebe that an edge in front of brokers reports."""
 
 PARTITION_BITS: Final = 51
-"""The low bits of a Zeebe key. The bits above them are the partition number, from 1."""
+"""The number of low bits of a Zeebe key that count within a partition. The bits above them are the
+partition number, from 1.
+"""
 
 DEFAULT_TENANT: Final = "<default>"
 """The tenant of a request whose tenant field is empty."""
 
 PHYSICAL_TENANT: Final = "camunda-physical-tenant"
-"""The header that selects one of a cluster's engines. Each has its own tenants and keys."""
+"""The header that selects one of the separate engines (physical tenants) of a Zeebe cluster. Each
+has its own tenants and keys.
+"""
 
 DEFAULT_PHYSICAL_TENANT: Final = "default"
 """The physical tenant of a call without the header ``camunda-physical-tenant``."""
@@ -89,7 +93,7 @@ class Subject:
 
 
 def _key_detail(key: int) -> dict[str, object]:
-    # Keys are strings, because many JSON tools round numbers above 2^53.
+    # The audit log gets Zeebe's keys as strings, because many JSON tools round numbers above 2^53.
     return {"key": str(key)} if key > 0 else {}
 
 
@@ -136,9 +140,10 @@ def with_tenants(method: str, payload: bytes, granted: Sequence[str]) -> bytes:
 
 
 def _of_key_or_name(key: int, name: str, tenant: str) -> Subject:
-    """Describe a request that names its resource by key or by name.
+    """Describe a request that names its process or decision by key or by name.
 
-    If both are given, a broker may use only the key, so the rules must not see the name.
+    If both are given, a broker may use only the key, so the name is withheld from the access rules,
+    which it could otherwise mislead.
     """
     details = _key_detail(key)
     if tenant:
@@ -236,10 +241,13 @@ def _calls(*readers: Callable[[bytes], Subject]) -> frozenset[str]:
 
 
 WITHOUT_TENANT: Final = _calls(_of_key, _of_deletion, _of_nothing)
-"""Calls that a rule with ``tenants`` cannot allow."""
+"""Zeebe methods whose requests name no tenant, so that a rule with ``tenants`` cannot allow them.
+"""
 
 WITHOUT_RESOURCE: Final = WITHOUT_TENANT | _calls(_of_conditional, _of_deployment, _of_process)
-"""Calls that a rule with ``resources`` cannot allow."""
+"""Zeebe methods whose requests name no resource, so that a rule with ``resources`` cannot allow
+them.
+"""
 
 JOB_CALLS: Final = _calls(_of_job)
 """Calls that name a job by its key alone."""
@@ -253,7 +261,7 @@ WORKER_CALLS: Final = frozenset((ACTIVATE, STREAM))
 """The methods that respond with a stream of jobs. All others are unary."""
 
 JOB_ENDS: Final = frozenset(("CompleteJob", "FailJob", "ThrowError"))
-"""Calls after which the worker no longer has the job."""
+"""The Zeebe methods that end a worker's hold on a job."""
 
 
 def job_of(job: Any, asked_type: str, asked_tenants: Sequence[str]) -> tuple[str, str]:
@@ -266,7 +274,7 @@ def undelivered(job: Any) -> bytes:
     """Return the ``FailJob`` that offers a job to other workers without using up a retry."""
     text = "the worker had gone before it got the job"
     request = FailJobRequest(jobKey=job.key, retries=job.retries, errorMessage=text)
-    request.jobLeaseToken = job.jobLeaseToken  # a gateway refuses a leased job without it
+    request.jobLeaseToken = job.jobLeaseToken  # Zeebe refuses to fail a leased job without this
     payload: bytes = request.SerializeToString()
     return payload
 

@@ -44,7 +44,7 @@ _logger = logging.getLogger("ztransport")
 
 
 class Shared(NamedTuple):
-    """The settings and the event loop portal that all calls of one server share."""
+    """What all calls of one server share: two settings, and threads' access to the event loop."""
 
     portal: Portal
     encoding: str | None
@@ -228,11 +228,12 @@ class BaseContext:
             try:
                 raise status
             finally:
-                del status  # Breaks the reference cycle through its traceback.
+                del status  # breaks the reference cycle through the error's traceback
         call = self._call
         if response is None or not isinstance(call, Stream) or call.peer.protocol != "grpc":
             return response
-        # Send the response here: the node would send it too, but perhaps after the callbacks.
+        # Send the response here. Returning it would send it too, but perhaps only after the call's
+        # done callbacks have run.
         return None if call.send_many_nowait([response]) else response
 
     def _send_status(self) -> None:
@@ -353,9 +354,10 @@ class Context(BaseContext):
             raise grpc.aio.UsageError("the call has ended")
 
     async def _handle_stream_error(self) -> None:
-        """After a stream error, raise the abort or yield, so a pending cancellation is raised.
+        """After a stream error, raise the servicer's own abort, or let a cancellation be raised.
 
-        Servicers written for ``grpc.aio`` expect one of those two, not a transport error.
+        Yielding to the event loop delivers a pending cancellation. Servicers written for
+        ``grpc.aio`` expect one of those two, not a transport error.
         """
         if self._abort is not None:
             raise self._abort from None

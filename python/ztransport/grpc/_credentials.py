@@ -53,7 +53,7 @@ def ssl_server_credentials(
 
 
 def _pem(given: object) -> bytes:
-    """Return bytes, because `TLSConfig` would take other text for a path or a keyword."""
+    """Return PEM as bytes, because `TLSConfig` would read a non-PEM string as a path or keyword."""
     if isinstance(given, str):
         return given.encode()
     if not isinstance(given, bytes):

@@ -42,7 +42,8 @@ class Method:
         self.behavior: Callable[..., Any] = getattr(handler, "_".join(kinds))
         self.is_async = _is_async(self.behavior)
         self.is_unary = not (self.request_streaming or self.response_streaming)
-        # grpcio's health servicer sets these two, so that its watchers hold no thread.
+        # Honour grpcio's two experimental attributes of a method. Its health servicer sets them, so
+        # that open Watch calls hold no thread.
         self.is_non_blocking = self.response_streaming and bool(
             getattr(self.behavior, "experimental_non_blocking", False)
         )

@@ -17,7 +17,9 @@ if TYPE_CHECKING:
 MESSAGE_BYTES_MIN: Final = 64 << 10
 MESSAGE_BYTES_MAX: Final = 1 << 30
 MESSAGES_PER_CONNECTION: Final = 4
-"""The range of `Limits.message_bytes_max`, and the messages that a connection must hold."""
+"""The range of `Limits.message_bytes_max`, and how many messages of that size
+`Limits.connection_bytes_max` must hold.
+"""
 
 METADATA_BYTES_MAX: Final = 16 << 20
 MILLISECONDS_MAX: Final = (1 << 31) - 1
@@ -63,7 +65,9 @@ class Options:
     reuse_port: bool
     compression: Any
     request_bytes_max: int | None
-    """A request size limit that is below the minimum of `Limits`, and so is checked per call."""
+    """The request size limit, if it is below the minimum of `Limits.message_bytes_max` and so must
+    be checked for each call.
+    """
     policy: dict[str, Any]
     """The arguments of ``Node._set_grpc_policy``."""
 
@@ -105,7 +109,9 @@ def parse(options: Iterable[tuple[Any, Any]], limits: Limits | None) -> Options:
 
 
 def _policy(given: dict[str, Any]) -> dict[str, Any]:
-    # grpcio refuses a share of the calls between the two sizes, and all above the absolute one.
+    # grpcio has a soft and an absolute limit on metadata size: between them it refuses some calls
+    # at random, and above the absolute one all. A node has one limit, so use the absolute one if it
+    # is given.
     soft = _take(given, "grpc.max_metadata_size", 0, METADATA_BYTES_MAX)
     absolute = _take(given, "grpc.absolute_max_metadata_size", 0, METADATA_BYTES_MAX)
     enabled = _take(given, "grpc.compression_enabled_algorithms_bitset", 0, COUNT_MAX)
@@ -128,7 +134,10 @@ def _keepalive(given: dict[str, Any]) -> dict[str, int]:
 
 
 def _take(given: dict[str, Any], option: str, least: int, most: int) -> int | None:
-    """Remove an option and clamp it. grpcio means "unlimited" by -1 and by very large numbers."""
+    """Remove an option from ``given``, and return its value clamped to a range, or `None`.
+
+    In grpcio, -1 and very large numbers mean "unlimited", so they become ``most``.
+    """
     if option not in given:
         return None
     if (value := given.pop(option)) == -1:

@@ -22,14 +22,17 @@ MESSAGE_OVERHEAD_BYTES: Final = 64
 
 
 class End(NamedTuple):
-    """The last item of an outbox."""
+    """The last item in a call's `Outbox`: its final response, if any, and its error status."""
 
     response: bytes | None
     status: Error | None
 
 
 class Outbox:
-    """A queue of messages, of functions to call between them, and of the call's end."""
+    """One call's queue from its servicer thread to the event loop.
+
+    It holds response messages, functions to call between them, and finally an `End`.
+    """
 
     is_closed = False
     changed: threading.Condition
@@ -37,7 +40,8 @@ class Outbox:
 
     _is_wakeup_pending = False
     _is_blocked = False
-    # One counter for the writer and one for the loop: without the GIL, `+=` can lose an update.
+    # The queued bytes are the difference of two counters, one changed by the servicer's thread and
+    # one by the event loop. Without the GIL, `+=` on a shared counter can lose an update.
     _written_bytes = 0
     _sent_bytes = 0
 
@@ -73,7 +77,7 @@ class Outbox:
                 return end
 
     def flush(self) -> End | None:
-        """In the loop: send what the client's credit allows. Return the end if it was reached."""
+        """In the event loop: send what the client's credit allows; return the `End` if reached."""
         self._is_wakeup_pending = self._is_blocked = False
         items, sent = self._items, 0
         while items:

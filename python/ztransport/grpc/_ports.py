@@ -24,7 +24,7 @@ def listen(address: str, *, reuse_port: bool) -> tuple[list[Listener], int]:
     try:
         if scheme in {"unix", "unix-abstract"}:
             path = path.removeprefix("//") if scheme == "unix" else f"\0{path}"
-            # The port is 1 as in grpcio, where 0 means failure.
+            # A Unix socket has no port. Report 1 as grpcio does, because 0 means failure there.
             return [Listener(f"unix:{path}", False)], 1
         listeners = _listen_tcp(address, reuse_port)
     except (ConfigurationError, OSError, UnicodeError) as error:

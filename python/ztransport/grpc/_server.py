@@ -79,7 +79,7 @@ class Server(Services):
         await asyncio.shield(self._starting)
 
     # A program written for grpc.server does not await `start`. Python's "never awaited" warning
-    # prints the qualified name, so the name carries the remedy.
+    # prints the method's qualified name, so put the remedy into that name.
     start.__qualname__ = "Server.start (to replace grpc.server, use ztransport.grpc.sync_server)"
 
     async def stop(self, grace: float | None) -> None:
@@ -135,7 +135,8 @@ class Server(Services):
         )
         node = await self._stack.enter_async_context(opened)
         node._set_grpc_policy(**self._options.policy)
-        # As with grpcio, the program adds its own health service, behind its interceptors.
+        # Remove the node's built-in health service. As with grpcio, the program adds its own, which
+        # then passes through its interceptors.
         node.remove_handler(health.CHECK)
         node.remove_stream_handler(health.WATCH)
         self._attach(node)

@@ -39,7 +39,9 @@ if TYPE_CHECKING:
     from ztransport.grpc._metadata import Metadatum
 
 _TABLE: Final = type(grpc.method_handlers_generic_handler("", {}))
-"""The class of generated code's generic handlers, whose methods can be registered directly."""
+"""The class of the generic handlers that protoc-generated code creates. Their methods are a fixed
+table, so they can be registered one by one.
+"""
 
 ONE_MESSAGE: Final = "a unary call needs exactly one message"
 
@@ -83,7 +85,7 @@ class Services:
     def add_generic_rpc_handlers(
         self, generic_rpc_handlers: Iterable[grpc.GenericRpcHandler]
     ) -> None:
-        """Serve the methods of these generic handlers. For each, the first that has it wins."""
+        """Serve the methods of these generic handlers. If several have a method, the first wins."""
         for generic in generic_rpc_handlers:
             table = getattr(generic, "_method_handlers", None)
             if type(generic) is _TABLE and table is not None and not self._generic:
@@ -180,21 +182,27 @@ class Services:
         try:
             return context._conclude(payload, status)
         finally:
-            del status  # Breaks the reference cycle through its traceback.
+            del status  # breaks the reference cycle through the error's traceback
 
     def _sync_context(
         self, method: Method, call: Message | Stream, metadata: tuple[Metadatum, ...] | None
     ) -> SyncContext:
         context = SyncContext(call, method, self._shared)
         context._metadata = metadata
-        if method.is_non_blocking:  # Callbacks may block on a writer, so not in the loop.
+        # Run this call's callbacks in a thread: they may block on a writer, which would stall the
+        # loop.
+        if method.is_non_blocking:
             context._callback_runner = self._dispatcher(method).submit
         return context
 
     async def _serve_sync(
         self, context: SyncContext, variables: contextvars.Context
     ) -> bytes | None:
-        """Run a call in a thread. Even if cancelled, it holds its slot until the thread is done."""
+        """Run a synchronous servicer in a thread.
+
+        Even if the call is cancelled, it counts towards ``maximum_concurrent_rpcs`` until the
+        thread is done.
+        """
         call, method = context._call, context._method
         if method.request_streaming:
             payload = None
@@ -223,7 +231,7 @@ class Services:
         return known
 
 
-# grpcio-reflection tests for this class to choose its async servicer.
+# grpcio-reflection chooses its async servicer only for instances of `grpc.aio.Server`.
 grpc.aio.Server.register(Services)
 
 

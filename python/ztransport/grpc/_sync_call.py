@@ -36,7 +36,7 @@ def run(context: SyncContext, payload: bytes | None, release: Job) -> None:
     context._shared.portal.soon(release)
     if has_ended:
         context._end(response, status)
-    del status  # Breaks the reference cycle through its traceback.
+    del status  # breaks the reference cycle through the error's traceback
 
 
 def _call(context: SyncContext, payload: bytes | None) -> bytes | None:
@@ -90,7 +90,7 @@ async def respond(context: SyncContext, variables: contextvars.Context) -> bytes
         context._is_cancelled = context._is_cancelled or not isinstance(error, Exception)
         raise
     finally:
-        status = None  # Breaks the reference cycle through its traceback.
+        status = None  # breaks the reference cycle through the error's traceback
         context._close()
 
 

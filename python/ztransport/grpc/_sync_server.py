@@ -103,7 +103,8 @@ class ServerContext(SyncContext):
         if self._abort is None and threading.get_ident() != self._thread:
             self._abort = Exception()
             self._end(None, self._status())
-        # Tracing libraries recognise an abort by this exact type.
+        # Raise a bare `Exception`, as grpc.server does: tracing libraries recognise an abort by
+        # this exact type.
         raise Exception  # noqa: TRY002
 
     def _serialize(self, response: Any) -> bytes:
@@ -181,7 +182,9 @@ class SyncServer(grpc.Server):
         self._server = server
         self._is_started = False
         self._loop: asyncio.AbstractEventLoop | None = None
-        # Two events: a signal handler may wait for one while its thread holds the other's lock.
+        # Both events are set when the server has stopped; `stop` uses one and
+        # `wait_for_termination` the other. A signal handler that calls `stop` may have interrupted
+        # its thread while that holds the other event's lock.
         self._stopped, self._terminated = threading.Event(), threading.Event()
 
     @property
@@ -192,7 +195,7 @@ class SyncServer(grpc.Server):
     def add_generic_rpc_handlers(
         self, generic_rpc_handlers: Iterable[grpc.GenericRpcHandler]
     ) -> None:
-        """Serve the methods of these generic handlers. For each, the first that has it wins."""
+        """Serve the methods of these generic handlers. If several have a method, the first wins."""
         self._call(self._server.add_generic_rpc_handlers, list(generic_rpc_handlers))
 
     def add_registered_method_handlers(
@@ -249,7 +252,10 @@ class SyncServer(grpc.Server):
                 node._drain()
 
     def _call(self, function: Callable[..., object], *arguments: Any) -> None:
-        """Call a method of the server, in its loop once it has one. A stopped server ignores it."""
+        """Call a function in the server's event loop, or directly before the server has started.
+
+        Once the server has stopped, the function is not called.
+        """
         if self._loop is None:
             function(*arguments)
             return

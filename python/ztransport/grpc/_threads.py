@@ -34,14 +34,16 @@ THREADS: Final = 64
 """The size of the shared thread pool, which serves servers that were given no pool."""
 
 RUNNER_SECONDS: Final = 0.005
-"""Time after which a runner returns its thread, so that the pool's other users are not starved."""
+"""How long one pool task keeps running queued calls before it gives its thread back, so that the
+pool's other users are not starved.
+"""
 
 _logger = logging.getLogger("ztransport")
 
 
 @functools.cache
 def shared_pool() -> Executor:
-    """Return the pool of servers that were given none."""
+    """Return the thread pool that is shared by all servers that were not given their own."""
     return ThreadPoolExecutor(THREADS, thread_name_prefix="ztransport-grpc")
 
 
@@ -80,7 +82,11 @@ class Portal:
                 self._call_soon(self._run)
 
     def add_wakeup(self) -> None:
-        """Wake an asyncio loop without releasing the GIL, which makes the batches larger."""
+        """Make `soon` wake the asyncio loop through a descriptor, without releasing the GIL.
+
+        The calling thread can then queue more functions before the loop runs, which makes batches
+        larger.
+        """
         self._wakeup = Wakeup()
         asyncio.get_running_loop().add_reader(self._wakeup.fileno(), self._run)
 
@@ -109,7 +115,8 @@ class Dispatcher:
 
     def __init__(self, pool: Executor) -> None:
         self._pool = pool
-        # Do not batch if `submit` is overridden: the pool may trace, limit or count each call.
+        # Run several jobs per pool task only if `submit` is not overridden. A pool that overrides
+        # it may trace, limit or count each call.
         self._batches = type(pool).submit is ThreadPoolExecutor.submit and "submit" not in vars(
             pool
         )
@@ -127,7 +134,7 @@ class Dispatcher:
         try:
             self._add_spare()
         except RuntimeError:
-            with suppress(ValueError):  # A runner has taken the job after all.
+            with suppress(ValueError):  # not queued any more: a running pool task has taken it
                 self._jobs.remove(job)
                 raise
 
@@ -154,7 +161,7 @@ class Dispatcher:
             if jobs and not self._has_spare:
                 with suppress(
                     RuntimeError
-                ):  # The pool is shutting down: this runner does the rest.
+                ):  # the pool is shutting down, so this thread runs the remaining jobs
                     self._add_spare()
             job()
 

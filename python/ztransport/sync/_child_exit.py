@@ -10,11 +10,16 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 PRIORITY: Final = -1_000
-"""Finalizers with a higher priority run first, and may still send."""
+"""The exit priority of our `multiprocessing` finalizer. It is low so that it runs last, as other
+finalizers may still send messages.
+"""
 
 
 def call_at_child_exit(function: Callable[[], None]) -> None:
-    """Call a function after the last non-daemon thread, if this process is such a child."""
+    """If this process is a forked `multiprocessing` child, call a function when it exits.
+
+    The function runs after the last non-daemon thread has ended.
+    """
     if (util := sys.modules.get("multiprocessing.util")) is None:
         return
 
@@ -22,7 +27,8 @@ def call_at_child_exit(function: Callable[[], None]) -> None:
         util.Finalize(None, _finalize, (function,), exitpriority=PRIORITY)
 
     register(function)
-    # A fork server's child imports the main module, and only then clears its finalizers.
+    # Register again after a fork: a fork server's child clears its finalizers after it has imported
+    # the main module.
     util.register_after_fork(function, register)
 
 

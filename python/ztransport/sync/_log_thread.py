@@ -1,7 +1,7 @@
 """Keeps logging handlers out of the background loop's thread.
 
-A handler may use `ztransport.sync`, and then waits for the loop while it holds its lock. If the
-loop logged through that handler, each would wait for the other.
+A logging handler may use `ztransport.sync`, and then waits for the loop while it holds its own
+lock. If the loop logged through that handler, each would wait for the other.
 """
 
 from __future__ import annotations
@@ -28,14 +28,15 @@ FLUSH_TIMEOUT_SECONDS: Final = 1.0
 
 
 class LogThread:
-    """Handles the records of the thread ``source`` in a thread of its own, in order."""
+    """Passes the log records of the thread ``source`` to logging handlers in another thread."""
 
     def __init__(self, source: threading.Thread) -> None:
         self._source = source
         self._calls: queue.SimpleQueue[Callable[[], object]] = queue.SimpleQueue()
         threading.Thread(target=self._work, name="ztransport-log", daemon=True).start()
         for name in LOGGERS:
-            # Insert it first, so that the program's own filters see each record only once.
+            # Insert this filter first, so that the program's own filters see each record only once,
+            # in the log thread.
             logging.getLogger(name).filters.insert(0, self._divert)
 
     def flush(self) -> None:

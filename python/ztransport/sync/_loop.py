@@ -35,7 +35,9 @@ if TYPE_CHECKING:
     """The queue through which a waiting thread receives the finished task of its call."""
 
 STOP_TIMEOUT_SECONDS: Final = 1.0
-"""How long the end of the interpreter waits for a loop that a callback blocks."""
+"""How long the exiting interpreter waits for the background loop's thread, in case a callback
+blocks it.
+"""
 
 SIGNAL_INTERVAL_SECONDS: Final = 0.1
 
@@ -88,9 +90,11 @@ def expired() -> DeadlineExceeded:
 
 @contextmanager
 def own_timeout(seconds: float | None) -> Iterator[float | None]:
-    """Yield the timeout for a call that has its own: ``seconds``, limited by a `timeout` block.
+    """Yield the timeout for a call that has a ``timeout`` argument of its own.
 
-    The enclosing block does not cancel that call, so its error names the subject and the peer.
+    That is ``seconds``, or less if an enclosing `timeout` block ends earlier. The block's deadline
+    is suspended meanwhile, so that the call raises its own error, which names the subject and the
+    peer.
     """
     seconds = time_left(seconds)
     ends_at, _limit.ends_at = _limit.ends_at, None
@@ -101,7 +105,7 @@ def own_timeout(seconds: float | None) -> Iterator[float | None]:
 
 
 class _Selector(selectors.DefaultSelector):
-    """Releases the loop's lock while the loop sleeps."""
+    """A selector that releases the engine's lock while it waits, for other threads to take."""
 
     def __init__(self, lock: LoopLock) -> None:
         super().__init__()
@@ -117,7 +121,7 @@ class _Selector(selectors.DefaultSelector):
 
 
 class _SharedLoop(asyncio.SelectorEventLoop):
-    """A loop whose engine other threads may use while it sleeps."""
+    """An asyncio loop that lets other threads use its engine while it waits for I/O."""
 
     def __init__(self, lock: LoopLock) -> None:
         super().__init__(_Selector(lock))

@@ -424,13 +424,15 @@ async def _open(
 
     async with AsyncExitStack() as stack:
         opening = opened()
-        # The threads end after the node, whose drain waits for them, and before its engine.
+        # Cleanup runs in reverse order: first the node, whose drain waits for the handler threads,
+        # then those threads, then the engine.
         await stack.enter_async_context(serving(idle, "sleep"))
         pools = stack.enter_context(ExitStack())
         inner = await stack.enter_async_context(opening)
         streams = Threads(stream_threads, busy("stream_threads", stream_threads))
         limit = (handler_threads, busy("handler_threads", handler_threads))
-        # Green threads (gevent) share the loop's thread, and must not block in the engine.
+        # With gevent, the caller and the background loop are greenlets in one OS thread. Handlers
+        # then must not block inside the engine, so they get an ordinary pool.
         is_green = caller == threading.get_native_id()
         calls = Threads(*limit) if is_green else CallThreads(inner.engine, *limit)
         pools.callback(streams.close)

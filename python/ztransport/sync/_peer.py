@@ -34,7 +34,9 @@ if TYPE_CHECKING:
 Item = TypeVar("Item")
 
 _UNTRACED: Final = inspect.unwrap(awaited.Peer.request)
-"""The original `Peer.request`. While tracing has replaced it, peers' calls go through the loop."""
+"""The original async `Peer.request`. While tracing has replaced it, blocking calls go through the
+background loop instead of straight to the engine, so that they are traced.
+"""
 
 
 class Reply(Handle[awaited.Reply]):
@@ -309,7 +311,8 @@ class Stream(Block[awaited.Stream]):
 
         If it fails or is interrupted after it has begun to send, it resets the stream.
         """
-        # A generator may block, so it runs in this thread.
+        # Consume a generator in the calling thread, because it may block and must not stall the
+        # background loop.
         listed = list(parts) if isinstance(parts, Iterator) else parts
         self._loop.run(self._inner.send_parts, listed)
 

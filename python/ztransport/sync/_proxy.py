@@ -56,8 +56,8 @@ class Block(Handle[Inner]):
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        # A forked child exits the blocks that its parent entered, and must leave those objects
-        # open.
+        # A forked child exits the ``with`` blocks that its parent entered, and must not close the
+        # parent's objects.
         with suppress(UsedAfterFork):
             self._leave(error)
 

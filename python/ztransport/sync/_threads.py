@@ -49,12 +49,12 @@ class CallThreads:
         self.queue.close()
 
     def is_in_one_way_handler(self) -> bool:
-        """Whether the calling thread is one of these, and handles a one-way message."""
+        """Whether the calling thread is one of this pool's, and is handling a one-way message."""
         message = getattr(self._running, "message", None)
         return message is not None and self.queue.is_one_way(message)
 
     async def _supervise(self) -> None:
-        """Start a thread for each call that finds none idle; at the limit, log long waits."""
+        """Start a thread for each call that finds no idle one; at the limit, log long waits."""
         while True:
             count, waited = self.queue.backlog()
             if self._start(count):
@@ -89,7 +89,7 @@ class CallThreads:
         return True
 
     def _call(self, handler: Callable[[Message], Any], message: Message) -> None:
-        """Run a handler. Its failure is logged from here, and so in its context."""
+        """Run a handler. Its failure is logged in this thread, with its context variables."""
         self._running.message = message
         try:
             result = handler(message)

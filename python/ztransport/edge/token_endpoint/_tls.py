@@ -1,4 +1,4 @@
-"""TLS over Trio sockets for the token endpoint, which the engine cannot serve: it is HTTP/1.1."""
+"""TLS over Trio sockets for the token endpoint, which needs HTTP/1.1 and so cannot use a node."""
 
 from __future__ import annotations
 

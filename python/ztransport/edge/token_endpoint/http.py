@@ -30,7 +30,9 @@ REQUEST_SECONDS: Final = 10.0
 
 CONNECTIONS_MAX: Final = 4_096
 CONNECTIONS_PER_HOST_MAX: Final = 1_024
-"""The limit per address is high, because behind an ingress all clients share one address."""
+"""Limits on open connections. The one per address is high, because behind an ingress proxy all
+clients share one address.
+"""
 
 ACCEPT_PAUSE_SECONDS: Final = 0.1
 
@@ -188,7 +190,11 @@ def _encoded(http: h11.Connection, response: Response, *, has_body: bool) -> byt
 
 
 async def _linger(socket: trio.SocketStream, stream: trio.abc.Stream) -> None:
-    """Wait for the client to close. Closing with unread input would reset and lose the response."""
+    """Wait for the client to close first.
+
+    Closing a socket with unread input resets the connection, and the client could lose the
+    response.
+    """
     if isinstance(stream, TlsStream):
         await stream.send_close()
     await socket.send_eof()

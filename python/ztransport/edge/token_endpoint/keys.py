@@ -33,7 +33,8 @@ LIFETIME_SECONDS_MAX: Final = 3_600
 """The maximum lifetime that can be configured for issued tokens."""
 
 RETIRED_SECONDS: Final = 2 * LIFETIME_SECONDS_MAX
-"""How long a key is still accepted after the next one has begun to sign."""
+"""How long tokens signed with an old key are still accepted after the next key has begun to sign.
+"""
 
 _START: Final = "nbf"
 
@@ -73,7 +74,8 @@ def read(path: Path) -> list[SigningKey]:
 
 
 def _check_mode(path: Path) -> None:
-    # Kubernetes makes the files of a writable volume 0660 for the pod's fsGroup.
+    # Only warn if the file is writable by this process's own group: Kubernetes makes the files of a
+    # writable volume 0660 for the pod's fsGroup.
     if path.stat().st_mode & stat.S_IWGRP and is_shared_with_own_group(path):
         _logger.warning("%s can be changed by its group, which can then issue any token", path)
     else:
@@ -87,7 +89,10 @@ def _can_sign(one: SigningKey) -> bool:
 
 
 def create(path: Path) -> None:
-    """Create the file with one key unless it exists. A lock makes concurrent starts agree."""
+    """Create the key file with one key unless it exists.
+
+    A lock ensures that edges which start at the same time end up with the same key.
+    """
     if not path.exists():
         with locked(path) as real:
             if not real.exists():
@@ -95,9 +100,9 @@ def create(path: Path) -> None:
 
 
 def rotate(path: Path, delay: float, *, revoke: bool) -> str:
-    """Add a key that signs after ``delay`` seconds, and return its id.
+    """Add a key that starts signing tokens after ``delay`` seconds, and return its id.
 
-    With ``revoke`` it replaces all others, and so signs at once.
+    With ``revoke`` it replaces all other keys, and so signs at once.
     """
     with locked(path) as real:
         now = time.time()
@@ -117,5 +122,5 @@ def _write(path: Path, keys: Sequence[SigningKey]) -> None:
 
 
 def public(one: SigningKey) -> dict[str, object]:
-    """Return the public half as a JWK."""
+    """Return the public part of a signing key, as a JSON Web Key."""
     return {name: value for name, value in one.key.as_dict(private=False).items() if name != _START}

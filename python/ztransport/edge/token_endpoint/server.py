@@ -209,7 +209,8 @@ def _fields(call: Call) -> dict[str, str]:
         if call.metadata.get("content-type", b"").lower().startswith(b"application/json"):
             found = json.loads(text)
             pairs = [pair for pair in found.items() if isinstance(pair[1], str)]
-            "".join(value for _, value in pairs).encode()  # JSON can hold lone surrogates
+            # Encoding raises for lone surrogates, which JSON can hold and UTF-8 cannot.
+            "".join(value for _, value in pairs).encode()
         else:
             pairs = parse_qsl(text, errors="strict", max_num_fields=64)
     except (ValueError, AttributeError, RecursionError):
@@ -235,9 +236,10 @@ def _credentials(header: bytes, fields: Mapping[str, str]) -> list[tuple[str, st
         raise refused("the authorization header is not HTTP Basic")
     try:
         name, _, secret = raw.decode().partition(":")
-    except UnicodeError:  # Python's requests sends Latin-1
+    except UnicodeError:  # the `requests` library sends Latin-1
         name, _, secret = raw.decode("latin-1").partition(":")
-    # RFC 6749 section 2.3.1 asks for form encoding. Go's clients apply it, Python's do not.
+    # Try the credentials both as sent and form-decoded. RFC 6749 section 2.3.1 asks for form
+    # encoding; Go's clients apply it, Python's do not.
     return list(dict.fromkeys([(name, secret), (unquote_plus(name), unquote_plus(secret))]))
 
 

@@ -37,10 +37,14 @@ if TYPE_CHECKING:
 Pairs = list[tuple[str, bytes]]
 
 REPEATABLE: Final = frozenset((zeebe.ACTIVATE, zeebe.STREAM, zeebe.TOPOLOGY))
-"""Methods that are safe to retry after any failure, because undelivered jobs time out."""
+"""Zeebe methods that are safe to retry after any failure. `Topology` only reads, and jobs that were
+activated but not delivered time out and are offered again.
+"""
 
 CONNECTIONS_MAX: Final = 64
-"""Connection limit per address. Another opens only when all have reached their call limit."""
+"""The most connections to one upstream address. A further one opens only when all others have
+reached their limit of concurrent calls.
+"""
 
 WAIT_SECONDS: Final = 5.0
 """How long a call waits for a connection that is being opened, or for a free stream."""
@@ -60,7 +64,10 @@ method is meant.
 
 
 class Attempts(group.Call):
-    """One call's attempts. Unlike a group's call, it fails at once if all upstreams are down."""
+    """The attempts to forward one call to an upstream server.
+
+    Unlike a call through a `Group`, it fails at once if all upstreams are down.
+    """
 
     def __init__(self, upstreams: Upstreams, call: Call, seconds: float) -> None:
         super().__init__(upstreams.pool, call.method, None, 0.0, None)
@@ -159,7 +166,8 @@ class UpstreamRoute(Route[Attempts]):
 
     async def request(self, choice: Attempts, call: Call, metadata: Metadata) -> bytes:
         """Send a unary call. The engine relays the response's headers and trailers."""
-        relay = getattr(call.request, "_relay_metadata", id)  # A worker's stream has none.
+        # A job worker's stream has no `_relay_metadata`; `id` then serves as a no-op.
+        relay = getattr(call.request, "_relay_metadata", id)
         replica = choice.chosen
         assert replica is not None
         choice.chosen = None
@@ -195,7 +203,8 @@ def _code(call: Call, error: Error) -> int:
         return Status.RESOURCE_EXHAUSTED
     if isinstance(error, NotSupported):
         return Status.INTERNAL
-    # Job workers and watch clients reconnect after UNAVAILABLE; some give up after ABORTED.
+    # Choose UNAVAILABLE wherever a retry is harmless, because job workers and watch clients
+    # reconnect after it; some give up after ABORTED.
     may_return = error.retry_safe or call.is_retry_safe or call.has_replies
     return Status.UNAVAILABLE if may_return else Status.ABORTED
 

@@ -38,7 +38,7 @@ class Upstreams:
     def __init__(self, pool: Pool, names: Names) -> None:
         self.pool, self._names = pool, names
         self.on_outage: Callable[[], None] = lambda: None
-        """Called when no upstream has a connection or can be reached."""
+        """Called when no upstream server is connected or still being dialled."""
 
     def problems(self, name: str) -> dict[str, str]:
         """Return for each address of an upstream why it is down, or ``""`` if it is up."""
@@ -139,7 +139,8 @@ async def open_upstreams(
         idle=idle,
     ) as node:
         pool = Pool(node, "upstreams", "grpc")
-        # Clients choose the deadlines, so no failed call may eject an upstream.
+        # Failed calls must not take an upstream out of service: clients choose the deadlines, so
+        # any client could cause timeouts.
         pool.failures, pool.log = (), None
         if token is not None:
             pool.check_metadata = lambda: {"authorization": token.header}

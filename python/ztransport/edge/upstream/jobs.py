@@ -38,5 +38,5 @@ class JobRelay(Delivery):
             await self._forwarder.relay(call, onward, deliver)
         finally:
             with suppress(Error, StopAsyncIteration):
-                fetched.extend(onward._batch() or ())  # Undelivered jobs will be returned.
+                fetched.extend(onward._batch() or ())  # the caller hands these back
             onward.close()

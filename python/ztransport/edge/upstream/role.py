@@ -80,7 +80,7 @@ class UpstreamEdge(Front):
         return reply
 
     def _forward(self, call: Call) -> Awaitable[bytes]:
-        if call.peer.protocol != "grpc":  # every node accepts ZT/1
+        if call.peer.protocol != "grpc":  # a node always accepts ZT/1 too, so refuse it here
             return _refuse_other_protocol()
         if call.stream is None:
             return self._forwarder.unary(call)
