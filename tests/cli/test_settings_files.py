@@ -101,7 +101,7 @@ def test_removing_a_user_follows_a_symlink_and_keeps_comments(link):
     assert list(users.read(link)) == ["bob"]
 
 
-def test_no_error_shows_a_key_given_as_a_path(authority, tmp_path):
+def test_errors_hide_a_secret_key_passed_in_place_of_a_file_path(authority, tmp_path):
     pem = authority.issue("a").key_pem.decode()
     KEY.write(tmp_path / "key")
     forms = [pem, pem.replace("\n", "\\n"), "".join(pem.splitlines()[1:-1]), "ab" * 32]
