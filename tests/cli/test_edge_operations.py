@@ -86,7 +86,7 @@ def provider(stage, name):
 def test_readiness_and_metrics_report_a_stopped_upstream_and_a_failing_audit_log(stage, upstream):
     provider(stage, "keys")
     stage.run("audit", "key", "audit.key")
-    stage.run("users", "set", "users", "worker", typed="worker-secret\n")
+    stage.run("users", "set", "users", "worker", stdin="worker-secret\n")
     key_id = stage.run("tokens", "create", "mounted.json")
     (stage.folder / "mounted.json").chmod(0o440)
     options = [f"--upstream={upstream.address}", "--dial=plaintext", "--metrics=127.0.0.1:0"]
@@ -171,7 +171,7 @@ def test_each_issuer_has_its_own_audience_keys_and_claims(stage, upstream):
 
 def test_all_users_files_are_read(stage, upstream):
     for name in ("ada", "bob"):
-        stage.run("users", "set", name, name, typed="secret\n")
+        stage.run("users", "set", name, name, stdin="secret\n")
     options = "--plaintext", f"--upstream={upstream.address}", "--users=ada", "--users=bob"
     _, edge = stage.edge(*options, rules=NAMED)
     assert [status(edge, basic(name, "secret")) for name in ("ada", "bob")] == ["OK", "OK"]
@@ -180,7 +180,7 @@ def test_all_users_files_are_read(stage, upstream):
 def test_every_risky_setting_logs_a_warning_at_startup(stage, upstream):
     stage.run("audit", "key", "audit.key")
     stage.run("tokens", "create", "token-keys.json")
-    stage.run("users", "set", "users", "ada", typed="secret\n")
+    stage.run("users", "set", "users", "ada", stdin="secret\n")
     for name in ("audit.key", "token-keys.json"):
         (stage.folder / name).chmod(0o644)
     (stage.folder / "edge.toml").write_text('audit_failure = "refuse"')
@@ -214,7 +214,7 @@ def test_the_kubernetes_guides_arguments_start_an_edge_that_passes_its_probes(st
     shutil.copy(stage.chain, stage.folder / "tls/tls.crt")
     shutil.copy(stage.key, stage.folder / "tls/tls.key")
     (stage.folder / "rules/access.toml").write_text(NAMED)
-    stage.run("users", "set", "secrets/users", "worker", typed="worker-secret\n")
+    stage.run("users", "set", "secrets/users", "worker", stdin="worker-secret\n")
     stage.run("tokens", "create", "secrets/token-keys.json")
     stage.run("audit", "key", "secrets/edge-0.key")
     for file in (*stage.folder.glob("secrets/*"), *stage.folder.glob("tls/*")):
