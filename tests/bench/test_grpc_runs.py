@@ -113,7 +113,7 @@ def test_the_edge_checks_the_token_and_audits_the_calls():
         assert '"generator"' in "".join(one.read_text() for one in audit.glob("*.jsonl"))
         agent = session.hosts.broker
         agent.open_edge(replace(agent._credentials, authorization="Bearer forged"))
-        result = session.measure(Asked(edge, work, None, 1.0, 0.0, calls_max=2)).measured.result
+        result = session.measure(Asked(edge, work, None, 1.0, 0.0, calls_max=2)).measured.said
         assert result["statuses"] == {"UNAUTHENTICATED": 2}
     assert not audit.exists()
 
