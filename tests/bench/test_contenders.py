@@ -190,3 +190,9 @@ def test_the_before_option_rejects_a_checkout_that_is_not_built(
 ) -> None:
     assert main(["--before", str(tmp_path)]) == 2
     assert "run `make build` there" in capsys.readouterr().err
+
+
+def test_a_round_has_no_p99_if_only_its_faster_windows_have_one():
+    fast, slow = Sample(100, 0, 0.1, p50_us=1.0, p99_us=2.0), Sample(10, 0, 0.1, p50_us=10.0)
+    assert rounds.total([fast, fast]).p99_us == 2.0
+    assert rounds.total([fast, slow]).p99_us is None

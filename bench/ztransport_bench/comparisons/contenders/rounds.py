@@ -76,6 +76,11 @@ def _alternate(
     return {cell: found[1:] for cell, found in windows.items()}
 
 
+def has_p99(samples: Sequence[Sample]) -> bool:
+    """Whether every sample has enough calls for a p99. Using only those that do would bias it."""
+    return all(one.p99_us is not None for one in samples)
+
+
 def total(windows: Sequence[Sample]) -> Sample:
     """Combine measurements into one: sum counts and times, and take the median of percentiles."""
 
@@ -92,7 +97,7 @@ def total(windows: Sequence[Sample]) -> Sample:
         client_cpu_s=combined(sum, "client_cpu_s"),
         server_cpu_s=combined(sum, "server_cpu_s"),
         p50_us=combined(statistics.median, "p50_us"),
-        p99_us=combined(statistics.median, "p99_us"),
+        p99_us=combined(statistics.median, "p99_us") if has_p99(windows) else None,
         negotiated=windows[-1].negotiated,
         extra=windows[-1].extra,
     )

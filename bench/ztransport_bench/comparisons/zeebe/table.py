@@ -57,7 +57,7 @@ def behind(record: Record) -> list[str]:
     """List the TLS rows in which ztransport under Trio does not beat Zeebe in rate and p99."""
     samples = rounds.loaded(record["cells"], Cell)
     return [
-        f"{WORKS[cell.work]}, {TITLES[cell.contender]}: {calls:.2f} × calls, {p99:.2f} × p99"
+        f"{WORKS[cell.work]}, {TITLES[cell.contender]}: {calls:.2f} × calls, {_factor(p99)} × p99"
         for cell, calls, p99 in _compared(samples)
         if cell.security == TLS and cell.contender.endswith("trio") and (calls <= 1 or p99 >= 1)
     ]
@@ -85,7 +85,12 @@ def _figure(samples: list[Sample]) -> str:
     if (found := rounds.level(samples, rounds.rate)) is None:
         return "–"
     rate = quantity(found.median)
-    return f"{rate} ({_median(samples, 'p50_us')} / {_median(samples, 'p99_us')})"
+    p99 = _median(samples, "p99_us") if rounds.has_p99(samples) else "–"
+    return f"{rate} ({_median(samples, 'p50_us')} / {p99})"
+
+
+def _factor(ratio: float) -> str:
+    return "–" if math.isnan(ratio) else f"{ratio:.2f}"
 
 
 def _ratios(samples: dict[Cell, list[Sample]], security: str) -> str:
@@ -93,7 +98,7 @@ def _ratios(samples: dict[Cell, list[Sample]], security: str) -> str:
     rows = []
     for work, title in _works(samples, security):
         row = [found.get(Cell(one, work, security)) for one in OWN]
-        rows.append([title, *(f"{one[0]:.2f}, {one[1]:.2f}" if one else "–" for one in row)])
+        rows.append([title, *(f"{one[0]:.2f}, {_factor(one[1])}" if one else "–" for one in row)])
     return table([f"÷ {SECURITIES[security]}", *(TITLES[one] for one in OWN)], rows)
 
 
@@ -104,7 +109,8 @@ def _compared(samples: dict[Cell, list[Sample]]) -> Iterator[tuple[Cell, float, 
         if cell.contender == REAL or not base:
             continue
         calls, p99 = (rounds.ratio(own, base, of) for of in (rounds.rate, attrgetter("p99_us")))
-        yield cell, calls.median if calls else 0.0, p99.median if p99 else math.inf
+        p99 = p99 if rounds.has_p99([*own, *base]) else None
+        yield cell, calls.median if calls else 0.0, p99.median if p99 else math.nan
 
 
 def _works(samples: dict[Cell, list[Sample]], security: str) -> list[tuple[str, str]]:
