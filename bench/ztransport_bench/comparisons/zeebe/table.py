@@ -90,7 +90,7 @@ def _figure(samples: list[Sample]) -> str:
 
 
 def _factor(ratio: float) -> str:
-    return "–" if math.isnan(ratio) else f"{ratio:.2f}"
+    return "–" if math.isinf(ratio) else f"{ratio:.2f}"
 
 
 def _ratios(samples: dict[Cell, list[Sample]], security: str) -> str:
@@ -110,7 +110,7 @@ def _compared(samples: dict[Cell, list[Sample]]) -> Iterator[tuple[Cell, float, 
             continue
         calls, p99 = (rounds.ratio(own, base, of) for of in (rounds.rate, attrgetter("p99_us")))
         p99 = p99 if rounds.has_p99([*own, *base]) else None
-        yield cell, calls.median if calls else 0.0, p99.median if p99 else math.nan
+        yield cell, calls.median if calls else 0.0, p99.median if p99 else math.inf
 
 
 def _works(samples: dict[Cell, list[Sample]], security: str) -> list[tuple[str, str]]:
