@@ -46,7 +46,7 @@ def test_an_idle_stream_handler_is_cancelled_when_its_client_disconnects(
 
 
 async def clean_up(backend: Backend, stream: Any) -> None:
-    """Read until the client's disconnect raises an error."""
+    """Read the stream until the client's disconnect raises an error."""
     with pytest.raises(backend.zt.Error):
         async for _ in stream:
             pass

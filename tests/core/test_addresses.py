@@ -67,13 +67,13 @@ def test_unknown_ipv6_zone_error_lists_the_available_interfaces():
     ("advertise", "seen"),
     [("a.example:0", "a.example:{}"), ("[::1]:0", "[::1]:{}"), ("a.example:80", "a.example:80")],
 )
-def test_an_advertised_port_0_is_the_bound_port(advertise, seen):
+def test_port_0_in_an_advertised_address_is_replaced_by_the_bound_port(advertise, seen):
     with open_blocking("127.0.0.1:0", advertise=advertise) as node:
         port = node.address.rpartition(":")[2]
         assert node.connect(node.address).advertised_address == seen.format(port)
 
 
-def test_a_node_without_a_port_does_not_advertise_port_0():
+def test_a_node_that_does_not_listen_advertises_no_address_instead_of_port_0():
     with open_blocking("127.0.0.1:0") as server, open_blocking(None, advertise="a:0") as client:
         server.handle("who", lambda message: repr(message.peer.advertised_address).encode())
         assert client.connect(server.address).request("who", b"") == b"None"
@@ -112,7 +112,7 @@ def test_a_member_that_advertises_an_unencodable_host_name_breaks_no_other_membe
             a.node.handle("echo", lambda message: message.payload)
             async with member(backend, "b", a.own.address, advertise="a..b:26502"):
                 await until(a, "joined", "b")
-                # Gossip datagrams for b cannot be addressed, and are counted as unsent.
+                # Member b's host name cannot be encoded, so gossip datagrams to b count as unsent.
                 while not a.statistics().dropped.get("unsent"):
                     await backend.checkpoint()
                 peer = await a.node.connect(a.node.address)
@@ -153,7 +153,10 @@ async def test_a_gossip_datagram_uses_the_resolved_address_of_its_sockets_ip_fam
 
 
 def use_slow_look_ups(backend: Backend, monkeypatch: pytest.MonkeyPatch) -> tuple[Any, Any]:
-    """Block DNS lookups. Return an event that a lookup sets, and one that releases it."""
+    """Make DNS lookups hang, and return two events.
+
+    A lookup sets the first event when it starts, and finishes when the test sets the second.
+    """
     lookup_started, resume = backend.Event(), backend.Event()
 
     async def look_up(_: str, port: int) -> list[Any]:

@@ -164,7 +164,7 @@ def test_a_node_left_open_ends_with_its_loop_without_an_async_generator_warning(
 
 
 @every_backend
-def test_a_loop_that_ends_closes_its_descriptors(backend: Backend) -> None:
+def test_an_event_loop_that_has_run_nodes_leaks_no_file_descriptors(backend: Backend) -> None:
     async def main() -> None:
         async with pair(backend) as (server, peer):
             server.handle("echo", lambda message: message.payload)

@@ -21,7 +21,7 @@ async def block_in_a_task(message):
 
 @every_backend
 @pytest.mark.parametrize("handler", [block, block_in_a_task])
-def test_a_node_blocked_beyond_its_peers_liveness_timeout_logs_the_remedy(backend, handler, caplog):
+def test_blocking_the_loop_beyond_a_peers_liveness_timeout_logs_a_remedy(backend, handler, caplog):
     async def main():
         async with (
             open_node(backend, node_id="server") as server,

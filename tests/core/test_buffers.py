@@ -31,7 +31,7 @@ BUFFERS = {
 
 
 @every_backend
-def test_a_contiguous_buffer_arrives_as_its_bytes_on_every_path(backend):
+def test_a_buffer_arrives_as_its_bytes_in_requests_replies_metadata_sends_and_streams(backend):
     async def mirror(stream):
         await stream.send(stream.payload)
         await stream.send(await anext(stream))
@@ -84,7 +84,7 @@ async def test_a_buffer_may_be_modified_once_send_returns():
 
 
 async def test_a_send_refused_for_lack_of_credit_does_not_copy_its_buffer():
-    """A copy would show as page faults: untouched memory faults at least once per huge page."""
+    """Detects a copy by its page faults: reading a new array faults at least once per huge page."""
     size = 64 << 20
     limits = zt.Limits(message_bytes_max=size, connection_bytes_max=4 * size)
 

@@ -43,7 +43,7 @@ def logged(caplog, monkeypatch):
 @every_backend
 @pytest.mark.parametrize("wraps", [False, True])
 @pytest.mark.parametrize("tenant", [b"ann", b"opener"])
-def test_a_sync_decorator_and_its_async_handler_share_a_context(backend, wraps, tenant):
+def test_a_sync_decorator_and_its_async_handler_share_context_variables(backend, wraps, tenant):
     async def whose(token):
         await backend.checkpoint()
         seen = TENANT.get()
@@ -140,7 +140,7 @@ def test_a_handler_failure_is_logged_with_the_context_variables_of_its_call(
     assert logged() == b"ann"
 
 
-def test_a_failure_in_a_thread_is_logged_in_the_context_of_its_call(logged):
+def test_a_failure_in_a_handler_thread_is_logged_with_the_context_variables_of_its_call(logged):
     with ztransport.sync.open_node("127.0.0.1:0", cluster=CLUSTER, node_id="n", tls=None) as node:
         node.handle("raises", raises)
         node.handle("returns", returns_no_payload)
@@ -196,7 +196,7 @@ def test_an_exception_group_is_unwrapped_only_if_it_holds_a_single_ztransport_er
     assert failures == ([ExceptionGroup] * 3 if expected is zt.HandlerFailure else [])
 
 
-def test_a_group_with_a_single_ztransport_error_is_unwrapped_in_a_handler_thread():
+def test_an_exception_group_with_one_ztransport_error_is_unwrapped_in_a_handler_thread():
     def fail(_):
         raise group(zt.Rejected(404, "no"))
 

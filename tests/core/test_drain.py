@@ -93,7 +93,7 @@ def test_closing_a_node_logs_its_unfinished_and_unread_one_way_messages(
 
 
 @every_backend
-def test_a_one_way_handler_that_drains_its_node_does_not_wait_for_itself(backend, caplog):
+def test_a_one_way_handler_that_calls_drain_does_not_deadlock_on_itself(backend, caplog):
     async def main():
         ended, results = backend.Event(), []
 
@@ -111,7 +111,7 @@ def test_a_one_way_handler_that_drains_its_node_does_not_wait_for_itself(backend
     assert "unfinished" not in caplog.text
 
 
-def test_a_drain_waits_for_the_messages_that_are_queued_for_threads(caplog):
+def test_a_drain_waits_for_messages_that_are_queued_for_a_handler_thread(caplog):
     may_end, stored = threading.Event(), []
 
     def store(message):
@@ -131,7 +131,7 @@ def test_a_drain_waits_for_the_messages_that_are_queued_for_threads(caplog):
 
 
 @pytest.mark.parametrize("method", ["drain", "close"])
-def test_a_thread_that_stops_its_node_does_not_wait_for_itself(method):
+def test_a_handler_thread_that_drains_or_closes_its_node_does_not_deadlock_on_itself(method):
     results = queue.SimpleQueue()
     with open_blocking(drain_timeout=3 * HANG_SECONDS) as server, open_blocking(None) as client:
         server.handle("stop", lambda _: results.put(getattr(server, method)()))
@@ -141,7 +141,7 @@ def test_a_thread_that_stops_its_node_does_not_wait_for_itself(method):
 
 @pytest.mark.parametrize("is_async", [False, True])
 @pytest.mark.parametrize("kind", [KeyboardInterrupt, SystemExit])
-def test_an_interrupt_in_a_trio_handler_ends_the_block_and_drains(kind, is_async):
+def test_an_interrupt_in_a_trio_handler_exits_open_node_after_a_drain(kind, is_async):
     backend, replies = TrioBackend(), []
 
     def interrupt(_):

@@ -45,7 +45,7 @@ def test_early_requests_and_streams_wait_for_handlers_to_be_registered(backend: 
 
 
 @every_backend
-def test_an_early_request_keeps_waiting_when_another_subject_gets_a_handler(
+def test_a_request_waiting_for_its_handler_keeps_waiting_when_another_subject_gets_one(
     backend: Backend,
 ) -> None:
     async def main() -> None:
@@ -105,7 +105,7 @@ def test_a_drain_fails_requests_that_still_wait_for_a_handler(backend: Backend) 
 
 
 @every_backend
-def test_early_one_way_messages_keep_their_order_and_outlive_their_sender(
+def test_one_way_messages_that_precede_their_handler_stay_in_order_and_survive_a_disconnect(
     backend: Backend, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(_node, "FIRST_HANDLER_SECONDS", 3_600.0)

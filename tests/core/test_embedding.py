@@ -24,7 +24,7 @@ under_asyncio = pytest.mark.parametrize(
 
 
 @under_asyncio
-def test_an_awaited_node_outlives_its_task_and_drains_when_it_is_closed(backend):
+def test_a_node_from_await_open_node_outlives_the_opening_task_and_drains_on_close(backend):
     async def main():
         async def start():
             return await open_node(backend)
@@ -56,7 +56,7 @@ def test_an_awaited_node_outlives_its_task_and_drains_when_it_is_closed(backend)
 
 
 @under_asyncio
-def test_an_awaited_node_serves_without_references_and_ends_with_its_loop(backend):
+def test_a_node_from_await_open_node_serves_without_references_until_its_loop_ends(backend):
     addresses = []
 
     async def main():
@@ -135,7 +135,7 @@ def test_a_node_that_stops_listening_keeps_its_connections_and_frees_its_port(ba
 
 
 @every_backend
-def test_an_awaited_stream_is_open_until_either_side_closes_it(backend):
+def test_a_stream_from_await_open_stream_stays_open_until_either_side_closes_it(backend):
     async def main():
         async with pair(backend) as (server, peer):
             was_reset = backend.Event()
@@ -176,7 +176,9 @@ async def test_local_address_of_a_connection_is_the_other_sides_remote_address()
 
 @every_backend
 @pytest.mark.parametrize("idle", ["sleep", "spin"])
-def test_a_node_without_an_idle_strategy_shares_the_existing_engine_of_its_loop(backend, idle):
+def test_a_node_opened_without_the_idle_argument_shares_the_existing_engine_of_its_loop(
+    backend, idle
+):
     async def main():
         async with open_node(backend, idle=idle) as first, open_node(backend) as second:
             assert second.engine is first.engine

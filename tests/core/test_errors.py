@@ -40,7 +40,7 @@ def test_an_empty_or_overlong_subject_error_states_the_allowed_length(
 
 
 @every_backend
-def test_a_message_above_the_limit_names_the_setting(backend: Backend) -> None:
+def test_the_error_for_an_oversized_message_names_message_bytes_max(backend: Backend) -> None:
     large = bytes(backend.zt.Limits().message_bytes_max + 1)
 
     async def main() -> None:
@@ -68,7 +68,8 @@ def test_a_request_error_names_the_subject_peer_and_timeout(backend: Backend) ->
                 backend.zt.NoHandler, match=rf"request 'order' {where}5.0\)"
             ) as none:
                 await peer.request("order", b"")
-            # Gateways forward only `text`, so it must not include the local call's context.
+            # A gateway forwards only an error's `text`, so the subject, peer and timeout of the
+            # local call must appear in `str(error)` and not in `text`.
             assert none.value.text == "no handler for order"
 
     backend.run(main)
@@ -269,7 +270,7 @@ def test_request_errors_carry_a_remedy_separate_from_their_text(backend: Backend
 
 
 @every_backend
-def test_opening_too_many_streams_names_streams_max(backend: Backend) -> None:
+def test_the_error_for_too_many_open_streams_names_the_streams_max_limit(backend: Backend) -> None:
     limits = backend.zt.Limits(streams_max=4)
 
     async def sleep(_: Any) -> None:

@@ -63,7 +63,7 @@ def test_closing_a_stream_acknowledges_only_fully_processed_messages(backend, wa
 
 
 @pytest.mark.parametrize("has_gateway", [False, True])
-async def test_a_handler_that_leaves_input_unread_still_delivers_its_output(has_gateway):
+async def test_a_stream_handler_that_leaves_input_unread_still_delivers_its_output(has_gateway):
     async def answer(stream):
         await anext(stream)
         await anext(stream)
@@ -155,7 +155,7 @@ def test_blocked_senders_resume_in_order_and_cancelled_ones_send_nothing(backend
     backend.run(main)
 
 
-async def test_a_waiting_sender_is_woken_only_a_few_times():
+async def test_a_sender_waiting_for_flow_control_credit_is_woken_only_a_few_times():
     class Steps(trio.abc.Instrument):
         count = 0
 
@@ -214,7 +214,7 @@ def test_a_send_that_times_out_names_its_limit_and_has_sent_nothing(backend, bac
 
 
 @every_backend
-def test_timeouts_bound_the_wait_for_a_connection(backend):
+def test_send_and_open_stream_time_out_while_waiting_for_a_connection(backend):
     async def main():
         async with open_node(backend, None) as client:
             async with open_node(backend) as server:
@@ -281,7 +281,7 @@ def test_a_cpu_bound_task_still_flushes_its_messages_and_acknowledgements(backen
 
 
 @every_backend
-def test_a_stream_handler_learns_of_a_drain(backend):
+def test_a_stream_handler_is_notified_when_its_node_starts_to_drain(backend):
     async def tail(stream):
         await stream.send(b"%r" % stream.is_draining)
         await stream.wait_draining()
@@ -299,7 +299,7 @@ def test_a_stream_handler_learns_of_a_drain(backend):
 
 
 @every_backend
-def test_a_second_reader_is_refused_until_the_first_is_cancelled(backend):
+def test_a_second_reader_of_a_stream_is_refused_until_the_first_is_cancelled(backend):
     async def echo(stream):
         await stream.send(await anext(stream))
 
@@ -319,7 +319,7 @@ def test_a_second_reader_is_refused_until_the_first_is_cancelled(backend):
     backend.run(main)
 
 
-async def test_closing_a_subscription_twice_does_not_affect_its_replacement():
+async def test_closing_a_subscription_twice_does_not_affect_a_newer_one_on_the_same_subject():
     async with pair(TrioBackend()) as (server, peer):
         async with server.subscribe("log") as old:
             await peer.send("log", b"unread")

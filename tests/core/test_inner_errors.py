@@ -31,7 +31,7 @@ def overloaded(_):
 @pytest.mark.parametrize("outer_call", [request, stream])
 @pytest.mark.parametrize("inner_call", [request, stream])
 @pytest.mark.parametrize("choice", [None, "expose_errors", "passed_on"])
-async def test_a_nested_calls_error_text_reaches_the_caller_only_by_opt_in(
+async def test_the_error_text_of_a_call_made_by_a_handler_reaches_its_caller_only_by_opt_in(
     outer_call, inner_call, choice, caplog
 ):
     async def handler(_):
@@ -53,7 +53,7 @@ async def test_a_nested_calls_error_text_reaches_the_caller_only_by_opt_in(
 
 
 @pytest.mark.parametrize("address", ["unix:/nowhere/inner", "inner..test:1"])
-async def test_the_address_of_a_failed_nested_connect_is_hidden_from_the_caller(address):
+async def test_an_address_that_a_handler_fails_to_connect_to_is_hidden_from_its_caller(address):
     async with pair(TrioBackend()) as (server, peer):
         server.handle("work", lambda _: server.connect(address))
         with pytest.raises(zt.ConnectionLost) as raised:
@@ -78,7 +78,7 @@ def ledger_overloaded(_: zt.Message) -> None:
 @every_backend
 @pytest.mark.parametrize("relays", [False, True])
 @pytest.mark.parametrize("kind", [zt.Overloaded, zt.ConnectionLost])
-def test_a_nested_failure_is_retry_safe_only_if_the_handler_marks_it_passed_on(
+def test_a_failed_call_inside_a_handler_is_retry_safe_only_if_the_handler_forwards_the_error(
     backend: Backend,
     relays: bool,
     kind: type[zt.Error],
@@ -107,7 +107,7 @@ def test_a_nested_failure_is_retry_safe_only_if_the_handler_marks_it_passed_on(
 
 
 @every_backend
-def test_a_wrong_argument_in_a_handler_is_logged(
+def test_a_configuration_error_inside_a_handler_is_logged_as_a_handler_failure(
     backend: Backend, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def main() -> None:

@@ -133,7 +133,7 @@ def test_opening_a_node_in_a_cancelled_scope_raises_cancelled() -> None:
     backend.run(main)
 
 
-async def test_a_cancelled_membership_leaves_no_task() -> None:
+async def test_cancelling_open_cluster_leaves_no_background_task_running() -> None:
     root = trio.lowlevel.current_root_task()
     assert root is not None
 

@@ -58,7 +58,7 @@ def test_each_distinct_handler_failure_is_logged_once_with_its_traceback(
     backend.run(main)
     shown = [record.exc_info[0] for record in caplog.records if record.exc_info]
     assert shown == [KeyError, ZeroDivisionError]
-    # Closing the node flushes the count of suppressed records.
+    # Repeats of a failure are not logged, only counted. Closing the node logs the count.
     assert "the handler of 'pay' failed: ZeroDivisionError (2 more like this)" in caplog.messages
 
 
@@ -129,7 +129,8 @@ def test_connects_disconnects_and_redials_are_logged(
 
     backend.run(main)
     lines = [f"{record.levelname} {record.getMessage()}" for record in caplog.records]
-    # A draining node may log after the next connection is up, so the order is not checked.
+    # The first server may log while it drains, after the client has reconnected to the second, so
+    # only the number of lines is checked and not their order.
     assert lines.count(f"INFO client: connected with server at {addresses[0]}") == 2
     assert any(
         f"WARNING client: lost server at {addresses[0]} and redials" in line for line in lines
@@ -189,7 +190,7 @@ def test_the_same_library_exception_from_two_call_sites_is_logged_twice(
     assert len(caplog.records) == 2
 
 
-def test_an_unreachable_peer_is_one_warning_for_each_reason_and_outage(caplog):
+def test_an_unreachable_peer_logs_one_warning_per_failure_reason_and_outage(caplog):
     log = Log(lambda end_interval, kind: end_interval(kind))
     for _ in range(2):
         for reason in 100 * ["refused", "expired"]:

@@ -129,7 +129,7 @@ async def unreachable(
 
 @every_backend
 @pytest.mark.parametrize("fail", [refused, timed_out, given_up, left_early, unreachable])
-def test_the_frames_of_a_failed_call_are_freed_on_both_sides(
+def test_the_stack_frames_of_a_failed_call_are_freed_in_both_caller_and_handler(
     backend: Backend, fail: Failing
 ) -> None:
     async def main() -> None:
@@ -148,7 +148,7 @@ def test_the_frames_of_a_failed_call_are_freed_on_both_sides(
 
 @every_backend
 @pytest.mark.parametrize("fail", [refused, timed_out, given_up, left_early, unreachable])
-def test_a_loop_in_which_something_failed_closes_its_descriptors(
+def test_an_event_loop_leaks_no_file_descriptors_after_a_failed_call(
     backend: Backend, fail: Failing
 ) -> None:
     async def main() -> None:

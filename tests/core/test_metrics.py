@@ -44,7 +44,7 @@ def test_a_sync_nodes_metrics_can_be_scraped_from_another_thread() -> None:
 
 
 @every_backend
-def test_prometheus_scrapes_a_running_loop(backend: Backend) -> None:
+def test_prometheus_scrapes_a_node_over_http_while_its_loop_runs(backend: Backend) -> None:
     in_thread: Callable[..., Awaitable[Any]]
     in_thread = trio.to_thread.run_sync if isinstance(backend, TrioBackend) else asyncio.to_thread
 

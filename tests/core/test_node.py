@@ -138,7 +138,9 @@ def test_an_unknown_host_fails_to_connect_and_a_malformed_address_is_rejected(
 
 
 @every_backend
-def test_another_cluster_is_refused_on_both_sides(backend: Backend) -> None:
+def test_a_connection_between_nodes_of_different_clusters_is_refused_on_both_sides(
+    backend: Backend,
+) -> None:
     async def main() -> None:
         async with (
             open_node(backend) as server,
@@ -193,7 +195,7 @@ def test_a_closed_peer_stays_closed_and_rejects_every_call(backend: Backend) -> 
 
 
 @every_backend
-def test_a_lost_server_is_redialled_while_calls_wait(backend: Backend) -> None:
+def test_calls_to_a_disconnected_server_wait_until_it_is_redialled(backend: Backend) -> None:
     async def main() -> None:
         async with open_node(backend, None) as client:
             async with open_node(backend, node_id="first") as server:
@@ -223,7 +225,7 @@ def test_a_lost_server_is_redialled_while_calls_wait(backend: Backend) -> None:
 
 
 @every_backend
-def test_calls_to_a_lost_server_end_at_their_deadline(backend: Backend) -> None:
+def test_calls_to_a_disconnected_server_fail_at_their_deadline(backend: Backend) -> None:
     async def main() -> None:
         async with open_node(backend, None) as client:
             async with open_node(backend) as server:
@@ -332,7 +334,9 @@ def test_an_exception_inside_a_nodes_block_propagates_unchanged(backend: Backend
 
 
 @every_backend
-def test_a_cancelled_block_closes_its_node(backend: Backend) -> None:
+def test_cancelling_the_body_of_open_node_closes_the_node_and_frees_its_port(
+    backend: Backend,
+) -> None:
     async def main() -> None:
         addresses: list[str] = []
         opened = backend.Event()
@@ -387,7 +391,7 @@ def test_nodes_of_one_loop_share_one_engine(backend: Backend) -> None:
 
 
 @every_backend
-def test_a_loop_can_be_used_again_after_its_last_node(backend: Backend) -> None:
+def test_an_event_loop_can_open_a_new_node_after_its_last_node_has_closed(backend: Backend) -> None:
     async def main() -> None:
         for _ in range(3):
             async with pair(backend) as (server, peer):
@@ -448,13 +452,15 @@ def test_an_out_of_range_limit_is_named_in_the_error(
     [{"tls": "ca.pem"}, {"limits": {}}, {"idle": "busy"}, {"roles": "a"}, {"protocols": "zt/1"}],
     ids=str,
 )
-def test_arguments_of_a_wrong_type_are_named(wrong: dict[str, Any]) -> None:
+def test_an_open_node_argument_of_the_wrong_type_is_named_in_the_error(
+    wrong: dict[str, Any],
+) -> None:
     chosen: dict[str, Any] = {"cluster": "c", "node_id": "n", "tls": None, **wrong}
     with pytest.raises(ztransport.ConfigurationError, match=f"^{next(iter(wrong))} is "):
         ztransport.open_node(None, **chosen)
 
 
-def test_python_limit_defaults_equal_the_engines() -> None:
+def test_the_default_limits_in_python_equal_those_of_the_rust_engine() -> None:
     assert ztransport.Limits().by_name() == _ztransport.limit_defaults()
 
 

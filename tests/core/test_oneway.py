@@ -77,7 +77,9 @@ def test_iterating_a_subscription_yields_single_messages_in_order(backend: Backe
 
 
 @every_backend
-def test_a_subscription_read_as_payloads_can_no_longer_yield_messages(backend: Backend) -> None:
+def test_a_subscription_refuses_to_yield_message_objects_after_payloads_was_called(
+    backend: Backend,
+) -> None:
     async def main() -> None:
         async with pair(backend) as (server, peer):
             subscription = server.subscribe("log")
@@ -123,7 +125,7 @@ def test_a_subject_has_one_subscriber_at_a_time(backend: Backend) -> None:
 
 
 @every_backend
-def test_a_waiting_reader_ends_with_its_subscription(backend: Backend) -> None:
+def test_closing_a_subscription_ends_the_iteration_of_a_waiting_reader(backend: Backend) -> None:
     async def main() -> None:
         async with pair(backend) as (server, _):
             subscription = server.subscribe("log")
@@ -179,7 +181,7 @@ def test_one_way_messages_go_to_the_handler_if_there_is_no_subscription(
 
 
 @every_backend
-def test_a_handler_that_fails_a_one_way_message_is_counted(backend: Backend) -> None:
+def test_a_handler_failure_on_a_one_way_message_is_counted_in_statistics(backend: Backend) -> None:
     def handler(message: Any) -> bytes:
         raise ValueError("nobody hears this")
 

@@ -25,7 +25,7 @@ from ztransport.metrics import Collector
 pytestmark = pytest.mark.slow
 
 LARGE = bytes(100_000)
-"""Large enough that the engine borrows the payload instead of copying it."""
+"""A payload large enough that the engine borrows it from Python instead of copying it."""
 
 
 def run_program(program, *arguments):
@@ -51,7 +51,7 @@ async def until(backend, event):
     await in_thread(event.wait, HANG_SECONDS)
 
 
-def test_loops_share_a_port_and_one_tls_configuration(authority):
+def test_event_loops_in_several_threads_share_a_port_and_one_tls_configuration(authority):
     tls = config(authority.issue(LOOPBACK), trust=(authority.certificate_pem,))
     with zt.sync.open_node("127.0.0.1:0", cluster="c", node_id="n", tls=None) as reserving:
         address = reserving.address
@@ -68,7 +68,8 @@ def test_loops_share_a_port_and_one_tls_configuration(authority):
         try:
             listening.wait(HANG_SECONDS)
             with zt.sync.open_node(None, cluster="c", node_id="client", tls=tls) as client:
-                # The chance that SO_REUSEPORT skips one of three loops is 3 * (2/3) ** 60.
+                # SO_REUSEPORT spreads connections at random over the three servers. With 60
+                # connections, the chance that a server gets none is 3 * (2/3) ** 60.
                 peers = [client.connect(address, pooled=False) for _ in range(60)]
                 for number, peer in enumerate(peers):
                     payloads = [b"%d %d" % (number, each) for each in range(20)] + [LARGE]
@@ -142,7 +143,7 @@ def test_a_deferred_reply_dropped_in_another_thread_fails_its_request(backend):
 
 
 @every_backend
-def test_other_threads_may_read_properties_but_not_call_methods(backend):
+def test_other_threads_may_read_peer_and_stream_properties_but_not_call_methods(backend):
     shared, over = queue.SimpleQueue(), threading.Event()
 
     async def main():

@@ -49,7 +49,7 @@ def random_units():
 
 
 @every_backend
-def test_multipart_units_of_any_shape_arrive_intact_between_ordinary_messages(backend):
+def test_any_list_of_buffers_from_send_parts_arrives_intact_between_ordinary_messages(backend):
     async def main():
         smallest = zt.Limits(message_bytes_max=64 << 10)
         async with (
@@ -109,7 +109,7 @@ async def test_the_multipart_wire_format_is_stable():
         assert await anext(receiver) == b"ZTP\0"
 
 
-async def test_a_unit_beyond_bytes_max_is_refused_on_both_sides_before_any_allocation():
+async def test_parts_larger_than_bytes_max_are_refused_on_both_sides_before_any_allocation():
     async with stream_ends() as (sender, receiver), trio.open_nursery() as nursery:
 
         async def send():
@@ -140,7 +140,7 @@ def header(count, total, *sizes):
     ],
     ids=["empty", "plain", "many", "sum", "long", "short", "no end", "mixed"],
 )
-async def test_a_malformed_multipart_unit_raises_and_resets_the_stream(messages, kind):
+async def test_malformed_input_to_receive_parts_raises_and_resets_the_stream(messages, kind):
     async with stream_ends() as (sender, receiver):
         await sender.send_many(messages)
         sender.finish()
@@ -167,7 +167,7 @@ def test_cancelling_send_parts_resets_the_stream(backend):
     backend.run(main)
 
 
-async def test_cancelling_receive_parts_resets_the_stream_only_in_the_middle_of_a_unit():
+async def test_cancelling_receive_parts_resets_the_stream_only_once_a_transfer_has_begun():
     async with stream_ends() as (sender, receiver):
         with trio.move_on_after(0.01):
             await receiver.receive_parts()
@@ -192,7 +192,7 @@ def test_concurrent_send_parts_calls_do_not_interleave(backend):
     backend.run(main)
 
 
-async def test_a_plain_send_during_send_parts_fails_both_sides():
+async def test_an_ordinary_send_during_send_parts_fails_both_sender_and_receiver():
     async with stream_ends() as (receiver, sender), trio.open_nursery() as nursery:
 
         async def send():
@@ -224,7 +224,7 @@ async def test_invalid_parts_are_rejected_before_anything_is_sent(parts, kind, t
 
 
 @pytest.mark.parametrize("allocate", [bytes, np.empty, lambda _: None])
-async def test_allocate_must_return_a_writable_buffer_of_the_exact_size(allocate):
+async def test_the_allocate_callback_must_return_a_writable_buffer_of_the_exact_size(allocate):
     async with stream_ends() as (sender, receiver):
         await sender.send_parts([b"abc"])
         with pytest.raises(zt.ConfigurationError, match="writable.* exactly 3 bytes"):

@@ -125,7 +125,7 @@ def test_connect_with_wait_raises_permanent_errors_immediately(backend: Backend)
 
 
 @every_backend
-def test_a_peer_is_closed_at_the_end_of_its_block(backend: Backend) -> None:
+def test_a_peer_is_closed_when_its_async_with_block_exits(backend: Backend) -> None:
     async def main() -> None:
         async with open_node(backend) as server, open_node(backend, None) as client:
             async with await client.connect(server.address) as peer:
@@ -213,7 +213,7 @@ def test_a_peer_that_is_dropped_in_another_thread_is_closed(backend: Backend) ->
     backend.run(main)
 
 
-async def test_peer_count_follows_connections_in_both_directions() -> None:
+async def test_peer_count_tracks_both_dialled_and_accepted_connections() -> None:
     async def until_count(node: Any, count: int) -> None:
         while node.peer_count != count:
             await node.peers_changed()

@@ -28,10 +28,11 @@ SERVER: dict[str, Any] = {
 PAGE = "shop.Orders/Wait"
 INITIAL_WINDOW_SIZE = 4
 ITERATIONS = 50
-# The most handlers that may start for a client that reads nothing. Requests are admitted in groups
-# of 32: the last group may start when unread replies are just below their share of the limit, and
-# one more group just before it. The remaining replies fit in the kernel's socket buffers. Without
-# task reuse (safe mode), another group is read before the first replies are sent.
+# The maximum number of handlers that may start for a client that reads no replies. The server
+# admits requests in groups of 32 until its unsent replies reach their share of
+# `connection_bytes_max`. The last group may start just below that bound, and one more group just
+# before it. The remaining replies fit in the kernel's socket buffers. Safe mode does not reuse
+# tasks, so it admits another group before the first replies are sent.
 STARTED_MAX = 170 + 32 * is_safe_mode()
 
 

@@ -200,7 +200,9 @@ def test_a_result_that_is_not_bytes_is_a_handler_failure(backend: Backend) -> No
 
 
 @every_backend
-def test_a_relayed_error_keeps_code_and_retry_class(backend: Backend) -> None:
+def test_a_handler_that_forwards_an_error_keeps_its_rejection_code_and_retry_safety(
+    backend: Backend,
+) -> None:
     async def main() -> None:
         async with pair(backend) as (server, peer):
             upstream: list[Any] = []
@@ -367,7 +369,7 @@ def test_many_async_handlers_run_at_once(backend: Backend) -> None:
 
 
 @every_backend
-def test_the_deadline_ends_a_call_and_its_handler(backend: Backend) -> None:
+def test_an_expired_deadline_fails_the_request_and_cancels_its_handler(backend: Backend) -> None:
     async def main() -> None:
         handler_cancelled = backend.Event()
 
@@ -423,7 +425,9 @@ def test_cancelling_a_call_cancels_its_handler_and_frees_its_slot(backend: Backe
 
 @every_backend
 @pytest.mark.parametrize("count", [5, 300])
-def test_cancelling_a_batch_cancels_all_of_it(backend: Backend, count: int) -> None:
+def test_cancelling_request_many_cancels_the_handlers_of_all_its_requests(
+    backend: Backend, count: int
+) -> None:
     async def main() -> None:
         running: list[int] = []
         all_run, none_run = backend.Event(), backend.Event()
@@ -540,7 +544,7 @@ def test_a_deferred_reply_can_be_sent_only_once(backend: Backend) -> None:
 
 
 @every_backend
-def test_a_deferred_reply_can_be_a_fault(backend: Backend) -> None:
+def test_a_deferred_reply_can_send_an_error_instead_of_a_payload(backend: Backend) -> None:
     faults: list[tuple[Any, ...]] = [
         (backend.zt.Overloaded("busy"),),
         (3, "three"),

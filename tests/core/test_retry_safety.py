@@ -62,7 +62,7 @@ async def serving(kind, work, gateway):
 
 @through
 @pytest.mark.parametrize("kind", HANDLERS)
-async def test_an_error_is_retry_safe_only_if_the_handler_created_it_or_marked_it_passed_on(
+async def test_a_handlers_error_is_retry_safe_only_if_the_handler_created_or_forwarded_it(
     kind, gateway
 ):
     def work(message):
@@ -99,7 +99,9 @@ async def test_library_errors_after_a_handler_has_started_are_not_retry_safe(kin
 
 @pytest.mark.parametrize("protocol", ["zt/1", "zeebe"])
 @pytest.mark.parametrize("inner", ["rejects", "missing"])
-async def test_a_nested_calls_error_is_not_retry_safe(protocol, inner):
+async def test_an_error_from_a_call_made_by_a_handler_is_not_retry_safe_for_its_caller(
+    protocol, inner
+):
     def rejects(_):
         raise zt.Rejected(7, "later", retry="not_started")
 
@@ -116,7 +118,7 @@ async def test_a_nested_calls_error_is_not_retry_safe(protocol, inner):
     assert (direct.retry_safe, nested.retry_safe) == (True, False)
 
 
-async def test_a_forward_that_could_not_be_sent_is_retry_safe():
+async def test_a_request_that_could_not_be_forwarded_to_a_closed_peer_is_retry_safe():
     async with zt.open_node(roles.LOOPBACK, node_id="n", **SETTINGS) as node:
         gone = await node.connect(node.address, pooled=False)
         await gone.aclose()
@@ -126,7 +128,7 @@ async def test_a_forward_that_could_not_be_sent_is_retry_safe():
 
 
 @pytest.mark.parametrize("module", ["shop", "ztransport.cluster"])
-def test_pickling_an_error_preserves_whether_it_is_retry_safe_after_a_handler(module):
+def test_pickling_an_error_preserves_its_retry_safety_when_raised_by_a_handler(module):
     for name in CLASSES:
         error = created(name, module)
         copy = pickle.loads(pickle.dumps(error))

@@ -20,7 +20,8 @@ def test_safe_mode_uses_only_the_public_functions_of_trio(monkeypatch):
         trio.lowlevel.reschedule(task)
 
     def look_up(task, name):
-        # Native code has no frame, so its accesses are attributed to its Python caller.
+        # Record accesses by ztransport to private attributes of Trio's tasks. The Rust extension
+        # has no Python frame, so its accesses are attributed to its Python caller.
         if name.startswith("_") and sys._getframe(1).f_globals["__name__"].startswith("ztransport"):
             private.append(name)
         return object.__getattribute__(task, name)

@@ -113,7 +113,9 @@ def test_an_unread_stream_blocks_its_sender_until_it_is_read(backend: Backend) -
 
 
 @every_backend
-def test_acknowledgement_is_cumulative_and_prompt(backend: Backend) -> None:
+def test_stream_acknowledgements_are_cumulative_and_sent_without_waiting_for_more_messages(
+    backend: Backend,
+) -> None:
     async def main() -> None:
         resume = backend.Event()
 
@@ -181,7 +183,9 @@ def test_a_stream_handlers_exception_resets_the_stream_with_a_typed_error(backen
 
 
 @every_backend
-def test_leaving_early_resets_the_stream(backend: Backend) -> None:
+def test_leaving_a_streams_async_with_block_before_its_end_resets_the_stream(
+    backend: Backend,
+) -> None:
     async def main() -> None:
         reset = backend.Event()
 
@@ -203,7 +207,9 @@ def test_leaving_early_resets_the_stream(backend: Backend) -> None:
 
 
 @every_backend
-def test_finishing_and_leaving_lets_the_peer_read_everything(backend: Backend) -> None:
+def test_messages_sent_before_finish_all_arrive_although_the_sender_closes_the_stream(
+    backend: Backend,
+) -> None:
     async def main() -> None:
         taken: list[bytes] = []
         done = backend.Event()
@@ -224,7 +230,7 @@ def test_finishing_and_leaving_lets_the_peer_read_everything(backend: Backend) -
 
 
 @every_backend
-def test_a_finished_side_cannot_send(backend: Backend) -> None:
+def test_sending_on_a_stream_after_finish_raises_closed(backend: Backend) -> None:
     async def main() -> None:
         async with pair(backend) as (server, peer):
             server.handle_stream("jobs", discard)
@@ -253,7 +259,7 @@ def test_a_stream_cannot_be_used_before_it_is_opened(backend: Backend) -> None:
 
 
 @every_backend
-def test_streams_end_with_their_connection(backend: Backend) -> None:
+def test_closing_a_connection_fails_its_streams_with_connection_lost(backend: Backend) -> None:
     async def main() -> None:
         started = backend.Event()
 
@@ -323,7 +329,9 @@ def test_concurrent_streams_keep_their_messages_apart(backend: Backend) -> None:
 
 
 @every_backend
-def test_messages_read_with_hold_are_acknowledged_explicitly(backend: Backend) -> None:
+def test_messages_read_with_hold_true_are_acknowledged_only_by_calling_acknowledge(
+    backend: Backend,
+) -> None:
     async def main() -> None:
         held, resume = backend.Event(), backend.Event()
 
@@ -356,7 +364,7 @@ def test_messages_read_with_hold_are_acknowledged_explicitly(backend: Backend) -
 
 
 @every_backend
-def test_held_messages_return_no_credit_until_acknowledged(backend: Backend) -> None:
+def test_messages_read_with_hold_true_return_no_credit_until_acknowledged(backend: Backend) -> None:
     async def main() -> None:
         taken: list[bytes] = []
         full = backend.Event()
@@ -384,7 +392,7 @@ def test_held_messages_return_no_credit_until_acknowledged(backend: Backend) -> 
 
 
 @every_backend
-def test_a_handler_that_returns_with_held_messages_resets_without_acknowledging_them(
+def test_a_handler_that_returns_with_unacknowledged_messages_resets_the_stream(
     backend: Backend,
 ) -> None:
     async def handler(stream: Any) -> None:

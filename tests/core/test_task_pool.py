@@ -86,7 +86,7 @@ def test_handlers_that_wait_for_each_other_all_run(backend):
 
 @every_backend
 @pytest.mark.parametrize("suspends", [False, True])
-def test_each_request_of_a_burst_has_its_own_context(backend, suspends):
+def test_each_request_of_a_burst_has_its_own_context_variables(backend, suspends):
     async def swap(message):
         before = CALLER.get()
         if int(message.payload) % 3:
@@ -304,7 +304,9 @@ def test_a_trio_instrument_sees_a_task_for_each_call():
 
 
 @every_backend
-def test_task_reuse_is_disabled_if_its_self_check_fails(backend, spawned, monkeypatch):
+def test_task_reuse_is_disabled_if_references_to_a_task_cannot_be_detected(
+    backend, spawned, monkeypatch
+):
     monkeypatch.setattr(reuse, "_is_watchable", {})
     monkeypatch.setattr(reuse, "getweakrefcount", lambda _: 0)
 
@@ -370,7 +372,7 @@ def test_handlers_that_suspend_start_in_the_order_of_their_messages(backend, is_
 
 @every_backend
 def test_a_request_starts_although_the_handlers_before_it_stay_suspended(backend):
-    """The pool holds jobs back for tasks that it expects to finish, and these never do."""
+    """A queued request may wait for a busy pool task to finish, but here no task ever does."""
     started = []
 
     async def wait(message):

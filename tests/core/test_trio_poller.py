@@ -20,7 +20,10 @@ def is_hooked():
 
 
 async def exercise(*, hooked):
-    """Run requests, one-way messages, timeouts and Trio's own I/O, with or without the hook."""
+    """Run requests, one-way messages, timeouts and Trio's own I/O.
+
+    ``hooked`` says whether ztransport is expected to have replaced Trio's I/O manager.
+    """
     tasks, cancelled = [], trio.Event()
 
     async def hang(_):
@@ -58,7 +61,7 @@ async def exercise(*, hooked):
 
 
 @pytest.mark.skipif(is_safe_mode(), reason="safe mode does not hook into Trio")
-def test_the_installed_trio_is_hooked_while_a_node_is_open():
+def test_ztransport_hooks_into_trios_io_manager_only_while_a_node_is_open():
     FACE.run(lambda: exercise(hooked=True))
 
 
@@ -97,7 +100,7 @@ def test_trio_guest_mode_uses_the_fallback_poller():
     asyncio.run(host())
 
 
-def test_a_trio_scope_wins_over_a_request_timeout_in_the_same_loop_iteration():
+def test_a_trio_cancel_scope_wins_over_a_request_timeout_that_expires_at_the_same_time():
     async def stall():
         time.sleep(0.1)  # noqa: ASYNC251
 

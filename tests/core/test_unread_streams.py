@@ -128,8 +128,11 @@ def test_a_download_proceeds_despite_unread_downloads_on_its_connection(
 
 
 @every_backend
-def test_readers_that_hold_large_messages_leave_credit_for_small_ones(backend: Backend) -> None:
-    # With 256 bytes of overhead each, sixteen such messages would leave under 5 KiB of credit.
+def test_readers_that_keep_large_messages_unacknowledged_leave_credit_for_small_ones(
+    backend: Backend,
+) -> None:
+    # Each message costs 256 bytes of flow-control credit on top of its size, so sixteen messages of
+    # this size would leave the connection less than 5 KiB of credit.
     size = (1 << 20) - 544
 
     async def main() -> None:

@@ -31,7 +31,7 @@ def unpack(text: str) -> bytes:
 
 
 @pytest.mark.parametrize("path", VECTORS, ids=lambda path: path.stem)
-def test_every_transcript_is_well_formed(path: Path) -> None:
+def test_every_golden_protocol_transcript_is_well_formed(path: Path) -> None:
     lines = transcript(path.stem)
     assert lines[0][0] == "role"
     assert {word for word, _ in lines} <= STEPS
@@ -75,7 +75,10 @@ async def receive(stream: trio.SocketStream, length: int) -> bytes:
 
 
 async def replay(stream: trio.SocketStream, lines: list[tuple[str, str]], outgoing: str) -> None:
-    """Send the lines whose keyword is ``outgoing``, and expect those of the other direction."""
+    """Send the bytes of the lines whose keyword is ``outgoing`` ("in" or "out").
+
+    The lines with the other keyword are the bytes that the stream must receive.
+    """
     incoming = "out" if outgoing == "in" else "in"
     for word, rest in lines:
         if word == outgoing:
@@ -115,7 +118,10 @@ async def test_zeebe_listener_bytes_match_the_recorded_zeebe_transcript(name: st
 
 
 def until_a_deadline(lines: list[tuple[str, str]]) -> list[tuple[str, str]]:
-    """Return the lines before the first request with a deadline, which needs a virtual clock."""
+    """Return the transcript up to its first request with a deadline.
+
+    Such a request can be replayed only with a virtual clock.
+    """
     for number, (word, rest) in enumerate(lines):
         if word == "do" and rest.startswith("request") and rest.split()[3] != "-":
             return lines[:number]

@@ -25,7 +25,7 @@ from tests.support.backends import (
 BACKLOG = [b"%d" % number for number in range(200)]
 
 WORK_SECONDS = 0.012
-"""Longer than a time slice and than one tick of the coarse clock."""
+"""Simulated work that outlasts a task's time slice (1 ms) and one tick of the coarse clock."""
 
 
 async def subscription(server, peer):
@@ -167,7 +167,7 @@ def test_asyncio_tasks_that_each_send_once_keep_their_order(backend):
 
 @pytest.mark.parametrize("kind", ["request", "batch", "group"])
 def test_an_expired_trio_scope_wins_over_the_request_timeout_derived_from_it(kind):
-    """The handler blocks the process after Trio has last checked its deadlines."""
+    """The handler blocks the process, so both deadlines expire before Trio checks its own."""
 
     async def main():
         async with (
@@ -187,7 +187,7 @@ def test_an_expired_trio_scope_wins_over_the_request_timeout_derived_from_it(kin
     TrioBackend().run(main)
 
 
-async def test_a_cancelled_scope_does_not_swallow_the_exception_of_a_block():
+async def test_a_cancelled_trio_scope_does_not_swallow_an_exception_raised_inside_async_with():
     async with open_node(TrioBackend()) as server:
         server.handle_stream("sink", lambda stream: stream.wait_draining())
         with pytest.raises(ZeroDivisionError), trio.CancelScope() as scope:  # noqa: PT012
@@ -235,7 +235,7 @@ async def test_a_send_loop_yields_to_other_tasks_and_can_be_cancelled(sender: An
                 nursery.start_soon(cancel_soon, scope)
                 while True:
                     await send()
-        # Flow control alone would have blocked the sender much later.
+        # The loop must yield long before flow control would block the sender.
         assert peer.statistics().sent.sends.messages < SENT_MAX
 
 
@@ -259,7 +259,9 @@ async def test_a_stream_send_loop_yields_to_other_tasks_and_can_be_cancelled() -
             assert stream.sent_count < SENT_MAX
 
 
-async def test_send_many_nowait_is_not_limited_by_the_time_slice() -> None:
+async def test_send_many_nowait_sends_a_whole_batch_even_if_it_outlasts_the_tasks_time_slice() -> (
+    None
+):
     async with pair(TrioBackend()) as (server, peer):
 
         async def read(stream: zt.Stream) -> None:
@@ -268,5 +270,6 @@ async def test_send_many_nowait_is_not_limited_by_the_time_slice() -> None:
 
         server.handle_stream("rows", read)
         async with peer.open_stream("rows") as stream:
-            # Sending these takes far longer than the time slice of 0.1 ms.
+            # Queueing 20,000 messages takes far longer than the 0.1 ms after which an awaited send
+            # would yield to other tasks.
             assert stream.send_many_nowait([b"x"] * 20_000) == 20_000

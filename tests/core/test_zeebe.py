@@ -283,7 +283,9 @@ async def test_a_fragmented_zeebe_handshake_followed_by_a_request_is_accepted(pi
     [b"GET / HTTP/1.1\r\n\r\n", b"SSH-2.0-x\r\n", b"\x00" * 16],
     ids=["http", "ssh", "zeros"],
 )
-async def test_unknown_protocols_are_closed_as_bad_preface(data: bytes) -> None:
+async def test_a_connection_that_speaks_an_unknown_protocol_is_closed_as_bad_preface(
+    data: bytes,
+) -> None:
     async with open_node(BACKENDS[0], protocols=BOTH) as node:
         host, _, port = node.address.rpartition(":")
         async with await trio.open_tcp_stream(host, int(port)) as stream:

@@ -27,7 +27,7 @@ def raising(error, calls=None):
 
 
 @every_backend
-def test_requests_go_to_the_least_busy_peer_and_keys_to_their_owner(backend):
+def test_requests_go_to_the_least_busy_peer_unless_their_key_selects_a_peer(backend):
     async def main():
         async with replicas(backend) as (group, a, _, _), backend.tasks() as tasks:
             assert await responders(group, 3) == {"a", "b", "c"}
@@ -47,7 +47,7 @@ def test_requests_go_to_the_least_busy_peer_and_keys_to_their_owner(backend):
 
 
 @every_backend
-def test_overloaded_is_retried_on_another_peer_and_repeated_refusals_eject(backend):
+def test_overloaded_is_retried_on_another_peer_and_repeated_refusals_eject_the_peer(backend):
     async def main():
         async with replicas(backend) as (group, a, _, _):
             a.handle("who", raising(zt.Overloaded))
@@ -157,7 +157,7 @@ def test_a_peer_that_times_out_is_ejected_and_later_readmitted(backend):
 
 @every_backend
 @pytest.mark.parametrize("expected", [b"b", zt.Rejected], ids=["reply", "rejection"])
-def test_a_hedged_request_replaces_a_silent_peers_attempt_and_cancels_it(backend, expected):
+def test_a_hedged_second_attempt_answers_for_a_silent_peer_and_cancels_the_first(backend, expected):
     async def main():
         async with replicas(backend, "ab") as (group, a, b):
             key, cancelled = await key_of(group, a), backend.Event()
@@ -183,7 +183,7 @@ def test_a_hedged_request_replaces_a_silent_peers_attempt_and_cancels_it(backend
 
 
 @every_backend
-def test_a_slow_first_attempt_can_still_win_and_cancels_the_hedged_one(backend):
+def test_a_slow_first_attempt_can_still_win_and_cancels_the_hedged_second_attempt(backend):
     async def main():
         async with replicas(backend, "ab") as (group, a, b):
             key, began, cancelled = await key_of(group, a), backend.Event(), backend.Event()
@@ -267,7 +267,7 @@ async def test_no_call_fails_or_misses_a_peer_while_connections_are_replaced():
 
 
 @every_backend
-def test_request_all_returns_replies_and_errors_by_name(backend):
+def test_request_all_returns_each_peers_reply_or_error_under_the_peers_name(backend):
     async def main():
         async with replicas(backend) as (group, a, b, c):
             b.handle("who", raising(lambda: zt.Rejected(409)))
@@ -282,7 +282,7 @@ def test_request_all_returns_replies_and_errors_by_name(backend):
 
 
 @every_backend
-def test_requests_beyond_the_quorum_finish_even_if_the_group_closes(backend):
+def test_request_all_finishes_the_calls_beyond_its_quorum_even_if_the_group_closes(backend):
     async def main():
         async with replicas(backend) as (group, a, b, c), backend.tasks() as tasks:
             may_end, stored = backend.Event(), []
@@ -398,7 +398,7 @@ def test_invalid_arguments_raise_in_the_caller_and_eject_no_peer(backend):
     backend.run(main)
 
 
-async def test_a_groups_error_in_a_handler_is_not_retry_safe_for_its_caller():
+async def test_an_error_from_a_group_call_inside_a_handler_is_not_retry_safe_for_its_caller():
     async with replicas(TRIO, "a") as (group, a), open_node(TRIO) as front:
         await a.aclose()
         await until(lambda: not group.peers)

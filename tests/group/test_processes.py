@@ -20,7 +20,8 @@ COMMAND = [sys.executable, str(tree.ROOT / "examples/replicated_store.py")]
 
 class Replicas:
     def __init__(self, stack):
-        # All of 127.0.0.0/8 is loopback, so an address derived from the pid has free ports.
+        # All of 127.0.0.0/8 is loopback. An IP address derived from the pid is unique to this test
+        # process, so its fixed ports are free.
         host = f"127.{os.getpid() // 250 % 250 + 1}.{os.getpid() % 250 + 1}.250"
         self.addresses = [f"{host}:{port}" for port in (9001, 9002, 9003)]
         self.options = {"env": {**os.environ, "REPLICAS": ",".join(self.addresses)}, "text": True}
@@ -82,7 +83,7 @@ async def test_a_frozen_replica_gets_no_call_until_it_answers_a_probe(replicas, 
                 with trio.move_on_after(0.05):
                     await group.request("store.read", b"k")
         calls = frozen().calls
-        with trio.move_on_after(1.2):  # Longer than the ejection period.
+        with trio.move_on_after(1.2):  # The replica's ejection period is 1 s.
             while True:
                 await group.request("store.read", b"k")
         assert frozen().calls == calls

@@ -73,7 +73,7 @@ def test_an_ejected_peer_returns_after_a_probe_the_ejection_period_and_a_trial_c
     assert shares(balancer, 1)["a"] == 15
 
 
-def test_a_keyed_trial_call_goes_to_an_ejected_peer_only_for_a_key_it_owns():
+def test_the_trial_call_to_an_ejected_peer_uses_only_a_key_that_hashes_to_that_peer():
     balancer, a, _, _ = connected("abc")
     before = owners(balancer)
     balancer.failed(a, 0, is_timeout=True)
@@ -95,7 +95,7 @@ def test_each_failed_trial_call_doubles_the_ejection_period_up_to_a_limit():
     assert trials == [1, 3, 7, 15, 15 + EJECTION_SECONDS_MAX, 15 + 2 * EJECTION_SECONDS_MAX]
 
 
-def test_a_trial_call_without_an_outcome_is_repeated_after_another_period():
+def test_an_ejected_peer_gets_another_trial_call_if_the_first_has_no_outcome():
     balancer, a, _ = connected("ab")
     balancer.failed(a, 0, is_timeout=True)
     a.is_responsive = True
@@ -180,12 +180,14 @@ def test_the_retry_budget_is_a_reserve_plus_a_fifth_of_the_calls():
         (zt.Closed(), False, "never", "never"),
     ],
 )
-def test_retry_cost_depends_on_the_error_and_on_idempotence(error, is_connected, once, idempotent):
+def test_error_and_idempotence_decide_if_a_retry_is_free_budgeted_or_forbidden(
+    error, is_connected, once, idempotent
+):
     facts = {"is_connected": is_connected, "has_run": False}
     assert retry_cost(error, idempotent=False, **facts) == once
     assert retry_cost(error, idempotent=True, **facts) == idempotent
 
 
-def test_retrying_after_a_second_lost_peer_consumes_retry_budget():
+def test_retrying_a_call_that_has_already_lost_one_connection_consumes_retry_budget():
     lost = zt.ConnectionLost()
     assert retry_cost(lost, idempotent=True, is_connected=False, has_run=True) == "budget"

@@ -36,7 +36,7 @@ def dns(monkeypatch):
 
 
 async def on_one_port(stack, *tls):
-    """Open a node for each configuration, at 127.0.0.2 and the following addresses."""
+    """Open one node per TLS configuration, on the same port of 127.0.0.2, 127.0.0.3 and so on."""
     nodes, port = [], 0
     for number, (name, each) in enumerate(zip("abc", tls, strict=False), 2):
         opening = open_node(TRIO, f"127.0.0.{number}:{port}", node_id=name, tls=each)
@@ -61,7 +61,7 @@ async def test_a_group_follows_dns_and_keeps_its_last_addresses_when_resolution_
             assert await responders(group) == {"a", "b"}
 
 
-async def test_a_removed_address_finishes_its_calls_and_streams_and_is_then_closed(dns):
+async def test_a_peer_removed_from_dns_finishes_its_calls_and_streams_and_is_then_closed(dns):
     async with open_node(TRIO, None) as client, AsyncExitStack() as stack:
         name, a, b = await on_one_port(stack, None, None)
         dns.append("127.0.0.2")

@@ -147,7 +147,7 @@ def test_requests_from_many_threads_are_handled_concurrently(node: zt.Node, peer
             assert list(pool.map(lambda sent: peer.request("meet", sent), payloads)) == payloads
 
 
-def test_handler_threads_limits_concurrent_handlers() -> None:
+def test_the_handler_threads_setting_limits_how_many_handlers_run_at_once() -> None:
     busy, most, lock, both_busy = 0, 0, threading.Lock(), threading.Barrier(2)
 
     def count(message: zt.Message) -> None:
@@ -167,7 +167,7 @@ def test_handler_threads_limits_concurrent_handlers() -> None:
     assert most == 2
 
 
-def test_a_handler_may_call_its_caller(node: zt.Node, peer: zt.Peer) -> None:
+def test_a_handler_may_send_a_request_back_to_its_caller(node: zt.Node, peer: zt.Peer) -> None:
     node.handle("ask back", lambda message: message.peer.request("echo", message.payload))
     node.handle("echo", lambda message: message.payload)
     assert peer.request("ask back", b"1") == b"1"
@@ -199,7 +199,9 @@ def test_a_deferred_reply_may_be_sent_from_another_thread(node: zt.Node, peer: z
         assert reply.result(HANG_SECONDS) == b"now"
 
 
-def test_threads_share_a_subscription(node: zt.Node, peer: zt.Peer) -> None:
+def test_threads_that_share_a_subscription_receive_each_message_exactly_once(
+    node: zt.Node, peer: zt.Peer
+) -> None:
     sent = [str(number).encode() for number in range(1000)]
     taken: list[bytes] = []
 
@@ -314,7 +316,7 @@ assert peer.request("echo", b"1") == b"1"
 """
 
 
-def test_a_program_ends_with_nodes_open_and_handlers_stuck() -> None:
+def test_a_program_exits_although_nodes_are_open_and_handlers_are_stuck() -> None:
     program = f"""{OPEN}
 stuck = threading.Event()
 node.handle("stuck", lambda message: stuck.set() or threading.Event().wait())

@@ -132,7 +132,8 @@ def test_a_call_that_times_out_before_it_gets_a_thread_never_runs():
         for _ in range(3):
             late = peer.request_many("note", 63 * [b"late"], timeout=0.05)
             assert {type(reply) for reply in late} == {zt.DeadlineExceeded}
-        # This reply follows the cancellations, and arrives only if they freed their slots.
+        # The NoHandler reply comes after the server has seen the cancellations. It can arrive only
+        # if the timed-out requests have freed their slots in the request window.
         with pytest.raises(zt.NoHandler):
             peer.request("nothing", b"", timeout=None)
         resume.set()
@@ -167,7 +168,8 @@ def test_a_signal_handler_may_send_a_request_while_its_thread_waits_for_one():
     ):
 
         def outer(_):
-            # Repeat the signal: one that arrives just before the wait is handled only later.
+            # Repeat the signal, because Python delays the handler of a signal that arrives just
+            # before the main thread starts to wait.
             while True:
                 interrupt()
                 with suppress(queue.Empty):
@@ -178,7 +180,7 @@ def test_a_signal_handler_may_send_a_request_while_its_thread_waits_for_one():
         assert peer.request("outer", b"") == b"in"
 
 
-def test_interrupting_the_polling_thread_loses_no_reply_of_other_threads():
+def test_a_signal_in_the_thread_that_polls_the_sockets_loses_no_reply_for_other_threads():
     is_armed, over = False, threading.Event()
 
     def raise_once():

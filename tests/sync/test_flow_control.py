@@ -78,7 +78,7 @@ def test_closing_a_stream_on_an_exception_acknowledges_nothing():
         assert counts.get(timeout=HANG_SECONDS) == 0
 
 
-def test_a_stream_forwards_until_its_peer_has_finished():
+def test_a_stream_forwarded_to_itself_echoes_messages_until_its_peer_finishes():
     with connected() as (node, peer):
         node.handle_stream("echo", lambda stream: stream.forward(stream))
         with peer.open_stream("echo") as stream:

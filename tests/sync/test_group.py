@@ -23,7 +23,7 @@ def nodes():
         yield opened
 
 
-def test_threads_share_a_group_that_fails_over(nodes):
+def test_a_peer_group_shared_by_threads_fails_over_when_a_peer_closes(nodes):
     addresses = [node.address for node in nodes]
     with open_node(None) as client, zt.open_group(client, addresses) as group:
         assert group.request_all("who", b"") == dict(
@@ -52,13 +52,13 @@ def test_a_group_built_on_cluster_membership_closes_with_its_node(nodes):
     assert group.peers == {}
 
 
-def test_a_timeout_block_bounds_the_wait_for_a_peer():
+def test_zt_timeout_bounds_a_groups_wait_for_a_reachable_peer():
     with open_node(None) as client, zt.open_group(client, ["unix:/nowhere"]) as group:  # noqa: SIM117
         with pytest.raises(zt.DeadlineExceeded, match="nowhere: ConnectFailed"), zt.timeout(0.01):
             group.request("who", b"", timeout=None)
 
 
-def test_sync_streams_send_and_receive_multipart_units(nodes):
+def test_sync_streams_carry_lists_of_buffers_with_send_parts_and_receive_parts(nodes):
     def double(stream):
         while (parts := stream.receive_parts(allocate=lambda n: np.empty(n // 8))) is not None:
             stream.send_parts(2 * part for part in parts)

@@ -67,7 +67,7 @@ def test_each_message_reaches_one_reader_in_the_order_of_its_sender():
             assert numbers == sorted(numbers)
 
 
-def test_the_loop_is_not_starved_by_threads_that_send_continuously():
+def test_the_background_event_loop_is_not_starved_by_threads_that_send_continuously():
     over = threading.Event()
 
     def send():

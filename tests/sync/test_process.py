@@ -43,7 +43,10 @@ def run(server, tmp_path):
 
 @pytest.mark.parametrize("callers", [0, 3])
 def test_a_signal_in_another_thread_interrupts_every_wait_of_the_main_thread(run, callers):
-    """The main thread gets no EINTR, just as when a signal arrives between two system calls."""
+    """Another thread receives the signal, so the main thread's wait gets no EINTR.
+
+    The same happens when a signal arrives between two system calls of the main thread.
+    """
     program = """
         signal.signal(signal.SIGINT, signal.default_int_handler)
         node = open_node()

@@ -20,7 +20,7 @@ def finalize_in_loop(node, finalizer):
             finalizer()
 
     def forget():
-        Garbage()  # Created here: without the GIL, the creating thread finalizes an object.
+        Garbage()  # Without the GIL, an object is finalized by the thread that created it.
 
     node._loop.call(forget)
 
