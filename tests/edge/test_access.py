@@ -92,14 +92,14 @@ def test_a_rules_file_error_names_its_location_and_remedy(
         Access(tmp_path / "none.toml")
 
 
-def test_a_decisions_resource_name_is_its_id_and_never_its_variables() -> None:
-    """As in Zeebe's clients, the decision id is field 2 and the variables are field 3."""
+def test_the_resource_of_evaluate_decision_is_the_decision_id_and_never_its_variables() -> None:
+    """In Zeebe's EvaluateDecision request, field 2 is the decision id and field 3 the variables."""
     message = b"\x12\x06secret" + b"\x1a\x04open"
     assert zeebe.subject_of(f"{GATEWAY}/EvaluateDecision", message) == zeebe.Subject("secret")
 
 
 def test_a_resource_name_is_ignored_if_the_request_also_has_a_definition_key() -> None:
-    """The key (field 1) may refer to a different definition than the name (field 2)."""
+    """The definition key (protobuf field 1) may select another definition than the name (2)."""
     both = b"\x08\x07" + b"\x12\x04open"
     for name, message in (
         ("EvaluateDecision", both),
@@ -122,7 +122,8 @@ def test_a_changed_rules_file_is_reloaded_and_a_broken_one_keeps_the_old_rules(
 
     write('[[allow]]\ncallers = "worker"\ncalls = "Cancel*"')
     assert rules.allows(WORKER, method)
-    # An in-place write truncates the file first, so a fresh empty file must not apply yet.
+    # A program that rewrites the rules file in place truncates it first. A recently modified file
+    # may thus be incomplete, and the edge must not load it yet.
     monkeypatch.setattr(watched, "WRITTEN_SECONDS", 60.0)
     write("")
     assert rules.allows(WORKER, method)
@@ -196,7 +197,7 @@ async def test_a_denial_names_the_caller_method_and_resource(
 
 
 async def test_probing_a_job_key_before_the_job_exists_does_not_block_its_completion() -> None:
-    """Caching the miss would let anyone who guesses keys deny those jobs to their workers."""
+    """If the edge cached "no such job", anyone who guesses keys could block those jobs."""
     rules = (Rule(callers=("anonymous",), calls=("CompleteJob",), resources=("pay",)),)
     async with cluster(access=Access(rules)) as (broker, _, client):
         for key in (-(1 << 63), -1, (1 << 51) + 9, (1 << 63) - 1):
@@ -210,7 +211,7 @@ async def test_probing_a_job_key_before_the_job_exists_does_not_block_its_comple
 
 
 async def test_completing_a_job_while_its_broker_is_down_is_unavailable_and_not_denied() -> None:
-    """After a denial, the worker would abandon a job that it is allowed to complete."""
+    """PERMISSION_DENIED would make the worker abandon a job that it may complete."""
     rules = (Rule(callers=("anonymous",), calls=("CompleteJob",), resources=("pay",)),)
     async with edge("127.0.0.1:9", access=Access(rules)) as (_, client):
         job = zeebe.CompleteJobRequest(jobKey=(1 << 51) + 9)

@@ -163,7 +163,9 @@ async def test_cancelled_and_timed_out_calls_are_audited(folder: Path) -> None:
     assert statuses == ["CANCELLED", "CANCELLED", "DEADLINE_EXCEEDED"]
 
 
-async def test_checkpoints_are_written_automatically(folder: Path, key: SigningKey) -> None:
+async def test_the_audit_log_writes_signed_checkpoints_without_an_explicit_save(
+    folder: Path, key: SigningKey
+) -> None:
     async with connected_peer() as peer, opened(folder) as log:
         await log(call_of(peer), succeed)
         while not verify(folder, key.verifier).signed:
@@ -255,7 +257,7 @@ async def test_a_log_without_its_checkpoint_fails_verification_and_reopening(
 
 @pytest.mark.slow
 @pytest.mark.tools
-async def test_gos_sumdb_library_verifies_the_log_and_detects_changes(
+async def test_the_go_sumdb_library_verifies_the_audit_log_and_detects_changes(
     folder: Path, key: SigningKey
 ) -> None:
     program = built("sumdb") / "sumdb"
@@ -307,13 +309,13 @@ async def test_a_rotated_log_verifies_unless_a_middle_file_is_missing_or_misplac
         for _ in range(100):
             nursery.start_soon(log, call_of(peer), succeed)
             await log.save()
-        assert open_count(folder) <= 3  # The folder, the current file and the previous one.
+        assert open_count(folder) <= 3  # The folder, and the current and previous log file.
     assert [line["sequence"] for line in lines_of(folder)] == list(range(1, 101))
     paths = files_of(folder)
     assert len(paths) > 5
     assert run("verify", folder, "--key", key.verifier).startswith("unchanged: 100 lines, ")
     assert verify(paths[2], key.verifier).signed == len(paths[2].read_bytes().splitlines())
-    paths[0].unlink()  # The oldest files may be deleted.
+    paths[0].unlink()  # Operators may delete the oldest log files.
     assert verify(folder, key.verifier).signed < 100
     for suffix in ("jsonl", "checkpoint"):
         paths[2].with_suffix(f".{suffix}").replace(paths[4].with_suffix(f".{suffix}"))
@@ -334,10 +336,10 @@ async def test_a_log_left_by_a_killed_edge_is_recovered_and_continued(
                 if number == 5:
                     await log.save()
                     early = shutil.copy(folder / "000001.checkpoint", folder.parent)
-            await log.save()  # Rotates to a new file.
+            await log.save()  # The log file is full, so saving starts a new one.
             await log(call_of(peer), succeed)
             left = shutil.copytree(folder, folder.parent / "left")
-        shutil.copy(early, left)  # As if killed before the first file's end was signed.
+        shutil.copy(early, left)  # As if the edge died before signing the first file's end.
         with (left / "000002.jsonl").open("a") as file:
             file.write('{"time":"2026-')  # A partial line, as after a power failure.
         async with opened(left) as log:
@@ -395,7 +397,7 @@ async def test_calls_are_refused_while_the_audit_disk_is_full(
     assert verify(folder, key.verifier).signed == done
 
 
-async def test_on_failure_continue_serves_calls_and_counts_the_lost_lines(
+async def test_with_on_failure_continue_a_full_disk_refuses_no_call_and_lost_lines_are_counted(
     folder: Path,
     key: SigningKey,
     monkeypatch: pytest.MonkeyPatch,

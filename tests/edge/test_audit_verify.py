@@ -26,7 +26,7 @@ def restore(folder, files):
 
 
 async def history(folder, count):
-    """Write a log of several files, and return a snapshot from before each call."""
+    """Write an audit log of several files, and return a copy of its folder before each call."""
     backups = []
     async with connected_peer() as peer, opened(folder, file_bytes_max=700) as log:
         for _ in range(count):
@@ -87,7 +87,7 @@ def test_random_modifications_of_a_closed_log_all_fail_verification(folder, key,
                 verify(folder, key.verifier, kept)
 
 
-def test_archived_files_and_other_files_are_accounted_for(folder, key):
+def test_audit_verify_reports_archived_log_files_and_unrelated_files_in_the_folder(folder, key):
     trio.run(history, folder, 7)
     (folder / "000001.jsonl").rename(folder / "old.txt")
     command = ("verify", folder, "--key", key.verifier)
@@ -98,7 +98,7 @@ def test_archived_files_and_other_files_are_accounted_for(folder, key):
     assert "not part of the log: 000001.checkpoint, old.txt" in run(*command, "--first-file", 2)
 
 
-def test_a_line_added_after_a_shutdown_is_not_signed_at_the_next_start(folder):
+def test_a_line_appended_to_a_closed_audit_log_makes_reopening_fail(folder):
     trio.run(write, folder, 2)
     with (folder / "000001.jsonl").open("a") as file:
         file.write('{"sequence":3}\n')
@@ -106,7 +106,9 @@ def test_a_line_added_after_a_shutdown_is_not_signed_at_the_next_start(folder):
         trio.run(write, folder, 2)
 
 
-def test_a_log_with_version_0_1_checkpoints_is_verified_and_continued(folder, key):
+def test_an_audit_log_in_the_checkpoint_format_of_release_0_1_is_verified_and_continued(
+    folder, key
+):
     def without_state(files):
         return {name: text.split("— edge-1/state".encode())[0] for name, text in files.items()}
 
@@ -123,7 +125,7 @@ def test_a_log_with_version_0_1_checkpoints_is_verified_and_continued(folder, ke
     assert verify(folder, key.verifier, kept).signed == 11
 
 
-def test_a_public_key_verifies_and_never_signs(folder, key):
+def test_a_public_key_can_verify_an_audit_log_but_cannot_sign_one(folder, key):
     trio.run(write, folder, 2)
     for prefix in (PRIVATE, ""):
         (public := folder.parent / "public").write_text(f"{prefix}{key.verifier}\n")

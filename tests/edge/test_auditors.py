@@ -35,7 +35,9 @@ async def refuse(log, call, count):
             await log(call, deny)
 
 
-async def test_an_audit_line_has_the_keys_and_ids_from_the_reply(upstream, folder):
+async def test_an_audit_line_records_the_instance_keys_and_process_ids_from_zeebes_reply(
+    upstream, folder
+):
     deployed = zeebe.DeployResourceResponse(key=5)
     process = deployed.deployments.add().process
     process.bpmnProcessId, process.version, process.processDefinitionKey = "order", 2, 7
@@ -95,7 +97,7 @@ async def test_the_client_address_is_taken_only_from_a_trusted_proxy(
     assert {dict(sent)["x-forwarded-for"] for _, sent in upstream.calls} == {audited or "127.0.0.1"}
 
 
-async def test_one_workers_audit_log_does_not_verify_as_another_workers(folder, key):
+async def test_the_audit_log_of_one_edge_worker_process_does_not_verify_as_anothers(folder, key):
     first, second = folder / "worker-1", folder / "worker-2"
     async with (
         connected_peer() as peer,
@@ -112,7 +114,9 @@ async def test_one_workers_audit_log_does_not_verify_as_another_workers(folder, 
             pass
 
 
-async def test_a_log_written_without_a_worker_number_can_be_continued_with_one(folder, key):
+async def test_an_audit_log_from_a_single_process_edge_can_be_continued_by_a_numbered_worker(
+    folder, key
+):
     own, secret = folder / "worker-2", folder.parent / "audit.key"
     async with connected_peer() as peer:
         async with AuditLog(own, secret, file_bytes_max=1) as log:
@@ -152,7 +156,7 @@ async def test_a_flood_of_denied_calls_is_summarised_without_hiding_authenticate
     )
 
 
-def test_each_source_address_has_its_own_refilling_budget_for_denial_lines():
+def test_audit_lines_for_denied_calls_are_rate_limited_per_source_address():
     refusals, size = _refusals.Refusals(), _refusals.SOURCE.burst_bytes // 2
     assert [refusals.admit("a", "", size, 0) for _ in range(3)] == [True, True, False]
     assert refusals.admit("b", "", size, 0)

@@ -51,7 +51,7 @@ async def test_a_valid_token_identifies_its_client(idp: IdentityProvider) -> Non
 
 
 async def test_invalid_tokens_are_refused_as_unauthenticated(idp: IdentityProvider) -> None:
-    """Each error states the cause, and none contains the token."""
+    """Each refusal states its cause, and none contains the token."""
     good, own = idp.token(), ECKey.import_key(idp.keys[0])
     head, body, signature = good.split(".")
     unsigned = encoded(b'{"alg":"none","typ":"at+jwt"}')
@@ -82,7 +82,8 @@ async def test_invalid_tokens_are_refused_as_unauthenticated(idp: IdentityProvid
             assert (code, expected in text) == (UNAUTHENTICATED, True), (expected, text)
             assert len(header) < 20 or header[7:] not in text
         assert await client.caller(f"Bearer {good}") == "worker client token"
-        # This token becomes valid later, so the status must invite a retry.
+        # A token whose `nbf` is in the future will become valid, so the edge replies UNAVAILABLE,
+        # which clients retry.
         code, text = await client.refusal(forged(idp, own, nbf=now + 60))
         assert (code, "not valid yet" in text) == (UNAVAILABLE, True)
 
@@ -125,7 +126,10 @@ async def test_tokens_are_accepted_from_each_configured_issuer_and_no_other(
 async def test_known_keys_keep_working_through_key_rotation_and_a_provider_outage(
     idp: IdentityProvider, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """A key that may be new gets UNAVAILABLE, because workers exit on UNAUTHENTICATED."""
+    """An unknown key id gets UNAVAILABLE while the edge cannot refetch the provider's keys.
+
+    The key may be new and valid, and Zeebe's job workers exit on UNAUTHENTICATED.
+    """
     monkeypatch.setattr(provider, "RETRY_SECONDS", math.inf)
     idp.restart(signing_key("old"))
     old, later = f"Bearer {idp.token('worker')}", f"Bearer {idp.token('deployer')}"
@@ -134,7 +138,8 @@ async def test_known_keys_keep_working_through_key_rotation_and_a_provider_outag
         assert await client.caller(old) == "worker client token"
         idp.restart(signing_key("new"), idp.keys[0])
         new = f"Bearer {idp.token('worker')}"
-        # The keys were just fetched and refetching is rate-limited, so the client must retry.
+        # The edge has just fetched the provider's keys and may not refetch them yet. It cannot
+        # verify a token of the new key, so it asks the client to retry.
         assert (await client.refusal(new))[0] == UNAVAILABLE
         monkeypatch.setattr(provider, "RETRY_SECONDS", 0.0)
         assert await client.caller(new) == "worker client token"
@@ -213,7 +218,7 @@ async def _is_unavailable(authenticator: Tokens, header: bytes) -> None:
 
 
 async def test_a_stream_ends_when_its_token_expires(idp: IdentityProvider) -> None:
-    """The status is UNAVAILABLE, after which clients reopen it, unlike UNAUTHENTICATED."""
+    """The stream ends with UNAVAILABLE, because clients do not reopen it after UNAUTHENTICATED."""
     header = f"Bearer {idp.token()}"
     claims = json.loads(base64.urlsafe_b64decode(header.split(".")[1] + "=="))
     near_the_end = tokens(idp, leeway=0, clock=lambda: claims["exp"] - 0.3)
@@ -223,7 +228,7 @@ async def test_a_stream_ends_when_its_token_expires(idp: IdentityProvider) -> No
         assert (code, "open it again" in text) == (UNAVAILABLE, True)
 
 
-async def test_certificates_identify_callers_and_a_bound_token_needs_its_certificate(
+async def test_a_client_certificate_identifies_its_caller_and_a_certificate_bound_token_requires_it(
     idp: IdentityProvider, authority: Authority
 ) -> None:
     own, other = (authority.issue([f"spiffe://a/{name}", "pay.example"]) for name in "xy")
@@ -306,7 +311,7 @@ async def test_startup_check_rejects_misconfiguration_and_warns_of_transient_pro
     tmp_path_factory: pytest.TempPathFactory,
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    """Errors and warnings are one line each."""
+    """Each error and warning of the startup check must be a single line."""
     empty = tmp_path_factory.mktemp("trust") / "empty.pem"
     empty.touch()
     port = idp.port
@@ -376,7 +381,7 @@ ISSUER = "https://login.example"
 def test_no_malformed_authorization_header_crashes_token_parsing(
     header: object, claims: object, good: bool, raw: bytes
 ) -> None:
-    """Any input is rejected or left to another authenticator; nothing else is raised."""
+    """A malformed header is rejected or left to the next authenticator, with no other error."""
     if good and isinstance(header, dict) and isinstance(claims, dict):
         header |= {"alg": "ES256", "typ": "at+jwt"}
         claims = {"iss": ISSUER, "aud": "a", "exp": time.time() + 60, **claims}

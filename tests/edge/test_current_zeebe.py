@@ -74,7 +74,7 @@ def test_access_check_command_supports_physical_tenants_and_unknown_jobs(tmp_pat
     assert run(*arguments, "--physical-tenant", "bank").exit_code == 1
 
 
-async def test_unknown_jobs_rule_allows_unknown_jobs_but_not_known_jobs_of_other_types(
+async def test_a_rule_with_unknown_jobs_set_allows_unseen_jobs_but_not_seen_jobs_of_other_types(
     upstream, caplog
 ):
     rules = (
@@ -98,7 +98,7 @@ async def test_unknown_jobs_rule_allows_unknown_jobs_but_not_known_jobs_of_other
     assert "unknown type" not in caplog.text
 
 
-def test_unknown_jobs_must_be_a_boolean():
+def test_the_unknown_jobs_field_of_an_access_rule_must_be_a_boolean():
     with pytest.raises(zt.ConfigurationError, match="unknown_jobs"):
         Rule(callers="a", calls="*", unknown_jobs="false")
 
@@ -122,7 +122,7 @@ def test_job_keys_are_tracked_separately_per_physical_tenant():
     ],
 )
 @pytest.mark.parametrize("name", ["ActivateJobs", "StreamActivatedJobs"])
-async def test_the_assigned_tenant_filter_is_replaced_by_the_tenants_of_the_rules(
+async def test_a_poll_for_the_callers_assigned_tenants_gets_the_tenants_that_the_rules_grant(
     upstream, name, tenants, named, sent
 ):
     kind, seen = getattr(zeebe, f"{name}Request"), []
@@ -151,7 +151,7 @@ async def test_a_job_returned_to_the_upstream_carries_its_lease_token(upstream):
         poll = zeebe.ActivateJobsRequest(tenantIds=["shop"])
         await in_thread(client.refused, "ActivateJobs", poll)
         await until(lambda: failed)
-    assert failed[0].endswith(b"\x32\x05lease")  # field 6
+    assert failed[0].endswith(b"\x32\x05lease")  # The lease token is protobuf field 6 of FailJob.
 
 
 def test_an_access_decision_evaluates_only_the_callers_rules(monkeypatch):

@@ -22,7 +22,7 @@ from ztransport.grpc import Status
 Code = grpc.StatusCode
 
 
-async def test_a_process_runs_from_its_deployment_to_its_last_job() -> None:
+async def test_a_zeebe_process_runs_through_the_edge_from_deployment_to_its_last_job() -> None:
     async with cluster() as (broker, _, client):
 
         def session() -> None:
@@ -116,9 +116,10 @@ async def test_a_job_activated_for_a_disconnected_worker_goes_to_the_next_worker
 async def brokers_with_one_frozen() -> AsyncIterator[
     tuple[list[trio.Event], list[Any], ZeebeClient]
 ]:
-    """Run two brokers, the first of which never replies to ActivateJobs.
+    """Run an edge and two brokers, the first of which never replies to ActivateJobs.
 
-    Yields an event for each request to the frozen broker, both brokers, and a client.
+    Yields a list of events, both brokers and a client. Each request to the first broker sets the
+    list's last event and appends a new one.
     """
     async with roles.broker() as one, roles.broker(node_id="broker-2") as other:
         brokers, requested = [JobBroker(one.node), JobBroker(other.node, 2)], [trio.Event()]
@@ -154,10 +155,10 @@ async def test_an_unresponsive_broker_delays_only_one_waiting_worker(
         stuck.cancel()
 
 
-async def test_a_single_worker_gets_jobs_from_the_responsive_broker(
+async def test_a_single_worker_gets_jobs_from_one_broker_although_the_other_is_unresponsive(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """This must hold even if each poll is shorter than the timeout for a broker's reply."""
+    """The worker gets its job although each poll ends before the silent broker times out."""
     monkeypatch.setattr(jobs_of_edge, "ASK_SECONDS", 0.5)
     async with brokers_with_one_frozen() as (_, brokers, client):
         brokers[1].offer(zeebe.ActivatedJob(key=(2 << 51) + 1, type="pay", retries=3), 0)
@@ -166,7 +167,7 @@ async def test_a_single_worker_gets_jobs_from_the_responsive_broker(
 
 
 async def test_a_republished_message_reaches_the_same_partition_and_is_deduplicated() -> None:
-    """Otherwise a process could start twice. The correlation key may be empty."""
+    """A duplicate on another partition could start a process twice, even with an empty key."""
     async with roles.broker() as one, roles.broker(node_id="broker-2") as other:
         for number, broker in enumerate((one, other), 1):
             JobBroker(broker.node, number)
@@ -243,7 +244,8 @@ async def test_shutdown_ends_polls_with_ok_and_job_streams_with_unavailable() ->
         ended[name] = await in_thread(failing, call)
 
     async with trio.open_nursery() as nursery, cluster(interceptors=[note]) as (_, opened, __):
-        # A separate client: that of `cluster` closes with the edge, which would end the calls too.
+        # Use a second client. The one from `cluster()` closes together with the edge, which would
+        # end the calls on the client's side.
         client = ZeebeClient(opened.node.address)
         nursery.start_soon(end, "poll", client.polling(30_000))
         nursery.start_soon(end, "stream", client.streaming())
@@ -253,11 +255,13 @@ async def test_shutdown_ends_polls_with_ok_and_job_streams_with_unavailable() ->
     assert ended == {"poll": Code.OK, "stream": Code.UNAVAILABLE}
 
 
-async def test_a_down_broker_gives_unavailable_and_one_lost_during_the_call_aborted() -> None:
+async def test_a_call_is_unavailable_if_its_broker_is_down_and_aborted_if_it_dies_mid_call() -> (
+    None
+):
     async with edge("127.0.0.1:9") as (_, client):
         code, text = await in_thread(client.refused, "CreateProcessInstance")
         assert code is Code.UNAVAILABLE, text
-        # pyzeebe's workers would exit on ABORTED.
+        # A job poll must not fail with ABORTED, on which pyzeebe's workers exit.
         assert await in_thread(failing, client.polling(-1)) is Code.UNAVAILABLE
     begun = trio.Event()
     async with trio.open_nursery() as nursery, trio.open_nursery() as serving:
@@ -281,7 +285,7 @@ async def test_a_down_broker_gives_unavailable_and_one_lost_during_the_call_abor
 
 
 async def test_polls_wait_for_a_broker_that_starts_later() -> None:
-    """Waiting polls need no task each: the edge requests their jobs once the broker is up."""
+    """The edge needs no task per waiting poll, and requests the jobs once the broker is up."""
     settings: dict[str, Any] = {"cluster": roles.CLUSTER, "node_id": "broker", "tls": None}
     async with open_broker(roles.LOOPBACK, **settings) as first:
         address = first.node.address or ""
@@ -299,8 +303,8 @@ async def test_polls_wait_for_a_broker_that_starts_later() -> None:
                 assert len(await in_thread(jobs_of, poll)) == 1
 
 
-async def test_an_expired_poll_queries_no_further_broker() -> None:
-    """A wake-up during each broker request must not keep the poll running forever."""
+async def test_a_job_poll_cancelled_during_a_broker_request_queries_no_further_broker() -> None:
+    """The first broker's handler cancels the poll, as the edge does when it shuts down."""
     requested = []
     async with (
         roles.broker() as one,
@@ -366,7 +370,9 @@ async def test_interceptors_run_in_order_and_may_reply_or_reject() -> None:
     ]
 
 
-async def test_other_services_are_forwarded_without_a_forged_caller_header() -> None:
+async def test_calls_to_non_zeebe_services_are_forwarded_with_a_forged_caller_header_removed() -> (
+    None
+):
     async with roles.broker() as broker:
 
         def place(message: zt.Message) -> bytes:

@@ -96,7 +96,7 @@ async def test_a_broken_users_file_fails_startup_but_later_keeps_the_loaded_user
 async def test_concurrent_calls_with_the_same_password_share_their_hash_check(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A client that starts with many calls causes at most CHECKS_MAX hashes, not one each."""
+    """Many concurrent calls cause at most CHECKS_MAX password hash computations."""
     file = tmp_path / "users"
     users("set", file, "ada", typed="pw\n")
     authenticator, count = Passwords(file), 0

@@ -1,4 +1,4 @@
-"""The documented recipes, with tokens in the shape that each provider documents."""
+"""The guide's settings for each identity provider, with tokens shaped like that provider's."""
 
 import json
 import re
@@ -25,8 +25,8 @@ PAGE = Path(__file__).parents[2] / "docs/guide/edge-providers.md"
 KEY = RSAKey.generate_key(2048, {"kid": "one"})
 ISSUER = "https://id.example"
 
-# Per provider: the `typ` header, an access token's claims, the claims that differ in an ID token,
-# and the expected caller.
+# For each identity provider: the token's `typ` header, the claims of an access token, the claims
+# that differ in an ID token, and the caller that the edge must derive.
 SHAPES = {
     "Keycloak": (
         "JWT",
@@ -90,7 +90,7 @@ def bearer(claims, kind="at+jwt", key=KEY, **header):
 
 
 def recipe(name):
-    """Parse a documented recipe's options as the command line parser would."""
+    """Parse the options that the guide lists for provider ``name``, as the command line would."""
     block = re.search(
         rf"^## {name}\n.*?^```text\n(.*?)^```", PAGE.read_text(), re.MULTILINE | re.DOTALL
     )
@@ -106,7 +106,9 @@ def recipe(name):
 
 
 @pytest.mark.parametrize("name", SHAPES)
-async def test_each_provider_recipe_accepts_access_tokens_and_refuses_id_tokens(name, jwks):
+async def test_the_documented_settings_of_each_provider_accept_access_tokens_and_refuse_id_tokens(
+    name, jwks
+):
     kind, claims, of_id_token, expected = SHAPES[name]
     settings = Settings(CALLERS, recipe(name) | {"jwks_url": jwks})
     authentication, _ = authentication_of(settings)
@@ -119,7 +121,7 @@ async def test_each_provider_recipe_accepts_access_tokens_and_refuses_id_tokens(
     assert raised.value.code == Status.UNAUTHENTICATED
 
 
-def test_command_option_defaults_equal_the_librarys():
+def test_authentication_options_have_the_same_defaults_on_the_command_line_and_in_python():
     expected = {
         "token_type": tokens.TYPES,
         "token_algorithm": tokens.ALGORITHMS,
@@ -156,7 +158,9 @@ async def test_an_unexpected_token_type_error_names_the_option_that_allows_it(jw
         await Tokens(ISSUER, "a", jwks_url=jwks).authenticate(bearer({"aud": "a"}, "JWT"))
 
 
-async def test_signing_keys_may_share_a_key_id_or_be_replaced_under_it(tmp_path, monkeypatch):
+async def test_signing_keys_may_share_a_key_id_and_may_be_replaced_without_changing_the_id(
+    tmp_path, monkeypatch
+):
     monkeypatch.setattr(provider, "RETRY_SECONDS", 0.0)
     second, third = (ECKey.generate_key("P-256", {"kid": "one"}) for _ in range(2))
     accepting = Tokens(ISSUER, ("a", "b"), jwks_url=publish(tmp_path / "jwks", KEY, second))
@@ -208,7 +212,7 @@ async def test_toml_booleans_and_numbers_match_equal_claim_values(
     assert Access(tmp_path / "rules").allows(caller, "a.B/C")
 
 
-async def test_the_providers_timeout_can_be_set(caplog):
+async def test_the_issuer_timeout_option_bounds_requests_to_the_identity_provider(caplog):
     with socket.create_server(("127.0.0.1", 0)) as silent:
         url = f"http://127.0.0.1:{silent.getsockname()[1]}"
         options = {"issuer": url, "audience": "a", "issuer_timeout": "10ms"}

@@ -59,7 +59,7 @@ def users(tmp_path):
 
 @asynccontextmanager
 async def fetching(header, **settings):
-    """Open a job stream whose first job the broker holds back until ``release`` is set."""
+    """Open a job stream, whose first job the broker withholds until the test sets ``release``."""
     found = SimpleNamespace(requested=trio.Event(), release=trio.Event(), returned=[])
     jobs = [zeebe.ActivatedJob(key=JOB, type="pay", retries=3).SerializeToString()]
 
@@ -86,7 +86,7 @@ async def fetching(header, **settings):
 
 @asynccontextmanager
 async def revoking(header, status, **settings):
-    """Assert that the block's action ends an open, idle job stream with ``status``."""
+    """Open an idle job stream, and assert that the ``with`` body ends it with ``status``."""
     async with fetching(header, **settings) as worker:
         worker.release.set()
         await in_thread(next, worker.stream)
@@ -101,13 +101,15 @@ async def test_removing_a_user_or_changing_the_password_ends_their_stream(users,
         users.write_text(text)
 
 
-async def test_a_withdrawn_rule_ends_its_stream(tmp_path):
+async def test_removing_an_access_rule_ends_the_open_stream_that_it_allowed(tmp_path):
     (rules := tmp_path / "rules").write_text('[[allow]]\ncallers = "anonymous"\ncalls = "*"')
     async with revoking("", "UNAUTHENTICATED", access=Access(rules)):
         rules.write_text("")
 
 
-async def test_a_withdrawn_signing_key_ends_its_stream(idp, monkeypatch):
+async def test_withdrawing_a_signing_key_ends_the_open_streams_of_tokens_that_it_signed(
+    idp, monkeypatch
+):
     for name in ("provider.KEYS_SECONDS", "provider.FAILED_SECONDS", "tokens.KEYS_SECONDS"):
         monkeypatch.setattr(f"ztransport.edge.{name}", 0.0)
     login = Authentication([tokens(idp)])
@@ -120,7 +122,7 @@ async def test_an_empty_key_set_revokes_all_tokens(idp, monkeypatch):
     first, second = (Shown(f"Bearer {idp.token()}".encode(), None) for _ in range(2))
     assert await login.authenticate(first)
     monkeypatch.setattr(provider, "KEYS_SECONDS", 0.0)
-    # The real provider cannot start without a key, so its response is replaced.
+    # The test's identity provider cannot start without a signing key, so fake its key set.
     monkeypatch.setattr(provider.Provider, "_get", lambda *_: {"keys": []})
     for shown in (second, first):
         with pytest.raises(zt.Rejected):
@@ -213,7 +215,9 @@ async def test_no_job_is_delivered_while_the_audit_disk_is_full(folder):
         await roles.until(lambda: worker.returned == [(JOB, 3)])
 
 
-async def test_the_started_audit_line_is_written_before_the_broker_gets_the_call(idp, folder):
+async def test_a_call_is_written_to_the_audit_log_as_started_before_the_broker_receives_it(
+    idp, folder
+):
     token = forged(idp, ECKey.import_key(idp.keys[0]), sub="ada")
     deployment = zeebe.DeployResourceRequest(tenantId="eu", resources=[{"name": "a.bpmn"}])
     login = Authentication([tokens(idp)])
@@ -278,7 +282,7 @@ async def test_password_guesses_from_many_connections_do_not_starve_valid_logins
     assert len(checked) == attempts.BURST + 1 + 2
 
 
-async def test_cached_job_types_are_dropped_when_the_brokers_stream_ends():
+async def test_cached_job_types_are_dropped_when_the_brokers_job_notification_stream_ends():
     kind, streams = b"pay", []
 
     async def available(_):

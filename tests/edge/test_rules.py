@@ -102,7 +102,7 @@ def test_an_invalid_access_or_authentication_setting_is_rejected(make):
         ({"calls": "*", "resources": "order"}, False),
     ],
 )
-def test_a_grant_that_can_never_match_is_a_warning(caplog, fields, warns):
+def test_an_access_rule_that_can_never_match_logs_a_warning(caplog, fields, warns):
     Access([Rule(callers="a", **fields)])
     assert ("can never match" in caplog.text) == warns
 

@@ -192,7 +192,7 @@ async def test_a_token_is_refused_after_expiry_tampering_or_a_change_of_its_clie
     assert "revoked" in await refusal(issuer, token)
 
 
-async def test_key_rotation_publishes_a_key_before_using_it_and_revoke_invalidates_tokens(
+async def test_key_rotation_publishes_a_key_before_using_it_and_the_revoke_flag_invalidates_tokens(
     make_issuer, tmp_path
 ):
     now = [time.time() + 1]
@@ -229,7 +229,7 @@ def test_a_token_key_file_without_usable_keys_is_refused(make_issuer, tmp_path, 
         make_issuer()
 
 
-async def test_a_secret_is_replaced_without_an_outage(tmp_path):
+async def test_a_client_secret_can_be_rotated_with_both_secrets_valid_during_the_change(tmp_path):
     def users(command, typed=""):
         arguments = ["users", command, str(tmp_path / "users"), "worker"]
         return CliRunner().invoke(cli.app, arguments, input=typed).exit_code

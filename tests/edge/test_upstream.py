@@ -459,7 +459,7 @@ async def test_a_closed_upstream_port_is_reported_as_connection_refused():
         assert "connection refused" in await problem_of(f"127.0.0.1:{unused.getsockname()[1]}")
 
 
-async def test_calls_over_zt1_are_not_forwarded(upstream):
+async def test_the_edge_refuses_zt1_calls_instead_of_forwarding_them_to_a_grpc_upstream(upstream):
     caller = zt.open_node(None, cluster="edge", node_id="caller", tls=None)
     async with edge(upstream.address) as (opened, _), caller as node:
         with pytest.raises(zt.Rejected, match="only gRPC"):

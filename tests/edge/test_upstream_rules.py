@@ -39,7 +39,9 @@ def guarded(upstream, *rules, **settings):
     return edge(upstream.address, access=Access(rules), authentication=as_worker, **settings)
 
 
-async def test_job_types_are_learned_from_polls_and_streams(upstream, caplog):
+async def test_the_edge_learns_the_types_of_jobs_from_the_polls_and_job_streams_it_forwards(
+    upstream, caplog
+):
     async with guarded(upstream, TYPED) as (_, client):
         assert "denies CompleteJob for jobs of unknown type" in caplog.text
         upstream.offer(1)
@@ -59,7 +61,9 @@ async def test_job_types_are_learned_from_polls_and_streams(upstream, caplog):
     assert upstream.names == ["ActivateJobs", "StreamActivatedJobs", *["CompleteJob"] * 3]
 
 
-async def test_a_rule_without_resources_completes_any_job(upstream, caplog):
+async def test_a_rule_without_a_resources_field_allows_completing_a_job_of_any_type(
+    upstream, caplog
+):
     async with guarded(upstream, Rule(callers="worker", calls="CompleteJob")) as (_, client):
         await in_thread(client.ask, "CompleteJob", COMPLETE(jobKey=3))
     assert "unknown type" not in caplog.text
@@ -107,14 +111,14 @@ async def test_a_tenant_rule_allows_calls_only_for_that_tenant(upstream):
             ("CreateProcessInstance", create(tenantId="b")),
             ("CreateProcessInstance", create()),
             ("ActivateJobs", poll(tenantIds=["a", "b"])),
-            ("DeployProcess", deploy(tenantId="a")),  # A gateway ignores this field.
+            ("DeployProcess", deploy(tenantId="a")),  # DeployProcess ignores the tenant.
             ("CancelProcessInstance", COMPLETE(jobKey=1)),
             ("CompleteJob", COMPLETE(jobKey=2)),
         ):
             assert (await in_thread(client.refused, name, request))[0] == Code.PERMISSION_DENIED
         assert len(upstream.calls) == 4
 
-        upstream.offer(2, tenant="b")  # As from a gateway that chooses the tenants itself.
+        upstream.offer(2, tenant="b")  # As if the gateway ignored the poll's tenant filter.
         _, text = await in_thread(client.refused, "ActivateJobs", poll(tenantIds=["a"]))
         assert "in the tenant 'b'" in text
         await until(lambda: upstream.names[-1] == "FailJob")
@@ -153,7 +157,9 @@ def test_access_check_command_supports_tenants_and_roles(tmp_path, caplog):
     assert "SetVariables has no tenant and can never match" in caplog.text
 
 
-async def test_a_withdrawn_rule_ends_streams(upstream, tmp_path):
+async def test_removing_an_access_rule_ends_the_forwarded_streams_that_it_allowed(
+    upstream, tmp_path
+):
     (rules := tmp_path / "rules").write_text('[[allow]]\ncallers = "anonymous"\ncalls = "*/*"')
     upstream.methods["Watch"] = upstream.hang
     chosen = {"access": Access(rules), "authentication": Authentication([])}

@@ -147,7 +147,7 @@ async def test_leaving_a_finished_stream_cancels_a_call_that_still_runs(upstream
         await until(upstream.cancelled.is_set)
 
 
-async def test_a_sender_learns_that_the_server_has_ended_the_call(upstream):
+async def test_sending_on_a_stream_raises_closed_once_the_server_has_ended_the_call(upstream):
     upstream.methods["First"] = lambda requests, _: iter([next(requests)])
     async with client(upstream.address) as peer, peer.open_stream("a.B/First") as stream:
         with pytest.raises(zt.Closed) as raised:
@@ -188,7 +188,8 @@ async def test_calls_beyond_the_servers_stream_limit_wait():
         async with client(server.address) as peer:
             assert await peer.request_many("a.B/Count", [b"x"] * 50, timeout=30) == [b"x"] * 50
             first, second = await peer.open_stream(HANG), await peer.open_stream(HANG)
-            # The server may refuse a stream at first, which leaves its slot free until the retry.
+            # The server may refuse a stream at first, and the stream then occupies no slot until it
+            # is retried. Wait until both streams run, so that both of the server's slots are taken.
             await until(lambda: server.names.count("Hang") == 2)
             for call in (
                 peer.request(ECHO, b"", timeout=0.05),
@@ -213,7 +214,7 @@ async def test_headers_at_the_servers_limit_are_sent_and_larger_ones_fail_locall
         size = 1_000 - sum(len(each) + 32 for each in fixed)
         async with open_node(TrioBackend(), None) as node:
             peer = await node.connect(address, protocol="grpc")
-            with trio.CancelScope(shield=True):  # Keep the test's deadline from adding a header.
+            with trio.CancelScope(shield=True):  # Otherwise the test's own deadline adds a header.
                 with pytest.raises(zt.LimitExceeded, match="less metadata") as raised:
                     await peer.request(ECHO, b"x", metadata={"k": b"v" * (size + 1)}, timeout=None)
                 await peer.request(ECHO, b"x", metadata={"k": b"v" * size}, timeout=None)

@@ -50,7 +50,7 @@ def unprocessed_goaway(request):
 @every_call
 @every_caller
 @pytest.mark.parametrize("refuse", [Request.reset, unprocessed_goaway])
-async def test_an_unprocessed_call_is_retried(kind, call, refuse):
+async def test_a_call_that_the_server_reports_as_unprocessed_is_retried(kind, call, refuse):
     with scripted(first_then_echo(refuse)) as (address, requests):
         async with opened(kind, address) as caller:
             assert await call(caller) == b"ab"
@@ -130,7 +130,7 @@ async def test_a_stream_whose_connection_ends_just_before_it_opens_is_opened_aga
 
 
 @every_caller
-async def test_no_call_fails_or_runs_twice_while_connections_are_retired(kind):
+async def test_no_call_fails_or_runs_twice_while_the_server_closes_aged_connections(kind):
     async def keep_calling(call):
         for _ in range(150):
             assert await call(caller) == b"ab"

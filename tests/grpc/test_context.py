@@ -59,7 +59,7 @@ def test_an_abort_from_another_thread_wakes_the_reader():
 
 @pytest.mark.parametrize("kind", OURS)
 @pytest.mark.parametrize("code", [Code.CANCELLED, Code.DATA_LOSS])
-def test_another_thread_ends_a_call_whose_servicer_waits(kind, code):
+def test_another_thread_can_cancel_or_abort_a_call_whose_servicer_waits_for_input(kind, code):
     raised = queue.Queue()
 
     def talk(requests, context):
@@ -101,7 +101,7 @@ def test_a_client_that_does_not_read_blocks_the_servicer_thread_until_cancel(kin
         call.cancel()
 
 
-def test_a_thread_sees_a_cancellation_that_its_servicer_has_caught():
+def test_a_worker_thread_sees_the_call_as_cancelled_after_its_servicer_caught_the_cancellation():
     begun, seen = threading.Event(), queue.Queue()
 
     async def solve(request, context):
@@ -189,7 +189,7 @@ def test_an_unparsable_request_is_an_internal_error(kind, handler):
 
 
 @pytest.mark.parametrize("length", [3_000, 3_400, 3_500, 20_000])
-def test_a_rich_status_of_any_length_can_be_read(length):
+def test_the_client_can_read_a_status_with_details_whatever_its_message_length(length):
     detail = any_pb2.Any(type_url="t", value=b"v")
     sent = status_pb2.Status(code=3, message="x" * length, details=[detail])
 
@@ -197,7 +197,8 @@ def test_a_rich_status_of_any_length_can_be_read(length):
         await context.abort_with_status(rpc_status.to_status(sent))
 
     with offering("server", refuse) as channel:
-        # Above its soft metadata limit, grpcio rejects a random share of calls.
+        # grpcio rejects only a random share of the calls whose trailers exceed its soft size limit,
+        # so one call would not show that the status is too large.
         for call in [unary(channel) for _ in range(200)]:
             status = rpc_status.from_call(call)
             assert (status.code, [each.value for each in status.details]) == (3, [detail.value])

@@ -83,7 +83,7 @@ def secured(stack, *arguments):
 
 @on_both
 @pytest.mark.parametrize("is_root_old", [False, True])
-def test_version_1_certificates_work_on_both_sides(stack, is_root_old):
+def test_x509_version_1_certificates_work_for_both_server_and_client(stack, is_root_old):
     ca = issue("old", is_ca=True, is_old=is_root_old)
     with secured(stack, [issue("localhost", ca, is_old=True)], ca.certificate, True) as call:
         for is_old in (False, True):
@@ -92,7 +92,7 @@ def test_version_1_certificates_work_on_both_sides(stack, is_root_old):
 
 
 @on_both
-def test_one_self_signed_ca_may_be_server_and_issuer(stack):
+def test_one_self_signed_certificate_may_be_both_the_servers_own_and_its_clients_ca(stack):
     own = issue("localhost", is_ca=True)
     with secured(stack, [own], own.certificate, True) as call:
         assert [call(client, own).code() for client in (own, issue("ada", own))] == [Code.OK] * 2
@@ -133,7 +133,7 @@ def test_sni_selects_among_several_key_pairs(stack):
 
 
 @pytest.mark.parametrize("uris", [["spiffe://shop/ada"], ["spiffe://shop/a", "spiffe://shop/b"]])
-def test_auth_context_equals_grpcios(uris):
+def test_auth_context_reports_the_same_client_identity_as_grpcio(uris):
     names = [
         x509.RFC822Name("ada@shop.test"),
         *map(x509.UniformResourceIdentifier, uris),
@@ -145,7 +145,8 @@ def test_auth_context_equals_grpcios(uris):
         with secured(stack, [SERVER], CA.certificate, True) as call:
             with_issuer = own.key, own.certificate + CA.certificate
             seen.append([pickle.loads(call(one).result()) for one in (own, with_issuer)])
-    # grpcio 1.86 reports these properties and 1.83 does not. If grpcio has a value, it is used.
+    # grpcio 1.86 reports these `auth_context()` properties and 1.83 does not. They are the expected
+    # values only where the installed grpcio reports none.
     newer = {
         "ssl_tls_version": [b"TLSv1.3"],
         "ssl_negotiated_key_exchange_group": [ANY],  # depends on the client's TLS library

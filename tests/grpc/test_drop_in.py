@@ -221,7 +221,7 @@ def test_one_server_serves_tls_plaintext_and_unix_sockets_at_once(authority, tmp
     asyncio.run(main())
 
 
-def test_a_port_in_use_raises_as_in_grpcio():
+def test_a_port_in_use_raises_runtime_error_as_in_grpcio():
     with (
         socket.create_server(("127.0.0.1", 0)) as taken,
         pytest.raises(RuntimeError, match="in use"),
@@ -244,7 +244,7 @@ def test_a_port_listens_as_soon_as_it_is_added(make):
 
 
 def test_either_wildcard_address_listens_on_both_ip_families(monkeypatch):
-    """The listener is a stub, because tests listen only on loopback."""
+    """The test replaces the listener with a stub, because tests may listen only on loopback."""
     monkeypatch.setattr(_ports, "Listener", lambda address, _: SimpleNamespace(address=address))
     for address in ("0.0.0.0:7", "[::]:7"):
         listeners, port = _ports.listen(address, reuse_port=False)

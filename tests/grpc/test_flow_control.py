@@ -61,7 +61,7 @@ def test_a_burst_of_large_requests_stays_within_the_memory_limit_and_small_calls
     asyncio.run(main())
 
 
-def test_a_stream_that_is_read_proceeds_despite_unread_ones():
+def test_an_upload_that_its_handler_reads_proceeds_despite_unread_uploads():
     async def main():
         release = asyncio.Event()
 
@@ -83,7 +83,7 @@ def test_a_stream_that_is_read_proceeds_despite_unread_ones():
     asyncio.run(main())
 
 
-def test_calls_proceed_despite_unread_downloads():
+def test_a_new_call_proceeds_although_its_client_leaves_response_streams_unread():
     async def main():
         async def download(stream):
             for _ in range(100):
@@ -108,7 +108,7 @@ def test_calls_proceed_despite_unread_downloads():
 
 
 def test_a_single_3_mb_upload_needs_at_most_eight_round_trips():
-    """A relay counts them by holding the server's bytes until the client stops sending."""
+    """A relay counts round trips: it holds the server's bytes until the client stops sending."""
     round_trips = 0
 
     async def main():
@@ -140,7 +140,7 @@ def test_a_single_3_mb_upload_needs_at_most_eight_round_trips():
             ) as to:
                 await to.unary_unary("/t/Put")(bytes(3_000_000))
                 assert round_trips <= 8
-            is_done = True  # The client may keep its socket until it is collected.
+            is_done = True  # Stop the relay: grpcio may not close until garbage collection.
             await closed.wait()
 
     asyncio.run(main())

@@ -32,13 +32,15 @@ def client(node):
 
 def test_a_path_with_a_query_fragment_or_extra_slash_reaches_no_handler(node, client):
     node.handle_prefix("", lambda _: b"reached")
-    # In the second round, each path comes from the HPACK dynamic table.
+    # Call each path twice. The second time, HPACK sends it as an index into the dynamic table.
     for method in ("/a.B/C", "a.B/C?x", "a.B/C?", "a.B/C#x", "a.B/C#") * 2:
         assert client.refusal(method)[0] == Code.UNIMPLEMENTED, method
         assert client.call("a.B/C", metadata=[("page", "/a#b")]) == b"reached"
 
 
-def test_an_unknown_stream_is_unimplemented_before_its_first_message(node, client):
+def test_a_stream_to_an_unknown_method_fails_as_unimplemented_before_its_first_message(
+    node, client
+):
     node.handle("a.B/C", lambda _: b"")
     requests = queue.Queue()
     call = client.channel.stream_stream("/a.B/D")(iter(requests.get, None), timeout=TIMEOUT_S)
@@ -46,7 +48,7 @@ def test_an_unknown_stream_is_unimplemented_before_its_first_message(node, clien
     requests.put(None)
 
 
-def test_an_empty_stream_prefix_handler_serves_all_other_methods(node, client):
+def test_a_stream_handler_for_the_empty_prefix_serves_every_method_without_a_handler(node, client):
     def any_method(stream):
         stream.set_headers([("k", value) for key, value in stream.metadata_pairs if key == "k"])
         return stream.subject.encode() + b"".join(stream)
@@ -79,7 +81,7 @@ def test_a_failed_call_keeps_its_status_headers_and_details(node, client):
 
 
 def test_set_health_overrides_the_status_for_check_and_watch(node, client):
-    shop = b"\x10\x01\x0a\x04shop\x1d\0\0\0\0"  # The service name between two unknown fields.
+    shop = b"\x10\x01\x0a\x04shop\x1d\0\0\0\0"  # Protobuf: the name between two unknown fields.
     watch = client.channel.unary_stream("/grpc.health.v1.Health/Watch")(b"", timeout=TIMEOUT_S)
     assert next(watch) == NOT_SERVING
     node.handle("shop/Place", lambda _: b"")

@@ -53,7 +53,8 @@ def test_unary_calls_work_up_to_the_size_limit(backend: Backend) -> None:
                 for size in (0, 1, 20_000, 300_000, (4 << 20) - 5, 4 << 20):
                     payload = seeded_bytes(size)
                     assert client.call("shop.Orders/Echo", payload) == payload
-                # Clients send empty frames with each call; those must not exhaust the flood budget.
+                # grpcio sends an empty frame with each call. Many calls in a row must not trigger
+                # the server's protection against floods of empty frames.
                 for _ in range(2_000):
                     client.call("shop.Orders/Echo")
 
@@ -174,7 +175,7 @@ def test_deadlines_and_client_cancellation_cancel_the_handler(backend: Backend) 
 
 @every_backend
 def test_calls_still_running_when_the_node_closes_are_aborted(backend: Backend) -> None:
-    """UNAVAILABLE would be wrong: clients retry it, and these calls have already started."""
+    """The status is ABORTED, because clients retry UNAVAILABLE and these calls have started."""
 
     async def main() -> None:
         begun = threading.Semaphore(0)
@@ -290,7 +291,7 @@ def test_client_server_and_bidirectional_streams_carry_messages_and_errors(
                 refused = client.channel.unary_stream("/shop.Orders/Refuse")(b"")
                 assert next(refused) == b"one"
                 assert end_of(refused) == (Code.ABORTED, "enough")
-                # UNAVAILABLE lets clients retry a call that did not start.
+                # A handler's ConnectFailed maps to UNAVAILABLE, which lets the client retry.
                 lost = client.channel.unary_stream("/shop.Orders/Reach")(b"")
                 assert end_of(lost) == (Code.UNAVAILABLE, "the store is away")
 
@@ -352,7 +353,7 @@ def test_health_watch_reports_each_change_until_the_node_drains(backend: Backend
             assert await in_thread(backend, lambda: next(statuses)) == serving
             node.remove_handler("shop.Orders/Echo")
             assert await in_thread(backend, lambda: next(statuses)) == unknown
-            # An open watch must not delay the drain.
+            # An open health Watch stream must not delay the drain.
             assert await node.drain(TIMEOUT_S)
         assert await in_thread(backend, statuses.code) == Code.UNAVAILABLE
         client.channel.close()
@@ -401,7 +402,7 @@ def test_a_grpc_stream_exposes_the_clients_deadline(backend: Backend) -> None:
             def calls() -> None:
                 stream = client.channel.unary_stream("/shop.Orders/Left")
                 assert list(stream(b"")) == [b"none"]
-                # grpcio rounds the timeout up.
+                # The bounds are wide, because grpcio rounds the timeout up when it sends it.
                 assert 3_000 < int(next(stream(b"", timeout=3_600))) < 4_000
 
             await in_thread(backend, calls)

@@ -41,7 +41,7 @@ def rich_status():
 
 
 def act(request, context):
-    """The behaviour that the async and synchronous servicers share."""
+    """Do what the request's text asks for. The async and synchronous servicers share this."""
     match request.text:
         case "set code":
             context.set_trailing_metadata(TRAILERS)
@@ -196,7 +196,7 @@ def test_status_and_metadata_set_by_a_servicer_reach_the_client(stub, text, expe
     assert ending(unary(stub, text, metadata=HEADERS)) == expected
 
 
-def test_an_exception_has_the_text_that_grpcio_gives_it(stub):
+def test_a_servicer_exception_gives_the_same_status_text_as_in_grpcio(stub):
     cause = "Unexpected <class 'ValueError'>"
     if stub.kind in SYNC_SERVERS:
         cause = "Exception calling application"
@@ -208,7 +208,7 @@ def test_reserved_header_names_in_trailers_do_not_fail_the_call(stub):
     assert (call.code(), dict(call.trailing_metadata())["name"]) == (Code.OK, "a.csv")
 
 
-def test_a_stream_has_its_status_after_its_messages(stub):
+def test_a_response_stream_delivers_its_messages_before_its_error_status(stub):
     call = stub.Download(Note(text="set code"), timeout=TIMEOUT_S)
     assert [next(call).text, next(call).text] == ["first", "set code"]
     with pytest.raises(grpc.RpcError):
@@ -216,7 +216,7 @@ def test_a_stream_has_its_status_after_its_messages(stub):
     assert ending(call) == (Code.ALREADY_EXISTS, " café 100%\n", (), TRAILERS)
 
 
-def test_headers_arrive_before_the_client_writes(stub):
+def test_response_headers_arrive_before_the_client_sends_its_first_message(stub):
     requests = queue.Queue()
     call = stub.Chat(iter(requests.get, None), timeout=TIMEOUT_S)
     assert tuple(call.initial_metadata()) == HEADERS
@@ -239,7 +239,8 @@ def test_the_context_reports_peer_deadline_and_auth_context(stub):
 def test_default_limits_cap_requests_at_4_mib_and_leave_responses_unlimited(kind, async_stub):
     call = async_stub.Unary.future(Note(data=bytes(4 << 20)), timeout=TIMEOUT_S)
     assert call.code() == Code.RESOURCE_EXHAUSTED
-    # Under Trio the servicer runs on a plain node, whose own limit caps responses too.
+    # Under Trio the servicer is added to an ordinary node, whose `message_bytes_max` limits
+    # responses too.
     assert unary(async_stub, "large").code() == (
         Code.RESOURCE_EXHAUSTED if kind == "trio" else Code.OK
     )
@@ -277,7 +278,7 @@ class Guard(grpc.aio.ServerInterceptor):
 
 
 @on_async
-def test_an_interceptor_denies_calls_or_sets_their_context(kind):
+def test_an_interceptor_can_deny_a_call_or_set_context_variables_for_its_servicer(kind):
     with serving(kind, adding(Async()), interceptors=[Guard()]) as channel:
         stub = services.EchoStub(channel)
         assert unary(stub, "user", metadata=[("user", "ada")]).result().text == "ada"
@@ -326,7 +327,7 @@ def test_grpcios_health_servicer_works_unchanged(kind):
         )
         servicer.set("shop", health_pb2.HealthCheckResponse.NOT_SERVING)
         assert stub.Check(request_type(service="shop"), timeout=TIMEOUT_S).status == 2
-        if kind != "grpc.aio":  # grpc.aio never ends the thread of a synchronous Watch.
+        if kind != "grpc.aio":  # grpc.aio would leak the thread of a synchronous Watch.
             watch = stub.Watch(request_type(service="shop"), timeout=TIMEOUT_S)
             assert next(watch).status == 2
             servicer.set("shop", health_pb2.HealthCheckResponse.SERVING)

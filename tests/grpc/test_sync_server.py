@@ -79,7 +79,7 @@ def test_stop_without_grace_aborts_and_does_not_wait_for_threads():
 
 
 @on_both
-def test_handlers_may_be_added_after_the_start(kind):
+def test_handlers_may_be_added_after_the_server_has_started(kind):
     with started(kind, echo) as (server, channel):
         server.add_generic_rpc_handlers([service(Late=echo)])
         assert channel.unary_unary("/t.T/Late")(b"a", timeout=TIMEOUT_S) == b"a"
@@ -107,14 +107,14 @@ def test_a_thread_pool_that_overrides_submit_receives_every_call(kind):
     assert pool.count == 100
 
 
-def test_a_pool_that_is_shut_down_refuses_calls_as_safe_to_retry():
+def test_calls_fail_as_unavailable_once_the_thread_pool_is_shut_down():
     with started("sync_server", echo, pool := ThreadPoolExecutor(1)) as (_, channel):
         pool.shutdown()
         assert [unary(channel).code() for _ in "ab"] == [Code.UNAVAILABLE] * 2
 
 
 @on_both
-def test_a_cancelled_call_counts_against_the_limit_until_its_thread_returns(kind):
+def test_a_cancelled_call_counts_against_maximum_concurrent_rpcs_until_its_thread_returns(kind):
     begun, cancelled, release = threading.Event(), threading.Event(), threading.Event()
 
     def wait(request, context):
@@ -133,7 +133,7 @@ def test_a_cancelled_call_counts_against_the_limit_until_its_thread_returns(kind
 
 
 @pytest.mark.parametrize("kind", [*SYNC_SERVERS, "server"])
-def test_health_watchers_hold_no_thread(kind):
+def test_open_health_watch_streams_occupy_no_pool_thread(kind):
     servicer, pool = health.HealthServicer(), ThreadPoolExecutor(1)
     threads = {"threads": 1} if kind in SYNC_SERVERS else {"migration_thread_pool": pool}
 
@@ -192,7 +192,9 @@ def bug_while_iterating(*_):
         ),
     ],
 )
-def test_edge_case_statuses_equal_those_of_grpc_server(kind, method, expected):
+def test_aborts_and_servicer_errors_give_the_same_status_as_in_grpcios_server(
+    kind, method, expected
+):
     with offering(kind, method) as channel:
         call = unary(channel)
         assert (call.code(), call.details(), call.trailing_metadata()) == expected
