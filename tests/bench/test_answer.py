@@ -81,7 +81,7 @@ def test_the_requested_rate_is_reported_even_if_it_overloads_a_variant(tmp_path)
     assert "quiet machine" in found.conditions
 
 
-def test_a_window_that_an_older_record_calls_invalid_for_overload_is_still_reported():
+def test_a_measurement_window_that_an_older_record_marks_invalid_for_overload_is_reported():
     behind = {"seconds": 1.4, "valid": False, "reasons": ["overload: 9 of 10 sends met the bound"]}
     windows = [window(name, block) for block in range(6) for name in ("plain", "tls")]
     windows += [window("proxy-tls:nginx", block) | behind for block in range(6)]
@@ -90,7 +90,7 @@ def test_a_window_that_an_older_record_calls_invalid_for_overload_is_still_repor
     assert (found.notes, "quiet machine" in found.conditions) == ([], True)
 
 
-def test_a_wide_interval_around_zero_is_inconclusive_and_no_tie():
+def test_a_wide_confidence_interval_around_zero_is_reported_as_inconclusive_and_not_as_a_tie():
     windows = [
         window(name, block, costs={"broker": cost})
         for block in range(12)
@@ -134,7 +134,7 @@ def test_dask_workers_on_one_machine_are_not_counted_as_separate_hosts():
     ]
 
 
-def test_cpu_is_not_compared_on_a_saturated_core():
+def test_cpu_cost_is_not_compared_if_the_servers_core_is_saturated():
     windows = [
         window(name, block, costs={"broker": 19.5})
         for block in range(6)
@@ -148,7 +148,9 @@ def test_two_variants_are_compared_even_if_plaintext_was_not_measured():
     assert "uses 57 % less CPU (-58 to -57 %)" in of_windows(windows).sentences[0]
 
 
-def test_secondary_workloads_show_their_change_interval_and_bottleneck(tmp_path):
+def test_secondary_workloads_show_their_relative_change_confidence_interval_and_bottleneck(
+    tmp_path,
+):
     found = answer.of(load(write_run(tmp_path / "run", blocks=6)).summary())
     assert found.others.headers[1:] == ["plaintext", "TLS", "mutual TLS", "proxy"]
     ((title, _, tls, _, _),) = found.others.rows
@@ -225,7 +227,7 @@ def test_the_recommendation_interpolates_between_rates_names_ties_and_never_extr
     assert budget.advice(summary, 200_000, 1).endswith("Measure again with --rate 200000.")
 
 
-def test_a_p99_whose_interval_spans_the_budget_is_inconclusive():
+def test_a_p99_whose_confidence_interval_spans_the_latency_budget_is_inconclusive():
     windows = [
         window(name, block, costs={"broker": cost}, latencies_ns=[ms * 10**6] * 200)
         for block in range(12)

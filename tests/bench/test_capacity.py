@@ -35,7 +35,7 @@ def test_doubling_the_concurrency_that_the_search_finds_gains_under_ten_percent(
         assert servers[name](2 * count) < 1.1 * servers[name](count)
 
 
-def test_a_search_that_reaches_its_limit_claims_no_plateau():
+def test_a_capacity_search_that_reaches_maximum_concurrency_reports_no_throughput_plateau():
     found = search({"plain": server(1e6, 0.1)}, most=4_096)
     assert (found.in_flight, found.is_plateau) == ({"plain": 4_096}, False)
 
@@ -75,18 +75,18 @@ def test_closed_loop_windows_grow_with_the_latency(latency_s, seconds, rounds):
     assert found == (pytest.approx(seconds), rounds)
 
 
-def test_the_users_handler_gets_twice_the_rounds_in_the_same_time():
+def test_a_workload_with_a_custom_handler_gets_twice_as_many_windows_of_half_the_length():
     profile = replace(QUICK, custom=replace(WORK, handler=Handler("m:f", ())))
     found = calibration.closed_windows(profile, WORK.name, Calibration(1e-4, {}, False, 0))
     assert found == (pytest.approx(0.015), 60)
 
 
-def test_closed_loop_windows_grow_if_the_hosts_are_slow_to_control():
+def test_closed_loop_windows_are_longer_if_commands_to_remote_hosts_are_slow():
     found = Calibration(1e-4, {}, False, 0, overhead_s=0.15)
     assert calibration.closed_windows(QUICK, WORK.name, found) == (0.3, 3)
 
 
-def test_an_open_loop_window_lasts_half_a_second_or_five_latencies():
+def test_an_open_loop_window_lasts_half_a_second_or_five_times_the_latency_if_longer():
     assert calibration.open_window_s(QUICK, 1_000, 1e-4) == 0.5
     assert calibration.open_window_s(QUICK, 1_000, 0.4) == 2
 

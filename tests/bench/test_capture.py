@@ -1,4 +1,4 @@
-"""The capture of a hop's TLS parameters and record sizes."""
+"""Capturing the TLS parameters and record sizes of a connection, with a recording TCP relay."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def test_the_largest_tls_record_is_found_however_the_stream_is_split(seed: int) 
     assert bytes(parser.begin).startswith(hello())
 
 
-def test_a_tap_relays_both_directions_and_reports_the_tls_parameters_and_record_sizes() -> None:
+def test_the_capturing_relay_forwards_bytes_and_reports_tls_parameters_and_record_sizes() -> None:
     with (
         socket.create_server(("127.0.0.1", 0)) as upstream,
         capture.tapped(upstream.getsockname()[1]) as tap,

@@ -52,7 +52,10 @@ def test_comparing_runs_without_a_common_workload_or_with_a_bad_threshold_is_an_
 
 
 def run_of(speed=1.0, cost=1.0, *, computes=True, build="a", seed=0):
-    """Make a run at machine `speed`, whose handler takes `cost` in CPU time or in waiting."""
+    """Make a run on a machine of relative `speed`, whose handler has the relative `cost`.
+
+    The handler spends that time on the CPU if `computes` is true, and otherwise waits.
+    """
     source, windows = random.Random(seed), []
     for block in range(12):
         pace = speed * source.lognormvariate(0, 0.1)
@@ -77,13 +80,13 @@ def test_a_slower_handler_is_a_regression_and_a_slower_machine_is_not(
     assert (len(found.regressions), found.faults) == (regressions, [])
 
 
-def test_a_slower_build_of_the_library_is_not_taken_for_drift():
+def test_a_slower_build_of_the_library_is_a_regression_and_not_attributed_to_machine_drift():
     found = compare.of(run_of(), run_of(0.7, build="b", seed=1))
     assert found.regressions
     assert "different builds" in found.method
 
 
-def test_a_record_without_the_reference_echo_is_compared_without_drift_correction():
+def test_a_record_without_a_machine_speed_reference_is_compared_without_drift_correction():
     older = run_of()
     del older.manifest["scenario"]["reference"]
     assert compare.of(older, run_of(0.7, seed=1)).regressions

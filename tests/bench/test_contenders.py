@@ -28,7 +28,7 @@ from ztransport_bench.comparisons.contenders.protocol import (
 MESSAGES = [(1, b""), (2, b"a"), (frames.COUNT_ID - 1, bytes(300))]
 
 
-def test_frames_survive_every_split_point() -> None:
+def test_length_prefixed_frames_are_parsed_wherever_the_byte_stream_is_split() -> None:
     stream = b"".join(frames.frame(*message) for message in MESSAGES)
     for cut in range(len(stream) + 1):
         first, rest = frames.split(stream[:cut])
@@ -45,7 +45,7 @@ def test_the_echo_server_returns_each_payload_and_reports_its_message_count() ->
 
 @pytest.mark.parametrize("sink", [frames.Walker, frames.Splitter, frames.Assembler])
 @pytest.mark.parametrize("seed", range(5))
-def test_a_sink_counts_every_message_however_the_stream_is_split(
+def test_each_frame_parser_counts_every_message_however_the_stream_is_split(
     sink: type[frames.Walker | frames.Splitter | frames.Assembler], seed: int
 ) -> None:
     cuts, tally = random.Random(seed), frames.Tally()
@@ -66,7 +66,7 @@ def test_the_assembler_rebuilds_a_message_that_arrives_byte_by_byte() -> None:
     assert assembler.message == sent
 
 
-def test_the_plan_lists_each_supported_contender_and_workload_once() -> None:
+def test_the_plan_lists_each_supported_pair_of_transport_and_workload_once() -> None:
     cells = plan.cells(plan.CONTENDERS, ALL_WORKS, before=True)
     assert len(cells) == len(set(cells))
     assert Cell("zt-trio", IDLE) in cells
@@ -85,7 +85,9 @@ def test_the_same_seed_gives_the_same_order_of_measurements() -> None:
     assert orders[0] == orders[1] != orders[2]
 
 
-def test_compared_cells_alternate_their_windows_and_the_first_is_discarded_as_warm_up() -> None:
+def test_compared_transports_alternate_measurement_windows_after_a_discarded_warm_up_window() -> (
+    None
+):
     measured: list[tuple[str, float]] = []
 
     def measure(cell: str, seconds: float) -> Sample:
@@ -105,7 +107,7 @@ def test_compared_cells_alternate_their_windows_and_the_first_is_discarded_as_wa
     assert {found["a"][0].p50_us, found["b"][0].p50_us} == {5, 6}
 
 
-def test_cells_whose_ratio_is_reported_are_interleaved_in_one_scene() -> None:
+def test_measurements_whose_ratio_is_reported_are_interleaved_in_the_same_scenario() -> None:
     cells = plan.cells(plan.CONTENDERS, plan.DEFAULT_WORKS, before=True)
     scenes = plan.scenes(cells)
     scene_of = {cell: number for number, scene in enumerate(scenes) for cell in scene.cells}
@@ -114,7 +116,7 @@ def test_cells_whose_ratio_is_reported_are_interleaved_in_one_scene() -> None:
         assert {scene_of[cell] for cell in one.bases} == {scene_of[one.cell]}, one
 
 
-def test_idle_connections_are_shown_as_a_share_of_a_core() -> None:
+def test_the_cpu_cost_of_idle_connections_is_shown_as_a_share_of_one_core() -> None:
     found = {Cell("zt-trio", KEEPALIVE): [Sample(10_000, 0, 5.0, server_cpu_s=0.2)]}
     assert squeezed(tables.ratios(found)).endswith("| one core | 4.0 % [4.0 – 4.0] |")
 
@@ -130,7 +132,7 @@ def squeezed(table: str) -> str:
     return re.sub(" +", " ", table)
 
 
-def test_a_ratio_is_paired_by_round_against_the_fastest_other_transport() -> None:
+def test_speed_ratios_are_computed_round_by_round_against_the_fastest_other_transport() -> None:
     found = samples(
         {
             Cell("zt-trio", CALLS): [300, 150, 400],
@@ -192,7 +194,7 @@ def test_the_before_option_rejects_a_checkout_that_is_not_built(
     assert "run `make build` there" in capsys.readouterr().err
 
 
-def test_a_round_has_no_p99_if_only_its_faster_windows_have_one():
+def test_a_round_reports_no_p99_if_its_slow_windows_have_too_few_samples_for_one():
     fast, slow = Sample(100, 0, 0.1, p50_us=1.0, p99_us=2.0), Sample(10, 0, 0.1, p50_us=10.0)
     assert rounds.total([fast, fast]).p99_us == 2.0
     assert rounds.total([fast, slow]).p99_us is None

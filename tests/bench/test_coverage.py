@@ -25,7 +25,10 @@ def summary_of(windows: list[Record], *, complete: bool = True, cut: str | None 
 
 
 def run_of(invalid: dict[str, int], reasons: tuple[str, ...] = FAILED) -> Summary:
-    """Summarise a run in which each variant's first `invalid[variant]` blocks are invalid."""
+    """Summarise a run in which each variant's first `invalid[variant]` blocks are invalid.
+
+    A block measures every variant once.
+    """
     return summary_of(
         [
             window(variant, block, reasons=reasons if block < invalid.get(variant, 0) else ())
@@ -44,7 +47,7 @@ def tls_of(summary: Summary) -> Costs:
 @pytest.mark.parametrize(
     ("invalid", "counted"), [({}, 12), ({"tls": 6}, 6), ({"tls": 7}, 5), ({"plain": 7}, 5)]
 )
-def test_a_run_is_valid_only_if_half_of_each_variants_blocks_are_usable(
+def test_a_run_is_valid_only_if_half_of_each_variants_measurements_are_usable(
     invalid: dict[str, int], counted: int
 ) -> None:
     summary = run_of(invalid)
@@ -54,7 +57,7 @@ def test_a_run_is_valid_only_if_half_of_each_variants_blocks_are_usable(
     assert (coverage.fault(summary) is None) == (counted >= 6)
 
 
-def test_disturbed_windows_do_not_lose_a_block_if_a_repeat_is_valid() -> None:
+def test_a_window_disturbed_by_other_load_costs_no_measurement_if_its_repeat_is_valid() -> None:
     windows = [
         window(variant, block, reasons=reasons)
         for block in range(BLOCKS)
@@ -69,7 +72,7 @@ def test_disturbed_windows_do_not_lose_a_block_if_a_repeat_is_valid() -> None:
     assert not any("too few valid" in line for line in verdict.caveats(summary))
 
 
-def test_a_block_is_usable_only_if_its_plaintext_window_is_valid_too() -> None:
+def test_a_tls_measurement_is_usable_only_if_its_paired_plaintext_window_is_valid_too() -> None:
     windows = [
         window(variant, block, reasons=FAILED if (block % 2 == 0) == (variant == "tls") else ())
         for block in range(BLOCKS)
@@ -81,12 +84,12 @@ def test_a_block_is_usable_only_if_its_plaintext_window_is_valid_too() -> None:
     assert not coverage.answers(tls)
 
 
-def test_blocks_need_no_baseline_if_plaintext_was_not_measured() -> None:
+def test_measurements_count_without_a_paired_baseline_if_plaintext_was_not_measured() -> None:
     tls = tls_of(summary_of([window("tls", block) for block in range(3)]))
     assert (tls.blocks_counted, tls.blocks) == (3, 3)
 
 
-def test_the_error_the_note_and_the_table_report_the_same_count_of_usable_blocks() -> None:
+def test_error_note_and_table_report_the_same_count_of_usable_measurements() -> None:
     summary = run_of({"tls": 7})
     message = coverage.fault(summary)
     assert message is not None
@@ -101,7 +104,7 @@ def test_the_error_the_note_and_the_table_report_the_same_count_of_usable_blocks
     )
 
 
-def test_several_variants_with_too_few_blocks_are_reported_in_one_line() -> None:
+def test_several_variants_with_too_few_valid_measurements_are_reported_in_one_line() -> None:
     message = coverage.fault(run_of({"plain": 7}))
     assert message is not None
     assert message.startswith(
@@ -111,7 +114,9 @@ def test_several_variants_with_too_few_blocks_are_reported_in_one_line() -> None
 
 
 @pytest.mark.parametrize(("failed", "counted"), [(0, 12), (11, 1), (12, 0)])
-def test_on_a_busy_machine_one_usable_block_gives_a_rough_result(failed: int, counted: int) -> None:
+def test_on_a_busy_machine_one_measurement_without_errors_gives_a_result_marked_rough(
+    failed: int, counted: int
+) -> None:
     summary = summary_of(
         [
             window(variant, block, reasons=FAILED if block < failed else DISTURBED)
@@ -126,7 +131,9 @@ def test_on_a_busy_machine_one_usable_block_gives_a_rough_result(failed: int, co
     assert any("too few valid blocks" in line for line in verdict.caveats(summary)) == (counted < 6)
 
 
-def test_disturbed_windows_are_not_used_if_half_of_the_blocks_are_valid() -> None:
+def test_windows_disturbed_by_other_load_are_left_out_if_half_of_the_measurements_are_valid() -> (
+    None
+):
     summary = run_of({"tls": 6}, DISTURBED)
     assert not summary.scenes[0].rough
     assert tls_of(summary).blocks_counted == 6
@@ -143,7 +150,7 @@ def test_an_unfinished_or_damaged_record_is_not_a_valid_run() -> None:
     )
 
 
-def test_a_disturbed_block_is_used_if_a_verdict_needs_it_to_reach_six():
+def test_a_measurement_disturbed_by_other_load_is_used_if_a_comparison_needs_it_to_reach_six():
     windows = [
         window(variant, block, reasons=DISTURBED if block == 0 else ())
         for block in range(6)

@@ -99,7 +99,9 @@ def test_the_guides_command_measures_a_custom_workload_and_writes_its_csv():
         ("connect", "mine:parse", "trio"),
     ],
 )
-def test_every_pattern_runs_the_handler_on_the_payload(pattern, handler, loop):
+def test_every_messaging_pattern_runs_the_users_handler_on_the_users_payload(
+    pattern, handler, loop
+):
     runs = ztransport_bench.measure(pattern=pattern, handler=handler, payload="order.json", **SHORT)
     assert runs.where(load="closed")["count"].min() > 0
     assert runs.summary().scenes[0].title.endswith(f"under {loop}")
@@ -125,7 +127,7 @@ def test_a_handlers_rejections_count_as_replies_and_are_reported(pattern):
 
 
 @pytest.mark.parametrize("pattern", ["request", "publish", "connect"])
-def test_a_function_gives_each_message_a_body_of_its_own(pattern):
+def test_a_payload_function_gives_each_message_a_distinct_body(pattern):
     given = {"payload": "mine:order", "handler": "mine:insert", "metadata": {"tenant": "s3cret=1"}}
     runs = ztransport_bench.measure(**given, pattern=pattern, **SHORT | {"blocks": 2})
     inserted = Path("inserted").read_bytes().split()
@@ -150,7 +152,7 @@ def test_every_file_of_a_folder_is_sent_and_no_metadata_value_is_recorded():
 
 
 @pytest.mark.parametrize("handler", ["shop.api.orders:handle", "shop/api/orders.py:handle"])
-def test_a_change_to_any_of_the_users_code_prevents_resuming(handler):
+def test_a_change_to_any_module_of_the_users_code_prevents_resuming_a_benchmark_run(handler):
     Path("shop/api").mkdir(parents=True)
     files = {"shop/prices.py": "RATE = 1\n", "shop/late.py": "", "helper.py": ""}
     orders = "from ..prices import RATE\ndef handle(message): ...\n"
@@ -169,7 +171,7 @@ def test_a_change_to_any_of_the_users_code_prevents_resuming(handler):
         Path(name).write_text(text)
 
 
-def test_an_open_loop_of_new_connections_does_not_wait_for_earlier_ones():
+def test_connections_opened_at_a_fixed_rate_do_not_wait_for_earlier_ones_to_finish():
     given = {"pattern": "connect", "rtt": "50ms", "in_flight": 2, "rate": [100, 200]}
     runs = ztransport_bench.measure(**given, **SHORT | {"variant": "plain"})
     assert {one["in_flight_capped"] for one in runs.run.windows} == {0}
@@ -184,7 +186,9 @@ def test_an_open_loop_of_new_connections_does_not_wait_for_earlier_ones():
         ("returns_a_dict", "TypeError: .*not dict"),
     ],
 )
-def test_a_handler_that_fails_is_shown_and_never_counted(name, shown):
+def test_a_failing_user_handler_stops_the_run_with_its_error_and_records_no_measurement(
+    name, shown
+):
     with pytest.raises(HandlerError, match=f"(?s)^--handler mine:{name} failed: {shown}"):
         ztransport_bench.measure(handler=f"mine:{name}", **SHORT)
     assert not any(file.read_text() for file in Path().glob("results/*/windows.jsonl"))
@@ -217,7 +221,7 @@ def test_a_handler_that_fails_is_shown_and_never_counted(name, shown):
         ({"handler": "mine:number"}, "not a function"),
     ],
 )
-def test_what_cannot_work_fails_in_one_line_before_measuring(given, cause):
+def test_invalid_benchmark_settings_fail_with_a_one_line_error_before_measuring(given, cause):
     with pytest.raises(BenchError, match=cause) as failed:
         ztransport_bench.measure(**given)
     assert "\n" not in str(failed.value)

@@ -63,7 +63,7 @@ class Cluster:
 
     @contextmanager
     def running(self, *words):
-        """Start `bench run` on the cluster, and yield its process once a block is measured."""
+        """Start `bench run` on the cluster, and yield its process once it has a result."""
         command = [
             BIN / "ztransport",
             "bench",
@@ -134,7 +134,9 @@ def test_a_servicer_runs_behind_the_edge_on_another_worker(cluster):
     assert not cluster.roles()
 
 
-def test_all_workers_share_the_rate_of_a_target_and_get_its_files(cluster, tmp_path):
+def test_dask_workers_split_the_request_rate_to_an_external_target_and_get_its_tls_files(
+    cluster, tmp_path
+):
     files = tls_settings.issue(tmp_path)
     tls = tls_settings.tls_config("mtls", files, listening=True)
     with sync.open_node("127.0.0.1:0", cluster="shop", node_id="server", tls=tls) as node:
@@ -172,7 +174,7 @@ def test_all_remote_processes_end_when_the_client_is_killed(cluster):
     assert_ended(roles)
 
 
-def test_a_killed_worker_leaves_a_record_that_resumes(cluster):
+def test_a_run_that_loses_a_dask_worker_leaves_a_record_from_which_it_can_resume(cluster):
     words = ("--size=1", "--variant=tls", "--seconds=0.2", "--blocks=3", "--directory=run")
     with cluster.running(*words) as run:
         roles = cluster.roles()
@@ -198,7 +200,9 @@ def test_a_killed_worker_leaves_a_record_that_resumes(cluster):
         (["generator=a", "b", "c"], "a", "a", "abc"),
     ],
 )
-def test_roles_that_are_not_placed_get_the_free_workers(places, broker, proxy, generators):
+def test_benchmark_roles_without_an_explicit_placement_go_to_the_unused_dask_workers(
+    places, broker, proxy, generators
+):
     found = client.placed(places, "abc")
     assert (found["broker"], found["proxy"], found["generator"]) == (
         [broker],
@@ -254,7 +258,7 @@ def test_a_cluster_over_ssh_measures_and_ends_with_its_killed_client(ssh_home):
     assert ztransport_bench.load("run").run.manifest["hosts"]["two"]["roles"] == ["generator"]
 
 
-def test_a_host_that_cannot_be_reached_is_named(ssh_home):
+def test_an_unreachable_ssh_host_is_named_in_the_error(ssh_home):
     command = [BIN / "ztransport", "bench", "run", "--hosts", "one,down"]
     done = subprocess.run(command, env=ssh_home[0], capture_output=True, text=True, check=False)
     assert (done.returncode, done.stderr.count("\n")) == (2, 1), done.stderr

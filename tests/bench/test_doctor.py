@@ -25,7 +25,9 @@ def found(check: str, monkeypatch: pytest.MonkeyPatch) -> list[Finding]:
     return list(chosen())
 
 
-def test_every_finding_that_is_not_good_has_a_remedy(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_every_problem_that_bench_doctor_reports_comes_with_a_remedy(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(f"{DOCTOR}.time.sleep", lambda _: None)
     findings = doctor.examine()
     assert {"load", "steal", "governor", "swap"} <= {finding.subject for finding in findings}

@@ -79,7 +79,7 @@ def test_broker_and_gateway_use_the_default_idle_strategy_that_the_record_states
         assert "idle" not in given, f"{role} chooses its own: say which in idle_strategies"
 
 
-def test_the_recorded_digests_differ_for_different_data_files(
+def test_the_environments_sha256_digests_depend_on_the_benchmarks_data_files(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     before = environment.collect()["sha256"]
@@ -97,7 +97,9 @@ def test_the_certificate_description_has_its_key_signature_and_chain_size() -> N
     assert 300 < int(str(described["chain_bytes"])) < 2_000
 
 
-def test_offloads_are_read_for_loopback_and_an_unknown_interface_gives_none() -> None:
+def test_network_offload_settings_are_read_for_loopback_and_are_none_for_an_unknown_interface() -> (
+    None
+):
     offloads = interface.offloads(machine.LOOPBACK)
     assert offloads is not None
     assert offloads.keys() == interface.OFFLOADS.keys()
@@ -178,12 +180,12 @@ def test_the_cpu_quota_is_found_in_any_ancestor_cgroup_of_v1_or_v2(
         ),
     ],
 )
-def test_the_processor_has_a_name_on_x86_and_arm(info, name, monkeypatch):
+def test_the_cpu_model_name_is_parsed_from_cpuinfo_on_x86_and_arm(info, name, monkeypatch):
     monkeypatch.setattr(machine, "is_emulated", lambda: False)
     assert environment._cpu_model(info) == name
 
 
-def test_an_arm_program_on_an_x86_kernel_is_emulated(monkeypatch):
+def test_an_arm_program_on_an_x86_kernel_is_detected_as_emulated(monkeypatch):
     monkeypatch.setattr(machine, "read", lambda path: "x86_64" if path.name == "arch" else None)
     for architecture, emulated in (("aarch64", True), ("x86_64", False)):
         monkeypatch.setattr("platform.machine", lambda own=architecture: own)

@@ -21,7 +21,7 @@ from ztransport_bench.host.generator import program
 
 CLUSTER = "bench"
 LOOPBACK = "127.0.0.1:0"
-# Longer than any test may take, so a window of this length can only be ended by an error.
+# This duration exceeds any test's timeout, so only an error can end such a measurement.
 ENDLESS_S = 3_000.0
 
 
@@ -41,7 +41,7 @@ class Generator:
                 yield line
 
     async def ask(self, line: bytes) -> list[dict[str, Any]]:
-        """Send one request line, and return its events up to the result or the refusal."""
+        """Send one command line, and return the generator's events up to its result or refusal."""
         assert self.process.stdin is not None
         await self.process.stdin.send_all(line + b"\n")
         events: list[dict[str, Any]] = []
@@ -52,12 +52,15 @@ class Generator:
         return events
 
     async def measure(self, address: str, **options: Any) -> dict[str, Any]:
-        """Run one window, and return its result or refusal event."""
+        """Run one measurement window, and return the generator's result or refusal event."""
         return (await self.ask(window(address, **options)))[-1]
 
 
 def window(address: str, **options: Any) -> bytes:
-    """Build the request line for a short plaintext closed loop, with overrides."""
+    """Build the generator's JSON command for a short plaintext closed-loop measurement.
+
+    ``options`` override its fields.
+    """
     task: dict[str, Any] = {
         "address": address,
         "secured": "plain",
@@ -109,7 +112,7 @@ async def echo(
         yield node
 
 
-async def test_a_closed_loop_completes_what_it_sends() -> None:
+async def test_a_closed_loop_measurement_gets_a_reply_to_every_request_that_it_sends() -> None:
     async with echo() as node, generator() as running:
         events = await running.ask(window(node.address, connections=3))
         assert [line["event"] for line in events] == ["begin", "end", "result"]
@@ -124,7 +127,7 @@ async def test_a_closed_loop_completes_what_it_sends() -> None:
         assert result["negotiated"] is None
 
 
-async def test_an_open_loop_sends_its_whole_schedule() -> None:
+async def test_an_open_loop_measurement_sends_every_scheduled_request() -> None:
     async with echo() as node, generator() as running:
         result = await running.measure(node.address, load=rate(2_000), seconds=0.05)
         found = histograms(result)
@@ -137,7 +140,7 @@ async def test_an_open_loop_sends_its_whole_schedule() -> None:
         assert found["response"].value_at(1) >= found["service"].value_at(1)
 
 
-async def test_the_same_seed_gives_the_same_schedule() -> None:
+async def test_the_same_seed_gives_the_same_schedule_of_poisson_arrivals() -> None:
     async with echo() as node, generator() as running:
         sent = [
             (await running.measure(node.address, load=rate(3_000, "poisson", seed)))["sent"]
@@ -166,7 +169,9 @@ async def test_the_in_flight_limit_is_enforced_and_delayed_sends_are_counted() -
         assert most <= 3
 
 
-async def test_sends_delayed_by_the_receivers_flow_control_are_counted_as_capped() -> None:
+async def test_sends_delayed_by_the_receivers_flow_control_are_counted_in_in_flight_capped() -> (
+    None
+):
     async with echo(limits=zt.Limits(request_window_count=64)) as node, generator() as running:
         result = await running.measure(node.address, load=rate(1e8), seconds=1e-6)
         assert (result["sent"], result["completed"]) == (100, 100)
@@ -184,7 +189,7 @@ async def test_messages_sent_during_the_warm_up_are_not_counted() -> None:
     async with echo(count) as node, generator() as running:
         result = await running.measure(node.address, load=rate(1_000), seconds=0.02, warm_up_s=0.2)
         assert (result["sent"], result["completed"]) == (20, 20)
-        assert 20 < calls <= 220  # a warm-up gives up the sends that are late at its end
+        assert 20 < calls <= 220  # The warm-up's 200 sends are skipped if still late at its end.
 
 
 @pytest.mark.parametrize(
@@ -204,7 +209,7 @@ async def test_failed_requests_are_counted_by_error_name(error: Exception, name:
         assert nobody["errors"] == {"NoHandler": 20}
 
 
-async def test_a_handlers_rejection_is_a_reply_with_a_latency() -> None:
+async def test_a_handlers_rejection_is_counted_as_a_reply_with_a_latency_sample() -> None:
     def reject(_: zt.Message) -> bytes:
         raise zt.Rejected(409, "out of stock")
 
@@ -214,7 +219,9 @@ async def test_a_handlers_rejection_is_a_reply_with_a_latency() -> None:
         assert (histograms(result)["response"].count, result["bytes"]) == (20, 20 * 128)
 
 
-async def test_kept_connections_are_reused_until_a_window_has_an_error() -> None:
+async def test_connections_are_reused_across_measurement_windows_until_a_window_has_an_error() -> (
+    None
+):
     replies = [b"wrong"]
     async with (
         echo(lambda one: replies.pop() if one.metadata and replies else one.payload) as node,
@@ -230,14 +237,16 @@ async def test_kept_connections_are_reused_until_a_window_has_an_error() -> None
         assert node.statistics().accepted == 4
 
 
-async def test_a_wrong_reply_is_an_error() -> None:
+async def test_a_reply_of_the_wrong_length_is_counted_as_an_error() -> None:
     async with echo(lambda _: b"short") as node, generator() as running:
         result = await running.measure(node.address, load=rate(1_000))
         assert result["errors"] == {"WrongReply": 20}
 
 
 @pytest.mark.parametrize("load", [{"mode": "closed"}, rate(1_000)], ids=["closed", "open"])
-async def test_a_lost_server_ends_the_window_and_not_the_process(load: dict[str, Any]) -> None:
+async def test_a_lost_connection_ends_the_measurement_window_but_not_the_generator_process(
+    load: dict[str, Any],
+) -> None:
     calls = 0
 
     async def disconnect(message: zt.Message) -> bytes:
@@ -276,9 +285,7 @@ async def test_a_server_that_shuts_down_gracefully_ends_the_window_with_an_error
         assert result["errors"] == {"ShuttingDown": 1}
 
 
-async def test_an_invalid_window_request_is_refused_in_one_line_and_the_generator_continues() -> (
-    None
-):
+async def test_an_invalid_command_is_refused_in_one_line_and_the_generator_continues() -> None:
     async with echo() as node, generator() as running:
         refused: list[tuple[dict[str, Any], str]] = [
             ({"seconds": -1}, "seconds is -1"),
@@ -351,7 +358,7 @@ async def test_every_subscriber_gets_every_message(
         open_broker(LOOPBACK, cluster=CLUSTER, node_id="broker", tls=None) as broker,
         generator() as running,
     ):
-        for _ in range(2):  # the second window reuses the first one's topic
+        for _ in range(2):  # The second measurement reuses the topic of the first.
             result = await running.measure(
                 broker.node.address,
                 pattern="publish",
@@ -367,7 +374,9 @@ async def test_every_subscriber_gets_every_message(
             assert found["response"].value_at(1) >= found["service"].value_at(1)
 
 
-async def test_a_full_queue_is_counted_and_publishing_goes_on() -> None:
+async def test_messages_refused_by_a_full_broker_queue_are_counted_and_publishing_continues() -> (
+    None
+):
     """The fake broker accepts five messages per stream, and then reports a full queue."""
     streams = 0
     send, receive = trio.open_memory_channel[list[bytes]](1_000)
@@ -407,7 +416,7 @@ async def test_a_full_queue_is_counted_and_publishing_goes_on() -> None:
         await send.aclose()
 
 
-async def test_a_lost_broker_ends_a_publish_window() -> None:
+async def test_losing_the_broker_ends_a_publish_measurement_with_connection_lost_errors() -> None:
     peers: list[zt.Peer] = []
 
     async def publish(stream: zt.Stream) -> None:

@@ -78,7 +78,7 @@ def rows(runs):
     "name",
     [one for one in variants.VARIANTS if variants.carries(one, "grpc") and "twin" not in one],
 )
-def test_every_variant_carries_calls_in_closed_and_open_loop(name):
+def test_every_benchmark_variant_carries_grpc_calls_in_closed_and_open_loop(name):
     variant = variants.VARIANTS[name].speaking("grpc")
     if variant.proxy in MISSING:
         pytest.skip(MISSING[variant.proxy])
@@ -93,7 +93,7 @@ def test_every_variant_carries_calls_in_closed_and_open_loop(name):
             assert bool(measured.spent.cpu_s["server_proxy"]) == variant.has_front
 
 
-def test_after_a_restart_every_thread_of_a_server_is_on_its_own_core():
+def test_after_a_restart_all_threads_of_each_server_are_pinned_to_the_server_core():
     chosen = [one.speaking("grpc") for one in variants.chosen(["plain", "tls"])]
     with Session(chosen, {"broker"}) as session:
         session.restart(1)
@@ -121,7 +121,7 @@ def test_the_edge_checks_the_token_and_audits_the_calls():
 @pytest.mark.parametrize(
     ("server", "title"), [("ztransport", "ztransport.grpc"), ("grpcio", "grpc.aio")]
 )
-def test_the_guides_servicer_runs_on_both_servers(server, title):
+def test_the_guides_servicer_runs_on_both_the_ztransport_and_the_grpcio_server(server, title):
     runs = ztransport_bench.measure(
         servicer="service:register", server=server, variant="plain,mtls", **ORDER, **SHORT
     )
@@ -153,7 +153,7 @@ def test_the_servicer_gets_the_users_authorization_through_the_edge():
     assert all(one.completed and not one.statuses for one in rows(runs))
 
 
-def test_a_folder_of_json_gives_each_call_its_own_request():
+def test_a_payload_folder_of_json_files_supplies_a_different_request_per_file():
     Path("orders").mkdir()
     for item in ("tea", "coffee"):
         Path("orders", item).write_text(f'\ufeff{{"item": "{item}"}}')
@@ -203,10 +203,10 @@ def test_a_grpc_only_run_uses_every_system_proxy_and_a_pypi_build_only_without_a
 
     assert chosen(nginx=False, haproxy=False, envoy=True) == ["nginx", "haproxy"]
     assert chosen(haproxy=True, envoy=True) == ["haproxy"]
-    assert chosen() == ["nginx"]  # which the run reports as missing, with the remedy
+    assert chosen() == ["nginx"]  # With no proxy installed, the run reports nginx as missing.
 
 
-def test_the_default_run_measures_grpc_in_six_blocks_on_the_variants_that_support_it():
+def test_the_default_run_measures_grpc_six_times_on_each_variant_that_supports_it():
     profile = workloads.profile("quick").resolved({"nginx": Tool("", "", "", "")})
     found = dict.fromkeys(profile.workloads, Calibration(calibration.WINDOW_S / 100, {}, True, 0))
     places = list(Schedule(profile, found, {}, 1).places())

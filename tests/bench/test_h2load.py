@@ -25,7 +25,9 @@ def url() -> Iterator[str]:
         yield f"http://{node.address}/a.B"
 
 
-def test_a_record_shows_the_table_of_its_run_and_has_no_token(url: str, tmp_path: Path) -> None:
+def test_a_saved_h2load_record_reproduces_its_table_and_contains_no_auth_token(
+    url: str, tmp_path: Path
+) -> None:
     harness = h2load.Harness(tmp_path, seconds=0.5, rounds=1)
     load = h2load.Load(f"{url}/Echo", [os.getpid()], b"abc", 3, authorization="secret")
     harness.compare({h2load.Cell("echo", name): load for name in ("first", "second")})

@@ -22,7 +22,8 @@ from ztransport_bench.analysis.histograms import (
 
 VALUES = st.lists(st.integers(0, VALUE_NS_MAX), max_size=200)
 
-# 1, 1000, 1000, 2,000,000 and 3,000,000,000 ns as HdrHistogram's Python implementation writes them.
+# The values 1, 1,000, 1,000, 2,000,000 and 3,000,000,000 ns, as encoded by HdrHistogram's Python
+# implementation.
 FOREIGN = "HISTFAAAAC54nJNpmSzMwMDAywABzFCaEch0M9ixgMH+A1SA6TQ/y/t1jEzPlzMyAQCj1Qhq"
 
 
@@ -51,7 +52,7 @@ def test_a_quantile_is_within_a_tenth_of_a_percent_above_the_exact_one(
     assert any(value <= found <= value * 1.001 + 1 for value in exact), (exact, found)
 
 
-def test_a_histogram_of_another_implementation_is_read() -> None:
+def test_a_histogram_encoded_by_the_hdrhistogram_library_is_decoded() -> None:
     histogram = Histogram.decode(base64.b64decode(FOREIGN))
     assert histogram == Histogram.of([1, 1_000, 1_000, 2_000_000, 3_000_000_000])
     assert histogram.curve([0.2, 0.4, 0.6]) == [1, 1_000, 1_000]
@@ -105,7 +106,7 @@ def test_a_header_with_the_wrong_payload_length_is_rejected() -> None:
 
 
 @pytest.mark.parametrize("quantile", [-0.001, 1.001, math.nan, math.inf])
-def test_a_quantile_outside_of_its_range_is_refused(quantile: float) -> None:
+def test_a_quantile_that_is_not_between_0_and_1_is_rejected(quantile: float) -> None:
     with pytest.raises(ValueError, match="quantile"):
         Histogram.of([1]).value_at(quantile)
 

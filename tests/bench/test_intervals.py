@@ -11,7 +11,10 @@ from ztransport_bench.analysis.intervals import DIFFERENCE, INCONCLUSIVE, TIE, E
 
 
 def drawn(source, truth, generations, *, rounds=20, between=0.03, within=0.1):
-    """Draw log-normal values whose noise is partly shared by all rounds of a generation."""
+    """Draw log-normal values around `truth`.
+
+    A generation is one start of the server processes. All its rounds share a random offset.
+    """
     offsets = [source.gauss(0, between) for _ in range(generations)]
     return {
         Round(block, block, number): truth * math.exp(offset + source.gauss(0, within))
@@ -21,19 +24,19 @@ def drawn(source, truth, generations, *, rounds=20, between=0.03, within=0.1):
 
 
 @pytest.mark.parametrize("generations", [2, 4, 12])
-def test_an_interval_has_95_percent_coverage_although_rounds_are_correlated(generations):
+def test_a_confidence_interval_has_95_percent_coverage_despite_correlated_samples(generations):
     found = [intervals.level(drawn(random.Random(seed), 3, generations)) for seed in range(400)]
     assert 368 <= sum(one.low <= 3 <= one.high for one in found) <= 392
 
 
-def test_the_interval_is_students_t_over_the_generation_means():
+def test_the_confidence_interval_is_students_t_over_one_mean_per_server_start():
     values = {Round(n, n): math.exp(log) for n, log in enumerate([0.1, -0.1] * 6)}
     found = intervals.level(values)
     assert found.median == pytest.approx(1)
     assert math.log(found.high) == pytest.approx(2.201 * 0.1 / math.sqrt(11), rel=1e-3)
 
 
-def test_more_rounds_in_the_same_generations_do_not_narrow_the_interval():
+def test_more_samples_from_the_same_server_starts_do_not_narrow_the_confidence_interval():
     few, many = (
         intervals.level({Round(n, n, r): 1.0 + n for n in range(6) for r in range(rounds)})
         for rounds in (1, 100)
@@ -77,7 +80,9 @@ def test_a_three_percent_difference_is_detected_and_false_positives_are_rare():
         ((0.9, 0.88, 0.92), (0.85, 0.7, 1.0), INCONCLUSIVE),
     ],
 )
-def test_a_tie_needs_its_whole_interval_within_the_margin(estimate, control, finding):
+def test_a_tie_is_reported_only_if_the_whole_confidence_interval_is_within_five_percent(
+    estimate, control, finding
+):
     twin = control and Estimate(*control, 12, 12)
     assert intervals.finding(Estimate(*estimate, 12, 12), twin) == finding
 
@@ -86,11 +91,13 @@ def test_a_tie_needs_its_whole_interval_within_the_margin(estimate, control, fin
     ("blocks", "generations", "verdict"),
     [(5, 5, "too few blocks"), (6, 1, "too few blocks"), (6, 2, "resolved"), (7, 7, "resolved")],
 )
-def test_a_verdict_needs_six_blocks_and_two_generations(blocks, generations, verdict):
+def test_a_verdict_needs_six_measurements_from_at_least_two_server_starts(
+    blocks, generations, verdict
+):
     assert intervals.verdict(Estimate(2.0, 1.9, 2.1, blocks, generations)) == verdict
 
 
-def test_a_stall_in_one_generation_stays_in_p99_and_widens_its_interval():
+def test_a_stall_in_one_of_twelve_server_runs_shows_in_p99_and_widens_its_interval():
     calm = [Histogram.of(range(100_000, 200_000, 100))] * 12
     stalled = [Histogram.of([50_000_000] * 200).merge(calm[0]), *calm[1:]]
     steady, unsure = (

@@ -16,7 +16,10 @@ START_NOISE, BLOCK_NOISE, SEED = 0.004, 0.01, 3
 
 
 def windows(burn: float, seed: int) -> Iterator[Record]:
-    """Simulate windows with noise per process start and per window, and `burn` extra CPU."""
+    """Simulate measurement windows with noise per process start and per window.
+
+    One variant uses more CPU than the others, by the fraction `burn`.
+    """
     noise = random.Random(seed)
     names = [variant.name for variant in burning.COMPARED]
     for generation in range(burning.GENERATIONS):
@@ -42,7 +45,7 @@ def windows(burn: float, seed: int) -> Iterator[Record]:
 
 
 @pytest.mark.slow
-def test_injected_cpu_cost_is_detected_and_the_controls_rarely_differ() -> None:
+def test_injected_cpu_cost_is_detected_and_identical_variants_rarely_differ() -> None:
     runs = burning.repeats(list(windows(burning.BURN_SHARE, SEED)), rate=1.0)
     summaries = [statistics.summarise(run) for run in runs]
     burn, twin = (
@@ -81,7 +84,7 @@ def test_the_cpu_burner_spends_the_cost_of_each_request_exactly_once(
     assert next(clock) == 9_000 + 1_000 + 1_000
 
 
-def test_the_fault_injector_kills_each_role_once_in_its_assigned_block(
+def test_the_fault_injector_kills_each_server_once_at_its_assigned_point_of_the_run(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     struck: list[str] = []

@@ -11,7 +11,9 @@ from ztransport_bench.comparisons.membership import cell, isolation, loss, table
 
 
 @pytest.mark.parametrize(("share", "kept"), [(0.0, 20), (1 - 2**-32, 0)])
-def test_a_filter_drops_its_share_of_datagrams_at_the_receiver(share: float, kept: int) -> None:
+def test_the_packet_loss_filter_drops_the_configured_share_of_received_datagrams(
+    share: float, kept: int
+) -> None:
     with (
         socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as receiver,
         socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sender,
@@ -54,7 +56,7 @@ def test_percentiles_use_the_nearest_rank() -> None:
     assert cell._summary([])["p99"] is None
 
 
-def test_the_table_shows_both_contenders_and_lists_missing_measurements() -> None:
+def test_the_table_shows_both_membership_libraries_and_lists_missing_measurements() -> None:
     kills = {"kills": 10, "unnoticed": 0, "seconds_to_each": {"p50": 8.0, "p99": 9.0}}
     ours = {"contender": "ztransport", "size": 50, "loss": 1.0, "kills": kills}
     theirs = {**ours, "contender": "kinship", "kills": {**kills, "seconds_to_each": {"p50": 10.0}}}

@@ -15,7 +15,9 @@ from ztransport_bench import answer, load, measure
 NOTEBOOK = Path(__file__).parents[2] / "notebooks" / "tls_or_proxy.ipynb"
 
 
-def test_the_notebook_summarises_the_latest_run_and_recommends_for_a_budget(tmp_path):
+def test_the_notebook_summarises_the_latest_run_and_recommends_a_variant_for_a_latency_budget(
+    tmp_path,
+):
     shutil.copytree(NOTEBOOK.parents[1] / "tests/compat/record-b3e305a", tmp_path / "results/old")
     latest = swept(tmp_path / "results/new")
     (tmp_path / "notebooks").mkdir()
@@ -35,7 +37,9 @@ def test_the_notebook_summarises_the_latest_run_and_recommends_for_a_budget(tmp_
 
 
 @pytest.mark.parametrize(("kind", "charts"), [("grpc", 4), ("target", 1)])
-def test_the_notebook_draws_the_applicable_charts_for_grpc_and_target_runs(kind, charts, tmp_path):
+def test_the_notebook_draws_the_applicable_charts_for_grpc_and_external_server_runs(
+    kind, charts, tmp_path
+):
     short = {"blocks": 1, "seconds": 0.2, "rate": 200, "directory": tmp_path / "results/new"}
     with sync.open_node("127.0.0.1:0", cluster="shop", node_id="server", tls=None) as node:
         node.handle("echo", lambda message: message.payload)

@@ -134,7 +134,9 @@ def test_the_page_states_the_command_machine_and_tls_versions(text: str) -> None
         ("pytest bench --benchmark=quick", "pytest bench --benchmark=quick"),
     ],
 )
-def test_the_command_to_reproduce_has_the_seed(command: str, shown: str) -> None:
+def test_the_command_shown_for_reproducing_a_run_includes_its_seed(
+    command: str, shown: str
+) -> None:
     begun = Run(Path("begun"), manifest() | {"command": command}, [])
     assert f"<pre>{shown}</pre>" in html.unescape(page.render(begun, statistics.summarise(begun)))
 
@@ -143,7 +145,7 @@ def test_the_same_run_gives_the_same_page(run: Run, summary: Summary, text: str)
     assert page.render(run, summary) == text
 
 
-def test_record_damage_and_invalid_windows_appear_as_escaped_notes(run: Run) -> None:
+def test_record_damage_and_invalid_measurements_appear_as_html_escaped_notes(run: Run) -> None:
     windows = [*run.windows, window("tls", 6, count=0, reasons=["proxy died: nginx"])]
     changed = Run(run.path, {**run.manifest, "complete": False}, windows, "line 9 is cut off; <x>")
     text = page.render(changed, statistics.summarise(changed))
@@ -199,7 +201,9 @@ def test_the_stacked_bars_add_up_to_the_cpu_time_of_all_roles(summary: Summary) 
     assert drawn == pytest.approx(sum(sum(one.role_cpu_us.values()) for one in scene.costs))
 
 
-def test_plaintext_hop_and_crypto_bars_add_up_to_each_variants_cpu_time(summary: Summary) -> None:
+def test_plaintext_proxy_hop_and_encryption_bars_add_up_to_each_variants_cpu_time(
+    summary: Summary,
+) -> None:
     scene = summary.scenes[0]
     panel = panel_of(figures.cost_parts(scene))
     names = [label.get_text() for label in panel.get_yticklabels()]
@@ -219,12 +223,12 @@ def median_of(scene: Scene, variant: str) -> float:
     return costs.cpu_us.median
 
 
-def test_the_latency_figure_draws_response_solid_and_service_dotted_with_sample_counts(
+def test_the_latency_figure_draws_response_time_solid_and_service_time_dotted_with_sample_counts(
     run: Run, summary: Summary
 ) -> None:
     panel = panel_of(figures.latencies(run, summary.scenes[0]))
     styles = Counter(str(line.get_linestyle()) for line in panel.lines)
-    shown = len(COSTS) - 2  # the two A/A controls are not drawn
+    shown = len(COSTS) - 2  # The two A/A controls (repeats of plaintext) are not drawn.
     assert styles == {"-": shown, ":": shown}
     labels = [str(line.get_label()) for line in panel.lines if line.get_linestyle() == "-"]
     assert f"tls, n = {BLOCKS * 200:,}" in labels
@@ -233,7 +237,9 @@ def test_the_latency_figure_draws_response_solid_and_service_dotted_with_sample_
     assert longest <= BLOCKS * 200 / 10 * 1.0001
 
 
-def test_the_windows_figure_has_one_point_per_window_in_running_order(run: Run) -> None:
+def test_the_timeline_figure_has_one_point_per_measurement_window_in_running_order(
+    run: Run,
+) -> None:
     windows = [*run.windows, window("tls", 6, workload=WORKLOADS[1], reasons=["errors: 3"])]
     changed = Run(run.path, run.manifest, windows)
     scene = statistics.summarise(changed).scenes[0]

@@ -23,7 +23,7 @@ ROOT = Path(__file__).resolve().parents[2]
 OURS, THEIRS = "ztransport_bench.pytest_plugin", "pytest_benchmark.plugin"
 KNOWN = "known_run"
 WORKS = 6
-CELLS_WITHOUT_PROXY = 5 * 6 + 5  # the built-in relay has no gRPC
+CELLS_WITHOUT_PROXY = 5 * 6 + 5  # Five variants in six workloads, and the relay in all but gRPC.
 CELLS = CELLS_WITHOUT_PROXY + any(
     name in ("nginx", "haproxy", "envoy") and not tool.is_repack
     for name, tool in proxies.found()[0].items()
@@ -87,7 +87,7 @@ def run_pytest(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("plugins", [(OURS,), (THEIRS, OURS)])
-def test_without_the_flag_benchmark_tests_are_collected_and_skipped(
+def test_without_the_benchmark_flag_the_benchmark_tests_are_collected_and_skipped(
     plugins: tuple[str, ...], tmp_path: Path
 ) -> None:
     done = run_pytest(tmp_path, ROOT / "bench", plugins=plugins)
@@ -149,7 +149,10 @@ def test_pytest_benchmark_can_save_and_compare_the_plugins_results(tmp_path: Pat
 def run_with_invalid_variant(
     folder: Path, reason: str, monkeypatch: pytest.MonkeyPatch
 ) -> tuple[subprocess.CompletedProcess[str], list[Any]]:
-    """Run with all windows of mtls invalid; return the process and pytest-benchmark's results."""
+    """Run the plugin with every measurement of the variant mtls invalid for `reason`.
+
+    Returns the finished process and pytest-benchmark's results.
+    """
     monkeypatch.setenv(INVALID, "mtls")
     monkeypatch.setenv(REASON, reason)
     arguments = (ROOT / "bench", "--benchmark", "--benchmark-json=found.json", "-W", "error")
@@ -170,7 +173,7 @@ def test_only_the_tests_of_a_variant_with_failed_windows_fail(
 
 
 @pytest.mark.slow
-def test_a_variant_with_only_disturbed_windows_passes_with_a_rough_result(
+def test_a_variant_measured_only_on_a_busy_machine_passes_with_a_result_marked_rough(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     done, found = run_with_invalid_variant(
@@ -192,7 +195,7 @@ def test_a_variant_with_only_disturbed_windows_passes_with_a_rough_result(
     ],
 )
 @pytest.mark.parametrize("plugins", [(OURS,), (OURS, THEIRS)])
-def test_a_mistaken_flag_is_a_usage_error(
+def test_an_unknown_profile_or_misspelled_benchmark_flag_is_a_usage_error(
     arguments: tuple[str, ...], message: str, plugins: tuple[str, ...], tmp_path: Path
 ) -> None:
     done = run_pytest(tmp_path, *arguments, plugins=plugins)
@@ -230,14 +233,14 @@ def test_pytest_benchmark_at_the_repository_root_selects_only_the_benchmark_test
 
 
 @pytest.mark.parametrize("path", ["test_own.py", "test_own.py::test_own", "own"])
-def test_a_path_after_the_flag_selects_tests(path, tmp_path):
+def test_a_path_after_the_benchmark_flag_selects_tests_and_is_not_read_as_a_profile(path, tmp_path):
     (tmp_path / "own").mkdir()
     for name in ("test_own.py", "own/test_inside.py"):
         (tmp_path / name).write_text("def test_own(): pass\n")
     assert "1 passed" in run_pytest(tmp_path, "--benchmark", path).stdout
 
 
-def test_under_xdist_the_flag_is_an_error(tmp_path):
+def test_the_benchmark_flag_is_a_usage_error_under_pytest_xdist(tmp_path):
     done = run_pytest(
         tmp_path, ROOT / "bench", "--benchmark", "-n2", plugins=("xdist.plugin", OURS)
     )
@@ -253,7 +256,7 @@ def test_selecting_tests_with_k_measures_only_their_variants_and_the_baselines(t
     assert scenario["variants"] == ["plain", "plain-twin-1", "mtls"]
 
 
-def test_a_project_measures_its_own_handler(tmp_path):
+def test_a_users_project_can_benchmark_its_own_handler_with_the_pytest_marker(tmp_path):
     (tmp_path / "short.toml").write_text("blocks = 1\nseconds = 0.2\nvariant = 'plain'\n")
     (tmp_path / "test_own.py").write_text(
         "import pytest\n"

@@ -100,7 +100,7 @@ def children(pid: int) -> set[int]:
 
 
 def wait_ended(descriptor: int) -> None:
-    """Wait for the end of a process, which makes its descriptor readable."""
+    """Wait until the process behind a pidfd exits, which makes the pidfd readable."""
     readable, _, _ = select.select([descriptor], [], [], EXIT_S_MAX)
     os.close(descriptor)
     assert readable, "the process goes on"

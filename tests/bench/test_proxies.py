@@ -149,7 +149,7 @@ def test_every_tls_listener_is_configured_with_the_common_suite_group_and_certif
     secured = "".join(kind.configure(tool, [Leg(1, 2, accepts_tls=True)], files).values())
     assert files.chain_path in secured or files.bundle_path in secured
     assert tls_settings.GROUP in secured
-    if name != "envoy":  # Envoy has no such setting; its suite is checked on the wire
+    if name != "envoy":  # Envoy cannot set the TLS 1.3 suite; a run checks it on the wire.
         assert tls_settings.CIPHER_SUITE in secured
     if kind.answers_alpn and name != "relay":
         assert tls_settings.ALPN in secured
@@ -161,7 +161,9 @@ def test_every_tls_listener_is_configured_with_the_common_suite_group_and_certif
 
 @pytest.mark.parametrize("name", HERE)
 @pytest.mark.slow
-def test_a_proxy_relays_and_leaves_nothing_behind(name: str, files: tls_settings.Files) -> None:
+def test_a_proxy_relays_bytes_and_leaves_no_process_or_folder_behind(
+    name: str, files: tls_settings.Files
+) -> None:
     with socket.create_server(("127.0.0.1", 0)) as upstream:
         kind = KINDS[name]
         port = upstream.getsockname()[1]
@@ -179,7 +181,10 @@ def test_a_proxy_relays_and_leaves_nothing_behind(name: str, files: tls_settings
 
 
 def relayed(upstream: socket.socket) -> bytes:
-    """Return the first bytes that reach the upstream, skipping the empty readiness probes."""
+    """Return the first bytes that reach the upstream.
+
+    Connections that send nothing only check that the proxy has started, and are skipped.
+    """
     while True:
         with upstream.accept()[0] as accepted:
             if data := accepted.recv(64):

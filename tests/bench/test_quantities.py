@@ -28,7 +28,7 @@ READ = {
         ("p99", ["5ms", "5,000us", "0.005"], 0.005),
     ],
 )
-def test_every_spelling_gives_the_same_value(name, forms, value):
+def test_every_spelling_of_a_size_rate_or_duration_gives_the_same_value(name, forms, value):
     for form in forms:
         assert READ[name](profile_of(Settings(**{name: form}))) == value, form
 
@@ -43,7 +43,9 @@ def test_every_spelling_gives_the_same_value(name, forms, value):
         ("p99", "5", "5ms or 5s"),
     ],
 )
-def test_an_ambiguous_number_is_refused_with_both_readings(name, form, readings):
+def test_an_ambiguous_number_is_rejected_with_an_error_that_shows_both_interpretations(
+    name, form, readings
+):
     with pytest.raises(BenchError, match=f"^--{name} {form} can mean {readings}: write"):
         profile_of(Settings(**{name: form}))
 

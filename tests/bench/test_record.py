@@ -37,7 +37,7 @@ def test_written_windows_and_manifest_are_read_back_unchanged(tmp_path: Path) ->
     assert found.cut is None
 
 
-def test_every_window_is_on_disk_before_the_next(tmp_path: Path) -> None:
+def test_each_measurement_window_is_on_disk_as_soon_as_it_is_appended(tmp_path: Path) -> None:
     run = three_windows(tmp_path / "run")
     assert len(open_run(run.path).windows) == 3
     assert not open_run(run.path).manifest["complete"]
@@ -111,7 +111,7 @@ def test_all_corrupt_lines_are_counted_in_the_damage_report(tmp_path: Path) -> N
     assert "line 1 is broken (no JSON object) and 1 more are; 3 windows" in (found.cut or "")
 
 
-def test_windows_without_their_manifest_are_not_overwritten(tmp_path: Path) -> None:
+def test_a_windows_file_whose_manifest_is_missing_is_not_overwritten(tmp_path: Path) -> None:
     run = three_windows(tmp_path / "run")
     kept = (run.path / WINDOWS).read_bytes()
     (run.path / MANIFEST).unlink()
@@ -162,7 +162,7 @@ def test_a_missing_record_file_gives_a_one_line_error(name: str, tmp_path: Path)
         open_run(run.path)
 
 
-def test_a_record_is_not_overwritten(tmp_path: Path) -> None:
+def test_creating_a_run_in_a_directory_that_holds_a_record_is_refused(tmp_path: Path) -> None:
     run = three_windows(tmp_path / "run")
     with pytest.raises(BenchError, match=ONE_LINE.format("holds a record: name another")):
         RunDirectory.create(run.path, manifest())
@@ -260,7 +260,9 @@ def test_a_blank_line_in_the_windows_file_is_ignored(tmp_path):
     ("name", "size"),
     [("manifest.json", 1 << 40), ("windows.jsonl", 1 << 40), ("windows.jsonl", 1 << 28)],
 )
-def test_a_huge_file_is_refused_in_one_line_without_being_read(tmp_path, name, size):
+def test_a_huge_record_file_is_refused_with_a_one_line_error_without_being_read(
+    tmp_path, name, size
+):
     run = RunDirectory.create(tmp_path / "run", manifest())
     os.truncate(run.path / name, size)
     with pytest.raises(

@@ -45,14 +45,16 @@ TWINS = {"plain": 4.0, "plain-twin-1": 4.01, "plain-twin-2": 4.0}
 BEGIN = "Against plaintext, TLS in the process "
 
 
-def test_a_run_without_a_usable_pair_compares_nothing() -> None:
+def test_a_run_without_a_valid_pair_of_tls_and_plaintext_measurements_reports_no_comparison() -> (
+    None
+):
     windows = [window("plain", 0), window("tls", 0, reasons=["errors: 3"]), window("tls", 1)]
     summary = statistics.summarise(Run(Path("made"), manifest(), windows))
     assert verdict.sentence(summary).startswith("This run does not compare")
     assert report.tables(summary)
 
 
-def test_caveats_report_an_unfinished_run_and_a_differing_second_control() -> None:
+def test_caveats_report_an_unfinished_run_and_identical_control_variants_that_differ() -> None:
     clean = summary_of({**TWINS, "tls": 5.0})
     assert verdict.caveats(clean) == []
     noisy = summary_of({**TWINS, "plain-twin-2": 4.4, "tls": 5.0}, complete=False)
@@ -61,7 +63,7 @@ def test_caveats_report_an_unfinished_run_and_a_differing_second_control() -> No
     assert "second control differs by 10 %" in control
 
 
-def test_choices_use_the_upper_bound_of_cpu_per_message_against_the_core_budget(
+def test_a_variant_fits_a_core_budget_only_if_the_upper_bound_of_its_cpu_cost_does(
     run_path: Path,
 ) -> None:
     scene = verdict.main_scene(statistics.summarise(open_run(run_path)))
@@ -98,7 +100,7 @@ def test_the_full_report_has_every_variant_workload_and_cost_component(run_path:
     assert "TLS at nginx vs TLS in the process" in text
 
 
-def test_verbose_tables_use_the_summarys_words_and_not_the_json_labels() -> None:
+def test_verbose_tables_use_the_same_wording_as_the_summary_and_no_internal_json_labels() -> None:
     text = report.tables(summary_of({**TWINS, "tls": 4.001, "mtls": 5.0}))
     assert " tie (" in next(line for line in text.splitlines() if line.startswith("| TLS in"))
     assert " +25 % (" in next(line for line in text.splitlines() if line.startswith("| mutual"))
@@ -113,7 +115,7 @@ def test_invalid_windows_are_listed_with_their_reason_below_the_table() -> None:
     assert " 6/7 |" in text
 
 
-def test_a_roles_cpu_column_appears_only_if_the_role_ran() -> None:
+def test_the_table_has_a_cpu_column_for_a_proxy_only_if_a_proxy_ran() -> None:
     plain = report.cost_grid(summary_of({**TWINS, "tls": 5.0}).scenes[0])
     assert "server proxy" not in plain.headers
     windows = [window("proxy-plain:nginx", 0)]
@@ -126,7 +128,7 @@ def test_quantities_have_three_digits_and_an_si_prefix() -> None:
     assert shown == ["260 k/s", "8.60 M/s", "12.3 /s", "–"]
 
 
-def test_columns_have_a_row_for_each_window(run_path: Path) -> None:
+def test_a_loaded_run_has_numpy_columns_with_one_row_per_measurement_window(run_path: Path) -> None:
     runs = load(run_path)
     assert {column.shape for column in runs.values()} == {(runs.rows,)}
     assert runs.rows == len(runs.run.windows) == 6 * len(COSTS) * len(WORKLOADS) * 2
@@ -135,7 +137,7 @@ def test_columns_have_a_row_for_each_window(run_path: Path) -> None:
     assert set(tls["variant"]) == {"tls"}
     assert tls["cpu_us"] == pytest.approx(tls["cpu_us_generator"] + tls["cpu_us_broker"])
     assert np.isnan(tls["cpu_us_server_proxy"]).all()
-    assert np.isnan(tls["response_p99_us"]).all()  # 200 samples are too few
+    assert np.isnan(tls["response_p99_us"]).all()  # A p99 needs at least 1,000 samples.
     assert (tls["response_p90_us"] > 0).all()
     summary = runs.summary()
     assert len(summary.scenes) == 4
@@ -196,7 +198,7 @@ def test_the_summary_is_printed_even_if_the_page_cannot_be_written(tmp_path: Pat
 
 
 @pytest.mark.slow
-def test_report_exits_with_3_if_a_variant_has_too_few_valid_blocks(tmp_path: Path) -> None:
+def test_report_exits_with_3_if_a_variant_has_too_few_valid_measurements(tmp_path: Path) -> None:
     run = RunDirectory.create(tmp_path / "run", manifest(("plain",), WORKLOADS[:1]))
     for block in range(6):
         run.append(window("plain", block, reasons=["errors: 3"] if block < 4 else ()))
@@ -235,7 +237,9 @@ def disturbed(path: Path) -> Path:
 
 
 @pytest.mark.slow
-def test_a_fully_disturbed_run_still_gives_a_rough_result_in_every_report(tmp_path: Path) -> None:
+def test_a_run_measured_entirely_on_a_busy_machine_gives_a_rough_result_in_every_report(
+    tmp_path: Path,
+) -> None:
     path = disturbed(tmp_path / "run")
     assert ztransport(path).returncode == 0
     runs = load(path)

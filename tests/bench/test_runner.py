@@ -101,7 +101,7 @@ def test_an_interrupted_run_resumes_and_ends_with_every_planned_window(
 
 
 def assert_whole(done: RunDirectory, partial: record.Run) -> None:
-    """Assert that each planned window was measured once, and the partial run's were kept."""
+    """Assert that the resumed run kept the earlier windows and measured each other one once."""
     scenario = done.manifest["scenario"]
     found = {name: Calibration(**one) for name, one in scenario["calibration"].items()}
     schedule = Schedule(TINY, found, scenario["sweeps"], SEED)
@@ -190,7 +190,7 @@ def test_a_run_resumes_only_with_the_same_plan_proxies_and_code(
 
 
 @pytest.mark.parametrize("is_terminal", [True, False])
-def test_progress_is_shown_in_place_or_a_line_for_each_block(
+def test_progress_is_updated_in_place_on_a_terminal_and_otherwise_printed_in_lines(
     is_terminal: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("TERM", "xterm")
@@ -259,7 +259,7 @@ def test_a_server_without_its_certificate_fails_with_a_one_line_error() -> None:
 
 
 @pytest.mark.slow
-def test_an_interrupt_before_the_record_leaves_nothing(
+def test_an_interrupt_before_the_run_is_recorded_leaves_no_directory_behind(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def interrupt(*_: object, **__: object) -> None:
@@ -278,7 +278,7 @@ def test_an_interrupt_before_the_record_leaves_nothing(
 
 
 @pytest.mark.parametrize("complete", [True, False])
-def test_the_interrupt_message_reports_the_kept_windows_and_the_next_step(
+def test_the_interrupt_message_reports_how_many_measurements_are_kept_and_the_next_step(
     complete: bool, tmp_path: Path
 ) -> None:
     RunDirectory.create(tmp_path / "run", manifest()).update(complete=complete)
@@ -352,7 +352,11 @@ def test_bench_list_and_bench_env_print_their_contents() -> None:
 
 
 class VirtualRun(runner._Run):
-    """A run in virtual time, whose windows have a given duration and reasons for invalidity."""
+    """A benchmark run in virtual time.
+
+    Each measurement window lasts `window_s`. `reasons` gives, for each window in order, why it is
+    invalid.
+    """
 
     latency_s = 0.0
 
@@ -403,7 +407,7 @@ DISTURBED, FAILED = ["steal: much"], ["errors: ConnectionLost 1"]
         (9.0, [FAILED], 0),
     ],
 )
-def test_a_disturbed_window_is_repeated_while_there_is_spare_time_but_a_failed_one_is_not(
+def test_a_window_disturbed_by_other_load_is_repeated_if_time_allows_but_a_failed_one_is_not(
     monkeypatch: pytest.MonkeyPatch, spare_s: float, reasons: list[list[str]], repeats: int
 ) -> None:
     profile = dataclasses.replace(TINY, spare_s=spare_s)
@@ -411,19 +415,23 @@ def test_a_disturbed_window_is_repeated_while_there_is_spare_time_but_a_failed_o
     assert virtual_run.windows(monkeypatch) == [CELLS + repeats, CELLS]
 
 
-def test_repeats_leave_half_of_the_spare_time(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_repeated_measurements_use_at_most_half_of_a_runs_spare_time(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     profile = dataclasses.replace(TINY, spare_s=8.5 * WINDOW_S)
     virtual_run = VirtualRun(profile, WINDOW_S, itertools.repeat(DISTURBED))
     assert sum(virtual_run.windows(monkeypatch)) == 2 * CELLS + 4
 
 
-def test_a_disturbed_window_among_many_rounds_is_not_repeated(monkeypatch) -> None:
+def test_a_window_disturbed_by_other_load_is_not_repeated_if_the_run_has_many_like_it(
+    monkeypatch,
+) -> None:
     profile = dataclasses.replace(TINY, closed_s=0.2, blocks=1)
     planned = len(list(schedule_of(profile).places()))
     assert VirtualRun(profile, 0.05, [DISTURBED]).windows(monkeypatch) == [planned]
 
 
-def test_long_windows_still_get_the_blocks_that_a_verdict_needs(monkeypatch) -> None:
+def test_a_run_with_long_windows_still_measures_each_variant_six_times(monkeypatch) -> None:
     virtual_run = VirtualRun(dataclasses.replace(TINY, blocks=12, spare_s=0), 3.0, [])
     virtual_run.latency_s = 0.5
     assert virtual_run.windows(monkeypatch)[:6] == [CELLS] * 6
@@ -432,7 +440,7 @@ def test_long_windows_still_get_the_blocks_that_a_verdict_needs(monkeypatch) -> 
 AN_HOUR_S = 3600.0
 
 
-def test_a_run_stops_at_its_time_limit_with_the_blocks_measured_so_far(
+def test_a_run_stops_at_its_time_limit_and_keeps_what_it_has_measured(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     assert TINY.blocks == 2
@@ -440,7 +448,7 @@ def test_a_run_stops_at_its_time_limit_with_the_blocks_measured_so_far(
     assert slow.windows(monkeypatch) == [CELLS, 4]
 
 
-def test_a_run_measures_at_least_one_block_however_long_it_takes(
+def test_a_run_measures_every_variant_at_least_once_however_long_it_takes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     assert VirtualRun(TINY, AN_HOUR_S, []).windows(monkeypatch) == [CELLS]

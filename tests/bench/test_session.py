@@ -41,7 +41,7 @@ def measured(running: Session, work: workloads.Workload = WORK) -> Outcome:
 
 
 def pids_of(running: Session) -> dict[str, list[int]]:
-    """Return the pids by role whose CPU clocks a window of the proxied variant reads."""
+    """Return, by role, the pids whose CPU time is read during a measurement through the proxy."""
     seen: dict[str, list[int]] = {}
     read = cpu.read
 
@@ -57,11 +57,11 @@ def pids_of(running: Session) -> dict[str, list[int]]:
 
 
 def killing(pid: int) -> Callable[[Mapping[str, list[int]], Collection[int]], cpu.Reading]:
-    """Return a replacement for `cpu.read` that kills a process as the window begins."""
+    """Return a replacement for `cpu.read` that kills a process as the measurement begins."""
     read = cpu.read
 
     def kill(pids: Mapping[str, list[int]], cores: Collection[int]) -> cpu.Reading:
-        # The second reading, at the end of the window, finds the process already dead.
+        # CPU time is read again at the end of the measurement, when the process is already dead.
         with contextlib.suppress(ProcessLookupError):
             os.kill(pid, signal.SIGKILL)
         return read(pids, cores)
@@ -94,7 +94,7 @@ def replaced(stack: Stack) -> str | None:
 
 
 def test_a_worker_process_that_its_parent_replaces_is_detected(tmp_path: Path) -> None:
-    """nginx replaces a dead worker like this, while its master keeps running."""
+    """A shell loop imitates nginx, whose master keeps running and replaces a dead worker."""
     replacing = Program("sh", ["sh", "-c", "while :; do sleep 999; done"], tmp_path / "errors")
     try:
         while len(replacing.pids) < 2:
@@ -126,7 +126,7 @@ def test_a_killed_nginx_worker_invalidates_only_the_current_window() -> None:
         assert after.mishaps == ()
 
 
-def test_leaving_a_session_ends_every_process() -> None:
+def test_closing_a_benchmark_session_ends_all_its_processes() -> None:
     chosen = [PROXIED]
     with Session(chosen, {"broker", "gateway"}) as opened:
         opened.restart(0)
@@ -152,7 +152,7 @@ def test_an_unreachable_variant_fails_verification_in_one_line(running: Session)
         running.verify(PROXIED)
 
 
-def test_behind_a_gateway_every_variant_has_a_plaintext_broker():
+def test_a_gateway_workload_uses_a_plaintext_broker_even_in_the_mutual_tls_variant():
     mtls = variants.VARIANTS["mtls"]
     with Session([mtls], {"broker", "gateway"}) as opened:
         opened.begin(0)

@@ -22,7 +22,7 @@ def cell(experiment: str, results: dict[str, Any], **options: float | str) -> di
     return {"experiment": experiment, **base, **options, "results": results}
 
 
-def test_batches_of_the_same_starvation_experiment_are_summed() -> None:
+def test_false_death_counts_from_batches_of_the_same_cpu_starvation_experiment_are_summed() -> None:
     cells = [cell("starved", {"runs_with_a_false_death": bad}) for bad in (1, 0, 2, 0)]
     cells.append(cell("starved", {"runs_with_a_false_death": 5}, nodes=200))
     found = {"cells": cells}
@@ -30,7 +30,7 @@ def test_batches_of_the_same_starvation_experiment_are_summed() -> None:
     assert table.grid(found, "plain") == {}
 
 
-def test_the_plan_has_the_required_starvation_runs_and_no_duplicate() -> None:
+def test_the_simulation_plan_has_the_required_cpu_starvation_runs_and_no_duplicate() -> None:
     calls = [tuple(call) for call in plan.cells()]
     assert len(set(calls)) == len(calls)
     sizes = {f"--nodes={nodes}" for nodes in table.STARVED_SIZES}
@@ -45,7 +45,7 @@ def test_the_plan_has_the_required_starvation_runs_and_no_duplicate() -> None:
     assert sum(runs) == table.STARVED_RUNS
 
 
-def test_a_missed_target_is_shown_as_no() -> None:
+def test_the_table_marks_a_result_that_misses_its_target_with_no() -> None:
     rate = {"p50": 96.0, "max": 151.0}
     found = {
         "cells": [cell("idle", {"bytes_per_member_second": rate})],
@@ -59,7 +59,7 @@ def test_a_missed_target_is_shown_as_no() -> None:
     assert text.endswith("missing: a call")
 
 
-def test_larger_clusters_get_their_own_starvation_rows_and_do_not_count_in_the_total() -> None:
+def test_cpu_starvation_results_of_larger_clusters_get_their_own_rows_outside_the_total() -> None:
     runs = {"runs_with_a_false_death": 0}
     cells = [cell("starved", runs, runs=1_800, nodes=nodes) for nodes in table.STARVED_SIZES]
     cells.append(cell("starved", {"runs_with_a_false_death": 2}, runs=5, nodes=1_000))
@@ -70,7 +70,7 @@ def test_larger_clusters_get_their_own_starvation_rows_and_do_not_count_in_the_t
     assert "2 of 5 runs" in lines[1]
 
 
-def test_a_partition_that_never_heals_or_exceeds_the_memory_target_is_shown_as_no() -> None:
+def test_the_table_marks_an_unhealed_partition_and_excess_memory_as_missed_targets() -> None:
     never = {"count": 0, "max": None}
     results = {"seconds_to_agree": never, "unhealed": 1, "memory_peak_bytes": 17 * 2**30}
     parted = cell("partition", results, nodes=10_000, seconds=120, runs=1)

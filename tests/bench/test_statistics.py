@@ -44,7 +44,7 @@ def test_a_bootstrap_interval_contains_its_median_and_lies_within_the_observed_r
 
 @given(BLOCKS, BLOCKS, SEEDS, st.floats(min_value=0.1, max_value=10))
 @settings(max_examples=50, deadline=None)
-def test_a_ratio_does_not_depend_on_units_order_or_direction(
+def test_a_ratio_estimate_is_consistent_under_scaling_reordering_and_inversion(
     over: dict[int, float], base: dict[int, float], seed: int, unit: float
 ) -> None:
     found = bootstrap.ratio(over, base, seed)
@@ -93,7 +93,7 @@ def in_one_scene(seed: int, factors: Mapping[str, float], noise: float, blocks: 
 
 
 @pytest.mark.slow
-def test_an_injected_five_percent_cost_is_detected_and_the_second_control_rarely_differs() -> None:
+def test_an_injected_five_percent_cost_is_detected_and_identical_variants_rarely_differ() -> None:
     twins = {"plain": 1.0, "plain-twin-1": 1.0, "plain-twin-2": 1.0}
     found, false_positives = 0, 0
     for seed in range(40):
@@ -143,7 +143,9 @@ def test_the_cost_of_a_proxy_is_separated_into_hop_and_encryption(tmp_path: Path
     assert hop * proxied == pytest.approx(headline * found["crypto", "tls", "plain"])
 
 
-def test_cpu_is_kept_by_role_and_summed(tmp_path: Path) -> None:
+def test_cpu_cost_is_reported_per_process_role_and_the_roles_add_up_to_the_total(
+    tmp_path: Path,
+) -> None:
     path = write_run(tmp_path / "run", noise=0.0, blocks=6, workloads=WORKLOADS[:1])
     costs = statistics.summarise(open_run(path)).scenes[0].of("proxy-tls:nginx")
     assert costs is not None
@@ -168,7 +170,7 @@ def test_invalid_windows_are_counted_with_their_reason_and_left_out() -> None:
     assert any("2 of 20 windows are invalid: left out" in line for line in verdict.caveats(summary))
 
 
-def test_a_repeated_window_counts_once_for_its_block() -> None:
+def test_a_repeated_measurement_window_counts_only_once_in_a_ratio() -> None:
     windows = [window(v, b) for b in range(6) for v in ("plain", "plain-twin-1", "tls")]
     windows.append(window("tls", 5, costs={"generator": 1.2, "broker": 3.4}))
     scene = statistics.summarise(Run(Path("made"), manifest(), windows)).scenes[0]
@@ -190,7 +192,8 @@ def test_a_percentile_needs_ten_samples_beyond_it(share: float, least: int) -> N
 def test_a_percentile_curve_ends_where_fewer_than_ten_samples_remain() -> None:
     odds, values = histograms.curve_us(Histogram.of(range(1_000, 1_001_000, 1_000)))
     assert 1 < odds[0] < 1.2
-    assert 100 / 1.2 < odds[-1] <= 100.0001  # ten of a thousand samples lie beyond p99
+    # The curve ends at p99, because exactly ten of the 1,000 samples lie beyond it.
+    assert 100 / 1.2 < odds[-1] <= 100.0001
     assert list(values) == sorted(values)
 
 
@@ -246,7 +249,7 @@ def test_printed_rates_divide_to_the_printed_ratio_even_if_some_windows_are_lost
     assert tls / plain == pytest.approx(scene.between("tls", "plain", "throughput").ratio.median)
 
 
-def test_the_reference_echo_is_not_listed_among_the_variants():
+def test_the_machine_speed_reference_is_not_listed_among_the_benchmark_variants():
     windows = [window(name, 0, load="closed") for name in ("plain", "reference")]
     assert [one.variant for one in scene_of(windows).costs] == ["plain"]
 
@@ -268,14 +271,14 @@ CALIBRATED = {"latency_s": 0.001, "in_flight": {}, "is_plateau": False, "blocked
         ({"generator": 0.1, "broker": 0.1}, {"blocked_s": 17e-6}, "server"),
     ],
 )
-def test_a_closed_loop_names_its_bottleneck(cores, facts, limit):
-    costs = {role: 20 * share for role, share in cores.items()}  # at 50,000 a second
+def test_a_closed_loop_result_names_the_bottleneck_that_limited_its_throughput(cores, facts, limit):
+    costs = {role: 20 * share for role, share in cores.items()}  # µs per message at 50,000/s
     calibration = {WORKLOADS[0]: CALIBRATED | facts}
     scene = scene_of([window(costs=costs, load="closed")], calibration=calibration)
     assert scene.costs[0].limited_by == limit
 
 
-def test_a_round_trip_does_not_lower_the_achieved_rate():
+def test_waiting_for_the_last_replies_over_a_slow_network_does_not_lower_the_reported_rate():
     distant = window(latencies_ns=[200_000_000]) | {"seconds": 1.2, "seconds_asked": 1.0}
     (costs,) = scene_of([distant]).costs
     assert costs.throughput.median == pytest.approx(50_000, rel=0.001)

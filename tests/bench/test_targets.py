@@ -82,7 +82,7 @@ def broker():
         yield json.loads(process.stdout.readline())["address"]
 
 
-def test_targets_get_only_the_requested_rate_and_no_token_is_recorded(server):
+def test_external_servers_get_only_the_requested_rate_and_no_auth_token_is_recorded(server):
     own = "cert=bench.chain.pem&key=bench.key.pem&server_name=localhost&token_file=token.txt"
     done = command(
         *("--target", f"direct=grpc://{server.plain}", "--method", METHOD, "--csv", "a.csv"),
@@ -106,7 +106,7 @@ def test_targets_get_only_the_requested_rate_and_no_token_is_recorded(server):
     assert not compare.of(runs.run, runs.run).faults
 
 
-def test_the_capacity_option_saturates_zt1_targets_and_a_wrong_cluster_or_subject_is_named():
+def test_the_capacity_option_saturates_zt1_servers_and_errors_name_a_wrong_cluster_or_subject():
     with broker() as address:
         urls = dict.fromkeys("ab", f"zt://{address}?cluster=shop")
         runs = ztransport_bench.measure(target=urls, capacity=True, blocks=1, seconds=0.2)
@@ -131,7 +131,9 @@ def test_no_call_fails_when_the_users_nginx_retires_connections(server, files, m
     assert not [one["errors"] for one in runs.run.windows if one["errors"]]
 
 
-def test_the_guides_toml_is_relative_to_its_file_and_works_from_pytest(server, tmp_path):
+def test_the_guides_targets_toml_resolves_paths_from_its_own_folder_and_works_from_pytest(
+    server, tmp_path
+):
     text = Path("targets.toml").read_text()
     text = text.replace("127.0.0.1:9000", server.plain).replace("127.0.0.1:9443", server.tls)
     Path("targets.toml").write_text(f"blocks = 1\nseconds = 0.2\n{text}")
@@ -213,7 +215,7 @@ def test_a_bad_second_target_is_the_only_output_and_stops_the_run_before_any_loa
         ({"capacity": "no"}, "give true or false"),
     ],
 )
-def test_settings_that_contradict_a_target_are_refused(given, pattern):
+def test_settings_that_do_not_apply_to_an_external_target_server_are_rejected(given, pattern):
     base = settings.Settings(target="a=zt://127.0.0.1:1?cluster=c", rate=100)
     with pytest.raises(BenchError, match=pattern):
         settings.profile_of(base.changed(given))

@@ -54,7 +54,7 @@ def faults_of(
     return validity.faults(rate, generator_result(**changed), used or spent(), delay_ns, expected)
 
 
-def test_a_good_window_is_valid() -> None:
+def test_a_measurement_window_without_errors_or_excess_other_load_is_valid() -> None:
     assert faults_of({}) == []
     assert faults_of({"negotiated": tls_settings.NEGOTIATED}, variant=TLS) == []
     assert faults_of({"completed": 5}, rate=None, used=spent(0.85, 0.05, 0.10)) == []
@@ -94,7 +94,7 @@ def test_steal_time_or_other_programs_load_invalidates_a_window() -> None:
     assert load == "load: other programs took 30 % of the cores, more than 10 %"
 
 
-def test_the_limit_on_other_load_allows_for_the_error_of_tick_counting() -> None:
+def test_the_limit_on_other_programs_load_allows_for_the_granularity_of_kernel_cpu_ticks() -> None:
     doubtful = dataclasses.replace(spent(foreign=0.3), foreign_error=0.21)
     assert faults_of({}, used=doubtful) == []
     sure = dataclasses.replace(doubtful, foreign_error=0.19)
@@ -152,7 +152,7 @@ def test_a_process_that_exits_during_a_window_counts_no_cpu_time() -> None:
     assert found.cpu_s["broker"] == 0
 
 
-def test_only_a_window_disturbed_by_other_load_qualifies_for_a_repeat() -> None:
+def test_only_a_measurement_disturbed_by_other_load_and_not_by_errors_may_be_repeated() -> None:
     starved = faults_of({}, delay_ns=9_000_000, used=spent(steal=0.3, foreign=0.3))
     assert len(starved) == 3
     assert validity.is_of_the_machine(starved)
@@ -160,19 +160,19 @@ def test_only_a_window_disturbed_by_other_load_qualifies_for_a_repeat() -> None:
         assert not validity.is_of_the_machine(faults_of(changed, used=spent(steal=0.3)))
 
 
-def test_overload_is_a_result_in_open_loop_and_a_failure_in_closed_loop():
+def test_overload_errors_are_a_valid_result_in_open_loop_but_invalidate_a_closed_loop_window():
     overloaded = {"in_flight_capped": 9_000, "errors": {"Unsent": 3, "DeadlineExceeded": 1}}
     assert faults_of(overloaded) == []
     assert faults_of(overloaded, rate=None) == ["errors: DeadlineExceeded 1, Unsent 3"]
 
 
-def test_late_sends_mark_a_window_as_disturbed_unless_the_generators_core_is_saturated():
+def test_late_sends_invalidate_a_window_unless_the_load_generators_core_is_saturated():
     assert faults_of({}, delay_ns=2_000_000) == []
     assert faults_of({}, delay_ns=2_100_000) == ["generator-bound: send delay p99 2.1 ms > 2 ms"]
     assert faults_of({}, delay_ns=2_100_000, used=spent(generator_s=0.95)) == []
 
 
-def test_cpu_time_is_summed_over_hosts_and_utilisation_is_the_busiest_hosts():
+def test_cpu_time_is_summed_over_hosts_and_utilisation_is_that_of_the_busiest_host():
     first, second = spent(0.2, broker_s=0.0), spent(0.7, foreign=0.3, broker_s=0.5)
     both = cpu.combined([first, second], seconds=1.0)
     assert both.cpu_us_per(1_000)["generator"] == pytest.approx(900)

@@ -11,7 +11,9 @@ from ztransport_bench.plan import variants
 TOOLS, MISSING = proxies.found()
 
 
-def test_a_tap_expects_the_marker_on_plaintext_hops_and_never_on_tls_hops() -> None:
+def test_a_wiretap_expects_to_see_its_marker_payload_on_plaintext_hops_and_never_on_tls_hops() -> (
+    None
+):
     marker = b"marker-0"
     clear = wiretap.Tap("plain", "a", "plain", bytearray(b"x" + marker), bytearray(marker))
     one_way = wiretap.Tap("plain", "a", "plain", bytearray(marker), bytearray())

@@ -29,7 +29,7 @@ def test_the_presets_cover_every_pattern_and_a_range_of_sizes_and_connections() 
     assert len({one.title for one in every}) == len(every)
 
 
-def test_every_profile_names_existing_variants_and_workloads_and_has_a_control() -> None:
+def test_every_profile_names_existing_variants_and_workloads_and_has_a_plaintext_control() -> None:
     for profile in workloads.load_profiles().values():
         assert len(variants.resolved(profile.variants, {})) == len(profile.variants)
         assert all(workloads.workload(name) for name in profile.workloads)
@@ -46,7 +46,7 @@ def test_a_workload_with_a_missing_or_unknown_key_is_rejected(table: dict[str, o
         workloads.parsed(workloads.Workload, "mine", table)
 
 
-def test_an_unknown_name_gives_one_line_that_lists_the_choices() -> None:
+def test_an_unknown_workload_profile_or_variant_gives_an_error_that_lists_the_choices() -> None:
     for call in (
         lambda: workloads.workload("nothing"),
         lambda: workloads.profile("nothing"),
@@ -60,24 +60,24 @@ def test_an_unknown_name_gives_one_line_that_lists_the_choices() -> None:
         options.changed(QUICK, only=["tls"], without=["tls"])
 
 
-def test_a_name_given_twice_counts_once() -> None:
+def test_a_variant_or_workload_named_twice_is_measured_once() -> None:
     twice = options.changed(QUICK, only=["tls", "tls"], works=["connect-128", "connect-128"])
     assert (twice.variants, twice.workloads) == (("tls",), ("connect-128",))
 
 
 @pytest.mark.parametrize("seconds", [math.nan, math.inf, -1.0, 0.0, 0.049, 600.1, 1e300])
-def test_seconds_out_of_bounds_are_refused(seconds: float) -> None:
+def test_a_seconds_option_outside_its_allowed_range_is_rejected(seconds: float) -> None:
     with pytest.raises(BenchError, match=r"^--seconds \S+: give a number from 0.05 to 600.0$"):
         options.changed(QUICK, seconds=seconds)
 
 
 @pytest.mark.parametrize("blocks", [-1, 0, options.BLOCKS_MAX + 1, 10**30])
-def test_blocks_out_of_bounds_are_refused(blocks: int) -> None:
+def test_a_blocks_option_outside_1_to_1000_is_rejected(blocks: int) -> None:
     with pytest.raises(BenchError, match=r"^--blocks \S+: give a number from 1 to 1,000$"):
         options.changed(QUICK, blocks=blocks)
 
 
-def test_the_minimum_and_maximum_blocks_and_seconds_are_accepted() -> None:
+def test_the_blocks_and_seconds_options_accept_their_minimum_and_maximum_values() -> None:
     for count in (1, options.BLOCKS_MAX):
         assert options.changed(QUICK, blocks=count).blocks == count
     for seconds in (options.SECONDS_MIN, options.SECONDS_MAX):
@@ -93,7 +93,7 @@ def test_every_proxy_has_a_variant_for_each_topology_it_supports() -> None:
     assert {"proxy-mesh:nginx", "proxy-mesh:envoy"} <= set(variants.VARIANTS)
 
 
-def test_a_round_holds_every_variant_once_and_a_seed_repeats_the_order() -> None:
+def test_each_round_measures_every_variant_once_in_an_order_determined_by_the_seed() -> None:
     first, again = (list(blocks.plan(NAMES, SERIES, 3, seed=7)) for _ in range(2))
     assert first == again
     rounds = [
@@ -105,7 +105,7 @@ def test_a_round_holds_every_variant_once_and_a_seed_repeats_the_order() -> None
     assert len(set(map(tuple, rounds))) > 6
 
 
-def test_arrival_seeds_are_equal_within_a_block_and_load_and_differ_otherwise() -> None:
+def test_only_variants_that_are_compared_with_each_other_share_a_seed_for_arrival_times() -> None:
     places = blocks.plan(NAMES, SERIES, 2, seed=7)
     seeds: dict[tuple, set[int]] = {}
     for place in places:
@@ -126,7 +126,7 @@ def test_overrides_replace_a_profiles_workloads_blocks_and_seconds():
     assert options.changed(QUICK) == QUICK
 
 
-def test_auto_is_the_first_real_proxy_or_else_the_relay():
+def test_the_auto_proxy_choice_is_the_first_system_proxy_or_else_the_built_in_relay():
     real, repack = Tool("", "", "", ""), Tool("", "", "", "", is_repack=True)
 
     def proxies(tools, without=()):
@@ -154,7 +154,7 @@ def test_the_offered_rates_include_those_that_the_user_chose(rates, peak, expect
     assert calibration.sweep(profile, work, peak) == expected
 
 
-def test_only_the_default_run_has_a_single_rate():
+def test_only_the_default_run_measures_a_single_rate_instead_of_a_sweep_of_three():
     assert calibration.sweep(QUICK, workloads.workload("request-128"), 1e6) == [180_000]
     for given in ({"rate": 1_000}, {"workload": "request-128"}, {"profile": "standard"}):
         assert len(profile_of(Settings(**given)).steps) == 3

@@ -17,7 +17,7 @@ ROOT = Path(__file__).parents[2]
 PAGE = ROOT / "docs" / "benchmarks" / "comparisons.md"
 
 
-def test_the_plan_measures_every_workload_on_every_contender() -> None:
+def test_the_plan_measures_every_workload_on_zeebe_and_on_each_ztransport_setup() -> None:
     cells = plan.cells()
     assert len(cells) == len(set(cells))
     for work in plan.WORKS:
@@ -46,7 +46,7 @@ def made_up(ours: list[tuple[int, float]], theirs: list[tuple[int, float]]) -> r
     return {**facts, "cells": cells}
 
 
-def test_ratios_to_zeebe_are_paired_by_round() -> None:
+def test_ratios_to_zeebe_are_computed_from_measurements_of_the_same_round() -> None:
     samples = made_up(
         [(400, 10.0), (900, 20.0), (100, 30.0)], [(200, 20.0), (300, 40.0), (100, 90.0)]
     )
