@@ -50,7 +50,10 @@ def declares(owner, member):
 
 
 def check_calls(function, released):
-    """Bind the shortest and the longest old call, by position and by keyword."""
+    """Assert that `function` still accepts the calls that its `released` parameters allowed.
+
+    It tries the required arguments and all arguments, each by position and by keyword.
+    """
     now = inspect.signature(function)
     now = now.replace(parameters=[p for p in now.parameters.values() if p.name != "self"])
     kinds = {p.kind.name for p in now.parameters.values()}
@@ -77,7 +80,7 @@ def check_name(name, facts):
         assert not inspect.iscoroutinefunction(found)
 
 
-def test_released_names_accept_released_calls():
+def test_every_name_of_an_earlier_release_still_exists_and_accepts_the_same_arguments():
     broken = []
     for name, facts in RELEASED:
         if facts["kind"] in ("module", "callable", "value"):
@@ -92,7 +95,7 @@ def test_released_names_accept_released_calls():
 @pytest.mark.parametrize(
     "changed", [lambda a: a, lambda b, a=1: a + b, lambda a, b: a + b, lambda a, *, b=1: a + b]
 )
-def test_an_incompatible_signature_is_detected(changed):
+def test_the_compatibility_check_detects_an_incompatible_function_signature(changed):
     released = [["a", "POSITIONAL_OR_KEYWORD", None], ["b", "POSITIONAL_OR_KEYWORD", "1"]]
     check_calls(lambda a, b=1, c=2: a + b + c, released)
     with pytest.raises((AssertionError, TypeError)):
@@ -100,7 +103,7 @@ def test_an_incompatible_signature_is_detected(changed):
 
 
 @pytest.mark.parametrize("name", [name for name, facts in RELEASED if facts["kind"] == "extra"])
-def test_released_extras_exist(name):
+def test_the_pip_extras_of_earlier_releases_still_exist(name):
     package, extra = name.rstrip("]").split("[")
     assert extra in metadata.metadata(package).get_all("Provides-Extra")
 

@@ -32,7 +32,7 @@ EFFECTIVE = {
     "redial_base_ms": 0,
     "redial_cap_ms": 0,
 }
-"""These limits still take effect. Each has an out-of-range value here."""
+"""Limits of earlier releases that still take effect, each with an out-of-range value."""
 
 
 def python(*arguments):
@@ -46,7 +46,7 @@ def test_a_moved_module_is_the_same_under_its_old_path(old, new):
 
 
 @pytest.mark.parametrize("name", ["", ".report", ".figures", ".record", ".proxies.nginx"])
-def test_the_benchmark_imports_from_inside_the_package(name):
+def test_the_benchmark_package_is_still_importable_as_ztransport_dot_bench(name):
     old = importlib.import_module(f"ztransport.bench{name}")
     assert old is importlib.import_module(f"ztransport_bench{name}")
     assert zt.bench is ztransport_bench
@@ -77,7 +77,7 @@ def test_a_deprecated_limit_warns_and_has_no_effect(name):
 
 
 @pytest.mark.parametrize(("name", "value"), EFFECTIVE.items())
-async def test_retained_limits_are_still_validated_by_the_engine(name, value):
+async def test_limits_kept_from_earlier_releases_still_reject_out_of_range_values(name, value):
     with pytest.raises(zt.ConfigurationError, match=name):
         async with zt.open_node(
             None, cluster="c", node_id="n", tls=None, limits=zt.Limits(**{name: value})
@@ -85,7 +85,7 @@ async def test_retained_limits_are_still_validated_by_the_engine(name, value):
             pass
 
 
-async def test_a_small_output_buffer_stops_a_sender_sooner():
+async def test_a_small_output_bytes_high_limit_makes_send_nowait_refuse_sooner():
     async def accepted(limits):
         async with (
             pair(TrioBackend()) as (server, _),

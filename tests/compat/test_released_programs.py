@@ -36,5 +36,5 @@ def test_a_program_written_for_a_release_still_succeeds(program, tmp_path_factor
     with suppress(subprocess.TimeoutExpired):
         process.wait(TIMEOUT_S)
     with suppress(ProcessLookupError):
-        os.killpg(process.pid, signal.SIGKILL)  # Also ends the servers that it started.
+        os.killpg(process.pid, signal.SIGKILL)  # Also ends the program's child processes.
     assert process.wait() == 0, log.read_text(errors="replace")

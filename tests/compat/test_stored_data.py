@@ -102,7 +102,7 @@ def test_a_stored_closed_audit_log_reveals_missing_files_and_added_lines(stored,
 
 
 @since_4f754d6
-def test_a_stored_audit_key_format_yields_its_verifier_key(stored, expected):
+def test_an_audit_key_file_in_a_released_format_yields_the_same_verifier_key(stored, expected):
     private = Ed25519PrivateKey.generate()
     public = b"\x01" + private.public_key().public_bytes_raw()
     identifier = hashlib.sha256(b"edge\n" + public).hexdigest()[:8]
@@ -157,7 +157,7 @@ def test_a_stored_edge_configuration_and_token_keys_issue_the_same_tokens(
     keys.write_text(json.dumps(document))
     form = "grant_type=client_credentials&client_id={}&client_secret={}".format(*wanted["client"])
     with socket.socket() as upstream:
-        upstream.bind(("127.0.0.1", 0))  # Never listens: an edge starts without its upstream.
+        upstream.bind(("127.0.0.1", 0))  # Nothing listens here; the edge must start anyway.
         address = f"127.0.0.1:{upstream.getsockname()[1]}"
         words = ("edge", "--config", "edge.toml", "--upstream", address)
         with server(stored, authority, *words) as ready:
@@ -185,7 +185,7 @@ def subset(found, wanted):
 def test_a_stored_benchmark_file_describes_the_same_run(stored, expected):
     config, record = stored / "benchmark.toml", stored / "record"
     done = ztransport("bench", "run", "--config", config, "--directory", record)
-    assert done.returncode in (0, 3), done.stderr  # 3: the machine was busy
+    assert done.returncode in (0, 3), done.stderr  # Status 3: the machine was too busy.
     manifest = json.loads((record / "manifest.json").read_text(encoding="utf-8"))
     assert subset(manifest, expected["benchmark"]) == expected["benchmark"]
 

@@ -37,7 +37,7 @@ final class BrokerInfo {
     return this;
   }
 
-  /** A repeating group begins with the bytes of an entry's fixed part and the number of entries. */
+  /** Writes an SBE repeating group's header: the fixed size of an entry, then the entry count. */
   private BrokerInfo group(final int entryBytes, final int entries) {
     bytes.putShort((short) entryBytes).put((byte) entries);
     return this;

@@ -15,7 +15,7 @@ final class ClosedLoop {
   private static final Duration TIMEOUT = Duration.ofSeconds(10);
   private static final int CALLS_MAX = 1 << 23;
 
-  /** Shared by consecutive loops: a new array per short window would keep the collector busy. */
+  /** One array serves all runs: a new one for each short run would keep the JVM's GC busy. */
   private static final long[] latencies = new long[CALLS_MAX];
 
   private final MessagingService service;

@@ -133,7 +133,7 @@ public final class ZeebePeer {
     return count + " sent";
   }
 
-  /** measure ADDRESS BYTES CALLERS MILLISECONDS pooled|fresh */
+  /** Runs the command {@code measure ADDRESS BYTES CALLERS MILLISECONDS pooled|fresh}. */
   private String measure(final String[] words) {
     final byte[] bytes = payload(Integer.parseInt(words[2]));
     final ClosedLoop loop =

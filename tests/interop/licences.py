@@ -16,7 +16,7 @@ from pathlib import Path
 HEADER_BYTES_MAX = 4096
 APACHE = b"Licensed under the Apache License, Version 2.0"
 VENDOR = "io/camunda"
-"""Zeebe's Maven group. Its POMs name the Apache License even where some files have another."""
+"""Zeebe's Maven group. Its POMs name the Apache License even for jars with other licences."""
 SPDX = {
     "3-Clause BSD License": "BSD-3-Clause",
     "Apache 2.0": "Apache-2.0",

@@ -26,14 +26,15 @@ FAILURE = re.compile(r"× (?:\d+: )?(.*)\n(?:.*\n)+?\s+Actual: (.*)")
 ALREADY_ENDED = re.compile(
     r"HEADERS Frame \(length:\d+, flags:0x05|DATA Frame \(length:\d+, flags:0x01|RST_STREAM Frame"
 )
-"""h2spec failures that are acceptable because the server had already ended the stream.
+"""Responses that excuse an h2spec failure, because they show that the stream had already ended.
 
-h2spec's requests are not gRPC calls, so they get an immediate response, some with advice in a body.
-That sometimes happens before the frames that should be refused have arrived.
+h2spec's requests are not gRPC calls, so the server answers and ends them at once. That sometimes
+happens before the invalid frames arrive that h2spec expects the server to refuse.
 """
 
 EXPECTED_FAILURES = {
-    # A non-HTTP/2 preface may be meant as ZT/1, so a ZT/1 FAULT is sent before closing.
+    # The port also serves ZT/1, so the server answers a non-HTTP/2 preface with a ZT/1 FAULT frame
+    # before it closes the connection.
     "Sends invalid connection preface",
 }
 """Other h2spec cases that fail by design."""

@@ -153,7 +153,7 @@ every_library = pytest.mark.parametrize("library", ["OpenSSL", "GnuTLS", "Go", "
 async def test_a_node_completes_mutual_tls_with_clients_of_other_libraries(
     library: str, files: Files, peers: Callable[..., list[str]]
 ) -> None:
-    """The client sends no valid ZT/1, and receives the node's FAULT over TLS."""
+    """The client sends invalid ZT/1. Receiving the node's FAULT frame shows that TLS works."""
     async with zt.open_node("127.0.0.1:0", cluster="c", node_id="n", tls=files.tls) as node:
         port = int(node.address.rpartition(":")[2])
         command = peers(library, "client", port, files)

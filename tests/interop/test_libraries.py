@@ -30,13 +30,18 @@ USERS = [b"user-%d" % number for number in range(50)]
 
 
 async def call_each(peer, subject):
-    """Call singly and then in a burst, so that both idle and running tasks could be reused."""
+    """Send requests one at a time and then in a burst, to exercise both kinds of task reuse.
+
+    A single request may reuse an idle handler task, and a burst a task that is still running.
+    """
     singly = [await peer.request(subject, user) for user in USERS[:5]]
     return singly + await peer.request_many(subject, USERS[5:])
 
 
 @pytest.mark.parametrize("backend", [AsyncioBackend(), UvloopBackend()], ids=["std", "uv"])
-def test_sqlalchemy_does_not_commit_a_rejected_order_with_the_next(backend, tmp_path):
+def test_a_task_scoped_sqlalchemy_session_does_not_commit_a_failed_calls_rows_with_the_next(
+    backend, tmp_path
+):
     class Base(sqlalchemy.orm.DeclarativeBase):
         pass
 
@@ -102,7 +107,7 @@ def test_structlog_context_is_per_call_and_reaches_its_failure_log(backend, capl
 
 
 @every_backend
-def test_anyio_scopes_groups_and_limiters_belong_to_one_call(backend):
+def test_anyio_cancel_scopes_task_groups_and_limiters_are_not_shared_between_calls(backend):
     async def reject():
         raise zt.Rejected(404, "not on the menu")
 
@@ -114,7 +119,7 @@ def test_anyio_scopes_groups_and_limiters_belong_to_one_call(backend):
         limiter = anyio.CapacityLimiter(len(USERS))
 
         async def borrow(message):
-            await limiter.acquire()  # Raises if this task has borrowed before.
+            await limiter.acquire()  # Raises if an earlier call ran in this same task.
             with anyio.move_on_after(0) as scope:
                 await anyio.sleep_forever()
             assert scope.cancelled_caught

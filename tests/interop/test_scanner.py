@@ -34,7 +34,7 @@ async def scan(tls: zt.TLSConfig) -> dict[str, Any]:
     return dict(found)
 
 
-def test_sslyze_finds_only_tls_13_when_absent_alpn_is_accepted() -> None:
+def test_sslyze_finds_only_tls_1_3_on_a_node_that_accepts_clients_without_alpn() -> None:
     leaf = certs.create_authority("audit").issue(["127.0.0.1"])
     chain, key = leaf.chain_pem, leaf.key_pem
     tls = zt.TLSConfig(certificate_chain=chain, private_key=key, accept_absent_alpn=True)

@@ -88,7 +88,9 @@ async def run(*command):
 
 
 @pytest.mark.parametrize("is_secure", [False, True], ids=["plaintext", "tls"])
-def test_grpc_gos_interop_client_passes(is_secure, authority, tmp_path, caplog):
+def test_grpc_go_interop_client_passes_its_cases_against_the_ztransport_server(
+    is_secure, authority, tmp_path, caplog
+):
     client = built("grpc-go-interop") / "client"
     (trust := tmp_path / "ca.pem").write_bytes(authority.certificate_pem)
     tls = config(authority.issue(LOOPBACK), trust=(authority.certificate_pem,))
@@ -106,7 +108,7 @@ def test_grpc_gos_interop_client_passes(is_secure, authority, tmp_path, caplog):
     assert "failed" not in caplog.text
 
 
-def test_grpcurl_lists_describes_and_calls():
+def test_grpcurl_lists_describes_and_calls_a_service_through_reflection():
     grpcurl = built("grpcurl") / "grpcurl"
 
     async def main():

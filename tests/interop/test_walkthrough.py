@@ -18,13 +18,13 @@ Made = tuple[list[Path], zt.TLSConfig]
 
 
 def as_written(folder: Path) -> Made:
-    """Node A is a real Zeebe, node B is ours."""
+    """Follow Zeebe's walkthrough unchanged. Its node A is a real Zeebe, and B is ztransport."""
     configs = walk(folder, CERTIFICATES)
     return [folder / "chainNodeA.pem", folder / "nodeA.key"], configs[1]
 
 
 def without_names(folder: Path) -> Made:
-    """The variant without -extfile, for which some OpenSSL versions issue X.509 version 1."""
+    """Follow the walkthrough without -extfile, so some OpenSSL versions issue X.509 version 1."""
     configs = walk(folder, CERTIFICATES.replace(EXTENSION, ""))
     return [folder / "chainNodeA.pem", folder / "nodeA.key"], configs[1]
 
@@ -40,7 +40,7 @@ def shared(folder: Path) -> Made:
 
 
 @pytest.mark.parametrize("make", [as_written, without_names, shared])
-async def test_walkthrough_certificates_connect_a_node_with_a_real_zeebe(
+async def test_certificates_made_as_in_zeebes_docs_connect_a_node_with_a_real_zeebe(
     tmp_path: Path, make: Callable[[Path], Made]
 ) -> None:
     files, config = make(tmp_path)

@@ -221,11 +221,12 @@ async def test_a_tls_mismatch_with_zeebe_fails_immediately(
         other.tls = zt.TLSConfig(certificate_chain=leaf.chain_pem, private_key=leaf.key_pem)
     async with other.open() as node:
         node.handle("echo", lambda message: message.payload)
-        # A plaintext Zeebe closes on a ClientHello without sending anything.
+        # A plaintext Zeebe closes the connection on a ClientHello without sending a TLS alert, so
+        # the error may be ConnectionLost.
         with pytest.raises((zt.TLSError, zt.ConnectionLost)):
             await node.connect(pair.zeebe.address, protocol="zeebe")
         result = await pair.zeebe.do("call", node.address, "echo", 1, 30_000)
-        # The error depends on a race between Zeebe's threads.
+        # Which of the two errors Zeebe reports depends on a race between its threads.
         assert result.startswith(("error ConnectionClosed", "error DecoderException"))
 
 
@@ -243,7 +244,7 @@ async def test_a_cluster_name_mismatch_is_refused_by_both_sides(pair: Pair) -> N
 async def test_a_permissive_port_accepts_zeebe_nodes_with_and_without_tls(
     tmp_path: Path, authority: certs.Authority
 ) -> None:
-    """A rollout midway: one Zeebe has TLS and one does not, and ZT/1 nodes call as well."""
+    """As during a TLS rollout, one Zeebe node has TLS and one does not. ZT/1 nodes call too."""
     files, tls = secured(authority, tmp_path)
     settings: dict[str, Any] = {"cluster": CLUSTER, "drain_timeout": 0.0}
     with ExitStack() as stack:
@@ -264,7 +265,8 @@ async def test_a_permissive_port_accepts_zeebe_nodes_with_and_without_tls(
             for zeebe in zeebes:
                 result = await zeebe.do("call", node.address, "echo", 300, 30_000)
                 assert result == "ok 300 equal"
-            # The plaintext Zeebe is listed by address, because its protocol has no node ids.
+            # Statistics list the plaintext Zeebe node by its address, because Zeebe's protocol
+            # carries no node ids.
             ((left, count),) = node.statistics().plaintext_connections.items()
             assert (left.startswith("127.0.0.1:"), count) == (True, 1)
             for own_tls in (None, tls):

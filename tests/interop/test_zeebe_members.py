@@ -21,7 +21,8 @@ from ztransport import certs
 LOOPBACK = ["127.0.0.1", "localhost"]
 SHORT: Final = zt.ClusterSettings(
     probe_interval_ms=200,
-    # A JVM is slow after it starts. Probes of a dead member are refused at once anyway.
+    # The probe timeout is long because a JVM is slow just after it starts. This does not delay
+    # failure detection, since a dead member's port refuses probes at once.
     probe_timeout_ms=3_000,
     gossip_interval_ms=100,
     failure_timeout_ms=1_500,
@@ -41,7 +42,7 @@ def files(request: pytest.FixtureRequest, authority: certs.Authority, tmp_path: 
 
 @asynccontextmanager
 async def formed(tmp_path: Path, files: list[str]) -> AsyncIterator[MixedCluster]:
-    """Yield a cluster of two Zeebe members and ours, once each has seen the other two."""
+    """Yield a cluster of two Zeebe members and one ztransport member, once all know each other."""
     async with mixed_cluster(tmp_path, SHORT, files, {"kind": "ours"}) as stage:
         first, second = stage.real
         for log, others in ((first.log, "12"), (second.log, "02")):

@@ -1,4 +1,5 @@
-// Serves grpc-go's interop service at the given address. Its own program listens on all interfaces.
+// Serves grpc-go's interop service at the given address. grpc-go's own interop server is not used,
+// because it listens on all interfaces.
 package main
 
 import (

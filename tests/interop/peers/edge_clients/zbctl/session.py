@@ -11,7 +11,7 @@ WORDS = {"NotFound": "NOT_FOUND", "AlreadyExists": "ALREADY_EXISTS", "key": "pub
 
 def step(name: str, pattern: str, *command: str) -> None:
     """Run a zbctl command, and print the pattern's match in its output, or its gRPC status."""
-    tokens = os.environ["ZEEBE_CLIENT_CONFIG_PATH"]  # zbctl ignores this variable.
+    tokens = os.environ["ZEEBE_CLIENT_CONFIG_PATH"]  # zbctl needs this as a flag.
     done = subprocess.run(
         ["./zbctl", *command, "--clientCache", tokens],
         capture_output=True,
@@ -36,7 +36,7 @@ def main(process: str) -> None:
     step("unknown process", name, *instance, "unknown")
     step("publish", key, *message)
     step("publish again", key, *message)
-    # After its last job the worker still waits for its open poll, so keep polls short.
+    # After its last job, zbctl's worker exits only when its long poll ends, so keep polls short.
     step("polling worker", "Handler (completed) job", *worker, "--requestTimeout", "1s")
 
 
