@@ -32,8 +32,8 @@ const TRUST_OPTION: &str = "trust";
 pub(crate) struct Ca {
     der: CertificateDer<'static>,
     pub(crate) certificate: Certificate,
-    /// Whether the certificate had expired at load time. CAs that it issued are then trust anchors
-    /// themselves.
+    /// Whether this CA's certificate had expired at load time. If so, the trusted CAs that it
+    /// issued become trust anchors themselves.
     has_expired: bool,
 }
 
@@ -50,15 +50,16 @@ impl Ca {
     }
 }
 
-/// The trusted CAs and pins.
+/// The trust store: trusted CAs, and pinned certificates, which are trusted by their exact bytes.
 #[derive(Debug, Default)]
 pub(crate) struct Anchors {
     /// The trust anchors in webpki's form. `roots[i]` belongs to `cas[i]`.
     roots: Vec<TrustAnchor<'static>>,
     /// All trusted CAs: first the anchors, then those issued by another trusted CA.
     cas: Vec<Arc<Ca>>,
-    /// Every trusted certificate, sorted for binary search. CAs are included: a peer that can
-    /// present a CA's own certificate has its key, and could issue itself any other.
+    /// The pinned certificates, which a peer may present as its leaf, sorted for binary search.
+    /// Trusted CAs are pinned too: a peer that can present a CA's own certificate has its key, and
+    /// could issue itself any other.
     pins: Vec<CertificateDer<'static>>,
     /// One message for each certificate that was ignored, with the reason.
     pub(crate) warnings: Vec<String>,
@@ -77,7 +78,8 @@ impl Anchors {
             for (index, der) in certificates.into_iter().enumerate() {
                 let subject = subject_of(&der).map_or(String::new(), |name| format!(" ({name})"));
                 let problem = anchors.add(der, options, own)?;
-                // The user did not choose the system's CAs, so their defects are not reported.
+                // The user did not choose the operating system's CAs, so their defects cause no
+                // warning.
                 let problem = problem.filter(|_| !matches!(source, TrustSource::System));
                 let warning =
                     problem.map(|it| format!("{name}: certificate {}{subject} {it}", index + 1));
@@ -94,9 +96,9 @@ impl Anchors {
         Ok(anchors)
     }
 
-    /// Adds a certificate as a pin, and as a CA if it qualifies. A defect is returned as warning
-    /// text, not as an error: trust files grow over years, and one unusable certificate must not
-    /// invalidate the others.
+    /// Adds a certificate to the trust store: as a pinned certificate, and also as a CA if it
+    /// qualifies. A defect is returned as warning text, not as an error: trust files grow over
+    /// years, and one unusable certificate must not invalidate the others.
     fn add(
         &mut self,
         der: CertificateDer<'static>,
@@ -150,7 +152,8 @@ impl Anchors {
             }
             below.extend(found);
         }
-        // The remaining CAs descend from a cycle of cross-signatures, so they are anchors too.
+        // The CAs left in `rest` descend from CAs that cross-signed each other. Such a cycle has no
+        // root, so they all become trust anchors.
         roots.append(&mut rest);
         let anchor = |one: &Arc<Ca>| {
             let anchor = webpki::anchor_from_trusted_cert(&one.der);

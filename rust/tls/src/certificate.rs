@@ -54,8 +54,8 @@ pub(crate) struct Certificate {
 }
 
 impl Certificate {
-    /// Parses DER. Returns `None` if it is malformed. That includes a malformed subjectAltName,
-    /// which could hide a denied name.
+    /// Parses a DER certificate. Returns `None` if it is malformed. That includes a malformed
+    /// subjectAltName, which could hide a name that `allowed_identities` denies.
     pub(crate) fn parse(der: &[u8]) -> Option<Self> {
         let parsed = x509_cert::Certificate::from_der(der).ok()?;
         let names = parsed.tbs_certificate().get_extension::<Names>().ok()?;
@@ -163,7 +163,7 @@ impl Certificate {
         self.names_issuer(self)
     }
 
-    /// Whether the subject is `name`.
+    /// Whether the certificate's subject is the distinguished name `name`.
     pub(crate) fn is_named(&self, name: &x509_cert::name::Name) -> bool {
         self.fields().subject() == name
     }
@@ -238,7 +238,7 @@ impl Certificate {
     }
 }
 
-/// The chain that a peer presents, with its purpose and the current time.
+/// The certificate chain that a peer presents, with the TLS role and the time to verify it for.
 pub(crate) struct Presented<'a> {
     pub(crate) der: &'a CertificateDer<'a>,
     pub(crate) leaf: Certificate,
@@ -251,8 +251,8 @@ pub(crate) fn malformed() -> Error {
     Error::with_detail(ErrorKind::BadCertificate, "it is malformed")
 }
 
-/// The subject as text for messages. Also works on some certificates that [`Certificate::parse`]
-/// rejects.
+/// The certificate's subject as text for error messages. Also works on some certificates that
+/// [`Certificate::parse`] rejects.
 pub(crate) fn subject_of(der: &CertificateDer<'_>) -> Option<String> {
     let anchor = webpki::anchor_from_trusted_cert(der).ok()?;
     let name = AnyRef::new(Tag::Sequence, &anchor.subject).ok()?;
@@ -267,8 +267,8 @@ fn content(der: &[u8]) -> Vec<u8> {
     any.map(|any| any.value().to_vec()).unwrap_or_default()
 }
 
-/// The subject alternative names. Each is parsed separately, so an unknown kind or encoding does
-/// not hide the others.
+/// A certificate's subject alternative names. Each is parsed separately, so one name of an unknown
+/// kind or encoding does not hide the others.
 struct Names(Vec<Name>);
 
 impl AssociatedOid for Names {

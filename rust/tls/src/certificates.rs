@@ -34,8 +34,8 @@ pub fn read_certificates(
     Ok(certificates.iter().map(|der| der.to_vec()).collect())
 }
 
-/// Reads the certificates of a trust source. A CRL in it has no effect, so it is an error unless
-/// CRLs are also configured (`has_crls`).
+/// Reads the certificates of a trust file. A CRL in that file has no effect, so it is an error
+/// unless CRLs are also configured through their own option (`has_crls`).
 pub(crate) fn read_trusted(
     source: &Source,
     option: &str,
@@ -48,7 +48,8 @@ pub(crate) fn read_trusted(
         let reason = "holds a revocation list, which has no effect here; also name it in crl_paths";
         return Err(content.error(reason));
     }
-    // Try without the password first: it may be meant only for the private key.
+    // Try to open the trust file without the password first, because the password may be meant only
+    // for the private key.
     let opened = parse(&content.bytes, None).or_else(|reason| match password {
         Some(_) => parse(&content.bytes, password),
         None => Err(reason),
@@ -88,7 +89,7 @@ fn certificate(section: &Section) -> Option<CertificateDer<'static>> {
     }
 }
 
-/// The first DER element with its tag and length.
+/// Returns the first DER element of `der`, including its tag and length.
 fn first_element(der: &[u8]) -> Option<&[u8]> {
     let mut reader = SliceReader::new(der).ok()?;
     let header = Header::peek(&reader).ok()?;

@@ -24,7 +24,7 @@ pub const SOURCE_BYTES_MAX: usize = 1 << 20;
 pub const CHAIN_CERTIFICATES_MAX: usize = 16;
 
 /// Maximum number of intermediates with the same subject in a chain. Each could have issued the
-/// others, so the paths to try grow factorially.
+/// others, so the number of certification paths to try grows factorially.
 pub const CHAIN_NAMESAKES_MAX: usize = 3;
 
 /// Default number of records encrypted under one traffic key before a KeyUpdate.
@@ -95,15 +95,15 @@ pub enum TrustSource {
     Source(Source),
 }
 
-/// The certificate policy beyond a valid path.
+/// The rules that a certificate must meet in addition to chaining to a trusted CA.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Profile {
     /// Requires X.509 version 3 and strong keys and signatures. An extended key usage, if present,
-    /// must allow the peer's role. Most tools issue such certificates.
+    /// must allow the peer's TLS role. Most tools issue such certificates.
     #[default]
     Standard,
-    /// `Standard`, and a leaf must have an extended key usage for its role and the key usage
-    /// digitalSignature. [`TrustSource::Chain`] is not allowed.
+    /// All rules of `Standard`, and a leaf must also have an extended key usage for its TLS role
+    /// and the key usage digitalSignature. [`TrustSource::Chain`] is not allowed.
     Strict,
     /// Compatible with a Zeebe cluster: also accepts version 1 leaves issued directly by a trusted
     /// CA, and verifies the host name only if the certificate has subject alternative names.
@@ -132,19 +132,20 @@ pub enum ClientAuth {
 /// The application protocols that one connection offers or accepts through ALPN.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Alpn {
-    /// Only `zt/1`, unless `require_alpn` or `accept_absent_alpn` relax this.
+    /// Only the protocol `zt/1`, unless the options `require_alpn` or `accept_absent_alpn` also
+    /// admit peers without ALPN.
     Expected,
     /// For protocols that predate ALPN: a client offers none, and a server accepts `zt/1` or no
     /// offer.
     MayBeAbsent,
     /// A server accepts `zt/1` or `h2`.
     OrHttp2,
-    /// A server accepts `zt/1`, `h2` or no offer.
+    /// A server accepts clients that offer `zt/1` or `h2`, and clients without ALPN.
     Any,
     /// A client offers only `h2`. It does not require the server to select it, because the HTTP/2
     /// preface detects other protocols.
     Http2,
-    /// A server accepts only `http/1.1` or no offer.
+    /// A server accepts only clients that offer `http/1.1`, and clients without ALPN.
     Http1,
 }
 
@@ -163,8 +164,8 @@ impl Alpn {
 pub struct Options {
     /// This node's certificate chain, leaf first. Required to accept connections.
     pub certificate_chain: Option<Source>,
-    /// The leaf's key: PKCS#8, PKCS#1 or SEC1, or a PKCS#12 store, whose certificates serve as the
-    /// chain if no other is given.
+    /// The private key of `certificate_chain`: PKCS#8, PKCS#1 or SEC1, or a PKCS#12 store, whose
+    /// certificates serve as the chain if no other is given.
     pub private_key: Option<Source>,
     /// Additional server chains, each with its key, selected by SNI. A client gets the first chain
     /// that is valid for its server name, or else `certificate_chain`.
@@ -176,16 +177,17 @@ pub struct Options {
     pub client_private_key: Option<Source>,
     /// The password of encrypted PKCS#8 keys and PKCS#12 stores.
     pub private_key_password: Option<Password>,
-    /// The certificate policy.
+    /// The rules that certificates must meet in addition to chaining to a trusted CA.
     pub profile: Profile,
     /// Glob patterns for the peer's subject alternative names. One name must match an allow
     /// pattern, if there are any, and none may match a deny pattern, which starts with `!`. `*`
     /// matches within a DNS label or a URI's path segment, and `**` matches anything. With any
     /// pattern, a server requires client certificates.
     pub allowed_identities: Vec<String>,
-    /// Pairs of a node id and a glob that a name in that node's certificate must match. The id `*`
-    /// is the fallback entry, and `{node_id}` in a glob expands to the claimed id. If the list is
-    /// not empty, a node without an entry is rejected, and a server requires client certificates.
+    /// Restricts the node ids that peers may claim. Each pair is a node id and a glob that a name
+    /// in that node's certificate must match. The id `*` is the fallback entry, and `{node_id}` in
+    /// a glob expands to the claimed id. If the list is not empty, a node without an entry is
+    /// rejected, and a server requires client certificates.
     pub node_identities: Vec<(String, String)>,
     /// Pairs of a role and a glob that a name in the certificate must match for a peer to claim the
     /// role. The role `*` is the fallback entry, and `{role}` and `{node_id}` in a glob expand to
@@ -217,7 +219,8 @@ pub struct Options {
     /// Key exchange groups in order of preference, by IANA name, upper or lower case. Empty:
     /// `X25519MLKEM768`, `X25519`, `SECP256R1`.
     pub groups: Vec<String>,
-    /// Records encrypted before the sending key is updated, 1 to [`REKEY_RECORDS_MAX`].
+    /// The number of TLS records encrypted before the sending key is updated, 1 to
+    /// [`REKEY_RECORDS_MAX`].
     pub rekey_records: u64,
     /// Whether a connection should close when the peer's certificate expires. Default: no. The
     /// caller enforces this with [`Filter::expires_in`](crate::Filter::expires_in).

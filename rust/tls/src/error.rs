@@ -4,7 +4,7 @@ use std::fmt;
 
 use rustls::{AlertDescription, CertificateError, PeerIncompatible, PeerMisbehaved};
 
-/// Maximum length of an error's detail, which may quote the peer.
+/// Maximum length of an error's detail text, which is limited because it may quote the peer.
 const DETAIL_BYTES_MAX: usize = 256;
 
 /// The party that has to act on an error.
@@ -43,7 +43,8 @@ pub enum ErrorKind {
     ClientCertificateRequired,
     /// The peer does not speak TLS at all.
     PlaintextPeer,
-    /// The peer started TLS on a plaintext listener. Only callers of this crate raise this.
+    /// The peer started a TLS handshake with a plaintext listener. This crate never sees such a
+    /// connection, so only its callers create this error.
     TLSPeer,
     /// The two sides share no TLS version.
     ProtocolVersionRefused,
@@ -61,7 +62,7 @@ pub enum ErrorKind {
     Configuration {
         /// The file, or the option when its bytes were given directly.
         path: String,
-        /// The defect, worded to follow `path` in a sentence.
+        /// What is wrong, such as "is empty", worded to follow `path` in a sentence.
         reason: String,
     },
     /// The peer sent an alert that maps to no other kind. Holds the alert's code.
@@ -83,7 +84,7 @@ pub struct Error {
     /// Whether the error was received as an alert, not detected locally.
     from_peer: bool,
     detail: String,
-    /// Advice that replaces the kind's generic remedy.
+    /// Advice on fixing this particular error, shown in place of the generic advice for its kind.
     remedy: Option<&'static str>,
 }
 
@@ -124,8 +125,8 @@ impl Error {
         &self.kind
     }
 
-    /// The party that has to act. If the peer rejected our certificate or protocol with an alert,
-    /// that is our configuration.
+    /// The party that has to act on the error. If the peer rejected our certificate or protocol
+    /// with an alert, the fault is in our own configuration.
     pub fn fault(&self) -> Fault {
         match self.kind {
             ErrorKind::Configuration { .. } => Fault::Configuration,
@@ -318,7 +319,8 @@ impl Error {
     fn from_certificate(reason: &CertificateError) -> Self {
         let kind = match reason {
             CertificateError::UnknownIssuer => return ErrorKind::UntrustedIssuer.into(),
-            // Our verifier checks the chain, so this can only be the CertificateVerify signature.
+            // Our own verifier checks the chain's signatures and reports its errors separately, so
+            // this can only be the signature of the handshake's CertificateVerify message.
             CertificateError::BadSignature => {
                 let detail = "the peer does not prove that it has the key";
                 return Self::with_detail(ErrorKind::BadCertificate, detail);
@@ -404,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn fault_depends_on_which_side_rejected() {
+    fn party_at_fault_depends_on_which_side_rejected_the_certificate() {
         assert_eq!(Error::from(ErrorKind::UntrustedIssuer).fault(), Fault::Peer);
         let from_peer = Error::from_alert(AlertDescription::UnknownCA);
         assert_eq!(from_peer.fault(), Fault::Configuration);

@@ -1,4 +1,4 @@
-//! One connection's TLS, between ciphertext and plaintext.
+//! The TLS state of one connection, which turns ciphertext into plaintext and back without I/O.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -37,19 +37,20 @@ pub const EARLY_BYTES_MAX: usize = 4 << 20;
 pub struct Filter {
     pub(crate) stage: Stage,
     pub(crate) material: Arc<Material>,
-    /// The CAs on the peer's verified path, kept for later revocation checks. `None` if the peer
-    /// presented no certificate.
+    /// The CAs on the verified certification path of the peer's certificate, kept for later
+    /// revocation checks. `None` if the peer presented no certificate.
     pub(crate) issuers: Option<VerifiedIssuers>,
     /// An alias of the dialled host, which the server's certificate may match instead.
     pub(crate) known_as: Option<Arc<str>>,
     alpn: Alpn,
     framing: Framing,
-    /// The number of leading input bytes, 0 to 2, found to match a TLS record header.
+    /// How many of the connection's first two bytes have been found to match a TLS record header.
+    /// These two bytes reveal a peer that speaks plaintext.
     checked_prefix_bytes: usize,
     established: bool,
     closing: bool,
     peer_has_closed: bool,
-    /// Plaintext to be sealed once the handshake is over.
+    /// Plaintext that was submitted during the handshake, to be encrypted once it completes.
     early: Vec<u8>,
     /// An alert to send when the ClientHello is rejected, before a rustls connection exists.
     unencrypted_alert: Vec<u8>,
@@ -98,8 +99,8 @@ impl Filter {
         Ok(filter)
     }
 
-    /// Starts a server connection. If `material` has no server certificate, it fails at the
-    /// ClientHello.
+    /// Starts a server connection. If `material` has no server certificate, the handshake fails
+    /// when the ClientHello arrives.
     pub fn accept(material: &Arc<Material>) -> Self {
         Self::accept_with(material, Alpn::Expected)
     }
@@ -332,7 +333,8 @@ impl Filter {
     }
 
     fn open(&mut self, mut connection: Connection) -> Result<(), Error> {
-        // The caller limits how much it seals. A limit in rustls would truncate a message.
+        // Disable rustls' limit on buffered output, which would truncate a message. The filter's
+        // caller limits how much it queues.
         connection.set_buffer_limit(None);
         let state = connection.process_new_packets()?;
         self.sealing.set_queued(state.tls_bytes_to_write());
@@ -375,8 +377,8 @@ impl Filter {
             self.blank_records = 0;
             return take_plaintext(connection, plain);
         }
-        // Records are fed one at a time, so the one that completes the handshake has no application
-        // data and always gets here.
+        // Records are passed to rustls one at a time, so the record that completes the handshake
+        // has no application data, and never takes the early return above.
         match self.established {
             false if !connection.is_handshaking() => self.establish(),
             true if complete && !self.peer_has_closed => self.count_blank_record(),
@@ -410,7 +412,7 @@ impl Filter {
 }
 
 impl fmt::Debug for Filter {
-    /// Omits keys and application data.
+    /// Formats the filter's state without its keys and application data.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Filter")
             .field("is_handshaking", &self.is_handshaking())

@@ -9,7 +9,7 @@ const HEADER_BYTES: usize = 5;
 /// The longest record body that rustls accepts: 2^14 bytes plus the expansion allowed in TLS 1.2.
 const BODY_BYTES_MAX: usize = (1 << 14) + 2048;
 
-/// Tracks the record boundaries of one direction.
+/// Tracks where TLS records begin and end in the bytes received on a connection.
 #[derive(Debug, Default)]
 pub(crate) struct Framing {
     header: [u8; HEADER_BYTES],

@@ -12,7 +12,8 @@ use crate::config::{ALPN_HTTP1, ALPN_HTTP2, ALPN_PROTOCOL, Alpn};
 use crate::error::{Error, ErrorKind};
 use crate::material::Material;
 
-// Alert codes (RFC 8446 section 6). They are sent unencrypted: no key exists before ServerHello.
+// TLS alert codes (RFC 8446 section 6). These alerts are sent unencrypted, because no key exists
+// before the ServerHello.
 const ALERT_UNEXPECTED_MESSAGE: u8 = 10;
 const ALERT_DECODE_ERROR: u8 = 50;
 const ALERT_INTERNAL_ERROR: u8 = 80;
@@ -47,7 +48,8 @@ impl Refusal {
     fn from_rustls(error: rustls::Error, mut alert: AcceptedAlert) -> Self {
         let mut refusal = Self::new(error, ALERT_DECODE_ERROR);
         let mut chosen = Vec::new();
-        // rustls has no alert for some of its errors. Writing to memory cannot fail.
+        // Prefer the alert that rustls chose, but for some errors it has none. Writing the alert to
+        // memory cannot fail.
         if alert.write_all(&mut chosen).is_ok() && !chosen.is_empty() {
             refusal.alert = chosen;
         }
@@ -97,7 +99,8 @@ fn check_alpn(accepted: &Accepted, may_be_absent: bool, alpn: Alpn) -> Result<()
     };
     let hello = accepted.client_hello();
     let is_acceptable = match hello.alpn() {
-        // Let rustls reject the TLS version, which is a more useful error than ALPN.
+        // A client without TLS 1.3 passes the ALPN check, so that rustls rejects its version, which
+        // is the more useful error.
         _ if !offers_tls13(&hello) => true,
         Some(mut offers) => offers.any(is_ours),
         None => may_be_absent || alpn.may_be_absent(),

@@ -12,7 +12,8 @@ const ROLES_OPTION: &str = "role_identities";
 // Placeholders that a pattern may contain for the claimed node id and role.
 const NODE_ID: &str = "{node_id}";
 const ROLE: &str = "{role}";
-/// The key of the fallback entry for node ids or roles that have none of their own.
+/// The key of the fallback entry in `node_identities` and `role_identities`, which applies to node
+/// ids and roles without an entry of their own.
 const ANY: &str = "*";
 const SCHEME: &str = "spiffe://";
 /// Longest SPIFFE id, in bytes (SPIFFE-ID section 2.3).
@@ -90,8 +91,9 @@ impl ClaimRules {
         !self.nodes.is_empty() || !self.roles.is_empty()
     }
 
-    /// Fails unless `names` match the pattern for `node_id` and the pattern for each of `roles`. If
-    /// only node ids have patterns, every role is rejected.
+    /// Fails unless the certificate's `names` match the pattern for the `node_id` that the peer
+    /// claims, and the pattern for each of its `roles`. If only node ids have patterns, every role
+    /// is rejected.
     pub(crate) fn check(
         &self,
         node_id: &str,
@@ -138,9 +140,9 @@ struct Glob {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Token {
     Byte(u8),
-    /// `*`: any bytes except the separator, `.` in host names and `/` in URIs.
+    /// The wildcard `*`: any bytes except the separator, `.` in host names and `/` in URIs.
     Part,
-    /// `**`: any bytes.
+    /// The wildcard `**`: any bytes, including separators.
     All,
 }
 
@@ -149,13 +151,14 @@ impl Glob {
         Self::parse_for(pattern, NODE_ID, ROLE, IDENTITIES_OPTION)
     }
 
-    /// Compiles `pattern` with its placeholders replaced by `node_id` and `role`. These come from
-    /// the peer, so a `*` in them is literal.
+    /// Compiles `pattern` with its placeholders replaced by `node_id` and `role`. Those two values
+    /// come from the peer, so a `*` in them is not a wildcard.
     fn parse_for(pattern: &str, node_id: &str, role: &str, option: &str) -> Result<Self, Error> {
         if pattern.is_empty() {
             return Err(Error::configuration(option, "holds an empty pattern"));
         }
-        // An IPv6 address has many spellings, and names are compared in the canonical one.
+        // An IPv6 address has many spellings. A certificate's addresses are compared in the
+        // canonical one, so a pattern that is an address is converted to it.
         let address = pattern.parse().map(|address: IpAddr| address.to_string());
         let pattern = address.as_deref().unwrap_or(pattern);
         let is_uri = is_uri(pattern);
@@ -190,8 +193,8 @@ impl Glob {
         Ok(Self { is_uri, tokens })
     }
 
-    /// Whether `name` is of the kind that the pattern is for, and matches it. An empty name never
-    /// matches.
+    /// Whether `name` is of the kind that the pattern is for (URI, IP address or host name), and
+    /// matches it. An empty name never matches.
     fn matches(&self, name: &Name) -> bool {
         let is_of_kind = match name {
             Name::Uri(_) => self.is_uri,
@@ -256,7 +259,8 @@ impl Glob {
         states.last().copied().unwrap_or_default()
     }
 
-    /// Also activates the position after each active wildcard, which may match zero bytes.
+    /// Advances the matcher's `states` past wildcards: a wildcard may match zero bytes, so if its
+    /// position in the pattern is active, the next position is too.
     fn skip_stars(&self, states: &mut [bool]) {
         for (index, token) in self.tokens.iter().enumerate() {
             states[index + 1] |= states[index] && !matches!(token, Token::Byte(_));
@@ -385,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn deny_pattern_overrides_allow_and_alone_admits_other_names() {
+    fn deny_pattern_overrides_allow_and_without_allow_patterns_admits_other_names() {
         assert!(allows(&["!a.example"], &dns("b.example")));
         assert!(!allows(&["!a.example"], &dns("a.example")));
         assert!(!allows(&["*.example", "!a.example"], &dns("a.example")));
@@ -436,7 +440,7 @@ mod tests {
         let names = [dns("a.example")];
         assert!(claims.check("a", &[], &names).is_ok());
         assert!(claims.check("a", &roles(&["broker"]), &names).is_err());
-        // Without patterns, every claim is accepted.
+        // With no patterns configured, a peer may claim any node id and role.
         let claims = ClaimRules::parse(&[], &[]).unwrap();
         assert!(claims.check("a", &roles(&["broker"]), &[]).is_ok());
     }

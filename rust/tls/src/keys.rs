@@ -33,7 +33,8 @@ const INTERMEDIATES_MAX: usize = 6;
 /// Maximum encoded size of a chain: rustls' limit on a handshake message, less the fields before
 /// the certificate list.
 const CHAIN_BYTES_MAX: usize = 0xffff - 4;
-/// Length fields around each certificate in the Certificate message (RFC 8446 section 4.4.2).
+/// Bytes of length fields around each certificate in TLS's Certificate message (RFC 8446 section
+/// 4.4.2).
 const ENTRY_BYTES: usize = 5;
 
 /// One certificate chain of this node, with its private key.
@@ -41,7 +42,7 @@ const ENTRY_BYTES: usize = 5;
 pub(crate) struct Credentials {
     pub(crate) certified: Arc<CertifiedKey>,
     pub(crate) leaf: Certificate,
-    /// The TLS roles in which the chain is presented.
+    /// The TLS roles, server or client, in which this node presents the chain.
     pub(crate) purposes: &'static [Purpose],
     /// The error that ztransport peers will raise for this chain, if it uses an extension that
     /// webpki does not support.
@@ -218,8 +219,9 @@ fn check_pair(
     }
 }
 
-/// Checks that the leaf is valid now and that the chain is within peers' limits. An expired issuer
-/// is only a warning: chain files keep unused ones for years, and peers may not need it.
+/// Checks that this node's leaf is valid now, and that its chain is within the size and depth that
+/// peers accept. An expired issuer is only a warning: chain files keep unused issuers for years,
+/// and peers may not need it.
 fn check_chain(
     chain: &[CertificateDer<'static>],
     name: &str,

@@ -35,20 +35,20 @@ const SUITES: [SupportedCipherSuite; 3] = [
     aws_lc_rs::cipher_suite::TLS13_CHACHA20_POLY1305_SHA256,
 ];
 
-/// `SUITES` as implemented by ring, whose AES is twice as fast on processors with VAES but without
-/// AVX-512.
+/// The cipher suites of `SUITES` from the `ring` crate, whose AES is twice as fast as aws-lc's on
+/// processors with VAES but without AVX-512.
 const SUITES_OF_RING: [SupportedCipherSuite; 3] = [
     ring::cipher_suite::TLS13_AES_128_GCM_SHA256,
     ring::cipher_suite::TLS13_AES_256_GCM_SHA384,
     ring::cipher_suite::TLS13_CHACHA20_POLY1305_SHA256,
 ];
 
-/// Validated certificates, key, trust and options, shared by any number of connections. To rotate,
-/// load a new one and use it for later connections.
+/// Validated certificates, keys, trust store and options, shared by any number of connections. To
+/// rotate certificates, load a new `Material` and use it for later connections.
 pub struct Material {
     pub(crate) server: Option<Arc<ServerConfig>>,
     pub(crate) client: Arc<ClientConfig>,
-    /// A copy of `client` that offers no ALPN, for protocols that predate it.
+    /// A copy of the `client` configuration that offers no ALPN, for protocols that predate ALPN.
     pub(crate) client_without_alpn: Arc<ClientConfig>,
     pub(crate) require_alpn: bool,
     pub(crate) accept_absent_alpn: bool,
@@ -172,9 +172,10 @@ impl Material {
         self.verifier.check_revocation(leaf, issuers)
     }
 
-    /// The name under which peers can verify this node's server certificate if it is not valid for
-    /// `address`: the first of `preferred` that it covers, or else its first non-wildcard name.
-    /// `None` if it covers `address` or has no usable name.
+    /// A host name under which peers can verify this node's server certificate, if that is not
+    /// valid for the IP `address`. It is the first of `preferred` that the certificate covers, or
+    /// else the certificate's first non-wildcard name. `None` if the certificate covers `address`
+    /// or has no usable name.
     pub fn verifiable_name(&self, address: IpAddr, preferred: &[&str]) -> Option<String> {
         let presented_chain = self.server_certificate.as_ref()?;
         let der = presented_chain.cert.first()?;
@@ -189,8 +190,8 @@ impl Material {
             .map(str::to_owned)
     }
 
-    /// Adds the likely reason to an alert from the peer, if this node's chain is known to use an
-    /// unsupported extension.
+    /// Adds the likely reason to an alert from the peer, if this node's own certificate chain is
+    /// known to use an X.509 extension that webpki does not support.
     pub(crate) fn explain(&self, error: Error) -> Error {
         match &self.unsupported {
             Some(reason) if error.is_peer_alert() && error.kind() == reason.kind() => {
@@ -207,7 +208,7 @@ impl Material {
 }
 
 impl fmt::Debug for Material {
-    /// Omits keys.
+    /// Formats a few settings, and no keys.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Material")
             .field("can_listen", &self.can_listen())
@@ -303,7 +304,8 @@ fn server(
         .with_client_cert_verifier(verifier.clone())
         .with_cert_resolver(by_name);
     config.alpn_protocols = vec![ALPN_PROTOCOL.to_vec()];
-    // Resumption skips verification, so a peer of a CA removed from the trust store could return.
+    // Disable session resumption. It skips certificate verification, so a client could reconnect
+    // after its CA has been removed from the trust store.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     config.max_tls13_tickets = 0;

@@ -15,7 +15,8 @@ use crate::profile::{check_ca, check_issuer, check_version_and_strength};
 use crate::revocation::{self, Crls};
 use crate::unsupported;
 
-/// A node's trust anchors and its path policy.
+/// What a peer's certification path is verified against: trust store, CRLs, signature algorithms
+/// and certificate profile.
 #[derive(Debug)]
 pub(crate) struct Trust {
     pub(crate) anchors: Anchors,
@@ -24,12 +25,13 @@ pub(crate) struct Trust {
     pub(crate) profile: Profile,
 }
 
-/// The issuers on a leaf's verified path. CRLs loaded later are checked against only these, not
-/// against everything that the peer presented.
+/// The CAs on the verified certification path of a peer's leaf. CRLs that are loaded later are
+/// checked against only these, not against every certificate that the peer presented.
 #[derive(Debug, Default)]
 pub(crate) struct VerifiedIssuers {
     intermediates: Vec<CertificateDer<'static>>,
-    /// The CA at the end of the path; `None` for a pinned leaf that has no trusted issuer.
+    /// The trusted CA at the end of the certification path; `None` for a pinned leaf that has no
+    /// trusted issuer.
     ca: Option<Arc<Ca>>,
 }
 
@@ -52,7 +54,8 @@ impl VerifiedIssuers {
 }
 
 impl Trust {
-    /// Checks issuer, signatures, validity periods and revocation. A pinned leaf needs no issuer.
+    /// Checks a presented chain's issuer, signatures, validity periods and revocation. A pinned
+    /// leaf, which is itself in the trust store, needs no issuer.
     pub(crate) fn check(&self, presented: &Presented<'_>) -> Result<VerifiedIssuers, Error> {
         match presented.leaf.is_version_3() {
             _ if self.anchors.is_pinned(presented.der) => self.check_pinned(presented),
@@ -112,8 +115,8 @@ impl Trust {
         }
     }
 
-    /// Converts a webpki error, adding the unsupported extension or missing issuer that webpki does
-    /// not name.
+    /// Converts a webpki error into ours. If the cause is an unsupported extension or a missing
+    /// issuer, the result names it, which webpki does not.
     fn explain(&self, error: &PathError, presented: &Presented<'_>) -> Error {
         let leaf = &presented.leaf;
         let issuers = presented.intermediates.iter();
@@ -154,7 +157,8 @@ impl Trust {
             intermediates,
             ca: Some(ca.clone()),
         };
-        // webpki does not report which certificate was revoked, and does not check the anchor.
+        // Repeat the revocation check with our own code, because webpki does not report which
+        // certificate was revoked, and does not check the trust anchor.
         if matches!(covered, Ok(()) | Err(PathError::CertRevoked)) {
             issuers.check(&presented.leaf, &self.crls)?;
         }
@@ -198,8 +202,8 @@ impl Trust {
     }
 
     /// Verifies an X.509 version 1 leaf, which OpenSSL issues when given no extensions. Nothing
-    /// restricts its use, so only the compatibility profiles accept it, and only directly below a
-    /// trusted CA.
+    /// restricts such a certificate's use, so only the profiles `Zeebe` and `Grpcio` accept it, and
+    /// only if a trusted CA issued it directly.
     fn check_version_1(&self, presented: &Presented<'_>) -> Result<VerifiedIssuers, Error> {
         let leaf = &presented.leaf;
         if !matches!(self.profile, Profile::Zeebe | Profile::Grpcio) {
@@ -225,8 +229,9 @@ fn is_revocation(error: &Error) -> bool {
     *error.kind() == ErrorKind::CertificateRevoked
 }
 
-/// Limits the number of candidate paths. An unauthenticated peer could otherwise make webpki spend
-/// its full budget of 200,000 steps in every handshake; these limits allow about a thousand.
+/// Limits a presented chain's length and repeated subjects, and thus the number of certification
+/// paths to try. An unauthenticated peer could otherwise make webpki spend its full budget of
+/// 200,000 steps in every handshake; these limits allow about a thousand.
 fn check_chain_limits(intermediates: &[CertificateDer<'_>]) -> Result<(), Error> {
     let too_many = |what: &str| Err(Error::with_detail(ErrorKind::BadCertificate, what));
     if intermediates.len() >= CHAIN_CERTIFICATES_MAX {

@@ -34,7 +34,8 @@ pub(crate) fn check(options: &Options) -> Result<Vec<String>, Error> {
     Ok(warnings)
 }
 
-/// Whether a pattern is compared with URIs, and not with host names and addresses.
+/// Whether an identity pattern applies to a certificate's URIs, and not to its host names and IP
+/// addresses.
 pub(crate) fn is_uri(pattern: &str) -> bool {
     pattern.contains("://") || pattern.starts_with("urn:")
 }

@@ -15,7 +15,7 @@ const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 /// One PEM section, from its BEGIN line to its END line.
 pub(crate) struct Section {
     pub(crate) label: String,
-    /// Whether its headers declare legacy RFC 1421 encryption.
+    /// Whether the section's headers declare legacy RFC 1421 encryption.
     pub(crate) is_encrypted: bool,
     pub(crate) der: Zeroizing<Vec<u8>>,
 }

@@ -6,7 +6,8 @@ use rustls::Connection;
 
 use crate::error::Error;
 
-/// Size of each copy in `append`.
+/// The most bytes that `append` copies at once, few enough that `memcpy` avoids the sometimes slow
+/// instruction `rep movsb`.
 const COPY_BYTES: usize = 2 * 1024;
 
 /// Appends all of the connection's decrypted data to `plain`.

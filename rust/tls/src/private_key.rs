@@ -43,8 +43,8 @@ const RSASSA_PSS: &str = "is an RSASSA-PSS key, which is not supported; make a p
      TLS 1.3 uses with PSS as well, or an ECDSA one";
 const OPENSSH: &str = "is an OpenSSH key; convert a copy with ssh-keygen -p -m PKCS8";
 
-/// A decrypted private key. If it came from a PKCS#12 store, also that store's certificates, leaf
-/// first.
+/// A decrypted private key, with the certificates of its PKCS#12 store, leaf first, if it came from
+/// one.
 pub(crate) struct PrivateKey {
     format: KeyFormat,
     der: Zeroizing<Vec<u8>>,
@@ -108,8 +108,8 @@ pub(crate) fn pkcs12_certificates(
     open_store(der, password).map(|store| leaf_first(&store))
 }
 
-/// Lists the store's certificates, starting with the one that has the key's localKeyID. Without
-/// that attribute, the order is the store's.
+/// Lists a PKCS#12 store's certificates, starting with the leaf, which has the same localKeyID
+/// attribute as the private key. Without that attribute, the store's order is kept.
 fn leaf_first(store: &Pkcs12Archive) -> Vec<CertificateDer<'static>> {
     let key = store.keys.first();
     let key_id = key
@@ -156,7 +156,8 @@ fn from_section(section: Section, password: Option<&Password>) -> Result<Private
     }
 }
 
-/// Parses a key in DER, which has no label. The first two elements identify the format.
+/// Parses a private key in DER. Unlike PEM, DER has no label, so the format is detected from the
+/// first two ASN.1 elements.
 fn from_der(der: &[u8], password: Option<&Password>) -> Result<PrivateKey, &'static str> {
     check_not_java_store(der)?;
     let copy = || Zeroizing::new(der.to_vec());
@@ -230,7 +231,8 @@ fn decrypt(der: &[u8], password: Option<&Password>) -> Result<PrivateKey, &'stat
         .decrypt(password.as_bytes(), sealed)
         .map(Zeroizing::new)
         .map_err(|_| WRONG_PASSWORD)?;
-    // About one wrong password in 256 yields valid padding, and fails only when parsed.
+    // About one wrong password in 256 yields valid padding, so decryption succeeds and only parsing
+    // the key fails. That is reported as a wrong password too.
     from_pkcs8(opened).map_err(|reason| match reason {
         NOT_DER => WRONG_PASSWORD,
         other => other,

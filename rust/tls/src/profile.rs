@@ -1,4 +1,4 @@
-//! The checks of each certificate profile, beyond a valid path.
+//! The checks that each certificate profile adds to the verification of the certification path.
 
 use crate::certificate::{Certificate, Presented, Purpose};
 use crate::config::Profile;
@@ -6,7 +6,7 @@ use crate::error::{Error, ErrorKind};
 use crate::identity::spiffe_domain;
 use crate::weakness;
 
-/// Checks a leaf that is used for `purpose`.
+/// Checks that a leaf certificate meets the rules of `profile` for the TLS role `purpose`.
 pub(crate) fn check_leaf(
     profile: Profile,
     leaf: &Certificate,
@@ -106,8 +106,8 @@ fn check_strict(leaf: &Certificate, purpose: Purpose) -> Result<(), Error> {
     }
 }
 
-/// Checks an X.509-SVID leaf, which may sign handshakes but not certificates or CRLs (section 4 of
-/// its specification).
+/// Checks a SPIFFE leaf certificate, whose key may sign handshakes but not certificates or CRLs
+/// (X.509-SVID specification, section 4).
 fn check_svid(leaf: &Certificate) -> Result<(), Error> {
     check_not_ca(leaf)?;
     let roles = [Purpose::Server, Purpose::Client].map(|role| leaf.allows(role));

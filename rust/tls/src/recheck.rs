@@ -1,5 +1,8 @@
-//! Checks beyond the handshake's own: an alternative name for a listener, and whether an
-//! established connection's certificates still satisfy the clock, new CRLs and the peer's claims.
+//! Certificate checks in addition to those of a standard TLS handshake.
+//!
+//! A server's certificate may match an alias of the dialled host. An established connection's
+//! certificates can be checked against the clock, against new CRLs, and against the node id and
+//! roles that the peer claims.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,7 +36,8 @@ impl Filter {
         }
     }
 
-    /// Whether the connection was created from this instance of `material`.
+    /// Whether the connection was created from this very instance of `material`, and not from one
+    /// loaded earlier or later.
     pub fn is_made_with(&self, material: &Arc<Material>) -> bool {
         Arc::ptr_eq(&self.material, material)
     }

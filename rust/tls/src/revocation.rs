@@ -1,7 +1,7 @@
 //! Certificate revocation lists (RFC 5280 section 5).
 //!
-//! webpki checks them along a path. Leaves without a path, pinned or of version 1, are checked
-//! here.
+//! webpki checks revocation while it builds a certification path. It builds none for pinned leaves
+//! and X.509 version 1 leaves, so those are checked here.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -31,7 +31,7 @@ const CRLS_OPTION: &str = "crl_paths";
 /// The CRLs of one node.
 #[derive(Debug)]
 pub(crate) struct Crls {
-    /// Sorted newest first, because webpki uses the first CRL that covers a certificate.
+    /// The CRLs, sorted newest first, because webpki uses the first CRL that covers a certificate.
     crls: Vec<Crl>,
     algorithms: WebPkiSupportedAlgorithms,
     /// One message for each CRL whose issuer is not a trusted CA.
@@ -51,12 +51,13 @@ enum Signer {
     /// The public key of a trusted CA.
     Known(SubjectPublicKeyInfoOwned),
     /// An issuer outside the trust store, such as an intermediate that peers present. Holds the
-    /// CRL's DER, so that its signature can be verified then.
+    /// CRL's DER, so that its signature can be verified once a peer presents that issuer.
     Unknown(Vec<u8>),
 }
 
 impl Crls {
-    /// Loads all CRLs and checks that they are current. Signatures of trusted CAs are verified now.
+    /// Loads all CRLs and checks that none has expired. The signature of a CRL from a trusted CA is
+    /// verified here, and that of any other CRL when it is used.
     pub(crate) fn load(
         options: &Options,
         anchors: &Anchors,

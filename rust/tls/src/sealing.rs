@@ -18,8 +18,8 @@ const KEY_UPDATE_BYTES: usize = RECORD_OVERHEAD_BYTES + 5;
 /// Size of an encrypted alert, whose body is a level and a description.
 const ALERT_BYTES: usize = RECORD_OVERHEAD_BYTES + 2;
 
-/// The sending side's counters. Queued bytes are tracked here because rustls would walk its queue
-/// to count them.
+/// Counts a connection's outgoing TLS records and queued ciphertext bytes. The bytes are tracked
+/// here because rustls would walk its queue to count them.
 #[derive(Debug)]
 pub(crate) struct Sealing {
     rekey_records: u64,
@@ -86,7 +86,8 @@ impl Sealing {
         self.queued += ALERT_BYTES;
     }
 
-    /// Replaces the estimate with the exact count, which rustls reports after processing input.
+    /// Replaces the estimate of queued ciphertext bytes with the exact count, which rustls reports
+    /// after processing input.
     pub(crate) fn set_queued(&mut self, bytes: usize) {
         self.queued = bytes;
     }

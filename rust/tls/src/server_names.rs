@@ -17,7 +17,8 @@ pub(crate) struct ByServerName(Vec<Choice>);
 struct Choice {
     certified: Arc<CertifiedKey>,
     subject: String,
-    /// The common name of a certificate that has no alternative names.
+    /// The certificate's common name, which is compared with the client's SNI. `None` if the
+    /// certificate has subject alternative names, which are compared instead.
     common_name: Option<String>,
 }
 

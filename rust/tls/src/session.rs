@@ -7,9 +7,9 @@ use crate::certificate::{Certificate, Name};
 /// The outcome of a handshake.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Session {
-    /// Always `TLSv1.3`.
+    /// The negotiated TLS version, which is always `TLSv1.3`.
     pub version: &'static str,
-    /// IANA name, such as `TLS_AES_128_GCM_SHA256`.
+    /// The cipher suite's IANA name, such as `TLS_AES_128_GCM_SHA256`.
     pub cipher_suite: String,
     /// Key exchange group in upper case, such as `X25519MLKEM768`.
     pub group: String,
@@ -23,7 +23,7 @@ pub struct Session {
     pub identity: Option<Identity>,
     /// On a server: the name that the client sent by SNI.
     pub server_name: Option<String>,
-    /// On a server: the subject of the certificate that it presented (RFC 4514).
+    /// On a server: the subject of the certificate that this server presented (RFC 4514).
     pub own_subject: Option<String>,
 }
 
@@ -40,8 +40,8 @@ pub struct Identity {
 }
 
 impl Session {
-    /// Describes a completed handshake. rustls completes none without verifying the certificates
-    /// that the peer presented.
+    /// Describes a completed handshake. The peer's certificates can be trusted, because rustls
+    /// completes no handshake without verifying them.
     pub(crate) fn read(connection: &CommonState) -> Option<Self> {
         let suite = connection.negotiated_cipher_suite()?.suite();
         let group = connection.negotiated_key_exchange_group()?.name();

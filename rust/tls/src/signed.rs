@@ -1,14 +1,15 @@
 //! Verifies the signature of a single certificate or CRL.
 //!
-//! webpki does this only while building a path, and only for version 3. Both structures have the
-//! same outer shape (RFC 5280 sections 4.1 and 5.1): signed data, algorithm and signature.
+//! webpki does this only while building a certification path, and only for X.509 version 3.
+//! Certificates and CRLs have the same outer structure (RFC 5280 sections 4.1 and 5.1): signed
+//! data, algorithm and signature.
 
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use x509_cert::der::asn1::{AnyRef, BitStringRef};
 use x509_cert::der::{Decode, Encode, Reader, SliceReader};
 use x509_cert::spki::{AlgorithmIdentifierRef, SubjectPublicKeyInfoOwned};
 
-/// Whether `key` made the signature of `der`.
+/// Whether the certificate or CRL `der` has a valid signature for the public key `key`.
 pub(crate) fn is_signed_by(
     der: &[u8],
     key: &SubjectPublicKeyInfoOwned,

@@ -1,4 +1,5 @@
-//! Reads a source completely, within a size limit, into memory that is zeroized on drop.
+//! Reads a certificate, key or CRL file completely, within a size limit, into memory that is
+//! zeroized on drop.
 
 use std::fs::{File, Metadata};
 use std::io::{self, Read};

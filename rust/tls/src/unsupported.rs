@@ -1,7 +1,7 @@
-//! Names the certificate extensions that path building does not support.
+//! Finds the certificate extensions that webpki does not support, to name them in errors.
 //!
-//! webpki refuses such a path without details. An operator needs to know the certificate and the
-//! extension, because a new leaf would have the same issuer.
+//! webpki refuses a chain with such an extension without details. An operator needs to know which
+//! certificate has which extension: if it is a CA's, issuing a new leaf would not help.
 
 use x509_cert::der::asn1::ObjectIdentifier;
 use x509_cert::ext::pkix::name::GeneralName;

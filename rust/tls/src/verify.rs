@@ -1,7 +1,8 @@
-//! Verifies a presented certificate: path, profile, host name and identity.
+//! Verifies a presented certificate: certification path, profile, host name and identity.
 //!
-//! A pinned leaf needs no issuer or host name. It still needs valid dates, the right purpose, an
-//! allowed identity, and proof of the key, which rustls requests through `verify_tls13_signature`.
+//! A pinned leaf, which is itself in the trust store, needs no issuer or host name. It still needs
+//! valid dates, the right key usage, an allowed identity, and proof that the peer has its private
+//! key, which rustls requests through `verify_tls13_signature`.
 
 use std::net::IpAddr;
 
@@ -41,7 +42,8 @@ impl PeerVerifier {
             domain: domain(options, &allowed, own)?,
             trust,
             client_auth: match allowed.has_rules() || has_claim_rules(options) {
-                // A peer without a certificate has no names to compare.
+                // Identity rules make client certificates mandatory, because a peer without a
+                // certificate has no names to check.
                 true => ClientAuth::Required,
                 false => options.client_auth,
             },
@@ -231,8 +233,8 @@ impl ClientCertVerifier for PeerVerifier {
         self.client_auth == ClientAuth::Required
     }
 
-    /// Sends no CA names: they would reveal the trust store to unauthenticated clients, and cannot
-    /// describe a pinned certificate.
+    /// Lists no acceptable CAs in the certificate request. Their names would reveal the trust store
+    /// to unauthenticated clients, and cannot describe a pinned certificate.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }

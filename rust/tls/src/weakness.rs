@@ -1,7 +1,8 @@
-//! Refuses weak keys and signatures that path building accepts.
+//! Refuses weak keys and signatures that webpki would accept.
 //!
-//! RFC 9325 section 4.5 and NIST SP 800-57: RSA from 2048 bits, elliptic curves from 224 bits,
-//! SHA-2. Exponent 3 and lengths that are no multiple of 8 come from broken generators.
+//! RFC 9325 section 4.5 and NIST SP 800-57 require RSA keys of at least 2048 bits, elliptic curves
+//! of at least 224 bits, and SHA-2. RSA keys with exponent 3, or with a bit length that is not a
+//! multiple of 8, are refused because they come from broken generators.
 
 use x509_cert::der::asn1::{ObjectIdentifier, UintRef};
 use x509_cert::der::{Decode, Reader, SliceReader};
@@ -12,14 +13,14 @@ const RSASSA_PSS: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.11354
 const EC: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.10045.2.1");
 const ED25519: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.101.112");
 
-/// P-256, P-384 and P-521.
+/// The accepted elliptic curves: P-256, P-384 and P-521.
 const CURVES: [ObjectIdentifier; 3] = [
     ObjectIdentifier::new_unwrap("1.2.840.10045.3.1.7"),
     ObjectIdentifier::new_unwrap("1.3.132.0.34"),
     ObjectIdentifier::new_unwrap("1.3.132.0.35"),
 ];
 
-/// MD5 and SHA-1 with RSA, SHA-1 with ECDSA, DSA with SHA-1.
+/// The refused signature algorithms: MD5 and SHA-1 with RSA, and SHA-1 with ECDSA and DSA.
 const OLD_SIGNATURES: [ObjectIdentifier; 4] = [
     ObjectIdentifier::new_unwrap("1.2.840.113549.1.1.4"),
     ObjectIdentifier::new_unwrap("1.2.840.113549.1.1.5"),
@@ -70,7 +71,8 @@ fn of_rsa(der: &[u8]) -> Option<String> {
     is_small.then(|| "its RSA exponent is below 65537".to_owned())
 }
 
-/// Modulus and exponent without leading zeros (RFC 8017 appendix A.1.1).
+/// Parses an RSA public key into its modulus and exponent, without leading zeros (RFC 8017 appendix
+/// A.1.1).
 fn rsa_numbers(der: &[u8]) -> Result<(&[u8], &[u8]), x509_cert::der::Error> {
     SliceReader::new(der)?.sequence(|inner| {
         let modulus = UintRef::decode(inner)?.as_bytes();

@@ -8,8 +8,8 @@ use crate::pki::{Ca, dialer_options, load};
 
 const REFUSED: [u8; 7] = [21, 3, 3, 0, 2, 2, 120];
 
-/// Offers `protocols` to a server. Returns its error, its response bytes, and the client's error on
-/// reading them.
+/// Offers `protocols` to a server by ALPN. Returns the server's error, its response bytes, and the
+/// client's error on reading that response.
 fn offer(
     protocols: &[&[u8]],
     options: impl FnOnce(&mut Options),
@@ -72,7 +72,7 @@ fn server_selects_h2_only_when_enabled() {
 }
 
 #[test]
-fn accept_absent_alpn_still_rejects_other_protocols() {
+fn server_with_accept_absent_alpn_still_rejects_an_offer_of_other_protocols() {
     let (error, _, dialer_error) = offer(&[], |options| options.accept_absent_alpn = true);
     assert_eq!((error, dialer_error), (None, None));
     let (error, response, _) = offer(&[b"h2"], |options| options.accept_absent_alpn = true);
@@ -91,7 +91,7 @@ fn client_maps_alert_120_to_alpn_refused() {
 
 /// Data queued during the handshake must not reach a server of another protocol.
 #[test]
-fn client_sends_no_data_to_a_server_without_zt1() {
+fn client_sends_no_data_to_a_server_that_does_not_select_alpn_zt1() {
     let ca = Ca::new("ca");
     let node = ca.issue();
     let mut dialer = Filter::dial(&load(&dialer_options(ca.trust())), "localhost").unwrap();

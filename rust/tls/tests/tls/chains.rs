@@ -11,7 +11,8 @@ use crate::pki::{Ca, Node, dialer_options, dns, load};
 
 /// A chain size above rustls' limit of 64 KiB per handshake message.
 const LONG_CHAIN_BYTES: usize = 100_000;
-/// The number of CAs with one subject in the chain that attacks path building.
+/// The number of CAs with the same subject in a chain that is meant to make the search for a
+/// certification path expensive.
 const SAME_NAME_CAS: usize = 24;
 
 fn mutual_tls(ca: &Ca, node: &Node) -> Options {
@@ -54,7 +55,7 @@ fn self_signed_leaf_is_untrusted() {
 }
 
 #[test]
-fn a_missing_intermediate_is_an_untrusted_issuer() {
+fn chain_without_its_intermediate_fails_as_untrusted_issuer() {
     let root = Ca::new("root");
     let middle = root.intermediate("middle", |_| {});
     let mut presented = middle.issue();
@@ -74,8 +75,8 @@ fn a_chain_of_100_kilobytes_is_refused() {
     assert!(rejections.iter().all(Option::is_some), "{rejections:?}");
 }
 
-/// CAs with one subject could all have issued each other, so the candidate paths explode.
-/// tests/abuse measures the time that this costs.
+/// CAs with the same subject could all have issued each other, so the number of certification paths
+/// to try explodes. tests/abuse measures the time that such a chain costs.
 #[test]
 fn chain_of_many_cas_with_one_subject_is_refused() {
     let root = Ca::new("root");
@@ -97,7 +98,8 @@ fn chain_of_many_cas_with_one_subject_is_refused() {
     }
 }
 
-/// Tests each limit at n-1, n and n+1.
+/// Tests the limits on chain length and on repeated subjects one below, at and one above their
+/// values.
 #[test]
 fn chain_length_and_repeated_subject_limits_are_exact() {
     let root = Ca::new("root");
@@ -128,7 +130,7 @@ fn chain_length_and_repeated_subject_limits_are_exact() {
 }
 
 #[test]
-fn any_extended_key_usage_does_not_allow_tls_authentication() {
+fn leaf_whose_only_purpose_is_any_extended_key_usage_is_refused() {
     let ca = Ca::new("ca");
     let presented = ca.issue_with(|params| params.extended_key_usages = vec![Usage::Any]);
     assert_refused(&ca, &presented, &ErrorKind::WrongKeyUsage);
@@ -170,7 +172,7 @@ fn error_texts(ca: &Ca, presented: &Node) -> [String; 2] {
 }
 
 #[test]
-fn unsupported_extension_is_named_in_both_errors_and_in_a_load_warning() {
+fn unsupported_extension_is_named_in_client_and_server_errors_and_in_a_load_warning() {
     let policies = |params: &mut rcgen::CertificateParams| {
         let mut extension = CustomExtension::from_oid_content(&[2, 5, 29, 36], vec![0x30, 0]);
         extension.set_criticality(true);
@@ -196,7 +198,7 @@ fn unsupported_extension_is_named_in_both_errors_and_in_a_load_warning() {
         let material = presented.material();
         let warned = material.warnings().iter().any(|text| text.contains(word));
         assert!(warned, "{:?}", material.warnings());
-        // The suggested remedy works: trust the intermediate instead of its root.
+        // The remedy that the error suggests works: trusting the intermediate instead of its root.
         if word == "policyConstraints" {
             Pair::established(&load(&dialer_options(middle.trust())), &material);
         }

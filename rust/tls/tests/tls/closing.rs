@@ -11,7 +11,7 @@ fn established(node: &Node) -> Pair {
 }
 
 #[test]
-fn close_notify_is_a_clean_end() {
+fn eof_after_close_notify_is_not_an_error() {
     let mut pair = established(&Ca::new("ca").issue());
     pair.dialer.filter.seal(b"last words").unwrap();
     pair.dialer.filter.close();
@@ -23,7 +23,7 @@ fn close_notify_is_a_clean_end() {
 }
 
 #[test]
-fn the_other_half_stays_open_after_close_notify() {
+fn receiver_of_close_notify_can_still_send_data() {
     let mut pair = established(&Ca::new("ca").issue());
     pair.dialer.filter.close();
     pair.exchange();
@@ -51,7 +51,7 @@ fn input_after_close_notify_is_ignored() {
 
 /// Truncation attack: cuts a stream of three records and a `close_notify` at every offset.
 #[test]
-fn eof_without_close_notify_is_truncated_at_every_offset() {
+fn eof_without_close_notify_is_a_truncation_error_at_every_offset() {
     let node = Ca::new("ca").issue();
     let payloads: [&[u8]; 3] = [b"one", &[2; 300], b"three"];
     let mut pair = established(&node);
@@ -125,7 +125,8 @@ fn server_closed_before_the_client_hello_never_completes_the_handshake() {
     assert!(pair.dialer.filter.handle_end().is_err());
 }
 
-/// The `user_canceled` alert (90) is unencrypted, and is all that the server sends.
+/// Before the ServerHello no key exists, so the server sends only an unencrypted `user_canceled`
+/// alert (90).
 #[test]
 fn timeout_before_server_hello_sends_user_canceled() {
     let material = Ca::new("ca").issue().material();

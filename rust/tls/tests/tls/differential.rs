@@ -24,7 +24,7 @@ const SEED: u64 = 1;
 const COUNT: u64 = 300;
 const HOST: &str = "a.good.example";
 
-/// The verifier that accepts a chain that the other rejects.
+/// Which verifier, ours or OpenSSL's, accepts a chain that the other one rejects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Accepts {
     Node,
@@ -34,8 +34,8 @@ enum Accepts {
 const OWN_ANCHOR: &str =
     "the CA below is trusted and has no valid trusted issuer, so it is an anchor";
 
-/// Intended differences from OpenSSL: the end of the defect's name, the verifier that accepts it,
-/// and why that is correct or harmless.
+/// Intended differences from `openssl verify`. Each entry has a suffix of the name of a chain's
+/// defect, the verifier that accepts such a chain, and why that is correct or harmless.
 const KNOWN_DIFFERENCES: [(&str, Accepts, &str); 18] = [
     (
         "key identifier of another issuer",
@@ -137,7 +137,7 @@ struct ChainSpec {
     revoked: Option<usize>,
     /// Whether the verifiers are given CRLs.
     has_crls: bool,
-    /// Whether the trust store also contains the intermediates.
+    /// Whether the trust store contains the chain's intermediates as well as its root.
     trusts_all: bool,
     as_server: bool,
 }
@@ -312,7 +312,7 @@ impl ChainSpec {
     }
 }
 
-/// The PEM inputs that both verifiers get for one chain.
+/// The PEM inputs that our verifier and `openssl verify` both get for one chain.
 struct Files {
     node: Node,
     trust: String,

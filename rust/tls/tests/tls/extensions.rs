@@ -25,7 +25,7 @@ fn rejection(ca: &Ca, patterns: &[&str], dialer: &Options) -> Option<ErrorKind> 
     pair.listener.kind().cloned()
 }
 
-/// Issues a node whose subjectAltName extension contains the DER elements `names`.
+/// Issues a node certificate whose subjectAltName extension contains the DER elements `names`.
 fn with_raw_names(ca: &Ca, names: &[u8]) -> Node {
     ca.issue_with(|params| {
         params.subject_alt_names = Vec::new();
@@ -37,7 +37,7 @@ fn with_raw_names(ca: &Ca, names: &[u8]) -> Node {
 }
 
 #[test]
-fn deny_list_requires_a_client_certificate() {
+fn identity_deny_list_makes_a_client_certificate_mandatory() {
     let ca = Ca::new("ca");
     let anonymous = dialer_options(ca.trust());
     let wanted = Some(ErrorKind::ClientCertificateRequired);
@@ -78,7 +78,7 @@ fn identity_rules_apply_despite_an_unreadable_alternative_name() {
     }
 }
 
-/// A malformed extension could hide a denied name.
+/// A malformed subjectAltName could hide a name that `allowed_identities` denies.
 #[test]
 fn malformed_subject_alt_name_extension_is_refused() {
     let ca = Ca::new("ca");
@@ -111,7 +111,7 @@ fn issuer_without_key_cert_sign_is_untrusted() {
                 Some(ErrorKind::UntrustedIssuer)
             );
         }
-        // The same CA is also rejected as a trust anchor.
+        // A CA that may not sign certificates is also rejected when it is the trust anchor.
         let verifier = dialer_options(middle.trust());
         assert_eq!(
             client_rejection(&verifier, &middle),

@@ -61,7 +61,8 @@ fn thirty_two_key_updates_in_a_row_pass_and_one_more_is_fatal() {
     assert_eq!(flood.receive(&updates), Some(ErrorKind::Protocol));
 }
 
-/// Each KeyUpdate requests one in return, but a single one before the next data satisfies them all.
+/// Each KeyUpdate from the client requests one in return, but the server may satisfy all these
+/// requests with a single KeyUpdate before its next data.
 #[test]
 fn many_key_update_requests_get_one_key_update_in_response() {
     let mut flood = Flood::established();
@@ -75,9 +76,10 @@ fn many_key_update_requests_get_one_key_update_in_response() {
     assert_eq!(peer::feed(&mut flood.dialer, &response), None);
 }
 
-/// Each kind stays within rustls' own limit, so only the filter's combined limit can trigger.
+/// The KeyUpdates and the empty records each stay within rustls' own limit, so only the filter's
+/// limit on their sum can fail the connection.
 #[test]
-fn key_updates_and_empty_records_share_one_limit() {
+fn key_updates_and_empty_records_count_towards_the_same_flood_limit() {
     for (empty, expected) in [(12, None), (13, Some(ErrorKind::Protocol))] {
         let mut flood = Flood::established();
         let mut records = flood.key_updates(20);
@@ -89,7 +91,7 @@ fn key_updates_and_empty_records_share_one_limit() {
 }
 
 #[test]
-fn close_notify_does_not_count_towards_the_blank_record_limit() {
+fn close_notify_does_not_count_towards_the_limit_on_records_without_data() {
     let mut flood = Flood::established();
     let mut records = flood.key_updates(BLANK_RECORDS_MAX);
     flood.dialer.send_close_notify();

@@ -106,7 +106,7 @@ fn first_record_other_than_client_hello_is_refused_with_an_alert() {
 }
 
 #[test]
-fn hello_that_announces_more_than_64_kib_is_refused_at_once() {
+fn client_hello_that_announces_more_than_64_kib_is_refused_at_once() {
     let (error, written) = refusal(listener(), &[22, 3, 1, 0, 4, 1, 1, 0, 0], 100);
     assert_eq!(*error.kind(), ErrorKind::Protocol);
     assert_eq!(written.len(), 7);
@@ -122,8 +122,8 @@ fn hello(extensions: &[u8]) -> Vec<u8> {
     handshake_record(1, &body)
 }
 
-/// Encodes supported_groups and signature_algorithms, plus supported_versions unless `versions` is
-/// empty.
+/// Encodes the ClientHello extensions supported_groups and signature_algorithms, plus
+/// supported_versions unless `versions` is empty.
 fn hello_extensions(versions: &[u16]) -> Vec<u8> {
     let mut extensions = vec![0, 10, 0, 4, 0, 2, 0, 29, 0, 13, 0, 4, 0, 2, 4, 3];
     if !versions.is_empty() {

@@ -53,7 +53,7 @@ fn mutual_tls_reports_the_client_identity() {
 }
 
 #[test]
-fn chosen_suite_and_group_are_used() {
+fn configured_cipher_suite_and_key_exchange_group_are_negotiated() {
     let node = Ca::new("ca").issue();
     for (suite, group) in [
         ("TLS_AES_256_GCM_SHA384", "SECP384R1"),
@@ -73,7 +73,7 @@ fn chosen_suite_and_group_are_used() {
 }
 
 #[test]
-fn data_sealed_before_the_handshake_arrives_after_it() {
+fn data_queued_during_the_handshake_is_delivered_once_the_handshake_completes() {
     let material = Ca::new("ca").issue().material();
     let mut pair = Pair::new(&material, &material);
     pair.dialer.filter.seal(b"first ").unwrap();
@@ -97,7 +97,8 @@ fn plaintext_buffered_during_the_handshake_is_limited() {
     assert_eq!(error.fault(), Fault::Local);
 }
 
-/// The client detects the defect, and the server learns of it from the alert.
+/// The client detects the defect in the server's certificate, and the server learns of it from the
+/// client's alert.
 #[test]
 fn invalid_server_certificate_raises_the_right_error_on_both_sides() {
     let ca = Ca::new("ca");
@@ -155,8 +156,8 @@ fn invalid_server_certificate_raises_the_right_error_on_both_sides() {
     }
 }
 
-/// The server detects the defect. In TLS 1.3 the client has finished its handshake by then, so it
-/// gets the alert afterwards.
+/// The server detects the defect in the client's certificate. In TLS 1.3 the client has finished
+/// its handshake by then, so it gets the alert afterwards.
 #[test]
 fn invalid_client_certificate_raises_the_right_error_on_both_sides() {
     let ca = Ca::new("ca");
@@ -215,7 +216,7 @@ fn invalid_client_certificate_raises_the_right_error_on_both_sides() {
 }
 
 #[test]
-fn missing_dialer_certificate_is_refused_only_where_required() {
+fn client_without_a_certificate_is_refused_only_if_client_auth_is_required() {
     let ca = Ca::new("ca");
     let dialer = load(&dialer_options(ca.trust()));
 
@@ -244,7 +245,7 @@ fn client_sends_no_certificate_unless_requested() {
 }
 
 #[test]
-fn verify_hostname_false_skips_the_name_and_nothing_else() {
+fn verify_hostname_false_skips_the_host_name_check_but_not_issuer_or_expiry() {
     let ca = Ca::new("ca");
     let lenient = load(&Options {
         verify_hostname: false,

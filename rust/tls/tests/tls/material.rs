@@ -56,7 +56,7 @@ fn with_key(node: &Node, key: &str) -> Options {
 }
 
 #[test]
-fn material_loads_from_files() {
+fn certificates_key_and_trust_load_from_files() {
     let dir = TempDir::new("paths");
     let ca = Ca::new("ca");
     let node = ca.issue();
@@ -141,7 +141,7 @@ fn unreadable_file_error_gives_path_and_reason() {
 }
 
 #[test]
-fn sources_over_the_size_limit_are_refused() {
+fn trust_files_and_bytes_over_the_size_limit_are_refused() {
     let dir = TempDir::new("bounded");
     let ca = Ca::new("ca");
     let mut most = ca.pem().into_bytes();
@@ -298,7 +298,8 @@ fn unrelated_pem_sections_are_ignored() {
     Pair::established(&dialer, &ca.issue().material());
 }
 
-/// OpenSSL appends trust settings to such a certificate, which the loader must skip.
+/// In a PEM section TRUSTED CERTIFICATE, OpenSSL appends trust settings to the certificate, and the
+/// loader must skip them.
 #[test]
 fn openssl_trusted_certificate_section_loads() {
     let ca = Ca::new("ca");
@@ -322,7 +323,7 @@ fn certificates_and_keys_load_as_der_too() {
 }
 
 #[test]
-fn dialer_without_certificate_cannot_listen() {
+fn node_without_a_certificate_cannot_accept_tls_connections() {
     let material = load(&dialer_options(Ca::new("ca").trust()));
     assert!(!material.can_listen());
     let mut pair = Pair::new(&material, &material);
@@ -334,7 +335,7 @@ fn dialer_without_certificate_cannot_listen() {
 
 /// Public CAs issue only server certificates, so a node may need a second one as a client.
 #[test]
-fn client_and_server_certificates_can_differ() {
+fn node_can_use_different_certificates_as_client_and_as_server() {
     let (public, private) = (Ca::new("public"), Ca::new("private"));
     let only =
         |usage| move |params: &mut CertificateParams| params.extended_key_usages = vec![usage];

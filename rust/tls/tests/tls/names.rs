@@ -12,8 +12,8 @@ use crate::pki::{Ca, FixedClock, bytes, dialer_options, dns, load, manual_clock}
 
 const DAY_S: u64 = 86_400;
 
-/// The error that a client of `host` raises for a certificate with the alternative `names` and the
-/// common name `host`.
+/// The error, if any, that a client raises when it dials `host`, and the server's certificate has
+/// the subject alternative `names` and the common name `host`.
 fn rejection(names: Vec<SanType>, host: &str) -> Option<ErrorKind> {
     let ca = Ca::new("ca");
     let node = ca.issue_with(|params| {
@@ -70,7 +70,7 @@ fn ip_addresses_match_exactly_and_common_names_never_match() {
     assert_eq!(rejection(Vec::new(), "a.example"), refused);
 }
 
-/// An empty extension must not cause a fallback to the common name.
+/// An empty subjectAltName extension must not make the client fall back to the common name.
 #[test]
 fn empty_subject_alt_name_matches_no_host() {
     let ca = Ca::new("ca");
@@ -98,7 +98,8 @@ fn empty_subject_alt_name_matches_no_host() {
     }
 }
 
-/// The names nearly fill a handshake message. tests/abuse measures the time that they cost.
+/// Ten thousand subject alternative names nearly fill a TLS handshake message. tests/abuse measures
+/// the time that checking them costs.
 #[test]
 fn certificate_with_ten_thousand_names_is_matched_correctly() {
     let names: Vec<_> = (0..10_000).map(short_name).collect();

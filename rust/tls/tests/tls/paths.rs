@@ -45,7 +45,8 @@ fn revoked_intermediate_is_refused_even_if_it_is_in_the_trust_store() {
             revoked
         );
     }
-    // The revocation also applies under the default trust, the node's own chain.
+    // The intermediate's revocation also applies when the client trusts its own certificate chain,
+    // which is the default.
     let mut member = stolen.issue_with(serial(GOOD));
     member.chain.push_str(&root.pem());
     let dialer = load(&Options {
@@ -146,7 +147,8 @@ fn revocation_recheck_ignores_certificates_off_the_verified_path() {
     let crls = [root.revoke(&current()), issuing.revoke(&current())];
     let pair = Pair::established(&with(&crls), &node.material());
     assert_eq!(pair.dialer.filter.check_revocation(&with(&crls)), Ok(()));
-    // Revoking a CA that is on the path does fail the recheck.
+    // In contrast, `check_revocation` fails when a new CRL revokes a CA that is on the verified
+    // path.
     let mut list = current();
     list.revoked_certs[0].serial_number = GOOD.to_vec().into();
     let error = pair

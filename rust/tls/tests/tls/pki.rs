@@ -12,10 +12,10 @@ use rustls::pki_types::UnixTime;
 use rustls::time_provider::TimeProvider;
 use ztransport_tls::{Material, Options, Source, TrustSource};
 
-/// A CA with a key.
+/// A test CA: its certificate and its signing key.
 pub(crate) struct Ca(CertifiedIssuer<'static, KeyPair>);
 
-/// A chain, leaf first, and its key, both PEM.
+/// A test node's leaf certificate, its chain (leaf first) and its private key, all as PEM.
 pub(crate) struct Node {
     pub(crate) leaf: String,
     pub(crate) chain: String,
@@ -173,8 +173,8 @@ impl Node {
         }
     }
 
-    /// Options that present this node's chain. The clock is set within its validity period, so that
-    /// an expired or future certificate still loads.
+    /// TLS options that present this node's chain. Their clock is set within the leaf's validity
+    /// period, so that an expired or future certificate still loads.
     pub(crate) fn options(&self) -> Options {
         let mut options = Options {
             certificate_chain: Some(bytes(&self.chain)),

@@ -6,8 +6,8 @@ use ztransport_tls::{ClientAuth, ErrorKind, Material, Options, Profile};
 use crate::pair::Pair;
 use crate::pki::{Ca, Node, bytes, dialer_options, load};
 
-/// Runs `verifying` against `subject`, first as client and then as server. Returns the errors of
-/// the verifier and of its peer for each run.
+/// Runs two handshakes between nodes with the options `verifying` and `subject`, with the verifier
+/// first as client and then as server. Returns the errors of the verifier and of its peer for each.
 fn outcomes(verifying: &Options, subject: &Options) -> [(Option<ErrorKind>, Option<ErrorKind>); 2] {
     let (verifying, subject) = (load(verifying), load(subject));
     let mut dialling = Pair::new(&verifying, &subject);
@@ -31,7 +31,8 @@ fn mutual_tls(ca: &Ca, profile: Profile, node: &Node) -> Options {
         trust: vec![ca.trust()],
         client_auth: ClientAuth::Required,
         profile,
-        // The peers under test use the Zeebe profile, and must accept an SVID without host names.
+        // The SPIFFE tests give the other peer the Zeebe profile. That peer must accept a SPIFFE
+        // certificate, which has no host names.
         verify_hostname: profile != Profile::Zeebe,
         ..node.options()
     }
@@ -128,7 +129,8 @@ fn allowed_identities_apply_to_both_clients_and_servers() {
     assert!(text.contains("localhost, 127.0.0.1"), "{text}");
 }
 
-/// A client without a certificate cannot match the list, so `client_auth` is overridden.
+/// A client without a certificate cannot match `allowed_identities`, so that option overrides
+/// `client_auth`.
 #[test]
 fn allowed_identities_make_a_client_certificate_mandatory() {
     let ca = Ca::new("ca");
@@ -174,7 +176,7 @@ fn spiffe_profile_requires_exactly_one_id_in_its_trust_domain() {
 }
 
 #[test]
-fn spiffe_refuses_signing_certificates_and_needs_a_domain() {
+fn spiffe_profile_refuses_a_leaf_with_key_cert_sign_and_needs_a_trust_domain() {
     let ca = Ca::new("ca");
     let verifier = ca.issue_with(svid(&["spiffe://ours/verifier"]));
     let verifier = mutual_tls(&ca, Profile::Spiffe, &verifier);

@@ -16,7 +16,7 @@ fn rekeying(records: u64) -> Arc<Material> {
     })
 }
 
-/// Sends 100,000 records with a limit of 1,000 per key.
+/// Sends 100,000 TLS records with a key update after every 1,000.
 #[test]
 fn no_data_is_lost_across_a_hundred_key_updates() {
     let material = rekeying(1_000);
@@ -42,7 +42,8 @@ fn no_data_is_lost_across_a_hundred_key_updates() {
     assert_eq!(expected, 100_000);
     let replies = (0..1_000_u32).flat_map(u32::to_be_bytes);
     assert!(pair.dialer.plain.into_iter().eq(replies));
-    // The last key has reached its limit, but is only updated before the next record.
+    // There are 99 KeyUpdates, not 100: the last key has reached its record limit, but would only
+    // be updated before a further record.
     let sealed = 100_000 * (4 + RECORD_OVERHEAD_BYTES);
     assert_eq!(carried, sealed + 99 * KEY_UPDATE_BYTES);
 }
@@ -63,7 +64,7 @@ fn one_large_message_can_span_several_key_updates() {
     assert_eq!(pair.listener.plain, message);
 }
 
-/// With the lowest limit, a KeyUpdate precedes every record but the first, in both directions.
+/// With `rekey_records` at 1, a KeyUpdate precedes every record but the first, in both directions.
 #[test]
 fn key_update_after_every_record_loses_no_data() {
     let material = rekeying(1);

@@ -22,7 +22,8 @@ fn server_sends_no_session_ticket() {
     assert_eq!(pair.listener.filter.pending_bytes(), 0);
 }
 
-/// The client's session store is shared by all three connections.
+/// The client's three connections share one session store, so it would resume a session if the
+/// server allowed that.
 #[test]
 fn client_with_resumption_enabled_always_gets_a_full_handshake() {
     let ca = Ca::new("ca");
@@ -41,7 +42,7 @@ fn client_with_resumption_enabled_always_gets_a_full_handshake() {
     }
 }
 
-/// This server issues tickets, but the client must never offer one.
+/// The server in this test issues session tickets, but our client must never offer one.
 #[test]
 fn client_ignores_session_tickets() {
     let ca = Ca::new("ca");

@@ -11,8 +11,8 @@ use ztransport_tls::{ClientAuth, ErrorKind, Material, Options, Source};
 use crate::pair::Pair;
 use crate::pki::{Ca, Node, load, manual_clock};
 
-/// The serial number on the test CRLs. Its top bit is set, so its DER encoding has a leading zero
-/// byte.
+/// The serial number that the test CRLs revoke. Its top bit is set, so its DER encoding has a
+/// leading zero byte.
 pub(crate) const REVOKED: &[u8] = &[0x81, 2, 3];
 pub(crate) const GOOD: &[u8] = &[0x82, 2, 3];
 
@@ -48,8 +48,8 @@ fn verifying(node: &Node, crls: Vec<Source>) -> Options {
     }
 }
 
-/// Runs `verifier` against `subject` in both TLS roles. Asserts that it raises `detected`, and its
-/// peer `alerted`.
+/// Runs handshakes between `verifier` and `subject`, in both TLS roles. Asserts that the verifier
+/// fails with the error `detected`, and that its alert makes the subject fail with `alerted`.
 fn assert_outcome(
     verifier: &Options,
     subject: &Node,
@@ -168,8 +168,8 @@ fn expired_forged_or_malformed_crls_fail_to_load() {
     }
 }
 
-/// A CRL with an issuing distribution point covers the certificates that list that URI, even among
-/// others.
+/// A CRL with an issuing distribution point covers the certificates that list that point's URI,
+/// even if they also list other URIs.
 #[test]
 fn scoped_crl_covers_only_certificates_with_its_distribution_point() {
     const POINTS: [&str; 3] = [

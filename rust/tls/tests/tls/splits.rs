@@ -45,7 +45,7 @@ fn assert_same_for_every_split(stream: &[u8], mut outcome: impl FnMut(&[&[u8]]) 
 }
 
 #[test]
-fn client_hello_split_anywhere_has_the_same_outcome() {
+fn client_hello_has_the_same_outcome_wherever_reads_split_it() {
     let ca = Ca::new("ca");
     let node = ca.issue();
     let listening = node.material();
@@ -72,7 +72,7 @@ fn client_hello_split_anywhere_has_the_same_outcome() {
 
 /// Fragments the ClientHello into records of one byte each.
 #[test]
-fn client_hello_in_tiny_records_has_the_same_outcome() {
+fn client_hello_in_one_byte_records_has_the_same_outcome_as_in_one_record() {
     let listening = Ca::new("ca").issue().material();
     let mut dialer = Filter::dial(&listening, "localhost").unwrap();
     let hello = drain(&mut dialer);
@@ -86,7 +86,7 @@ fn client_hello_in_tiny_records_has_the_same_outcome() {
 
 /// The client's second flight holds its certificate, its Finished and the first application data.
 #[test]
-fn second_flight_split_anywhere_has_the_same_outcome() {
+fn clients_second_handshake_flight_has_the_same_outcome_wherever_reads_split_it() {
     let material = load(&Options {
         client_auth: ClientAuth::Required,
         ..Ca::new("ca").issue().options()

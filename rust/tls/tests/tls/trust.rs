@@ -1,4 +1,5 @@
-//! The trust store: which certificates act as trust anchors, and which only as pins.
+//! The trust store: which certificates act as trust anchors, and which are only pinned, that is,
+//! accepted as a peer's own leaf.
 
 use std::sync::Arc;
 
@@ -46,7 +47,8 @@ fn assert_accepted(trust: &str, presented: &Node) {
     }
 }
 
-/// webpki alone would accept the leaf as a trust anchor, and with it anything that its key signs.
+/// webpki alone would treat a leaf in the trust store as a trust anchor, and so accept any
+/// certificate that the leaf's key signs.
 #[test]
 fn pinned_leaf_cannot_issue_certificates() {
     let ca = Ca::new("ca");
@@ -56,7 +58,8 @@ fn pinned_leaf_cannot_issue_certificates() {
     }
 }
 
-/// The signing leaf has a valid path. Only its missing CA flag makes the forgery invalid.
+/// The leaf that signs the forged certificate is itself valid, so only its missing CA flag makes
+/// the forgery fail.
 #[test]
 fn leaf_of_a_trusted_ca_cannot_issue_certificates() {
     let ca = Ca::new("ca");

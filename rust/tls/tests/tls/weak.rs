@@ -21,8 +21,8 @@ const DSA: &[u8] = &[0x2a, 0x86, 0x48, 0xce, 0x38, 4, 1];
 const ED448: &[u8] = &[0x2b, 0x65, 0x71];
 const NULL: &[u8] = &[5, 0];
 
-/// Encodes an RSA public key with a modulus of `bits` bits. It is not a real key, since it is
-/// rejected before use.
+/// Encodes an RSA public key with a modulus of `bits` bits. The modulus need not be a real one,
+/// because the key is rejected as weak before it is used.
 fn rsa(bits: usize, exponent: &[u8]) -> Vec<u8> {
     let mut modulus = vec![0xff; bits.div_ceil(8)];
     modulus[0] >>= bits.next_multiple_of(8) - bits;
@@ -33,8 +33,8 @@ fn rsa(bits: usize, exponent: &[u8]) -> Vec<u8> {
     public_key(&algorithm(RSA, NULL), &numbers)
 }
 
-/// The errors for `presented` in both TLS roles, with only its CA trusted and with the leaf also
-/// pinned.
+/// The errors that a verifier raises for the certificate `presented`, as client and as server,
+/// first trusting only the CA and then also the leaf itself.
 fn rejections(ca: &Ca, presented: &Node) -> Vec<(ErrorKind, String)> {
     let trusts = [
         ca.trust(),
@@ -101,7 +101,8 @@ fn weak_keys_are_refused_in_the_handshake() {
     }
 }
 
-/// webpki rejects the algorithm on a path. A pinned leaf bypasses webpki, and must be rejected too.
+/// webpki rejects SHA-1 while it builds a certification path. A pinned leaf bypasses webpki, and
+/// must be rejected too.
 #[test]
 fn signatures_with_sha_1_are_refused_in_the_handshake() {
     let ca = Ca::new("ca");
