@@ -26,7 +26,7 @@ CANCELS = 1_000_000
 CANCELS_S_MAX = 45.0
 CANCELS_AT_ONCE = 512
 RUNNING_EVERY = 4
-"""One batch in this many is cancelled only after its handlers have started."""
+"""One batch of requests in this many is cancelled only after its handlers have started."""
 
 
 def forged_replies(case: Case) -> None:
@@ -61,7 +61,10 @@ def _forge(target: Target, replies: bytes) -> None:
 
 
 def unread_replies(case: Case) -> None:
-    """A peer that never reads its replies is reset after 10 s, and pins at most one window."""
+    """A peer that never reads its replies is reset after 10 s, and pins limited memory.
+
+    The limit is one flow-control window of replies.
+    """
     before = environment.resident_bytes(case.server.pid)
     raws = [after_hello(case.tls, "echo") for _ in range(NEVER_READING)]
     sent_at = [0.0] * NEVER_READING
@@ -118,7 +121,7 @@ def cancel_flood(case: Case) -> None:
 
 
 def _open_and_cancel(raw: Raw, done: int, *, at_once: bool) -> None:
-    """Cancel a batch of requests, in the same write with ``at_once`` or else once they run."""
+    """Send a batch of requests and cancel them: in the same write with ``at_once``, else later."""
     ids = [wire.request_id(done + slot + 1, slot) for slot in range(CANCELS_AT_ONCE)]
     opens = [wire.request(1, id_) for id_ in ids]
     cancels = [wire.frame(wire.CANCEL, id=id_) for id_ in ids]
@@ -133,7 +136,7 @@ def _open_and_cancel(raw: Raw, done: int, *, at_once: bool) -> None:
 
 
 def _over_the_window(case: Case) -> None:
-    """Reuse request slots before their replies have freed them, which must close the connection."""
+    """Reuse the slots of unanswered requests, exceeding the window; the server must disconnect."""
     with after_hello(case.plain, "sleep") as raw:
         count = 2 * wire.REQUEST_WINDOW
         ids = [wire.request_id(n + 1, n % wire.REQUEST_WINDOW) for n in range(count)]

@@ -1,4 +1,4 @@
-"""The context that each attack gets: the server, its control client and the checks."""
+"""The context of each attack: the server, a well-behaved client that calls it, and the checks."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class Case:
     checks: Checks
     closed_before: Counter[str]
     quiet: dict[str, float]
-    """The control client's call count and latency in the second before the attack."""
+    """The well-behaved client's call count and latency in the second before the attack."""
     resident_cold: int
     """The server's resident memory in bytes before its first connection."""
     seed: int
@@ -50,7 +50,7 @@ class Case:
 
     @property
     def p99_limit_ms(self) -> float:
-        """The highest p99 latency that the control client may see during the attack."""
+        """The highest p99 latency that the well-behaved client may see during the attack."""
         return max(P99_FACTOR_MAX * self.quiet["p99_ms"], P99_MS_FLOOR)
 
     def closed(self) -> Counter[str]:
@@ -62,7 +62,7 @@ class Case:
 
 @dataclass(frozen=True, slots=True)
 class Conditions:
-    """The settings of the server and its control client that an attack needs."""
+    """The settings that an attack needs for the server and for its well-behaved client."""
 
     control: Control = field(default_factory=Control)
     stalls_control: bool = False

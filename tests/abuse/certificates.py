@@ -56,7 +56,7 @@ def many_certificate_names(case: Case) -> None:
 
 
 def expensive_chains(case: Case) -> None:
-    """An oversized chain, or one with countless candidate paths, is refused in 100 CPU-ms."""
+    """An oversized or deliberately ambiguous certificate chain is refused within 100 CPU-ms."""
     filler = case.stage.leaf.chain_pem
     der_bytes = len(ssl.PEM_cert_to_DER_cert(filler[: filler.index(b"-----END") + 25].decode()))
     long = _issue(case, "long", [HOST])
@@ -84,7 +84,7 @@ def _subject(case: Case) -> str:
 
 
 def _maze(case: Case, anchor_name: str) -> ChainFiles:
-    """Build a chain of untrusted CAs with one name, so each could have issued any other."""
+    """Build a chain of untrusted CAs with the same subject, so each could have issued any other."""
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, anchor_name)])
     keys = [ec.generate_private_key(ec.SECP256R1()) for _ in range(MAZE_CERTIFICATES)]
     issuers = [_certificate(name, key, signer) for key, signer in itertools.pairwise(keys)]

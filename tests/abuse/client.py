@@ -1,7 +1,8 @@
 """Well-behaved client processes, driven by JSON lines on standard input.
 
-The `control` client calls continuously, and reports its latencies and errors since the previous
-command. The `churn` client opens and closes as many connections as each command names.
+The `control` client calls the server continuously during an attack, and reports its latencies and
+errors since the previous command. The `churn` client opens and closes as many connections as each
+command names.
 """
 
 from __future__ import annotations
@@ -44,16 +45,19 @@ class Setup:
 
 @dataclass(slots=True)
 class Window:
-    """The latencies and errors of the control client since its previous report."""
+    """The latencies and errors of a well-behaved client's calls since its previous report."""
 
     began_ns: int
     latencies: Counter[int] = field(default_factory=Counter)
-    """A histogram in buckets of `STEP_NS`: sorting every latency would hold up the calls."""
+    """A latency histogram with buckets of `STEP_NS`; sorting every latency would delay calls."""
     errors: Counter[str] = field(default_factory=Counter)
     slowest_error_ns: int = 0
 
     def add(self, elapsed_ns: int, interval_s: float | None) -> None:
-        """Record a reply, and the paced calls that it delayed (coordinated omission)."""
+        """Record a reply's latency, and that of the scheduled calls that waiting for it delayed.
+
+        Counting the delayed calls corrects for coordinated omission.
+        """
         self.latencies[elapsed_ns // STEP_NS] += 1
         if interval_s is not None:
             pace_ns = int(interval_s * 1e9)
@@ -85,7 +89,7 @@ class Window:
 
 
 class Caller:
-    """The control client's load: echo requests, recorded in the current measurement window."""
+    """A well-behaved client's echo requests, whose latencies and errors go into `window`."""
 
     def __init__(self, setup: Setup) -> None:
         self._setup = setup

@@ -69,9 +69,7 @@ def _honest_ms(target: Target, from_address: str) -> float:
 
 
 def half_open_flood(case: Case) -> None:
-    """Honest clients connect promptly while another address floods the listener with silent
-    sockets.
-    """
+    """Honest clients connect promptly while another address floods the server with idle sockets."""
     sockets, waits = SocketGroup(), []
     for number in range(HALF_OPEN):
         sockets.add(dial(case.tls, source(0)))
@@ -114,7 +112,7 @@ def mid_frame_resets(case: Case) -> None:
         raw = Raw(dial(case.plain), None)
         raw.send(opening + begun)
         if number % 2:
-            raw.expect(wire.HELLO)  # wait until the server has read the request
+            raw.expect(wire.HELLO)  # so that the reset comes after the server has read the request
         raw.reset()
     case.checks.note(f"{RESETS} resets")
     lost, longest = trio.run(_calls_that_are_reset)
@@ -156,7 +154,9 @@ def _reset_all(listener: socket.socket) -> None:
             sock, _ = listener.accept()
         except OSError:
             return
-        with contextlib.suppress(Ended):  # the node's last redial is abandoned at its exit
+        with contextlib.suppress(
+            Ended
+        ):  # the calling node abandons its last reconnect when it exits
             _reset_in_reply(Raw(sock, None))
 
 

@@ -162,7 +162,7 @@ NO_OP_FRAMES: dict[str, bytes] = {
 
 
 def no_op_flood(case: Case) -> None:
-    """A flood of frames that achieve nothing closes its connection and costs little CPU time."""
+    """A flood of frames that have no effect closes its connection and costs little CPU time."""
     begin = cpu_s(case.server)
     for name, data in NO_OP_FRAMES.items():
         with after_hello(case.plain, "sink") as raw:
@@ -212,7 +212,7 @@ def _headers() -> Iterator[tuple[int, int]]:
 
 
 def _must_end(kind: int, flags: int) -> bool:
-    """Return whether clause W-6 makes an empty frame with this type and these flags fatal."""
+    """Return whether the protocol (clause W-6) makes an empty frame with this header fatal."""
     if kind >= wire.SKIPPABLE_MIN:
         return False
     if kind == 0 or kind > wire.BLOCKED or kind == wire.HELLO:
@@ -248,7 +248,7 @@ def unfinished_fragments(case: Case) -> None:
         raw.send(
             wire.frame(wire.REQUEST, bytes(4096), flags=wire.CONTINUED, id=wire.request_id(1, 0))
         )
-        with contextlib.suppress(Ended):  # the server may refuse before all of it is sent
+        with contextlib.suppress(Ended):  # the server may disconnect before all fragments are sent
             greedy.send(_first_fragments(wire.REQUEST_WINDOW, wire.MESSAGE_BYTES_MAX))
         case.checks.note(f"too much: {greedy.end()}")
         end = raw.end()
@@ -281,7 +281,7 @@ def garbage_frames(case: Case) -> None:
     for number in range(GARBAGE):
         with after_hello(case.tls, "echo") as raw:
             raw.send(makers[number % len(makers)](rng))
-            raw.sock.shutdown(socket.SHUT_WR)  # garbage may look like an unfinished frame
+            raw.sock.shutdown(socket.SHUT_WR)  # else the server may wait for the rest of a frame
             ends[_end_of(raw)] += 1
     case.checks.check(f"{GARBAGE} connections ended: {dict(ends)}", "no end" not in ends)
 

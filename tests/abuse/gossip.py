@@ -23,7 +23,8 @@ SEEN_S_MAX = 60.0
 POLL_S = 0.1
 FORGERIES = 4_096
 DATAGRAM_BYTES = 1_200
-# Rounds of datagrams to send at most: enough to overflow a receive buffer of 300 MiB.
+# The most rounds of datagrams sent to overflow a member's socket: enough for a receive buffer of
+# 300 MiB.
 OVERFLOW_ROUNDS_MAX = 64
 # The CPU time that dropping a datagram may cost, including the kernel's receive path.
 DROP_US_MAX = 10.0
@@ -38,8 +39,8 @@ class Members:
         self.attacker.bind((HOST, 0))
         seed = f"{HOST}:{self.attacker.getsockname()[1]}"
         self.children = [case.stage.member("a", [seed])]
-        # The attacker is the first member's seed. The sender id in its HELLO is not encrypted, so
-        # any eavesdropper could learn it this way.
+        # The attacker poses as the first member's seed to receive its gossip HELLO. The member's id
+        # in that datagram is not encrypted, so any eavesdropper could learn it too.
         self.sid = int.from_bytes(self.attacker.recv(2_048)[4:12], "little")
         for name in ("b", "c"):
             self.children.append(case.stage.member(name, [self.children[0].address]))
@@ -85,7 +86,10 @@ def removed(child: Child) -> dict[str, int]:
 
 
 def random_datagrams(case: Case) -> None:
-    """Random datagrams of every UDP length are dropped cheaply, with no reply or false death."""
+    """Random datagrams of every UDP length are dropped cheaply, and get no reply.
+
+    No live member is declared dead because of them.
+    """
     members, rng = Members(case), random.Random(case.seed)
     victim, before = members.children[1], status(members.children[1])
     noise, cpu = rng.randbytes(LENGTHS_MAX + FORGERIES), cpu_s(victim)
@@ -100,7 +104,7 @@ def random_datagrams(case: Case) -> None:
 
 
 def forged_datagrams(case: Case) -> None:
-    """A flood of well-formed datagrams under the wrong key causes no reply and no false death.
+    """A flood of well-formed datagrams under the wrong key gets no reply and removes no member.
 
     Most claim a member's id. With CAP_NET_RAW, half also spoof another member's source address.
     """
@@ -142,7 +146,10 @@ def _flood(case: Case, members: Members, made: list[bytes]) -> int:
 
 
 def _forgery(sid: int, number: int, rng: random.Random) -> bytes:
-    """Forge a datagram that declares member ``sid`` dead; three in four claim to come from it."""
+    """Forge a datagram that declares the member with the id ``sid`` dead.
+
+    Three in four of these datagrams claim to come from that member itself.
+    """
     body = gossip.encode([gossip.Dead(sid, 1, sid), gossip.Left(rng.randrange(1, 2**64), 0)])
     return gossip.seal(
         body,
@@ -155,7 +162,7 @@ def _forgery(sid: int, number: int, rng: random.Random) -> bytes:
 
 
 def _check_unharmed(case: Case, members: Members) -> None:
-    """Check that the attacker got no reply, and that no member has lost another."""
+    """Check that the attacker got no reply, and that no member has removed another as dead."""
     case.checks.exactly("replies", members.replies(), 0)
     for child in members.children:
         case.checks.check(f"{child.title} lost {removed(child) or 0}", not removed(child))
@@ -164,10 +171,10 @@ def _check_unharmed(case: Case, members: Members) -> None:
 
 
 def frozen_members(case: Case) -> None:
-    """Freezing one member, and then blocking another's event loop, causes no false death.
+    """Freezing one member, then blocking another's event loop, gets no running member removed.
 
     Each lasts 10 s. The frozen member may be declared dead but must rejoin, although its socket
-    buffer overflowed meanwhile. The blocked one must only report poor health.
+    buffer overflowed meanwhile. The blocked member must only report poor health.
     """
     members = Members(case)
     a, b, c = members.children

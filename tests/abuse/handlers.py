@@ -15,7 +15,7 @@ BLOCK_S = 5.0
 RECOVERY_S_MAX = 0.25
 CALLERS = 50
 REPLY_S = 20.0
-GRACEFUL = {"closed_in_order", "shutting_down"}  # the callers' own disconnects
+GRACEFUL = {"closed_in_order", "shutting_down"}  # close reasons of the callers' own disconnects
 EXPECTED = {"raise": "HandlerFailure", "wrong": "HandlerFailure", "huge": "LimitExceeded"}
 
 

@@ -65,7 +65,7 @@ def drip_bytes(case: Case, target: Target, data: bytes) -> None:
 
     def drip(second: int) -> None:
         for sock in sockets.sockets():
-            with contextlib.suppress(ConnectionError):  # closed by the server, not yet noticed
+            with contextlib.suppress(ConnectionError):  # the server may have closed this socket
                 sock.send(data[second - 1 : second])
         if second == DRIP_MEASURED_AT_S:
             rise = environment.resident_bytes(case.server.pid) - case.resident_cold
@@ -174,7 +174,7 @@ async def dial_error(tls: Any, address: str, protocol: Any = "zt/1") -> type[Bas
             await node.connect(address, protocol=protocol)
         except zt.Error as error:
             return type(error)
-    return type(None)  # type: ignore[return-value]  # type: ignore[return-value]
+    return type(None)  # type: ignore[return-value]
 
 
 def wrong_alpn(case: Case) -> None:
@@ -199,7 +199,7 @@ def split_client_hello(case: Case) -> None:
 
 @dataclass(frozen=True, slots=True)
 class Opening:
-    """A dialer's handshake and first request as one write, and the check for the reply."""
+    """A client's protocol handshake and first request, as one write, and a check of the reply."""
 
     alpn: tuple[str, ...]
     data: bytes
@@ -243,7 +243,10 @@ def _same_outcome(
     opening: Opening,
     pieces: Callable[[bytes], list[bytes]],
 ) -> bool:
-    """Return whether a split ClientHello leads to a reply to the request sent with `Finished`."""
+    """Return whether a request is answered although the ClientHello was sent in pieces.
+
+    The request is sent together with the client's TLS `Finished` message.
+    """
     with Raw(dial(target), context) as raw:
         try:
             for piece in pieces(raw.flight()):

@@ -1,8 +1,8 @@
 """The invariants that the server must keep during and after every attack.
 
-The control client sees no error, and a p99 latency within three times that of the second before the
-attack (or 50 ms). Memory rises by at most 64 MiB. Afterwards connections, descriptors, tasks and
-memory return to their baseline, and nothing was written to standard error.
+A well-behaved control client sees no error, and a p99 latency within three times that of the second
+before the attack (or 50 ms). Memory rises by at most 64 MiB. Afterwards connections, descriptors,
+tasks and memory return to their baseline, and nothing was written to standard error.
 """
 
 from __future__ import annotations
@@ -24,14 +24,16 @@ from ztransport_bench.host import environment
 QUIET_S = 1.0
 RISE_BYTES_MAX = 64 << 20
 RESIDENT_SHARE_MAX = 1.10
-# Slack on top of that share, since an allocator keeps more than a tenth of a small process.
+# Memory that may stay resident after an attack in addition to RESIDENT_SHARE_MAX times the
+# baseline. An allocator keeps more than a tenth of a small process's memory.
 RESIDENT_FLOOR_BYTES = 4 << 20
 SETTLE_S_MAX = 30.0
 POLL_S = 0.25
 SAMPLE_S = 0.02
 WARM_UP_SOCKETS = 2_000
 PARTIAL_CLIENT_HELLO = bytes((22, 3, 1, 2))
-# A node keeps this many idle tasks for its next async handlers, so they are no leak.
+# A node keeps up to this many idle tasks for its next async handlers, so that many extra tasks
+# after an attack are not a leak.
 IDLE_TASKS_MAX = 64
 
 
@@ -80,7 +82,7 @@ class Baseline:
     """The server's resource use just before the attack."""
 
     resident_cold: int
-    """Resident bytes before the warm-up. The limit on peak memory counts from here."""
+    """The server's resident bytes before its first connection; peak memory counts from here."""
     resident: int
     descriptors: int
     tasks: int
@@ -89,7 +91,7 @@ class Baseline:
 
 @contextmanager
 def monitored(stage: Stage, conditions: Conditions, checks: Checks, seed: int) -> Iterator[Case]:
-    """Start a server and its control client for an attack, and check the invariants after it."""
+    """Start a server and a well-behaved client for an attack; afterwards check the invariants."""
     server = stage.server(conditions.descriptors_max, hello_timeout_ms=conditions.hello_timeout_ms)
     cold = environment.resident_bytes(server.pid)
     if conditions.descriptors_max is None:

@@ -1,4 +1,4 @@
-"""A cluster member process, which reports its view for each JSON line on standard input."""
+"""A cluster member process, which prints its member list for each line on standard input."""
 
 from __future__ import annotations
 

@@ -81,7 +81,7 @@ class Raw:
         self.sock.close()
 
     def flight(self) -> bytes:
-        """Return the next flight of the TLS handshake without sending it; empty for plaintext."""
+        """Return the client's next TLS handshake messages, unsent; empty for plaintext."""
         if self._tls is not None:
             with contextlib.suppress(ssl.SSLWantReadError):
                 self._tls.do_handshake()
@@ -101,7 +101,10 @@ class Raw:
         return data
 
     def finish_handshake(self) -> bytes:
-        """Read the server's flight and return our last one, unsent. Raises Ended on an alert."""
+        """Read the server's TLS handshake messages, and return the client's last ones, unsent.
+
+        Raises Ended if the server sends an alert.
+        """
         if self._tls is None:
             return b""
         while True:
@@ -109,8 +112,9 @@ class Raw:
             try:
                 self._tls.do_handshake()
             except ssl.SSLWantReadError:
-                # A second ClientHello, if the server has sent a HelloRetryRequest. It does that if
-                # the system's OpenSSL configuration prefers a group that it does not support.
+                # Send the second ClientHello, if the server has sent a HelloRetryRequest. It does
+                # that if the system's OpenSSL configuration prefers a key exchange group that the
+                # server does not support.
                 self.sock.sendall(self._outgoing.read())
                 continue
             except ssl.SSLError as error:
@@ -137,14 +141,14 @@ class Raw:
         return self._outgoing.read()
 
     def send(self, plain: bytes) -> None:
-        """Seal and send the bytes. Raises Ended if the server has closed the connection."""
+        """Send the bytes, encrypted if TLS is on. Raises Ended if the server has closed."""
         try:
             self.sock.sendall(self.seal(plain))
         except ConnectionError as error:
             raise Ended(type(error).__name__) from error
 
     def exchange_hello(self, cluster: str, *subjects: str) -> None:
-        """Send preface, HELLO and subjects, and wait for the server's HELLO."""
+        """Send ZT/1's preface, a HELLO and the subject names, and wait for the server's HELLO."""
         names = (wire.subject(number, name) for number, name in enumerate(subjects, 1))
         self.send(wire.PREFACE + wire.hello(cluster) + b"".join(names))
         self.expect(wire.HELLO)
@@ -232,7 +236,7 @@ def connected(target: Target, source: str = HOST, alpn: tuple[str, ...] = (ALPN,
 
 
 def after_hello(target: Target, *subjects: str, source: str = HOST) -> Raw:
-    """Open a connection, exchange HELLOs, and announce `subjects` under numbers from 1."""
+    """Open a connection, exchange HELLOs, and declare `subjects`, numbered from 1."""
     raw = connected(target, source)
     raw.exchange_hello(target.cluster, *subjects)
     return raw

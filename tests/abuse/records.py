@@ -70,7 +70,7 @@ class Sealer:
 
 
 def established(target: Target) -> tuple[Raw, Sealer]:
-    """Complete a TLS handshake. Return the connection, and the sealer of its further records."""
+    """Complete a TLS handshake. Return the connection, and a `Sealer` to encrypt its records."""
     context = target.context()
     assert context is not None
     with tempfile.TemporaryDirectory(prefix="ztransport-abuse-") as folder:

@@ -18,8 +18,9 @@ PIECE_CHARACTERS = 32
 
 
 def fragments(key_pem: bytes) -> Iterator[bytes]:
-    """Yield byte strings that would reveal a key: pieces of its PEM, and its raw, hex and repr
-    form.
+    """Yield byte strings that would reveal a private key if they appeared in any output.
+
+    They are pieces of its PEM text, and its secret number as raw bytes, as hex and as a repr.
     """
     body = b"".join(key_pem.splitlines()[1:-1])
     # Skip the DER header, which all keys of this algorithm share.

@@ -41,7 +41,7 @@ class Setup:
 
 @dataclass(slots=True)
 class HandlerCounts:
-    """Handlers that count: `tally` is the number of calls, `live` the number now running."""
+    """Handlers and their counters: calls of `count` in `tally`, running `sleep`s in `live`."""
 
     tally: int = 0
     live: int = 0

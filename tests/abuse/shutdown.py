@@ -19,7 +19,7 @@ Attack = Callable[[Stage, Server, ExitStack], object]
 
 
 def _nothing(_stage: Stage, _server: Server, _held: ExitStack) -> None:
-    """Leave the server idle, as the baseline."""
+    """Do not attack, to measure the shutdown of an idle server for comparison."""
 
 
 def _silent(_stage: Stage, server: Server, held: ExitStack) -> None:

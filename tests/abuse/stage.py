@@ -21,8 +21,8 @@ from ztransport_bench.host.processes import Role
 
 SERVER_CORE = 0
 ATTACKER_CORE = 1
-# The control client shares the server's core, so that its latency shows the server's delays and not
-# competition with the attackers.
+# The well-behaved control client shares the server's core, so that its latency shows the server's
+# delays and not competition with the attackers for a CPU.
 CONTROL_CORE = SERVER_CORE
 CONTROL_INTERVAL_S = 0.005
 END_S_MAX = 10.0
@@ -35,7 +35,7 @@ class Child(Role):
         self._process.send_signal(number)
 
     def take_window(self) -> Any:
-        """Return a control client's calls, latency and errors since this was last called."""
+        """Return this client's call count, latency and errors since the previous call of this."""
         return self.ask("window")
 
     def is_alive(self) -> bool:
@@ -93,7 +93,7 @@ class Server(Child):
 
 @dataclass(frozen=True, slots=True)
 class Control:
-    """The control client's load: concurrent callers, and the interval between each one's calls."""
+    """The load of the well-behaved client: concurrent callers, and each one's call interval."""
 
     callers: int = 1
     interval_s: float | None = CONTROL_INTERVAL_S
@@ -150,7 +150,7 @@ class Stage:
         return self._keep(Server(command, self._new_file("server", ".err"), self.trust))
 
     def control(self, of: Server, how: Control, core: int = CONTROL_CORE) -> Child:
-        """Start a control client that calls the server ``of``."""
+        """Start the well-behaved client that keeps calling the server ``of`` during an attack."""
         setup = self.client_setup(of, core)
         return self.client(
             "control", replace(setup, callers=how.callers, interval_s=how.interval_s)
@@ -161,7 +161,7 @@ class Stage:
         return client.Setup(of.tls.address, of.tls.cluster, str(of.tls.trust), core)
 
     def client(self, role: str, setup: client.Setup) -> Child:
-        """Start a `control` or `churn` client and wait until it is ready."""
+        """Start a `tests.abuse.client` process in this role, and wait until it is ready."""
         command = [sys.executable, "-m", "tests.abuse.client", role, json.dumps(asdict(setup))]
         child = self._keep(Child(role, command, self._new_file(role, ".err")))
         child.answer()

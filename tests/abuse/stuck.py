@@ -17,7 +17,7 @@ from tests.abuse.socket_group import SocketGroup
 STUCK = 500
 WINDOW_S = 0.5
 HELLO_TIMEOUT_MS = 10_000
-"""Longer than the default, so that the first handshake is still pending when the last begins."""
+"""Longer than the default, so that no stuck handshake times out before all have been opened."""
 ROUNDS = 3
 CALLS_EVERY_S = 0.001
 POLL_S = 0.05

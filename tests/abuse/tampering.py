@@ -65,7 +65,8 @@ def key_update_flood(case: Case) -> None:
         case.checks.check(f"{what} {CONSECUTIVE_MAX} pass, {replies} replies", replies <= requested)
         more = (sealer.key_update(requested=requested) for _ in range(CONSECUTIVE_MAX + 1))
         raw.sock.sendall(b"".join(more))
-        # Only the server's counter shows the reason: rustls has no public call to send an alert.
+        # The client cannot see why it was disconnected, because rustls has no public call to send
+        # an alert. The server's counter of close reasons is checked below instead.
         case.checks.note(f"one more: {raw.end()}")
         raw.sock.close()
     _flood(case)
@@ -116,7 +117,7 @@ def _early_data(target: Target) -> Raw:
     record = bytearray(client_hello(target))
     added = len(EARLY_DATA)
     extensions_at = _extensions_at(record)
-    lengths = ((3, 2), (6, 3), (extensions_at, 2))  # the length fields to patch
+    lengths = ((3, 2), (6, 3), (extensions_at, 2))  # (offset, size) of each length field
     for at, size in lengths:
         length = int.from_bytes(record[at : at + size], "big") + added
         record[at : at + size] = length.to_bytes(size, "big")
@@ -173,7 +174,8 @@ def illegal_tls_records(case: Case) -> None:
     case.checks.exactly(
         f"of {len(ILLEGAL_RECORDS)} illegal records refused", refused, len(ILLEGAL_RECORDS)
     )
-    # The server skips early data (RFC 8446 section 4.2.10), so this ends at the handshake timeout.
+    # The server skips 0-RTT data instead of rejecting it (RFC 8446 section 4.2.10), so this
+    # connection only ends at the handshake timeout.
     begin = time.monotonic()
     with _early_data(case.tls) as raw:
         raw.end()

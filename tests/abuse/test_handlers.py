@@ -72,8 +72,9 @@ async def test_a_blocking_handler_is_reported_as_slow_and_causes_no_disconnect()
             for number in range(CALLS):
                 nursery.start_soon(_request_into, others[number % 2], "echo", replies)
         assert sorted(replies) == [b""] + [b"x"] * CALLS
-        # All echo requests have arrived during the block, so they are served right after it. A loop
-        # iteration ends after 2 ms, so a busy machine may need a few.
+        # All echo requests have arrived while the handler blocked the event loop, so the server
+        # answers them right afterwards. A loop iteration ends after 2 ms, so a busy machine may
+        # need a few.
         assert iterations["echo"] - iterations["block"] <= CALLS // 8
         counted = server.statistics()
         assert counted.slow_handlers["block"].count == 1

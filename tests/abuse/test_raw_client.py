@@ -22,8 +22,8 @@ def test_the_decoder_yields_the_same_frames_wherever_its_input_is_split() -> Non
         assert decoder.take(data[:cut]) + decoder.take(data[cut:]) == whole
 
 
-def test_records_are_sealed_as_in_rfc_8448() -> None:
-    """The vector is the client's application data in section 3 of the RFC."""
+def test_the_raw_client_encrypts_tls_records_as_in_the_rfc_8448_example() -> None:
+    """The test vector is the client's application data record in section 3 of RFC 8448."""
     secret = bytes.fromhex("9e40646ce79a7f9dc05af8889bce6552875afa0b06df0087f792ebb7c17504a5")
     sealer = records.Sealer(secret, "TLS_AES_128_GCM_SHA256")
     record = sealer.seal(records.APPLICATION_DATA, bytes(range(50)))
@@ -33,7 +33,10 @@ def test_records_are_sealed_as_in_rfc_8448() -> None:
 async def test_the_raw_client_completes_a_handshake_that_needs_a_hello_retry(
     authority: Authority, tmp_path: Path
 ) -> None:
-    """OpenSSL sends a share for at most one of these groups, so one server asks for a retry."""
+    """OpenSSL sends a key share for at most one of the two groups that the servers accept.
+
+    So at least one server must answer with a HelloRetryRequest.
+    """
     (trust := tmp_path / "ca.pem").write_bytes(authority.certificate_pem)
 
     def connect(target: Target) -> str:

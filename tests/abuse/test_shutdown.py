@@ -38,7 +38,7 @@ def _dial(address: str) -> socket.socket:
     ids=["silent", "half a preface", "half a HELLO", "an unfinished message"],
 )
 async def test_shutdown_closes_the_connection_of_a_stalled_peer(data: bytes) -> None:
-    # No grace period: the test is that shutdown ends and closes the socket, not how soon.
+    # No time for draining: this tests that the shutdown ends and closes the socket, not how soon.
     async with _open("127.0.0.1:0", "server", drain_timeout=0) as server:
         server.handle("echo", lambda message: message.payload)
         sock = await trio.to_thread.run_sync(_dial, server.address)

@@ -57,7 +57,10 @@ def subject(number: int, name: str) -> bytes:
 
 
 def request_id(count: int, slot: int) -> int:
-    """Return the id of the `count`-th request (from 1), in this slot of the request window."""
+    """Return the id of a connection's `count`-th request, counted from 1.
+
+    The id also names the `slot` that the request occupies in the flow-control window.
+    """
     return count << SLOT_BITS | slot
 
 

@@ -90,7 +90,7 @@ def zeebe_tls_plaintext_mismatch(case: Case) -> None:
 
 
 def zeebe_wrong_alpn(case: Case) -> None:
-    """ZT/1 is served only with its ALPN id, Zeebe's protocol only without one, and h2 never."""
+    """Over TLS, ZT/1 is served only with its ALPN id, Zeebe only without ALPN, and h2 never."""
     found = [refusal_of(case.zeebe, case.zeebe.context(("h2",)))[0] for _ in range(REFUSALS)]
     refused = sum("no application protocol" in one for one in found)
     case.checks.exactly("h2 refused", refused, REFUSALS)

@@ -1,4 +1,7 @@
-"""A small encoder of Zeebe's messaging protocol (clause W-70), independent of the library's."""
+"""A small encoder of Zeebe's messaging protocol, independent of the library's own.
+
+Clause W-70 of the wire protocol's specification describes the format.
+"""
 
 from __future__ import annotations
 
@@ -23,13 +26,13 @@ def handshake(cluster: str) -> bytes:
 
 
 def request(number: int, subject: str, payload: bytes = b"") -> bytes:
-    """Encode a request; number and length must be below 128."""
+    """Encode a request. Its number and payload length must be below 128, to fit one byte each."""
     head = bytes((REQUEST, number, len(payload)))
     return head + payload + struct.pack(">h", len(subject)) + subject.encode()
 
 
 def reply(number: int, payload: bytes) -> bytes:
-    """Encode a successful reply; number and length must be below 128."""
+    """Encode a successful reply. Its number and payload length must each fit in 7 bits."""
     return bytes((REPLY, number, len(payload))) + payload + bytes([OK])
 
 

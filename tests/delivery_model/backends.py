@@ -1,4 +1,4 @@
-"""One blocking interface to each backend, so that a state machine can drive it step by step."""
+"""One blocking interface to asyncio, uvloop, Trio and threads, for the state machine's steps."""
 
 import asyncio
 import inspect
@@ -17,7 +17,7 @@ HANG_SECONDS = 10
 """A call that the model expects to return counts as hung after this many seconds."""
 
 BRIEFLY = 0.002
-"""Seconds after which the steps that test cancellation cancel their call."""
+"""The seconds after which a test step that checks cancellation cancels its call."""
 
 END = object()
 """The sentinel that the backends' `next` returns for an exhausted iterator."""
@@ -28,7 +28,7 @@ class Waiting(Exception):
 
 
 class WorkerFailed(Exception):
-    """The exception with which the simulated application leaves a stream's block."""
+    """The exception that the simulated application raises inside a stream's ``with`` block."""
 
 
 def in_thread(function, *arguments, **named):
@@ -80,7 +80,7 @@ class Sync:
 
 
 class _Loop:
-    """The blocking interface of `Sync`, for an event loop that runs in a background thread."""
+    """Lets blocking code call an event loop in a background thread, with the methods of `Sync`."""
 
     zt = ztransport
 

@@ -28,7 +28,7 @@ def must_end(failure):
 
 
 def payload_of(name, size):
-    """Return a unique payload of about ``size`` bytes that starts with the name of its flow."""
+    """Return a unique payload of about ``size`` bytes that starts with its sender's ``name``."""
     label = b"%s/%d/" % (name, next(_serials))
     return label * max(1, size // len(label))
 
@@ -48,13 +48,13 @@ class Flow:
         return self._sending is not None and not self._sending.done()
 
     def send(self, count, size):
-        """Send messages in a background thread, after this flow's earlier sends have finished."""
+        """Send messages in a background thread, after this sender's earlier sends have finished."""
         payloads = [payload_of(self._name, size) for _ in range(count)]
         self.expected.extend(payloads)
         self._then(self._send_many, payloads)
 
     def send_until_blocked(self, count, size):
-        """Send until a call blocks, and cancel that call. It must have sent nothing."""
+        """Send messages until a send blocks, and cancel it. That send must deliver nothing."""
         if self.is_sending:
             return
         with suppress(Waiting):
@@ -84,7 +84,7 @@ class Flow:
 
 
 class Topic:
-    """One subscription on the server, with a flow of messages from each client."""
+    """One subscription on the server, and the messages expected on it from each client."""
 
     def __init__(self, backend, subscription, peers):
         self._backend, self._subscription = backend, subscription
@@ -120,7 +120,11 @@ class Topic:
 
 
 class Direction(Flow):
-    """One direction of a stream. It is read ``"singly"``, in ``"batches"`` or with ``"hold"``."""
+    """The model of one direction of a stream.
+
+    ``reading`` is how its reader consumes messages: ``"singly"``, in ``"batches"``, or in batches
+    that it acknowledges explicitly (``"hold"``).
+    """
 
     def __init__(self, backend, writer, reader, reading, window_count):
         super().__init__(backend, b"stream", writer.send, writer.send_many)
@@ -133,7 +137,10 @@ class Direction(Flow):
         self.done = 0
         """The number of messages that the reader has processed, which must be acknowledged."""
         self.perhaps_done = 0
-        """An upper bound for acknowledgements: a clean exit may also acknowledge the last read."""
+        """The most messages that may be acknowledged.
+
+        A reader that exits without an error may also acknowledge the last message that it read.
+        """
 
     def finish(self):
         if not self.is_finished:
@@ -187,7 +194,10 @@ class Direction(Flow):
         self.check_count()
 
     def writer_left(self, has_failed, had_finished):
-        """Check that the reader gets every message and a clean end, or a prefix and an error."""
+        """After the writer left, check what the stream's reader gets.
+
+        That must be every message and a clean end, or else the first few messages and an error.
+        """
         errors = () if had_finished and not has_failed else (zt.Error,)
         with suppress(zt.Error):
             self.wait_for_sender()
@@ -215,7 +225,7 @@ class Direction(Flow):
 
 
 class Stream:
-    """Both ends of a stream. Side 0 has opened it, and side *n* writes ``directions[n]``."""
+    """Both ends of a stream. Side 0 opened it, side 1 handles it; side n writes `directions[n]`."""
 
     def __init__(self, backend, peer, accepted, readings, window_count):
         self._block = backend.entered(backend.call(peer.open_stream, "publish"))
@@ -240,7 +250,8 @@ class Stream:
         had_finished = written.is_finished and not written.is_sending
         self._exits.pop(side)(WorkerFailed() if has_failed else None)
         read.reader_left(has_failed)
-        # Behind a gateway, the reset may queue behind unread messages, so it is awaited only later.
+        # Behind a gateway, the stream's reset may queue behind unread messages. So the writer waits
+        # for the reset here only on a direct connection, and otherwise after those have been read.
         if is_direct:
             read.wait_for_reset()
         written.writer_left(has_failed, had_finished)

@@ -1,4 +1,7 @@
-"""The model of one-way handlers: they start in order, and a graceful shutdown finishes them."""
+"""A model of the handlers of one-way messages.
+
+They must start in the order of their messages, and a graceful shutdown must let them finish.
+"""
 
 import functools
 import threading
@@ -53,7 +56,7 @@ class Handled:
         self._may_finish.set()
 
     def _check_order(self):
-        if not self._has_tasks:  # Threads dequeue in order, but then race to record it.
+        if not self._has_tasks:  # Threads take messages in order, but record them in any order.
             self._started.sort(key=lambda payload: int(payload.split(b"/")[1]))
         for payload in self._started:
             self._flows[int(payload.partition(b"/")[0])].arrived(payload)

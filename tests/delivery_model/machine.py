@@ -32,7 +32,7 @@ LIMITS = {
 }
 BURST_BYTES_MAX = 2 << 20
 STREAMS_MAX = 4
-"""With many more unread streams on one connection, flow control may rightly block the others."""
+"""The most streams open at once. Many more unread ones could use up a connection's window."""
 
 counts = st.sampled_from([1, 3, 20, 100, 300])
 sizes = st.sampled_from([10, 1_000, 20_000, 60_000])
@@ -81,7 +81,7 @@ class Delivery(RuleBasedStateMachine):
             subscription = call(server.subscribe, subject, buffer_bytes_max=0)
             self.topics.append(Topic(self.backend, subscription, self.peers))
         if not gateway:
-            # Add the reverse direction: the server as a caller of its first client.
+            # Also test the reverse direction, in which the server makes calls to its first client.
             callers = []
             call(server.handle, "hello", lambda message: callers.append(message.peer))
             call(self.peers[0].request, "hello", b"")
@@ -97,7 +97,10 @@ class Delivery(RuleBasedStateMachine):
         return node
 
     def _book(self, message):
-        """Reject an order as often as its payload specifies, then book it and reply or fail."""
+        """Handle an order: refuse it as often as its payload says, then count it as executed.
+
+        The payload also says whether the handler then replies or fails.
+        """
         _, refusals, ending = message.payload.split()
         self.attempts[message.payload] += 1
         if self.attempts[message.payload] <= int(refusals):
@@ -160,7 +163,7 @@ class Delivery(RuleBasedStateMachine):
                 break
         assert self.booked[order] == 1, f"safe retries ran the work {self.booked[order]} times"
 
-    # One-way messages.
+    # Rules that send and consume one-way messages.
 
     @rule(topic=sides, senders=st.sampled_from([1, 12]), count=counts, size=sizes)
     def publish(self, topic, senders, count, size):
@@ -181,7 +184,7 @@ class Delivery(RuleBasedStateMachine):
         if then_cancel:
             self.topics[topic].receive_or_cancel()
 
-    # Streams.
+    # Rules that open, use and leave streams.
 
     @precondition(lambda self: len(self.streams) < STREAMS_MAX)
     @rule(

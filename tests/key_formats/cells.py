@@ -1,4 +1,4 @@
-"""The key file matrix. Each cell describes a file, its settings, and the expected outcome."""
+"""The test cases for private key files. Each `Cell` has a file, settings and an outcome."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ SWAPS = 100
 
 @cache
 def p256() -> Pair:
-    """The default key pair of the cells."""
+    """The P-256 key and certificate that a test case uses unless it names another pair."""
     return forms.pair(ec.generate_private_key(ec.SECP256R1()))
 
 
@@ -95,20 +95,20 @@ class Cell:
 
 
 def is_expected(expected: str, text: str) -> bool:
-    """Return whether the text of an outcome matches a cell's `expected`."""
+    """Return whether the result of loading a key is the `expected` one: `LOADS` or an error."""
     return text == LOADS if expected == LOADS else text != LOADS and expected in text
 
 
 @dataclass(frozen=True)
 class Outcome:
-    """The result of loading a cell: `LOADS` or the error text after the path, and the duration."""
+    """The result of loading a key file: `LOADS` or the error text after the path, and the time."""
 
     text: str
     seconds: float
 
 
 def outcome(cell: Cell, folder: Path) -> Outcome:
-    """Load a cell's key. Raises AssertionError if an error omits the path or quotes a secret."""
+    """Load a test case's key file. Asserts that any error names the path and quotes no secret."""
     config = cell.prepare(folder)
     begin = time.perf_counter()
     try:
@@ -327,7 +327,7 @@ def _files() -> list[Cell]:
 
 
 def cells() -> list[Cell]:
-    """Return every cell of the key file matrix."""
+    """Return every test case: one for each kind of key file."""
     return [
         *_supported(),
         *_traditional(),

@@ -1,7 +1,8 @@
 """An echo broker that wastes a known CPU time per request, for the benchmark to detect.
 
 The environment variable BURN_NS gives the time. It is spent every few milliseconds, outside the
-handler: delayed replies would be batched, which saves the generator about as much as was wasted.
+handler. Spent inside, it would delay replies so that they arrive in batches, which saves the load
+generator about as much CPU time as was wasted.
 """
 
 from __future__ import annotations
@@ -65,7 +66,7 @@ async def _serve(arguments: argparse.Namespace) -> None:
 
 
 def main() -> None:
-    """Run the burning broker with the command-line options of a normal one."""
+    """Run the CPU-wasting broker with the command-line options of a normal broker."""
     serving.run(_serve, serving.options("burner", "Answer requests, and burn."), None)
 
 

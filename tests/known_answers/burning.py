@@ -1,4 +1,4 @@
-"""The benchmark must detect 5 % of extra CPU time, and find no difference in an A/A control."""
+"""The benchmark must detect 5 % of extra CPU time, and no difference between identical servers."""
 
 from __future__ import annotations
 
@@ -41,10 +41,10 @@ COMPARED = [PLAIN, *(variants.VARIANTS[name] for name in variants.TWINS), BURNED
 
 
 def burned() -> list[Finding]:
-    """Measure plaintext, its A/A controls and a broker that burns 5 % more CPU time.
+    """Benchmark a plaintext broker, identical copies of it, and one that wastes 5 % more CPU.
 
-    Many short runs are resampled from the windows. Each has 12 blocks: three from each of four
-    generations, where a generation is one start of all processes.
+    Many short runs are resampled from the measurement windows of one long run. Each has 12 blocks,
+    in which every broker is measured once: three from each of four starts of all processes.
     """
     os.environ[burner.VARIABLE] = "0"
     with Session(COMPARED, {"broker"}) as session:
@@ -86,7 +86,7 @@ def burned() -> list[Finding]:
 
 
 def _calibrate(session: Session) -> float:
-    """Choose and return the open-loop rate, and set the burn to 5 % of a message's cost at it."""
+    """Choose and return the request rate, and set the wasted CPU to 5 % of a request's cost."""
     print("calibrating the burn")
     session.restart(0)
     peak = measured(session.measure(Asked(PLAIN, WORK, None, CALIBRATION_S, WARM_UP_S))).said
@@ -114,7 +114,7 @@ def _windows(session: Session, rate: float) -> Iterator[Record]:
 
 
 def _until_valid(session: Session, place: Place, asked: Asked) -> Iterator[Record]:
-    """Yield a window, and repeat it while machine noise invalidates it, as a real run does."""
+    """Yield a measurement, and repeat it while machine noise invalidates it, as real runs do."""
     for _ in range(1 + runner.REPEATS_MAX):
         found = runner.window(place, asked, timestamp(), session.measure(asked))
         yield found
@@ -123,7 +123,10 @@ def _until_valid(session: Session, place: Place, asked: Asked) -> Iterator[Recor
 
 
 def repeats(windows: list[Record], rate: float) -> Iterator[Run]:
-    """Yield short runs, each from a random sample of generations, with renumbered blocks."""
+    """Yield short benchmark runs, resampled from the measurement windows of a long one.
+
+    Each has the windows of a few randomly chosen generations, which are starts of all processes.
+    """
     generations = [list(own) for _, own in groupby(windows, lambda one: one["generation"])]
     drawing = random.Random(SEED)
     for number in range(REPEATS):
@@ -142,7 +145,10 @@ def repeats(windows: list[Record], rate: float) -> Iterator[Run]:
 
 
 def ratio(summary: statistics.Summary, name: str) -> statistics.Comparison | None:
-    """Compare a variant's CPU per message with plaintext's; None without valid windows."""
+    """Compare the CPU time per message of the broker ``name`` with the plaintext broker's.
+
+    Returns None if there are no valid measurements.
+    """
     (scenario,) = summary.scenes
     every = [one for one in scenario.comparisons if one.metric == statistics.CPU]
     return next((one for one in every if (one.over, one.base) == (name, PLAIN.name)), None)

@@ -1,4 +1,4 @@
-"""Plants a known cost in a user's handler, for `bench run` and `bench compare` to detect."""
+"""Adds a known cost to a user's handler, for `bench run` and `bench compare` to detect."""
 
 from __future__ import annotations
 
@@ -20,20 +20,20 @@ SMALL, LARGE = 0.03, 0.15
 RUNS, FOUND_MIN, INVENTED_MAX = 5, 4, 1
 STEPS = 2_000
 VARIABLE = "PLANTED"
-"""This environment variable holds VARIANT=SHARE: that variant's handler does SHARE more work."""
+"""An environment variable, such as ``plain=0.03`` for 3 % more work in the variant ``plain``."""
 PLANTED, _, SHARE = os.environ.get(VARIABLE, "=0").partition("=")
 WORK = range(round(STEPS * (1 + float(SHARE) * (os.environ.get(VARIANT_VARIABLE) == PLANTED))))
 
 
 def handle(message):
-    """Compute for about 50 µs. It counts steps, so its duration drifts with the machine's speed."""
+    """Compute for about 50 µs, as a fixed amount of work whose duration varies with CPU speed."""
     for step in WORK:
         step * step
     return message.payload
 
 
 def _run(variants: tuple[str, ...], planted: str, share: float) -> Run:
-    """Benchmark the handler in closed loop, with ``share`` more work in the variant ``planted``."""
+    """Benchmark the handler's throughput, with ``share`` more work in the variant ``planted``."""
     os.environ[VARIABLE] = f"{planted}={share}"
     profile = profile_of(Settings(handler=f"{__name__}:handle", variant=variants))
     with scratch_folder("planted") as folder:
@@ -43,7 +43,10 @@ def _run(variants: tuple[str, ...], planted: str, share: float) -> Run:
 
 
 def planted() -> list[Finding]:
-    """Plant 3 % in the second A/A control of some runs, and nothing in twice as many others."""
+    """Check that the benchmark finds 3 % of extra work, and no difference where there is none.
+
+    Each run compares identical servers. In a third of the runs, one of them does the extra work.
+    """
     found: dict[float, list[statistics.Comparison]] = {SMALL: [], 0.0: []}
     for number, share in enumerate([SMALL, 0.0, 0.0] * RUNS):
         print(f"planted: run {number + 1}/{3 * RUNS}")
@@ -67,7 +70,7 @@ def _finding(share: float, found: list[statistics.Comparison]) -> Finding:
 
 
 def gated() -> list[Finding]:
-    """Compare a run with another of the same code, and with one whose handler costs 15 % more."""
+    """Check that `bench compare` passes unchanged code, and fails a 15 % slower handler."""
     runs = []
     for share in (0.0, 0.0, LARGE):
         print(f"gated: run {len(runs) + 1}/3")

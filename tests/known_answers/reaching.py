@@ -38,17 +38,17 @@ class Server:
     pids: list[int]
 
     def stand_in(self, session: Session) -> None:
-        """Make the session measure this server in place of its broker."""
+        """Make the benchmark session measure this server in place of its broker."""
         stack = session.stack(PLAIN)
         stack.entries["broker"], stack.pids["broker"] = self.port, self.pids
 
 
 def generator() -> list[Finding]:
-    """Drive the Python broker and a null server, which only echoes, in alternating windows.
+    """Check that the load generator is much faster than the Python broker that it measures.
 
-    In closed loop, the generator must reach three times the broker's rate at the null server. In
-    open loop, it must keep a schedule of three times the benchmark's rate without being the
-    bottleneck.
+    It calls the broker and a null server, which only echoes, in alternating measurement windows. In
+    closed loop, it must reach three times the broker's rate at the null server. In open loop, it
+    must keep a schedule of three times the benchmark's rate without being the bottleneck.
     """
     with Session([PLAIN], {"broker"}) as session:
         session.restart(0)
@@ -66,7 +66,7 @@ def generator() -> list[Finding]:
 
 
 def _closed_rates(session: Session, servers: dict[str, Server]) -> dict[str, list[float]]:
-    """Return the closed-loop messages per second of each window, by server."""
+    """Return each server's maximum messages per second, for several measurement windows."""
     rates: dict[str, list[float]] = {name: [] for name in servers}
     for _ in range(WINDOWS):
         for name, server in servers.items():
@@ -136,7 +136,7 @@ def gateway() -> list[Finding]:
 
 
 def _costs(session: Session, variant: Variant, works: list[Workload]) -> dict[str, list[float]]:
-    """Return the CPU µs per message of each window, by workload."""
+    """Return each workload's CPU µs per message, for several measurement windows."""
     costs: dict[str, list[float]] = {work.name: [] for work in works}
     for _ in range(WINDOWS):
         for work in works:

@@ -1,4 +1,7 @@
-"""Spoils measurements on purpose: a starved generator, a wrong cipher suite, killed processes."""
+"""Checks that the benchmark rejects measurements made under faulty conditions.
+
+The faults are a load generator without enough CPU, a wrong cipher suite and killed processes.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +41,7 @@ SEED = 7
 
 
 def starved() -> list[Finding]:
-    """Measure with and without CPU hogs on the generator's core; only with them is it invalid."""
+    """Check that a measurement is invalid if, and only if, CPU hogs share the generator's core."""
     print("the generator is starved")
     with Session([PLAIN], {"broker"}) as session:
         session.restart(0)
@@ -54,7 +57,7 @@ def starved() -> list[Finding]:
 
 
 def _generator_bound(asked: Asked, one: Measured) -> str:
-    """Return the window's "generator-bound" fault, or an empty string if it has none."""
+    """Return the reason if a measurement was limited by the load generator, or else ""."""
     reasons = runner.faults(asked, one)
     return next((reason for reason in reasons if reason.startswith("generator-bound")), "")
 
@@ -88,14 +91,14 @@ def _refused(name: str) -> str:
 
 @dataclass(slots=True)
 class Killer:
-    """Kills a process of a benchmark run during the first window of chosen blocks."""
+    """Kills a process of a benchmark run at the start of chosen blocks of measurements."""
 
     victims: dict[int, str]
-    """For each block number, a word in the command line of the process to kill."""
+    """Maps the number of a block of measurements to a word in the command line of its victim."""
     killed: list[str] = field(default_factory=list)
 
     def tell(self, line: str) -> None:
-        """Follow the run's progress lines, and schedule the kill when a victim's block starts."""
+        """Read a benchmark progress line, and schedule a kill if it starts a chosen block."""
         if not line.startswith("block "):
             return
         block = int(line.removeprefix("block ").partition("/")[0]) - 1
@@ -115,7 +118,7 @@ def _own_children() -> Iterator[tuple[int, str]]:
 
 
 def killed() -> list[Finding]:
-    """Kill broker, gateway and proxy with SIGKILL during a run."""
+    """Kill broker, gateway and proxy during a benchmark run; each must spoil one measurement."""
     proxy = "nginx" if "nginx" in found()[0] else "relay"
     name = f"proxy-tls:{proxy}"
     profile = options.changed(

@@ -44,7 +44,7 @@ class Stop:
         self._read = cpu.read
 
     def read(self, pids: Mapping[str, Collection[int]], cores: Collection[int]) -> cpu.Reading:
-        """Wrap `cpu.read`, whose first call marks the window's start, to schedule the freeze."""
+        """Wrap `cpu.read` to schedule the freeze, since a measurement starts with a call of it."""
         if self._thread.ident is None:
             self._thread.start()
         else:
@@ -63,10 +63,11 @@ class Stop:
 
 
 def stopped() -> list[Finding]:
-    """Freeze the echo server under an open-loop load, to expose coordinated omission.
+    """Check that the benchmark's latency does not hide a frozen server (coordinated omission).
 
-    Only a few requests may be in flight. So the service time, which is all that a closed loop sees,
-    hides the freeze. The response time counts from the scheduled send, and must show it.
+    Requests are sent on a fixed schedule, but only a few may be in flight. So the service time,
+    which counts from the actual send, hides the freeze. The response time counts from the scheduled
+    send, and must show it.
     """
     print("the server is stopped for 1.4 s in open loop")
     asked = Asked(PLAIN, PING, RATE, WINDOW_S, 0.2, seed=7, in_flight_max=FEW_IN_FLIGHT)
@@ -108,7 +109,7 @@ def theory_ms(stopped_s: float) -> float:
 
 
 def slowed() -> list[Finding]:
-    """Measure through the relay, alternately with and without a known delay.
+    """Check that the benchmark measures a known delay that a TCP relay adds to each request.
 
     The cores are kept busy: on a virtual machine, a core wakes more slowly the longer it has slept,
     which would add to the delay.

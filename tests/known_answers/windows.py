@@ -9,14 +9,14 @@ from ztransport_bench.run.session import Outcome
 
 
 def measured(outcome: Outcome) -> Measured:
-    """Return a window's measurements. Raises BenchError if the window failed."""
+    """Return the results of one measurement window. Raises BenchError if measuring failed."""
     if outcome.measured is None:
         raise BenchError(f"a window failed: {'; '.join(outcome.mishaps)}")
     return outcome.measured
 
 
 def rate(one: Measured) -> float:
-    """Return a window's completed messages per second."""
+    """Return the messages per second that were completed in a measurement window."""
     return float(one.said["completed"] / one.said["seconds"])
 
 
@@ -26,6 +26,9 @@ def cpu_us(one: Measured) -> float:
 
 
 def quantile_us(one: Measured, kind: str, share: float) -> float:
-    """Return a quantile, in µs, of a window's "response" or "service" times."""
+    """Return a latency quantile in µs. `kind` is "response" or "service".
+
+    Response time counts from a request's scheduled send, and service time from its actual send.
+    """
     histogram = decoded(dict(one.said), kind)
     return histogram.value_at(share) / 1e3 if histogram else 0.0

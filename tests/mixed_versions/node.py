@@ -127,7 +127,7 @@ async def leaving_early(peer):
 
 
 async def first_results(peer):
-    """Abandon more streams than the 2,024 resets that 0.1.0 tolerates in a burst."""
+    """Abandon 5,000 streams quickly: more than the 2,024 resets that 0.1.0 tolerates in a burst."""
     for _ in range(5_000):
         async with open_stream(peer, "results", 3, 10) as stream:
             stream.finish()
@@ -169,7 +169,10 @@ async def until_input_ends(node):
 
 
 async def client(address, *callers):
-    """Run every scenario from each of the ``callers``, and print its error or null as JSON."""
+    """Run every scenario with each of ``callers`` ("client", "server") making the calls.
+
+    Prints a JSON object with each run's error, or null if it passed.
+    """
     errors = {
         f"{name}, from the {caller}": await attempt(address, name, caller)
         for name in SCENARIOS

@@ -1,4 +1,4 @@
-"""Starts, queries and stops the three member processes of a cluster that calls itself."""
+"""Starts, queries and stops the three member processes of a cluster, which call each other."""
 
 from __future__ import annotations
 
@@ -20,7 +20,8 @@ CALLS_PER_SECOND = 1_000
 END_S_MAX = 30.0
 
 Mode = tuple[str | None, str | None]
-"""A member's `accept` and `dial` settings."""
+"""A member's `accept` and `dial` settings: TLS or plaintext for incoming and outgoing connections.
+"""
 
 
 def _free_ports(count: int) -> list[int]:
@@ -38,7 +39,7 @@ class Cluster:
     folder: Path
     age_ms: int
     callers: int
-    """The number of members that share the load: all, or those that stay up in a restart."""
+    """How many members make calls at a time: all, or those that stay up during a restart."""
     ended: list[dict[str, Any]] = field(default_factory=list)
     addresses: dict[str, str] = field(init=False)
     mounts: dict[str, Mount] = field(init=False)

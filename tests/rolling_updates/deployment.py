@@ -114,7 +114,7 @@ def deployment() -> list[Finding]:
     leaf = certs.create_authority(CLUSTER).issue(["127.0.0.1"])
     tls = ztransport.TLSConfig(certificate_chain=leaf.chain_pem, private_key=leaf.key_pem)
     found: collections.Counter[str] = collections.Counter()
-    with TcpRelay(("127.0.0.1", 0)) as relay:  # the first deployment sets the upstream
+    with TcpRelay(("127.0.0.1", 0)) as relay:  # `Service` sets the real target
         deployed = trio.run(_serve, found, tls, relay)
     what = f"{deployed} deployments behind a gateway, {CALLERS} callers"
     right, wrong = found["right"], found["wrong"]

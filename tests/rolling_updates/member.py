@@ -1,7 +1,8 @@
-"""A member process, which calls the other members in open loop. Its argument is its JSON settings.
+"""A member process, which calls the other members at a fixed rate.
 
-It replies to the lines `statistics` and `stop` on standard input with one JSON line each. After
-`stop` it makes no more calls, but serves until `close`, so that the others' calls can finish.
+Its argument is its settings as JSON. It replies to the lines `statistics` and `stop` on standard
+input with one JSON line each. After `stop` it makes no more calls, but serves until `close`, so
+that the others' calls can finish.
 """
 
 from __future__ import annotations

@@ -21,7 +21,7 @@ FIRST_END = datetime.datetime(2040, 1, 1, tzinfo=datetime.UTC)
 
 
 def issue(authority: Authority, number: int) -> tuple[Leaf, datetime.datetime]:
-    """Issue a leaf that its expiry time identifies, and return the leaf and that time."""
+    """Issue a certificate whose expiry time is unique to ``number``; return it and that time."""
     end = FIRST_END + datetime.timedelta(minutes=number)
     return authority.issue(LOOPBACK, not_after=end), end
 

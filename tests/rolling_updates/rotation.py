@@ -21,7 +21,7 @@ __all__ = ["rotation"]
 SWAPS = 100
 AUTHORITIES = 3
 AGE_MS = 500
-"""Connections are replaced this often, so that calls depend on new handshakes at every step."""
+"""The maximum age of connections: short, so that every rotation step is met by new handshakes."""
 IN_FORCE_S_MAX = 1.0
 GIVE_UP_S = 10.0
 POLL_S = 0.02
@@ -36,7 +36,10 @@ class Observer:
         self.waited_s: list[float] = []
 
     async def wait_for(self, name: str, end: datetime.datetime, since: float) -> None:
-        """Dial a member until its certificate expires at ``end``, and record how long that took."""
+        """Dial a member until it presents the new certificate, and record how long that took.
+
+        The new certificate is recognized by its expiry time, ``end``.
+        """
         while time.monotonic() - since < GIVE_UP_S:
             began = time.monotonic()
             peer = await self._node.connect(self._cluster.addresses[name], pooled=False)

@@ -89,7 +89,7 @@ CONDITIONS = {
 
 @pytest.fixture(scope="module")
 def stage(tmp_path_factory):
-    """One stage for all attacks. This process attacks, so it moves off the server's core."""
+    """The process launcher for all attacks. It also moves this process off the server's core."""
     cores = os.sched_getaffinity(0)
     os.sched_setaffinity(0, {ATTACKER_CORE % os.cpu_count()})
     yield Stage(tmp_path_factory.mktemp("abuse"))

@@ -1,4 +1,4 @@
-"""The model-based delivery test with seed after seed; tests/core runs only the first few."""
+"""Runs the model-based test of message delivery with many seeds; tests/core runs only a few."""
 
 import itertools
 import time
@@ -15,8 +15,8 @@ EXAMPLES = 25
 
 
 @pytest.mark.usefixtures("without_logging")
-def test_random_api_use_delivers_what_the_model_predicts(checks, option):
-    """`--minutes` defaults to 1, and 0 runs one seed. The seed also picks the backend."""
+def test_random_sequences_of_api_calls_deliver_every_message_once_and_in_order(checks, option):
+    """Runs seeds for `--minutes`: by default 1, and 0 runs one seed. A seed picks the backend."""
     first, end = option("seed", 0), time.monotonic() + 60 * option("minutes", 1)
     for seed in itertools.count(first):
         backend = machine.pick(list(BACKENDS), seed)

@@ -20,7 +20,9 @@ def test_the_edge_accepts_keycloaks_access_tokens_but_not_its_id_tokens(tmp_path
 
 
 @pytest.mark.part("restarts")
-def test_killed_upstreams_cause_no_wrong_repeated_or_unaudited_call(tmp_path, checks):
+def test_killing_upstream_servers_causes_no_wrong_reply_repeated_call_or_missing_audit_entry(
+    tmp_path, checks
+):
     report, problems = restarts.run(tmp_path)
     checks.note(report)
     assert problems == []
@@ -28,7 +30,9 @@ def test_killed_upstreams_cause_no_wrong_repeated_or_unaudited_call(tmp_path, ch
 
 @pytest.mark.part("rolling")
 @pytest.mark.parametrize("restart", [rolling.with_java, rolling.with_etcd])
-def test_graceful_restarts_of_upstreams_lose_no_call_or_watch_event(restart, tmp_path, checks):
+def test_graceful_restarts_of_upstream_servers_lose_no_call_or_etcd_watch_event(
+    restart, tmp_path, checks
+):
     report, problems = restart(tmp_path)
     checks.note(report)
     assert problems == []
@@ -42,12 +46,12 @@ def test_our_grpc_client_needs_at_most_a_quarter_of_grpc_aios_cpu_time(tmp_path,
 
 
 @pytest.mark.part("costs")
-def test_the_edge_and_nginx_serve_h2load_while_their_cpu_time_is_measured(tmp_path, checks):
-    """The figures have no bound; the harness raises if a call fails."""
+def test_no_call_fails_in_the_cpu_cost_comparison_of_the_edge_with_nginx(tmp_path, checks):
+    """The CPU times are only reported, without a limit; `costs.run` raises if a call fails."""
     checks.note(costs.run(tmp_path))
 
 
 @pytest.mark.part("envoy")
 def test_the_edge_and_envoy_log_every_call_while_their_cpu_time_is_measured(tmp_path, checks):
-    """The figures have no bound; `envoy.run` asserts that both logs are complete."""
+    """The CPU times are only reported; `envoy.run` asserts that both call logs are complete."""
     checks.note(envoy.run(tmp_path))

@@ -54,7 +54,7 @@ async def call(peer: zt.Peer, subject: str, timeout: float, outcomes: Counter[st
 
 
 async def load(peer: zt.Peer, rate: int, seconds: float, outcomes: Counter[str]) -> None:
-    """Make `rate` calls a second. One in twenty times out, and one is rejected."""
+    """Make `rate` calls a second. Of every twenty, one times out and one is rejected."""
     begun, sent = time.monotonic(), 0
     async with asyncio.TaskGroup() as calls:
         while (spent := time.monotonic() - begun) < seconds:
@@ -86,7 +86,7 @@ async def sample_under_load(minutes: float, rate: int) -> list[Usage]:
         peer = await node.connect(str(node.address))
         for number in range(1, count + 1):
             await load(peer, rate, 60 * minutes / count, outcomes)
-            await asyncio.sleep(LATE_S)  # no handler may still hold its message
+            await asyncio.sleep(LATE_S)  # let the slow handlers end and free their messages
             samples.append(Usage.now())
             print(f"  {number} of {count}: {samples[-1]}, {dict(outcomes)}", flush=True)
     assert outcomes.keys() == {"replied", "DeadlineExceeded", "Rejected"}, outcomes
@@ -99,7 +99,8 @@ def measure(minutes: float, rate: int) -> list[Usage]:
 
 def test_memory_descriptors_and_objects_do_not_grow_after_the_warm_up(checks, option):
     """The warm-up is five minutes, or the first half of a shorter run."""
-    # A new process: memory that earlier tests have freed would absorb a leak.
+    # Measure in a new process, because in this one, memory that earlier tests have freed would hide
+    # a leak.
     with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as process:
         samples = process.submit(measure, option("minutes", 5), option("rate", 2_000)).result()
     warm, last = samples[min(WARM_UP_MINUTES, len(samples) // 2) - 1], samples[-1]

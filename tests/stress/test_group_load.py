@@ -13,7 +13,9 @@ pytestmark = pytest.mark.stress
 
 @pytest.mark.part("failover")
 @pytest.mark.usefixtures("without_logging")
-def test_a_group_rides_out_killed_restarted_and_frozen_replicas(checks, option, monkeypatch):
+def test_a_load_balancing_group_fails_over_from_killed_restarted_and_frozen_replicas(
+    checks, option, monkeypatch
+):
     if contenders := option("contenders", None):
         packages = next(contenders.resolve().glob("lib/python*/site-packages"))
         monkeypatch.setattr("sys.path", [*sys.path, str(packages)])
@@ -23,10 +25,10 @@ def test_a_group_rides_out_killed_restarted_and_frozen_replicas(checks, option, 
 
 @pytest.mark.part("cost")
 @every_backend
-def test_a_request_through_a_group_costs_at_most_1_5_times_a_direct_one(backend, checks):
+def test_a_load_balanced_request_costs_at_most_1_5_times_the_cpu_of_a_direct_one(backend, checks):
     cost.check(backend, checks)
 
 
 @pytest.mark.part("memory")
-def test_sending_1_gb_as_parts_needs_little_memory_beyond_the_data(checks):
+def test_sending_1_gb_of_arrays_with_send_parts_needs_little_memory_beyond_the_data(checks):
     memory.check(checks)

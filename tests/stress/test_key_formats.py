@@ -1,4 +1,4 @@
-"""Times the loading of every kind of key file. tests/tls checks the same files without a clock."""
+"""Times the loading of every kind of private key file; tests/tls checks only the outcomes."""
 
 import pytest
 

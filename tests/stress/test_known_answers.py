@@ -1,4 +1,4 @@
-"""The benchmark's self-test: it reports what was planted, and rejects spoiled measurements."""
+"""The benchmark's self-test: it must measure known costs and reject faulty measurements."""
 
 import pytest
 
@@ -16,42 +16,42 @@ def machine_noise(checks):
 
 
 @pytest.mark.part("stopped")
-def test_a_frozen_server_shows_in_the_response_time_as_theory_predicts(checks):
+def test_the_benchmarks_p99_latency_for_a_frozen_server_matches_the_calculated_value(checks):
     checks.add(*waiting.stopped())
 
 
 @pytest.mark.part("slowed")
-def test_an_added_network_delay_shows_in_the_median_latency(checks):
+def test_an_added_network_delay_shows_in_the_benchmarks_median_latency(checks):
     checks.add(*waiting.slowed())
 
 
 @pytest.mark.part("burned")
-def test_five_percent_more_cpu_is_detected_and_an_identical_broker_is_not(checks):
+def test_the_benchmark_detects_5_percent_more_cpu_but_finds_identical_brokers_equal(checks):
     checks.add(*burning.burned())
 
 
 @pytest.mark.part("planted")
-def test_a_cost_planted_in_the_handler_is_detected_and_none_is_invented(checks):
+def test_the_benchmark_reports_a_slower_handler_only_if_work_was_added_to_the_handler(checks):
     checks.add(*planted.planted())
 
 
 @pytest.mark.part("gated")
-def test_bench_compare_fails_a_slower_handler_and_passes_the_same_one(checks):
+def test_bench_compare_fails_a_slower_handler_and_passes_an_unchanged_handler(checks):
     checks.add(*planted.gated())
 
 
 @pytest.mark.part("starved")
-def test_a_window_with_a_starved_load_generator_is_invalid(checks):
+def test_the_benchmark_marks_a_measurement_invalid_if_its_load_generator_lacks_cpu(checks):
     checks.add(*refusing.starved())
 
 
 @pytest.mark.part("mismatched")
-def test_a_proxy_with_another_cipher_suite_is_refused(checks):
+def test_the_benchmark_refuses_to_compare_a_proxy_that_uses_another_cipher_suite(checks):
     checks.add(*refusing.mismatched())
 
 
 @pytest.mark.part("killed")
-def test_a_killed_process_invalidates_only_its_own_window(checks):
+def test_killing_a_benchmarked_process_invalidates_only_the_measurement_in_progress(checks):
     checks.add(*refusing.killed())
 
 

@@ -1,4 +1,4 @@
-"""Whatever works between nodes of a released build also works if some run the current one."""
+"""What works between nodes of a released build also works if some run the current build."""
 
 import itertools
 import json
@@ -60,10 +60,14 @@ def pytest_generate_tests(metafunc):
 
 
 @pytest.mark.parametrize("roles", ROLES, ids="-".join)
-def test_no_mix_of_builds_fails_a_scenario_that_the_release_passes(old, roles, checks):
+def test_scenarios_that_pass_with_only_old_nodes_pass_with_any_mix_of_old_and_new(
+    old, roles, checks
+):
     pythons = {"old": build_release(old) if old in RELEASES else old, "new": sys.executable}
     baseline = None
-    for builds in itertools.product(pythons, repeat=len(roles)):  # the first mix is all old
+    for builds in itertools.product(
+        pythons, repeat=len(roles)
+    ):  # the first combination, all old, is the baseline
         errors = exchange(*(pythons[build] for build in builds))
         baseline = baseline or errors
         failed = {name: error for name, error in errors.items() if error}

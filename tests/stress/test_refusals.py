@@ -1,4 +1,4 @@
-"""Repeats every kind of refused connection, since an alert races with the socket's closing."""
+"""Repeats every kind of refused connection, because a TLS alert races with the socket's close."""
 
 from collections import Counter
 
@@ -12,7 +12,9 @@ pytestmark = pytest.mark.stress
 
 
 @every_backend
-def test_both_sides_of_a_refusal_see_the_documented_error_every_time(backend, tmp_path, option):
+def test_both_ends_of_a_refused_connection_see_the_documented_error_every_time(
+    backend, tmp_path, option
+):
     wrong = Counter()
     for row in rows(Certificates(tmp_path)) * option("rounds", 50):
         seen = tuple(str(side).strip('`"') for side in row.meet(backend, row))

@@ -73,7 +73,7 @@ def dials(node):
 
 
 @pytest.mark.usefixtures("many_descriptors", "without_logging")
-def test_all_clients_reconnect_nearly_as_fast_as_they_first_connected(
+def test_after_a_server_restart_all_clients_reconnect_nearly_as_fast_as_at_first(
     authority, tmp_path, checks, option
 ):
     authority.issue(["127.0.0.1"]).write(tmp_path, "n")

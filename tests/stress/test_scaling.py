@@ -28,7 +28,7 @@ async def concurrently(tasks):
 
 
 async def waiting_senders(server, peer, count):
-    """Send 64 KiB from each of ``count`` tasks on one subject, so that most wait for credit."""
+    """Send 64 KiB from each of ``count`` tasks on one subject, so flow control blocks most."""
     events, send = server.subscribe("events"), partial(peer.send, "events", bytes(64 * KIB))
 
     async def read():

@@ -75,7 +75,7 @@ def serve(pipe, kind, tls):
 
 
 async def rate(peers):
-    """Call all peers for one window, and return the replies per second up to the last reply."""
+    """Call all peers for `WINDOW_SECONDS`; return the replies per second up to the last reply."""
     began = time.perf_counter()
 
     async def call(peer):
@@ -89,7 +89,10 @@ async def rate(peers):
 
 
 async def rates(addresses, tls, rounds):
-    """Return the rates of one thread and of two in each round, after a warm-up round."""
+    """Return each round's request rates at the one-thread and the two-thread server.
+
+    A first round is run as a warm-up, and left out.
+    """
     settings = {"cluster": "scaling", "node_id": "client", "tls": zt.TLSConfig(**tls)}
     async with zt.open_node(None, idle="sleep", **settings) as node:
         ports = [
@@ -100,7 +103,9 @@ async def rates(addresses, tls, rounds):
 
 
 @pytest.mark.parametrize("kind", SERVERS)
-def test_two_threads_serve_at_least_1_7_times_as_fast_as_one(kind, authority, checks, option):
+def test_without_the_gil_two_threads_serve_at_least_1_7_times_as_fast_as_one(
+    kind, authority, checks, option
+):
     if getattr(sys, "_is_gil_enabled", lambda: True)():
         pytest.skip("needs a free-threaded Python with the GIL off, such as python3.14t")
     rounds = option("rounds", 20)

@@ -23,7 +23,7 @@ def test_zeebe_members_and_ours_see_every_join_update_crash_and_leave(
         checks.note(f"{change}: seen by {observer} after {seconds:.3f} s")
 
     async def main():
-        with trio.fail_after(SECONDS_MAX):  # `measure` waits for each expected event
+        with trio.fail_after(SECONDS_MAX):  # `measure` hangs if an event is missed
             await zeebe_members.measure(tmp_path, files, report)
 
     trio.run(main)

@@ -34,7 +34,8 @@ class TrioBackend:
     sleep_forever = staticmethod(trio.sleep_forever)
 
     def run(self, main: Main) -> None:
-        # Not `fail_after`: its deadline would be propagated with every request.
+        # Hangs are caught by a watchdog task and not by `trio.fail_after`, whose deadline would be
+        # sent with every request that the test makes.
         async def watch(scope: trio.CancelScope) -> None:
             await trio.sleep(HANG_SECONDS)
             scope.cancel()

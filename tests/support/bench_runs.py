@@ -22,7 +22,8 @@ from ztransport_bench.analysis.record import KIND, SCHEMA_VERSION, Record, RunDi
 
 NEGOTIATED = {"version": "TLSv1.3", "cipher_suite": "TLS_AES_128_GCM_SHA256", "group": "X25519"}
 PROXIES = ("nginx", "haproxy")
-# The true CPU time in µs per message, by variant and process role, before noise is added.
+# The synthetic CPU time in µs per message, before noise is added, for each benchmarked setup and
+# each of its processes.
 COSTS: dict[str, dict[str, float]] = {
     "plain": {"generator": 1.0, "broker": 3.0},
     "plain-twin-1": {"generator": 1.0, "broker": 3.0},
@@ -78,7 +79,7 @@ def manifest(
     blocks: int = 12,
     seed: int = 7,
 ) -> Record:
-    """Return the manifest of a run that has just started."""
+    """Return the manifest, which holds the settings, of a benchmark run that has just started."""
     return {
         "schema_version": SCHEMA_VERSION,
         "kind": KIND,
@@ -156,7 +157,10 @@ def write_run(
     workloads: Iterable[str] = WORKLOADS,
     samples: int = 0,
 ) -> Path:
-    """Write a complete run, with log-normal noise for each block and for each window."""
+    """Write the result files of a complete benchmark run, with log-normal noise.
+
+    One noise factor applies to a whole block of measurements, and another to each measurement.
+    """
     source = random.Random(seed)
     run = RunDirectory.create(path, manifest(costs, workloads, blocks=blocks, seed=seed))
     for block in range(blocks):
@@ -206,7 +210,10 @@ def swept(
     asked: Iterable[int] = (),
     **facts: object,
 ) -> Path:
-    """Write a run with a rate sweep. `costs` are server µs; latency in ns is cost × rate."""
+    """Write the result files of a benchmark run that measures several request rates.
+
+    `costs` gives each variant's server CPU time in µs. A latency in ns is that cost times the rate.
+    """
     begun = manifest(costs, WORKLOADS[1:], blocks=blocks) | facts
     begun["scenario"] |= {"rates_asked": list(asked), "open_s": 1.0}
     run, noise = RunDirectory.create(path, begun), random.Random(1)

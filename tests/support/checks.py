@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """A measurement, its bound, and whether it met the bound. `figures` go only to the record."""
+    """A measurement, its limit, and whether it met it. `figures` go only to the JSON report."""
 
     what: str
     measured: str = ""

@@ -9,8 +9,9 @@ from pathlib import Path
 def leaked_descriptors(function: Callable[[], object]) -> set[tuple[str, Path]]:
     """Call `function` twice, and return the descriptors that the second call leaves open.
 
-    The first call may open descriptors that last as long as the process. Counts cannot be compared:
-    without the GIL, earlier tests' garbage may survive several collections and close its own late.
+    The first call may open descriptors that last as long as the process. Sets are compared, not
+    counts: without the GIL, earlier tests' garbage may survive several collections, and close its
+    descriptors during the call.
     """
     function()
     before = _open_descriptors()

@@ -35,7 +35,7 @@ WATCH = "shop.Orders/Watch"
 
 
 def signing_key(name: str) -> dict[str, Any]:
-    """A private key as the provider's settings hold it."""
+    """Generate a private key for signing tokens, as a JWK for the identity provider's settings."""
     key = ECKey.generate_key("P-256", {"kid": name, "alg": "ES256", "use": "sig"})
     return dict(key.as_dict(private=True))
 
@@ -79,7 +79,7 @@ class IdentityProvider:
             self.asked.extend(line.strip() for line in lines)
 
     def stop(self) -> None:
-        """Stop the provider. Only then is its list of requested paths complete."""
+        """Stop the identity provider. Only then is `asked`, the list of served paths, complete."""
         self.process.kill()
         self.process.wait()
         self._reader.join()
@@ -156,7 +156,10 @@ class Client:
         self.channel = grpc.secure_channel(address, credentials)
 
     async def caller(self, authorization: str = "", **headers: str) -> str:
-        """Call the node. Return ``NAME KIND PROOF`` and the names of the headers it received."""
+        """Call the node, and return whom it authenticated and which headers it received.
+
+        The reply has the caller's name, kind and method of authentication, then the header names.
+        """
         reply: bytes = await trio.to_thread.run_sync(
             lambda: self.channel.unary_unary(f"/{METHOD}")(
                 b"",
@@ -190,7 +193,7 @@ def _metadata(authorization: str, headers: dict[str, str]) -> list[tuple[str, st
 
 @dataclass
 class Dial:
-    """Creates clients of the test node, with or without a certificate, for `edge` to close."""
+    """Creates gRPC clients of the test node, and keeps them so that `edge` can close them."""
 
     address: str
     authority: Authority | None

@@ -103,22 +103,22 @@ def settings(address: str, idp: IdentityProvider, name: str, folder: Path) -> di
     """Return the environment that points each client at the edge and the token endpoint."""
     trust, token_url = str(idp.trust), f"{idp.issuer}/token"
     return {
-        "ZEEBE_ADDRESS": address,  # pyzeebe and zbctl
-        "ZEEBE_GRPC_ADDRESS": f"grpcs://{address}",  # Java and Node
+        "ZEEBE_ADDRESS": address,  # read by pyzeebe and zbctl
+        "ZEEBE_GRPC_ADDRESS": f"grpcs://{address}",  # read by the Java and Node.js clients
         "ZEEBE_PREFER_REST": "false",
         "ZEEBE_CLIENT_ID": name,
         "ZEEBE_CLIENT_SECRET": f"{name}-secret",
         "ZEEBE_TOKEN_AUDIENCE": AUDIENCE,
         "ZEEBE_AUTHORIZATION_SERVER_URL": token_url,
-        "CAMUNDA_OAUTH_URL": token_url,  # Node
-        "ZEEBE_CLIENT_CONFIG_PATH": str(folder / "tokens"),  # Java's and zbctl's token cache
-        "CAMUNDA_TOKEN_DISK_CACHE_DISABLE": "true",  # Node
+        "CAMUNDA_OAUTH_URL": token_url,  # read by the Node.js client
+        "ZEEBE_CLIENT_CONFIG_PATH": str(folder / "tokens"),  # token cache of Java and zbctl
+        "CAMUNDA_TOKEN_DISK_CACHE_DISABLE": "true",  # read by the Node.js client
         # One CA has issued the certificates of both the edge and the identity provider.
-        "ZEEBE_CA_CERTIFICATE_PATH": trust,  # Java and zbctl
-        "CAMUNDA_CUSTOM_ROOT_CERT_PATH": trust,  # Node
-        "GRPC_DEFAULT_SSL_ROOTS_FILE_PATH": trust,  # pyzeebe
-        "REQUESTS_CA_BUNDLE": trust,  # pyzeebe
-        "SSL_CERT_FILE": trust,  # zbctl
+        "ZEEBE_CA_CERTIFICATE_PATH": trust,  # read by the Java clients and zbctl
+        "CAMUNDA_CUSTOM_ROOT_CERT_PATH": trust,  # read by the Node.js client
+        "GRPC_DEFAULT_SSL_ROOTS_FILE_PATH": trust,  # read by pyzeebe
+        "REQUESTS_CA_BUNDLE": trust,  # read by pyzeebe
+        "SSL_CERT_FILE": trust,  # read by zbctl
         "JDK_JAVA_OPTIONS": f"-Djavax.net.ssl.trustStore={_trust_store(idp, folder)}"
         f" -Djavax.net.ssl.trustStorePassword={STORE_PASSWORD}",
     }

@@ -19,7 +19,9 @@ class Watch:
 
     def started(self):
         for process in psutil.process_iter(["environ", "cmdline"]):
-            # The benchmark's reaper and multiprocessing's tracker exit only after pytest does.
+            # Two helper processes exit only after pytest does, so they do not count: the
+            # benchmark's reaper, which cleans up its children, and multiprocessing's resource
+            # tracker.
             command = " ".join(process.info["cmdline"] or ())
             is_helper = command.endswith("reaper.py") or "resource_tracker" in command
             if (process.info["environ"] or {}).get(VARIABLE) == self.run and not is_helper:

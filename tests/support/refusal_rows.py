@@ -1,4 +1,4 @@
-"""The rows of the refusal table in docs/reference/tls.md, with the error each side must see."""
+"""The table of refused connections in docs/reference/tls.md, with each side's expected error."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ Pair = tuple[type[zt.Error], type[zt.Error]]
 
 
 def rows(made: Certificates) -> list[Row]:
-    """Return every row, in the order of the documentation."""
+    """Return every row of the table of refused connections, in the documentation's order."""
     return [
         *bad_certificates(made),
         *bad_dates(made),
@@ -27,7 +27,10 @@ def rows(made: Certificates) -> list[Row]:
 
 
 def nodes(name: str, decides: str, saw: Pair, listening: Any, dialling: Any) -> Row:
-    """Return a row for two nodes. `saw` has the dialer's exception type, then the listener's."""
+    """Return a table row for a connection between two ztransport nodes.
+
+    `saw` has the exception type that the dialer must raise, then the listener's.
+    """
     sides = [one if isinstance(one, dict) else {"tls": one} for one in (listening, dialling)]
     dialer, listener = (kind.__name__ for kind in saw)
     return Row(name, decides, dialer, listener, r.two_nodes, *sides)
@@ -58,7 +61,10 @@ def bad_certificates(made: Certificates) -> Iterator[Row]:
 
 
 def bad_dates(made: Certificates) -> Iterator[Row]:
-    """Yield the rows for validity dates. No node starts with such a chain, so `ssl` presents it."""
+    """Yield the table rows for expired and not yet valid certificates.
+
+    A node refuses to start with such a certificate, so Python's `ssl` presents it.
+    """
     alert = "alert certificate expired"
     for name, leaf, kind in (
         ("expired", made.expired, "CertificateExpired"),

@@ -33,7 +33,7 @@ SHORT_TIMEOUTS = zt.Limits(handshake_timeout_ms=50, hello_timeout_ms=50)
 
 @dataclass(frozen=True)
 class View:
-    """One side's view of a refusal: a node's exception, or a foreign peer's description of it."""
+    """How one side saw a refused connection: a node's exception, or another peer's text."""
 
     error: zt.Error | None = None
     words: str = ""
@@ -44,7 +44,7 @@ class View:
 
 @dataclass(frozen=True)
 class Row:
-    """One row of the refusal table: the fault, the side that detects it, and each side's error.
+    """One kind of refused connection: the fault, the side that detects it, and each side's error.
 
     `meet` makes the connection, with the settings or functions in `listening` and `dialling`.
     """
@@ -82,7 +82,7 @@ def refused_peers() -> Iterator[list[zt.Error]]:
 
 
 async def first(backend: Backend, errors: list[zt.Error]) -> zt.Error:
-    """Wait for the first logged refusal. The backend's hang timeout bounds the wait."""
+    """Wait until a listener has logged a refused peer, and return the error."""
     while not errors:
         await backend.checkpoint()
     return errors[0]
@@ -137,7 +137,7 @@ def behind_paused_relay(backend: Backend, row: Row) -> tuple[View, View]:
 
 
 def foreign_dialer(backend: Backend, row: Row) -> tuple[View, View]:
-    """Let a raw socket or Python's `ssl` dial a node. Return the dialer's view and the node's."""
+    """Let a raw socket or Python's `ssl` dial a node. Return the error that each side saw."""
     saw: dict[str, View] = {}
 
     async def main() -> None:
@@ -156,7 +156,7 @@ def foreign_dialer(backend: Backend, row: Row) -> tuple[View, View]:
 
 
 def foreign_listener(backend: Backend, row: Row) -> tuple[View, View]:
-    """Let a node dial a raw socket or Python's `ssl`. Return the node's view and the listener's."""
+    """Let a node dial a raw socket or Python's `ssl`. Return the error that each side saw."""
     saw: dict[str, View] = {}
 
     async def main() -> None:
@@ -237,7 +237,7 @@ def context_of(leaf: Leaf | None, *, server: bool, alpn: str | None = "zt/1") ->
 
 
 def dialer(context: ssl.SSLContext) -> Callable[[str], View]:
-    """Return a foreign dialer that connects with this TLS context."""
+    """Return a function that dials an address with this `ssl` context, and reports the error."""
 
     def dial(address: str) -> View:
         return over_tls(dialled(address), context, server_hostname="127.0.0.1")
@@ -246,7 +246,7 @@ def dialer(context: ssl.SSLContext) -> Callable[[str], View]:
 
 
 def listener(context: ssl.SSLContext) -> Callable[[socket.socket], View]:
-    """Return a foreign listener that accepts one connection with this TLS context."""
+    """Return a function that accepts a connection with this `ssl` context and reports its error."""
 
     def listen(accepting: socket.socket) -> View:
         return over_tls(accepting.accept()[0], context, server_side=True)
@@ -259,7 +259,7 @@ def dialled(address: str) -> socket.socket:
 
 
 def sends(words: bytes) -> Callable[[str], View]:
-    """Return a foreign dialer that sends these bytes in plaintext and reads to the end."""
+    """Return a function that dials, sends these bytes in plaintext and reads to the end."""
 
     def dial(address: str) -> View:
         with dialled(address) as connection:
@@ -276,7 +276,7 @@ def silent(accepting: socket.socket) -> View:
 
 
 def replies_with(words: bytes) -> Callable[[socket.socket], View]:
-    """Return a foreign listener that sends these bytes in plaintext and reads to the end."""
+    """Return a function that accepts, sends these bytes in plaintext and reads to the end."""
 
     def listen(accepting: socket.socket) -> View:
         with accepting.accept()[0] as connection:
@@ -313,9 +313,7 @@ class Certificates:
         self.crl.write_bytes(self.authority.revoke([self.revoked]))
 
     def config(self, leaf: Leaf | None = None, **choices: Any) -> zt.TLSConfig:
-        """Return TLS settings that present ``leaf``, by default the valid one, and trust only the
-        CA.
-        """
+        """Return TLS settings that present ``leaf``, or a valid one, and trust only the test CA."""
         own = leaf or self.good
         chosen: dict[str, Any] = {"trust": (self.authority.certificate_pem,), **choices}
         return zt.TLSConfig(certificate_chain=own.chain_pem, private_key=own.key_pem, **chosen)
@@ -340,7 +338,7 @@ class Certificates:
 
 
 def table(backend: Backend, rows: list[Row]) -> str:
-    """Provoke each row's refusal, and return the Markdown table of docs/reference/tls.md."""
+    """Provoke each kind of refused connection, and return the table for docs/reference/tls.md."""
     lines = ["| Fault | Detected by | Dialer | Listener |", "|---|---|---|---|"]
     for row in rows:
         dialer, listener = row.meet(backend, row)

@@ -1,4 +1,4 @@
-"""Replicas in the test's own loop, and a group that calls them."""
+"""Replica nodes in the test's own event loop, and a load-balancing group that calls them."""
 
 from contextlib import AsyncExitStack, asynccontextmanager
 
@@ -27,7 +27,7 @@ async def replicas(backend, names="abc", **settings):
 
 
 async def until(condition):
-    """Poll for a state that has no event. The test's own time limit bounds this."""
+    """Poll for a condition that no event announces. The test's timeout bounds the wait."""
     while not condition():
         await running().sleep(0.002)
 

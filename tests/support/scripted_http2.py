@@ -66,13 +66,14 @@ class Request:
 
 
 Answer = Callable[[Request], bytes | None]
-"""A script: returns the response frames for a request, or `None` to close the connection."""
+"""A test's function that returns the response frames for a request, or `None` to disconnect."""
 
 
 @contextmanager
 def scripted(answer: Answer, settings: bytes = b"") -> Iterator[tuple[str, list[Request]]]:
-    """Yield the server's address and its list of requests. Empty ones, as health checks, are
-    echoed.
+    """Run an HTTP/2 server, and yield its address and the list of requests that it receives.
+
+    `answer` makes the responses. Empty requests, such as health checks, are echoed and not listed.
     """
     requests: list[Request] = []
     connections: list[object] = []

@@ -1,4 +1,4 @@
-"""Runs a gRPC servicer on grpcio's two servers, on our two replacements, or on a Trio node."""
+"""Runs a gRPC servicer on grpcio's sync or asyncio server, on ours for each, or under Trio."""
 
 import asyncio
 import threading
@@ -20,7 +20,7 @@ KINDS = (*ASYNC_KINDS, *SYNC_SERVERS)
 
 
 def service(**methods):
-    """Build the raw-bytes service `t.T`. A method is an RPC handler, or a unary function."""
+    """Build a gRPC service named `t.T` for raw bytes, from RPC handlers or unary functions."""
     return grpc.method_handlers_generic_handler(
         "t.T",
         {
@@ -31,12 +31,12 @@ def service(**methods):
 
 
 def offering(kind, method, **arguments):
-    """Like `serving`, for a service `t.T` whose only method is `M`."""
+    """Serve one gRPC method as `/t.T/M` on a server of this kind, and yield a channel to it."""
     return serving(kind, lambda to: to.add_generic_rpc_handlers([service(M=method)]), **arguments)
 
 
 def unary(channel, request=b"", timeout=TIMEOUT_S):
-    """Start a unary call of `t.T/M`, and return its future."""
+    """Start a unary call of the test method `/t.T/M`, and return its future."""
     return channel.unary_unary("/t.T/M").future(request, timeout=timeout)
 
 

@@ -84,7 +84,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         _deselect(config, items, {item for item in items if _part(item) not in wanted})
     for item in items:
         if item.get_closest_marker("stress"):
-            # Attacks and killed processes abandon sockets and pipes.
+            # Stress tests that attack or kill processes leave sockets and pipes unclosed.
             item.add_marker(pytest.mark.filterwarnings("ignore::ResourceWarning"))
 
 
@@ -106,12 +106,12 @@ def _findings(item: pytest.Item) -> list[Any]:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_call(item: pytest.Item) -> Iterator[None]:
-    """Fail a stress test that has run to its end but missed a bound."""
+    """Fail a stress test that has run to its end, if one of its `checks` was not met."""
     if not item.get_closest_marker("stress"):
         return (yield)
-    print()  # ends the line with the test's name
+    print()  # end pytest's line with the test's name, before the test prints
     result = yield
-    gc.collect()  # while the test's warning filter still applies
+    gc.collect()  # free unclosed sockets while ResourceWarning is still ignored
     if missed := [str(finding) for finding in _findings(item) if not finding.met]:
         pytest.fail("\n".join(missed), pytrace=False)
     return result

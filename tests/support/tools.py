@@ -1,7 +1,8 @@
-"""Third-party programs that tests run, and the marker `tools` of those tests.
+"""Third-party programs that tests run, and the pytest marker `tools` for those tests.
 
-`make test` leaves the marked tests out and `make test-all` runs them. The folders and fixtures
-named here give the marker; any other test that calls `built` needs `@pytest.mark.tools`.
+`make test` leaves the marked tests out and `make test-all` runs them. A test is marked
+automatically if it is in one of `FOLDERS` or uses one of `FIXTURES`. Any other test that calls
+`built` needs `@pytest.mark.tools`.
 """
 
 from __future__ import annotations

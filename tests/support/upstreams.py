@@ -28,7 +28,8 @@ def echo(requests: Iterator[bytes], context: Any) -> Iterator[bytes]:
 class Upstream(grpc.GenericRpcHandler):
     """A grpcio server that treats every method as a bidirectional stream, which covers all kinds.
 
-    A method echoes unless `methods` has an entry for it. Polls and job streams read from `jobs`.
+    A method echoes its requests unless `methods` has an entry for it. Zeebe's `ActivateJobs` and
+    `StreamActivatedJobs` return the jobs that a test puts into `jobs`.
     """
 
     def __init__(
@@ -44,7 +45,7 @@ class Upstream(grpc.GenericRpcHandler):
         }
         self.calls: list[tuple[str, list[tuple[str, Any]]]] = []
         self.health: bytes | str | None = None
-        """The reply to health checks; "refuse" denies them, and `None` has no health service."""
+        """The reply to health checks. "refuse" rejects them; `None` means no health service."""
         self.jobs: queue.Queue[bytes | None] = queue.Queue()
         self.cancelled = threading.Event()
         self.address = address
@@ -145,6 +146,6 @@ async def edge(*upstreams: str, **settings: Any) -> AsyncIterator[tuple[Upstream
 
 
 async def until(condition: Callable[[], object]) -> None:
-    """Poll until a condition that another thread or process brings about holds."""
+    """Poll until the condition holds, which another thread or process will bring about."""
     while not condition():  # noqa: ASYNC110
         await trio.sleep(0.01)

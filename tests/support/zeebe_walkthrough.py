@@ -60,7 +60,7 @@ SHARED = (
 
 
 def walk(folder: Path, certificates: str) -> list[zt.TLSConfig]:
-    """Run the page's openssl commands in ``folder``, and return the three nodes' TLS settings."""
+    """Run the openssl commands of Zeebe's guide in ``folder``; return three nodes' TLS settings."""
     shell(AUTHORITY + REQUESTS + certificates + CHAINS, folder)
     return [settings(folder, node) for node in NODES]
 
