@@ -15,7 +15,9 @@ from ztransport.topics import Topics
 FIVE = [b"%d" % number for number in range(5)]
 
 
-async def test_published_messages_are_delivered_in_order_after_the_start_offset() -> None:
+async def test_a_subscriber_gets_its_start_offset_and_then_the_published_messages_in_order() -> (
+    None
+):
     async with roles.served() as (_, peer):
         await roles.publish(peer, b"jobs", FIVE[:2])
         async with peer.open_stream("subscribe", b"jobs") as stream:
@@ -60,7 +62,7 @@ async def test_a_message_is_deleted_once_every_subscriber_has_acknowledged_it() 
         assert (partition.begin, partition.end) == (5, 5)
 
 
-async def test_partitions_are_chosen_by_key_or_number() -> None:
+async def test_publishers_choose_a_partition_by_key_and_subscribers_by_number() -> None:
     async with roles.served(Topics(partitions=4)) as (_, peer):
         for key in (b"a", b"b", b"c", b"d", b"e", b"f"):
             await roles.publish(peer, b"jobs", [key], key=key)
@@ -219,7 +221,7 @@ async def test_broker_shutdown_delivers_queued_messages_and_ends_streams() -> No
             assert await roles.drained(subscription) == FIVE
 
 
-async def test_undelivered_messages_remain_for_the_next_broker_on_the_same_topics() -> None:
+async def test_undelivered_messages_reach_a_new_broker_given_the_same_topics_object() -> None:
     topics = Topics()
     async with roles.served(topics) as (_, peer):
         await roles.publish(peer, b"jobs", FIVE)
@@ -242,7 +244,7 @@ async def test_a_draining_broker_refuses_publishes_and_subscriptions() -> None:
                     await stream.__anext__()
 
 
-async def test_a_subscriber_without_credit_is_cut_off_and_others_keep_receiving() -> None:
+async def test_a_subscriber_that_stops_reading_is_cut_off_and_others_keep_receiving() -> None:
     messages = [b"%d" % number for number in range(200)]
     async with (
         roles.broker(credit_timeout=0) as broker,
@@ -264,7 +266,7 @@ async def test_a_subscriber_without_credit_is_cut_off_and_others_keep_receiving(
         await roles.until(lambda: len(broker.topics.partition(b"jobs", {})) == 0)
 
 
-async def test_a_subscriber_that_holds_a_full_queue_is_cut_off() -> None:
+async def test_a_subscriber_whose_unacknowledged_messages_fill_the_queue_is_cut_off() -> None:
     async with (
         roles.broker(credit_timeout=0, topics=Topics(queue_messages_max=3)) as broker,
         roles.client(broker.node.address) as peer,
@@ -280,12 +282,13 @@ async def test_a_subscriber_that_holds_a_full_queue_is_cut_off() -> None:
             await anext(batches)
 
 
-def test_a_slow_subscriber_stays_while_it_progresses_and_keeps_its_offset_when_cut_off() -> None:
+def test_a_slow_subscriber_is_cut_off_only_once_it_stalls_and_then_keeps_its_offset() -> None:
     clock = MockClock()
 
     async def main() -> None:
         async with roles.broker() as broker, roles.client(broker.node.address) as peer:
-            # The last message gets no credit until all the others are consumed.
+            # The last message fills the stream's flow-control window by itself, so the broker
+            # cannot send it until all the others are consumed.
             await roles.publish(peer, b"jobs", [b"m"] * 20 + [bytes(1 << 20)])
             partition = broker.topics.partition(b"jobs", {})
             async with peer.open_stream("subscribe", b"jobs") as stream:
@@ -301,7 +304,7 @@ def test_a_slow_subscriber_stays_while_it_progresses_and_keeps_its_offset_when_c
     trio.run(main, clock=clock)
 
 
-def test_a_subscriber_is_cut_off_exactly_at_the_credit_timeout() -> None:
+def test_a_subscriber_is_cut_off_after_acknowledging_nothing_for_exactly_credit_timeout() -> None:
     clock = MockClock()
 
     async def main() -> None:
@@ -316,7 +319,8 @@ def test_a_subscriber_is_cut_off_exactly_at_the_credit_timeout() -> None:
             batches = stream.batches(hold=True)
             taken = 1
             for credit in (1, 2, 3):
-                # The credit is used up: the broker waits from now on.
+                # Read until the subscriber's flow-control credit is used up. From then on the
+                # broker is waiting for credit, and its timeout runs.
                 while taken < 64 + credit:
                     taken += len(await batches.__anext__())
                 clock.jump(4.999)

@@ -123,7 +123,9 @@ async def test_streams_go_to_the_partition_of_their_key() -> None:
         assert [partition.read(0, 9) for partition in kept] == [[b"m", b"0"], [b"m", b"1"]]
 
 
-async def test_a_message_is_acknowledged_by_the_client_and_not_by_the_gateway() -> None:
+async def test_the_broker_keeps_a_message_until_the_client_behind_the_gateway_acknowledges() -> (
+    None
+):
     topics = Topics()
     partition = topics.partition(b"jobs", {})
     async with behind_a_gateway(topics) as (_, peer):
@@ -170,7 +172,7 @@ async def test_an_unreachable_broker_fails_only_its_own_partitions() -> None:
         assert await peer.request("echo", b"x", metadata={"partition": b"0"}) == b"x"
 
 
-async def test_a_silent_broker_does_not_delay_connecting_to_the_others() -> None:
+async def test_a_silent_broker_does_not_delay_the_gateways_connections_to_other_brokers() -> None:
     patient = zt.Limits(handshake_timeout_ms=600_000)
     opened = trio.Event()
     async with roles.broker() as broker, trio.open_nursery() as nursery:
@@ -192,7 +194,7 @@ async def test_a_silent_broker_does_not_delay_connecting_to_the_others() -> None
         await opened.wait()
 
 
-async def test_a_gateway_reconnects_to_a_late_broker_and_serves_others_meanwhile(
+async def test_a_gateway_connects_to_a_broker_that_starts_late_and_uses_the_rest_meanwhile(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("ztransport.gateway.REDIAL_SECONDS", 0)
@@ -218,8 +220,8 @@ async def test_a_gateway_reconnects_to_a_late_broker_and_serves_others_meanwhile
     assert all(line.startswith(f"cannot reach broker {absent}: ") for line in lines[:-1])
 
 
-async def test_requests_beyond_waiting_max_are_shed_as_retry_safe() -> None:
-    window, waiting = 64, 3  # One client may use half of waiting_max.
+async def test_requests_beyond_the_gateways_queue_limit_fail_as_overloaded_and_retry_safe() -> None:
+    window, waiting = 64, 3  # One client may have half of waiting_max requests waiting.
     resume = trio.Event()
 
     async def handler(message: zt.Message) -> bytes:
@@ -252,7 +254,7 @@ async def test_requests_beyond_waiting_max_are_shed_as_retry_safe() -> None:
         assert await peer.request("slow", b"again") == b"again"
 
 
-async def test_streams_beyond_relays_max_are_shed() -> None:
+async def test_streams_beyond_the_gateways_stream_limit_are_refused_as_overloaded() -> None:
     async with (
         roles.broker() as broker,
         roles.gateway(broker.node.address, relays_max=2) as gateway,
@@ -285,7 +287,7 @@ async def test_streams_through_a_gateway_survive_broker_connection_replacement()
             seen.update(broker.node.peers)
 
 
-async def test_a_clients_broker_connection_for_streams_closes_when_idle(
+async def test_the_broker_connection_opened_for_a_clients_streams_closes_when_idle(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("ztransport.gateway.IDLE_SECONDS", 0)
@@ -301,7 +303,7 @@ async def test_a_clients_broker_connection_for_streams_closes_when_idle(
             await roles.until(lambda: len(broker.node.peers) == 1)
 
 
-async def test_a_clients_broker_connection_for_streams_closes_with_the_client(
+async def test_the_broker_connection_opened_for_a_clients_streams_closes_with_the_client(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("ztransport.gateway.IDLE_SECONDS", 3_600)
@@ -366,7 +368,7 @@ async def test_a_gateway_without_brokers_or_in_the_wrong_cluster_fails_to_open()
                 pass
 
 
-async def test_an_exception_inside_a_gateways_block_propagates_unchanged() -> None:
+async def test_an_exception_in_the_with_block_of_open_gateway_propagates_unchanged() -> None:
     async with roles.broker() as broker:
         with pytest.raises(KeyError, match="own"):
             async with roles.gateway(broker.node.address):
@@ -380,7 +382,7 @@ def fail() -> None:
         raise RuntimeError("no such order") from error
 
 
-def test_an_exception_inside_a_gateways_block_keeps_its_cause() -> None:
+def test_an_exception_in_the_with_block_of_open_gateway_keeps_its_cause() -> None:
     async def main() -> None:
         async with (
             zt.open_node("127.0.0.1:0", cluster="c", node_id="a", tls=None) as broker,
@@ -395,7 +397,7 @@ def test_an_exception_inside_a_gateways_block_keeps_its_cause() -> None:
     assert isinstance(caught.value.__cause__, KeyError)
 
 
-def test_a_server_tasks_error_is_raised_with_its_exception_group_as_cause() -> None:
+def test_a_background_tasks_error_is_raised_unwrapped_with_the_exception_group_as_cause() -> None:
     async def main() -> None:
         async with serving.tasks() as tasks:
             tasks.start_soon(trio.to_thread.run_sync, fail)
@@ -405,7 +407,7 @@ def test_a_server_tasks_error_is_raised_with_its_exception_group_as_cause() -> N
     assert isinstance(caught.value.__cause__, ExceptionGroup)
 
 
-def test_an_exception_group_raised_in_a_servers_block_propagates_unchanged() -> None:
+def test_an_exception_group_raised_in_a_servers_with_block_propagates_unchanged() -> None:
     own = ExceptionGroup("two", [ValueError("a"), ValueError("b")])
 
     async def main() -> None:

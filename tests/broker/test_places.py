@@ -1,4 +1,4 @@
-"""The broker keeps a lost subscriber's offset for a grace period, unless the queue fills."""
+"""The broker keeps a disconnected subscriber's offset for a while, unless the queue fills."""
 
 import itertools
 from contextlib import ExitStack, suppress
@@ -31,7 +31,10 @@ async def consume_all(address, node_id):
 
 
 async def lose_a_subscriber(broker, address, ending="lost"):
-    """Let ``slow`` subscribe and end as ``ending``; then ``fast`` consumes five new messages."""
+    """Subscribe a client "slow" and end its subscription; then let "fast" consume five messages.
+
+    ``ending`` is "lost" for a disconnect, or "finished" or "closed" for a deliberate end.
+    """
     partition = broker.topics.partition(b"jobs", {})
     async with roles.client(address, "slow") as peer:
         stream, _ = await subscribed(peer)
@@ -49,7 +52,9 @@ async def lose_a_subscriber(broker, address, ending="lost"):
 
 @pytest.mark.parametrize("is_direct", [True, False])
 @pytest.mark.parametrize("ending", ["lost", "closed", "finished"])
-async def test_only_a_lost_subscriber_keeps_its_offset(is_direct, ending):
+async def test_a_subscriber_keeps_its_offset_after_a_disconnect_but_not_after_unsubscribing(
+    is_direct, ending
+):
     async with roles.broker() as broker, roles.gateway(broker.node.address) as gateway:
         addresses = [broker.node.address, gateway.node.address]
         partition = await lose_a_subscriber(broker, addresses[not is_direct], ending)
@@ -71,7 +76,7 @@ async def test_subscribers_keep_their_offsets_when_their_gateway_stops():
             assert await consume_all(broker.node.address, node_id) == (0, FIVE)
 
 
-def test_a_kept_offset_expires_after_the_grace_period_and_the_loss_is_logged(caplog):
+def test_a_disconnected_subscribers_offset_expires_after_the_grace_period_and_is_logged(caplog):
     clock = trio.testing.MockClock()
 
     async def main():
@@ -88,7 +93,7 @@ def test_a_kept_offset_expires_after_the_grace_period_and_the_loss_is_logged(cap
     assert "'slow' loses its place in partition 0 of 'jobs' and misses 5 messages" in caplog.text
 
 
-async def test_a_kept_offset_survives_a_broker_restart_and_does_not_delay_shutdown():
+async def test_a_lost_subscribers_offset_survives_a_broker_restart_and_delays_no_shutdown():
     topics = Topics()
     async with roles.broker(topics, drain_timeout=3_600) as broker:
         await lose_a_subscriber(broker, broker.node.address)
@@ -104,7 +109,7 @@ async def test_an_absent_subscribers_backlog_is_dropped_before_publishers_are_re
         assert await consume_all(broker.node.address, "slow") == (5, FIVE)
 
 
-def test_a_topic_held_only_by_absent_subscribers_is_evicted_for_a_new_one():
+def test_an_empty_topic_with_only_disconnected_subscribers_is_evicted_for_a_new_topic():
     topics = Topics(topics_max=1)
     with topics.using(b"old", {}) as partition, partition.subscribe("slow"):
         pass
@@ -112,7 +117,7 @@ def test_a_topic_held_only_by_absent_subscribers_is_evicted_for_a_new_one():
     with topics.using(b"new", {}) as partition, partition.subscribe("slow"):
         partition.append(FIVE)
     assert list(topics) == [partition]
-    with pytest.raises(zt.LimitExceeded):  # These messages are unconsumed, so the topic stays.
+    with pytest.raises(zt.LimitExceeded):  # A topic with unconsumed messages is not evicted.
         topics.partition(b"third", {})
 
 
@@ -145,7 +150,7 @@ def test_a_subscriber_misses_messages_only_if_the_queue_was_full(steps):
         assert partition.begin <= min(expected.values(), default=partition.end)
 
 
-def test_subscribers_that_share_a_name_miss_nothing():
+def test_subscribers_with_the_same_name_resume_at_the_lowest_of_their_offsets():
     partition = Partition(9, 99, 9)
     partition.append(FIVE)
     with partition.subscribe("same") as first, partition.subscribe("same") as second:
@@ -158,7 +163,7 @@ def test_subscribers_that_share_a_name_miss_nothing():
             assert second.offset == 1
 
 
-async def test_the_epoch_changes_when_offsets_restart():
+async def test_a_brokers_epoch_id_changes_only_when_its_message_offsets_restart_from_zero():
     topics, epochs = Topics(), []
     for queues in (topics, topics, Topics()):
         async with (
@@ -200,7 +205,8 @@ async def test_two_subscribers_miss_nothing_through_twenty_gateway_kills():
                 trio.open_nursery() as tasks,
                 running_server("gateway", *options) as (_, ready),
             ):
-                # The first subscriber to reconnect reads the whole queue before the second does.
+                # The first subscriber to reconnect reads the whole queue before the second
+                # reconnects, so the broker must keep those messages for the second.
                 for name in sorted(received, reverse=bool(kill % 2)):
                     await tasks.start(consume, ready["address"], name)
                     await roles.until(lambda name=name: acknowledged <= received[name])
@@ -208,7 +214,8 @@ async def test_two_subscribers_miss_nothing_through_twenty_gateway_kills():
                 for _ in range(8):
                     tasks.start_soon(publish, ready["address"])
                 await roles.until(lambda goal=goal: len(acknowledged) >= goal)
-                # Whatever the subscribers' timing is, these are queued when the gateway dies.
+                # Append directly to the broker's queue, so that some messages are undelivered when
+                # the gateway is killed, however fast the subscribers are.
                 last = [b"%d" % next(numbers) for _ in range(50)]
                 assert broker.topics.partition(b"jobs", {}).append(last) == 50
                 acknowledged.update(last)

@@ -63,7 +63,7 @@ def test_an_invalid_option_exits_with_2_and_a_one_line_error(
         ("A --audience=a B --audience=b --required-claim=x=y", "for the last issuer or for all"),
     ],
 )
-def test_options_that_cannot_be_assigned_to_one_issuer_are_refused(
+def test_audience_and_claim_options_that_are_ambiguous_between_issuers_are_refused(
     arguments: list[str], words: str, expected: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     issuers = {"A": "--issuer=http://127.0.0.1:1/a", "B": "--issuer=http://127.0.0.1:1/b"}
@@ -71,7 +71,7 @@ def test_options_that_cannot_be_assigned_to_one_issuer_are_refused(
     test_an_invalid_option_exits_with_2_and_a_one_line_error(arguments, more, expected, capsys)
 
 
-def test_an_overridden_secret_is_not_logged(
+def test_a_password_that_a_later_config_file_overrides_is_not_logged(
     arguments: list[str], tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     for name in ("first", "second"):
@@ -117,7 +117,8 @@ def test_a_grpc_server_given_as_broker_is_refused_with_a_hint_to_use_upstream(
 def test_a_missing_module_is_reported_with_the_package_name_to_install(
     arguments: list[str], module: str, package: str
 ) -> None:
-    # The error must not name `google` or `argon2`: unrelated packages have those names.
+    # The error must not tell the user to install `google` or `argon2`, the modules' names:
+    # unrelated packages have those names.
     main = f"import sys; sys.modules['{module}'] = None; from ztransport import cli; cli.main()"
     done = subprocess.run(
         [sys.executable, "-c", main, "edge", *arguments, "--users", "users"],
@@ -145,7 +146,7 @@ def test_open_edge_under_asyncio_raises_that_it_needs_trio() -> None:
         asyncio.run(main())
 
 
-def test_the_command_also_runs_with_python_m() -> None:
+def test_the_ztransport_command_also_runs_as_python_m_ztransport_cli() -> None:
     shown = subprocess.run(
         [sys.executable, "-m", "ztransport.cli", "--version"],
         capture_output=True,

@@ -114,7 +114,9 @@ def test_readiness_and_metrics_report_a_stopped_upstream_and_a_failing_audit_log
 
 
 @pytest.mark.parametrize("workers", [1, 2])
-def test_sighup_reloads_the_providers_keys_without_ending_a_process(stage, upstream, workers):
+def test_sighup_reloads_the_identity_providers_keys_without_ending_a_process(
+    stage, upstream, workers
+):
     old = provider(stage, "keys")("a", "a")
     options = "--issuer=https://a.example", "--audience=a", "--jwks-url=file:keys"
     process, edge = stage.edge(
@@ -136,7 +138,9 @@ def test_sighup_reloads_the_providers_keys_without_ending_a_process(stage, upstr
 
 
 @pytest.mark.parametrize("workers", [1, 2])
-def test_standard_output_gets_the_addresses_and_then_the_audit_log(stage, upstream, workers):
+def test_audit_stdout_prints_every_audit_record_after_the_listening_addresses(
+    stage, upstream, workers
+):
     stage.run("audit", "key", "audit.key")
     options = "--plaintext", f"--upstream={upstream.address}", f"--workers={workers}"
     process, edge = stage.edge(*options, *AUDIT, "--audit-stdout")
@@ -149,7 +153,7 @@ def test_standard_output_gets_the_addresses_and_then_the_audit_log(stage, upstre
     assert stage.run("audit", "verify", "audit", "--key=audit.key").count("unchanged") == workers
 
 
-def test_each_issuer_has_its_own_audience_keys_and_claims(stage, upstream):
+def test_each_token_issuer_has_its_own_audience_keys_and_required_claims(stage, upstream):
     old, new = provider(stage, "old"), provider(stage, "new")
     (stage.folder / "edge.toml").write_text("required_claim = {verified = true}")
     options = ["--config=edge.toml", "--plaintext", f"--upstream={upstream.address}"]
@@ -169,7 +173,7 @@ def test_each_issuer_has_its_own_audience_keys_and_claims(stage, upstream):
     assert "wins" not in (stage.folder / "edge.log").read_text()
 
 
-def test_all_users_files_are_read(stage, upstream):
+def test_an_edge_with_several_users_files_admits_the_users_of_each(stage, upstream):
     for name in ("ada", "bob"):
         stage.run("users", "set", name, name, stdin="secret\n")
     options = "--plaintext", f"--upstream={upstream.address}", "--users=ada", "--users=bob"

@@ -33,7 +33,7 @@ def described(text):
     return set(re.findall(r"^  (--[\w-]+)(?: |$)", text.partition("\nHelp:")[0], re.MULTILINE))
 
 
-def test_these_tests_cover_every_command_except_the_benchmarks():
+def test_the_help_tests_cover_every_command_except_bench():
     assert {one.name for one in cli.app.registered_commands} == {*SERVERS, "members", "bench"}
 
 

@@ -69,7 +69,7 @@ async def test_the_live_table_shows_a_member_joining_and_leaving() -> None:
     assert "role=observer" in shown[0]
 
 
-async def test_without_a_terminal_each_change_is_one_line() -> None:
+async def test_members_prints_one_line_per_membership_change_if_stdout_is_not_a_terminal() -> None:
     opened = zt.open_node("127.0.0.1:0", cluster="tests", node_id="a", tls=None)
     async with opened as node:
         program = "from ztransport.cli import main; main()"
@@ -125,7 +125,7 @@ def test_a_key_file_holds_32_raw_bytes_or_64_hexadecimal_digits(tmp_path: Path) 
         members.read_key(file)
 
 
-async def test_once_fails_with_the_seeds_address_if_no_member_answers(
+async def test_the_once_option_fails_and_names_the_seed_address_if_no_member_answers(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(members, "ANSWER_SECONDS_MAX", 0.0)
@@ -133,7 +133,7 @@ async def test_once_fails_with_the_seeds_address_if_no_member_answers(
         await members.watch(observer("127.0.0.1:1"), print, "once")
 
 
-def test_members_requires_a_key_file_or_explicit_plaintext() -> None:
+def test_the_members_command_requires_a_key_file_or_an_explicit_opt_out_of_encryption() -> None:
     program = "from ztransport.cli import main; main()"
     command = [sys.executable, "-c", program, "members", "127.0.0.1:1", "--cluster", "tests"]
     ended = subprocess.run(command, check=False, capture_output=True, text=True)
@@ -147,7 +147,7 @@ def test_members_requires_a_key_file_or_explicit_plaintext() -> None:
 ESCAPES = "\x1b]0;title\x07\x1b[2J\t\n\u202e"
 
 
-def test_no_column_of_members_has_control_characters() -> None:
+def test_the_members_command_prints_no_control_characters_in_any_column() -> None:
     member = Member(ESCAPES, f"{ESCAPES}:26502", "alive", 7, 0, {ESCAPES: ESCAPES.encode()})
     shown = members.table([member]).splitlines()
     assert len(shown) == 2
@@ -157,7 +157,7 @@ def test_no_column_of_members_has_control_characters() -> None:
     assert all(field.isprintable() for field in fields)
 
 
-def test_a_long_host_name_is_shown_whole() -> None:
+def test_a_members_long_host_name_is_printed_without_truncation() -> None:
     address = f"broker-0.{'x' * 60}.svc.cluster.local:26502"
     assert members.line("left", Member("a", address, "left", 7, 0, {})).endswith(f"\t{address}")
 
@@ -171,7 +171,7 @@ def test_control_characters_in_certificate_names_are_not_printed(tmp_path: Path)
         assert all(line.isprintable() for line in shown.split("\n"))
 
 
-async def test_the_observer_joins_after_a_key_rotation(tmp_path: Path) -> None:
+async def test_the_members_command_joins_a_cluster_whose_key_was_rotated(tmp_path: Path) -> None:
     (tmp_path / "key").write_bytes(KEY)
     opened = zt.open_node("127.0.0.1:0", cluster="tests", node_id="rotated", tls=None)
     async with opened as node, zt.open_cluster(node, key=KEY[::-1]) as cluster:

@@ -1,4 +1,7 @@
-"""Servers are configured by options, variables, TOML and Zeebe's YAML; `request` calls them."""
+"""Server settings from options, environment variables, TOML and Zeebe's YAML.
+
+The command `ztransport request` serves as the client.
+"""
 
 import dataclasses
 import http.client
@@ -41,7 +44,7 @@ def test_every_tls_and_limits_field_has_a_setting_with_the_librarys_default():
     assert not [one.name for one in node_table("a") if one.help.startswith("See ")]
 
 
-def test_options_override_variables_which_override_config_files(monkeypatch):
+def test_options_override_environment_variables_which_override_config_files(monkeypatch):
     Path("c.toml").write_text(
         'cluster = "file"\nnode-id = "file"\nmessage_bytes_max = "1.5MiB"\nlinger_ms = 7\n'
         'verify_hostname = false\ntrust = "ca.pem"\n[node_identities]\n"*" = "{node_id}.example"'
@@ -107,7 +110,9 @@ def test_an_invalid_config_file_is_refused_with_the_reason(refused, name, text, 
     assert expected in refused("gateway", "--config", name)
 
 
-def test_settings_are_also_read_from_tls_and_limits_tables_and_variable_prefixes(monkeypatch):
+def test_settings_may_be_grouped_under_tls_and_limits_in_toml_and_in_environment_variables(
+    monkeypatch,
+):
     Path("c.toml").write_text('[tls]\nprivate_key = "k"\n[limits]\nlinger_ms = 7')
     monkeypatch.setenv("ZTRANSPORT_TLS_CLIENT_AUTH", "required")
     monkeypatch.setenv("ZTRANSPORT_LIMITS_STREAMS_MAX", "9")
@@ -116,7 +121,9 @@ def test_settings_are_also_read_from_tls_and_limits_tables_and_variable_prefixes
     assert found["limits"] == zt.Limits(linger_ms=7, streams_max=9)
 
 
-def test_zeebes_client_auth_is_refused_not_ignored_if_only_options_enable_tls(refused, monkeypatch):
+def test_zeebes_client_auth_variable_is_an_error_if_tls_comes_from_command_line_options(
+    refused, monkeypatch
+):
     monkeypatch.setenv("ZEEBE_BROKER_NETWORK_SECURITY_CLIENTAUTH", "required")
     own = ("--cluster=c", "--certificate-chain=a.chain.pem", "--private-key=a.key.pem")
     assert "clientAuth" in refused("broker", *own)
@@ -134,20 +141,22 @@ def test_zeebes_client_auth_is_refused_not_ignored_if_only_options_enable_tls(re
         ("TLS_ENABLED", "no setting"),
     ],
 )
-def test_an_empty_or_misspelt_security_variable_is_refused(refused, monkeypatch, name, expected):
+def test_an_empty_or_misspelt_environment_variable_about_security_is_refused(
+    refused, monkeypatch, name, expected
+):
     monkeypatch.setenv(f"ZTRANSPORT_{name}", "")
     assert expected in refused("broker", *PLAINTEXT)
 
 
 @pytest.mark.parametrize("name", ["TLS_DIR", "TLS_CRT", "SSL_KEY_FILE", "URL", "PARTITION", "TLS"])
-def test_an_unrelated_ztransport_variable_only_logs_a_warning(monkeypatch, caplog, name):
+def test_an_unknown_ztransport_environment_variable_only_logs_a_warning(monkeypatch, caplog, name):
     monkeypatch.setenv(f"ZTRANSPORT_{name}", "1")
     given = Settings((*BROKERS, *node_table("a")), {"private_key": "k"}).given
     assert given == {"private_key": "k"}
     assert f"ZTRANSPORT_{name} is not a setting" in caplog.text
 
 
-def test_an_invalid_variable_is_ignored_if_an_option_overrides_it(monkeypatch):
+def test_an_invalid_environment_variable_is_ignored_if_an_option_overrides_it(monkeypatch):
     monkeypatch.setenv("ZTRANSPORT_PARTITIONS", "auto")
     assert Settings(BROKERS, {"partitions": "2"})["partitions"] == 2
 
@@ -160,7 +169,9 @@ def test_an_invalid_variable_is_ignored_if_an_option_overrides_it(monkeypatch):
         ("--c x --verify --client-auht x", "--c x --verify --client-auht x"),
     ],
 )
-def test_options_of_the_first_release_may_be_abbreviated(caplog, given, meant):
+def test_options_that_the_first_release_had_can_still_be_abbreviated_to_a_prefix(
+    caplog, given, meant
+):
     assert written_out("broker", node_table("a"), given.split()) == meant.split()
     assert ("--plain is read as --plaintext" in caplog.text) == (given != meant)
 

@@ -47,7 +47,7 @@ async def test_a_broker_prints_its_address_and_exits_cleanly_on_a_signal_or_clos
         assert await process.wait() == 0
 
 
-async def test_a_stopping_broker_delivers_what_it_acknowledged() -> None:
+async def test_a_stopping_broker_delivers_the_messages_that_it_acknowledged_to_publishers() -> None:
     async with program("broker", *PLAINTEXT) as (process, address):
         async with (
             roles.client(address) as peer,

@@ -67,7 +67,7 @@ def test_a_password_file_is_stripped_of_only_its_bom_and_line_ending(link):
     assert read_password(link) == b" # two words "
 
 
-def test_every_settings_reader_refuses_a_file_of_4_gib(link):
+def test_every_kind_of_settings_file_is_refused_if_it_has_4_gib(link):
     os.truncate(link, 1 << 32)
     for read in (*(one[0] for one in READERS.values()), read_password, SigningKey.load):
         with pytest.raises(zt.ConfigurationError, match="is larger than"):

@@ -43,7 +43,7 @@ def config(folder: Path, node: str) -> zt.TLSConfig:
     )
 
 
-async def test_certificates_from_init_and_issue_work_for_mutual_tls(pki: Path) -> None:
+async def test_certificates_from_certs_init_and_certs_issue_work_for_mutual_tls(pki: Path) -> None:
     run("certs", "issue", pki, "c", "127.0.0.1", "spiffe://cluster/c")
     async with (
         zt.open_node("127.0.0.1:0", cluster="c", node_id="a", tls=config(pki, "a")) as server,
@@ -54,7 +54,7 @@ async def test_certificates_from_init_and_issue_work_for_mutual_tls(pki: Path) -
         assert await peer.request("who", b"") == b"spiffe://cluster/c"
 
 
-def test_init_writes_owner_only_keys_and_never_replaces_a_ca(pki: Path) -> None:
+def test_certs_init_writes_owner_only_keys_and_never_replaces_a_ca(pki: Path) -> None:
     for key in ("ca.key", "a.key.pem", "b.key.pem"):
         assert (pki / key).stat().st_mode & 0o777 == 0o600
     before = (pki / "ca.key").read_bytes()
@@ -64,12 +64,12 @@ def test_init_writes_owner_only_keys_and_never_replaces_a_ca(pki: Path) -> None:
 
 
 @pytest.mark.parametrize("node", ["../out", "", "a/b"])
-def test_issue_refuses_a_node_name_that_is_empty_or_a_path(pki: Path, node: str) -> None:
+def test_certs_issue_refuses_a_node_name_that_is_empty_or_a_path(pki: Path, node: str) -> None:
     assert isinstance(run("certs", "issue", pki, node, "x").exception, zt.ConfigurationError)
     assert run("certs", "issue", pki / "none", "a", "x").exception is not None
 
 
-def test_show_prints_names_usages_and_the_ca_flag(pki: Path) -> None:
+def test_certs_show_prints_a_certificates_names_usages_and_ca_flag(pki: Path) -> None:
     result = run("certs", "show", pki / "a.chain.pem", "--json")
     leaf, authority = json.loads(result.stdout)
     assert leaf["names"] == "127.0.0.1, localhost"
@@ -80,7 +80,9 @@ def test_show_prints_names_usages_and_the_ca_flag(pki: Path) -> None:
 
 
 @pytest.mark.parametrize("profile", ["standard", "strict", "zeebe"])
-def test_certificates_from_init_pass_tls_check_without_warnings(pki: Path, profile: str) -> None:
+def test_certificates_from_certs_init_pass_tls_check_without_warnings(
+    pki: Path, profile: str
+) -> None:
     trust: list[str | Path] = ["--trust", pki / "ca.pem", "--profile", profile]
     result = run("tls", "check", pki / "a.chain.pem", pki / "a.key.pem", *trust, "--json")
     assert result.exit_code == 0, result.output
@@ -137,7 +139,7 @@ def test_tls_check_reports_a_key_that_does_not_match_the_certificate(pki: Path) 
 
 
 @needs_openssl
-def test_an_encrypted_key_is_checked_with_its_password(
+def test_tls_check_opens_an_encrypted_key_only_with_its_password(
     pki: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     shell("openssl pkcs8 -topk8 -in a.key.pem -out sealed.pem -passout pass:secret", pki)
@@ -214,7 +216,7 @@ BENCHMARK_MODULES = {"aiofastnet", "jinja2", "jsonschema", "matplotlib", "numpy"
 
 
 def without(blocked: set[str], *arguments: str | Path) -> subprocess.CompletedProcess[str]:
-    """Run the command where some modules are not installed."""
+    """Run the `ztransport` command as if the `blocked` modules were not installed."""
     command = [sys.executable, "-c", BLOCKED.format(blocked=blocked), *map(str, arguments)]
     return subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
 
@@ -245,7 +247,9 @@ def certs(*arguments: str | Path) -> Result:
     return CliRunner().invoke(cli.app, ["certs", *map(str, arguments)])
 
 
-def test_a_key_that_replaces_a_world_readable_file_is_private(tmp_path: Path) -> None:
+def test_a_key_written_over_a_world_readable_file_is_readable_only_by_its_owner(
+    tmp_path: Path,
+) -> None:
     left = tmp_path / "b.key.pem"
     left.write_bytes(b"")
     left.chmod(0o644)
@@ -257,7 +261,7 @@ def test_a_key_that_replaces_a_world_readable_file_is_private(tmp_path: Path) ->
     assert {path.name for path in tmp_path.iterdir()} == {"b.chain.pem", "b.key.pem"}
 
 
-def test_the_key_of_a_node_is_replaced_only_on_request(tmp_path: Path) -> None:
+def test_certs_issue_overwrites_a_nodes_key_only_with_the_replace_option(tmp_path: Path) -> None:
     assert certs("init", tmp_path, "a=127.0.0.1").exit_code == 0
     key = tmp_path / "a.key.pem"
     before = key.read_bytes()
@@ -271,14 +275,16 @@ def test_the_key_of_a_node_is_replaced_only_on_request(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "nodes", [["a"], ["a=x", "b="], ["a=x", "a=y"], ["a=x", "b=b\u00fccher.example"], ["../a=x"]]
 )
-def test_a_refused_init_leaves_nothing_behind(nodes: list[str], tmp_path: Path) -> None:
+def test_certs_init_with_invalid_arguments_creates_no_files(
+    nodes: list[str], tmp_path: Path
+) -> None:
     folder = tmp_path / "pki"
     assert isinstance(certs("init", folder, *nodes).exception, zt.ConfigurationError)
     assert not folder.exists()
     assert certs("init", folder, "a=127.0.0.1").exit_code == 0
 
 
-def test_init_refuses_to_overwrite_an_existing_node_key(tmp_path: Path) -> None:
+def test_certs_init_refuses_to_overwrite_an_existing_node_key(tmp_path: Path) -> None:
     (tmp_path / "b.key.pem").write_text("in use")
     assert isinstance(certs("init", tmp_path, "a=x", "b=x").exception, zt.ConfigurationError)
     assert [path.name for path in tmp_path.iterdir()] == ["b.key.pem"]

@@ -60,7 +60,7 @@ async def test_a_node_with_reuse_port_cannot_join_a_cluster(protocol):
         ("gateway", ("--workers", "0"), "choose 1 to"),
     ],
 )
-def test_workers_is_refused_for_a_broker_a_unix_socket_or_a_count_of_zero(
+def test_the_workers_option_is_refused_for_a_broker_a_unix_socket_or_a_count_of_zero(
     refused, role, more, reason
 ):
     assert reason in refused(role, *WORKERS, *more)
@@ -80,7 +80,7 @@ def test_a_configuration_error_is_reported_once_not_by_every_worker():
 
 
 @pytest.mark.slow
-async def test_a_dead_worker_is_replaced_and_sigterm_drains_all():
+async def test_a_dead_worker_is_replaced_and_sigterm_lets_all_workers_finish_their_calls():
     running, release = [], trio.Event()
 
     async def slow(_):

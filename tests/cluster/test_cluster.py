@@ -23,11 +23,12 @@ from ztransport.cluster import _base as membership
 
 KEY = bytes(range(32))
 NEXT_KEY = bytes(range(1, 33))
-# Probes every 100 ms, but with a failure timeout of 10 s, so that a busy machine kills no member.
+# Probes every 100 ms, but with a failure timeout of 10 s, so that no member is declared dead merely
+# because the machine is busy.
 FAST_PROBES = ztransport.ClusterSettings(
     gossip_interval_ms=50, probe_interval_ms=100, probe_timeout_ms=50, failure_timeout_ms=10_000
 )
-# For tests in which a member must be declared dead.
+# A short failure timeout, for tests in which a member must be declared dead.
 FAST_FAILURE = replace(FAST_PROBES, failure_timeout_ms=300)
 transports = pytest.mark.parametrize("transport", ["udp", "tcp"])
 
@@ -82,7 +83,7 @@ async def wait_for_properties(cluster: Any, name: str, properties: dict[str, byt
 
 
 async def until(backend: Backend, condition: Callable[[], bool]) -> None:
-    """Yield to other tasks until a condition holds for which there is no event."""
+    """Poll by yielding to other tasks until the condition holds, when no event announces it."""
     while not condition():
         await backend.checkpoint()
 
@@ -93,7 +94,7 @@ def names(cluster: Any) -> list[str]:
 
 @every_backend
 @transports
-def test_three_members_join_and_converge(
+def test_three_members_join_and_all_end_up_with_the_same_member_list(
     backend: Backend, transport: str, authority: Authority
 ) -> None:
     leaf = authority.issue(["127.0.0.1"])
@@ -118,7 +119,8 @@ def test_three_members_join_and_converge(
             assert (seen.state, seen.is_present) == ("alive", True)
             assert dict(seen.properties) == {"role": b"broker"}
             assert seen == a.own
-            # UDP members may use TCP too, as a fallback for slow probes, so only TCP is checked.
+            # Members that gossip over UDP may use TCP streams too, as a fallback for slow probes,
+            # so the count of streams is checked only for the TCP transport.
             assert transport == "udp" or c.statistics().streams > 0
 
     backend.run(main)
@@ -191,7 +193,7 @@ def test_only_the_udp_transport_binds_a_udp_socket(backend: Backend, transport: 
 @every_backend
 def test_udp_and_tcp_members_form_one_cluster(backend: Backend) -> None:
     async def main() -> None:
-        # Member c uses UDP, but its only seed accepts only TCP.
+        # Member c gossips over UDP, but must join through b, which accepts only TCP.
         a, udp = member(backend, "a", transport="udp"), {"transport": "udp"}
         async with a as a, member(backend, "b", a, transport="tcp") as b:
             async with member(backend, "c", b, **udp) as c:
@@ -210,7 +212,9 @@ def test_udp_and_tcp_members_form_one_cluster(backend: Backend) -> None:
 
 @every_backend
 @transports
-def test_a_leave_is_announced_and_closes_the_membership(backend: Backend, transport: str) -> None:
+def test_leaving_is_announced_to_other_members_and_closes_the_cluster_object(
+    backend: Backend, transport: str
+) -> None:
     async def main() -> None:
         a = member(backend, "a", transport=transport)
         async with a as a, member(backend, "b", a, transport=transport) as b:
@@ -237,7 +241,8 @@ def test_a_leave_right_after_joining_is_still_announced(backend: Backend, transp
     async def main() -> None:
         async with member(backend, "a", transport=transport) as a:
             async with member(backend, "b", a, transport=transport):
-                # Member b may know no other member yet: the reply to its join is in flight.
+                # Member b leaves as soon as a has seen it join. It may know no other member yet,
+                # because the reply to its join may be in flight.
                 await next_event(a, "joined", "b")
             await next_event(a, "left", "b")
             assert names(a) == ["a"]
@@ -246,7 +251,7 @@ def test_a_leave_right_after_joining_is_still_announced(backend: Backend, transp
 
 
 @every_backend
-def test_a_cancelled_membership_still_announces_its_leave(backend: Backend) -> None:
+def test_a_member_whose_task_is_cancelled_still_announces_that_it_leaves(backend: Backend) -> None:
     async def main() -> None:
         left = backend.Event()
 
@@ -334,7 +339,7 @@ def test_property_updates_reach_other_members_and_are_size_limited(backend: Back
         ({"seeds": ["127.0.0.1:0"]}, "host:port"),
         ({"seeds": ["unix:/run/x"]}, "host:port"),
         ({"seeds": ["127.0.0.1:1"] * 65}, "0 to 64"),
-        # Only Zeebe's membership protocol allows this value.
+        # Only Zeebe's membership protocol allows this probe timeout; the native one does not.
         ({"settings": ztransport.ClusterSettings(probe_timeout_ms=1_001)}, "choose 1 to 1000"),
         ({"settings": ztransport.ClusterSettings(sync_interval_ms=99)}, "choose 100 to 86400000"),
     ],
@@ -351,7 +356,9 @@ def test_invalid_open_cluster_arguments_are_rejected(
 
 
 @every_backend
-def test_a_membership_needs_a_specific_listen_address_and_its_own_node(backend: Backend) -> None:
+def test_open_cluster_needs_a_node_with_a_specific_listen_address_and_no_other_cluster(
+    backend: Backend,
+) -> None:
     async def main() -> None:
         refused = pytest.raises(_errors.ConfigurationError)
         for address in (None, "0.0.0.0:0"):
@@ -369,7 +376,9 @@ def test_a_membership_needs_a_specific_listen_address_and_its_own_node(backend: 
 
 @every_backend
 @pytest.mark.parametrize("protocol", ["zt/1", "zeebe"])
-def test_a_membership_ends_with_its_node(backend: Backend, protocol: str) -> None:
+def test_a_cluster_object_raises_closed_once_its_node_has_shut_down(
+    backend: Backend, protocol: str
+) -> None:
     async def main() -> None:
         opened = open_node(backend, node_id="a", protocols=("zt/1", "zeebe"))
         chosen = {"sealing": "none", "protocol": protocol}
@@ -404,7 +413,7 @@ def test_a_udp_port_in_use_is_reported_with_the_remedy(backend: Backend) -> None
 
 
 @every_backend
-def test_using_a_membership_after_leave_raises_closed(backend: Backend) -> None:
+def test_using_a_cluster_object_after_leaving_raises_closed(backend: Backend) -> None:
     async def main() -> None:
         async with member(backend, "a") as a:
             await a.leave()
@@ -414,7 +423,7 @@ def test_using_a_membership_after_leave_raises_closed(backend: Backend) -> None:
                 a.update_properties({})
             with left:
                 a.rotate_key(NEXT_KEY)
-        # The error is the same after the node has closed too.
+        # Using the cluster object raises the same error after its node has closed too.
         with left:
             a.update_properties({})
 
@@ -422,7 +431,9 @@ def test_using_a_membership_after_leave_raises_closed(backend: Backend) -> None:
 
 
 @every_backend
-def test_membership_statistics_raise_closed_after_the_block_ends(backend: Backend) -> None:
+def test_cluster_statistics_raise_closed_after_the_with_block_of_open_cluster_ends(
+    backend: Backend,
+) -> None:
     async def main() -> None:
         async with member(backend, "a") as a:
             rotation = a.rotate_key(NEXT_KEY)
@@ -444,7 +455,9 @@ def test_membership_statistics_raise_closed_after_the_block_ends(backend: Backen
 
 
 @every_backend
-def test_sealing_none_forms_a_cluster_without_a_key_or_rotation(backend: Backend) -> None:
+def test_unencrypted_gossip_forms_a_cluster_without_a_key_and_refuses_key_rotation(
+    backend: Backend,
+) -> None:
     chosen = {"key": None, "sealing": "none"}
 
     async def main() -> None:
@@ -506,7 +519,10 @@ def test_a_key_rotation_lists_lagging_members_and_ends_when_all_have_the_key(
 def test_awaiting_a_key_rotation_waits_for_it_to_start_and_then_to_finish(
     backend: Backend, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The gossip thread may install the key only after the waiter's first check."""
+    """The gossip thread may install the new key only after the awaiting task first looks.
+
+    The task must not mistake that state for a finished rotation.
+    """
 
     async def main() -> None:
         async with member(backend, "a") as a:
@@ -524,11 +540,11 @@ def test_awaiting_a_key_rotation_waits_for_it_to_start_and_then_to_finish(
 
 
 @every_backend
-def test_g_62_a_member_joining_with_a_retiring_key_gets_an_error_naming_the_new_epoch(
+def test_g_62_joining_with_the_old_key_during_a_rotation_fails_and_names_the_new_key_epoch(
     backend: Backend,
 ) -> None:
-    # With this interval dissemination takes minutes. The old key is kept that long, and a leave
-    # would wait that long too.
+    # With this gossip interval, spreading an update takes minutes. The old key is kept that long,
+    # which the test needs. A leave would wait as long, so its timeout is zero.
     slow = ztransport.ClusterSettings(gossip_interval_ms=60_000)
     patient: dict[str, Any] = {"settings": slow, "leave_timeout": 0.0}
 
@@ -553,7 +569,9 @@ def test_g_62_a_member_joining_with_a_retiring_key_gets_an_error_naming_the_new_
 
 
 @every_backend
-def test_a_blocked_event_loop_lowers_local_health_but_kills_no_member(backend: Backend) -> None:
+def test_a_member_with_a_blocked_event_loop_reports_poor_health_but_is_not_declared_dead(
+    backend: Backend,
+) -> None:
     async def main() -> None:
         a = member(backend, "a", settings=FAST_PROBES)
         async with a as a, member(backend, "b", a, settings=FAST_PROBES) as b:
@@ -586,7 +604,7 @@ def test_seed_host_names_are_resolved_and_unknown_ones_skipped(backend: Backend)
 
 
 @every_backend
-def test_a_membership_refuses_to_work_in_a_forked_child(backend: Backend) -> None:
+def test_a_cluster_object_raises_used_after_fork_in_a_forked_child(backend: Backend) -> None:
     async def main() -> None:
         async with member(backend, "a") as a, member(backend, "b", a) as b:
             child = os.fork()
@@ -607,7 +625,7 @@ def test_a_membership_refuses_to_work_in_a_forked_child(backend: Backend) -> Non
 
 
 @every_backend
-def test_a_restarted_member_has_a_higher_generation(backend: Backend) -> None:
+def test_a_restarted_member_rejoins_with_a_higher_generation_number(backend: Backend) -> None:
     async def main() -> None:
         async with member(backend, "a") as a:
             async with member(backend, "b", a) as b:
@@ -657,7 +675,9 @@ def test_joining_through_a_seed_with_the_same_name_raises_a_name_conflict(backen
 
 
 @every_backend
-def test_exactly_one_of_two_members_with_the_same_name_loses_it(backend: Backend) -> None:
+def test_exactly_one_of_two_members_with_the_same_name_gets_a_name_conflict_error(
+    backend: Backend,
+) -> None:
     async def main() -> None:
         hub = member(backend, "hub")
         async with hub as hub, member(backend, "twin", hub) as a, member(backend, "twin", hub) as b:

@@ -1,4 +1,4 @@
-"""A member that has left is redialled only while the program references its peer."""
+"""A node reconnects to a former cluster member only while the program holds a `Peer` for it."""
 
 import weakref
 
@@ -13,7 +13,7 @@ QUICK = zt.Limits(redial_base_ms=1, redial_cap_ms=5)
 
 
 @pytest.mark.parametrize("is_member", [True, False])
-async def test_redialling_ends_with_the_last_reference_to_a_former_member(is_member):
+async def test_reconnecting_to_a_former_member_stops_once_the_program_drops_its_peer(is_member):
     async def several_redials():
         redials = kept().statistics().redials
         await roles.until(lambda: kept().statistics().redials > redials + 3)

@@ -25,7 +25,10 @@ addresses = st.one_of(
 
 
 def versioned(kind: Any, **fields: Any) -> Any:
-    """A strategy for messages whose version does not exceed their incarnation."""
+    """A Hypothesis strategy for gossip messages with a valid pair of counters.
+
+    A message's `version` field must not exceed its `incarnation` field.
+    """
     pairs = st.tuples(incarnations, incarnations).map(sorted)
     return pairs.flatmap(
         lambda pair: st.builds(
@@ -82,7 +85,7 @@ def test_gossip_messages_round_trip(given: list[Any]) -> None:
     st.sampled_from(["chacha20-poly1305", "aes-256-gcm"]),
     st.sampled_from([KEY, None]),
 )
-def test_sealed_datagrams_round_trip(
+def test_sealing_and_opening_a_datagram_returns_its_header_fields_and_body(
     given: list[Any], sender: int, counter: int, receiver: int, epoch: int, kind: Any, cipher: Any,
     key: bytes | None,
 ) -> None:  # fmt: skip
@@ -181,7 +184,9 @@ def test_a_body_beyond_the_datagram_limit_is_rejected() -> None:
      {"key": b"short"}, {"key": "text"}, {"sender": -1}, {"sender": 2**64}, {"receiver": 2**64},
      {"epoch": 256}],
 )  # fmt: skip
-def test_invalid_seal_arguments_are_rejected(wrong: dict[str, Any]) -> None:
+def test_encrypting_a_datagram_with_invalid_arguments_raises_configuration_error(
+    wrong: dict[str, Any],
+) -> None:
     chosen: dict[str, Any] = {**SEALED, "sender": 1, "counter": 1, **wrong}
     with pytest.raises(_errors.ConfigurationError):
         gossip.seal(b"", **chosen)

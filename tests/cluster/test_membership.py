@@ -35,7 +35,7 @@ def read(events: MemberEvents) -> list[tuple[str, str]]:
     return [(event.kind, event.member.name) for event in iter(events._take, None)]
 
 
-def test_a_new_event_reader_starts_with_the_present_members() -> None:
+def test_a_new_event_reader_first_gets_a_joined_event_for_each_current_member() -> None:
     roster = Roster(OWN)
     roster.put(OTHER)
     assert read(reader(roster)) == [("joined", "other")]
@@ -63,7 +63,7 @@ def test_each_member_state_change_maps_to_its_event_kinds(now: Member, kinds: li
     assert all(event.member.name == "other" for event in changes(OTHER, now))
 
 
-def test_a_refuted_suspicion_is_an_updated_event() -> None:
+def test_a_suspected_member_that_turns_out_alive_yields_an_updated_event() -> None:
     suspected = replace(OTHER, state="suspect")
     assert [event.kind for event in changes(suspected, replace(OTHER, incarnation=1))] == [
         "updated"
@@ -103,7 +103,9 @@ def test_unread_events_of_members_that_joined_and_left_are_bounded(
 
 
 @hypothesis.given(st.lists(st.one_of(member_updates, st.none()), max_size=60))
-def test_a_slow_event_reader_ends_with_the_rosters_final_state(steps: list[Member | None]) -> None:
+def test_a_slow_event_reader_ends_up_with_the_current_member_list(
+    steps: list[Member | None],
+) -> None:
     """A step of None means that the reader consumes its pending events."""
     roster = Roster(OWN)
     events = reader(roster)

@@ -13,12 +13,14 @@ from ztransport.cluster import native
 BROKER = "ZEEBE_BROKER_CLUSTER_MEMBERSHIP_"
 
 
-def test_zeebe_membership_without_a_file_gives_the_defaults() -> None:
+def test_zeebe_membership_settings_have_their_defaults_without_a_config_file() -> None:
     assert zt.zeebe_membership(None, environ={}) == zt.ClusterSettings()
 
 
 @pytest.mark.parametrize("role", ["broker", "gateway"])
-def test_zeebe_membership_reads_the_section_of_its_role(tmp_path: Path, role: Any) -> None:
+def test_zeebe_membership_settings_are_read_from_the_broker_or_the_gateway_section(
+    tmp_path: Path, role: Any
+) -> None:
     file = tmp_path / "application.yaml"
     file.write_text(
         f"zeebe:\n  {role}:\n    cluster:\n      membership:\n"

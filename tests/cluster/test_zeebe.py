@@ -124,7 +124,9 @@ def test_malformed_zeebe_membership_messages_are_refused_and_counted(backend: Ba
 
 
 @every_backend
-def test_a_zeebe_membership_refuses_calls_and_requests_after_leave(backend: Backend) -> None:
+def test_a_zeebe_member_that_has_left_refuses_local_calls_and_other_members_requests(
+    backend: Backend,
+) -> None:
     async def main() -> None:
         async with (
             member(backend, "a") as a,

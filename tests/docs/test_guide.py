@@ -25,7 +25,8 @@ import pytest
 from tests.support.pages import BLOCK
 
 ROOT = Path(__file__).parents[2]
-# The benchmark's pages measure for minutes: tests/bench runs them with short windows.
+# The benchmark's pages are left out, because their commands measure for minutes. tests/bench runs
+# those commands with short durations.
 PAGES = [
     ROOT / "README.md",
     *sorted({*ROOT.glob("docs/guide/*.md")} - {*ROOT.glob("docs/guide/benchmark*.md")}),
@@ -44,13 +45,13 @@ class Block(NamedTuple):
 
 
 def blocks(page: Path, address: str) -> list[Block]:
-    """Return a page's blocks, with `address` for 127.0.0.1 so that pages can run in parallel."""
+    """Return a page's code blocks, with `address` for 127.0.0.1 so that pages run in parallel."""
     text = page.read_text(encoding="utf-8").replace("127.0.0.1", address)
     return [Block(*found) for found in BLOCK.findall(text)]
 
 
 def pattern(line: str) -> str:
-    """Return the regex for an expected line: ``...`` is any text, or by itself any lines."""
+    """Turn a line of expected output into a regex. ``...`` matches any text, or alone any lines."""
     return "(?:.*\n)*" if line == "...\n" else ".*".join(map(re.escape, line.split("...")))
 
 
@@ -124,7 +125,7 @@ def terminals() -> Iterator[dict[str, Program]]:
 
 
 def run_terminal(block: Block, folder: Path, running: dict[str, Program]) -> None:
-    """Run the commands of one block."""
+    """Run the commands of one ``console`` block, and compare their output with the page."""
     more, *steps = COMMAND.split(block.text)
     if more:
         running[block.name].read(more, to_end=False)
@@ -141,7 +142,8 @@ def run_terminal(block: Block, folder: Path, running: dict[str, Program]) -> Non
 @pytest.mark.slow
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
 def test_the_programs_of_a_page_print_the_output_it_shows(page: Path, tmp_path: Path) -> None:
-    # All of 127.0.0.0/8 is loopback, so each process and page gets an address with free ports.
+    # All of 127.0.0.0/8 is loopback. Each test process and page gets its own address in it, so the
+    # pages' fixed port numbers are free.
     number, one = os.getpid(), PAGES.index(page) + 1
     address = f"127.{number // 250 % 250 + 1}.{number % 250 + 1}.{one}"
     with terminals() as running:
@@ -153,7 +155,9 @@ def test_the_programs_of_a_page_print_the_output_it_shows(page: Path, tmp_path: 
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
-def test_every_python_block_is_run_or_imported_by_its_page(page: Path) -> None:
+def test_every_python_code_block_in_the_guide_is_run_or_imported_by_a_command_of_its_page(
+    page: Path,
+) -> None:
     found = blocks(page, "127.0.0.1")
     text = "".join(block.text for block in found)
     for block in found:

@@ -1,4 +1,7 @@
-"""The commands of docs/install.md resolve without asking an index for our unregistered names."""
+"""The pip commands in docs/install.md never look up our own packages in a package index.
+
+Our package names are not registered there.
+"""
 
 import http.server
 import os
@@ -62,7 +65,9 @@ def write_wheels(dist):
 
 
 @pytest.mark.parametrize("source", ["git+", "./bench", "dist/"])
-def test_an_install_command_looks_up_only_dependencies(source, tmp_path):
+def test_documented_pip_commands_ask_the_index_for_dependencies_but_never_for_ztransport(
+    source, tmp_path
+):
     (command,) = (one for one in COMMANDS if source in one)
     if source == "git+" and not (ROOT / ".git").exists():
         pytest.skip("not a git checkout")

@@ -8,7 +8,7 @@ from tests.support import tree
 from ztransport.cli import app
 
 
-def test_relative_links_exist():
+def test_relative_links_in_markdown_files_point_to_existing_files():
     broken = [
         f"{name}: {target}"
         for name, text in tree.texts(".md").items()
@@ -36,7 +36,7 @@ def commands(command, path):
     ]
 
 
-def test_the_reference_lists_every_command():
+def test_the_cli_reference_page_lists_every_command():
     page = (tree.ROOT / "docs/reference/cli.md").read_text()
     found = commands(typer.main.get_command(app), "ztransport")
     assert "ztransport certs init" in found

@@ -1,4 +1,7 @@
-"""The figures in README.md and docs/benchmarks match the records that their marks name."""
+"""The figures in README.md and docs/benchmarks match the benchmark's result files.
+
+An HTML comment before each group of figures names its result file.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,7 @@ RECORDS = sorted({record for text in TEXTS.values() for record in MARK.findall(t
 
 @pytest.mark.slow
 @pytest.mark.parametrize("record", RECORDS)
-def test_marked_figures_follow_from_their_record(
+def test_published_figures_match_the_benchmark_result_file_that_their_page_cites(
     record: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(ROOT)
@@ -28,7 +31,9 @@ def test_marked_figures_follow_from_their_record(
     assert len(sections) == sum(MARK.findall(text).count(record) for text in TEXTS.values())
 
 
-def test_a_record_without_a_published_figure_is_refused(tmp_path: Path) -> None:
+def test_updating_the_docs_refuses_a_benchmark_result_that_lacks_a_figure_they_show(
+    tmp_path: Path,
+) -> None:
     partial = json.loads(next((ROOT / "bench/records").glob("zeebe-*.json")).read_text())
     partial["cells"] = [cell for cell in partial["cells"] if cell["contender"] != "zeebe"]
     (record := tmp_path / "zeebe.json").write_text(json.dumps(partial))
@@ -36,7 +41,7 @@ def test_a_record_without_a_published_figure_is_refused(tmp_path: Path) -> None:
         update_docs.sections(record)
 
 
-def test_the_chart_of_transports_shows_every_rate_of_the_table() -> None:
+def test_the_chart_comparing_transports_shows_every_rate_in_the_comparison_table() -> None:
     page = TEXTS[update_docs.COMPARISONS]
     table = page[page.index("<!-- speeds:") : page.index("<!-- end of speeds")]
     rates = re.findall(r"[\d.]+ [kMG]\b", table)

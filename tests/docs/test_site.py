@@ -24,7 +24,7 @@ def test_the_site_builds_without_a_warning(tmp_path: Path) -> None:
     assert ran.returncode == 0, ran.stderr
 
 
-def test_the_reference_has_every_public_name() -> None:
+def test_the_api_reference_documents_every_public_name() -> None:
     pages = "".join(
         (DOCS / name).read_text(encoding="utf-8")
         for name in ("reference/api.rst", "reference/modules.rst")

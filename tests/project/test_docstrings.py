@@ -1,7 +1,7 @@
-"""Each public attribute has one docstring: the same in ``help()``, the stub and the site.
+"""Each public attribute has the same docstring in ``help()``, the type stub and the docs site.
 
-The site is built from the stub in place of the extension (docs/conf.py), so comparing the stub with
-the extension covers all three.
+The site is built from the stub in place of the Rust extension (docs/conf.py), so comparing the stub
+with the extension covers all three.
 """
 
 import ast
@@ -25,7 +25,7 @@ PUBLIC_MODULES = ["", ".sync", ".broker", ".certs", ".gateway", ".gossip", ".sta
 RUSTDOC_MARKUP = re.compile(r"^\s*# \w|\[`|```", re.MULTILINE)
 
 ASYNC_TERMS = re.compile(r"cancel|await|async|task|event loop|trio", re.IGNORECASE)
-"""Words that mark a docstring as specific to the async API, so that `sync` needs its own."""
+"""Words that make a docstring specific to the async API, so the blocking API needs its own."""
 
 DIFFERENT_IN_SYNC = {"Node.peers_changed"}
 """Attributes that behave differently in the blocking API, beyond blocking instead of awaiting."""
@@ -108,7 +108,7 @@ def first_sentence(docstring):
     return re.split(r"\.(?:\s|$)", docstring, maxsplit=1)[0]
 
 
-def test_extension_has_the_same_docstrings_as_its_stub():
+def test_rust_extension_has_the_same_docstrings_as_its_type_stub():
     in_stub = dict(stub_docstrings())
     assert in_stub["Message.payload"]
     at_runtime = {
@@ -152,7 +152,7 @@ def test_every_public_field_has_a_docstring_in_the_source(name):
     ],
 )
 def test_blocking_api_has_the_docstrings_of_the_async_api(name):
-    """A docstring that mentions async concepts is adapted, but keeps a neutral first sentence."""
+    """If the async docstring mentions async concepts, only the first sentences must be equal."""
     originals = runtime_docstrings(getattr(ztransport, name))
     blocking = runtime_docstrings(getattr(ztransport.sync, name))
     actual, expected = {}, {}

@@ -16,7 +16,7 @@ def output_of(program):
     return subprocess.run(command, capture_output=True, text=True, check=True, timeout=60).stdout
 
 
-def test_import_loads_none_of_the_modules_that_the_docs_list_as_separate():
+def test_importing_ztransport_loads_no_submodule_that_is_documented_as_a_separate_import():
     page = tree.text_of("docs/reference/modules.rst")
     listed = set(re.findall(r"^\.\. auto\w+:: (ztransport\.\w+)", page, re.MULTILINE))
     assert {"ztransport.gossip", "ztransport.grpc", "ztransport.sync"} <= listed
@@ -26,7 +26,7 @@ def test_import_loads_none_of_the_modules_that_the_docs_list_as_separate():
 
 
 @pytest.mark.parametrize("name", ["gossip", "grpc"])
-def test_lazy_submodule_is_an_attribute_after_a_bare_import(name):
+def test_lazily_loaded_submodules_are_attributes_after_importing_only_ztransport(name):
     program = f"import ztransport as zt; print({name!r} in dir(zt), zt.{name}.__name__)"
     assert output_of(program).split() == ["True", f"ztransport.{name}"]
 

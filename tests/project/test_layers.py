@@ -8,7 +8,7 @@ import pytest
 from tests.support import tree
 
 CRATES = ("py", "tls", "grpc", "load", "gossip", "sim")
-"""The crates whose nested modules are checked too, and not only their top-level ones."""
+"""The crates whose nested modules are checked for import cycles, not only top-level ones."""
 
 
 def imports(crate, depth):

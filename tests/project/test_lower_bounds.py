@@ -21,12 +21,12 @@ def declared(file):
 
 
 @pytest.mark.parametrize("file", ["pyproject.toml", "bench/pyproject.toml"])
-def test_every_dependency_has_only_a_lower_bound_which_is_its_oldest_pin(file):
+def test_every_dependency_has_only_a_lower_bound_which_equals_its_version_in_oldest_txt(file):
     for requirement in declared(file):
         (bound,) = requirement.specifier
         pinned = Version(PINNED[requirement.name])
         assert (bound.operator, Version(bound.version)) == (">=", pinned), requirement.name
 
 
-def test_both_packages_install_together_with_protobuf_4():
+def test_library_and_benchmark_both_allow_protobuf_4():
     assert Version(PINNED["protobuf"]).major == 4

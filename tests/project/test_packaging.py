@@ -35,7 +35,7 @@ main()
 """
 
 
-def test_without_the_benchmark_its_command_says_how_to_install_it() -> None:
+def test_the_bench_command_prints_install_instructions_if_its_package_is_missing() -> None:
     command = [sys.executable, "-c", WITHOUT_BENCHMARK, "bench", "run"]
     done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
     assert (done.returncode, done.stdout) == (2, "")
@@ -51,7 +51,7 @@ def test_library_and_benchmark_have_the_same_version_and_pin_each_other() -> Non
 
 
 @pytest.mark.parametrize("project", [LIBRARY, BENCHMARK], ids=["library", "benchmark"])
-def test_installing_a_package_registers_no_pytest_plugin(
+def test_neither_library_nor_benchmark_package_registers_a_pytest_plugin(
     project: dict[str, dict[str, object]],
 ) -> None:
     assert "pytest11" not in project.get("entry-points", {})
@@ -69,7 +69,7 @@ def command(*arguments: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(program, capture_output=True, text=True, check=False, timeout=60)
 
 
-def test_the_extension_is_stripped_of_symbols() -> None:
+def test_the_compiled_rust_extension_has_no_symbol_table() -> None:
     assert b".symtab" not in Path(_ztransport.__file__).read_bytes()
 
 
@@ -83,14 +83,16 @@ def features(*packages: str) -> set[str]:
     return {line.removesuffix(" (*)") for line in listed.splitlines() if line}
 
 
-def test_library_and_generator_need_their_common_crates_with_the_same_features() -> None:
+def test_python_extension_and_load_generator_enable_the_same_features_of_shared_crates() -> None:
     """With different features, `make build` would compile and link the common crates twice."""
     both = "ztransport-py", "ztransport-load"
     assert features(both[0]) | features(both[1]) == features(*both)
 
 
 @pytest.mark.parametrize("arguments", [["--help"], ["members", "--help"], ["broker", "--help"]])
-def test_commands_without_certificates_need_no_cryptography(arguments: list[str]) -> None:
+def test_commands_that_handle_no_certificates_run_without_the_cryptography_package(
+    arguments: list[str],
+) -> None:
     done = command(*arguments)
     assert (done.returncode, done.stderr) == (0, "")
 
@@ -101,7 +103,7 @@ def test_the_command_the_module_and_the_metadata_report_the_same_version() -> No
 
 
 def test_no_page_or_message_suggests_installing_ztransport_by_name() -> None:
-    """The name is not registered at the package index, so anybody could publish under it."""
+    """Our name is not registered on the package index, so anybody could publish under it."""
     names = [name for name in tree.tracked() if name.endswith((".py", ".md", ".ipynb", ".sh"))]
     bare = [name for name in names if "pip install 'ztransport" in tree.text_of(name)]
     assert bare == [str(Path(__file__).relative_to(tree.ROOT))]

@@ -41,7 +41,7 @@ def test_no_test_imports_a_test_module():
 
 @pytest.mark.parametrize("letter", ["W", "G"], ids=["wire", "gossip"])
 def test_every_protocol_clause_has_a_test_named_after_it(letter):
-    """The tests of clause W-12 are called `w_12_…`."""
+    """For example, the tests of the wire protocol's clause W-12 are called `w_12_…`."""
 
     def numbers(pattern, *suffixes):
         return {

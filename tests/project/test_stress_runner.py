@@ -1,4 +1,4 @@
-"""The runner of the stress tests selects them only on request, and fails a missed bound."""
+"""The stress tests' pytest plugin runs them only on request, and fails a missed limit."""
 
 import json
 import subprocess
@@ -27,7 +27,7 @@ def test_missed(checks): checks.at_most("delay", 2, 1, "s"), checks.note("the en
 
 @pytest.fixture
 def run(tmp_path):
-    """A function that runs pytest on the example, and returns its exit status and its record."""
+    """A function that runs pytest on `EXAMPLE`, and returns its exit status and test results."""
     (tmp_path / "test_example.py").write_text(EXAMPLE)
     record = tmp_path / "record.json"
 
@@ -42,19 +42,19 @@ def run(tmp_path):
     return run
 
 
-def test_stress_tests_do_not_run_unless_the_marker_is_named(run):
+def test_stress_tests_run_only_if_pytests_m_option_names_the_stress_marker(run):
     status, tests = run("-m", "not tools")
     assert (status, list(tests)) == (0, ["test_quick"])
 
 
-def test_a_missed_bound_fails_its_test_after_the_remaining_measurements(run):
+def test_a_stress_test_that_exceeds_a_limit_fails_only_after_its_other_measurements(run):
     status, tests = run("-m", "stress")
     assert status == pytest.ExitCode.TESTS_FAILED
     assert [test["outcome"] for test in tests.values()] == ["passed", "failed"]
     assert [finding["met"] for finding in tests["test_missed"]["findings"]] == [False, True]
 
 
-def test_the_only_option_selects_by_short_name_and_rejects_an_unknown_one(run):
+def test_the_only_option_selects_stress_tests_by_short_name_and_rejects_an_unknown_name(run):
     assert run("-m", "stress", "--only=typo") == (pytest.ExitCode.USAGE_ERROR, {})
     status, tests = run("-m", "stress", "--only=met")
     assert (status, list(tests)) == (0, ["test_met"])

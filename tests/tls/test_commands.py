@@ -12,7 +12,9 @@ from tests.support.openssl import needs_openssl
 from ztransport.certs import create_authority
 
 
-def test_cert_commands_read_der_and_trusted_certificate_files(authority, tmp_path):
+def test_certs_show_and_tls_check_read_der_and_openssls_trusted_certificate_format(
+    authority, tmp_path
+):
     der = ssl.PEM_cert_to_DER_cert(authority.certificate_pem.decode())
     (tmp_path / "ca.der").write_bytes(der)
     chain, key = authority.issue("a").write(tmp_path, "a")

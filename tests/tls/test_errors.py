@@ -1,4 +1,4 @@
-"""The documented table of TLS refusals matches what both sides observe, on every backend."""
+"""The documented table of refused TLS connections matches what both sides observe."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def lines() -> Iterator[list[str]]:
 
 
 @every_backend
-def test_dialer_and_listener_report_each_refusal_as_tabulated(
+def test_both_ends_of_each_refused_connection_raise_the_documented_error(
     backend: Backend, certificates: Certificates
 ) -> None:
     for row in rows(certificates):
@@ -66,11 +66,13 @@ def test_a_name_mismatch_error_lists_the_expected_and_presented_names(
     assert "127.0.0.1" in error.cause
 
 
-def test_tls_reference_contains_the_observed_refusal_table(certificates: Certificates) -> None:
+def test_the_documented_table_of_refused_connections_equals_the_observed_errors(
+    certificates: Certificates,
+) -> None:
     assert table(BACKENDS[0], rows(certificates)) in tree.text_of("docs/reference/tls.md")
 
 
-def test_refusals_are_logged_at_a_bounded_rate() -> None:
+def test_repeated_refused_connections_are_logged_once_and_then_as_a_count() -> None:
     log = Log(lambda *_: None)
     with refused_peers() as logged, lines() as messages:
         for _ in range(100):
@@ -91,7 +93,9 @@ def test_refusals_are_logged_at_a_bounded_rate() -> None:
     ]
 
 
-def test_the_refusal_table_covers_every_tls_error_type(certificates: Certificates) -> None:
+def test_the_table_of_refused_connections_covers_every_tls_error_type(
+    certificates: Certificates,
+) -> None:
     seen = {word for row in rows(certificates) for word in (row.dialer, row.listener)}
     named = {one.__name__ for one in zt.TLSError.__subclasses__()} - {"CertificateVersion"}
     assert named <= seen

@@ -16,12 +16,14 @@ def test_each_key_format_loads_or_is_rejected_as_expected(cell: Cell, tmp_path: 
     assert cells.is_expected(cell.expected, outcome.text), outcome.text
 
 
-def test_a_key_file_replaced_by_rename_always_loads(tmp_path: Path) -> None:
+def test_a_key_file_always_loads_while_it_is_being_replaced_by_rename(tmp_path: Path) -> None:
     assert cells.replaced(tmp_path, cells.by_rename) == {LOADS}
 
 
-def test_a_key_file_rewritten_in_place_loads_or_is_rejected(tmp_path: Path) -> None:
-    """`cells.outcome` asserts that each error names the path and contains no key material."""
+def test_a_key_file_being_rewritten_in_place_loads_or_fails_without_leaking_the_key(
+    tmp_path: Path,
+) -> None:
+    """The checks are in `cells.outcome`: each error names the path, and quotes no key material."""
     assert cells.replaced(tmp_path, cells.in_place)
 
 

@@ -89,7 +89,9 @@ def test_certificates_and_keys_may_come_from_callbacks(p256: Pair) -> None:
     ).load()
 
 
-def test_an_exception_of_a_key_callback_propagates(p256: Pair) -> None:
+def test_an_exception_in_a_private_key_callback_propagates_to_the_caller_of_load(
+    p256: Pair,
+) -> None:
     def fetch() -> bytes:
         raise LookupError("the vault is sealed")
 
@@ -97,7 +99,9 @@ def test_an_exception_of_a_key_callback_propagates(p256: Pair) -> None:
         zt.TLSConfig(certificate_chain=p256.chain, private_key=fetch).load()
 
 
-def test_pkcs12_holds_key_and_chain(p256: Pair, tmp_path: Path) -> None:
+def test_a_pkcs12_store_can_supply_both_the_private_key_and_the_certificate_chain(
+    p256: Pair, tmp_path: Path
+) -> None:
     zt.TLSConfig(private_key=p256.store(None)).load()
     zt.TLSConfig(private_key=p256.store(PASSWORD), private_key_password=PASSWORD).load()
     load(p256, p256.store(PASSWORD), PASSWORD)
@@ -125,7 +129,9 @@ def test_corrupted_pkcs12_stores_load_or_raise_configuration_error(p256: Pair) -
 
 @needs_openssl
 @pytest.mark.parametrize("cipher", [["-v1", "PBE-SHA1-3DES"], ["-v2", "des3"]])
-def test_pbes1_and_3des_are_refused(p256: Pair, tmp_path: Path, cipher: list[str]) -> None:
+def test_keys_encrypted_with_pbes1_or_3des_are_refused(
+    p256: Pair, tmp_path: Path, cipher: list[str]
+) -> None:
     plain = write(tmp_path, p256.pem())
     seal = ["-passout", f"pass:{PASSWORD.decode()}"]
     key = openssl("pkcs8", "-topk8", "-in", str(plain), *cipher, *seal)

@@ -60,7 +60,7 @@ async def test_a_revoked_certificate_is_refused_by_dialer_and_listener(
     assert await verify_in_both_roles(verifier, config(good)) == [(None, set()), (None, set())]
 
 
-async def test_a_certificate_whose_issuer_has_no_crl_is_refused(
+async def test_with_crls_configured_a_certificate_whose_issuer_has_no_crl_is_refused(
     authority: Authority, tmp_path: Path
 ) -> None:
     crl = tmp_path / "other.crl"
@@ -181,7 +181,7 @@ async def test_a_peer_with_a_false_node_id_reaches_no_handler(authority: Authori
     assert served == []
 
 
-async def test_roles_are_advertised_and_checked_against_role_identities(
+async def test_the_roles_that_a_peer_advertises_must_match_its_certificate_by_role_identities(
     authority: Authority,
 ) -> None:
     by_role = {"*": "spiffe://cluster/{role}/{node_id}"}

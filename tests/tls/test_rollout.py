@@ -73,7 +73,7 @@ class Member:
 async def rolling_restart(
     backend: Backend, node_tasks: Any, mesh: list[Member], modes: dict[str, str]
 ) -> int:
-    """Restart each member in ``modes`` while the others keep calling. Return their call count."""
+    """Restart each member with the TLS ``modes`` while the others keep calling; count the calls."""
     calls = 0
     for member in mesh:
         others = [other for other in mesh if other is not member]
@@ -120,7 +120,7 @@ def test_a_mesh_rolls_from_plaintext_to_tls_and_back_without_a_failed_call(
 
 
 @every_backend
-def test_a_permissive_listener_accepts_tls_and_plaintext_and_counts_the_plaintext(
+def test_a_permissive_listener_accepts_tls_and_plaintext_and_counts_plaintext_connections(
     backend: Backend, tls: ztransport.TLSConfig
 ) -> None:
     async def main() -> None:
@@ -200,7 +200,7 @@ def test_a_plaintext_peer_has_no_identity_and_cannot_claim_an_authenticated_node
         ({"dial": "permissive"}, True, "dial is plaintext or tls"),
     ],
 )
-def test_invalid_accept_and_dial_modes_are_rejected(
+def test_invalid_values_of_open_nodes_accept_and_dial_arguments_are_rejected(
     backend: Backend, tls: ztransport.TLSConfig, modes: dict[str, str], with_tls: bool, words: str
 ) -> None:
     async def main() -> None:
@@ -226,7 +226,7 @@ def test_open_node_accept_and_dial_arguments_override_the_tls_config(
     backend.run(main)
 
 
-def test_zeebe_settings_can_set_the_accept_and_dial_modes(
+def test_zeebe_settings_can_choose_tls_or_plaintext_for_accepting_and_for_dialling(
     tmp_path: Path, authority: Authority
 ) -> None:
     authority.issue(NAMES).write(tmp_path, "node")

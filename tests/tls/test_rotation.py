@@ -207,7 +207,7 @@ def test_a_new_crl_closes_the_connections_of_revoked_peers(
 
 
 @every_backend
-def test_connections_are_replaced_by_age_without_failing_a_call(
+def test_connections_that_reach_their_maximum_age_are_replaced_without_failing_a_call(
     backend: Backend, authority: Authority
 ) -> None:
     async def main() -> None:

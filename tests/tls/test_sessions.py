@@ -119,7 +119,7 @@ def test_mutual_tls_gives_handlers_the_clients_identity(
 
 
 @every_backend
-def test_a_node_can_dial_with_another_certificate(
+def test_a_node_can_use_different_certificates_as_client_and_as_server(
     backend: Backend, authority: Authority, tmp_path: Path
 ) -> None:
     chain, key = authority.issue(["client.example"], usages=("client",)).write(tmp_path, "client")
@@ -174,7 +174,7 @@ async def assert_refused(
 
 @contextmanager
 def openssl_listener(leaf: Leaf) -> Iterator[str]:
-    """Serve ``leaf`` with Python's ssl module, valid or not, and yield the address."""
+    """Run a TLS server with Python's `ssl` that presents any ``leaf``, and yield its address."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.set_alpn_protocols(["zt/1"])
     with tempfile.TemporaryDirectory() as folder:
@@ -195,7 +195,10 @@ def openssl_listener(leaf: Leaf) -> Iterator[str]:
 async def assert_openssl_listener_refused(
     backend: Backend, leaf: Leaf, tls: Any, expected: type
 ) -> None:
-    """Like ``assert_refused``, for a certificate that a node would refuse to load."""
+    """Assert that dialling a Python `ssl` server that presents ``leaf`` raises ``expected``.
+
+    This is for certificates that a node would refuse to load.
+    """
     with openssl_listener(leaf) as address:
         async with tls_node(backend, tls, None) as client:
             with pytest.raises(expected):
@@ -246,7 +249,7 @@ def test_verify_hostname_false_accepts_a_certificate_for_another_name(
 def test_server_name_overrides_the_name_that_the_certificate_must_match(
     backend: Backend, authority: Authority
 ) -> None:
-    """Needed when a server is reached through a tunnel or a forwarded port."""
+    """`server_name` is needed when a server is reached through a tunnel or a forwarded port."""
     trusting = ztransport.TLSConfig(trust=(authority.certificate_pem,))
 
     async def main() -> None:
@@ -268,7 +271,9 @@ def test_server_name_overrides_the_name_that_the_certificate_must_match(
 
 
 @every_backend
-def test_suites_and_groups_can_be_chosen(backend: Backend, authority: Authority) -> None:
+def test_the_configured_cipher_suite_and_key_exchange_group_are_negotiated(
+    backend: Backend, authority: Authority
+) -> None:
     async def main() -> None:
         tls = config(
             authority.issue(LOOPBACK),

@@ -31,7 +31,7 @@ UNMATCHABLE_PATTERNS = [
 
 
 @pytest.mark.parametrize("pattern", UNMATCHABLE_PATTERNS)
-def test_an_unmatchable_identity_pattern_is_an_error_in_a_denial_and_a_warning_in_a_grant(
+def test_a_deny_pattern_that_can_never_match_is_an_error_and_an_allow_pattern_a_warning(
     authority, pattern
 ):
     leaf = authority.issue("a")

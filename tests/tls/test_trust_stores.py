@@ -16,7 +16,7 @@ def store(authority, encryption):
 
 
 @pytest.mark.parametrize("encryption", [LOCKED, serialization.NoEncryption()])
-async def test_a_client_without_a_key_trusts_a_pkcs12_store(authority, encryption):
+async def test_a_client_without_its_own_key_can_use_a_pkcs12_trust_store(authority, encryption):
     leaf = authority.issue("127.0.0.1")
     own = zt.TLSConfig(certificate_chain=leaf.chain_pem, private_key=leaf.key_pem)
     trusting = zt.TLSConfig(trust=(store(authority, encryption),), private_key_password="changeit")

@@ -20,7 +20,7 @@ GATEWAY = "ZEEBE_GATEWAY_CLUSTER_SECURITY_"
 
 @pytest.fixture
 def folder(tmp_path: Path, authority: Authority) -> Path:
-    """A base directory with chain.pem and key.pem of one node, and store.p12."""
+    """A directory with one node's certificate chain and key, as chain.pem and key.pem."""
     chain, key = authority.issue(["127.0.0.1"]).write(tmp_path, "node")
     chain.rename(tmp_path / "chain.pem")
     key.rename(tmp_path / "key.pem")
@@ -46,7 +46,7 @@ ENABLED = "enabled: true\n" + PEM_FILES
 
 
 @pytest.mark.parametrize("text", ["", "enabled: false", "enabled:", "enabled: off", PEM_FILES])
-def test_tls_is_off_unless_it_is_enabled(folder: Path, text: str) -> None:
+def test_tls_is_off_unless_zeebes_settings_set_enabled_to_true(folder: Path, text: str) -> None:
     assert read(folder, section(text) if text else "") is None
 
 

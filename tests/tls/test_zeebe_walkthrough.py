@@ -80,7 +80,10 @@ def config_of(folder: Path, node: str, **choices: object) -> zt.TLSConfig:
 
 
 def walk_without_names(folder: Path) -> list[zt.TLSConfig]:
-    """Run the walkthrough without -extfile, which yields X.509 v1 before OpenSSL 3.5."""
+    """Run Zeebe's openssl commands without -extfile, and make the certificates X.509 version 1.
+
+    OpenSSL before 3.5 issues version 1 in that case; later releases need the conversion.
+    """
     configs = walk(folder, CERTIFICATES.replace(EXTENSION, ""))
     for leaf in (folder / f"node{node}.pem" for node in NODES):
         leaf.write_bytes(version_1(leaf.read_bytes(), (folder / "ca.key").read_bytes()))
@@ -105,7 +108,7 @@ async def test_zeebe_profile_accepts_x509_v1_certificates_with_a_warning(
 
 
 @pytest.mark.parametrize("profile", ["standard", "strict", "spiffe"])
-async def test_other_profiles_refuse_x509_v1_certificates_and_name_the_missing_extension(
+async def test_standard_strict_and_spiffe_profiles_refuse_x509_v1_and_name_the_missing_extension(
     version_1_configs: list[zt.TLSConfig], tmp_path: Path, profile: str
 ) -> None:
     trust = (tmp_path / "ca.pem",)
