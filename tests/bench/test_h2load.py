@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 from collections.abc import Iterator
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
@@ -36,6 +37,18 @@ def test_a_saved_h2load_record_reproduces_its_table_and_contains_no_auth_token(
     assert h2load.table(record.read(path)) == h2load.table(found)
     assert len(h2load.table(found).splitlines()) == 4
     assert "secret" not in path.read_text()
+
+
+def test_servers_given_as_a_function_are_started_for_each_round(url: str, tmp_path: Path) -> None:
+    cell, starts = h2load.Cell("echo", "node"), []
+
+    def servers() -> nullcontext:
+        starts.append(cell)
+        return nullcontext({cell: h2load.Load(f"{url}/Echo", [os.getpid()], b"abc", 3)})
+
+    harness = h2load.Harness(tmp_path, seconds=0.1, rounds=2)
+    harness.compare(servers)
+    assert len(starts) == len(harness.samples[cell]) == 2
 
 
 def test_calls_that_end_in_a_grpc_error_are_not_counted(url: str, tmp_path: Path) -> None:

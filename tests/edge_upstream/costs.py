@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import os
 import sys
+import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
@@ -122,9 +123,12 @@ def _contenders(stage: Stage) -> tuple[list[Contender], str]:
 
 @contextmanager
 def staged(folder: Path) -> Iterator[tuple[Stage, int]]:
-    """Yield a stage whose processes start on the last core, and the core for the measured ones."""
+    """Yield a stage in a new subfolder, and the core for the measured processes.
+
+    The stage's processes start on the last core.
+    """
     cores = os.sched_getaffinity(0)
-    with Stage(folder) as stage:
+    with Stage(Path(tempfile.mkdtemp(dir=folder))) as stage:
         stage.callback(os.sched_setaffinity, 0, cores)
         os.sched_setaffinity(0, {max(cores)})
         yield stage, min(cores)
@@ -160,16 +164,21 @@ def recorded(harness: h2load.Harness, part: str) -> str:
     return f"{h2load.table(found)}\nThe record is {path}."
 
 
-def run(folder: Path) -> str:
-    """Measure every process with 64 calls in flight and with one, and return the table."""
-    harness = harness_in(folder)
+@contextmanager
+def _servers(folder: Path) -> Iterator[dict[h2load.Cell, h2load.Load]]:
     with staged(folder) as (stage, core):
         many = loads(*_contenders(stage), core)
         single = {
             replace(cell, work="1 in flight"): replace(load, connections=1, in_flight=1)
             for cell, load in many.items()
         }
-        harness.compare(many | single)
+        yield many | single
+
+
+def run(folder: Path) -> str:
+    """Measure every process with 64 calls in flight and with one, and return the table."""
+    harness = harness_in(folder)
+    harness.compare(lambda: _servers(folder))
     return recorded(harness, "costs")
 
 

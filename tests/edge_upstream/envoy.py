@@ -9,6 +9,8 @@ from __future__ import annotations
 
 import json
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 from joserfc import jwt
@@ -19,8 +21,10 @@ from tests.edge_upstream.costs import METHOD, RULES, Contender
 from tests.edge_upstream.stage import Stage, wait_for_port
 from tests.support.addresses import free_port
 from ztransport.edge.signed_log import VerifierKey, verify
+from ztransport_bench.comparisons import h2load
 from ztransport_bench.proxies import envoy
 
+ROUNDS = 10
 ISSUER, AUDIENCE = "https://login.example", "zeebe-api"
 JWT = "envoy.filters.http.jwt_authn"
 LOGGED = {
@@ -120,10 +124,10 @@ def _token(folder: Path) -> str:
     return "Bearer " + jwt.encode(header, claims | {"exp": int(time.time()) + 3_600}, key)
 
 
-def run(folder: Path) -> str:
-    """Measure Envoy and the edge, the latter with and without its audit log; return the table."""
-    harness, token = costs.harness_in(folder), _token(folder)
+@contextmanager
+def _servers(folder: Path) -> Iterator[dict[h2load.Cell, h2load.Load]]:
     with costs.staged(folder) as (stage, core):
+        token = _token(stage.folder)
         stage.run("audit", "key", "audit.key")
         _, upstream = costs.server(stage, "node")
         contenders = [
@@ -131,9 +135,19 @@ def run(folder: Path) -> str:
             _edge(stage, "edge", upstream, "--audit=audit", "--audit-key=audit.key"),
             _edge(stage, "edge without audit log", upstream),
         ]
-        harness.compare(costs.loads(contenders, token, core))
+        yield costs.loads(contenders, token, core)
+
+
+def run(folder: Path) -> str:
+    """Measure Envoy and the edge, the latter with and without its audit log; return the table."""
+    harness = costs.harness_in(folder)
+    harness.rounds = ROUNDS
+    harness.compare(lambda: _servers(folder))
     # The comparison is fair only if both have really logged every measured call.
     proxied, audited, _ = (sum(one.count for one in cell) for cell in harness.samples.values())
-    assert (folder / "access.log").read_bytes().count(b"deployer") >= proxied
-    assert verify(folder / "audit", VerifierKey.load(folder / "audit.key")).signed >= 2 * audited
+    logged = sum(log.read_bytes().count(b"deployer") for log in folder.glob("*/access.log"))
+    keys = folder.glob("*/audit.key")
+    signed = sum(verify(key.with_name("audit"), VerifierKey.load(key)).signed for key in keys)
+    assert logged >= proxied
+    assert signed >= 2 * audited
     return costs.recorded(harness, "envoy")

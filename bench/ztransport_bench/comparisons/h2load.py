@@ -15,7 +15,7 @@ import shutil
 import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import closing, nullcontext
+from contextlib import AbstractContextManager, closing, nullcontext
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -70,6 +70,10 @@ class Load:
     """The cores that h2load runs on; by default the client's core."""
 
 
+_Servers = Callable[[], AbstractContextManager[Mapping[Cell, Load]]]
+"""A function whose context manager starts servers, yields their loads, and stops the servers."""
+
+
 @dataclass(slots=True)
 class Harness:
     """Runs h2load against servers, and collects the samples of each server and workload."""
@@ -81,8 +85,26 @@ class Harness:
     seed: int = field(default_factory=lambda: secrets.randbits(32))
     samples: dict[Cell, list[Sample]] = field(default_factory=dict)
 
-    def compare(self, loads: Mapping[Cell, Load]) -> None:
-        """Measure each load, alternating the servers of a workload. Raises BenchError on errors."""
+    def compare(self, loads: Mapping[Cell, Load] | _Servers) -> None:
+        """Measure each load, alternating the servers of a workload. Raises BenchError on errors.
+
+        If `loads` is a function, it starts new servers for each round. Two processes of one program
+        can differ in speed by a tenth, and the intervals include that only with new processes.
+        """
+        servers = loads if callable(loads) else lambda: nullcontext(loads)
+        found: dict[Cell, list[Sample]] = {}
+        with Progress() as progress:
+            for number in range(1, self.rounds + 1):
+                progress(f"round {number}/{self.rounds}")
+                with servers() as running:
+                    for cell, samples in self._round(running, self.seed + number).items():
+                        found.setdefault(cell, []).extend(samples)
+        for cell, samples in found.items():
+            if not any(sample.count for sample in samples):
+                raise BenchError(f"{cell}: no call was answered within a window")
+        self.samples |= found
+
+    def _round(self, loads: Mapping[Cell, Load], seed: int) -> dict[Cell, list[Sample]]:
         works: dict[str, list[Cell]] = {}
         for cell in loads:
             works.setdefault(cell.work, []).append(cell)
@@ -92,19 +114,14 @@ class Harness:
         def measure(cell: Cell, seconds: float) -> Sample:
             return self._window(cell, loads[cell], max(seconds, shortest[cell]))
 
-        with Progress() as progress:
-            found = rounds.run_scenes(
-                [rounds.Scene(cells, LONG_WINDOW_S) for cells in works.values()],
-                lambda *_: nullcontext(measure),
-                rounds=self.rounds,
-                seconds=self.seconds,
-                seed=self.seed,
-                tell=progress,
-            )
-        for cell, samples in found.items():
-            if not any(sample.count for sample in samples):
-                raise BenchError(f"{cell}: no call was answered within a window")
-        self.samples |= found
+        return rounds.run_scenes(
+            [rounds.Scene(cells, LONG_WINDOW_S) for cells in works.values()],
+            lambda *_: nullcontext(measure),
+            rounds=1,
+            seconds=self.seconds,
+            seed=seed,
+            tell=lambda _: None,
+        )
 
     def _shortest_window(self, cell: Cell, load: Load) -> float:
         """Find how many seconds a measurement must last to span `LATENCIES_MIN` call latencies."""
