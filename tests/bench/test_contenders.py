@@ -146,6 +146,14 @@ def test_speed_ratios_are_computed_round_by_round_against_the_fastest_other_tran
     assert "| 3.00 [3.00 – 4.00] | 0.33 [0.25 – 0.33] |" in squeezed(tables.details(found))
 
 
+@pytest.mark.parametrize(("last_p99_us", "shown"), [(90.0, "80"), (None, "–")])
+def test_the_details_show_a_p99_only_if_every_round_has_one(
+    last_p99_us: float | None, shown: str
+) -> None:
+    found = [Sample(100, 0, 1.0, p50_us=30.0, p99_us=p99) for p99 in (70.0, 80.0, last_p99_us)]
+    assert f"| 30 | {shown} |" in squeezed(tables.details({Cell("zt-trio", CALLS): found}))
+
+
 def test_the_speed_table_marks_the_fastest_in_bold_even_if_it_is_another_transport() -> None:
     found = samples(
         {

@@ -64,6 +64,14 @@ def test_being_ahead_of_zeebe_requires_both_a_higher_rate_and_a_lower_p99(
     assert len(table.behind(made_up([ours], [(200, 20.0)]))) == expected
 
 
+@pytest.mark.parametrize("side", [0, 1], ids=["Zeebe", "ztransport"])
+def test_a_cell_is_not_ahead_of_zeebe_if_one_round_of_either_side_has_no_p99(side: int) -> None:
+    found = made_up([(400, 10.0)] * 3, [(200, 20.0)] * 3)
+    assert table.behind(found) == []
+    found["cells"][side]["samples"][0]["p99_us"] = None
+    assert table.behind(found) == ["128 B × 64, ZT/1, Trio: 2.00 × calls, – × p99"]
+
+
 def test_replacing_a_pages_tables_keeps_the_surrounding_text() -> None:
     text = "before\n<!-- bench/zeebe begin -->\nold\n<!-- bench/zeebe end -->\nafter\n"
     assert table.page(text, "new") == text.replace("old", "new")

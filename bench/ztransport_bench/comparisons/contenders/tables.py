@@ -142,8 +142,9 @@ def details(samples: Samples) -> str:
             continue
         placed = [cell.work, cell.security] + [cell.placement] * (cell.placement != CROSS)
         row = [", ".join(placed), cell.contender, _rate(samples, cell, interval=True)]
-        row += [_median(found, attrgetter(name), 0) for name in ("p50_us", "p99_us")]
         row += [
+            _median(found, attrgetter("p50_us"), 0),
+            _median(found, attrgetter("p99_us"), 0) if rounds.has_p99(found) else NONE,
             f"{cpu_micros(found, 'client_cpu_s')} + {cpu_micros(found, 'server_cpu_s')}",
             extra(found),
         ]
