@@ -35,14 +35,14 @@ pub enum PeerEvent {
         /// The user data that was attached to the connection.
         value: Value,
     },
-    /// One-way messages that got `WouldBlock` while a replaced connection was still delivering may
-    /// be retried.
+    /// One-way messages may be retried now. They got `WouldBlock` because the peer's previous
+    /// connection was still delivering earlier messages, which they must not overtake.
     SendReady,
     /// A request has been queued for unusually long. The application may log a warning.
     LongWait {
         /// The request's subject.
         subject: String,
-        /// The limit that holds the request back.
+        /// The flow-control limit that keeps the request from being sent.
         limit: Limit,
     },
     /// The first dial failed. The peer is removed, and its key is no longer valid.
@@ -65,7 +65,8 @@ pub enum PeerEvent {
     Down {
         /// The cause; `None` after a graceful shutdown.
         error: Option<Failure>,
-        /// The peer's user data if the peer is removed; `None` while it is being redialled.
+        /// The user data that was attached to the peer, if the peer is now removed; `None` if it
+        /// stays and is being redialled.
         gone: Option<Value>,
         /// Milliseconds until the next dial; `None` if a dial is in progress or none will follow.
         next_ms: Option<u64>,
@@ -82,7 +83,7 @@ pub enum PeerEvent {
     Resolve {
         /// The host name.
         host: String,
-        /// The port for the resolved addresses.
+        /// The port to combine with the addresses that the host name resolves to.
         port: u16,
     },
     /// The event loop must resolve the host name of a membership's seed and pass the result to
@@ -90,7 +91,7 @@ pub enum PeerEvent {
     ResolveSeed {
         /// The host name.
         host: String,
-        /// The port for the resolved addresses.
+        /// The port to combine with the addresses that the seed's name resolves to.
         port: u16,
     },
     /// The node's membership has changed. [`Member::take_changes`](crate::Member::take_changes) returns
@@ -108,10 +109,10 @@ pub enum PeerEvent {
     },
     /// The event loop has not run for so long that the node's peers may have disconnected.
     LoopBlocked {
-        /// A lower bound on the duration of the stall.
+        /// A lower bound on the time for which the event loop did not run.
         milliseconds: u64,
     },
-    /// A draining node has nothing in flight any more.
+    /// A node's graceful shutdown is complete: it has no calls or messages in flight any more.
     Drained,
 }
 
@@ -144,8 +145,8 @@ pub enum Poll {
 pub struct Batch {
     /// The peer that the events belong to.
     pub peer: PeerKey,
-    /// The connection that the messages arrived on. Their ids and subject numbers are valid only on
-    /// it.
+    /// The connection that the messages arrived on. Request ids, stream ids and subject numbers in
+    /// `events` are valid only on that connection.
     pub connection: ConnectionKey,
     /// The node the peer belongs to.
     pub node: NodeKey,
@@ -153,14 +154,16 @@ pub struct Batch {
     pub peer_events: Vec<PeerEvent>,
     /// Messages and other protocol events, to be handled in order.
     pub events: Vec<Event>,
-    /// The peer's identity, set with `Accepted` and `Up`. It is a copy, because the peer may
-    /// already have disconnected.
+    /// The peer's identity, set when `peer_events` contains `Accepted` or `Up`. It is copied into
+    /// the batch because the peer may have disconnected by the time the batch is handled.
     pub info: Option<Box<PeerInfo>>,
-    /// The number and name of each subject that the peer has announced since its last batch.
+    /// The subjects that the peer has announced since its last batch: the number by which its
+    /// messages refer to each subject, and the subject's name.
     pub subjects: Vec<(u16, String)>,
     /// Plaintext input. The bytes before `parsed` have been turned into events.
     pub(crate) input: Vec<u8>,
-    /// The offset in `input` to which the payload spans of events are relative.
+    /// The offset in `input` from which the `start` and `end` of each `Payload::Span` in `events`
+    /// are counted.
     pub(crate) base: usize,
     pub(crate) parsed: usize,
     /// The connection that the unparsed rest of `input` belongs to.

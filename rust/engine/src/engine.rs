@@ -1,5 +1,5 @@
-//! The engine's public interface. Commands go down to the layer that they concern, and events come
-//! up with the next iteration.
+//! The engine's public interface. Each method passes a command to the layer that it concerns, and
+//! the resulting events are delivered by a later [`Engine::poll`].
 
 use std::net::SocketAddr;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
@@ -98,8 +98,8 @@ impl<O: Os> Engine<O> {
 
     // Polling and flushing.
 
-    /// Fills `batch` with the next events of the current turn, and starts a turn if none is
-    /// running.
+    /// Fills `batch` with the next events of the current turn (loop iteration), and starts a turn
+    /// if none is running.
     ///
     /// Call it until it returns `Idle` or `Yield`, handling `batch` after each `Work`; commands may
     /// be given in between. Then call [`flush`](Engine::flush).
@@ -124,13 +124,14 @@ impl<O: Os> Engine<O> {
         self.turn.flush();
     }
 
-    /// Makes the descriptor readable, so that the event loop polls again for work of the
-    /// application's own.
+    /// Makes the engine's descriptor readable, so that the event loop calls `poll` again. The
+    /// application uses this when it has pending work that no socket will signal.
     pub fn wake(&mut self) {
         self.turn.connections.reactor.wake();
     }
 
-    /// Makes the descriptor readable at time `at` of the engine's clock.
+    /// Makes the engine's descriptor readable at time `at` of the engine's clock, so that the event
+    /// loop calls `poll` then.
     pub fn wake_at(&mut self, at: Time) {
         self.turn.connections.reactor.schedule(at, Owner::Wake);
     }
@@ -141,7 +142,7 @@ impl<O: Os> Engine<O> {
         self.turn.flush();
     }
 
-    // Time.
+    // Reading the clock, and timing busy polls and flushes.
 
     /// Returns the cached time of the last clock reading.
     #[must_use]
@@ -174,8 +175,8 @@ impl<O: Os> Engine<O> {
         self.turn.idle.note_spin(nanos, found, draw);
     }
 
-    /// Whether output was queued outside a turn since the last call, so that the event loop must
-    /// schedule a flush.
+    /// Whether the event loop must schedule a flush, because output was queued while the engine was
+    /// not being polled. Clears the flag.
     pub fn wants_flush(&mut self) -> bool {
         self.turn.connections.wants_flush()
     }
@@ -187,7 +188,7 @@ impl<O: Os> Engine<O> {
         self.turn.connections.has_aged_output()
     }
 
-    // User data.
+    // Opaque data that the application attaches to nodes, peers and connections.
 
     /// Returns the user data of a node; `None` if the node is closed.
     pub fn node_value(&mut self, node: NodeKey) -> Option<&mut Value> {
@@ -221,7 +222,7 @@ impl<O: Os> Engine<O> {
             .collect()
     }
 
-    // Nodes.
+    // Opening, configuring and closing nodes.
 
     /// Opens a node. It neither listens nor dials yet.
     ///
@@ -321,8 +322,9 @@ impl<O: Os> Engine<O> {
         self.turn.drain_node(node);
     }
 
-    /// While `is_held`, a draining node keeps its connections open for work that the engine cannot
-    /// see, such as the handlers of one-way messages.
+    /// While `is_held`, a node that is shutting down gracefully keeps its connections open. The
+    /// application sets this during work that the engine cannot see, such as the handlers of
+    /// one-way messages.
     pub fn hold_drain(&mut self, node: NodeKey, is_held: bool) {
         self.turn.hold_drain(node, is_held);
     }
@@ -333,7 +335,7 @@ impl<O: Os> Engine<O> {
         self.turn.close_node(node)
     }
 
-    // Peers.
+    // Dialling, closing and inspecting peers.
 
     /// Starts to dial `address`. Ends with `PeerEvent::Up` or `PeerEvent::ConnectFailed`.
     ///
@@ -381,7 +383,8 @@ impl<O: Os> Engine<O> {
         slot.map_or_else(|_| Vec::new(), |slot| self.turn.peers.of_node(slot))
     }
 
-    /// Returns the pooled peers of a node, which it redials when they disconnect.
+    /// Returns a node's pooled peers: those that `connect` calls for the same address share, and
+    /// that are redialled when they disconnect.
     #[must_use]
     pub fn pooled_peers(&self, node: NodeKey) -> Vec<PeerKey> {
         let slot = self.turn.nodes.slot_of(node);
@@ -441,7 +444,7 @@ impl<O: Os> Engine<O> {
         input + self.turn.calls.forwarded_bytes(from)
     }
 
-    // Calls.
+    // Requests, replies and one-way messages.
 
     /// Sends a request, or queues it while the peer has no connection or no credit.
     ///
@@ -463,9 +466,10 @@ impl<O: Os> Engine<O> {
         self.request_in_batch(peer, subject, body, timeout, metadata, token, false)
     }
 
-    /// Like [`request`](Engine::request), for one request of a batch. Set `is_batched` once an
-    /// earlier request of the batch has been accepted. The request then bypasses the queue's
-    /// limits, since its caller holds all the payloads in memory anyway.
+    /// Like [`request`](Engine::request), for one of several requests that the application submits
+    /// together. Set `is_batched` once an earlier one of them has been accepted. The request then
+    /// bypasses the limits of the peer's queue, since its caller holds all the payloads in memory
+    /// anyway.
     ///
     /// # Errors
     /// As for [`request`](Engine::request).
@@ -625,7 +629,7 @@ impl<O: Os> Engine<O> {
         (turn.calls).forward_send(&mut turn.connections, &turn.peers, forward, number)
     }
 
-    // Streams.
+    // Opening, writing and acknowledging streams.
 
     /// Opens a stream on a subject of the peer, with `body` as its opening payload. Returns the
     /// connection and the stream's id. The stream cannot outlive that connection.
@@ -705,8 +709,9 @@ impl<O: Os> Engine<O> {
         self.command_if_open(on, |codec| codec.stream_reset(id, code, retry, text));
     }
 
-    /// Whether a stream that could also be read to its end may be reset instead. Such resets are
-    /// rate-limited for peers that would count them as a flood (W-39), and `true` uses one up.
+    /// Whether the application may reset a stream that it could also read to its end. Some peers
+    /// treat many resets as an attack, so such optional resets are rate-limited (wire
+    /// specification, W-39). A result of `true` counts against that limit.
     pub fn spend_optional_reset(&mut self, on: ConnectionKey, id: u64) -> bool {
         let connections = &mut self.turn.connections;
         let may_reset =
@@ -724,8 +729,8 @@ impl<O: Os> Engine<O> {
         blocked.unwrap_or_default()
     }
 
-    /// Reports that the stream's reader has received or finished messages, which yields credit and
-    /// acknowledgements for the sender.
+    /// Reports how many messages the stream's reader has received and how many it has finished
+    /// processing, so that the sender gets flow-control credit and acknowledgements.
     pub fn advance_stream(&mut self, on: ConnectionKey, id: u64, progress: Progress) {
         self.command_if_open(on, |codec| codec.advance_stream(id, progress));
     }
@@ -735,7 +740,8 @@ impl<O: Os> Engine<O> {
         self.command_if_open(on, Codec::flush_acknowledgements);
     }
 
-    /// Acknowledges `count` more messages of the stream, and credits `bytes` more.
+    /// Acknowledges `count` more messages of a stream, and returns `bytes` bytes of flow-control
+    /// credit to its sender.
     pub fn release_stream(&mut self, on: ConnectionKey, id: u64, count: u32, bytes: u64) {
         self.command_if_open(on, |codec| codec.release_stream(id, count, bytes));
     }
@@ -745,8 +751,9 @@ impl<O: Os> Engine<O> {
         self.command_if_open(on, |codec| codec.flush_credit_stream(id));
     }
 
-    /// Records that the application is waiting for the stream's next message, which may then use
-    /// the last of the connection's credit.
+    /// Records that the application is waiting for a stream's next message. The end of the
+    /// connection's flow-control window is reserved for such streams, so that unread streams cannot
+    /// block them.
     pub fn await_stream(&mut self, on: ConnectionKey, id: u64) {
         self.command_if_open(on, |codec| codec.await_stream(id));
     }
@@ -778,7 +785,7 @@ impl<O: Os> Engine<O> {
         self.turn.connections.command(from, set)
     }
 
-    // Membership.
+    // Cluster membership through gossip.
 
     /// Joins a listening node to its cluster's membership, under its node id. Changes are signalled
     /// by `PeerEvent::Members`.

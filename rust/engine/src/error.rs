@@ -24,17 +24,17 @@ pub enum FailureKind {
     DeadlineExceeded,
     /// The TLS handshake or the exchange of HELLO did not finish in time.
     HandshakeTimeout,
-    /// A named limit was reached.
+    /// A limit was reached. The string is its name, such as `connections_max`.
     Limit(&'static str),
     /// A system call failed with this errno.
     Os(i32),
     /// Nothing was received from the peer within the liveness timeout.
     PeerSilent,
-    /// The peer violated the protocol, for the named reason.
+    /// The peer violated the protocol. The string is a stable name for the violation.
     Protocol(&'static str),
     /// The peer is shutting down.
     ShuttingDown,
-    /// The peer did not read its input within the write-stall limit.
+    /// The peer left our output unread for longer than `write_stall_ms`.
     SlowConsumer,
     /// TLS failed.
     Tls(tls::ErrorKind),
@@ -243,7 +243,7 @@ impl std::error::Error for Failure {}
 pub enum Refusal {
     /// The peer or the node is draining and accepts no new calls.
     Draining,
-    /// A named limit is reached.
+    /// A limit is reached. The string is its name, such as `pending_calls_max`.
     Limit(&'static str),
     /// The peer has been removed, or belongs to another engine.
     NoPeer,
@@ -254,10 +254,10 @@ pub enum Refusal {
     },
     /// The request or stream id is not open: it already has a reply, or its connection has ended.
     Unknown,
-    /// The peer's protocol lacks the feature that the text names.
+    /// The peer's protocol lacks the requested feature, which the string describes.
     Unsupported(&'static str),
-    /// There is no credit, buffer space or connection at present. Retry after the event that
-    /// announces it.
+    /// There is no flow-control credit, buffer space or connection at present. Retry after an event
+    /// reports new credit or a new connection.
     WouldBlock,
 }
 

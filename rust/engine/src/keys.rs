@@ -16,8 +16,8 @@ pub struct ConnectionKey {
 }
 
 impl ConnectionKey {
-    /// Returns the caller id that codecs use for requests forwarded from this connection. It is
-    /// never 0, which stands for the application.
+    /// Returns the caller id under which flow control counts the requests forwarded from this
+    /// connection. It is never 0, because 0 stands for the application's own requests.
     pub(crate) fn to_caller(self) -> u64 {
         u64::from(self.slot) << 32 | u64::from(self.serial)
     }
@@ -38,7 +38,8 @@ pub struct CallKey {
 }
 
 impl CallKey {
-    /// Packs the key into the token that the codec returns with the reply.
+    /// Packs the key into a `u64` token, which is given to the codec with the request and comes
+    /// back with the reply.
     pub(crate) fn to_token(self) -> u64 {
         u64::from(self.slot) << 32 | u64::from(self.serial)
     }

@@ -14,26 +14,27 @@ pub const TURN_MESSAGES_MAX: usize = 4_096;
 pub const TURN_TASKS_MAX: usize = 32;
 /// Messages delivered in one batch.
 pub const BATCH_MESSAGES_MAX: usize = 1_024;
-/// Time for which the only active connection is read directly, before the poller is checked for the
-/// others.
+/// While only one connection is active, it is read again without a call of the poller for up to
+/// this long. Then the poller is checked for the other connections.
 pub const READ_AHEAD_NANOS: u64 = 500_000;
 /// Time after which `poll` yields to the event loop.
 pub const TURN_NANOS_MAX: u64 = 2_000_000;
 /// Age at which pending output is written without waiting for the end of the loop iteration, so
 /// that the peer can work on the first messages while the next are produced.
 pub const OUTPUT_AGE_NANOS_MAX: u64 = 80_000;
-/// Age at which pending gRPC requests are written. It exceeds `OUTPUT_AGE_NANOS_MAX` because an
-/// edge spends nearly that long on each call, and would write after every second one.
+/// Age at which pending gRPC requests are written without waiting for the end of the loop
+/// iteration. It exceeds `OUTPUT_AGE_NANOS_MAX` because the edge (the authenticating proxy) spends
+/// nearly that long on each call, and would otherwise write after every second call.
 pub const GRPC_REQUEST_AGE_NANOS_MAX: u64 = 1_000_000;
 /// A message that follows a pause of this length is written immediately, because its sender may go
 /// on to compute without yielding.
 pub const WRITE_PAUSE_NANOS: u64 = 1_000_000;
-/// Pending output of one connection at which it is written without waiting for the end of the loop
-/// iteration.
+/// Once a connection has this many bytes of pending output, they are written without waiting for
+/// the end of the loop iteration.
 pub const OUTPUT_BYTES_MID_TURN: usize = SEAL_AHEAD_BYTES_MAX;
-/// Bytes encrypted ahead of the socket. A control frame cannot overtake encrypted bytes, so this
-/// bounds its delay. The value is two fragments, so that a write does not end with a small third
-/// TCP segment.
+/// The maximum number of bytes that are encrypted before the socket has accepted them. A control
+/// frame cannot overtake encrypted bytes, so this bounds its delay. The value is two fragments of a
+/// large message, so that a write does not end with a small third TCP segment.
 pub const SEAL_AHEAD_BYTES_MAX: usize = 2 * FRAGMENT_BYTES_SENT;
 /// `TCP_NOTSENT_LOWAT`: unsent bytes in the kernel above which a socket is not writable.
 pub const NOT_SENT_LOW_WATER_BYTES: u32 = 128 * 1024;
@@ -41,10 +42,11 @@ pub const NOT_SENT_LOW_WATER_BYTES: u32 = 128 * 1024;
 pub const READY_MAX: usize = 256;
 /// Connections accepted from one listener each time it is reported ready.
 pub const ACCEPTS_PER_TURN: usize = 32;
-/// Handshake steps that are always allowed in a loop iteration that also serves established
-/// connections.
+/// The number of unfinished handshakes that may always process input in a loop iteration that also
+/// serves established connections.
 pub const HANDSHAKES_PER_BUSY_TURN: usize = 1;
-/// Handshake steps that are always allowed in a loop iteration without other traffic.
+/// The number of unfinished handshakes that may always process input in a loop iteration without
+/// other traffic.
 pub const HANDSHAKES_PER_IDLE_TURN: usize = 16;
 /// Deferred handshakes get this percentage of their waiting time as extra processing time.
 pub const HANDSHAKE_SHARE_PERCENT: u64 = 50;
@@ -53,16 +55,18 @@ pub const HANDSHAKE_SHARE_PERCENT: u64 = 50;
 pub const HANDSHAKE_SHARE_NANOS_MAX: u64 = 250_000_000;
 /// A handshake is stalled when its peer has not responded to our last message for this long.
 pub const HANDSHAKE_STALL_NANOS: u64 = 1_000_000_000;
-/// Handshakes count as making progress for this long after one has finished.
+/// For this long after a handshake has finished, a node's handshakes count as making progress, and
+/// silent ones are not evicted early.
 pub const HANDSHAKE_PROGRESS_NANOS: u64 = 100_000_000;
-/// While no handshake finishes, a peer that has sent no complete message may be evicted after this
-/// time multiplied by the number of pending handshakes. A backlog of silent sockets is thus cleared
-/// at 5,000 a second, whatever the handshake limit is.
+/// At the limit of pending handshakes, and while none finishes, a peer that has sent no complete
+/// message may be evicted after this time multiplied by the number of pending handshakes. A backlog
+/// of silent sockets is thus cleared at 5,000 a second, whatever the limit is.
 pub const SILENT_NANOS_PER_HANDSHAKE: u64 = 200_000;
-/// Redials started after one call of the poller. While handshakes are being deferred, only one is
-/// started.
+/// The maximum number of redials started after one call of the poller. While ready handshakes are
+/// being postponed for lack of time, only one is started.
 pub const REDIALS_PER_POLL: usize = 16;
-/// Sockets that are checked for unread input in one search for a stalled handshake.
+/// The maximum number of sockets that are checked for unread input in one search for a stalled
+/// handshake to evict.
 pub const HANDSHAKE_PEEKS_MAX: usize = 8;
 /// Time for which a listener pauses when its pending handshakes are at their limit.
 pub const ACCEPT_RETRY_NANOS: u64 = 5_000_000;
@@ -79,28 +83,33 @@ pub const LISTEN_BACKLOG: i32 = 1_024;
 pub const SPIN_TRAFFIC_NANOS_MAX: u64 = 1_000_000;
 /// The longest busy poll that `IdleStrategy::Spin` may be configured with.
 pub const SPIN_MICROS_MAX: u32 = 150;
-/// The longest busy poll during ping-pong traffic. It must cover the peer's wake-up from sleep, or
-/// two sleeping sides could never both start polling.
+/// The longest busy poll during ping-pong traffic (single messages that alternate between two
+/// nodes). It must cover the time that the peer needs to wake from sleep, or two sleeping sides
+/// could never both start polling.
 pub const PING_PONG_SPIN_NANOS_MAX: u64 = 100_000;
-/// A busy poll that finds work within this time counts as fast. That is about what sleeping and
-/// waking cost both sides, cold caches included. On a slow machine, Trio alone needs half of it to
-/// reply.
+/// A busy poll that finds work within this time counts as fast, that is, cheaper than sleeping. The
+/// value is about what sleeping and waking cost both sides, cold caches included. On a slow
+/// machine, a peer that runs Trio needs half of this time just to reply.
 pub const PING_PONG_FAST_NANOS_MAX: u64 = 80_000;
-/// The longest gap between two messages that still counts as ping-pong traffic, allowing for both
-/// sides to sleep.
+/// The longest gap between two messages that still counts as ping-pong traffic (single messages
+/// that alternate between two nodes). It is long enough for both sides to sleep in between.
 pub const PING_PONG_GAP_NANOS_MAX: u64 = 250_000;
-/// Single-message loop iterations after which traffic counts as ping-pong.
+/// After this many loop iterations with one message each, traffic counts as ping-pong and busy
+/// polling starts.
 pub const PING_PONG_TURNS_MIN: u32 = 16;
-/// The initial bound of the backoff after a failed busy poll, in loop iterations. With 1, only the
-/// iteration of the failure goes without polling.
+/// After a busy poll that found no work, polling pauses for a random number of loop iterations.
+/// This is the initial upper bound of that number. With 1, only the iteration of the failure goes
+/// without polling.
 pub const PING_PONG_BACKOFF_TURNS_MIN: u32 = 1;
-/// The maximum backoff after a failed busy poll, in loop iterations. The bound doubles with each
-/// failure.
+/// The maximum number of loop iterations for which busy polling pauses after a poll that found no
+/// work. The bound of the pause doubles with each failure, up to this value.
 pub const PING_PONG_BACKOFF_TURNS_MAX: u32 = 1_024;
-/// The budget for slow busy polls: each costs 2, and a fast one restores 1. Exhausting it counts as
-/// a failed poll.
+/// The tolerance for busy polls that find work later than `PING_PONG_FAST_NANOS_MAX`. Each such
+/// poll costs 2 points of this budget, and a faster one restores 1. At 0, busy polling pauses as if
+/// a poll had found nothing.
 pub const PING_PONG_SLOW_BUDGET_MAX: u32 = 8;
-/// Fast busy polls after which the backoff is reset to its initial bound.
+/// After this many busy polls that found work quickly, the pause that follows a failed poll is
+/// reset to its initial bound.
 pub const PING_PONG_FAST_TURNS: u32 = 64;
 /// A connection is replaced at a random moment within this last percentage of its maximum age, so
 /// that connections opened together are not replaced together.
@@ -113,8 +122,8 @@ pub const NEXT_ADDRESS_NANOS: u64 = 250_000_000;
 pub const NEXT_ADDRESS_CONNECTED_NANOS: u64 = 1_000_000_000;
 /// Event loop stalls shorter than this are ignored, since they are below any liveness timeout.
 pub const STALL_NANOS_MIN: u64 = 50_000_000;
-/// The event loop stall from which gRPC clients are assumed to disconnect. They do not advertise
-/// their keepalive timeout.
+/// gRPC clients are assumed to disconnect if the event loop is blocked for this long. The value is
+/// a guess, because they do not advertise their keepalive timeout.
 pub const GRPC_STALL_MS: u64 = 2_000;
 /// The interval at which event loop stalls are measured while gRPC clients may be connected.
 pub const STALL_PROBE_NANOS: u64 = 1_000_000_000;
@@ -131,14 +140,15 @@ pub struct ConnectionLimits {
     pub connect_timeout_ms: u64,
     /// Time for which a peer may leave our output unread before it is disconnected.
     pub write_stall_ms: u64,
-    /// `write_stall_ms` for gRPC connections. With 0, [`ConnectionLimits::grpc_write_stall`]
-    /// chooses.
+    /// Time for which a gRPC peer may leave our output unread before it is disconnected. With 0,
+    /// [`ConnectionLimits::grpc_write_stall`] derives it from `write_stall_ms`.
     pub grpc_write_stall_ms: u64,
     /// Time for which the input of a refused or closing peer is discarded, so that it can read our
     /// last bytes before a TCP reset.
     pub linger_ms: u64,
-    /// Age by which a connection is replaced, without failing a call; 0 for no limit. It applies to
-    /// connections of pooled peers, and to accepted connections whose protocol has GOAWAY.
+    /// Age by which a connection is replaced with a new one, without failing a call; 0 for no
+    /// limit. It applies to connections of pooled (shared and redialled) peers, and to accepted
+    /// connections whose protocol has GOAWAY.
     pub connection_age_max_ms: u64,
     /// Time that running calls get to finish on a connection that is being replaced.
     pub retire_timeout_ms: u64,

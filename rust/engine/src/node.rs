@@ -86,7 +86,7 @@ pub struct NodeStatistics {
     pub tls_reloads: u64,
     /// Forwarded one-way messages that were lost because the next hop closed or refused them.
     pub undelivered: u64,
-    /// Ended connections by reason.
+    /// The number of connections that have ended, by close reason.
     pub closed: BTreeMap<&'static str, u64>,
     /// Bytes read from sockets.
     pub bytes_received: u64,
@@ -141,7 +141,8 @@ pub struct PeerInfo {
 }
 
 impl NodeSettings {
-    /// Returns the listeners' accept mode, with the default resolved.
+    /// Returns whether listeners accept TLS, plaintext or both. Without an explicit setting, that
+    /// is TLS if the node has TLS material.
     pub(crate) fn accepts(&self) -> Accept {
         let by_keys = match self.tls {
             Some(_) => Accept::Tls,

@@ -15,7 +15,7 @@ use crate::limits::{GRPC_STALL_MS, STALL_NANOS_MIN, STALL_PROBE_NANOS};
 use crate::os::{Os, Owner, Reactor};
 use crate::peers::Nodes;
 
-/// Measures the gaps between an engine's polls.
+/// Detects a blocked event loop by measuring the gaps between an engine's polls.
 pub(crate) struct Stalls {
     polled_at: Time,
     probe_at: Time,
@@ -29,8 +29,9 @@ impl Stalls {
         }
     }
 
-    /// Reports a stall if the gap since the last poll was one. Call it on each poll, after reading
-    /// the clock and before a new turn begins.
+    /// Reports `PeerEvent::LoopBlocked` if the event loop has been blocked since the last poll for
+    /// so long that peers may disconnect. Call it on each poll, after reading the clock and before
+    /// a new turn (loop iteration) begins.
     #[inline]
     pub(crate) fn check<O: Os>(&mut self, connections: &Connections<O>, nodes: &mut Nodes<O>) {
         let now = connections.reactor.now();
@@ -54,7 +55,8 @@ impl Stalls {
 #[cold]
 fn report<O: Os>(connections: &Connections<O>, nodes: &mut Nodes<O>, polled_at: Time) {
     let reactor = &connections.reactor;
-    // Between turns, sleeping until the timer fires is not a stall.
+    // Between loop iterations the loop may simply have slept, so only the time since its timer
+    // fired counts as a stall.
     let due_at = match (reactor.is_in_turn(), reactor.timer_at()) {
         (true, _) => polled_at,
         (false, Some(timer_at)) => timer_at.max(polled_at),

@@ -1,4 +1,5 @@
-//! User data on engine objects, so that the binding needs no tables of its own.
+//! Opaque user data attached to nodes, peers and connections, so that the Python binding needs no
+//! lookup tables of its own.
 
 use std::any::Any;
 

@@ -61,7 +61,8 @@ pub trait Futex: Atomic<u32> {
     fn wake(&self);
 }
 
-/// The level-triggered events that the event loop and the polling application thread block on.
+/// The level-triggered events that two threads block on: the event loop's, and an application
+/// thread that polls the engine in its place while it waits for a result.
 pub trait Events {
     /// Sets or clears the event that makes the event loop poll the engine.
     fn set_loop_event(&self, is_set: bool);

@@ -65,8 +65,8 @@ impl Futex for AtomicU32 {
 /// The descriptors that the event loop and the polling application thread block on.
 pub struct Descriptors {
     engine: Arc<OwnedFd>,
-    /// The epoll set that the event loop waits on: `loop_event`, and the engine's descriptor unless
-    /// an application thread is polling that.
+    /// The epoll set that the event loop waits on. It contains `loop_event` and the engine's
+    /// descriptor, which is disabled while another thread polls the engine in the loop's place.
     watched: OwnedFd,
     loop_event: OwnedFd,
     poller_event: OwnedFd,

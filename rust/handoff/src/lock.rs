@@ -4,8 +4,8 @@ use crate::{Atomic, Futex};
 
 const UNLOCKED: usize = 0;
 
-/// The values of `loop_state`. While it is `NEXT`, application threads leave the lock to the event
-/// loop.
+/// The values of `Lock::loop_state`, which says whether the event loop is waiting for the lock.
+/// With `NEXT` the loop has priority, and other threads may not take the lock.
 const NOT_WAITING: u32 = 0;
 const WAITING: u32 = 1;
 const NEXT: u32 = 2;

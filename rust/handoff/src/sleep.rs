@@ -7,7 +7,8 @@ use crate::{Events, Futex};
 /// The wake-up state that the event loop and the application threads of one engine share.
 pub struct Wakeups<W, E> {
     events: E,
-    /// Whether the loop's event is set. This copy lets a burst of wake-ups cost one system call.
+    /// Whether the event that wakes the event loop is set. Tracking that here lets a burst of
+    /// wake-ups cost one system call.
     is_loop_woken: W,
     has_poller: W,
 }
@@ -54,13 +55,15 @@ impl<W: Futex, E: Events> Wakeups<W, E> {
     }
 }
 
-/// The exclusive right to poll the engine's descriptor. Dropping it returns that to the event loop.
+/// The exclusive right of one application thread to poll the engine's descriptor. When it is
+/// dropped, the event loop watches the descriptor again.
 pub struct Polling<'a, W: Futex, E: Events>(&'a Wakeups<W, E>);
 
 impl<W: Futex, E: Events> Drop for Polling<'_, W, E> {
     fn drop(&mut self) {
-        // Restore the loop's watch before freeing the role, or the loop could end up watching
-        // alongside the next polling thread.
+        // Let the event loop watch the engine again before clearing `has_poller`. In the other
+        // order, another thread could take over polling in between, and both would then watch the
+        // engine.
         self.0.events.set_loop_watching(true);
         self.0.has_poller.store(0);
     }

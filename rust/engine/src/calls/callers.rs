@@ -1,12 +1,12 @@
-//! Round-robin queues by caller and then by subject, so that a blocked caller does not hold up the
-//! others.
+//! Queues of unsent calls, served round-robin by caller and then by subject, so that a caller
+//! without flow-control credit does not hold up the others.
 
 use std::collections::{HashMap, VecDeque};
 
 use super::subjects::{BLOCKED_SUBJECTS_MAX, Offered, SubjectQueues};
 
-/// The queued calls for one peer, keyed by the caller ids that the peer's codec uses for flow
-/// control.
+/// The queued calls for one peer, keyed by caller id. A caller is the application, or a connection
+/// whose requests are being forwarded.
 #[derive(Debug)]
 pub(super) struct CallerQueues<T> {
     queues: HashMap<u64, SubjectQueues<T>>,
@@ -41,15 +41,16 @@ impl<T> CallerQueues<T> {
         queues.push(subject, entry);
     }
 
-    /// Starts a round in which every subject of every caller is tried once. Call it when credit may
-    /// have arrived.
+    /// Starts a round: a pass in which `offer` tries every subject of every caller once. Call it
+    /// when flow-control credit may have arrived.
     pub(super) fn start_round(&mut self) {
         self.queues
             .values_mut()
             .for_each(SubjectQueues::start_round);
     }
 
-    /// Starts a round for one caller. Returns `true` if that caller was not in a round already.
+    /// Makes `offer` try each subject of one caller once more. Returns `true` if that caller had no
+    /// subjects left to try before.
     pub(super) fn start_round_for(&mut self, caller_id: u64) -> bool {
         let queues = self.queues.get_mut(&caller_id);
         queues.is_some_and(|queues| {
@@ -59,8 +60,9 @@ impl<T> CallerQueues<T> {
         })
     }
 
-    /// Offers queued entries to `take`, caller by caller. Returns `true` if it stopped at
-    /// `BLOCKED_SUBJECTS_MAX` with subjects left to try in this round.
+    /// Passes queued entries to `take`, which tries to send them, caller by caller. Returns `true`
+    /// if it stopped after `BLOCKED_SUBJECTS_MAX` subjects without credit, with others still
+    /// untried.
     pub(super) fn offer(&mut self, mut take: impl FnMut(&str, &T) -> Offered) -> bool {
         let mut blocked_left = BLOCKED_SUBJECTS_MAX;
         for _ in 0..self.order.len() {
@@ -137,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn an_offer_stops_at_the_blocked_limit_and_the_next_starts_with_another_caller() {
+    fn sending_pauses_after_too_many_blocked_subjects_and_resumes_with_another_caller() {
         let mut callers = filled(BLOCKED_SUBJECTS_MAX + 1);
         let mut seen = Vec::new();
         for has_more in [true, false] {
@@ -151,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_blocked_connection_stops_the_round_and_the_caller_stays_first() {
+    fn a_blocked_connection_stops_sending_and_the_same_caller_is_tried_first_next_time() {
         let mut callers = filled(3);
         for _ in 0..2 {
             callers.start_round();

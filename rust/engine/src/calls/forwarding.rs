@@ -1,5 +1,5 @@
-//! Forwards messages to another peer without involving the binding: requests with their replies,
-//! and one-way messages, which wait here for credit.
+//! Forwards messages from one peer to another inside the engine, without running Python code:
+//! requests with their replies, and one-way messages, which wait here for flow-control credit.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +26,7 @@ pub struct Forward<'a> {
     pub from: ConnectionKey,
     /// The peer to forward the message to.
     pub to: PeerKey,
-    /// The subject to send it on.
+    /// The subject on which to send the forwarded message.
     pub subject: &'a str,
     /// The payload.
     pub body: Body<'a>,
@@ -156,8 +156,8 @@ impl Calls {
         calls.sum::<usize>() + own.map(Forwarded::bytes).sum::<usize>()
     }
 
-    /// Sends the one-way messages queued for a peer, as far as its credit allows. Returns `true` if
-    /// subjects are left to try in this round.
+    /// Sends the one-way messages queued for a peer, as far as its flow-control credit allows.
+    /// Returns `true` if it stopped early to bound the work, with some subjects still untried.
     pub(super) fn forward_queued<O: Os>(
         &self,
         connections: &mut Connections<O>,
@@ -219,7 +219,8 @@ impl Calls {
         };
         let deadline = self.get(key).and_then(|call| call.deadline);
         self.cancel(connections, key);
-        // The caller's clock may lag ours, so it may still be waiting: report the deadline to it.
+        // If the deadline has passed here, report that and not a cancellation. The caller's clock
+        // may lag ours, so the caller may still be waiting for the outcome.
         let is_late = deadline.is_some_and(|deadline| deadline <= connections.reactor.now());
         let (code, text) = match is_late {
             true => (FaultCode::DeadlineExceeded, LATE),

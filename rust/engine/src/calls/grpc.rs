@@ -1,7 +1,8 @@
 //! Features specific to requests to gRPC servers: transparent retries, and response metadata.
 //!
-//! A request that the server has provably not processed is queued again (gRFC A6). It then waits
-//! like any other, and fails as retry-safe if the peer gets no new connection.
+//! A request that the server has provably not processed is queued again, as gRPC's retry design
+//! (gRFC A6) specifies. It then waits like any other queued request, and fails as retry-safe if the
+//! peer gets no new connection.
 
 use ztransport_proto::event::Event;
 use ztransport_proto::external::CallOption;
@@ -48,8 +49,8 @@ impl Calls {
         }
     }
 
-    /// Relays the response metadata in `event` to the gRPC client behind the call, if there is one.
-    /// Returns `true` if the event must be delivered to the application instead.
+    /// If `event` carries response metadata for a forwarded call, relays it to the gRPC client that
+    /// made the call. Returns `true` if the event must be delivered to the application instead.
     pub(super) fn take_metadata<O: Os>(
         &mut self,
         connections: &mut Connections<O>,
@@ -82,7 +83,8 @@ impl Calls {
         let headers = is_first.then_some(CallOption::Headers { block, flush });
         let trailers = trailers.as_deref().map(CallOption::Trailers);
         for option in headers.into_iter().chain(trailers) {
-            // This fails harmlessly unless the caller is a gRPC client that is still waiting.
+            // The error is ignored: it only means that the caller is not a gRPC client, or has
+            // stopped waiting.
             let _ = connections.command(to, |codec, _| codec.set_call_option(id, option));
         }
         false

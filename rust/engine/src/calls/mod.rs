@@ -41,8 +41,9 @@ pub(crate) struct Request<'a> {
     pub(crate) body: Body<'a>,
     pub(crate) metadata: &'a [u8],
     pub(crate) deadline: Option<Time>,
-    /// Whether the request continues a batch. Only a batch's first request counts against the
-    /// queue's limits.
+    /// Whether an earlier request of the same batch (requests that the application submits
+    /// together) was accepted. If so, this one does not count against the limits of the peer's
+    /// queue.
     pub(crate) is_batched: bool,
 }
 
@@ -56,8 +57,8 @@ enum Caller {
 }
 
 impl Caller {
-    /// Returns the id by which the codec shares the request window fairly among callers; 0 for the
-    /// application.
+    /// Returns the id under which the codec counts this caller's share of the connection's request
+    /// credit; 0 for the application.
     fn id(self) -> u64 {
         match self {
             Caller::Local(_) => 0,
@@ -227,8 +228,8 @@ impl Calls {
         {
             queue.forget(key, &call, unsent);
             queue.stale += 1;
-            // The next call on this subject may be smaller and fit the available credit. No event
-            // would trigger that attempt, so schedule one.
+            // The next queued call on the removed call's subject may be smaller and fit the
+            // available credit. No event would trigger an attempt to send it, so schedule one.
             if queue.calls.start_round_for(call.caller.id()) {
                 let now = connections.reactor.now();
                 connections.reactor.schedule(now, Owner::Peer(call.peer));
@@ -372,9 +373,9 @@ impl Calls {
         }
     }
 
-    /// Matches the replies in a batch with their calls. Replies for the application stay in the
-    /// batch, with its token restored. Replies to forwarded calls are relayed and removed, and
-    /// replies to cancelled calls are dropped.
+    /// Matches the replies in a batch with their calls. A reply for the application stays in the
+    /// batch, and gets the token that the application passed with the request. Replies to forwarded
+    /// calls are relayed and removed, and replies to cancelled calls are dropped.
     pub(crate) fn route_replies<O: Os>(
         &mut self,
         connections: &mut Connections<O>,

@@ -29,8 +29,8 @@ pub(super) struct Queue {
     timer_at: Option<Time>,
     /// The number of queued calls, and their payload bytes.
     pub(super) all: (usize, usize),
-    /// The number and bytes of the calls that count against the limits: all except batch
-    /// continuations.
+    /// The number and bytes of the calls that count against `pending_calls_max` and
+    /// `pending_bytes_max`. Of requests submitted together as a batch, only the first counts.
     limited: (usize, usize),
     /// The number and bytes of the forwarded calls, by caller id.
     forwarded: BTreeMap<u64, (usize, usize)>,
@@ -38,8 +38,9 @@ pub(super) struct Queue {
 }
 
 impl Queue {
-    /// Checks that a call of `bytes` bytes fits into the queue. A forwarding caller's own calls
-    /// count twice, so it always leaves as much capacity to other callers as it uses.
+    /// Checks that a call of `bytes` bytes fits into the queue. If the call is forwarded, the calls
+    /// already queued from the same connection count twice, so that one connection always leaves as
+    /// much capacity to the others as it uses.
     pub(super) fn check(
         &self,
         limits: &ConnectionLimits,
@@ -56,7 +57,8 @@ impl Queue {
         Ok(())
     }
 
-    /// Schedules a timer for the next deadline or long wait, unless an earlier timer is pending.
+    /// Schedules a timer for the earliest deadline or `PeerEvent::LongWait` warning of a queued
+    /// call, unless an earlier timer is pending.
     pub(super) fn schedule<O: Os>(&mut self, connections: &mut Connections<O>, peer: PeerKey) {
         let next = self
             .deadlines
@@ -75,7 +77,7 @@ impl Queue {
         }
     }
 
-    /// Queues a call, and schedules its deadline and its long-wait report.
+    /// Queues a call, and schedules its deadline and its `PeerEvent::LongWait` warning.
     pub(super) fn push<O: Os>(
         &mut self,
         connections: &mut Connections<O>,
@@ -104,7 +106,8 @@ impl Queue {
         }
     }
 
-    /// Removes a call from the counts and timers. Its key stays in `calls`.
+    /// Removes a call from the queue's counts and timers. Its key stays in `calls`, where it is
+    /// skipped or swept out later.
     pub(super) fn forget(&mut self, key: CallKey, call: &Call, unsent: &Unsent) {
         let (caller_id, bytes) = (call.caller.id(), unsent.body.len());
         self.all = (self.all.0 - 1, self.all.1 - bytes);

@@ -3,8 +3,8 @@
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
-/// The maximum number of blocked subjects that one call of `offer` tries. The next call continues
-/// with the remaining subjects.
+/// The maximum number of subjects without credit that one call of `SubjectQueues::offer` tries,
+/// which bounds its running time. The next call continues with the remaining subjects.
 pub(super) const BLOCKED_SUBJECTS_MAX: usize = 256;
 
 /// The result of trying to send a queued entry.
@@ -14,7 +14,8 @@ pub(super) enum Offered {
     Consumed,
     /// The entry's subject has no credit; other subjects may have.
     SubjectBlocked,
-    /// The entry's caller has used up its share of the window; other callers may send.
+    /// The entry's caller has used up its share of the connection's request credit; other callers
+    /// may still send.
     CallerBlocked,
     /// The connection accepts nothing at present.
     ConnectionBlocked,
@@ -26,7 +27,7 @@ pub(super) struct SubjectQueues<T> {
     queues: HashMap<Arc<str>, VecDeque<T>>,
     /// The subjects in round-robin order. The hash map's own order would not be deterministic.
     order: VecDeque<Arc<str>>,
-    /// The number of subjects that have not been tried in the current round.
+    /// The number of subjects that `offer` has not tried since the last `start_round`.
     unvisited: usize,
 }
 
@@ -58,19 +59,20 @@ impl<T> SubjectQueues<T> {
         self.queues.insert(subject, [entry].into());
     }
 
-    /// Starts a round in which every subject is tried once. Call it when credit may have arrived.
+    /// Starts a round: a pass in which `offer` tries every subject once. Call it when flow-control
+    /// credit may have arrived.
     pub(super) fn start_round(&mut self) {
         self.unvisited = self.order.len();
     }
 
-    /// Whether subjects are left to try in the current round.
+    /// Whether some subjects have not been tried since the last `start_round`.
     pub(super) fn has_unvisited(&self) -> bool {
         self.unvisited > 0
     }
 
-    /// Offers each subject's entries to `take`, in order, until one is blocked. Every blocked
-    /// subject decrements `blocked_left`, and the method returns when that reaches zero. Returns
-    /// the result for the last entry offered.
+    /// Passes each subject's entries to `take`, which tries to send them, until one is blocked.
+    /// Every blocked subject decrements `blocked_left`, and the method returns when that reaches
+    /// zero. Returns the result of the last call of `take`.
     pub(super) fn offer(
         &mut self,
         blocked_left: &mut usize,
@@ -168,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_blocked_connection_is_tried_once_per_round() {
+    fn a_blocked_connection_ends_the_pass_over_the_subjects_after_one_attempt() {
         let mut queues = filled(&[("a", 1), ("b", 2)]);
         for _ in 0..2 {
             queues.start_round();
@@ -183,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_round_visits_each_subject_once_in_bounded_steps() {
+    fn each_blocked_subject_is_tried_once_and_one_call_tries_a_bounded_number() {
         let names: Vec<String> = (0..BLOCKED_SUBJECTS_MAX * 2)
             .map(|n| n.to_string())
             .collect();

@@ -87,7 +87,8 @@ impl Calls {
     }
 
     /// Sends the calls and messages queued for a peer, which may have gained credit or a
-    /// connection. If the peer is going away, its queued calls fail instead.
+    /// connection. If the peer is shutting down and will not be redialled, its queued calls fail
+    /// instead.
     pub(crate) fn send_queued<O: Os>(
         &mut self,
         connections: &mut Connections<O>,
@@ -106,8 +107,9 @@ impl Calls {
         }
     }
 
-    /// Continues the current round over a peer's queues, sending as far as credit allows. If the
-    /// round is cut short to bound the work, a timer resumes it after 1 ms.
+    /// Tries the subjects of a peer's queues that have not been tried since credit last arrived,
+    /// and sends as far as credit allows. If it stops early to bound the work, a timer resumes it
+    /// after 1 ms.
     pub(crate) fn continue_round<O: Os>(
         &mut self,
         connections: &mut Connections<O>,
@@ -183,7 +185,8 @@ impl Calls {
         Offered::Consumed
     }
 
-    /// Fails the calls queued for a peer whose deadlines have passed, and reports long waits.
+    /// Fails those of a peer's queued calls whose deadlines have passed, and reports with
+    /// `PeerEvent::LongWait` those that have been queued for unusually long.
     pub(crate) fn expire<O: Os>(
         &mut self,
         connections: &mut Connections<O>,

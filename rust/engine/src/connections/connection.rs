@@ -43,7 +43,7 @@ pub(crate) struct Parts<O: Os> {
     pub(crate) peer: Option<PeerKey>,
     /// The dialled address as the application gave it, before name resolution.
     pub(crate) dialled: Option<Arc<str>>,
-    /// The peer's address, for counting handshakes by source.
+    /// The remote IP address of an accepted connection, for the limit on handshakes per address.
     pub(crate) source: Option<IpAddr>,
     pub(crate) protocol: Arc<Settings>,
     pub(crate) limits: Arc<ConnectionLimits>,
@@ -80,20 +80,23 @@ pub(crate) struct Connection<O: Os> {
     pub(super) dirty: bool,
     /// The poller's interest as (readable, writable); `None` if the socket is not registered.
     pub(super) watched: Option<(bool, bool)>,
-    /// The time at which the current phase, or a graceful shutdown, times out.
+    /// The time at which the current phase (connecting, TLS handshake or lingering close), or a
+    /// graceful shutdown, times out.
     pub(super) phase_deadline: Option<Time>,
     /// The earliest timer that is scheduled for this connection.
     pub(super) wake_at: Option<Time>,
     /// The time at which the connection reaches its maximum age and must be replaced.
     pub(super) retire_at: Option<Time>,
-    /// The expiry of the peer's certificate, if the connection is configured to end with it.
+    /// The time at which the peer's certificate expires; `None` unless the TLS settings end
+    /// connections at that time.
     pub(super) expire_at: Option<Time>,
     pub(super) lingered_bytes: usize,
-    /// The number that the peer has assigned to the gossip subject on this connection.
+    /// The number by which the peer's messages on this connection refer to the gossip subject, once
+    /// the peer has announced it.
     pub(crate) gossip_subject: Option<u16>,
     pub(crate) bytes_received: u64,
     pub(crate) bytes_sent: u64,
-    /// The application's user data.
+    /// Opaque data that the application has attached to this connection.
     pub(super) value: Value,
 }
 
@@ -153,7 +156,7 @@ impl<O: Os> Connection<O> {
         }
     }
 
-    // Input.
+    // Reading and decrypting input.
 
     /// Starts the TLS or protocol handshake after the TCP connection has been established.
     pub(super) fn connected(&mut self, now: Time) {
@@ -169,8 +172,9 @@ impl<O: Os> Connection<O> {
     /// detects.
     pub(super) fn set_options(&self) {
         let limits = &self.protocol.limits;
-        // `TCP_USER_TIMEOUT` also counts time in which the peer's receive window is closed, so for
-        // gRPC it must cover the write-stall limit.
+        // The kernel drops a connection whose data stays unacknowledged for `TCP_USER_TIMEOUT`,
+        // even if the peer is alive and merely not reading. For gRPC, that timeout must therefore
+        // be at least the time for which a peer may leave our output unread.
         let dead_after = match self.is_grpc() {
             true => (self.limits.grpc_write_stall()).max(limits.grpc_liveness_timeout().into()),
             false => limits.liveness_timeout_ms.into(),
@@ -190,8 +194,8 @@ impl<O: Os> Connection<O> {
     /// Creates the codec once the transport is ready: after the TLS handshake, or immediately in
     /// plaintext.
     pub(super) fn open_codec(&mut self, now: Time) {
-        // With TLS, only the protocol that ALPN selected may follow. If it selected none, only
-        // Zeebe's may.
+        // With TLS, the connection may speak only the protocol that ALPN selected. If ALPN selected
+        // none, it may speak only Zeebe's protocol.
         let protocols = match self.identity().is_alpn_agreed() {
             Some(is_zt) => self
                 .protocols
@@ -251,7 +255,7 @@ impl<O: Os> Connection<O> {
         input: &mut Vec<u8>,
     ) -> Result<(), Failure> {
         if let Filter::Undecided(_) = self.filter {
-            // A permissive listener detects TLS or plaintext from the first bytes.
+            // A listener that accepts both TLS and plaintext tells them apart by the first bytes.
             self.filter.decide(cipher);
             match self.filter {
                 Filter::Undecided(_) => return Ok(()),
@@ -281,7 +285,7 @@ impl<O: Os> Connection<O> {
         Ok(())
     }
 
-    // Output.
+    // Encrypting and writing output.
 
     /// Seals (encrypts) and writes output until none is left or the socket is full.
     ///
@@ -301,8 +305,8 @@ impl<O: Os> Connection<O> {
         }
     }
 
-    /// Moves codec output into the filter, up to about `SEAL_AHEAD_BYTES_MAX`. Returns whether the
-    /// filter has bytes to write.
+    /// Moves output from the codec into the TLS or plaintext filter, until that holds about
+    /// `SEAL_AHEAD_BYTES_MAX`. Returns whether the filter has bytes to write.
     fn seal(&mut self, now: Time) -> Result<bool, Failure> {
         if self.filter.is_handshaking() {
             return Ok(false);
@@ -372,8 +376,8 @@ impl<O: Os> Connection<O> {
             .map_or(HalfClose::Cancel, Codec::half_close)
     }
 
-    /// Extends the deadline of a half-closed connection, so that requests already received are
-    /// handled for as long as the application makes progress (W-79, W-80).
+    /// Restarts the timeout of a half-closed connection, so that requests already received are
+    /// handled for as long as the application makes progress (wire specification, W-79 and W-80).
     #[inline]
     pub(super) fn note_progress(&mut self, now: Time) {
         let timeout_ms = match (self.read_half, self.write_half) {
@@ -390,7 +394,8 @@ impl<O: Os> Connection<O> {
         (self.read_half, self.write_half) == (ReadHalf::Closed, WriteHalf::Closed)
     }
 
-    /// Whether neither half uses the socket now: only the application can make progress.
+    /// Whether the socket is neither written nor read at present, so that only the application's
+    /// handling of received messages can advance the connection.
     #[inline]
     pub(super) fn is_detached(&self) -> bool {
         self.write_half == WriteHalf::Closed && self.read_half != ReadHalf::Open
@@ -473,9 +478,9 @@ impl<O: Os> Connection<O> {
         }))
     }
 
-    /// Whether new calls and messages may start on this connection. That needs the peer's HELLO,
-    /// because a call sent earlier would fail with an unsuccessful dial. It ends when a shutdown
-    /// reaches `Shutdown::Fenced`.
+    /// Whether new calls and messages may start on this connection. They may not before the peer's
+    /// HELLO has arrived, because they would be lost if the dial then failed, nor after a graceful
+    /// shutdown has reached `Shutdown::Fenced`.
     #[inline]
     pub(crate) fn accepts_new_calls(&self) -> bool {
         self.is_established && self.shutdown < Shutdown::Fenced
@@ -553,7 +558,7 @@ impl<O: Os> Connection<O> {
         self.socket.has_input()
     }
 
-    // The peer's identity and address.
+    // Queries for the peer's identity and address.
 
     /// Returns the peer's HELLO, once it has arrived.
     pub(crate) fn hello(&self) -> Option<&Hello> {

@@ -40,9 +40,10 @@ impl<O: Os> Connections<O> {
         is_first.unwrap_or_default()
     }
 
-    /// Closes a connection whose peer the application has closed. If one-way messages are
-    /// unconfirmed, the connection stays open to deliver them. Its outstanding calls are then
-    /// returned here and not with [`ConnectionEvent::Ended`].
+    /// Closes a connection because the application has closed its peer handle. If the remote side
+    /// has not confirmed all one-way messages, the connection stays open to deliver them. In that
+    /// case its outstanding calls are cancelled and returned here, and not with
+    /// [`ConnectionEvent::Ended`].
     pub(crate) fn note_peer_closed(&mut self, key: ConnectionKey) -> Vec<(u64, Retry)> {
         let cancelled = self.with(key, |conn, now| {
             let codec = conn.codec.as_mut();
@@ -156,7 +157,8 @@ impl<O: Os> Connections<O> {
         }
     }
 
-    /// Removes a lingering connection whose deadline has passed, or else reschedules its timer.
+    /// Removes a closed connection that has waited `linger_ms` for the peer to close too. If time
+    /// is left, reschedules the connection's timer.
     pub(super) fn check_linger_deadline(&mut self, slot: usize) -> Verdict {
         let now = self.reactor.now();
         match self.connections[slot]
@@ -191,7 +193,8 @@ impl<O: Os> Connections<O> {
         self.reactor.os.remove(&conn.socket);
     }
 
-    /// Removes the lingering connections of a node that is closing.
+    /// Removes those connections of a closing node that are already closed and only wait for the
+    /// peer to close too.
     pub(crate) fn drop_lingering(&mut self, node: u32) {
         let os = &self.reactor.os;
         self.connections.retain(|_, conn| {
@@ -249,7 +252,7 @@ impl<O: Os> Connection<O> {
         }
     }
 
-    /// Extracts the final state of a closing connection for the layers above.
+    /// Extracts the final state of a closing connection for `ConnectionEvent::Ended`.
     fn ended(&mut self, failure: Option<Failure>, is_graceful: bool) -> Ended {
         let failure = failure.map(|failure| failure.at(|| self.describe_peer()));
         let outstanding = self.codec.as_mut().map(Codec::take_outstanding);

@@ -11,13 +11,15 @@ use crate::error::Failure;
 use crate::limits::SEAL_AHEAD_BYTES_MAX;
 use crate::os::PeerIdentity;
 
-/// A byte filter for one connection.
+/// The layer between one connection's socket and its codec, which encrypts and decrypts if TLS is
+/// used.
 pub(crate) enum Filter {
     /// Plaintext: bytes are not transformed.
     Plain(Plain),
     /// TLS 1.3.
     Tls(Box<tls::Filter>),
-    /// A connection of a permissive listener, before its first bytes have shown whether it is TLS.
+    /// A connection of a listener that accepts both TLS and plaintext, before its first bytes have
+    /// shown which it is.
     Undecided(Box<Undecided>),
 }
 
@@ -25,12 +27,13 @@ pub(crate) enum Filter {
 pub(crate) struct Undecided {
     material: Arc<tls::Material>,
     alpn: tls::Alpn,
-    /// A first byte that may begin a TLS record.
+    /// The connection's first byte, kept until a second one shows whether it begins a TLS record.
     first: Vec<u8>,
 }
 
-/// The first two bytes of a TLS ClientHello record: the content type and the major version. A node
-/// refuses a cluster name whose Zeebe preamble starts with them.
+/// The first two bytes of a TLS ClientHello record: the content type and the major version. Zeebe's
+/// protocol starts with a hash of the cluster name, so a node refuses a name whose hash starts with
+/// these bytes and would be mistaken for TLS.
 pub(crate) const TLS_HELLO: [u8; 2] = [0x16, 0x03];
 
 /// The plaintext filter, which only buffers output for the socket.
@@ -123,7 +126,8 @@ impl Filter {
         }
     }
 
-    /// Bytes that are sealed and not yet written.
+    /// Returns the number of bytes that are ready for the socket (encrypted, with TLS) and not yet
+    /// written.
     pub(crate) fn pending_bytes(&self) -> usize {
         match self {
             Filter::Plain(plain) => plain.waiting.len() - plain.written,

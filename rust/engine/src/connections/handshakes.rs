@@ -11,12 +11,14 @@ use crate::limits::{
     HANDSHAKES_PER_IDLE_TURN,
 };
 
-/// The budget of the handshakes and listeners that one poll has reported ready.
+/// Limits the time spent on TLS handshakes and on accepting connections between two calls of the
+/// poller, so that established connections are not starved.
 #[derive(Debug, Default)]
 pub(crate) struct HandshakeBudget {
     /// The end of the last handshake step, if any has run since the last poll.
     served_at: Option<Time>,
-    /// Whether a ready socket was left unserved. The loop cannot have slept since then.
+    /// Whether a ready handshake or listener was left for the next poll. If so, the event loop
+    /// cannot have slept since, and all the elapsed time counts as waiting time.
     has_deferred: bool,
     nanos_left: u64,
     steps: usize,
@@ -40,12 +42,14 @@ impl HandshakeBudget {
         self.has_deferred
     }
 
-    /// Whether any of the time that handshakes earned by waiting is left.
+    /// Whether handshakes have extra processing time left. They are granted a share of the time for
+    /// which they were deferred.
     pub(crate) fn has_time(&self) -> bool {
         self.nanos_left > 0
     }
 
-    /// Whether another handshake may advance now. If not, the poller reports it again.
+    /// Whether the budget allows one more handshake to process its input now. If not, the
+    /// level-triggered poller reports that socket again.
     pub(crate) fn take_step(&mut self) -> bool {
         let steps_min = match self.is_busy {
             true => HANDSHAKES_PER_BUSY_TURN,
@@ -57,13 +61,14 @@ impl HandshakeBudget {
         may_step
     }
 
-    /// Records that connections remain in a listener's backlog.
+    /// Records that connections were left in a listener's backlog, so that their waiting time
+    /// increases the next budget.
     pub(crate) fn defer(&mut self) {
         self.has_deferred = true;
     }
 
-    /// Charges the work from `began` to `now` to the earned time. Returns the nanoseconds that it
-    /// covered.
+    /// Deducts the handshake work from `began` to `now` from the extra time that deferred
+    /// handshakes were granted. Returns the nanoseconds deducted.
     pub(crate) fn spend(&mut self, began: Time, now: Time) -> u64 {
         let paid = now.saturating_since(began).min(self.nanos_left);
         self.nanos_left -= paid;

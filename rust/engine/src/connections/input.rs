@@ -18,8 +18,9 @@ use crate::limits::BATCH_MESSAGES_MAX;
 use crate::os::{Os, Ready, Socket};
 
 impl<O: Os> Connections<O> {
-    /// Handles a readiness event of a connection, and puts the resulting events into `batch`. After
-    /// routing them, the caller must pass the verdict to [`Connections::apply_verdict`].
+    /// Handles a readiness event of a connection, and puts the resulting events into `batch`.
+    /// Returns whether the connection must close. The caller passes that result to
+    /// [`Connections::apply_verdict`] after it has routed the events.
     pub(crate) fn serve(&mut self, ready: Ready, key: ConnectionKey, batch: &mut Batch) -> Verdict {
         let slot = key.slot as usize;
         let is_here = |connections: &Slab<Connection<O>>| {
@@ -61,7 +62,7 @@ impl<O: Os> Connections<O> {
         Verdict::Continue
     }
 
-    /// Parses the input that a connection has carried over from an earlier loop iteration.
+    /// Parses input that was read in an earlier loop iteration and left unparsed.
     pub(crate) fn resume(&mut self, key: ConnectionKey, batch: &mut Batch) -> Verdict {
         let slot = self.slot_of(key);
         match slot.filter(|slot| self.connections[*slot].read_half != ReadHalf::Paused) {
@@ -87,7 +88,8 @@ impl<O: Os> Connections<O> {
         }
         match (self.parse(batch), arrived) {
             (Verdict::Continue, Err(failure)) => self.failed(slot, failure),
-            // Handle EOF only after all frames are parsed. Otherwise a later read returns it again.
+            // Handle EOF only after all buffered frames are parsed. If some are left, ignore it for
+            // now: a later read returns EOF again.
             (Verdict::Continue, Ok(ReadResult::End))
                 if batch.unparsed_from.is_none()
                     && self.connections[slot].read_half != ReadHalf::Paused =>
@@ -144,8 +146,8 @@ impl<O: Os> Connections<O> {
         }
     }
 
-    /// Moves the batch's unparsed input into the carry buffer of its connection, and returns that
-    /// connection.
+    /// Moves the batch's unparsed input back into the buffer of the connection that it was read
+    /// from, and returns that connection.
     fn carry_unparsed(&mut self, batch: &mut Batch) -> Option<ConnectionKey> {
         let key = batch.unparsed_from.take()?;
         let slot = self.slot_of(key)?;
@@ -154,7 +156,8 @@ impl<O: Os> Connections<O> {
         Some(key)
     }
 
-    /// Pops the next connection whose carried-over input may contain complete frames.
+    /// Pops the next connection whose unparsed input from an earlier read may contain complete
+    /// frames.
     pub(crate) fn pop_backlog(&mut self) -> Option<ConnectionKey> {
         self.backlog.pop_front()
     }

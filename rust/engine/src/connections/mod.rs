@@ -33,7 +33,7 @@ use crate::limits::{GRPC_REQUEST_AGE_NANOS_MAX, OUTPUT_AGE_NANOS_MAX};
 use crate::os::{Os, Owner, Reactor, Socket, Source};
 use crate::value::Value;
 
-/// A connection event for the layers above.
+/// A change in a connection's state, for the layers that manage peers and calls.
 pub(crate) enum ConnectionEvent {
     /// A dialled connection has completed its TCP handshake.
     Connected(ConnectionKey),
@@ -78,7 +78,7 @@ pub(crate) enum Verdict {
     Close(Close),
 }
 
-/// The part of an iteration's budget that connections have used.
+/// The bytes that all connections have read in this loop iteration, which ends at `TURN_BYTES_MAX`.
 #[derive(Default)]
 pub(crate) struct Used {
     pub(crate) bytes: usize,
@@ -91,7 +91,7 @@ pub(crate) struct Connections<O: Os> {
     dirty: VecDeque<ConnectionKey>,
     dirty_since: Option<Time>,
     flush_wanted: bool,
-    /// Connections whose carried-over input may contain complete frames.
+    /// Connections whose unparsed input from an earlier read may contain complete frames.
     backlog: VecDeque<ConnectionKey>,
     pub(crate) events: VecDeque<ConnectionEvent>,
     pub(crate) used: Used,
@@ -116,9 +116,10 @@ impl<O: Os> Connections<O> {
         }
     }
 
-    // Lookup and access.
+    // Looking up connections, and running commands on them.
 
-    /// Returns the slot of a connection; `None` if it has closed or is only lingering.
+    /// Returns the slab index of a connection; `None` if it has closed, even if its socket is still
+    /// open for a lingering close.
     #[inline]
     pub(super) fn slot_of(&self, key: ConnectionKey) -> Option<usize> {
         let slot = key.slot as usize;
@@ -143,7 +144,8 @@ impl<O: Os> Connections<O> {
             .map(|(_, conn)| std::mem::take(&mut conn.value))
     }
 
-    /// Iterates over all connections except lingering ones, which the layers above consider closed.
+    /// Iterates over all open connections. Those whose socket stays open only for a lingering close
+    /// are skipped.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Connection<O>> {
         let connections = self.connections.iter().map(|(_, conn)| conn);
         connections.filter(|conn| conn.phase != Phase::Lingering)
@@ -216,8 +218,9 @@ impl<O: Os> Connections<O> {
         commanded
     }
 
-    /// Updates the bookkeeping after a connection was accessed. For one that is already on the
-    /// pending-output list, this is deferred to the flush, so many commands cost one update.
+    /// Updates the pending-output list, the poller and the timer after a connection was accessed.
+    /// If the connection already has output pending, the update is left to the flush, so many
+    /// commands cost one update.
     #[inline]
     fn changed(&mut self, slot: usize) {
         let conn = &self.connections[slot];
@@ -227,7 +230,7 @@ impl<O: Os> Connections<O> {
         }
     }
 
-    // Pending output, poller and timer.
+    // Keeping the pending-output list, the poller and the timer in step with each connection.
 
     /// Puts a connection with output on the pending-output list, or writes immediately if the
     /// output is large.
@@ -282,8 +285,8 @@ impl<O: Os> Connections<O> {
             let source = Source::Connection(conn.key.slot, conn.key.serial);
             match (std::mem::replace(&mut conn.watched, interest), interest) {
                 (_, None) => os.remove(socket),
-                // Only a broken socket is ever registered again. If that fails, the connection's
-                // deadline closes it.
+                // A socket is only ever unregistered because it is broken, so a failure to register
+                // it again is ignored: the connection's deadline closes it.
                 (None, Some((_, writes))) => drop(os.add(socket, source, writes)),
                 (Some(_), Some((reads, writes))) => {
                     let watched = os.watch(socket, source, reads, writes);
@@ -309,7 +312,7 @@ impl<O: Os> Connections<O> {
         self.reactor.wake();
     }
 
-    // Opening.
+    // Opening connections.
 
     /// Adds a connection; `None` if the poller cannot register its socket. An accepted plaintext
     /// connection starts its codec immediately.
@@ -371,7 +374,7 @@ impl<O: Os> Connections<O> {
         self.reconcile(slot);
     }
 
-    // Output.
+    // Writing pending output to the sockets.
 
     /// Writes the output of one connection, and updates the poller and the timer.
     fn flush(&mut self, slot: usize) {
@@ -443,8 +446,9 @@ impl<O: Os> Connections<O> {
         self.has_output_older_than(OUTPUT_AGE_NANOS_MAX)
     }
 
-    /// Whether pending output is overdue after a request was queued on `key`. gRPC connections may
-    /// wait for the longer `GRPC_REQUEST_AGE_NANOS_MAX`.
+    /// Whether pending output has waited so long that it should be written now, given that a
+    /// request was just queued on connection `key`. If that is a gRPC connection, the longer
+    /// `GRPC_REQUEST_AGE_NANOS_MAX` applies.
     pub(crate) fn has_aged_requests(&self, key: Option<ConnectionKey>) -> bool {
         let conn = || key.and_then(|key| self.get(key));
         self.has_aged_output()

@@ -11,11 +11,11 @@ pub(crate) enum Phase {
     Connecting,
     /// The TLS handshake is under way.
     Handshaking,
-    /// The codec is running.
+    /// The transport is ready, and the protocol's codec handles input and output.
     Open,
-    /// Closed as far as the layers above are concerned. Queued output is still written, and input
-    /// is discarded until the peer closes too, so that no TCP reset destroys data that the peer has
-    /// yet to read.
+    /// The connection has been reported as closed, but its socket is still open. Queued output is
+    /// written, and input is discarded until the peer closes too, so that no TCP reset destroys
+    /// data that the peer has yet to read.
     Lingering,
 }
 
@@ -33,7 +33,7 @@ pub(super) enum WriteHalf {
     Open,
     /// The socket has accepted no bytes since this time.
     Blocked(Time),
-    /// Shut down by us, or broken. Reading continues.
+    /// This side has shut down the socket for writing, or a write has failed. Reading continues.
     Closed,
 }
 
@@ -45,16 +45,19 @@ pub(super) enum Shutdown {
     ByPeer,
     /// We have sent GOAWAY, and close when all running calls and streams have ended.
     Draining,
-    /// Like `Draining`, and our own new calls are queued for the next connection.
+    /// We have sent GOAWAY, as in `Draining`, and also start no new calls on this connection: they
+    /// are queued for the next one.
     Fenced,
-    /// Our calls are cancelled. We close when the peer has confirmed the last one-way messages.
+    /// We have cancelled our calls, and close the connection when the peer has confirmed all our
+    /// one-way messages.
     Flushing,
 }
 
 /// The reason for which a connection is closing. A failure overrides any other reason.
 #[derive(Debug)]
 pub(super) enum CloseReason {
-    /// The connection is being replaced. The statistics count it under this label.
+    /// The connection is being replaced by a new one. The string is the close reason under which
+    /// the node's statistics count it.
     Retired(&'static str),
     /// Calls that are still running on the connection fail with this error.
     Failed(Failure),
@@ -67,7 +70,8 @@ pub(crate) enum Graceful {
     Replaced,
     /// The peer's certificate has expired.
     Expired { has_successor: bool },
-    /// An authenticated peer has claimed the node id of this unauthenticated one.
+    /// The peer on this connection is unauthenticated, and another peer has authenticated with the
+    /// same node id.
     Displaced(Failure),
     /// The application has closed the peer.
     Closed,
@@ -76,15 +80,18 @@ pub(crate) enum Graceful {
 /// The ways to close a connection immediately.
 #[derive(Debug)]
 pub(crate) enum Close {
-    /// Queued output is still sent. The failure becomes the close reason unless one is already
-    /// recorded.
+    /// Closes normally, and still sends the queued output. The failure, if given, is reported as
+    /// the cause unless an earlier one is recorded.
     Finished(Option<Failure>),
-    /// Our outstanding calls are cancelled at the peer, and queued output is still sent.
+    /// Closes after cancelling our outstanding calls at the peer, and still sends the queued
+    /// output.
     Cancelled,
-    /// The queued alert or fault is still sent.
+    /// Closes because of a protocol or TLS error, and still sends the queued fault or TLS alert
+    /// that explains the error to the peer.
     Refused(Failure),
-    /// Nothing more is sent.
+    /// Closes a broken or timed-out connection without sending anything more.
     Lost(Failure),
-    /// An attempt to connect is no longer needed. The layers above are not notified.
+    /// Closes a connection attempt that is no longer needed, without reporting
+    /// `ConnectionEvent::Ended`.
     Unneeded,
 }

@@ -32,7 +32,7 @@ use gossip::{
 };
 use streams::GossipConnections;
 
-/// The changes since the last poll.
+/// The membership changes since the last call of [`Member::take_changes`].
 #[derive(Debug, Default)]
 pub struct MemberChanges {
     /// The new record of each member that changed, in the order of the changes.
@@ -41,7 +41,7 @@ pub struct MemberChanges {
     pub end: Option<End>,
 }
 
-/// Memberships by the slot of their node.
+/// The membership of each node that has one, by the node's slab index.
 #[derive(Default)]
 pub(crate) struct Members(HashMap<u32, Member>);
 
@@ -177,8 +177,8 @@ impl Members {
     }
 
     /// Handles a notification from a gossip thread: sends its datagrams over connections, and
-    /// queues its events for the application. Returns the idle gossip peers, which the caller
-    /// closes.
+    /// queues its events for the application. Returns the peers that were dialled for gossip and
+    /// are now idle, for the caller to close.
     pub(crate) fn handle_notification<O: Os>(
         &mut self,
         connections: &mut Connections<O>,

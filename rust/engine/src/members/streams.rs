@@ -22,7 +22,7 @@ const QUEUED_DATAGRAMS_MAX: usize = 16;
 /// A connection that was dialled for gossip is closed after this long without use.
 const IDLE_TIMEOUT_MS: u64 = 90_000;
 
-/// A connection that was dialled for sealed datagrams.
+/// A connection that was dialled only to carry gossip datagrams.
 struct Dialled {
     peer: PeerKey,
     /// Datagrams queued until the connection is established.
@@ -106,9 +106,9 @@ impl GossipConnections {
 }
 
 impl GossipConnections {
-    /// Sends a datagram over the first usable connection: the one on which the receiver's datagrams
-    /// arrived, the node's pooled one, or one dialled for gossip. Without credit the datagram is
-    /// dropped, like a lost packet.
+    /// Sends a gossip datagram over the first usable connection: the one on which the receiver's
+    /// datagrams arrived, the one that the node shares for ordinary calls, or one dialled for
+    /// gossip. Without flow-control credit the datagram is dropped, like a lost packet.
     pub(super) fn send<O: Os>(
         &mut self,
         connections: &mut Connections<O>,
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn queued_datagrams_are_taken_once_or_counted_as_lost_with_their_peer() {
+    fn queued_datagrams_are_dequeued_once_or_counted_as_lost_when_their_peer_is_removed() {
         let mut streams = GossipConnections::new(Time::ZERO);
         let [first, second] = ["127.0.0.1:1", "127.0.0.1:2"].map(|text| text.parse().unwrap());
         streams.insert(first, dialled(1, Time::ZERO));
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn only_unused_connections_are_idle() {
+    fn only_gossip_connections_unused_for_the_idle_timeout_are_reported_as_idle() {
         let mut streams = GossipConnections::new(Time::ZERO);
         let [old, new] = ["127.0.0.1:1", "127.0.0.1:2"].map(|text| text.parse().unwrap());
         let now = Time::from_nanos(IDLE_TIMEOUT_MS * 1_000_000);

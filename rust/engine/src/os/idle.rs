@@ -101,18 +101,19 @@ impl Idle {
 /// often has several. The module's documentation describes the backoff after failed busy polls.
 #[derive(Debug)]
 struct PingPong {
-    /// The end of the last loop iteration that had messages.
+    /// The time at which the last loop iteration that had messages ended.
     ended: Time,
     /// Single-message loop iterations that must still pass before the next busy poll.
     backoff_turns: u32,
     /// The upper bound of `backoff_turns` after the next failed busy poll.
     next_backoff_max: u32,
-    /// The remaining budget for slow busy polls: each costs 2, and a fast one restores 1. Reaching
-    /// 0 counts as a failure.
+    /// The remaining tolerance for busy polls that find work too late to be worthwhile. Each such
+    /// poll costs 2 and a fast one restores 1. At 0, busy polling backs off.
     slow_budget: u32,
-    /// Fast busy polls since the last failure.
+    /// The number of busy polls that have found work quickly since the last backoff.
     fast_spins: u32,
-    /// Whether the loop may busy-poll now. Each qualifying iteration allows one poll.
+    /// Whether the loop may busy-poll now. A loop iteration of ping-pong traffic sets this, and one
+    /// busy poll clears it.
     may_spin: bool,
 }
 
@@ -254,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn backoff_after_a_failed_spin_is_between_half_and_all_of_its_bound() {
+    fn backoff_after_a_failed_busy_poll_is_between_half_and_all_of_its_upper_bound() {
         let mut ping_pong = PingPong::new();
         for random in [0, 1, 7, 0, 1, 1_000_000_007] {
             let longest = ping_pong.next_backoff_max;
@@ -285,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn busy_polling_stops_after_one_failed_spin_when_traffic_ends() {
+    fn busy_polling_stops_after_one_poll_that_finds_no_work() {
         let mut side = Side::new();
         side.spins_of(100, FAST, 1);
         assert!(side.ping_pong.is_on());
@@ -301,8 +302,8 @@ mod tests {
     fn busy_polling_resumes_soon_after_one_late_message() {
         let mut side = Side::new();
         side.spins_of(1_000, FAST, 1);
-        // A slow message, one that comes after the busy poll has given up, and one that exceeds the
-        // ping-pong gap.
+        // The three delays: a message that the busy poll finds late, one that comes after the poll
+        // has given up, and one that comes too late to count as ping-pong traffic.
         for wait in [
             FAST + 1,
             PING_PONG_SPIN_NANOS_MAX + 1,
@@ -316,8 +317,8 @@ mod tests {
 
     #[test]
     fn a_slow_peer_costs_under_a_microsecond_of_busy_polling_per_message() {
-        // A peer that is always slow, always slower than the longest busy poll, or slow every other
-        // time.
+        // The three cases: a peer that always replies late in the busy poll, one that always
+        // replies after the poll has given up, and one that is late every other time.
         for waits in [
             [FAST + 1; 2],
             [PING_PONG_SPIN_NANOS_MAX + 1; 2],
@@ -340,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn a_spin_duration_out_of_range_is_refused() {
+    fn a_busy_poll_duration_of_zero_or_above_the_maximum_is_refused() {
         for (max_us, fine) in [
             (0, false),
             (1, true),

@@ -22,21 +22,24 @@ pub(crate) use idle::Idle;
 pub(crate) use reactor::{Owner, Reactor};
 pub(crate) use system::{entropy, remove_socket_file, wall_clock_ms};
 
-/// A registered socket: its slot, and a serial that distinguishes it from the slot's earlier users.
+/// Identifies a descriptor that is registered with the poller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Source {
-    /// A connection.
+    /// A connection: its slab index, and a serial number that distinguishes it from earlier
+    /// connections at that index.
     Connection(u32, u32),
     /// A listening socket.
     Listener(u32),
     /// The clock's timer.
     Timer,
-    /// The notifier of a gossip thread, with the slot of its node.
+    /// The eventfd with which a gossip thread wakes the event loop, with the slab index of its
+    /// node.
     Gossip(u32),
 }
 
 impl Source {
-    /// Serials are compared modulo this mask.
+    /// The bits of a connection's serial number that fit into the poller's event data. Serial
+    /// numbers wrap at this value.
     pub const SERIAL_MASK: u32 = (1 << 30) - 1;
 }
 
@@ -142,8 +145,8 @@ pub trait PeerIdentity {
     /// Whether ALPN selected `zt/1`; `None` in plaintext.
     fn is_alpn_agreed(&self) -> Option<bool>;
 
-    /// Returns the remaining validity of the peer's certificate, if the connection is configured to
-    /// end with it.
+    /// Returns the time until the peer's certificate expires; `None` unless the TLS settings end
+    /// connections at that time.
     fn expires_in(&self) -> Option<Duration>;
 
     /// Checks that the certificate, if there is one, allows this node id and these roles.

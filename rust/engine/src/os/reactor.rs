@@ -10,14 +10,15 @@ use super::{Clock, Os, Source};
 use crate::error::Failure;
 use crate::keys::{ConnectionKey, PeerKey};
 
-/// The owner of a deadline.
+/// The object whose timeouts are checked when a deadline passes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Owner {
     Connection(ConnectionKey),
     Peer(PeerKey),
     /// A paused listener.
     Listener(u32),
-    /// No owner: the deadline only makes the descriptor readable.
+    /// No object has a timeout: the deadline only makes the engine's descriptor readable, to wake
+    /// the event loop.
     Wake,
 }
 
@@ -26,8 +27,8 @@ pub(crate) struct Reactor<O: Os> {
     pub(crate) os: O,
     deadlines: Deadlines<O::Clock>,
     now: Time,
-    /// Whether a turn (loop iteration) is running. It refreshes `now` itself, and arms the timer
-    /// once at its end.
+    /// Whether a turn (loop iteration) is running. A turn keeps `now` up to date and arms the timer
+    /// once at its end, so commands need do neither meanwhile.
     in_turn: bool,
     serial: u32,
     random_state: u64,
@@ -100,7 +101,8 @@ impl<O: Os> Reactor<O> {
         }
     }
 
-    /// Makes the descriptor readable soon, for work that no socket will signal.
+    /// Makes the engine's descriptor readable soon, so that the event loop polls for work that no
+    /// socket will signal.
     pub(crate) fn wake(&mut self) {
         if !self.in_turn {
             self.schedule(self.now, Owner::Wake);
@@ -114,8 +116,8 @@ impl<O: Os> Reactor<O> {
 
     /// Sets the timer for the earliest deadline.
     pub(crate) fn arm(&mut self) {
-        // This could fail only on a closed timer descriptor, which stays open as long as the engine
-        // exists.
+        // Arming could fail only if the timer's descriptor were closed, and it stays open as long
+        // as the engine exists.
         let armed = self.deadlines.arm(self.now);
         debug_assert!(armed.is_ok(), "the timer descriptor is open");
     }
@@ -148,7 +150,8 @@ impl<O: Os> Reactor<O> {
     }
 }
 
-/// One timer for all deadlines, rearmed only when the earliest moves earlier.
+/// A heap of deadlines that share one system timer. The timer is rearmed only when a new deadline
+/// precedes the one it is set for.
 struct Deadlines<C> {
     clock: C,
     due: BinaryHeap<Reverse<(Time, Owner)>>,

@@ -258,17 +258,17 @@ impl Socket for SystemSocket {
     }
 
     fn reset_on_close(&self) {
-        // This fails only if the socket is already broken.
+        // Setting `SO_LINGER` fails only if the socket is already broken.
         let _ = self.0.set_linger(Some(Duration::ZERO));
     }
 
     fn shutdown_write(&self) {
-        // This fails if the peer has disconnected, which the next read detects.
+        // The shutdown fails if the peer has disconnected, which the next read detects.
         let _ = self.0.shutdown(Shutdown::Write);
     }
 
     fn stop_listening(&self) {
-        // This fails only if the socket is not listening.
+        // The shutdown fails only if the socket is not listening.
         let _ = self.0.shutdown(Shutdown::Read);
     }
 
@@ -364,14 +364,15 @@ fn set(descriptor: BorrowedFd<'_>, wait_nanos: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns milliseconds since the Unix epoch, for use as a member's generation number. A clock set
-/// before 1970 yields 1, which the other members then correct.
+/// Returns milliseconds since the Unix epoch. A member uses this as its generation number, which
+/// must increase with each restart. A clock set before 1970 yields 1, and the member raises that
+/// when the others report a higher one.
 pub(crate) fn wall_clock_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
     since.map_or(1, |since| since.as_millis() as u64)
 }
 
-/// A random seed.
+/// Returns a random seed from the kernel, from which a member's id is derived.
 pub(crate) fn entropy() -> Result<u64, Failure> {
     let mut bytes = [0; 8];
     let filled = rustix::rand::getrandom(&mut bytes, rustix::rand::GetRandomFlags::empty());

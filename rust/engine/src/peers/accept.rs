@@ -57,8 +57,8 @@ impl<O: Os> Nodes<O> {
         reactor.schedule(reactor.now().after_nanos(nanos), Owner::Listener(listener));
     }
 
-    /// Resumes a paused listener, starting with the connection that was waiting for a handshake
-    /// slot.
+    /// Resumes a paused listener. A connection that was accepted while the pending handshakes were
+    /// at their limit is admitted first.
     pub(crate) fn resume(&mut self, connections: &mut Connections<O>, listener: u32) {
         let entry = self.listeners.get_mut(listener as usize);
         let Some(entry) = entry.filter(|entry| entry.paused) else {
@@ -79,7 +79,8 @@ impl<O: Os> Nodes<O> {
         debug_assert!(watched.is_ok(), "the descriptor is registered");
     }
 
-    /// Applies the node's limits to a connection. Returns `false` if it has to wait.
+    /// Starts the handshake of an accepted connection, or refuses it, according to the node's
+    /// limits. Returns `false` if it must wait because too many handshakes are pending.
     fn admit(
         &mut self,
         connections: &mut Connections<O>,
@@ -213,7 +214,7 @@ mod tests {
 
     /// Resource exhaustion pauses a listener, and the failure of one connection is skipped.
     #[test]
-    fn no_accept_error_closes_a_listener() {
+    fn accept_errors_pause_the_listener_or_skip_the_failed_connection() {
         for errno in 1..=133 {
             let verdict = classify(&io::Error::from_raw_os_error(errno));
             let expected = match errno {

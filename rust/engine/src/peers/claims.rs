@@ -1,4 +1,5 @@
-//! Verifies a peer's claimed identity, after its HELLO and before ours.
+//! Verifies the node id and roles that a peer claims in its HELLO, before this side sends its own
+//! HELLO.
 
 use ztransport_proto::table::Role;
 use ztransport_tls::ErrorKind;
@@ -58,7 +59,7 @@ fn check_not_held<O: Os>(
 }
 
 /// If `connection` is authenticated, gracefully shuts down the unauthenticated inbound connections
-/// that claim the same node id. This applies only to permissive listeners.
+/// that claim the same node id. This applies only to listeners that accept both TLS and plaintext.
 pub(crate) fn displace_unauthenticated<O: Os>(
     connections: &mut Connections<O>,
     nodes: &Nodes<O>,
@@ -84,8 +85,8 @@ pub(crate) fn displace_unauthenticated<O: Os>(
     }
 }
 
-/// Refuses a plaintext peer if the TLS settings restrict identities, since it has no certificate to
-/// match.
+/// Refuses a plaintext peer if the TLS settings restrict which identities may connect, since it has
+/// no certificate to prove its identity.
 fn check_plaintext_allowed(settings: &NodeSettings, node_id: &str) -> Result<(), Failure> {
     match &settings.tls {
         Some(tls) if !tls.admits_unauthenticated() => Err(not_allowed(

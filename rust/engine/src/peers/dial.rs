@@ -1,4 +1,5 @@
-//! Dialling and redialling: an address race, and jittered backoff between attempts.
+//! Dialling and redialling. An attempt tries a host's addresses in parallel, with staggered starts,
+//! and failed attempts are separated by a jittered backoff.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -42,7 +43,7 @@ pub struct DialOptions<'a> {
     /// Whether all `connect` calls for the same address share one peer. A pooled peer is redialled
     /// when its connection is lost.
     pub is_pooled: bool,
-    /// Peers are shared only within a pool of this name.
+    /// The name of the pool. Only `connect` calls that give the same name share a peer.
     pub pool: &'a str,
     /// The protocol to use.
     pub protocol: Protocol,
@@ -73,7 +74,8 @@ pub(super) struct Dial {
     began_at: Time,
     /// Attempts that have failed since the peer was last up.
     pub(super) failures: u32,
-    /// Whether the peer has ever connected. Until then, a failed attempt removes it.
+    /// Whether the peer has ever connected. Until it has, a failed attempt removes the peer instead
+    /// of starting a redial.
     pub(super) was_up: bool,
     /// Whether the application has closed the peer.
     pub(super) is_closed: bool,
@@ -223,8 +225,8 @@ impl Peers {
         self.try_next(connections, nodes, key, none);
     }
 
-    /// Dials the next address of the race. If none is left and no connection is in flight, the
-    /// attempt fails with the last error.
+    /// Dials the next of the host's resolved addresses. If none is left and no earlier one is still
+    /// connecting, the attempt fails with the last error.
     pub(super) fn try_next<O: Os>(
         &mut self,
         connections: &mut Connections<O>,
@@ -291,8 +293,9 @@ impl Peers {
         })
     }
 
-    /// Postpones dialling the next address, because one has completed its TCP handshake. The race
-    /// continues until a HELLO arrives, since that server may be stalled.
+    /// Postpones dialling the host's next address, because one address has completed its TCP
+    /// handshake. The others remain candidates until a HELLO arrives, since the connected server
+    /// may be stalled.
     pub(crate) fn connected<O: Os>(&mut self, connections: &mut Connections<O>, key: PeerKey) {
         let next_at = connections
             .reactor
@@ -402,8 +405,8 @@ impl Peers {
         }
     }
 
-    /// Handles a peer's timer: queues a redial whose backoff is over, or dials the next address of
-    /// a race. The timer may be stale.
+    /// Handles a peer's timer: queues a redial whose backoff is over, or dials the host's next
+    /// address if the previous ones are taking too long. The timer may be stale.
     pub(crate) fn due<O: Os>(
         &mut self,
         connections: &mut Connections<O>,
@@ -506,7 +509,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn back_off_doubles_up_to_its_cap() {
+    fn the_redial_backoff_doubles_with_each_failure_up_to_its_cap() {
         let mut dial = Dial::new(Address::Name("h".into(), 1), &DialOptions::default());
         let limits = ConnectionLimits {
             redial_base_ms: 50,

@@ -26,7 +26,7 @@ pub(super) enum Admission {
     Wait,
 }
 
-/// The handshakes that one limit counts.
+/// A set of unfinished handshakes: all those of a node, or those from one IP address.
 #[derive(Debug, Default)]
 struct Pending {
     /// The pending connections, oldest first by serial number.
@@ -73,7 +73,8 @@ impl Handshakes {
         limits: &ConnectionLimits,
         source: Option<IpAddr>,
     ) -> Admission {
-        // A source at its own limit can evict only its own handshakes.
+        // An IP address that has reached `handshakes_per_source_max` may evict only handshakes from
+        // the same address.
         let (pending, limit) = match source.and_then(|source| self.by_source.get(&source)) {
             Some(own) if own.connections.len() >= limits.handshakes_per_source_max => {
                 (own, "handshakes_per_source_max")
@@ -123,7 +124,8 @@ impl Pending {
         let pending = self.connections.iter();
         let pending = pending.filter_map(|(_, key)| connections.get(*key));
         let mut late = pending.filter(is_late).take(HANDSHAKE_PEEKS_MAX);
-        // Unread input means that the delay is ours and not the peer's.
+        // A handshake with unread input is waiting for us and not for the peer, so it does not
+        // count as stalled.
         late.find(|conn| !conn.has_unread_input())
             .map(|conn| conn.key)
     }

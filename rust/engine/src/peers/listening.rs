@@ -10,7 +10,8 @@ use crate::address::Address;
 use crate::error::{Failure, FailureKind};
 use crate::os::{Os, Socket, System, remove_socket_file};
 
-/// A listening socket that no node has adopted yet. The kernel queues its clients meanwhile.
+/// A listening socket that no node accepts connections from yet. Clients that connect meanwhile
+/// wait in the kernel's backlog.
 pub struct Listening<O: Os = System> {
     pub(super) socket: O::Socket,
     /// The file of a Unix socket.

@@ -1,5 +1,6 @@
-//! Peers. A dialled peer keeps its key while its connections change: the current one, the one being
-//! dialled, and replaced ones that are draining. An accepted peer has one connection.
+//! The engine's peers. A dialled peer keeps its key while its connections change. It may have a
+//! current connection, one that is being dialled, and replaced ones that are finishing their calls.
+//! An accepted peer has exactly one connection.
 
 mod accept;
 mod claims;
@@ -50,7 +51,7 @@ pub(crate) struct Peer {
     unconfirmed: u64,
     /// The event to deliver once the peer's last connection has ended.
     final_event: Option<PeerEvent>,
-    /// The application's user data.
+    /// Opaque data that the application has attached to this peer.
     value: Value,
 }
 
@@ -61,8 +62,9 @@ impl Peer {
         (self.dial.as_ref()).is_some_and(|dial| dial.protocol == Protocol::Grpc)
     }
 
-    /// Whether the peer is an unpooled gRPC server that has sent GOAWAY. It is not redialled, and
-    /// its connection may last as long as a stream runs, so new calls must fail instead of waiting.
+    /// Whether the peer is a gRPC server that has sent GOAWAY and, being unpooled, will not be
+    /// redialled. Its connection may stay open for as long as a stream runs, so new calls must fail
+    /// instead of waiting for the next connection.
     pub(crate) fn is_going_away<O: Os>(&self, connections: &Connections<O>) -> bool {
         let conn = self.current.and_then(|current| connections.get(current));
         self.is_grpc_server()
@@ -93,7 +95,7 @@ pub(crate) struct Gone {
 #[derive(Default)]
 pub(crate) struct Peers {
     peers: Slab<Peer>,
-    /// Pooled peers by node and address.
+    /// The peers that `connect` calls share, by node index and `Dial::pool_name`.
     pool: HashMap<(u32, String), PeerKey>,
     /// Peers whose backoff is over, oldest first. Some may have been dialled or closed since.
     pub(crate) redials_due: VecDeque<PeerKey>,
@@ -139,7 +141,7 @@ impl Peers {
         own.map(|(_, peer)| *peer).collect()
     }
 
-    /// The pooled peer at an address.
+    /// Returns the ZT/1 peer that a node's `connect` calls for `address` share, if there is one.
     pub(crate) fn pooled(&self, node: u32, address: String) -> Option<PeerKey> {
         self.pool.get(&(node, address)).copied()
     }
@@ -269,11 +271,12 @@ impl Peers {
         Ok(key)
     }
 
-    // Connection changes.
+    // Handling a peer's connections as they are established, replaced and lost.
 
-    /// Makes a newly established connection the peer's current one, and ends the address race. A
-    /// previous connection shuts down gracefully. It finishes its running calls, and delivers its
-    /// one-way messages before any on the same subject is sent on the new one.
+    /// Makes a newly established connection the peer's current one, and abandons the dials to the
+    /// host's other addresses. A previous connection shuts down gracefully. It finishes its running
+    /// calls, and delivers its one-way messages before any on the same subject is sent on the new
+    /// one.
     pub(crate) fn up<O: Os>(
         &mut self,
         connections: &mut Connections<O>,
@@ -321,9 +324,9 @@ impl Peers {
         true
     }
 
-    /// Starts to dial a replacement for the peer's current connection, which stays in use until
-    /// then. Returns whether a replacement will come: only a pooled peer that has been up is
-    /// redialled.
+    /// Starts to dial a replacement for the peer's current connection, which stays in use until the
+    /// replacement is established. Returns whether a replacement will come: only a pooled peer that
+    /// has connected before is redialled.
     pub(crate) fn replace<O: Os>(
         &mut self,
         connections: &mut Connections<O>,
@@ -339,7 +342,7 @@ impl Peers {
     }
 
     /// Updates a peer after one of its connections has ended: a replaced one, the current one, or
-    /// one of an address race.
+    /// one that was still being dialled.
     pub(crate) fn ended<O: Os>(
         &mut self,
         connections: &mut Connections<O>,
@@ -403,8 +406,8 @@ impl Peers {
             };
             return nodes.push_event(node, key, event);
         }
-        // An open pooled peer gets here only if its node is draining, so report it as closed by
-        // this side.
+        // A pooled peer that the application has not closed is normally redialled. If it is not,
+        // its node is shutting down, so report the peer as closed by this side.
         let is_node_draining = dial.is_pooled && !dial.is_closed;
         let failure = if is_node_draining {
             Some(Failure::closed())
@@ -502,7 +505,7 @@ impl Peers {
         });
     }
 
-    // Queries.
+    // Queries for a peer's last failure, identity and counters.
 
     /// Returns the failure of the peer's last connection or dial, unless it has reconnected since.
     pub(crate) fn last_failure(&self, key: PeerKey) -> Option<&Failure> {

@@ -1,5 +1,5 @@
-//! The names by which peers are verified when their certificates lack their addresses, as in
-//! Kubernetes.
+//! The names to expect in peers' certificates, by socket address. They are needed where peers are
+//! dialled by IP address but their certificates contain only names, as in Kubernetes.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;

@@ -36,8 +36,8 @@ pub(crate) struct Node {
     /// The names by which peers are verified if their certificates do not contain their addresses.
     pub(crate) names: Names,
     pub(crate) draining: bool,
-    /// Whether the application is still handling one-way messages, so that a drain must keep the
-    /// connections open.
+    /// Whether the application is still handling one-way messages, so that a graceful shutdown must
+    /// keep the node's connections open.
     pub(crate) is_drain_held: bool,
     pub(crate) drained: bool,
     /// The factory for external codecs (gRPC); `None` if the listeners accept only built-in
@@ -46,7 +46,7 @@ pub(crate) struct Node {
     pub(super) accepted_open: usize,
     pub(super) handshakes: Handshakes,
     pub(crate) counters: Counters,
-    /// The application's user data.
+    /// Opaque data that the application has attached to this node.
     pub(crate) value: Value,
 }
 
@@ -62,7 +62,7 @@ pub(crate) struct Counters {
     bytes_sent: u64,
     turns: u64,
     turn_nanos_max: u64,
-    /// Sums over the connections that have ended.
+    /// The protocol's counters, summed over the node's connections that have ended.
     ended: ProtocolStatistics,
 }
 
@@ -73,7 +73,8 @@ pub(super) struct Listener<O: Os> {
     /// The file to remove when a Unix listener closes.
     path: Option<PathBuf>,
     pub(super) paused: bool,
-    /// An accepted connection that waits for a free handshake slot, and its source.
+    /// An accepted socket and its remote IP address, kept here while the node is at its limit of
+    /// pending handshakes.
     pub(super) waiting: Option<(O::Socket, Option<IpAddr>)>,
 }
 
@@ -81,7 +82,7 @@ pub(super) struct Listener<O: Os> {
 pub(crate) struct Nodes<O: Os> {
     pub(super) nodes: Slab<Node>,
     pub(super) listeners: Slab<Listener<O>>,
-    /// The number of nodes whose drain is in progress.
+    /// The number of nodes whose graceful shutdown (drain) is in progress.
     pub(crate) draining: usize,
     pub(crate) events: VecDeque<(PeerKey, NodeKey, PeerEvent)>,
 }
@@ -127,14 +128,15 @@ impl<O: Os> Nodes<O> {
         self.get(slot).is_none_or(|node| node.draining)
     }
 
-    /// Returns the slots of the nodes whose drain is in progress.
+    /// Returns the slab indices of the nodes whose graceful shutdown (drain) is in progress.
     pub(crate) fn draining_slots(&self) -> Vec<u32> {
         let nodes = self.nodes.iter();
         let draining_slots = nodes.filter(|(_, node)| node.draining && !node.drained);
         draining_slots.map(|(slot, _)| slot as u32).collect()
     }
 
-    /// Queues an event for the application. Events of the node itself have the default `peer` key.
+    /// Queues an event for the application. For an event that concerns the node and no peer, `peer`
+    /// is `PeerKey::default()`.
     pub(crate) fn push_event(&mut self, node: u32, peer: PeerKey, event: PeerEvent) {
         let node = self.key_of(node);
         self.events.push_back((peer, node, event));
@@ -177,7 +179,7 @@ impl<O: Os> Nodes<O> {
         }
     }
 
-    // Opening and listening.
+    // Opening nodes and their listeners.
 
     /// Validates the settings and adds a node.
     ///
@@ -326,7 +328,7 @@ impl<O: Os> Nodes<O> {
         });
     }
 
-    // Statistics.
+    // Counting a node's connections and traffic.
 
     pub(super) fn count_closed(&mut self, node: u32, reason: &'static str) {
         if let Some(node) = self.nodes.get_mut(node as usize) {
@@ -409,8 +411,8 @@ impl Node {
         }
     }
 
-    /// Returns the ALPN policy and the protocols that the node's listeners accept. Zeebe's dialers
-    /// send no ALPN.
+    /// Returns the ALPN policy and the protocols that the node's listeners accept. A node that
+    /// accepts Zeebe's protocol cannot require ALPN, because Zeebe's dialers do not send it.
     pub(super) fn protocols(&self) -> (Alpn, Protocols) {
         let zeebe = &self.settings.zeebe;
         let zeebe = zeebe.is_accepted.then_some(zeebe.compression);
@@ -423,8 +425,8 @@ impl Node {
         (alpn, Protocols::Any(zeebe, self.external.clone()))
     }
 
-    /// Completes the advertised address from the bound one: entirely if it is empty, or only the
-    /// port if that is 0.
+    /// Fills in the node's advertised address from the address that a listener has bound. An empty
+    /// advertised address is replaced entirely, and one with port 0 gets the bound port.
     fn advertise(&mut self, bound: &str) {
         let advertised = &mut self.settings.advertise;
         if advertised.is_empty() {

@@ -55,7 +55,8 @@ impl<O: Os> Turn<O> {
                 .connections
                 .refuse_identity(connection, detail, failure);
         }
-        // Check revocation again, since the lists may have been reloaded during the handshake.
+        // The TLS handshake has checked revocation, but the revocation lists may have been reloaded
+        // since it began, so check again.
         let (connections, nodes) = (&mut self.connections, &mut self.nodes);
         let node = connections
             .get(connection)

@@ -48,25 +48,26 @@ pub(crate) struct Turn<O: Os> {
     ready: VecDeque<Ready>,
     found: Vec<Ready>,
     handshakes: HandshakeBudget,
-    /// Redials that may still begin before the next poll.
+    /// The number of redials that may still begin before the poller is next called.
     redials_left: usize,
     stalls: Stalls,
-    /// The connection of the batch that the application is handling. The next poll confirms the
-    /// delivery.
+    /// The connection whose batch of events the application is handling. At the next poll, its
+    /// codec is notified that those messages have been delivered.
     delivering: Option<ConnectionKey>,
-    /// The only connection that the poller last reported, and a deadline. If it was also the only
-    /// one the time before, it probably has the next message, so it is read without polling until
-    /// that deadline.
+    /// The connection that was the only ready source in the poller's last report, and a deadline.
+    /// If it was also the only one in the report before, it probably has the next message too, so
+    /// it is read without calling the poller until that deadline.
     sole_reader: (Option<ConnectionKey>, Time),
-    /// The start of the current turn, or of the last one.
+    /// The start of the current turn (loop iteration), or of the last one.
     began: Time,
-    /// Whether this turn has already called the poller.
+    /// Whether the poller has already been called in this turn (loop iteration).
     polled: bool,
-    /// The number of events that this turn has delivered.
+    /// The number of events delivered in this turn (loop iteration).
     pub(crate) messages: usize,
-    /// The number of handler tasks that the application has started in this turn.
+    /// The number of handler tasks that the application has started in this turn (loop iteration).
     pub(crate) tasks: usize,
-    /// Time that deferred handshakes have spent in this turn, which extends its time budget.
+    /// The time that previously deferred handshakes have used in this turn (loop iteration). The
+    /// turn may exceed `TURN_NANOS_MAX` by this much.
     extra_nanos: u64,
 }
 
@@ -94,7 +95,7 @@ impl<O: Os> Turn<O> {
         }
     }
 
-    /// Fills `batch` with the next events, and starts a turn if none is running.
+    /// Fills `batch` with the next events, and starts a turn (loop iteration) if none is running.
     ///
     /// # Errors
     /// `Os` if the poller fails.
@@ -164,7 +165,8 @@ impl<O: Os> Turn<O> {
         }
     }
 
-    /// Writes all pending output. Settling and draining can queue more, hence the second pass.
+    /// Writes all pending output. A write can close a connection or complete a node's shutdown, and
+    /// handling that can queue more output, so the connections are flushed a second time.
     pub(crate) fn flush(&mut self) {
         self.connections.flush_all();
         self.settle();
@@ -177,9 +179,10 @@ impl<O: Os> Turn<O> {
         }
     }
 
-    /// Writes a call made outside a turn immediately if it is the only one on its connection; other
-    /// calls are batched until they are overdue. After a turn that delivered several messages, more
-    /// calls are likely to follow, so the first of them is batched too.
+    /// Decides whether to write a request now that was made while the engine was not being polled.
+    /// It is written now if it is the only outstanding call on its connection; otherwise it is
+    /// batched with others until the output is overdue. If the last loop iteration delivered
+    /// several messages, more calls are likely to follow, so even a lone one is batched.
     pub(crate) fn flush_early(&mut self, call: CallKey) {
         let connection = self.calls.connection_of(call);
         let lone =
@@ -209,7 +212,7 @@ impl<O: Os> Turn<O> {
 
     /// Performs one unit of work, and returns `false` if there is none. Expired timers come first,
     /// then connections with unparsed input, then ready sockets, then redials. The poller is called
-    /// at most once a turn.
+    /// at most once in a turn (loop iteration).
     fn advance(&mut self, batch: &mut Batch) -> Result<bool, Failure> {
         if let Some(owner) = self.connections.reactor.pop_due() {
             self.due(owner, batch);
@@ -272,7 +275,8 @@ impl<O: Os> Turn<O> {
         }
     }
 
-    /// Serves a listener or a connection that is not yet established, within the handshake budget.
+    /// Serves a listener or a connection that is not yet established. A TLS handshake is skipped
+    /// until the next poll if handshakes have used up their share of the loop's time.
     fn serve_handshake(&mut self, ready: Ready, batch: &mut Batch) {
         if let Source::Connection(slot, serial) = ready.source
             && let Some(conn) = self.connections.get(ConnectionKey { slot, serial })
@@ -287,8 +291,8 @@ impl<O: Os> Turn<O> {
         self.extra_nanos += self.handshakes.spend(began, now);
     }
 
-    /// Accepts waiting connections. Accepting is cheap, so while handshakes have earned time, the
-    /// limit rises to `READY_MAX`.
+    /// Accepts up to `ACCEPTS_PER_TURN` waiting connections. Accepting is cheap, so the limit rises
+    /// to `READY_MAX` while deferred handshakes have extra processing time left.
     fn accept(&mut self, listener: u32) {
         let count_max = match self.handshakes.has_time() {
             true => READY_MAX,
@@ -326,8 +330,8 @@ impl<O: Os> Turn<O> {
         if !has_read {
             self.sole_reader = (None, Time::ZERO);
         }
-        // A read can yield events without new bytes. Stop then too, since a batch holds only one
-        // connection's events.
+        // A read can yield events without new bytes. Return `true` then too, so that no other
+        // connection is served: a batch holds only one connection's events.
         has_read || !batch.is_empty()
     }
 
@@ -409,8 +413,8 @@ impl<O: Os> Turn<O> {
         }
     }
 
-    /// Routes the events that a connection has put into `batch`, and only then applies `verdict`,
-    /// so that its messages are delivered before its close event.
+    /// Routes the events that a connection has put into `batch`, and only then closes the
+    /// connection if `verdict` says so. Its messages are thus delivered before its close event.
     fn handle_input(&mut self, connection: ConnectionKey, verdict: Verdict, batch: &mut Batch) {
         if !batch.events.is_empty() {
             self.messages += batch.events.len();
@@ -427,7 +431,8 @@ impl<O: Os> Turn<O> {
         self.settle();
     }
 
-    /// Drains the event queues of the connection and peer layers into the layers above them.
+    /// Handles the queued events of connections and removed peers, which may fail calls and queue
+    /// events for the application.
     pub(crate) fn settle(&mut self) {
         let (connections, nodes) = (&mut self.connections, &mut self.nodes);
         if connections.events.is_empty() && self.peers.gone.is_empty() && nodes.events.is_empty() {

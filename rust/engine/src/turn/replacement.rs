@@ -27,8 +27,9 @@ use crate::os::Os;
 
 impl<O: Os> Turn<O> {
     /// Starts replacing a connection that has reached its maximum age or whose peer's certificate
-    /// `is_expired`. A dialer opens the next connection first. An acceptor sends GOAWAY, so that
-    /// the dialer does; without GOAWAY in the protocol, age alone closes nothing.
+    /// has expired. The dialling side opens the next connection first. The accepting side sends
+    /// GOAWAY, which prompts the dialer to do so; if the protocol has no GOAWAY, it ignores the
+    /// maximum age.
     pub(super) fn replace(&mut self, connection: ConnectionKey, is_expired: bool) {
         let (connections, nodes) = (&mut self.connections, &mut self.nodes);
         let Some(conn) = connections.get(connection) else {
@@ -47,8 +48,8 @@ impl<O: Os> Turn<O> {
         }
     }
 
-    /// Retries the one-way messages that were waiting for a replaced connection to deliver its own,
-    /// and notifies the application.
+    /// Retries the one-way messages that were held back so as not to overtake those on a replaced
+    /// connection, and reports `PeerEvent::SendReady`.
     pub(super) fn resume_sends(&mut self, peer: PeerKey) {
         let (connections, nodes) = (&mut self.connections, &mut self.nodes);
         self.calls

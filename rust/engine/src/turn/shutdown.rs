@@ -26,7 +26,7 @@ use crate::peers::down;
 use crate::value::Value;
 
 impl<O: Os> Turn<O> {
-    /// Starts draining a node. [`Turn::check_drained`] completes the drain.
+    /// Starts a node's graceful shutdown (drain). [`Turn::check_drained`] completes it.
     pub(crate) fn drain_node(&mut self, node: NodeKey) {
         let Ok(slot) = self.nodes.slot_of(node) else {
             return;

@@ -28,8 +28,8 @@ fn with_client(server: Side) -> ([Side; 2], PeerKey) {
     connected(server, Side::new("client", None), "127.0.0.1:0")
 }
 
-/// Drives the sides until the first has received `count` requests. Returns their connections and
-/// ids.
+/// Runs the engines in `sides` until the first has received `count` requests. Returns the
+/// connection and id of each request.
 fn requests(sides: &mut [Side], count: usize) -> Vec<(ConnectionKey, u64)> {
     let mut found = Vec::new();
     drive(sides, |sides| {
@@ -91,7 +91,8 @@ fn a_cancelled_forwarded_call_frees_its_bytes_in_the_queue() {
     drive(&mut sides, |sides| {
         sides[0].engine.peer_statistics(to).unwrap().pending_calls == 1
     });
-    // The caller's remaining 300 bytes count twice against the limit of 1,000, which leaves 400.
+    // A forwarding caller's queued bytes count twice against `pending_bytes_max`. The 300 bytes
+    // still queued thus use 600 of the 1,000, which leaves 400.
     assert_eq!(
         forward_request(&mut sides[0], 2, 401),
         Err(Refusal::Limit("pending_bytes_max"))
@@ -100,7 +101,7 @@ fn a_cancelled_forwarded_call_frees_its_bytes_in_the_queue() {
 }
 
 #[test]
-fn the_last_credit_goes_to_a_stream_whose_reader_is_waiting() {
+fn a_stream_blocked_by_unread_streams_gets_credit_once_its_reader_waits_for_it() {
     let (mut sides, peer) = with_client(Side::new("server", None));
     let long = vec![0; 4 << 20];
     let mut upload = || {
@@ -127,7 +128,7 @@ fn the_last_credit_goes_to_a_stream_whose_reader_is_waiting() {
 }
 
 #[test]
-fn a_partly_received_message_counts_in_held_bytes() {
+fn a_partly_received_message_counts_towards_a_connections_buffered_bytes() {
     let (mut sides, peer) = with_client(Side::new("server", None));
     send_request(&mut sides[1], peer, 0);
     let (from, _) = requests(&mut sides, 1)[0];
@@ -184,7 +185,7 @@ fn a_refused_peer_that_keeps_sending_is_eventually_disconnected() {
 }
 
 #[test]
-fn a_peer_that_does_not_read_is_reset() {
+fn a_peer_that_does_not_read_its_replies_gets_a_tcp_reset() {
     let (mut sides, address) = listening(server(|_, connection_limits| {
         connection_limits.write_stall_ms = 50;
     }));
@@ -200,7 +201,7 @@ fn a_peer_that_does_not_read_is_reset() {
 }
 
 #[test]
-fn the_losing_connection_of_an_address_race_is_closed() {
+fn dials_to_a_hosts_other_addresses_are_closed_once_one_address_has_connected() {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let ([healthy], address) = listening(Side::new("server", None));
     let mut client = server(|limits, _| limits.hello_timeout_ms = 60_000);

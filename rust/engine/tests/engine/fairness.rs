@@ -3,8 +3,8 @@
 use crate::pair::{Side, replied_tokens, send_request};
 use ztransport_engine::DialOptions;
 
-/// Far more loop iterations than fit into the time for which one connection is read without
-/// polling.
+/// The test's limit of loop iterations. It lasts far longer than `READ_AHEAD_NANOS`, the time for
+/// which the engine may read one busy connection without checking the others.
 const TURNS_MAX: u64 = 20_000;
 
 #[test]

@@ -29,7 +29,8 @@ fn listening(
     ([side], address)
 }
 
-/// Dials the server from the client, and returns both with the dial's failure.
+/// Dials the server from the client, expecting the dial to fail. Returns both sides and the
+/// failure.
 fn failure(server: Side, client: Side) -> ([Side; 2], Failure) {
     let mut sides = [server, client];
     let node = sides[0].node;
@@ -43,7 +44,7 @@ fn failure(server: Side, client: Side) -> ([Side; 2], Failure) {
     (sides, error)
 }
 
-/// Drives the sides until the second one's dial fails, and returns the failure.
+/// Runs both engines until the dial of the second (the client) fails, and returns the failure.
 fn refused(sides: &mut [Side; 2]) -> Failure {
     let mut failure = None;
     drive(sides, |sides| {
@@ -81,7 +82,7 @@ fn dialling_a_closed_port_reports_connection_refused() {
 }
 
 #[test]
-fn a_queued_call_fails_with_the_error_of_its_dial() {
+fn a_call_queued_during_a_failing_dial_fails_as_retry_safe_with_the_dials_error() {
     let mut side = Side::new("client", None);
     let unused = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = unused.local_addr().unwrap().to_string();
@@ -270,7 +271,7 @@ fn late(server: Option<Arc<tls::Material>>, client: Option<Arc<tls::Material>>, 
 }
 
 #[test]
-fn a_stalled_dialer_gets_the_listeners_handshake_timeout() {
+fn a_dialer_that_stalls_until_the_listener_gives_up_reports_a_handshake_timeout() {
     let certificates = certificates();
     for sends_first in [false, true] {
         let server = certificates.server.clone();
@@ -412,7 +413,7 @@ fn a_refused_peer_that_keeps_sending_still_receives_the_fault() {
 }
 
 #[test]
-fn an_incomplete_frame_counts_in_held_bytes() {
+fn an_incomplete_frame_counts_towards_a_connections_buffered_bytes() {
     let (mut sides, address) = listening(None, Limits::default(), ConnectionLimits::default());
     let mut stream = connect(&address);
     let bytes = dialer_bytes(&[&[b'x'; 5_000]]);
@@ -427,7 +428,7 @@ fn an_incomplete_frame_counts_in_held_bytes() {
 }
 
 #[test]
-fn other_protocols_are_refused_and_counted() {
+fn a_listener_refuses_http_ssh_and_garbage_and_counts_the_close_reason() {
     let hello: [&[u8]; 3] = [
         b"GET / HTTP/1.1\r\nHost: x\r\n\r\n",
         b"SSH-2.0-OpenSSH_9.2\r\n",
@@ -497,7 +498,7 @@ fn frame_ends(bytes: &[u8]) -> Vec<usize> {
 }
 
 #[test]
-fn a_fin_without_close_notify_is_never_a_clean_end() {
+fn a_tcp_fin_without_tls_close_notify_counts_as_connection_lost() {
     let certificates = certificates();
     let (mut sides, address) = listening(
         Some(certificates.server),
@@ -513,7 +514,7 @@ fn a_fin_without_close_notify_is_never_a_clean_end() {
 }
 
 #[test]
-fn a_peer_that_dies_fails_its_calls_and_is_dialled_again() {
+fn when_a_peer_dies_the_calls_to_it_fail_and_it_is_redialled() {
     let certificates = certificates();
     let server = Side::new("server", Some(certificates.server.clone()));
     let (sides, peer) = connected(

@@ -36,7 +36,7 @@ fn take_requests(side: &mut Side) -> Vec<Received> {
     received
 }
 
-/// Drives the sides until side `at` has received a request, and returns it.
+/// Runs the engines until `sides[at]` has received a request, and returns the request.
 fn request(sides: &mut [Side], at: usize) -> Received {
     let mut received = Vec::new();
     drive(sides, |sides| {
@@ -147,8 +147,9 @@ fn forwarded_calls_are_cancelled_when_their_client_disconnects() {
     drive(&mut sides, |sides| is_cancelled(&sides[0]));
 }
 
-/// Each long poll has a subject of its own. A cancelled poll keeps its slot in the broker's window
-/// until the broker replies, and that reply produces no event.
+/// The gateway forwards each long poll (a request that the broker leaves unanswered) on a subject
+/// of its own. A cancelled poll keeps its slot in the broker's request window until the broker
+/// replies. That reply produces no event at the gateway, yet must let the queued polls through.
 #[test]
 fn one_clients_long_polls_do_not_block_other_clients_of_a_gateway() {
     const POLLS: usize = 300;
@@ -182,7 +183,8 @@ fn one_clients_long_polls_do_not_block_other_clients_of_a_gateway() {
         }
         forwarded == POLLS
     });
-    // This one-way message is a marker: it arrives after all polls that the gateway has sent.
+    // Send a one-way message as a marker. Once it reaches the broker, so have all the long polls
+    // that the gateway had credit to send.
     let sent = (sides[1].engine).send(upstream, "marker", Body::Borrowed(b""), &[]);
     sent.unwrap();
     drive(&mut sides, |sides| {
@@ -228,10 +230,10 @@ fn a_killed_plaintext_client_is_reported_down_despite_a_running_request() {
     drive(&mut [server], |sides| is_down(&sides[0]));
 }
 
-/// A draining worker's connection closes during the gateway's flush. That fails a call queued for
-/// the worker, and queues a fault on the client's connection.
+/// A worker that is shutting down has its connection closed while the gateway flushes. That fails a
+/// call queued for the worker, and so queues a fault for the client in the middle of the flush.
 #[test]
-fn output_queued_during_a_flush_is_written() {
+fn output_queued_on_another_connection_during_a_flush_is_still_written() {
     let (gateway, worker) = (Side::new("gateway", None), Side::new("worker", None));
     let ([gateway, worker], up) = connected(gateway, worker, "127.0.0.1:0");
     let client = Side::new("client", None);
@@ -262,9 +264,10 @@ fn output_queued_during_a_flush_is_written() {
     });
 }
 
-/// Request ids restart on every connection, while a dialled peer keeps its key.
+/// Request ids restart on every connection, while a dialled peer keeps its key. A late reply must
+/// therefore not be matched to a new request that has the same id.
 #[test]
-fn a_reply_for_a_lost_connection_is_not_sent_on_its_successor() {
+fn a_reply_to_a_request_from_a_lost_connection_is_not_sent_on_the_next_connection() {
     let (mut sides, peer) = connected(
         Side::new("server", None),
         Side::new("client", None),
@@ -303,9 +306,10 @@ fn a_reply_for_a_lost_connection_is_not_sent_on_its_successor() {
     assert_eq!(reply_body(&sides[0], 7).unwrap(), b"new");
 }
 
-/// Covers a subject that is not announced yet, and more messages in flight than one read returns.
+/// With one message, its subject has not been announced to the peer yet when the drain starts. With
+/// 4,000, more messages are in flight than one read returns.
 #[test]
-fn a_drain_delivers_the_last_one_way_messages() {
+fn a_draining_node_delivers_its_queued_one_way_messages_before_it_closes() {
     for count in [1, 4_000] {
         let (mut sides, peer) = connected(
             Side::new("server", None),
@@ -330,7 +334,8 @@ fn a_drain_delivers_the_last_one_way_messages() {
     }
 }
 
-/// The receiver drains, or closes the peer, before it would normally have sent the credit.
+/// The receiver shuts down or closes the connection before it would normally have sent the credit
+/// that confirms a one-way message. The sender must still get the confirmation.
 #[test]
 fn consumed_messages_are_confirmed_before_the_receiver_closes() {
     for is_closed in [false, true] {
@@ -498,7 +503,8 @@ fn calls_flushed_while_closing_a_peer_are_not_reported_as_retry_safe() {
     assert_eq!(retries.collect::<Vec<_>>(), [Retry::Unknown; 3]);
 }
 
-/// The message is queued for a receiver that never completes its handshake and is then closed.
+/// A gateway queues the message for a receiver that never completes its handshake, and then closes
+/// that receiver's peer.
 #[test]
 fn a_message_queued_for_forwarding_is_reported_undelivered_when_its_peer_closes() {
     let (mut sides, _, peer) = chain();

@@ -74,7 +74,7 @@ fn a_client_connects_despite_silent_and_stalled_handshakes() {
 }
 
 #[test]
-fn a_handshake_that_stalls_after_the_servers_flight_is_evicted() {
+fn a_client_that_stalls_after_its_tls_client_hello_is_evicted_at_the_handshake_limit() {
     let (mut sides, address) = sides(ConnectionLimits {
         handshakes_max: 1,
         handshake_timeout_ms: 60_000,
@@ -88,7 +88,7 @@ fn a_handshake_that_stalls_after_the_servers_flight_is_evicted() {
 }
 
 #[test]
-fn a_node_at_connections_max_reports_the_refusal() {
+fn a_node_at_connections_max_reports_that_it_refused_a_further_connection() {
     let (mut sides, address) = sides(ConnectionLimits {
         connections_max: 2,
         ..ConnectionLimits::default()

@@ -162,7 +162,8 @@ fn cluster_key_rotation_completes_on_all_members() {
     });
 }
 
-/// With TLS, the certificate contains the seed's name and not its address.
+/// In the TLS case, the seed's certificate contains its host name and not its IP address, so it
+/// must be verified by that name.
 #[test]
 fn a_seed_may_be_a_host_name_that_the_event_loop_resolves() {
     let tls = certificates_for(&["seed.example"], ClientAuth::None).server;
@@ -207,7 +208,7 @@ fn datagrams_that_cannot_be_sent_are_counted() {
 }
 
 #[test]
-fn a_membership_needs_a_listener_and_opens_only_once() {
+fn joining_a_cluster_is_refused_for_a_node_that_does_not_listen_or_has_already_joined() {
     let mut side = Side::new("a", None);
     let refused = |side: &mut Side| {
         let opened = side.engine.open_membership(side.node, settings(&[], false));

@@ -75,17 +75,17 @@ fn echo_everywhere(tls: bool, address: &str) {
 }
 
 #[test]
-fn echo_of_every_size_in_plaintext() {
+fn payloads_from_empty_to_4_mib_are_echoed_intact_in_plaintext() {
     echo_everywhere(false, "127.0.0.1:0");
 }
 
 #[test]
-fn echo_of_every_size_over_mutual_tls() {
+fn payloads_from_empty_to_4_mib_are_echoed_intact_over_mutual_tls() {
     echo_everywhere(true, "127.0.0.1:0");
 }
 
 #[test]
-fn echo_over_ipv6() {
+fn payloads_are_echoed_intact_over_ipv6() {
     if let Err(error) = TcpListener::bind("[::1]:0") {
         eprintln!("skipped: needs IPv6, and [::1] cannot be bound here: {error}");
         return;
@@ -94,7 +94,7 @@ fn echo_over_ipv6() {
 }
 
 #[test]
-fn echo_over_a_unix_socket() {
+fn payloads_are_echoed_intact_over_a_unix_socket() {
     let path = std::env::temp_dir().join(format!("zt-engine-{}.sock", std::process::id()));
     echo_everywhere(true, &format!("unix:{}", path.display()));
     assert!(
@@ -246,7 +246,7 @@ fn streams_are_bidirectional_and_acknowledge_messages() {
 }
 
 #[test]
-fn replies_to_forwarded_calls_are_relayed_without_the_application() {
+fn the_engine_relays_replies_to_forwarded_calls_without_involving_the_application() {
     let mut sides = [
         Side::new("broker", None),
         Side::new("gateway", None),
@@ -344,7 +344,7 @@ fn a_drain_finishes_running_calls_and_accepts_no_new_ones() {
 }
 
 #[test]
-fn a_bulk_sender_does_not_use_up_a_whole_loop_iteration() {
+fn a_request_is_served_in_the_same_loop_iteration_as_another_peers_bulk_traffic() {
     let (sides, bulk) = sides(false, "127.0.0.1:0");
     let [mut server, client] = sides;
     let address = client.engine.peer_info(bulk).unwrap().address;
@@ -431,7 +431,8 @@ fn wants_flush_is_set_only_by_output_queued_between_loop_iterations() {
     assert!(!engine.flush_overdue());
     engine.flush();
     let mut batch = Batch::new();
-    // Output queued during a loop iteration is flushed at its end, so it must not set the flag.
+    // Output queued during a loop iteration is flushed at its end, so it must not make
+    // `wants_flush` return `true`.
     let is_message = |event: &Event| matches!(event, Event::Send { .. });
     while !batch.events.iter().any(is_message) {
         sides[0].engine.poll(&mut batch).unwrap();
@@ -468,11 +469,12 @@ fn a_short_timeout_fires_although_a_longer_one_was_set_first() {
 }
 
 #[test]
-fn unflushed_output_eventually_sets_flush_overdue() {
+fn output_that_stays_unwritten_is_eventually_reported_as_overdue_for_a_flush() {
     let (mut sides, peer) = sides(false, "127.0.0.1:0");
     let engine = &mut sides[1].engine;
     engine.send(peer, "log", Body::Borrowed(b"x"), &[]).unwrap();
-    // These calls take far longer than the age at which output is overdue.
+    // A hundred million calls take far longer than `OUTPUT_AGE_NANOS_MAX`, after which unwritten
+    // output is overdue, so the loop ends early.
     assert!((0..100_000_000).any(|_| engine.flush_overdue()));
     engine.flush();
     assert!(!engine.flush_overdue());
@@ -496,7 +498,7 @@ fn a_message_lost_with_its_connection_counts_as_unconfirmed() {
 }
 
 #[test]
-fn the_descriptor_is_not_readable_once_the_timer_is_handled() {
+fn the_engines_descriptor_stops_being_readable_once_an_expired_timer_is_handled() {
     let mut side = Side::new("lone", None);
     // No socket signals the `Drained` event, so the engine wakes itself with its timer.
     side.engine.drain_node(side.node);
@@ -533,13 +535,13 @@ fn redials_of_a_lost_peer_back_off() {
         }
         waits.len() >= 4
     });
-    // Each backoff is random within a doubling bound. All four are this short once in millions of
-    // runs.
+    // Each backoff is random, below a bound that doubles. The chance that all four are at most 1
+    // ms, which would fail the test, is less than one in a million.
     assert!(waits.iter().any(|wait| *wait > 1), "{waits:?}");
 }
 
 #[test]
-fn a_draining_node_reports_a_lost_peer_as_closed() {
+fn a_peer_lost_while_the_node_is_draining_is_reported_as_closed_by_this_side() {
     let (sides, _) = sides(false, "127.0.0.1:0");
     let [server, mut client] = sides;
     client.engine.drain_node(client.node);

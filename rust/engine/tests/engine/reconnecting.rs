@@ -98,9 +98,10 @@ fn has_reply(sides: &mut [Side], token: u64) -> bool {
     replied_tokens(&sides[1]).contains(&token)
 }
 
-/// The dial that GOAWAY starts for a replacement is reused when the old connection ends.
+/// The server's GOAWAY makes the client dial a replacement connection. When the old connection then
+/// ends, that dial continues, and no second one is started.
 #[test]
-fn a_peer_keeps_its_key_and_its_calls_across_a_server_restart() {
+fn a_peer_handle_stays_valid_and_no_call_fails_across_a_graceful_server_restart() {
     let mut draining = DrainingServer::new("127.0.0.1:0");
     let peer = draining.peer;
     let late = restarted(&draining.address);
@@ -189,7 +190,8 @@ fn the_next_address_is_tried_when_a_server_accepts_but_never_responds() {
     drive(&mut sides, |sides| has_reply(sides, 1));
 }
 
-/// Checks the error both before and after the old connection has closed.
+/// The error of a call that times out in the queue is checked twice: while the connection that sent
+/// GOAWAY is still open, and after it has closed.
 #[test]
 fn a_deadline_error_names_the_last_dial_failure_and_not_the_goaway() {
     let folder =
@@ -198,7 +200,7 @@ fn a_deadline_error_names_the_last_dial_failure_and_not_the_goaway() {
     let peer = draining.peer;
     drive(&mut draining.sides, |sides| {
         let leaves = |seen: &Observed| matches!(seen, Observed::Event(_, Event::GoAway { .. }, _));
-        // A second attempt shows that the first has failed.
+        // Wait for a second redial, which proves that the first has failed.
         sides[1].seen.iter().any(leaves) && redials(&sides[1], peer) >= 2
     });
     send_short_request(&mut draining.sides[1], peer, 1);
@@ -217,7 +219,8 @@ fn a_deadline_error_names_the_last_dial_failure_and_not_the_goaway() {
     );
 }
 
-/// A call to a second server keeps the drain open while the first server disconnects.
+/// The client's unanswered call to a second server keeps its graceful shutdown from finishing while
+/// the first server disconnects.
 #[test]
 fn a_draining_node_does_not_redial_a_lost_peer() {
     let (mut sides, first) = crate::pair::connected(
@@ -256,8 +259,8 @@ fn a_draining_node_does_not_redial_a_lost_peer() {
     );
 }
 
-/// The kernel accepts a connection for a stalled process, which never sends HELLO. The call must
-/// survive that connection.
+/// The kernel accepts a connection for a stalled process, which never sends HELLO. A call made
+/// meanwhile must not be lost when that connection ends.
 #[test]
 fn a_call_stays_queued_until_the_peer_has_sent_hello() {
     let connection_limits = ConnectionLimits {

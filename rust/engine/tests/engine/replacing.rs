@@ -238,7 +238,7 @@ fn an_acceptors_maximum_age_replaces_connections_without_failing_a_call() {
 
 /// The server refuses the replacement at `connections_max`, so the old connection must stay in use.
 #[test]
-fn an_old_connection_serves_until_the_next_is_up() {
+fn a_connection_past_its_maximum_age_stays_in_use_until_its_replacement_connects() {
     let client = Side::with("client", None, Limits::default(), aged(20));
     let server = Side::with(
         "server",
@@ -312,7 +312,7 @@ fn a_connection_outlives_the_peers_certificate_without_close_at_expiry() {
 
 /// The server never replies, so only `retire_timeout_ms` ends the replaced connection.
 #[test]
-fn calls_on_a_replaced_connection_fail_after_the_retire_timeout() {
+fn calls_still_running_on_a_replaced_connection_fail_after_retire_timeout_ms() {
     let connection_limits = ConnectionLimits {
         retire_timeout_ms: 50,
         ..aged(20)

@@ -1,5 +1,5 @@
-//! Migrating a cluster from plaintext to TLS node by node: permissive listeners, and the
-//! restrictions on peers without a certificate.
+//! Migrating a cluster from plaintext to TLS node by node: permissive listeners, which accept both,
+//! and the restrictions on peers without a certificate.
 
 use std::io::Write;
 use std::sync::Arc;
@@ -255,7 +255,7 @@ fn a_tls_dialer_never_falls_back_to_plaintext() {
 }
 
 #[test]
-fn each_accept_mode_admits_only_the_matching_dialers() {
+fn a_listener_admits_plaintext_dialers_tls_dialers_or_both_as_its_accept_mode_says() {
     let cluster = Cluster::new();
     let refused = |accept, dial: Option<Dialling>| {
         let server = NodeSettings {
@@ -312,7 +312,7 @@ fn tls_modes_without_tls_material_are_configuration_errors() {
 }
 
 #[test]
-fn any_identity_restriction_refuses_plaintext_peers() {
+fn a_node_with_any_restriction_on_certificate_identities_refuses_plaintext_peers() {
     let cluster = Cluster::new();
     let entry = |id: &str, glob: &str| (id.to_owned(), glob.to_owned());
     let restricted = |allowed: &[&str], by_id: Vec<(String, String)>| {
@@ -339,7 +339,8 @@ fn any_identity_restriction_refuses_plaintext_peers() {
         let address = listen(&mut sides[0]);
         assert_eq!(dial_one(&mut sides, &address), expected);
 
-        // The restriction also applies to peers that the node dials in plaintext.
+        // A restriction on certificate identities also refuses the peers that the node itself dials
+        // in plaintext.
         let client = NodeSettings {
             dial: Some(Dialling::Plaintext),
             ..settings("client", Some(material))
@@ -392,7 +393,7 @@ fn a_node_id_that_mismatches_the_certificate_is_reported_on_both_sides() {
 }
 
 #[test]
-fn claimed_roles_must_match_the_certificate() {
+fn the_roles_that_a_peer_claims_in_its_hello_must_match_its_certificate() {
     let cluster = Cluster::new();
     let role_checking_server = || {
         let by_role = ("*".to_owned(), "{role}-{node_id}.example".to_owned());
@@ -439,8 +440,8 @@ fn claimed_roles_must_match_the_certificate() {
     assert_eq!(*error.kind(), FailureKind::Configuration);
 }
 
-/// The listening side has no call that could return the error, so an event carries the peer, cause
-/// and remedy.
+/// The listening side has no call that could return the error of a refused dialer, so an event
+/// carries the dialer's address, the cause and the remedy.
 #[test]
 fn a_listener_reports_refused_dialers_but_not_port_probes() {
     let cluster = Cluster::new();
@@ -512,8 +513,8 @@ fn an_authenticated_peer_displaces_a_plaintext_one_with_the_same_node_id() {
     let request = sides[1].engine.request(peer, "echo", body, None, &[], 7);
     request.unwrap();
     dial(&mut sides, 2, &address, Protocol::Zt).unwrap();
-    // The displaced peer still gets the reply to its earlier request, and then its connection
-    // closes.
+    // The plaintext peer, whose node id an authenticated peer has now claimed, still gets the reply
+    // to its earlier request. Then its connection closes.
     drive(&mut sides, |sides| {
         let others = sides[0].echo();
         sides[0].seen.extend(others);
@@ -528,7 +529,7 @@ fn an_authenticated_peer_displaces_a_plaintext_one_with_the_same_node_id() {
 
 /// During a migration, a node may already accept TLS while it still dials in plaintext.
 #[test]
-fn a_node_that_was_dialled_with_tls_may_dial_in_plaintext() {
+fn a_node_that_we_have_dialled_with_tls_may_still_connect_to_us_in_plaintext() {
     let cluster = Cluster::new();
     let mut sides = [cluster.permissive(), {
         side(NodeSettings {

@@ -29,7 +29,8 @@ fn server_with_values() -> ([Side; 2], PeerKey, ConnectionKey) {
     (sides, caller, from)
 }
 
-/// Returns the strings that closing events have handed back, in order.
+/// Returns the strings that were attached as user data and have come back with the final events of
+/// connections and peers, in order.
 fn returned(side: &mut Side) -> Vec<&'static str> {
     let texts = side.seen.iter_mut().filter_map(|seen| match seen {
         Observed::PeerEvent(_, PeerEvent::Ended { value, .. }) => value.take(),
@@ -40,7 +41,7 @@ fn returned(side: &mut Side) -> Vec<&'static str> {
 }
 
 #[test]
-fn user_data_is_returned_with_the_final_event_of_its_owner() {
+fn user_data_on_a_peer_or_connection_is_returned_with_the_event_that_ends_it() {
     let (mut sides, caller, from) = server_with_values();
     let client = sides[1].node;
     sides[1].engine.close_node(client);
@@ -54,7 +55,7 @@ fn user_data_is_returned_with_the_final_event_of_its_owner() {
 }
 
 #[test]
-fn user_data_is_readable_until_its_owners_final_event_is_delivered() {
+fn user_data_on_a_closed_peer_or_connection_is_readable_until_its_end_is_reported() {
     let (mut sides, caller, from) = server_with_values();
     let server = &mut sides[0];
     server.engine.node_value(server.node).unwrap().set("node");

@@ -98,8 +98,8 @@ fn caller(side: &Side, wanted: u64) -> Option<ConnectionKey> {
 fn command(side: &mut [Side], line: &str) {
     let words: Vec<_> = line.split(' ').collect();
     let id = words[1].parse().unwrap();
-    // The result is ignored below, because a transcript may reply twice on purpose and expect the
-    // refusal.
+    // A transcript may reply to a request twice on purpose, so the engine's refusal of a reply or
+    // fault is ignored below.
     let Some(peer) = caller(&side[0], id) else {
         panic!("no request has the id {id}")
     };

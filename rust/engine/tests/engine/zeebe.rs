@@ -107,7 +107,7 @@ fn w_70_one_port_serves_both_zt_and_zeebe() {
 }
 
 #[test]
-fn w_86_tls_without_alpn_carries_only_zeebe() {
+fn w_86_a_tls_connection_without_alpn_may_speak_only_zeebes_protocol() {
     let made = certificates_for(&["127.0.0.1"], tls::ClientAuth::None);
     let mut sides = [
         side(Some(made.server.clone()), Limits::default(), true),
@@ -127,7 +127,7 @@ fn w_86_tls_without_alpn_carries_only_zeebe() {
 }
 
 #[test]
-fn w_86_tls_with_alpn_carries_only_zt() {
+fn w_86_a_tls_connection_whose_alpn_selects_zt_may_not_speak_zeebes_protocol() {
     let made = certificates_for(&["127.0.0.1"], tls::ClientAuth::None);
     let mut sides = [side(Some(made.server.clone()), Limits::default(), true)];
     let address = listen(&mut sides[0]);
@@ -138,7 +138,7 @@ fn w_86_tls_with_alpn_carries_only_zt() {
 }
 
 #[test]
-fn w_86_a_listener_without_zeebe_refuses_an_absent_alpn() {
+fn w_86_a_listener_that_does_not_accept_zeebe_refuses_a_tls_client_without_alpn() {
     let made = certificates_for(&["127.0.0.1"], tls::ClientAuth::None);
     let mut sides = [
         side(Some(made.server), Limits::default(), false),
@@ -333,7 +333,7 @@ fn a_queued_request_with_metadata_to_a_zeebe_peer_fails_as_unsupported() {
 }
 
 #[test]
-fn a_cluster_whose_preamble_looks_like_tls_is_refused() {
+fn a_cluster_name_whose_hash_in_zeebes_handshake_looks_like_tls_is_refused() {
     let mut settings = settings(None, Limits::default(), true);
     settings.cluster = "8884-shop".to_owned();
     assert!(preamble(&settings.cluster).starts_with(&[0x16, 0x03]));
@@ -342,7 +342,7 @@ fn a_cluster_whose_preamble_looks_like_tls_is_refused() {
 }
 
 #[test]
-fn the_descriptor_is_not_readable_while_a_full_window_pauses_reading() {
+fn the_event_loop_is_not_woken_while_a_full_request_window_pauses_reading() {
     let limits = Limits {
         request_window_count: 64,
         ..Limits::default()

@@ -50,7 +50,8 @@ fn run<T: 'static>(
 
 #[test]
 fn the_lock_is_exclusive_and_every_waiter_acquires_it() {
-    // loom fails the test if the lock does not order two accesses to the cell.
+    // The counter is a loom `Cell`, so loom fails the test if two threads can access it without
+    // being ordered by the lock.
     type Shared = (Lock, Cell<u32>);
     fn count((lock, count): &Shared, thread: usize) {
         count.set(count.get() + 1);
@@ -133,7 +134,7 @@ fn a_busy_thread_cannot_starve_the_event_loop() {
 }
 
 #[test]
-fn resume_wakes_a_thread_whether_it_sleeps_or_polls() {
+fn a_waiting_thread_is_woken_whether_it_sleeps_on_a_futex_or_polls_the_engine() {
     type Shared = (Wakeups<ModelFutex, Epoll>, [Sleeper<ModelFutex>; 2]);
     check(3, || {
         let application = |(wakeups, sleepers): &Shared, thread: usize| {
@@ -157,7 +158,8 @@ fn resume_wakes_a_thread_whether_it_sleeps_or_polls() {
 struct Engine {
     lock: Lock,
     wakeups: Wakeups<ModelFutex, Epoll>,
-    /// The sleepers whose replies are in the socket. Only the holder of the lock accesses this.
+    /// The waiting threads whose replies have arrived and not been delivered yet. Only the holder
+    /// of the lock accesses this.
     replies: Cell<Vec<Arc<Sleeper<ModelFutex>>>>,
     /// Whether a polling application thread can deliver replies itself, or must leave them to the
     /// event loop.
@@ -245,12 +247,12 @@ fn request_once(engine: &Engine, thread: usize) {
 }
 
 #[test]
-fn every_thread_gets_its_reply_whichever_thread_polls() {
+fn every_thread_gets_its_reply_whichever_thread_polls_the_engine() {
     check(2, || Engine::run(&THREADS, true, request_once));
 }
 
 #[test]
-fn the_event_loop_delivers_replies_that_a_polling_thread_cannot() {
+fn the_event_loop_delivers_replies_that_a_waiting_thread_has_read_but_may_not_deliver() {
     check(2, || Engine::run(&THREADS, false, request_once));
     check(3, || {
         Engine::run(&THREADS[..1], false, |engine, thread| {

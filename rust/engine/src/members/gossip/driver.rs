@@ -12,8 +12,8 @@ use super::queues::{Command, End, MemberRecord, StreamDatagram, StreamInput};
 use super::{RESOLVE_AGAIN_MS, RESOLVE_INTERVAL_MS, RETURN_PATHS_MAX};
 use crate::keys::PeerKey;
 
-/// If joining takes longer than this, HELLOs are also sent over a connection: the seed may have no
-/// UDP socket, or the network may drop UDP.
+/// If joining takes longer than this, the join requests (HELLO datagrams) are also sent over a TCP
+/// connection: the seed may have no UDP socket, or the network may drop UDP.
 const HELLO_FALLBACK_MS: u64 = 500;
 
 /// The sink for outgoing datagrams.
@@ -33,7 +33,8 @@ pub(crate) struct Driver {
     /// The time at which the seeds were first contacted.
     first_hello_at: Option<Time>,
     buffer: Vec<u8>,
-    /// Our own incarnation, profile version and id as last reported to the event loop.
+    /// This member's incarnation number, profile version and id as last reported to the event loop,
+    /// to detect when they change.
     reported_own: (u32, u32, u64),
 }
 
@@ -104,8 +105,9 @@ impl Driver {
         };
         let before = self.remember(header.sid, input.peer);
         self.transmit(now, network);
-        // Anyone can replay a HELLO, so its connection is used only for the immediate response and
-        // is not remembered.
+        // Anyone can replay a HELLO datagram, so the connection that it arrived on carries only the
+        // immediate response. Later datagrams to its sender use the connection that was known
+        // before.
         if matches!(header.kind, Kind::Hello | Kind::PlainHello) {
             self.return_paths.remove(&header.sid);
             self.return_paths
@@ -113,7 +115,8 @@ impl Driver {
         }
     }
 
-    /// Records `peer` as the return path to `sender`, and returns the previous one.
+    /// Records that datagrams to member `sender` go over the connection of `peer`. Returns the peer
+    /// that was recorded before.
     fn remember(&mut self, sender: u64, peer: PeerKey) -> Option<PeerKey> {
         if self.return_paths.len() >= RETURN_PATHS_MAX && !self.return_paths.contains_key(&sender) {
             self.evict_return_paths();
@@ -121,8 +124,8 @@ impl Driver {
         self.return_paths.insert(sender, peer)
     }
 
-    /// Frees space in the return paths: removes all senders that are not present members or, if
-    /// that is not enough, one member, which can be dialled instead.
+    /// Frees space in the table of connections by sender. Removes all senders that are not live
+    /// members or, if that is not enough, one member, which can be dialled instead.
     fn evict_return_paths(&mut self) {
         let view = self.node.view();
         let present = |sender: &u64| {
@@ -168,8 +171,9 @@ impl Driver {
         transmit.sid == 0 && self.first_hello_at.is_some_and(late)
     }
 
-    /// Returns the state machine's next timeout or, if that is earlier and the view is not
-    /// `converged` yet, the time at which it converges.
+    /// Returns the time at which the gossip thread must next wake: the state machine's next timeout
+    /// or, if earlier, the time at which a view that is not `converged` yet will count as
+    /// converged.
     pub(crate) fn deadline(&self, converged: bool) -> Option<Time> {
         let converges = self.node.converges_at().filter(|_| !converged);
         [self.node.poll_timeout(), converges]
@@ -203,7 +207,8 @@ impl Driver {
                 state: record.state,
                 incarnation: record.incarnation,
             },
-            // The view has already replaced this generation of the member with a newer one.
+            // The member has restarted, and the view already holds its new generation. Report the
+            // old generation as dead.
             None => MemberRecord {
                 state: ztransport_gossip::wire::State::Dead,
                 incarnation: event.profile.version,
@@ -385,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lone_member_resolves_its_seeds_more_often() {
+    fn a_member_resolves_its_seeds_more_often_until_it_has_found_others() {
         for (kinds, millis) in [
             (&[false][..], RESOLVE_INTERVAL_MS),
             (&[false, false][..], RESOLVE_AGAIN_MS),
@@ -480,7 +485,8 @@ mod tests {
         );
         cluster.run(3_000);
         assert_eq!(cluster.drivers[1].resolve_interval_ms(), RESOLVE_AGAIN_MS);
-        // No other member knows the new one, so it can be found only through the seed's name.
+        // No other member knows the third member, so it can be found only when the seed's host name
+        // resolves to its address.
         cluster.drivers.push(driver(2, false));
         cluster.drivers[2].command(cluster.now, Command::Seeds(Vec::new()));
         let moved = Command::Seeds(vec![to_wire(address(2))]);
@@ -494,7 +500,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_of_return_connections_is_bounded() {
+    fn the_table_that_maps_senders_to_their_connections_is_bounded() {
         let mut driver = driver(0, true);
         for sender in 1..=RETURN_PATHS_MAX as u64 + 1 {
             driver.remember(sender, connection(1));

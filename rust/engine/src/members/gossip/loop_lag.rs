@@ -11,12 +11,13 @@ pub(crate) struct Tick {
     pub(crate) lag: Option<u64>,
 }
 
-/// Ticks without event loop activity after which the loop is woken for a check. The wake-up costs
-/// more than everything else in an idle membership, and a long stall is still detected at this
-/// rate.
+/// Ticks of the lag monitor without event loop activity after which the loop is woken to measure
+/// its lag. The wake-up costs more CPU time than everything else that an idle member does, and a
+/// long stall is still detected at this rate.
 const QUIET_TICKS: u64 = 4;
 
-/// Checks an event loop that has been idle for several ticks. A busy one is not checked.
+/// Measures the event loop's lag by waking the loop and timing its response. A loop that has run
+/// within the last few ticks is not woken.
 #[derive(Clone, Debug)]
 pub(crate) struct LagMonitor {
     /// The time between two ticks, in nanoseconds.
@@ -42,8 +43,9 @@ impl LagMonitor {
         self.lag
     }
 
-    /// Returns the latest time for the next tick. It is half an interval late, because other
-    /// wake-ups of the thread usually run the tick earlier at no extra cost.
+    /// Returns the time at which the gossip thread must wake for the next tick. That is half an
+    /// interval after the tick is due, because the thread usually wakes earlier for other work and
+    /// runs the tick then.
     pub(crate) const fn deadline(&self) -> Time {
         self.next.after_nanos(self.interval / 2)
     }

@@ -29,14 +29,15 @@ pub(crate) use settings::{Seed, misuse};
 pub use status::MemberStatus;
 pub(crate) use thread::Runner;
 
-/// The subject of sealed datagrams that travel over connections.
+/// The reserved subject for gossip datagrams that travel over connections instead of UDP.
 pub const GOSSIP_SUBJECT: &str = "zt/gossip";
 /// The maximum number of commands queued for the gossip thread.
 pub(crate) const COMMANDS_MAX: usize = 256;
 /// The maximum number of datagrams from connections queued for the gossip thread. Further ones are
 /// dropped.
 pub(crate) const STREAM_INPUT_MAX: usize = 4_096;
-/// One connection's share of `STREAM_INPUT_MAX`: enough for two complete anti-entropy responses.
+/// The maximum number of datagrams from one connection queued for the gossip thread: enough for two
+/// complete responses to a full state synchronisation (anti-entropy).
 pub(crate) const STREAM_INPUT_SHARE_MAX: usize = 2 * SYNC_DATAGRAMS_MAX;
 /// The maximum number of datagrams queued for the event loop to send over connections. Further ones
 /// are dropped.
@@ -48,7 +49,8 @@ pub(crate) const CHANGES_MAX: usize = 1_024;
 pub(crate) const RECEIVE_MAX: usize = 512;
 /// The requested `SO_RCVBUF` of the UDP socket. The kernel may grant less.
 pub(crate) const RECEIVE_BUFFER_BYTES: usize = 4 << 20;
-/// The maximum number of senders whose connection is remembered as the return path to them.
+/// The maximum number of gossip senders whose inbound connection is remembered, so that datagrams
+/// to them can reuse it.
 pub(crate) const RETURN_PATHS_MAX: usize = 4_096;
 /// The interval between DNS lookups of the seeds while no other member is known.
 pub(crate) const RESOLVE_INTERVAL_MS: u64 = 5_000;

@@ -19,7 +19,8 @@ use crate::keys::PeerKey;
 
 /// A command from the event loop to the thread.
 pub(crate) enum Command {
-    /// Joins through, or updates, the seed addresses resolved so far.
+    /// Sets the seed addresses resolved so far. A member that is still alone joins the cluster
+    /// through them.
     Seeds(Vec<Address>),
     /// Replaces our properties with these, which are encoded and validated.
     Properties(Vec<u8>),
@@ -29,7 +30,7 @@ pub(crate) enum Command {
     Leave,
 }
 
-/// A sealed datagram to be sent over a connection.
+/// An encoded gossip datagram to be sent over a connection instead of UDP.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct StreamDatagram {
     /// The receiver's listening address.
@@ -39,7 +40,7 @@ pub(crate) struct StreamDatagram {
     pub(crate) bytes: Vec<u8>,
 }
 
-/// A sealed datagram that arrived on a connection.
+/// An encoded gossip datagram that arrived on a connection instead of UDP.
 pub(crate) struct StreamInput {
     pub(crate) peer: PeerKey,
     pub(crate) from: SocketAddr,

@@ -1,4 +1,5 @@
-//! Status that the event loop can read without a round trip to the thread.
+//! A snapshot of the membership, which the event loop can read without waiting for the gossip
+//! thread.
 
 use ztransport_gossip::{Rotation, Statistics};
 
@@ -11,11 +12,12 @@ pub struct MemberStatus {
     pub health: u32,
     /// The event loop's lag at the last check, in nanoseconds.
     pub lag_nanos: u64,
-    /// The number of members present, including this one.
+    /// The number of members that are neither dead nor have left, including this one.
     pub present: u32,
     /// Whether a seed has sent its view of the cluster, or there are no seeds.
     pub joined: bool,
-    /// Whether all members that we receive datagrams from have had the same view for long enough.
+    /// Whether all members that we receive datagrams from have had the same view as ours for long
+    /// enough that it counts as stable.
     pub converged: bool,
     /// The progress of key rotation; `None` if datagrams are not encrypted.
     pub rotation: Option<Rotation>,

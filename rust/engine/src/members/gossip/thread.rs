@@ -107,7 +107,8 @@ struct Ready {
     socket: bool,
 }
 
-/// Sends UDP datagrams immediately, and batches those for connections.
+/// Sends UDP datagrams immediately, and collects those that go over connections for the event loop
+/// to send.
 struct DatagramSink<'a> {
     socket: Option<&'a Datagrams>,
     unsent: &'a mut u64,
@@ -196,7 +197,8 @@ impl GossipLoop {
         self.shared.to_thread().take()
     }
 
-    /// Whether the seeds' names are due to be resolved. If so, schedules the lookup after that.
+    /// Whether the seeds' host names are due to be resolved. If so, also sets the time of the
+    /// following lookup.
     fn resolve(&mut self, now: Time) -> bool {
         let due = self.resolve_at.is_some_and(|at| at <= now);
         if due {
@@ -284,8 +286,8 @@ impl GossipLoop {
         status.unsent = self.unsent;
         status.stream_output_dropped = streams_dropped;
         status.stream_input_dropped = input_dropped;
-        // Computing the rotation state walks the whole view, so skip it when it cannot have
-        // changed.
+        // Computing the state of key rotation visits every member, so skip it unless a member has
+        // changed or a rotation is in progress.
         let runs = status
             .rotation
             .as_ref()

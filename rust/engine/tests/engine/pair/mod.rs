@@ -142,8 +142,8 @@ fn payload(event: &Event) -> Option<&Payload> {
     }
 }
 
-/// Runs all sides until `done` returns `true`. `done` also plays the application, for example by
-/// replying.
+/// Runs the engines in `sides` until `done` returns `true`. `done` is called after each loop
+/// iteration and may act as the application, for example by replying to requests.
 pub fn drive(sides: &mut [Side], mut done: impl FnMut(&mut [Side]) -> bool) {
     let hung_at = Instant::now() + Duration::from_secs(HUNG_SECONDS as u64);
     loop {

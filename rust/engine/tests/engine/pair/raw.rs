@@ -9,7 +9,8 @@ use ztransport_tls as tls;
 
 use super::{Side, drive};
 
-/// Reads from `stream` until the engine closes the connection, running the sides meanwhile.
+/// Reads from `stream` until the engine closes the connection, running the engines in `sides`
+/// meanwhile.
 pub fn read_to_end(sides: &mut [Side], stream: &mut TcpStream) -> Vec<u8> {
     stream.set_nonblocking(true).unwrap();
     let mut bytes = Vec::new();
@@ -31,7 +32,7 @@ pub fn read_to_end(sides: &mut [Side], stream: &mut TcpStream) -> Vec<u8> {
     bytes
 }
 
-/// Runs the sides until the first has closed `count` connections for `reason`.
+/// Runs the engines in `side` until the first has closed `count` connections for `reason`.
 pub fn drive_until_closed(side: &mut [Side], reason: &str, count: u64) {
     let node = side[0].node;
     drive(side, |sides| {
