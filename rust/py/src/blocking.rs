@@ -31,8 +31,8 @@ fn is_main_thread(py: Python<'_>) -> PyResult<bool> {
     main.eq(threading.call_method0("get_ident")?)
 }
 
-/// An application thread's access to the engine for one blocking call. It holds the loop lock,
-/// except while the thread is blocked.
+/// Access to the engine for one blocking call from a thread other than the event loop's. It holds
+/// the lock shared with the event loop, except while the thread is blocked.
 pub(crate) struct ThreadAccess<'a, 'py> {
     engine: &'a Bound<'py, Engine>,
     application_threads: &'a ApplicationThreads,
@@ -79,8 +79,8 @@ impl<'a, 'py> ThreadAccess<'a, 'py> {
         method: &Bound<'py, PyAny>,
         arguments: &Bound<'py, PyTuple>,
     ) -> PyResult<Py<PyAny>> {
-        // Take over polling before the request is written, or a fast reply would wake the event
-        // loop.
+        // Take over polling the engine from the event loop before the request is written. Otherwise
+        // a fast reply would wake the event loop instead of this thread.
         self.polling = self.application_threads.take_polling();
         let result = method.call1(arguments)?;
         let Ok(waiter) = result.cast::<Waiter>() else {
@@ -91,8 +91,8 @@ impl<'a, 'py> ThreadAccess<'a, 'py> {
         waiter.get().unwrap()
     }
 
-    /// Calls `take` until it returns an item, and blocks on the waiter from `readable()` in
-    /// between. Returns Python's `None` if `seconds` pass first.
+    /// Calls the Python function `take` until it returns an item. After each empty result, blocks
+    /// on the waiter that `readable()` returns. Returns Python's `None` if `seconds` pass first.
     pub(crate) fn read(
         mut self,
         take: &Bound<'py, PyAny>,
@@ -181,7 +181,8 @@ impl<'a, 'py> ThreadAccess<'a, 'py> {
         self.held = None;
         let was_polling = self.polling.take().is_some();
         py.check_signals()?;
-        // A signal handler may have forked.
+        // A Python signal handler may have forked the process, and the child must not go on using
+        // the engine.
         self.engine.get().check_process(py)?;
         self.may_get_signals = is_main_thread(py)?;
         if was_polling {
@@ -190,8 +191,9 @@ impl<'a, 'py> ThreadAccess<'a, 'py> {
         Ok(())
     }
 
-    /// Releases the loop lock and blocks, after busy polling if the idle strategy allows it.
-    /// Returns whether the engine has work, in which case this thread must run a turn.
+    /// Releases the lock shared with the event loop and blocks, after busy polling if the idle
+    /// strategy allows it. Returns whether the engine has work, which this thread must then process
+    /// in the event loop's place.
     fn block(&mut self, sleeper: &Sleeper, timeout: Option<Duration>) -> PyResult<bool> {
         let (py, engine) = (self.engine.py(), self.engine.get());
         let spin_ns = match (&self.held, &self.polling) {

@@ -32,7 +32,8 @@ impl CallQueue {
         loop {
             access.hold();
             if let Some(call) = self.take(py)? {
-                // Flush the previous handler's reply now, because the next handler may block.
+                // Write the reply of this thread's previous handler now, because the handler that
+                // it is about to run may block.
                 engine.get().flush_due(py)?;
                 drop(access);
                 return Ok(Some((call.function, call.message)));

@@ -31,9 +31,9 @@ use crate::{dispatch, errors};
 
 #[pymethods]
 impl Engine {
-    /// `spin_us` limits each busy poll: 0 disables busy polling, and `None` polls only during
-    /// ping-pong traffic. With `lock`, other threads may use the engine while the event loop
-    /// sleeps.
+    /// Creates an engine. `spin_us` limits each busy poll, in microseconds: 0 disables busy
+    /// polling, and `None` polls only while single messages alternate with a peer. With `lock`,
+    /// other threads may use the engine while the event loop sleeps.
     #[new]
     #[pyo3(signature = (host, spin_us, lock = None))]
     fn new(
@@ -148,8 +148,8 @@ impl Engine {
 
     /// Return an awaitable that yields to the event loop if the task's time slice is used up.
     fn pause_if_due(slf: &Bound<'_, Self>) -> PyResult<Option<Py<PyAny>>> {
-        // An error here (wrong thread or process) is ignored, because the caller's next call raises
-        // it.
+        // An error from `may_send` (wrong thread or process) is ignored, because the caller's next
+        // use of the engine raises it.
         let is_due = slf.get().may_send(slf.py(), 0, true).is_ok_and(|may| !may);
         is_due.then(|| Engine::pause(slf)).transpose()
     }
@@ -176,7 +176,7 @@ impl Engine {
     /// Returns `False` immediately unless the idle strategy allows busy polling now.
     #[pyo3(signature = (seconds_max = f64::INFINITY))]
     fn spin(&self, py: Python<'_>, seconds_max: f64) -> PyResult<bool> {
-        // In the child of a fork `with` fails, and there is nothing to poll.
+        // In the child of a fork, `Engine::with` fails, and there is nothing to poll.
         let Ok(Some(bound_ns)) = self.with(py, |core| core.engine.spin_nanos()) else {
             return Ok(false);
         };

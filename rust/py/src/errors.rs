@@ -19,7 +19,8 @@ pub(crate) fn class<'py>(py: Python<'py>, name: &str) -> PyResult<Bound<'py, PyA
     module.bind(py).getattr(name)
 }
 
-/// Creates an exception of the named class. With `retry` as `None`, the class's default applies.
+/// Creates an exception of the named class. `retry` says whether the failed call is safe to retry;
+/// with `None`, the class's default applies.
 pub(crate) fn error(py: Python<'_>, name: &str, text: &str, retry: Option<Retry>) -> PyErr {
     let made = class(py, name).and_then(|class| class.call1((text, retry.map(retry_name))));
     of_library(made)
@@ -43,8 +44,8 @@ pub(crate) fn closed(py: Python<'_>, what: &str) -> PyErr {
     error(py, "Closed", &format!("this side closed the {what}"), None)
 }
 
-/// Returns a `WouldBlock` error: for lack of credit if the peer `is_up`, else for lack of a
-/// connection.
+/// Returns the `WouldBlock` error for a send that cannot proceed. Its text blames missing
+/// flow-control credit if the peer is connected (`is_up`), and otherwise the missing connection.
 pub(crate) fn would_block(py: Python<'_>, is_up: bool) -> PyErr {
     let text = match is_up {
         true => "no flow-control credit now: use `await send()` to wait for it",
@@ -166,8 +167,8 @@ pub(crate) fn refusal(py: Python<'_>, refusal: &Refusal) -> PyErr {
             );
             error(py, "LimitExceeded", &text, None)
         }
-        // These queues drain over time, so a retry can succeed. Other limits would refuse the call
-        // again.
+        // The peer's queue of pending calls empties over time, so a retry can succeed, and the
+        // error is `Overloaded`. Any other limit would refuse the same call again.
         Refusal::Limit(name @ ("pending_calls_max" | "pending_bytes_max")) => {
             let text = format!("too much is queued for the peer: the limit {name} is reached");
             error(py, "Overloaded", &text, None)

@@ -7,7 +7,7 @@ use ztransport_proto::fault::{FaultCode, Retry};
 
 use crate::errors::{class, is_ours};
 
-/// An error reply: the code, retry class and text that the caller receives.
+/// An error reply as the caller receives it: a code, whether a retry is safe, and a text.
 pub(crate) struct Fault {
     pub(crate) code: FaultCode,
     pub(crate) retry: Retry,
@@ -32,9 +32,9 @@ impl Fault {
     }
 }
 
-/// Converts an exception from a handler to a fault. A `ztransport.Error` keeps its code and text,
-/// and its retry class as far as `Error._retry_after_handler` allows. Any other exception becomes a
-/// generic `HandlerFailure`, with its `repr` only if `expose` is set.
+/// Converts an exception from a handler to a fault (error reply). A `ztransport.Error` keeps its
+/// code and text, and `Error._retry_after_handler` decides whether a retry is safe. Any other
+/// exception becomes a generic `HandlerFailure`, with its `repr` only if `expose` is set.
 pub(crate) fn to_fault(error: &Bound<'_, PyAny>, expose: bool) -> Fault {
     if let Ok(Some(fault)) = relayed(error) {
         return fault;
@@ -46,12 +46,13 @@ pub(crate) fn to_fault(error: &Bound<'_, PyAny>, expose: bool) -> Fault {
     fault
 }
 
-/// Like [`to_fault`], but hides the text of an error that escaped from a nested call of the
-/// handler, unless `expose` is set. That text may name internal services.
+/// Like [`to_fault`], but if the error comes from a call that the handler itself made and did not
+/// catch, its text is hidden unless `expose` is set. That text may name internal services.
 pub(crate) fn to_handler_fault(error: &Bound<'_, PyAny>, expose: bool) -> PyResult<Fault> {
     let mut fault = to_fault(error, expose);
     if is_ours(error)? && error.call_method0("_has_escaped")?.is_truthy()? {
-        // `NotSupported` never comes from a peer, so its text concerns only the handler's own code.
+        // The text of `NotSupported` need not be hidden: it never comes from another peer, and
+        // concerns only the handler's own code.
         if !expose && !error.is_instance(&class(error.py(), "NotSupported")?)? {
             "a call that the handler made has failed".clone_into(&mut fault.text);
         }

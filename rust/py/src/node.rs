@@ -153,7 +153,8 @@ impl NodeCore {
         bound.map_err(|failure| errors::failure(py, &failure, None))
     }
 
-    /// Applies grpcio's options to later gRPC connections.
+    /// Applies the server options that mirror grpcio's to the gRPC connections accepted from now
+    /// on.
     #[pyo3(signature = (*, idle_timeout_ms, metadata_bytes_max, refuses_gzip, refuses_deflate))]
     fn _set_grpc_policy(
         &self,
@@ -176,7 +177,8 @@ impl NodeCore {
             .with(py, |core| core.engine.stop_listening(self.key))
     }
 
-    /// Starts dialling and returns the peer's handle. A pooled peer may be connected already.
+    /// Starts dialling and returns the peer's handle. With `pooled`, an existing peer for the same
+    /// address is reused, and may be connected already.
     #[pyo3(signature = (address, pooled, protocol, server_name=None, pool=""))]
     fn _dial(
         &self,
@@ -279,8 +281,8 @@ impl NodeCore {
         self.notify_handlers(py)
     }
 
-    /// Sets the fallback handler that holds calls while the node is still registering handlers;
-    /// `None` removes it.
+    /// Sets the fallback handler that makes calls wait while the node is still registering its
+    /// handlers; `None` removes it.
     fn _handle_early(&self, py: Python<'_>, function: Option<Py<PyAny>>) -> PyResult<()> {
         self.with(py, |node| {
             let early = function.map(|function| node.routes.handler(function, true));
@@ -414,8 +416,8 @@ impl NodeCore {
         })
     }
 
-    /// Adjusts the count of one-way handlers that a drain waits for. A handler that drains its own
-    /// node subtracts itself, or it would wait for its own end.
+    /// Adjusts the count of running one-way handlers, which a graceful shutdown (drain) waits for.
+    /// A handler that drains its own node subtracts itself, or it would wait for its own end.
     fn _count_handlers(&self, py: Python<'_>, change: i64) -> PyResult<()> {
         self.engine.get().with(py, |core| {
             core.update_drain(self.key, |node| node.counters.handling += change);
@@ -432,14 +434,15 @@ impl NodeCore {
         Ok(unread.unwrap_or(0))
     }
 
-    /// Returns a waiter for the end of the node's drain; `None` if it has ended.
+    /// Returns a waiter for the end of the node's graceful shutdown (drain); `None` if it has
+    /// ended.
     fn _drained(&self, py: Python<'_>) -> PyResult<Option<Py<Waiter>>> {
         self.park(py, |node| {
             (!node.is_drained()).then_some(&mut node.drain_waiters)
         })
     }
 
-    /// Closes the node immediately. Calls that still wait fail in the next turn.
+    /// Closes the node immediately. Calls that still wait fail in the next loop iteration.
     fn _close(&self, py: Python<'_>) -> PyResult<()> {
         let closed = self.engine.get().with(py, |core| {
             let mut entry = core.engine.close_node(self.key).take::<NodeEntry>()?;
@@ -500,8 +503,8 @@ impl NodeCore {
         self.engine.get().with_node(py, self.key, act)
     }
 
-    /// Applies `change` to the node's routes and invalidates the cached ones. Returns the replaced
-    /// handler, so that it is dropped after unlocking.
+    /// Applies `change` to the node's table of handlers, and invalidates the cached lookups.
+    /// Returns the replaced handler, so that it is dropped only after the engine is unlocked.
     fn change<T>(&self, py: Python<'_>, change: impl FnOnce(&mut Routes) -> T) -> PyResult<T> {
         let replaced = self.with(py, |node| change(&mut node.routes))?;
         self.engine.get().generation.fetch_add(1, Ordering::Relaxed);
@@ -509,8 +512,8 @@ impl NodeCore {
         replaced.ok_or_else(|| errors::closed(py, "node"))
     }
 
-    /// Wakes the tasks that wait for the handlers to change, and retries the delivery of buffered
-    /// early messages.
+    /// Wakes the tasks that wait for the handlers to change, and retries delivering the one-way
+    /// messages that arrived before their handlers were registered.
     fn notify_handlers(&self, py: Python<'_>) -> PyResult<()> {
         self.engine.get().with(py, |core| {
             core.offer_early();
@@ -521,8 +524,8 @@ impl NodeCore {
         })
     }
 
-    /// Parks the current task in the node's list of waiters that `list` selects. Returns `None` if
-    /// the node is closed or `list` selects none.
+    /// Creates a waiter for the current task, and registers it in the one of the node's wait lists
+    /// that `list` returns. Returns `None` if the node is closed or `list` returns `None`.
     fn park(
         &self,
         py: Python<'_>,

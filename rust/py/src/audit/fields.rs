@@ -102,7 +102,8 @@ impl Members {
     fn capitals(&mut self, word: &Bound<'_, PyAny>) -> PyResult<()> {
         let start = self.0.len();
         self.value(word, 0)?;
-        // Text with escapes keeps its case, because `\U` is not valid JSON.
+        // A word that contains escapes is not converted to upper case, because that would turn `\u`
+        // into `\U`, which is not valid JSON.
         if !self.0[start..].contains(&b'\\') && word.is_instance_of::<PyString>() {
             self.0[start..].make_ascii_uppercase();
         }

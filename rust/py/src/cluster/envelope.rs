@@ -84,7 +84,8 @@ pub(crate) fn gossip_open<'py>(
         let text = format!("the datagram is of key epoch {}, not {epoch}", header.epoch);
         return Err(malformed(py, &text));
     }
-    // The keyring is used only to open, so the sender id that it would seal with does not matter.
+    // This keyring only decrypts. Its own sender id is used only for encrypting, so any value will
+    // do.
     let keyring = keyring(py, key.as_deref(), cluster, header.sid, epoch, cipher)?;
     let sender = keyring.sender_key(epoch, header.sid);
     let mut bytes = datagram.to_vec();

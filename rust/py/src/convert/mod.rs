@@ -50,7 +50,8 @@ pub(crate) fn deferred_body<'a, 'py>(
     }
 }
 
-/// Converts a payload, or the metadata value under `key`, which error messages then name.
+/// Converts a bytes-like object to a message body. If the object is a metadata value, `key` is its
+/// name, for error messages.
 #[inline(always)]
 fn body_under<'a>(object: &'a Bound<'_, PyAny>, key: Option<&str>) -> PyResult<Body<'a>> {
     match object.cast::<PyBytes>() {

@@ -1,5 +1,5 @@
-//! An engine turn in an application thread of `ztransport.sync`, instead of the event loop's
-//! thread.
+//! Polls the engine and delivers its events (a *turn*) in an application thread of
+//! `ztransport.sync`, instead of the event loop's thread.
 //!
 //! The application thread may be the main thread, where a signal handler can raise in the middle of
 //! any Python code and would leave a batch half delivered. So such a turn delivers only batches
@@ -14,8 +14,8 @@ use crate::handlers::threads::InThread;
 use crate::runtime::core::{Core, Engine};
 use crate::runtime::interpreter_exit::Busy;
 
-/// Runs one turn in an application thread and flushes its output. Returns `false` if work remains
-/// that only the event loop may do.
+/// Polls the engine, delivers its events and flushes its output, in a thread other than the event
+/// loop's. Returns `false` if work remains that only the event loop may do.
 pub(crate) fn application_thread_turn(engine: &Bound<'_, Engine>) -> PyResult<bool> {
     let py = engine.py();
     let _busy = Busy::new();
@@ -46,8 +46,8 @@ fn needs_loop(core: &mut Core) -> bool {
 }
 
 impl Turn<'_, '_> {
-    /// Polls and delivers batches. Returns `Poll::Work` if it stopped at a batch that needs the
-    /// event loop.
+    /// Polls the engine and delivers the batches of events that need no Python code. Returns
+    /// `Poll::Work` if it stopped at a batch that does, which the event loop must deliver.
     fn run_native_batches(&mut self, batch: &mut Batch) -> PyResult<Poll> {
         loop {
             match self.poll(batch)? {

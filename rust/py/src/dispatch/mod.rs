@@ -37,8 +37,9 @@ use crate::stream::table;
 
 pub(crate) use application_thread::application_thread_turn;
 
-/// Runs one turn: delivers all ready events and flushes the output. Returns `true` if work remains,
-/// so that the event loop must call again without waiting for I/O.
+/// Runs one turn (the engine's part of a loop iteration): delivers all ready events and flushes the
+/// output. Returns `true` if work remains, so that the event loop must call again without waiting
+/// for I/O.
 pub(crate) fn turn(engine: &Bound<'_, Engine>) -> PyResult<bool> {
     let py = engine.py();
     let _busy = Busy::new();
@@ -84,7 +85,8 @@ pub(crate) fn turn(engine: &Bound<'_, Engine>) -> PyResult<bool> {
     turn.fatal.map_or(more, Err)
 }
 
-/// Fails all waits that began during the current turn with `NotSupported`.
+/// Fails with `NotSupported` all waits that tasks have begun since the engine started delivering
+/// the current events.
 ///
 /// This is for a synchronous handler that runs the event loop re-entrantly. The engine delivers
 /// nothing until that handler returns, so its waits would never end.
@@ -125,7 +127,8 @@ impl Turn<'_, '_> {
             let (peer, node) = (batch.peer, batch.node);
             peer_events::handle(self.engine, peer, node, event, &mut batch.info)?;
         }
-        // This must follow the peer events above, which may have created the peer's handle.
+        // `begin` looks up the peer's handle, so it must follow the peer events above, which may
+        // have created that handle.
         self.handler_began = Instant::now();
         self.begin(batch)?;
         let mut events = std::mem::take(&mut batch.events);
@@ -231,8 +234,8 @@ impl Turn<'_, '_> {
                 text,
             } => {
                 let error = match code {
-                    // The caller here has not cancelled, so the peer did, because the deadline
-                    // passed on its clock first.
+                    // A caller that had cancelled would get no event. So the peer has cancelled the
+                    // request itself, because the deadline passed on its clock first.
                     FaultCode::Cancelled => errors::expired(self.py),
                     _ => errors::fault(self.py, code, retry, &convert::text(batch.bytes(&text))),
                 };
@@ -310,8 +313,8 @@ impl Turn<'_, '_> {
         self.call(&route, handler, &message).map(drop)
     }
 
-    /// Returns the fallback handler that holds calls while a new node is still registering its
-    /// handlers.
+    /// Returns the fallback handler that makes calls wait while a new node is still registering its
+    /// handlers; `None` once that period is over.
     fn early_handler(&self, node: NodeKey) -> PyResult<Option<Arc<Handler>>> {
         let early = self
             .engine

@@ -19,8 +19,8 @@ fn credit_bytes(envelope: &Envelope, payload: &[u8]) -> u64 {
 }
 
 impl<'py> Turn<'_, 'py> {
-    /// Delivers a one-way message to its subject's subscription, or else to its handler. With
-    /// neither, it counts as unroutable.
+    /// Delivers a one-way message to its subject's subscription, or else to its handler. If the
+    /// subject has neither, the message is counted as `unroutable`.
     pub(crate) fn send(
         &mut self,
         batch: &Batch,
@@ -90,8 +90,8 @@ impl<'py> Turn<'_, 'py> {
         notify.call0(self.py).map(drop)
     }
 
-    /// Delivers buffered one-way messages again after the handlers have changed. Their connections
-    /// may have closed meanwhile.
+    /// Retries delivering the one-way messages that arrived before their handlers were registered.
+    /// Their connections may have closed meanwhile.
     pub(crate) fn deliver_early(&mut self, messages: Vec<Early>) -> PyResult<()> {
         for early in messages {
             let name = early.subject.bind(self.py).to_str()?;
@@ -165,7 +165,8 @@ impl<'py> Turn<'_, 'py> {
         Ok(())
     }
 
-    /// Moves the current run of consecutive messages into their subscription's buffer.
+    /// Moves the consecutive messages collected for one subscription (`self.run`) into that
+    /// subscription's buffer.
     pub(crate) fn end_run(&mut self) -> PyResult<()> {
         if self.run.is_empty() {
             return Ok(());

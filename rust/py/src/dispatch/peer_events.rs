@@ -168,8 +168,8 @@ fn up(engine: &Bound<'_, Engine>, peer: PeerKey, info: Option<Box<PeerInfo>>) ->
     engine.get().with(engine.py(), |core| {
         core.count_peer(peer, true);
         let opening = core.peer(peer).map(|entry| {
-            // After a reconnect, the address may belong to another node, or to a member that has
-            // rejoined.
+            // After a reconnect, forget that the peer had left the cluster: its address may now
+            // belong to another node, or to a member that has rejoined.
             entry.has_left_cluster &= was_up;
             take(&mut entry.opening)
         });

@@ -125,8 +125,8 @@ pub(crate) fn handle(engine: &Bound<'_, Engine>, batch: &Batch, event: Event) ->
 }
 
 /// Records that the peer has acknowledged `count` messages, and calls the stream's
-/// `on_acknowledged` callback. The callback is a Python attribute, so that the garbage collector
-/// can see it.
+/// `on_acknowledged` callback. The callback is stored as a Python attribute and not in Rust, so
+/// that the garbage collector can find reference cycles through it.
 fn acknowledge(stream: &Bound<'_, StreamCore>, count: u64) -> PyResult<()> {
     let (py, own) = (stream.py(), stream.get());
     let is_more = count > own.state.lock().acknowledged;

@@ -1,4 +1,5 @@
-//! Maps the subject numbers that a peer uses on a connection to routes.
+//! Maps the numbers by which a peer refers to subjects on a connection to those subjects' handlers
+//! and subscriptions.
 
 use std::sync::Arc;
 
@@ -11,8 +12,8 @@ use crate::runtime::core::Core;
 
 impl Core {
     /// Records the subject numbers that the peer has defined in this batch. A number may be reused
-    /// for another subject: the routes that this replaces are returned, to be dropped after
-    /// unlocking.
+    /// for another subject, which invalidates its cached route. Such routes are returned for the
+    /// caller to drop after unlocking the engine, since that can run Python code.
     pub(crate) fn learn_subjects(&mut self, py: Python<'_>, batch: &mut Batch) -> Vec<Arc<Route>> {
         let mut former = Vec::new();
         if batch.subjects.is_empty() {
@@ -33,8 +34,9 @@ impl Core {
         former
     }
 
-    /// Returns the route for a subject number, which is resolved on first use and then cached. If
-    /// the handlers have changed, it also returns the stale routes, to be dropped after unlocking.
+    /// Returns the route (handlers and subscription) for a subject number, which is looked up on
+    /// first use and then cached. If the node's handlers have changed, it also returns the stale
+    /// routes, for the caller to drop after unlocking the engine.
     pub(crate) fn route(
         &mut self,
         py: Python<'_>,
@@ -59,7 +61,7 @@ impl Core {
         let (Some(name), Some(node)) = (name, self.node(node)) else {
             return (None, stale);
         };
-        // This cannot fail, because the Python string was created from UTF-8.
+        // `to_str` cannot fail, because the Python string was created from UTF-8.
         let text = name.bind(py).to_str().unwrap_or_default();
         let route = Arc::new(node.routes.resolve(text, name.clone_ref(py)));
         let Some(entry) = self.connection(from) else {

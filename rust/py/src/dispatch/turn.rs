@@ -1,4 +1,5 @@
-//! The state of one engine turn, and the invocation of handlers from it.
+//! The state of one turn, in which the engine is polled and its events are delivered, and the
+//! invocation of handlers from it.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -22,27 +23,30 @@ use crate::peer::reply::ResponseMetadata;
 use crate::routing::routes::{Handler, Route};
 use crate::runtime::core::Engine;
 
-/// The minimum time between two checks, after synchronous handlers, for output that is overdue.
+/// After a synchronous handler returns, the engine checks whether pending output is overdue for
+/// writing. This is the minimum time between two such checks.
 const OVERDUE_CHECK: Duration = Duration::from_micros(40);
 
-/// The state that one engine turn carries from one event to the next.
+/// The state that is carried from one event to the next during a turn (the engine's part of one
+/// loop iteration).
 pub(crate) struct Turn<'a, 'py> {
     pub(crate) engine: &'a Bound<'py, Engine>,
     pub(crate) py: Python<'py>,
     pub(crate) from: ConnectionKey,
     pub(crate) peer_handle: Option<Py<PeerHandle>>,
-    /// A cache of the last route used, with its subject number and routing generation. Consecutive
-    /// messages often share a subject.
+    /// The last route looked up, with its subject number and the value of `Engine::generation` for
+    /// which it is valid. It is cached because consecutive messages often share a subject.
     pub(crate) last: Option<(u16, u64, Arc<Route>)>,
     pub(crate) run: Run,
-    /// The metadata of the gRPC reply or status that comes next.
+    /// The headers and trailers that have arrived for the gRPC reply or error status in the next
+    /// event.
     pub(crate) response: ResponseMetadata,
     /// Consumed one-way messages whose credit is not returned yet: subject number, count and bytes.
     pub(crate) consumed: Option<(u16, u32, u64)>,
     pub(crate) handler_began: Instant,
     pub(crate) overdue_checked: Instant,
-    /// An exception from a handler that the turn must raise at its end, such as
-    /// `KeyboardInterrupt`.
+    /// An exception from a handler, such as `KeyboardInterrupt`, that must be raised into the event
+    /// loop once the remaining events are delivered.
     pub(crate) fatal: Option<PyErr>,
 }
 
@@ -132,13 +136,13 @@ impl<'a, 'py> Turn<'a, 'py> {
     }
 
     /// Runs after each synchronous handler. Counts and logs the handler if it exceeded its time
-    /// budget, and flushes overdue output, so that replies do not wait for all later handlers of
-    /// the turn.
+    /// budget, and flushes overdue output, so that a reply does not wait for all the other handlers
+    /// of this loop iteration.
     fn after_handler(&mut self, route: &Route) -> PyResult<()> {
         let now = Instant::now();
         let took_ns = (now - self.handler_began).as_nanos() as u64;
-        // The next handler starts about now, so one clock reading serves as this end and that
-        // start.
+        // The next handler starts about now, so this clock reading is both the end of this handler
+        // and the start of the next.
         self.handler_began = now;
         if now - self.overdue_checked < OVERDUE_CHECK {
             return Ok(());

@@ -1,4 +1,5 @@
-//! TLS for the token endpoint, whose sockets Python drives. It does not use the engine.
+//! TLS for the edge's HTTP endpoint that issues access tokens. Python drives that server's sockets,
+//! without the engine.
 
 mod tls;
 

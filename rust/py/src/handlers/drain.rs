@@ -12,8 +12,8 @@ use crate::routing::node::NodeEntry;
 use crate::runtime::core::Core;
 
 impl Core {
-    /// Counts a one-way message that is queued for a task or a thread; requests are ignored.
-    /// [`release`] or [`abandon`] must follow.
+    /// Counts a one-way message whose handler is queued for a task or a thread, so that a graceful
+    /// shutdown waits for it. Requests are ignored. [`release`] or [`abandon`] must follow.
     #[inline]
     pub(crate) fn count_queued(&mut self, message: &Message) {
         if message.envelope.request.is_none() {
@@ -23,10 +23,11 @@ impl Core {
         }
     }
 
-    /// Applies `change` to a node's state. If the node is draining, this then holds the drain open
-    /// while one-way handlers run, or wakes the tasks that wait for it once it is complete.
+    /// Applies `change` to a node's state, and updates the node's graceful shutdown (drain) if one
+    /// is in progress.
     ///
-    /// The connections stay open while handlers run, because these may still send to other peers.
+    /// The drain keeps the connections open while handlers of one-way messages run, because these
+    /// may still send to other peers. Once it is complete, the tasks that wait for it are woken.
     #[inline]
     pub(crate) fn update_drain(&mut self, key: NodeKey, change: impl FnOnce(&mut NodeEntry)) {
         let Some(node) = self.node(key) else { return };
@@ -50,8 +51,8 @@ pub(crate) fn release(py: Python<'_>, message: &Message) -> PyResult<()> {
     end(py, message, false)
 }
 
-/// Like [`release`], for a handler that was cancelled or never started. The message counts as
-/// unfinished.
+/// Like [`release`], for a handler that was cancelled or never started. The node's statistics count
+/// the message as `unfinished`.
 pub(crate) fn abandon(py: Python<'_>, message: &Message) -> PyResult<()> {
     end(py, message, true)
 }

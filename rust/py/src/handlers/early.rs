@@ -19,7 +19,8 @@ pub(crate) struct Early {
 #[derive(Default)]
 struct Queue {
     messages: Vec<Early>,
-    /// Whether the next turn tries to deliver the buffered messages again.
+    /// Whether the handlers have changed, so that the next loop iteration must try again to deliver
+    /// the buffered messages.
     is_due: bool,
 }
 

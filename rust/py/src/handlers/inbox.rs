@@ -17,7 +17,8 @@ use crate::runtime::core::Engine;
 use crate::runtime::guarded::Guarded;
 use crate::runtime::node::NodeCore;
 
-/// The source to which credit is returned: a connection, and its number for the subject.
+/// The sender of buffered messages, to which their flow-control credit is returned: its connection,
+/// and the subject's number on that connection.
 type Sender = (ConnectionKey, u16);
 
 struct State {
@@ -87,8 +88,8 @@ impl Inbox {
         self.state.lock().ledger.bytes()
     }
 
-    /// Takes the next message. Returns `None` if the buffer is empty, or if the task's time slice
-    /// is used up.
+    /// Takes the next message. Returns `None` if the buffer is empty, or if the task has run for so
+    /// long that it must first yield to the event loop.
     fn _next(&self, py: Python<'_>) -> PyResult<Option<Py<PyAny>>> {
         self.engine.get().check_caller(py)?;
         self.check_messages(py)?;
@@ -146,8 +147,8 @@ impl Inbox {
         let (_unread, _route, due) = self.engine.get().with(py, |core| {
             let mut state = self.state.lock();
             let unread = std::mem::take(&mut state.items);
-            // On a repeated `close`, the subject may belong to a new subscription, whose route must
-            // stay.
+            // Unsubscribe only on the first `close`. On a repeated one, the subject may belong to a
+            // new subscription, which must not be removed.
             let node = core.node(self.node).filter(|_| !state.closed);
             let route = node.and_then(|node| {
                 node.counters.unroutable += unread.len() as u64;
@@ -252,8 +253,9 @@ impl Run {
         self.items.is_empty()
     }
 
-    /// Whether the run has messages of this subject, so that the next can skip routing. No Python
-    /// code runs during a run, so the route cannot have changed.
+    /// Whether messages of this subject are being collected, so that the next one can be added
+    /// without looking up its route. No Python code runs while they are collected, so the route
+    /// cannot have changed.
     #[inline]
     pub(crate) fn is_active_for(&self, subject: u16) -> bool {
         self.subject == subject && !self.items.is_empty()
@@ -272,7 +274,8 @@ impl Run {
         Ok(())
     }
 
-    /// Adds a message to the run, as `bytes` or as a `Message`, whichever the subscription reads.
+    /// Adds a message to those collected for the subscription: as `bytes` if its reader wants only
+    /// payloads, else as a `Message`.
     #[inline(always)]
     pub(crate) fn push(
         &mut self,
@@ -301,7 +304,7 @@ impl Run {
         Ok(())
     }
 
-    /// Moves the run's messages into the subscription's buffer, and wakes its reader.
+    /// Moves the collected messages into the subscription's buffer, and wakes its reader.
     pub(crate) fn deliver(
         &mut self,
         engine: &Bound<'_, Engine>,
@@ -322,8 +325,8 @@ impl Run {
             (state.closed, state.reader.take())
         });
         if is_closed {
-            // A finalizer closed the subscription during the run. Closing again drops these
-            // messages and returns their credit.
+            // A Python finalizer closed the subscription while these messages were being collected.
+            // Closing it again drops them and returns their credit.
             return inbox.get().close(py);
         }
         match reader {

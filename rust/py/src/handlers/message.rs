@@ -123,8 +123,8 @@ impl Message {
         self.is_cancelled.load(Ordering::Relaxed)
     }
 
-    /// Relays the headers and trailers of the gRPC request that `waiter` stands for to this
-    /// message's caller.
+    /// Relays to this message's caller the response headers and trailers of an outgoing gRPC
+    /// request. `waiter` is the one that sending that request returned.
     fn _relay_metadata(&self, py: Python<'_>, waiter: &Waiter) -> PyResult<()> {
         self.engine().with(py, |core| {
             if let Some(Entry::Call { call, .. }) = core.waiters.get(waiter.token())
@@ -199,7 +199,8 @@ impl Message {
         }
     }
 
-    /// Claims this message and returns a copy for another handler, which replies in its place.
+    /// Returns a copy of this message for another handler, which replies in this one's place. The
+    /// original can no longer be replied to.
     pub(crate) fn hand_over(&self, py: Python<'_>) -> PyResult<Message> {
         self.claim(py)?;
         let (peer_handle, subject) = (self.peer_handle.clone_ref(py), self.subject.clone_ref(py));
@@ -252,8 +253,8 @@ impl Message {
         is_open.then_some(()).ok_or_else(|| already_answered(py))
     }
 
-    /// Takes the right to reply and returns the request's key; `None` if that right was taken
-    /// before, or this is a one-way message.
+    /// Takes the exclusive right to reply, and returns the request's connection and id. Returns
+    /// `None` if that right was taken before, or this is a one-way message.
     fn claim_request(&self) -> Option<Key> {
         self.take_claim().then(|| self.request_key()).flatten()
     }
@@ -325,8 +326,8 @@ impl Message {
         }
     }
 
-    /// Replies with the fault for a handler's exception, and logs the exception unless it was
-    /// intended.
+    /// Replies with the fault for a handler's exception, and logs the exception unless it is a
+    /// deliberate error reply such as `Rejected`.
     pub(crate) fn reply_with_error(&self, py: Python<'_>, error: PyErr) -> PyResult<()> {
         let value = error.value(py).as_any();
         if let Some(key) = self.claim_request() {
@@ -334,7 +335,8 @@ impl Message {
                 faults::to_handler_fault(value, self.peer_handle.get().exposes_errors(py)?)?;
             fault(py, self.peer_handle.get(), key, &chosen)?;
         }
-        // A one-way message has no reply to carry the error, so even an intended one is logged.
+        // A one-way message has no reply to carry the error, so even a deliberate one such as
+        // `Rejected` is logged.
         if faults::is_regular(value)? && self.envelope.request.is_some() {
             Ok(())
         } else {

@@ -36,7 +36,8 @@ fn reply_with(message: &Message, result: &Bound<'_, PyAny>) -> PyResult<()> {
     message.reply_with(result)
 }
 
-/// Replies with the fault for a handler's exception, unwrapping a group of one `ztransport.Error`.
+/// Replies with the fault for a handler's exception. An exception group that holds only one
+/// `ztransport.Error` is unwrapped first.
 #[pyfunction]
 pub(crate) fn reply_with_error(message: &Message, error: Bound<'_, PyAny>) -> PyResult<()> {
     message.reply_with_error(error.py(), PyErr::from_value(sole_error(error)?))

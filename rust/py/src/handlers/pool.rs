@@ -39,107 +39,115 @@ use crate::routing::routes::Handler;
 use crate::runtime::Key;
 use crate::runtime::core::{Core, Engine, Waiter};
 
-/// The maximum number of idle tasks that a node keeps for later jobs.
+/// The maximum number of idle handler tasks that a node keeps for reuse.
 const WORKERS_IDLE_MAX: usize = 64;
-/// The maximum number of tasks and waiting jobs per engine. Further jobs are refused with
-/// `Overloaded`.
+/// The maximum number of handler tasks plus queued handler calls per engine. Further calls are
+/// refused with `Overloaded`.
 const WORKERS_MAX: usize = 65_536;
 /// The maximum number of stream handlers that keep running after their peer is gone. Beyond it, the
 /// oldest is cancelled.
 const ORPHANS_MAX: usize = WORKERS_MAX / 4;
-/// The maximum number of tasks that one turn creates or cancels. Each costs the event loop as much
-/// as many messages, so a burst is spread over several turns and other traffic is served in
-/// between.
+/// The maximum number of handler tasks created or cancelled in one loop iteration. Each costs the
+/// event loop as much as many messages, so a burst is spread over several iterations and other
+/// traffic is served in between.
 const WORKER_CHANGES_PER_TURN: usize = 64;
 
-/// The maximum number of jobs that running tasks take without sleeping, between two turns. The
-/// event loop runs nothing else during such a chain.
+/// The maximum number of queued handler calls that tasks run back to back, without sleeping,
+/// between two polls of the engine. The event loop runs nothing else meanwhile.
 const CHAINED_JOBS_PER_TURN: usize = 128;
 
-/// The number of jobs that get a task each after a handler has suspended in the middle of a chain,
-/// which delayed the jobs behind it by a loop iteration.
+/// Normally one task runs several queued handler calls back to back. If a handler suspends that
+/// task, the calls behind it are delayed by a loop iteration, so this many later calls get a task
+/// each.
 const UNCHAINED_JOBS: usize = 1_024;
 
-/// The handler tasks of one engine, and the jobs that wait for them.
+/// The handler tasks of one engine, and the handler calls (jobs) that wait for a task.
 #[derive(Default)]
 pub(crate) struct Workers {
-    /// The worker of each running request or stream.
+    /// The task that runs the handler of each request or stream, so that it can be cancelled.
     pub(crate) running: HashMap<JobKey, Py<Worker>>,
     count: usize,
     /// The idle tasks of each node, with the tokens that wake them.
     idle: BTreeMap<NodeKey, Vec<(u64, Py<Worker>)>>,
-    /// Jobs for which a task was woken or created, but has not run yet. Later jobs must not
-    /// overtake them.
+    /// Handler calls for which a task was woken or created, but has not run yet. Later calls must
+    /// not overtake them.
     assigned: VecDeque<PendingJob>,
-    /// Jobs that have no task yet, oldest first.
+    /// Handler calls that have no task yet, oldest first.
     waiting: VecDeque<PendingJob>,
-    /// The keys of the `assigned` and `waiting` jobs that have not been cancelled.
+    /// The keys of the handler calls in `assigned` and `waiting` that have not been cancelled.
     wanted: HashSet<JobKey>,
     /// The keys of the requests that are queued for a handler thread and have not been cancelled.
     pub(crate) for_threads: HashSet<JobKey>,
-    /// Workers to cancel at the end of a turn, each only if it still runs the given job.
+    /// Tasks to cancel at the end of the loop iteration, each only if it still runs the handler
+    /// call with the given key.
     cancelling: VecDeque<(Py<Worker>, JobKey)>,
-    /// Running stream handlers whose peer was lost in this turn (index 0) and in the previous one
-    /// (index 1).
+    /// Running stream handlers whose peer was lost in this loop iteration (index 0) and in the
+    /// previous one (index 1).
     lost: [Vec<JobKey>; 2],
     /// Stream handlers that keep running without their peer, oldest first. Some may have ended
     /// since.
     orphans: VecDeque<JobKey>,
-    /// How many more tasks this turn may create or cancel.
+    /// How many more handler tasks may be created or cancelled in this loop iteration.
     changes_left: usize,
-    /// How many more jobs running tasks may take without sleeping before the next turn.
+    /// How many more queued handler calls tasks may run back to back, without sleeping, before the
+    /// engine is next polled.
     chained_left: usize,
-    /// How many more jobs get a task each before chaining is tried again.
+    /// How many more handler calls get a task each, before one task is again allowed to run several
+    /// back to back.
     unchained_left: usize,
-    /// Whether this turn has already woken or created a task for a message.
+    /// Whether a handler task has already been woken or created for a message in this loop
+    /// iteration.
     has_woken: bool,
-    /// How many handlers have started since this turn began.
+    /// How many handlers have started since the engine was last polled.
     started: usize,
-    /// How many jobs this turn may hold back for tasks that it expects to finish.
+    /// How many new handler calls may stay queued in this loop iteration without a task being
+    /// woken, because that many suspended handlers are expected to finish and free their tasks.
     held_max: usize,
-    /// How many more jobs are not held back, after that expectation was wrong.
+    /// How many more handler calls get a task at once, instead of waiting for a suspended handler
+    /// to finish. It is set after such a wait has proved futile.
     unheld_left: usize,
 }
 
-/// A job that waits for a task, and its handler.
+/// A handler call that waits for a task: the handler, and its message or stream.
 pub(crate) struct PendingJob {
     pub(crate) handler: Arc<Handler>,
     pub(crate) job: Job,
-    /// A cached `job.key()`. A stream locks its state to compute it, and the caller of `lose_peer`
-    /// holds that lock.
+    /// The result of `job.key()`, cached to avoid a deadlock: a stream locks its state to compute
+    /// the key, and the caller of `Workers::lose_peer` already holds that lock.
     key: Option<JobKey>,
 }
 
 impl PendingJob {
-    /// The context that the job's task must be created with: an asyncio task cannot change its own.
+    /// Returns the `contextvars` context that this call's task must be created with, if the call
+    /// needs a specific one. That applies only to asyncio, whose tasks cannot change their context.
     fn task_context(&self, engine: &Engine) -> Option<&Py<PyAny>> {
         (self.handler.call_context.as_ref()).filter(|_| engine.backend().has_futures())
     }
 
-    /// Whether a worker can run this job: the node must match, and so must the context that the job
-    /// requires. `created_with` is the specific context that the worker's task was created with, if
-    /// any.
+    /// Whether a task can run this handler call: it must belong to the same node, and have the
+    /// `contextvars` context that the call requires. `created_with` is the specific context that
+    /// the task was created with, if any.
     fn fits(&self, worker: &Worker, created_with: Option<&Py<PyAny>>) -> bool {
         let needed = self.task_context(worker.engine.get());
         self.job.node() == worker.node && needed.map(Py::as_ptr) == created_with.map(Py::as_ptr)
     }
 }
 
-/// The job that a woken task has taken, and whether its caller still wants it.
+/// The handler call that a woken task has taken, and whether its caller has cancelled it meanwhile.
 pub(crate) enum Taken {
-    /// The job is to run. Any worker that was registered under its key is included, to be dropped
-    /// after unlocking.
+    /// The call is to run. The second field is any worker that was registered under the same key,
+    /// which must be dropped only after the engine is unlocked.
     Wanted(PendingJob, Option<Py<Worker>>),
     Cancelled(PendingJob),
 }
 
-/// The next job for a running task. Any worker that was registered under its key is included, to be
-/// dropped after unlocking.
+/// The next handler call for a task that has just finished one. The second field is any worker that
+/// was registered under the same key, which must be dropped only after the engine is unlocked.
 type Chained = (PendingJob, Option<Py<Worker>>);
 
 impl Workers {
-    /// Returns the pool stored in `slot`. Borrowing only the slot leaves the other fields of `Core`
-    /// usable.
+    /// Returns the task pool stored in the type-erased field `Core::workers`. Borrowing only that
+    /// field leaves the others usable.
     #[inline]
     fn of(slot: &mut Value) -> &mut Workers {
         slot.get_or_default().expect("the slot holds nothing else")
@@ -150,11 +158,11 @@ impl Workers {
         self.idle.remove(&node).unwrap_or_default()
     }
 
-    /// Records that a stream's peer is gone.
+    /// Records that a stream's peer is gone, so that the stream's handler can be cancelled.
     ///
-    /// A running handler is checked two turns later, by when every task that was about to use the
-    /// stream has run and seen the error. A job that has no task yet starts only if it
-    /// `outlives_peer`.
+    /// A running handler is checked two loop iterations later, by when every task that was about to
+    /// use the stream has run and seen the error. A handler that has no task yet starts only if
+    /// `outlives_peer` is set.
     pub(crate) fn lose_peer(&mut self, key: Option<JobKey>, outlives_peer: bool) {
         let Some(key) = key else { return };
         if self.running.contains_key(&key) {
@@ -164,8 +172,8 @@ impl Workers {
         }
     }
 
-    /// Cancels the stream handlers whose peer was lost two turns ago, unless they have work to do
-    /// without it.
+    /// Cancels the stream handlers whose peer was lost two loop iterations ago, unless they are
+    /// cleaning up or the peer had sent all its messages.
     fn end_lost(&mut self) {
         self.lost.swap(0, 1);
         for key in std::mem::take(&mut self.lost[0]) {
@@ -183,14 +191,15 @@ impl Workers {
         }
     }
 
-    /// Whether new messages wait for the task that this turn has already woken, instead of getting
-    /// their own.
+    /// Whether new messages wait for the handler task that was already woken in this loop
+    /// iteration, instead of getting a task each.
     fn is_chaining(&self) -> bool {
         self.has_woken && self.unchained_left == 0
     }
 
-    /// Gives the oldest waiting job to a worker that has just finished one, if it is a message that
-    /// this worker can run and the budget for chaining allows it.
+    /// Gives the oldest queued handler call to a task that has just finished one, so that it need
+    /// not sleep in between. The call must be for a message and suit this task, and
+    /// `CHAINED_JOBS_PER_TURN` must not be used up.
     pub(crate) fn chain(&mut self, worker: &Bound<'_, Worker>) -> Option<Chained> {
         let front = self.waiting.front().filter(|_| self.assigned.is_empty())?;
         let is_next = matches!(front.job, Job::Message(_)) && front.fits(worker.get(), None);
@@ -205,7 +214,8 @@ impl Workers {
         Some((pending, replaced))
     }
 
-    /// Gives a task that was woken or created the oldest assigned job that it can run.
+    /// Gives a task that was just woken or created the oldest handler call in `assigned` that it
+    /// can run.
     pub(crate) fn take_assigned(&mut self, worker: &Bound<'_, Worker>) -> Option<Taken> {
         let own = worker.get();
         let expected = own.state.lock().expected.take()?;
@@ -225,8 +235,8 @@ impl Workers {
         Some(Taken::Wanted(pending, replaced))
     }
 
-    /// Schedules the cancellation of a running job, or prevents a queued one from starting. Returns
-    /// `false` if no task has the job or is due to get it.
+    /// Schedules the cancellation of a running handler, or prevents a queued one from starting.
+    /// Returns `false` if no task of the pool runs the handler or is due to.
     fn cancel(&mut self, key: JobKey) -> bool {
         let Some(worker) = self.running.remove(&key) else {
             self.for_threads.remove(&key);
@@ -236,7 +246,8 @@ impl Workers {
         true
     }
 
-    /// Whether jobs, cancellations or lost streams remain for the next turn.
+    /// Whether the pool has work for the next loop iteration: queued handler calls, cancellations,
+    /// or streams whose peer was lost.
     pub(crate) fn has_more(&self) -> bool {
         let is_lost = self.lost.iter().any(|lost| !lost.is_empty());
         is_lost || !self.cancelling.is_empty() || !self.waiting.is_empty()
@@ -249,8 +260,8 @@ impl Core {
         Workers::of(&mut self.workers)
     }
 
-    /// Parks a worker's task until its node has another job. Returns `None`, which ends the task,
-    /// if the node is closed or has enough idle tasks.
+    /// Puts a task to sleep until its node has another handler call. Returns `None`, which ends the
+    /// task, if the node is closed or has enough idle tasks.
     pub(crate) fn park_idle(
         &mut self,
         worker: &Bound<'_, Worker>,
@@ -284,8 +295,8 @@ impl Core {
         Some(worker)
     }
 
-    /// Removes an ended task from the pool. If it was woken for a job that it never took, the
-    /// newest matching assigned job goes back to the queue.
+    /// Removes an ended task from the pool. If it was woken for a handler call that it never took,
+    /// the newest call in `assigned` that it could have run goes back to the queue.
     pub(crate) fn end_task(&mut self, worker: &Worker) {
         let workers = self.workers();
         workers.count = workers.count.saturating_sub(1);
@@ -315,8 +326,8 @@ fn too_many() -> Fault {
     Fault::new(FaultCode::Overloaded, Retry::NotStarted, text)
 }
 
-/// Assigns a job to an idle or new task, or queues it. If the pool is full, the job is refused with
-/// `Overloaded`.
+/// Assigns a handler call to an idle or new task, or queues it. If the pool is full, the call is
+/// refused with `Overloaded`.
 pub(crate) fn begin(engine: &Bound<'_, Engine>, handler: &Arc<Handler>, job: Job) -> PyResult<()> {
     let handler = Arc::clone(handler);
     let key = job.key();
@@ -329,9 +340,9 @@ pub(crate) fn begin(engine: &Bound<'_, Engine>, handler: &Arc<Handler>, job: Job
         let is_chained = matches!(pending.job, Job::Message(_)) && workers.is_chaining();
         workers.unchained_left = workers.unchained_left.saturating_sub(1);
         workers.unheld_left = workers.unheld_left.saturating_sub(1);
-        // A long queue also counts against the turn's budget, and so ends it. Further messages then
-        // stay in their sockets, where peers are served fairly and one that reads no replies is
-        // paused.
+        // Once the queue is long, queued calls count like new tasks, so that the engine soon stops
+        // reading and yields to the event loop. Further messages then stay in their sockets, where
+        // peers are served fairly and one that reads no replies is paused.
         if !is_chained || workers.waiting.len() >= TURN_TASKS_MAX - 1 {
             core.engine.note_task();
         }
@@ -355,18 +366,20 @@ pub(crate) fn begin(engine: &Bound<'_, Engine>, handler: &Arc<Handler>, job: Job
     step.take(engine).map(drop)
 }
 
-/// The part of scheduling a job that may run Python code, and so must follow unlocking the engine.
+/// The part of scheduling a handler call that may run Python code, and so is done after the engine
+/// is unlocked.
 enum Step {
-    /// An idle task was woken. Only its worker's reference remains to be dropped.
+    /// An idle task was woken. All that remains is to drop the reference to its `Worker`.
     Woken(Py<Worker>),
-    /// A task must be created, in the given context or else in a copy of the node's.
+    /// A task must be created, in the given `contextvars` context or else in a copy of the node's.
     Spawn(Py<Worker>, Option<Py<PyAny>>),
     Refuse(PendingJob, Fault),
     Wait,
 }
 
 impl Step {
-    /// Performs the step. Returns `false` for `Wait`.
+    /// Finishes scheduling a handler call, with the engine unlocked. Returns `false` if the call
+    /// stays queued (`Step::Wait`).
     #[inline]
     fn take(self, engine: &Bound<'_, Engine>) -> PyResult<bool> {
         match self {
@@ -379,8 +392,8 @@ impl Step {
     }
 }
 
-/// Creates a worker's task. If the application's task factory raises, the job that the task would
-/// have taken gets a `HandlerFailure`.
+/// Creates the Python task for a `Worker`. If the application's task factory raises, the handler
+/// call that the task would have run fails with `HandlerFailure`.
 fn spawn(worker: &Bound<'_, Worker>, context: Option<Py<PyAny>>) -> PyResult<()> {
     let (py, own) = (worker.py(), worker.get());
     let engine = own.engine.get();
@@ -404,16 +417,18 @@ fn spawn(worker: &Bound<'_, Worker>, context: Option<Py<PyAny>>) -> PyResult<()>
 }
 
 impl Core {
-    /// Sends a `Cancelled` fault for a cancelled request that no task works on. Without it, a
-    /// request whose reply was deferred would keep its caller's request credit.
+    /// Sends a `Cancelled` fault for a cancelled request that no task works on. A request holds its
+    /// caller's flow-control credit until it is answered, so one whose reply was deferred would
+    /// otherwise keep that credit.
     pub(crate) fn reply_cancelled(&mut self, key: JobKey) {
         if let JobKey::Call(key) = key {
             self.fault(key, &cancelled_fault());
         }
     }
 
-    /// Wakes an idle task or prepares a new one for a job, which the caller must then add to
-    /// `assigned`. Returns `None` if no task is idle and none may be created in this turn.
+    /// Wakes an idle task or prepares a new one for a handler call, which must then be added to
+    /// `Workers::assigned`. Returns `None` if no task is idle and no more may be created in this
+    /// loop iteration.
     fn find_task(
         &mut self,
         engine: &Bound<'_, Engine>,
@@ -445,10 +460,12 @@ impl Core {
     }
 }
 
-/// Resets the pool's budgets at the start of a turn, and cancels the handlers of lost streams.
+/// Resets the task pool's limits for a new loop iteration, and cancels the handlers of streams
+/// whose peer was lost.
 pub(crate) fn begin_turn(core: &mut Core) {
     let workers = core.workers();
-    // Jobs still wait although the chain had budget left, so a handler has suspended its task.
+    // Calls are still queued although the last task was allowed to run more of them back to back.
+    // So a handler has suspended that task, and the next calls get a task each.
     if !workers.waiting.is_empty() && workers.chained_left > 0 && workers.assigned.is_empty() {
         workers.unchained_left = UNCHAINED_JOBS;
         if workers.held_max > 0 {
@@ -464,8 +481,8 @@ pub(crate) fn begin_turn(core: &mut Core) {
     workers.end_lost();
 }
 
-/// Cancels and starts as many jobs as the turn's budget allows. Returns whether work remains for
-/// the next turn.
+/// Cancels and starts as many handlers as the limits of one loop iteration allow. Returns whether
+/// work remains for the next iteration.
 pub(crate) fn end_turn(engine: &Bound<'_, Engine>) -> PyResult<bool> {
     while cancel_next(engine)? || start_next(engine)? {}
     engine

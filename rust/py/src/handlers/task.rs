@@ -1,4 +1,5 @@
-//! The methods that a pooled handler task calls: take a job, report its outcome, get the next.
+//! The methods that a pooled task calls to run async handlers: take a handler call (job), report
+//! its outcome, and get the next.
 
 use pyo3::prelude::*;
 use pyo3::{IntoPyObjectExt, intern};
@@ -60,20 +61,23 @@ impl Worker {
     fn next(slf: &Bound<'_, Self>) -> PyResult<Option<Py<PyAny>>> {
         let (py, own) = (slf.py(), slf.get());
         let engine = own.engine.get();
-        // A task that was cancelled ends, so that its cancellation cannot hit the next handler. Nor
-        // may that handler see context variables which the last one has set.
+        // A task that was cancelled is not reused, so that its cancellation cannot hit the next
+        // handler. The next handler must also not see context variables that the last one has set,
+        // which is checked below.
         if own.state.lock().cancelled {
             return Ok(None);
         }
         let context = match own.context.is_here(py)? {
             true => None,
-            // An asyncio task cannot change its context.
+            // The last handler has set a context variable, and an asyncio task cannot switch to a
+            // fresh context, so this task ends.
             false if engine.backend().has_futures() => return Ok(None),
             false => Some(own.context.fresh(py)?),
         };
         let chain = |core: &mut Core| {
             let chained = core.workers().chain(slf)?;
-            // Flush overdue replies, so that they do not wait for the end of a long chain of jobs.
+            // Flush overdue replies, so that they do not wait while this task runs many more
+            // handlers back to back.
             if core.engine.flush_overdue() {
                 core.flush();
             }
@@ -112,8 +116,8 @@ impl Worker {
                 core.reply_cancelled(key);
             }
         })?;
-        // Drop `cancel` to break a reference cycle: it refers to the task, whose last exception may
-        // refer to this worker.
+        // Drop the stored `cancel` callback to break a reference cycle: it refers to the task,
+        // whose last exception may refer to this `Worker`.
         let (cancelled, _) = self
             .state
             .with(|state| (state.cancelled, state.cancel.take()));
@@ -127,7 +131,8 @@ impl Worker {
 }
 
 impl Worker {
-    /// Makes `pending` the worker's job, and returns it to Python as (handler, argument, context).
+    /// Records `pending` as the handler call that this task runs, and returns it to Python as
+    /// (handler, argument, context).
     #[inline]
     fn accept<'py>(
         &self,

@@ -105,8 +105,8 @@ impl InThread {
 }
 
 impl State {
-    /// Removes cancelled calls when the queue is about to grow. Returns them, to be dropped after
-    /// unlocking.
+    /// Removes cancelled calls when the queue is about to reallocate. Returns them for the caller
+    /// to drop after unlocking the engine, since that can run Python code.
     fn sweep(&mut self, core: &mut Core) -> VecDeque<Call> {
         if self.calls.len() < self.calls.capacity() {
             return VecDeque::new();

@@ -1,4 +1,5 @@
-//! The state of a pooled handler task, and the jobs that it runs. Its Python methods are in `task`.
+//! The state of a pooled handler task, and the handler calls (jobs) that it runs. Its Python
+//! methods are in the module `task`.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,7 +16,8 @@ use crate::runtime::Key;
 use crate::runtime::core::Engine;
 use crate::runtime::guarded::Guarded;
 
-/// Identifies a job, so that it can be cancelled. Requests and streams have separate id spaces.
+/// Identifies a handler call by its request or stream, so that it can be cancelled. Requests and
+/// streams have separate id spaces.
 #[derive(Clone, Copy, Eq, Hash, PartialEq)]
 pub(crate) enum JobKey {
     /// A request, or a gRPC client's streaming call, which shares the id space of requests.
@@ -56,7 +58,7 @@ impl Job {
         }
     }
 
-    /// Whether the job is a stream that was reset or has lost its connection.
+    /// Whether this handler call is for a stream that was reset or has lost its connection.
     pub(crate) fn is_lost(&self) -> bool {
         matches!(self, Job::Stream(stream) if stream.is_lost())
     }
@@ -76,7 +78,8 @@ impl Job {
         }
     }
 
-    /// Ends a job with a fault, because its handler will not run or did not finish.
+    /// Ends the call's request or stream with a fault, because its handler will not run or did not
+    /// finish.
     pub(crate) fn refuse(&self, py: Python<'_>, chosen: &Fault) -> PyResult<()> {
         match self {
             Job::Message(message) => {
@@ -88,9 +91,11 @@ impl Job {
     }
 }
 
-/// Marks a task that was woken or created for an assigned job, and has not taken one yet.
+/// Marks a task that was woken or created to run a handler, and has not yet taken a call from
+/// `Workers::assigned`.
 pub(crate) struct Expected {
-    /// The context that the task was created with, if its job requires a specific one.
+    /// The `contextvars` context that the task was created with, if its handler call requires a
+    /// specific one.
     pub(crate) context: Option<Py<PyAny>>,
 }
 
@@ -102,7 +107,7 @@ pub(crate) struct State {
     /// The Python callable that cancels the task.
     pub(crate) cancel: Option<Py<PyAny>>,
     pub(crate) cancelled: bool,
-    /// The job whose cancellation has cancelled this task.
+    /// The request or stream whose cancellation has cancelled this task.
     pub(crate) cancelled_job: Option<JobKey>,
 }
 
@@ -111,7 +116,7 @@ pub(crate) struct State {
 pub(crate) struct Worker {
     pub(crate) engine: Py<Engine>,
     pub(crate) node: NodeKey,
-    /// The node's context, a copy of which the task starts with.
+    /// The node's `contextvars` context. The task starts with a copy of it.
     pub(crate) context: Arc<Context>,
     pub(crate) state: Guarded<State>,
 }
@@ -126,7 +131,8 @@ impl Worker {
         }
     }
 
-    /// Cancels the task if it still runs the job `key`, and returns whether it did.
+    /// Cancels the task if it still runs the handler for the request or stream `key`, and returns
+    /// whether it did.
     pub(crate) fn cancel_job(&self, py: Python<'_>, key: JobKey) -> PyResult<bool> {
         if (self.state).with(|state| state.job.as_ref().and_then(Job::key)) != Some(key) {
             return Ok(false);

@@ -12,8 +12,8 @@ use crate::runtime::waiters::{Entry, results_list};
 
 impl PeerHandle {
     /// Sends a one-way message. Returns `false`, having sent nothing, if it must wait for credit or
-    /// a connection, or if the task's time slice is used up. `is_first` and `is_last` give its
-    /// position among the messages of one Python call.
+    /// a connection, or if the task must first yield to the event loop. `is_first` and `is_last`
+    /// give the message's position among those of one Python call, such as `send_many`.
     #[inline]
     pub(crate) fn try_send(
         &self,

@@ -10,7 +10,8 @@ use ztransport_engine::{NodeKey, PeerKey};
 use crate::peer::entry::HandleRef;
 use crate::runtime::core::{Core, Engine};
 
-/// Updates `has_left_cluster` on the pooled peers that match a member's name or address.
+/// Records that a cluster member has joined or left, on each of the node's redialled (pooled) peers
+/// that has the member's name or address.
 pub(crate) fn note_member(core: &mut Core, node: NodeKey, name: &str, at: &str, is_present: bool) {
     for peer in core.engine.pooled_peers(node) {
         let Some(entry) = core.peer(peer) else {
@@ -19,8 +20,9 @@ pub(crate) fn note_member(core: &mut Core, node: NodeKey, name: &str, at: &str, 
         let HandleRef::Strong(peer_handle) = &entry.handle_ref else {
             continue;
         };
-        // A member may rejoin under its old name at a new address. So on a join, the name matches
-        // only peers that are connected.
+        // A member may rejoin under its old name at a new address, and the peer for the old address
+        // must stay marked as departed. So on a join, the name matches only peers that are
+        // connected.
         let peer_handle = peer_handle.get();
         let goes_by_name = !is_present || peer_handle.is_up();
         let is_meant =
@@ -45,8 +47,8 @@ pub(crate) fn close_if_unused(engine: &Bound<'_, Engine>, peer: PeerKey) -> PyRe
     let Some(peer_handle) = peer_handle else {
         return Ok(());
     };
-    // Swap our strong reference for a weak one: if the handle survives, the application still holds
-    // it.
+    // To find out whether the application still holds the peer's handle, swap our strong reference
+    // for a weak one and see whether the handle survives.
     let weak = HandleRef::Weak(PyWeakrefReference::new(peer_handle.bind(py))?.unbind());
     drop(peer_handle);
     let hold = |handle_ref| {

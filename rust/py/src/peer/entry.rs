@@ -13,10 +13,11 @@ use crate::runtime::core::{Core, Engine};
 
 /// The binding's reference to a peer's handle, which decides how long the peer lives.
 pub(crate) enum HandleRef {
-    /// An accepted or pooled peer: the binding keeps its handle alive until the peer is gone.
+    /// For an accepted peer, or a dialled one that is shared (pooled): the binding keeps the handle
+    /// alive until the peer is gone.
     Strong(Py<PeerHandle>),
-    /// An unpooled peer that was dialled: it is closed when the application drops its last
-    /// reference.
+    /// For a dialled peer that is not shared: it is closed when the application drops its last
+    /// reference to the handle.
     Weak(Py<PyWeakrefReference>),
 }
 
@@ -58,7 +59,8 @@ pub(crate) struct PeerEntry {
 }
 
 impl PeerEntry {
-    /// Returns a peer's entry. Borrowing only the engine leaves the other fields of `Core` usable.
+    /// Returns the binding's state for a peer. It borrows only the engine, so that the caller can
+    /// still use the other fields of `Core`.
     #[inline]
     pub(crate) fn of(
         engine: &mut ztransport_engine::Engine,

@@ -59,8 +59,8 @@ impl PeerRef {
     }
 }
 
-/// A peer's two names in errors: its `repr`, and the value of `Error.peer` (its address and node
-/// id), if known.
+/// The two ways in which errors name a peer: its `repr`, and the value of `Error.peer` (its address
+/// and node id), if known.
 pub(crate) type Names = (Py<PyString>, Option<Py<PyString>>);
 
 #[derive(Default)]
@@ -84,15 +84,16 @@ pub(crate) struct PeerHandle {
     peer: PeerKey,
     pub(crate) node: NodeKey,
     known: Guarded<Details>,
-    /// `DISCONNECTED`, `REPLACING` or `UP`. It is a single atomic because other threads read it at
-    /// any time.
+    /// The connection state: `DISCONNECTED`, `REPLACING` or `UP`. It is a single atomic because
+    /// other threads may read it at any time.
     state: AtomicU8,
     /// Whether the connection accepts no new calls and only finishes running ones, as after a
     /// GOAWAY.
     is_retiring: AtomicBool,
     /// Whether the peer has ever been connected.
     was_up: AtomicBool,
-    /// Whether dropping this handle closes the peer, as for an unpooled one.
+    /// Whether dropping this handle closes the peer. That is so for a dialled peer that is not
+    /// shared (pooled).
     closes_on_drop: AtomicBool,
     /// Whether the peer was dialled with `protocol="grpc"`.
     is_grpc_server: AtomicBool,
@@ -158,7 +159,8 @@ impl PeerHandle {
         reply::class(py).map(drop)
     }
 
-    /// Encodes a call's metadata. A gRPC server also accepts pairs, which may repeat a name.
+    /// Encodes a call's metadata, which is a mapping. For a gRPC server it may also be a sequence
+    /// of pairs, in which a name can repeat.
     #[inline]
     pub(crate) fn metadata_block(&self, metadata: Option<&Bound<'_, PyAny>>) -> PyResult<Vec<u8>> {
         match metadata {
@@ -182,7 +184,8 @@ impl PeerHandle {
         self.is_up() && !self.is_retiring.load(Ordering::Relaxed)
     }
 
-    /// Marks the connection as accepting no new calls, and wakes the tasks that wait for that.
+    /// Marks the peer's connection as accepting no new calls, and wakes the tasks that wait for it
+    /// to close or stop accepting calls.
     pub(crate) fn retire(&self, py: Python<'_>) -> PyResult<()> {
         self.is_retiring.store(true, Ordering::Relaxed);
         self.engine.get().with(py, |core| {
@@ -293,11 +296,11 @@ impl PeerHandle {
         }
     }
 
-    /// Returns the peer's names for errors. They are cached, because `send_nowait` raises an error
-    /// for every message that finds no credit.
+    /// Returns the peer's `repr` and its value for `Error.peer`. They are cached, because
+    /// `send_nowait` raises an error for every message that finds no credit.
     pub(crate) fn names(&self, py: Python<'_>) -> Names {
-        // Read and cache under one lock, or another thread could cache the names of an earlier
-        // connection.
+        // Read the peer's details and cache its names under one lock. Otherwise another thread
+        // could cache the names of an earlier connection.
         let mut known = self.known.lock();
         let Details { info, names, .. } = &mut *known;
         let (repr, named) = names.get_or_insert_with(|| {

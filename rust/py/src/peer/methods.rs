@@ -80,7 +80,7 @@ impl PeerHandle {
     }
 
     /// Sends a one-way message. Returns `False`, having sent nothing, if it must wait for credit or
-    /// a connection, or the task must yield first.
+    /// a connection, or the task must first yield to the event loop.
     fn _send(
         &self,
         py: Python<'_>,
@@ -93,8 +93,8 @@ impl PeerHandle {
         self.try_send(subject, payload, &block, true, true)
     }
 
-    /// Sends `payloads` from index `start` until it must wait or yield. Returns the index of the
-    /// first unsent payload.
+    /// Sends `payloads` from index `start` until the task must wait for credit or yield to the
+    /// event loop. Returns the index of the first unsent payload.
     fn _send_many(
         &self,
         py: Python<'_>,
@@ -120,15 +120,16 @@ impl PeerHandle {
         Ok(sent)
     }
 
-    /// Returns a ticket for the queue of tasks that wait to send on a subject.
+    /// Returns a `Ticket`: the task's place in the queue of those that wait for credit or a
+    /// connection to send on a subject.
     fn _ticket(slf: &Bound<'_, Self>, subject: &str) -> PyResult<Ticket> {
         let (py, own) = (slf.py(), slf.get());
         let is_gone = own
             .engine
             .get()
             .with(py, |core| core.peer(own.peer()).is_none())?;
-        // A task whose time slice is used up yields first. Its next attempt to send raises this
-        // error.
+        // Raise if the peer is gone, unless the task has used up its time slice. In that case it
+        // yields to the event loop first, and its next attempt to send raises.
         if is_gone && !own.engine.get().slice.is_over() {
             return Err(own.annotate(py, own.gone_error(py), "send", subject));
         }
@@ -138,8 +139,8 @@ impl PeerHandle {
 
     /// Returns a waiter for the peer's first connection; `None` if it has connected before.
     ///
-    /// A peer that has lost its connection is redialled indefinitely, and each of its calls waits
-    /// until its own timeout.
+    /// There is no need to wait for a later connection: a peer that has lost one is redialled
+    /// indefinitely, and each call waits for that until its own timeout.
     fn _opening(&self, py: Python<'_>) -> PyResult<Option<Py<Waiter>>> {
         if self.was_up() {
             return Ok(None);
@@ -158,8 +159,9 @@ impl PeerHandle {
         })
     }
 
-    /// Returns a waiter that completes when an unpooled peer stops accepting calls; `None` if its
-    /// connection is already retiring. If the connection has ended, it raises the reason.
+    /// Returns a waiter that completes when an unpooled peer stops accepting calls; `None` if it is
+    /// connected but has stopped already, as after GOAWAY. If the connection has ended, it raises
+    /// the reason.
     fn _retiring(&self, py: Python<'_>) -> PyResult<Option<Py<Waiter>>> {
         if self.is_up() && !self.accepts_calls() {
             return Ok(None);
@@ -168,7 +170,8 @@ impl PeerHandle {
         waiter.map(Some).ok_or_else(|| self.gone_error(py))
     }
 
-    /// Marks the connection as retiring, as a GOAWAY does. The peer is not notified.
+    /// Marks the connection as accepting no new calls, as a GOAWAY from the peer does. The peer is
+    /// not notified.
     fn _retire(&self, py: Python<'_>) -> PyResult<()> {
         self.retire(py)
     }
@@ -308,7 +311,8 @@ impl PeerHandle {
         annotate_error(error, peer_name, ("request", subject, repr, timeout))
     }
 
-    /// Applies `_name` to each exception in a batch's results. Returns whether there were any.
+    /// Adds this peer, the subject and the timeout to each exception among the results of a batch
+    /// of requests. Returns whether there were any exceptions.
     fn _name_all(
         &self,
         answers: &Bound<'_, PyList>,

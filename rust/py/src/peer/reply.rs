@@ -34,8 +34,9 @@ impl ResponseMetadata {
         Ok(())
     }
 
-    /// Creates a `GrpcReply` with this metadata. The class has no Python constructor, so this runs
-    /// no Python code and is safe in an application thread's turn.
+    /// Creates a `GrpcReply` with this metadata. The class has no constructor written in Python, so
+    /// no Python code runs. That lets a blocked thread of `ztransport.sync` deliver the reply
+    /// itself.
     pub(crate) fn reply<'py>(self, message: &Bound<'py, PyBytes>) -> PyResult<Bound<'py, PyAny>> {
         let reply = class(message.py())?.call1((message,))?;
         self.attach(&reply).map(|()| reply)

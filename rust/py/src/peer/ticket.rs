@@ -50,8 +50,8 @@ impl Ticket {
     /// Leave the queue, and wake the tasks that are next.
     fn leave(&self, py: Python<'_>) -> PyResult<()> {
         let engine = self.peer_handle.get().engine.get();
-        // A task of a closed event loop may be garbage-collected in any thread, where the engine is
-        // unusable.
+        // There is nothing to do if the task never queued, or if this thread may not use the
+        // engine: a task of a closed event loop may be garbage-collected in any thread.
         let (Some(number), Ok(())) = (self.number.get(), engine.check_caller(py)) else {
             return Ok(());
         };

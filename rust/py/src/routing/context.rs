@@ -23,11 +23,12 @@ fn copy_context(py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
         .call0()
 }
 
-/// The context in which a node was opened. Each of its handlers runs in a copy.
+/// The `contextvars` context in which a node was opened. Each of the node's handlers runs in a
+/// copy.
 pub(crate) struct Context {
     context: Py<PyAny>,
-    /// A spare copy that no synchronous handler has changed. The next one reuses it instead of
-    /// copying.
+    /// A spare copy of the context that no handler has changed. The next synchronous handler runs
+    /// in it, which saves making a new copy.
     copy: Mutex<Option<Py<PyAny>>>,
 }
 
@@ -53,7 +54,8 @@ impl Context {
         copy.map_or_else(|| self.fresh(py), |copy| Ok(copy.into_bound(py)))
     }
 
-    /// Keeps a lent copy as the spare for the next call, unless the handler has changed it.
+    /// Keeps the context copy that `lend` returned as the spare for the next call, unless the
+    /// handler has changed it.
     #[inline]
     pub(crate) fn give_back(&self, copy: Bound<'_, PyAny>) {
         let replaced = self
@@ -62,11 +64,12 @@ impl Context {
         drop(replaced);
     }
 
-    /// Returns `copy` if a call that began in it must continue in it. If any other copy would do,
-    /// it becomes the spare again and the result is `None`.
+    /// Decides whether a handler that began in the context `copy` and returned an awaitable must
+    /// continue in that same copy. Returns it if so; otherwise keeps it for reuse and returns
+    /// `None`.
     ///
-    /// Equal values are not enough: a `contextvars.Token` refers to its context and can reset only
-    /// that one, so the reference count must be unchanged too.
+    /// Unchanged values are not enough for reuse: a `contextvars.Token` refers to its context and
+    /// can reset only that one, so the reference count must be unchanged too.
     pub(crate) fn unless_interchangeable(
         &self,
         copy: Bound<'_, PyAny>,

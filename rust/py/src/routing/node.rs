@@ -25,9 +25,10 @@ pub(crate) struct NodeEntry {
     pub(crate) expose_errors: bool,
     /// The callback to invoke when the node's cluster membership has changes.
     pub(crate) members_changed: Option<Py<PyAny>>,
-    /// Tokens of the tasks that wait for the node's drain to end.
+    /// Tokens of the tasks that wait for the node's graceful shutdown (drain) to end.
     pub(crate) drain_waiters: Vec<u64>,
-    /// The fallback handler that holds calls while the node is still registering its handlers.
+    /// The fallback handler that makes calls wait while a new node is still registering its
+    /// handlers.
     pub(crate) early: Option<Arc<Handler>>,
     /// While this callback is set, one-way messages without a handler are buffered, and it is
     /// called for each.
@@ -53,7 +54,8 @@ impl NodeEntry {
         self.drained && self.counters.handling <= 0
     }
 
-    /// Returns a node's entry. Borrowing only the engine leaves the other fields of `Core` usable.
+    /// Returns the binding's state for a node. It borrows only the engine, so that the caller can
+    /// still use the other fields of `Core`.
     pub(crate) fn of(engine: &mut Engine, key: NodeKey) -> Option<&mut NodeEntry> {
         engine.node_value(key)?.get_mut()
     }

@@ -19,11 +19,12 @@ type Prefixes = BTreeMap<Vec<u8>, Arc<Handler>>;
 /// A registered Python function that handles messages or streams.
 pub(crate) struct Handler {
     pub(crate) function: Py<PyAny>,
-    /// Whether the function is called in a pooled task rather than inline during the turn.
+    /// Whether the function runs in a task of the handler pool. If not, it is called directly when
+    /// its message is delivered.
     pub(crate) is_async: bool,
     pub(crate) context: Arc<Context>,
-    /// For the continuation of one call: the context in which it began, if it must stay in that
-    /// one.
+    /// Set only on the one-off handler that awaits what a synchronous handler has returned: the
+    /// `contextvars` context in which that call began, if it must continue in the same one.
     pub(crate) call_context: Option<Py<PyAny>>,
 }
 
@@ -46,7 +47,8 @@ impl Handler {
     }
 }
 
-/// A callable that returns an existing awaitable, and records whether a task has taken it.
+/// A callable that returns an existing awaitable, so that the task pool can run it like an async
+/// handler. The flag records whether it was called.
 #[pyclass(frozen)]
 struct Awaited(Py<PyAny>, AtomicBool);
 
@@ -77,7 +79,8 @@ impl Drop for Awaited {
     }
 }
 
-/// The receivers of one subject, as cached for one connection.
+/// The handlers and the subscription that serve one subject. Each connection caches the routes of
+/// its subjects.
 pub(crate) struct Route {
     pub(crate) subject: Py<PyString>,
     pub(crate) handler: Option<Arc<Handler>>,
@@ -243,8 +246,9 @@ fn by_prefix<'a>(prefixes: &'a Prefixes, name: &str) -> Option<&'a Arc<Handler>>
     if name.starts_with(RESERVED_PREFIX) {
         return None;
     }
-    // The greatest key up to `name` is either its longest registered prefix, or begins with that
-    // prefix. In the second case, search again for the part that both have in common.
+    // In sorted order, the last key that is not after `name` is either the longest registered
+    // prefix of `name`, or begins with that prefix. In the second case, search again with the part
+    // that the key and `name` have in common.
     let mut name = name.as_bytes();
     loop {
         let mut before = prefixes.range::<[u8], _>((Unbounded, Included(name)));

@@ -60,7 +60,8 @@ impl ApplicationThreads {
         self.wakeups.events().watched()
     }
 
-    /// Makes the event loop run a turn. The caller must hold the loop lock.
+    /// Makes the event loop poll the engine and deliver its events. The caller must hold the
+    /// `LoopLock`.
     #[inline]
     pub(crate) fn wake_loop(&self) {
         debug_assert!(self.lock().is_held());
@@ -73,8 +74,8 @@ impl ApplicationThreads {
         self.wake_loop();
     }
 
-    /// Clears the event loop's wake-up at the start of its turn, and returns the futures that it
-    /// must complete.
+    /// Clears the event loop's wake-up before it polls the engine, and returns the asyncio futures
+    /// that other threads have left for it to complete.
     pub(crate) fn take_deferred(&self) -> Vec<Py<PyAny>> {
         self.wakeups.begin_turn();
         std::mem::take(&mut self.futures.lock())

@@ -23,8 +23,8 @@ impl Waiter {
         failed.transpose()
     }
 
-    /// Drives the `await`: the first call yields the object that suspends the task, and the second
-    /// ends the `await` or raises the outcome.
+    /// Drives the `await`: the first call yields the object that suspends the task. The second ends
+    /// the `await`, or raises if the awaited operation has failed.
     fn __next__(slf: &Bound<'_, Self>) -> PyResult<Option<Py<PyAny>>> {
         let own = slf.get();
         if own.began.swap(true, Ordering::Relaxed) {

@@ -23,11 +23,12 @@ enum Kind {
     Trio {
         current_task: Py<PyAny>,
         effective_deadline: Py<PyAny>,
-        /// The last Trio cancel status found to have no deadline; a cache for `seconds_left`.
+        /// The last cancel status (Trio's internal record of a task's cancel scopes) found to have
+        /// no deadline. `seconds_left` skips the costly deadline query for it.
         unbounded: Guarded<Option<Py<PyAny>>>,
-        /// Turns an abort function into the object that a task yields to Trio in order to sleep. In
-        /// safe mode, it instead turns a waiter into an `__await__` iterator that uses only Trio's
-        /// public API.
+        /// Turns an abort function into the object that a task yields to Trio in order to sleep.
+        /// With `is_safe_mode`, which avoids Trio's internals, it instead turns a waiter into an
+        /// `__await__` iterator that uses only Trio's public API.
         trap: Py<PyAny>,
         is_safe_mode: bool,
         reschedule: Py<PyAny>,
@@ -55,7 +56,7 @@ pub(crate) struct Backend {
     log: Py<PyAny>,
     /// `soon(function)` schedules a call in the event loop, from any thread.
     soon: Py<PyAny>,
-    /// Whether the event loop is inside an engine turn.
+    /// Whether the event loop is currently delivering the engine's events.
     in_turn: AtomicBool,
     /// Set if other threads may use the engine while the event loop sleeps, as in
     /// `ztransport.sync`.
@@ -150,8 +151,8 @@ impl Backend {
         self.application_threads.get()
     }
 
-    /// Returns the state shared with application threads if the current thread is one and holds the
-    /// loop lock. Such a thread must not call into the event loop.
+    /// Returns the shared wake-up state if the current thread is not the event loop's and holds the
+    /// `LoopLock`. Such a thread may use the engine, but must not call into the event loop.
     #[inline]
     pub(crate) fn as_application_thread(&self) -> Option<&ApplicationThreads> {
         self.application_threads()
@@ -178,9 +179,9 @@ impl Backend {
             }
             Kind::Asyncio { create_future, .. } => {
                 if self.in_turn.load(Ordering::Relaxed) {
-                    // A wait that begins inside a turn comes from an eager task, or from a handler
-                    // that runs the event loop re-entrantly. Schedule a flush, which detects the
-                    // second case and fails the wait.
+                    // A wait that begins while the engine's events are being delivered comes from
+                    // an eager task, or from a handler that runs the event loop re-entrantly. The
+                    // latter would hang, so schedule a flush, which detects it and fails the wait.
                     self.wake_flusher(py)?;
                 }
                 create_future.call0(py)
@@ -207,7 +208,8 @@ impl Backend {
         Ok(task.as_ptr() as usize)
     }
 
-    /// In Trio's safe mode, returns the function that awaits a waiter through Trio's public API.
+    /// Returns the function that awaits a waiter through Trio's public API; `None` unless the
+    /// backend is in safe mode, in which it avoids Trio's internals.
     #[inline]
     pub(crate) fn public_sleep(&self) -> Option<&Py<PyAny>> {
         match &self.kind {
@@ -275,18 +277,18 @@ impl Backend {
         Ok(own)
     }
 
-    /// Caches a Trio cancel status that has no deadline, by identity and until the next turn,
-    /// because querying the deadline costs more than the rest of a call. If the scope gets a
-    /// deadline meanwhile, the peer receives only the call's own timeout, but the scope still
-    /// cancels the call on time.
+    /// Remembers that a task's Trio cancel scopes (`status`, compared by identity) have no
+    /// deadline, because querying the deadline costs more than the rest of a call. This lasts until
+    /// the engine is next polled. If a scope gets a deadline meanwhile, the peer receives only the
+    /// call's own timeout, but the scope still cancels the call on time.
     fn set_unbounded(&self, status: Option<Py<PyAny>>) {
         if let Kind::Trio { unbounded, .. } = &self.kind {
             unbounded.with(|known| std::mem::replace(known, status));
         }
     }
 
-    /// Clears the cached Trio cancel status at the start of a turn, since deadlines may have
-    /// changed.
+    /// Forgets which Trio cancel scopes had no deadline. It is called each time the engine is
+    /// polled, since deadlines may have changed.
     pub(crate) fn forget_scopes(&self) {
         self.set_unbounded(None);
     }
@@ -320,8 +322,8 @@ impl Backend {
                 is_safe_mode: true,
                 ..
             } => reschedule.bind(py).call1((sleeper,)).map(drop),
-            // The waiter holds the outcome, so the task is resumed with a bare `None`, which is
-            // cheapest.
+            // The `Waiter` holds the outcome, so the task is resumed with a bare `None` instead of
+            // an outcome object, which is cheaper.
             Kind::Trio { reschedule, .. } => {
                 (reschedule.bind(py).call1((sleeper, py.None()))).map(drop)
             }

@@ -41,31 +41,34 @@ pub(crate) struct Core {
     pub(crate) waiters: Waiters<Waiter>,
     /// Tasks to resume once the engine is unlocked.
     woken: Vec<Py<Waiter>>,
-    /// The handlers' task pool and, in `early`, the messages that wait for a handler. Both are
-    /// type-erased because their types belong to a higher layer.
+    /// The pool of tasks that run async handlers. Like `early`, the messages that arrived before
+    /// their handlers, it is type-erased because its type belongs to a higher layer.
     pub(crate) workers: Value,
     pub(crate) early: Value,
-    /// The reusable buffer for the engine's events. A turn takes it, so `None` means that one is
-    /// running.
+    /// The reusable buffer for the engine's events. It is taken out while events are being
+    /// delivered, so `None` shows that a delivery is in progress.
     pub(crate) batch: Option<Batch>,
     /// Whether `batch` holds events that an application thread has left for the event loop to
     /// deliver.
     pub(crate) is_batch_due: bool,
-    /// Whether output was queued since the last turn or flush.
+    /// Whether output has been queued and not flushed yet.
     pub(crate) is_flush_due: bool,
-    /// The serial number of the newest waiter when the current turn began.
+    /// The serial number of the newest waiter when the current delivery of events began. It
+    /// identifies the waits begun since, which must fail if a handler re-enters the event loop.
     pub(crate) turn_began: u32,
-    /// The engine's time at the last batch of events, and the `Instant` at which that was.
+    /// The engine's time at the last batch of events, and the matching `Instant`. `Core::clock`
+    /// derives the current time from them.
     pub(crate) read_at: (Time, Instant),
     /// The token that wakes the Trio task which flushes output, while that task is parked.
     pub(crate) flusher: Option<u64>,
     pub(crate) senders: Senders,
     pub(crate) waits: Waits,
-    /// Messages and acknowledgements have separate pacers, so that writing an acknowledgement does
-    /// not delay the message that follows it.
+    /// Rate-limits the immediate writes of messages. Acknowledgements have a separate limiter, so
+    /// that writing one does not delay the message that follows it.
     send_pacer: Pacer,
     pub(crate) acknowledgement_pacer: Pacer,
-    /// Connections on which queued stream handlers may be able to start.
+    /// Connections with streams whose handlers are waiting to start, and may now be within
+    /// `handler_bytes_max`.
     pub(crate) handlers_due: BTreeSet<ConnectionKey>,
 }
 
@@ -155,8 +158,8 @@ impl Engine {
     /// `UsedAfterFork` in a child process, `WrongThread` in another thread.
     #[inline(always)]
     pub(crate) fn with<T>(&self, py: Python<'_>, act: impl FnOnce(&mut Core) -> T) -> PyResult<T> {
-        // Check the thread before locking: a wrong thread that held the lock even briefly would
-        // make the owner's `try_lock` fail.
+        // Check that this thread may use the engine before locking it. If another thread held the
+        // lock even briefly, the rightful thread's `try_lock` would fail.
         self.check_caller(py)?;
         let mut core = self.core.try_lock().ok_or_else(|| wrong_thread(py))?;
         let value = act(&mut core);
@@ -186,7 +189,7 @@ impl Engine {
         waiters.try_for_each(|waiter| waiter.get().resume(py, Ok(py.None())))
     }
 
-    /// Writes the output that was queued since the last turn or flush, if there is any.
+    /// Writes the output that has been queued and not flushed yet, if there is any.
     #[inline]
     pub(crate) fn flush_due(&self, py: Python<'_>) -> PyResult<()> {
         self.with(py, |core| {
@@ -217,7 +220,8 @@ impl Engine {
         self.with(py, |core| core.node(node).map(act))
     }
 
-    /// Creates a waiter for the current task. `note` must store the token that will wake it.
+    /// Creates a waiter on which the current task can sleep. The callback `note` receives the
+    /// waiter's token, and must store it for whoever will pass it to [`Core::wake`].
     pub(crate) fn park(
         slf: &Bound<'_, Engine>,
         note: impl FnOnce(&mut Core, u64),
@@ -230,8 +234,8 @@ impl Engine {
         })?
     }
 
-    /// Creates a waiter for the current task, and adds its token to the list that `list` selects.
-    /// Returns `None` if it selects none.
+    /// Creates a waiter on which the current task can sleep, and adds its wake-up token to the list
+    /// that the callback `list` returns. Returns `None` if the callback does.
     pub(crate) fn park_in(
         slf: &Bound<'_, Engine>,
         list: impl FnOnce(&mut engine::Engine) -> Option<&mut Vec<u64>>,
@@ -316,7 +320,8 @@ impl Engine {
         if own.forks != FORKS.load(Ordering::Relaxed) {
             return;
         }
-        // Errors are ignored: if the event loop has ended, there is nothing left to clean up.
+        // Errors from the cleanup or from scheduling it are ignored: if the event loop has ended,
+        // there is nothing left to clean up.
         let is_loop = own.is_own_thread() && own.backend().as_application_thread().is_none();
         if is_loop && own.core.try_lock().is_some() {
             own.with(py, |core| own.clean_up_dropped(core)).ok();
@@ -335,9 +340,10 @@ impl Engine {
         }
     }
 
-    /// Charges a message to send, or a call that need not wait, to the task's time slice. Returns
-    /// `false` if the task must [`pause`](Engine::pause) first. Application threads have no time
-    /// slice, because the event loop can run between their calls.
+    /// Counts a message to send, or a call that need not wait, against the time for which the task
+    /// may run without yielding. Returns `false` if the task must [`pause`](Engine::pause) first.
+    /// Threads of `ztransport.sync` never pause, because the event loop can run between their
+    /// calls.
     #[inline]
     pub(crate) fn may_send(&self, py: Python<'_>, bytes: usize, is_first: bool) -> PyResult<bool> {
         self.check_caller(py)?;
@@ -345,8 +351,8 @@ impl Engine {
             return Ok(self.slice.admits(bytes, TRIO_SEND_SLICE_NANOS));
         }
         // Programs rely on the order in which asyncio runs its tasks, as in `gather(*sends)`. So a
-        // task pauses only before the first message of a call, and only if it has used a whole
-        // slice itself.
+        // task yields only before the first message of a call, and only if it has used up a whole
+        // time slice itself, rather than following other tasks that did.
         if !is_first
             || self.backend().as_application_thread().is_some()
             || self.slice.admits(bytes, SLICE_NANOS)
@@ -356,8 +362,8 @@ impl Engine {
         Ok(self.slice.pass_to(self.backend().task_id(py)?))
     }
 
-    /// Charges a received message to the task's time slice. Returns `false` if the task must pause
-    /// first.
+    /// Counts a received message against the time for which the task may run without yielding.
+    /// Returns `false` if the task must yield to the event loop first.
     #[inline]
     pub(crate) fn may_receive(&self) -> bool {
         self.backend().as_application_thread().is_some() || self.slice.admits(0, SLICE_NANOS)
@@ -365,7 +371,8 @@ impl Engine {
 
     /// Returns an awaitable that lets other tasks run, after which the task has a new time slice.
     pub(crate) fn pause(slf: &Bound<'_, Engine>) -> PyResult<Py<PyAny>> {
-        // Renew now, so that the tasks that run next do not find the slice used up.
+        // Start a new time slice now, so that the tasks that run next do not find it used up and
+        // yield too.
         slf.get().slice.renew();
         slf.get().backend().pause.call1(slf.py(), (slf,))
     }
@@ -393,8 +400,8 @@ impl Engine {
         Ok(())
     }
 
-    /// Raises `ConfigurationError` with `text` if another reader of a stream or subscription still
-    /// sleeps with `token`.
+    /// Enforces that a stream or subscription has one reader at a time. Raises `ConfigurationError`
+    /// with `text` if the previous reader, whose waiter has this `token`, is still waiting.
     pub(crate) fn check_one_reader(
         &self,
         py: Python<'_>,
@@ -405,7 +412,8 @@ impl Engine {
         let Some(first) = self.with(py, |core| core.waiters.waiter(py, token))? else {
             return Ok(());
         };
-        // A cancelled asyncio task removes its waiter only when it next runs, so check its future.
+        // A cancelled asyncio task removes its waiter only when it next runs, so the waiter may be
+        // stale. Its future shows whether it was cancelled.
         let sleeper = first.get().sleeper.bind(py);
         if self.backend().has_futures() && sleeper.call_method0("cancelled")?.is_truthy()? {
             return Ok(());
@@ -415,7 +423,8 @@ impl Engine {
 }
 
 impl Core {
-    /// Resumes, once the engine is unlocked, the tasks that still sleep with these tokens.
+    /// Resumes the tasks whose waiters have these tokens, once the engine is unlocked. Tokens of
+    /// tasks that have stopped waiting are ignored.
     #[inline]
     pub(crate) fn wake(&mut self, tokens: impl IntoIterator<Item = u64>) {
         for token in tokens {
@@ -469,8 +478,8 @@ impl Core {
         }
     }
 
-    /// Starts timing a wait for flow control, so that a long one is reported. Returns its ticket
-    /// number.
+    /// Starts timing a wait for flow control, so that a long one is reported. Returns a number that
+    /// identifies the wait, and orders it among the waiting senders.
     pub(crate) fn begin_wait(
         &mut self,
         peer: PeerKey,
@@ -492,8 +501,8 @@ impl Core {
         NodeEntry::of(&mut self.engine, key)
     }
 
-    /// Returns the current time on the engine's clock. The engine's own reading may be as old as
-    /// the last turn.
+    /// Returns the current time on the engine's clock. The engine's cached time may be as old as
+    /// its last poll, so this adds the time elapsed since the last batch of events.
     pub(crate) fn clock(&self) -> Time {
         let (time, instant) = self.read_at;
         time.after_nanos(instant.elapsed().as_nanos() as u64)

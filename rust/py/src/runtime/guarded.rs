@@ -41,9 +41,12 @@ impl<T: Send> Guarded<T> {
     /// Waits for a contended mutex, which happens only in free-threaded Python.
     ///
     /// The holder may have been paused for a garbage collection while it dropped a reference. That
-    /// collection waits for every thread that is attached to the interpreter, so this one must
-    /// detach before it blocks. Detaching also lets a fork proceed, whose child could not close the
-    /// engine's sockets if our caller has the engine locked. So this first tries yielding the CPU.
+    /// collection waits for every thread that is attached to the interpreter, so this thread must
+    /// detach before it blocks.
+    ///
+    /// Detaching has a drawback: it lets another thread fork. If our caller has the engine locked
+    /// at that moment, the child cannot list the engine's sockets in order to close them. So this
+    /// method first tries yielding the CPU, and detaches only if that does not help.
     #[cold]
     fn wait(&self) -> MutexGuard<'_, T> {
         loop {

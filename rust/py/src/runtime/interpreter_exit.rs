@@ -10,17 +10,18 @@ use std::time::{Duration, Instant};
 
 use pyo3::prelude::*;
 
-/// The longest time that interpreter exit waits for other threads to finish a turn or a busy poll.
+/// The longest time that interpreter exit waits for other threads to finish delivering an engine's
+/// events or busy polling.
 const BUSY_WAIT_MAX: Duration = Duration::from_secs(1);
-/// The time that interpreter exit always waits if an engine was used, so that threads in shorter
-/// calls can finish.
+/// The time that interpreter exit always waits if an engine was used, so that other threads can
+/// return from brief calls into the binding, which `BUSY` does not count.
 const GRACE_PERIOD: Duration = Duration::from_millis(5);
 
 /// Whether the interpreter is exiting.
 static IS_EXITING: AtomicBool = AtomicBool::new(false);
-/// Whether any engine has run a turn in this process.
+/// Whether any engine has been polled in this process.
 static WAS_USED: AtomicBool = AtomicBool::new(false);
-/// The number of threads that are inside a turn or a busy poll.
+/// The number of threads that are delivering an engine's events or busy polling.
 static BUSY: AtomicUsize = AtomicUsize::new(0);
 
 thread_local! {
@@ -29,8 +30,8 @@ thread_local! {
     static IS_EXITING_THREAD: Cell<bool> = const { Cell::new(false) };
 }
 
-/// A guard that counts the current thread as inside a turn or a busy poll, which interpreter exit
-/// waits for.
+/// A guard that counts the current thread as delivering an engine's events or busy polling.
+/// Interpreter exit waits for such threads.
 pub(crate) struct Busy;
 
 impl Busy {
@@ -51,8 +52,8 @@ impl Drop for Busy {
     }
 }
 
-/// Marks the interpreter as exiting, and waits for other threads to finish their turns or be
-/// parked.
+/// Marks the interpreter as exiting, and waits until the other threads that are polling an engine
+/// have finished or are parked.
 pub(crate) fn begin(py: Python<'_>) {
     if !WAS_USED.load(Ordering::Relaxed) {
         return;

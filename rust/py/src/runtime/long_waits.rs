@@ -1,4 +1,5 @@
-//! Times the waits for flow control, so that long ones can be counted and logged with their limit.
+//! Times the waits for flow control, so that long ones can be counted and logged with the limit
+//! that caused them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,8 +18,8 @@ pub(crate) struct Wait {
     pub(crate) flow: Option<Flow>,
 }
 
-/// The waits for flow control that have not been reported as long yet, by ticket number. Queued
-/// requests are not included, because the engine times them itself.
+/// The waits for flow control that have not been reported as long yet, numbered in order of their
+/// start. Queued requests are not included, because the engine times them itself.
 #[derive(Default)]
 pub(crate) struct Waits {
     waits: BTreeMap<u64, Wait>,

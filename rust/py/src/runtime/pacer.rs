@@ -1,5 +1,5 @@
-//! Writes output immediately after a pause, since the event loop cannot flush while a task
-//! computes.
+//! Decides when to write a message immediately: after a pause in sending, because the task may go
+//! on to compute, and the event loop cannot flush meanwhile.
 
 use std::time::{Duration, Instant};
 
@@ -7,8 +7,8 @@ use rustix::time::{ClockId, Timespec, clock_gettime};
 use ztransport_engine::Engine;
 use ztransport_engine::limits::WRITE_PAUSE_NANOS;
 
-/// After this many messages without a write, the precise clock is read only when the coarse clock
-/// has ticked. Reading it costs a tenth of sending a message.
+/// After this many messages without a write, the precise clock is read only when the cheap coarse
+/// clock has ticked. Reading the precise clock costs a tenth as much as sending a message.
 const PRECISE_READS_MAX: u64 = 8;
 
 /// A rate limiter that allows one immediate write per `WRITE_PAUSE_NANOS`, so that bursts stay

@@ -13,8 +13,9 @@ use ztransport_proto::flow_control::{Blocked, Limit};
 
 use crate::runtime::Key;
 
-/// The maximum number of queues that one turn wakes for one subject number. There can be many,
-/// because all subjects that have no number yet share 0.
+/// The maximum number of sender queues that are woken in one loop iteration by credit for one
+/// subject number. Many queues can wait for the same number, because all subjects that have no
+/// number of their own yet share 0.
 const QUEUES_PER_TURN: usize = 32;
 
 /// Identifies a queue of waiting senders by what they send on.
@@ -31,12 +32,13 @@ type Signal = (PeerKey, Option<u16>);
 
 #[derive(Default)]
 struct Queue {
-    /// The queued tasks by ticket number, each with its wake-up token while it sleeps.
+    /// The waiting tasks in order of arrival (by ticket number), each with its wake-up token while
+    /// it sleeps.
     tasks: BTreeMap<u64, Option<u64>>,
     is_blocked: bool,
     limit: Limit,
     /// How many tasks have been allowed to send since the engine last refused a message, or since a
-    /// task was woken in vain. The next wake-up resumes this many.
+    /// woken task had to sleep again. The next wake-up resumes this many tasks at once.
     served: usize,
     /// This queue's key in `Senders::signals`, while it waits for a credit event.
     signal: Option<(Signal, u64)>,
@@ -47,25 +49,26 @@ struct Queue {
 pub(crate) struct Senders {
     queues: BTreeMap<Flow, Queue>,
     signals: BTreeMap<(Signal, u64), Flow>,
-    /// Credit events that have arrived for more queues than one turn wakes. The next turn continues
-    /// with them.
+    /// Credit events that concern more queues than `QUEUES_PER_TURN`. The remaining queues are
+    /// woken in the next loop iteration.
     backlog: BTreeSet<Signal>,
     refusals: u64,
     tasks: usize,
 }
 
 impl Senders {
-    /// Whether a new message must queue because the next credit is reserved for a waiting task.
-    /// Once one of those has been served, tasks send without queueing until the next refusal;
-    /// otherwise busy ones would sleep for every message.
+    /// Whether a new message must wait behind the tasks that are already queued for its subject or
+    /// stream. That holds only until one of them has been allowed to send. From then until the
+    /// engine next refuses a message, any task may send, or busy ones would sleep for every
+    /// message.
     #[inline]
     pub(crate) fn must_queue(&self, flow: impl FnOnce() -> Flow) -> bool {
         let is_reserved = |queue: &Queue| queue.served == 0 && !queue.tasks.is_empty();
         self.tasks > 0 && self.queues.get(&flow()).is_some_and(is_reserved)
     }
 
-    /// Marks a flow as blocked after the engine has refused a message, and records which credit
-    /// event it waits for.
+    /// Marks a subject's or stream's queue of senders as blocked after the engine has refused a
+    /// message, and records which credit event it waits for.
     pub(crate) fn block(&mut self, flow: Flow, blocked: Blocked) {
         let queue = self.queues.entry(flow.clone()).or_default();
         (queue.is_blocked, queue.limit, queue.served) = (true, blocked.limit, 0);
@@ -80,7 +83,7 @@ impl Senders {
         }
     }
 
-    /// Returns the limit that last blocked a flow.
+    /// Returns the flow-control limit that last blocked the senders on a subject or stream.
     pub(crate) fn limit(&self, flow: &Flow) -> Limit {
         self.queues
             .get(flow)
@@ -88,8 +91,8 @@ impl Senders {
             .unwrap_or_default()
     }
 
-    /// Whether a task may try to send now: the flow is not blocked, and no task is ahead of it.
-    /// `ticket` is `None` for a task that has not queued yet.
+    /// Whether a task may try to send now: its subject or stream is not blocked, and no task is
+    /// ahead of it in the queue. `ticket` is its place there, or `None` if it has not queued yet.
     pub(crate) fn take_turn(&mut self, flow: &Flow, ticket: Option<u64>) -> bool {
         let Some(queue) = self.queues.get_mut(flow) else {
             return true;
@@ -99,13 +102,15 @@ impl Senders {
         is_next
     }
 
-    /// Records that the task with this ticket sleeps until `token` is woken.
+    /// Records that the task at place `ticket` in a queue of senders is sleeping, and that `token`
+    /// wakes it.
     pub(crate) fn sleep(&mut self, flow: &Flow, ticket: u64, token: u64) {
         if let Some(queue) = self.queues.get_mut(flow) {
             match queue.tasks.insert(ticket, Some(token)) {
                 None => self.tasks += 1,
-                // The task was woken in vain, so wake fewer next time. Trio runs woken tasks in any
-                // order, and the first in the queue may have had to yield.
+                // This task was woken but could not send, so wake fewer tasks next time. That
+                // happens because Trio runs woken tasks in any order, and because the first in the
+                // queue may have had to yield to the event loop.
                 Some(_) => queue.served = queue.served.min(1),
             }
         }
@@ -118,8 +123,8 @@ impl Senders {
             return Vec::new();
         };
         self.tasks -= usize::from(queue.tasks.remove(&ticket).is_some());
-        // If this task was first in the queue, wake the next: its message may fit even if this one
-        // did not.
+        // If the leaving task was first in the queue, wake the next one: its message may fit the
+        // available credit even if this task's did not.
         let next = queue.tasks.keys().next();
         match next.map_or(!queue.is_blocked, |next| *next > ticket) {
             true => self.release(flow),
@@ -127,7 +132,8 @@ impl Senders {
         }
     }
 
-    /// Unblocks a flow, and returns the tokens of the tasks to wake.
+    /// Marks a subject's or stream's queue of senders as unblocked, and returns the tokens of the
+    /// tasks to wake.
     pub(crate) fn release(&mut self, flow: &Flow) -> Vec<u64> {
         let Some(queue) = self.queues.get_mut(flow) else {
             return Vec::new();
@@ -150,7 +156,7 @@ impl Senders {
         self.release_between((peer, None), (peer, Some(u16::MAX)), usize::MAX)
     }
 
-    /// Unblocks the flows that wait for credit on a peer's subject, and returns the tokens of the
+    /// Unblocks the senders that wait for credit on a peer's subject, and returns the tokens of the
     /// tasks to wake.
     pub(crate) fn release_subject(&mut self, peer: PeerKey, number: u16) -> Vec<u64> {
         let mut tokens = self.release_between((peer, None), (peer, None), usize::MAX);
@@ -158,8 +164,8 @@ impl Senders {
         tokens
     }
 
-    /// Unblocks the flows that the previous turn left over, and returns the tokens of the tasks to
-    /// wake.
+    /// Unblocks the queues of senders that got credit earlier but exceeded `QUEUES_PER_TURN`, and
+    /// returns the tokens of the tasks to wake.
     pub(crate) fn release_backlog(&mut self) -> Vec<u64> {
         let signals = std::mem::take(&mut self.backlog).into_iter();
         signals

@@ -6,16 +6,19 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 
 use rustix::time::{ClockId, clock_gettime};
 
-/// How long a task may run before it must yield. One loop iteration costs a few percent of this.
+/// How long a task may send or receive before it must yield to the event loop. The loop iteration
+/// that follows costs a few percent of this time.
 pub(crate) const SLICE_NANOS: u64 = 1_000_000;
 /// The shorter time slice for sending under Trio, where programs expect `send` to be a checkpoint.
 pub(crate) const TRIO_SEND_SLICE_NANOS: u64 = 100_000;
 
-/// The precise clock is read once per this many messages, because it costs a tenth of a message.
-/// The cheap coarse clock is read every time, to catch tasks that compute between messages.
+/// The precise clock is read once per this many messages, because a reading costs a tenth as much
+/// as a message. The cheap coarse clock is read every time, to catch tasks that compute between
+/// messages.
 const MESSAGES_PER_READ: u64 = 16;
 
-/// Each multiple of this payload size counts as one more message, since it takes about as long.
+/// When messages are counted between clock readings, each multiple of this payload size counts as
+/// one more message, since it takes about as long to send.
 const BYTES_PER_MESSAGE: u64 = 8 * 1024;
 
 /// Measures how long the current task has run since the event loop last had control.
@@ -43,8 +46,8 @@ impl TimeSlice {
         self.owner.store(0, Relaxed);
     }
 
-    /// Starts a new slice for `task`, unless the current one is already its own. Returns whether it
-    /// did.
+    /// Starts a new time slice for the task with id `task`, unless the current slice already
+    /// belongs to that task. Returns whether it started one.
     pub(crate) fn pass_to(&self, task: usize) -> bool {
         if self.owner.load(Relaxed) == task {
             return false;
@@ -54,7 +57,7 @@ impl TimeSlice {
         self.admits(0, SLICE_NANOS)
     }
 
-    /// Whether the slice is used up, which is so once `admits` has refused a message.
+    /// Whether the current task has used up its time slice, as last determined by `admits`.
     pub(crate) fn is_over(&self) -> bool {
         self.is_over.load(Relaxed)
     }

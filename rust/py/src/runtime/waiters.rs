@@ -9,8 +9,7 @@ use pyo3::types::PyList;
 use slab::Slab;
 use ztransport_engine::CallKey;
 
-/// A token has its slot index in the low 32 bits and a serial number above. The engine reserves the
-/// top bit.
+/// A waiter's token has its slot index in the low 32 bits, and a 31-bit serial number above them.
 const SERIAL_SHIFT: u32 = 32;
 const SERIAL_MASK: u32 = (1 << 31) - 1;
 
@@ -86,8 +85,8 @@ impl<W> Waiters<W> {
         token
     }
 
-    /// Appends a token to a list. Before the list grows, the stale tokens of cancelled tasks are
-    /// removed.
+    /// Appends a waiter's token to a list of tasks to wake. Before the list reallocates, the tokens
+    /// of tasks that have stopped waiting are removed.
     pub(crate) fn enlist(&self, tokens: &mut Vec<u64>, token: u64) {
         if tokens.len() == tokens.capacity() {
             tokens.retain(|token| self.get(*token).is_some());
@@ -203,8 +202,8 @@ impl<W> Waiters<W> {
         }
     }
 
-    /// Removes a cancelled batch, and returns the tokens of its requests. Those that have completed
-    /// are stale.
+    /// Removes a cancelled batch of requests, and returns the tokens of all its requests. The
+    /// tokens of those that have already completed no longer match any entry.
     pub(crate) fn drop_group(&mut self, group: usize) -> Vec<u64> {
         self.groups
             .try_remove(group)

@@ -18,8 +18,8 @@ use crate::stream::state::{State, StreamCore, StreamError};
 use crate::stream::table;
 
 impl StreamCore {
-    /// Charges a message to the task's time slice. Returns `false` if the task must yield before
-    /// sending it.
+    /// Counts a message against the time for which the task may run without yielding. Returns
+    /// `false` if the task must yield to the event loop before sending it.
     pub(crate) fn may_send(&self, payload: &Bound<'_, PyAny>, is_first: bool) -> PyResult<bool> {
         (self.engine()).may_send(payload.py(), payload.len().unwrap_or_default(), is_first)
     }
@@ -90,8 +90,9 @@ impl StreamCore {
         })
     }
 
-    /// Performs one read with `take`, which returns `None` if nothing has arrived. Reading again
-    /// marks the messages taken earlier as finished, so that they are acknowledged.
+    /// Reads from the stream's buffer with the callback `take`, which returns `None` if nothing has
+    /// arrived. Each read marks the messages of earlier reads as processed, so that they are
+    /// acknowledged.
     #[inline]
     pub(crate) fn read<T>(
         &self,
@@ -119,8 +120,9 @@ impl StreamCore {
             .with(py, |core| core.engine.await_stream(connection, id))
     }
 
-    /// Resets the stream with a fault. The peer still receives the exact acknowledged count and, if
-    /// our side was finished, all of our messages.
+    /// Resets the stream with a fault. The peer still learns exactly how many of its messages were
+    /// acknowledged. If this side had finished sending, the peer also still receives all our
+    /// messages.
     pub(crate) fn reset(&self, py: Python<'_>, why: &Fault) -> PyResult<()> {
         let key = self.engine().with(py, |core| {
             let mut state = self.state.lock();
@@ -141,7 +143,8 @@ impl StreamCore {
             let mut state = self.state.lock();
             if let (Some((connection, id)), false) = (state.key, state.finished) {
                 state.finished = true;
-                // An error means that the stream was reset meanwhile, and needs no end.
+                // An error means that the stream was reset meanwhile, so there is no need to finish
+                // it.
                 core.engine.stream_finish(connection, id).ok();
             }
         })?;
@@ -161,8 +164,8 @@ impl StreamCore {
         }
         let has_failed = !self.avoid_reset(py, has_failed)? && has_failed;
         let unfinished = self.state.with(|state| {
-            // A gRPC server may stay silent forever, so its call is cancelled when the reader
-            // leaves.
+            // A call to a gRPC server that is still running is cancelled when the application
+            // closes the stream, because the server may never send anything again.
             let is_running_call = state.outbound.is_some() && !state.ended;
             if has_failed || !state.finished || is_running_call {
                 Some("the peer has left the stream")
@@ -177,14 +180,14 @@ impl StreamCore {
             return self.reset(py, &Fault::new(FaultCode::Cancelled, Retry::Unknown, text));
         }
         self.advance(py)?;
-        // Grant credit, so that a blocked sender can send its next message. Its arrival causes the
-        // reset that shows the sender that there is no reader.
+        // Grant credit, so that a peer that is blocked can send its next message. When that
+        // arrives, we reset the stream, which shows the peer that nobody reads it.
         self.report_demand(py)
     }
 
-    /// Consumes the unread messages instead of resetting the stream, if one more reset would make a
-    /// peer of release 0.1.0 disconnect. This acknowledges discarded messages, as that release's
-    /// readers do. Returns whether it did so.
+    /// Peers that run ztransport 0.1.0 disconnect after too many stream resets. If one more would
+    /// be too many, this discards the unread messages and acknowledges them instead, as that
+    /// release's readers do. Returns whether it did so.
     fn avoid_reset(&self, py: Python<'_>, has_failed: bool) -> PyResult<bool> {
         let optional = self.state.with(|state| {
             let can_end = (state.finished || state.ended) && !state.ledger.is_holding();

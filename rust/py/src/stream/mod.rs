@@ -170,7 +170,8 @@ impl StreamCore {
     fn _set_resumable(&self, py: Python<'_>) -> PyResult<()> {
         let (connection, id) = self.key(py)?;
         self.engine().with(py, |core| {
-            // A refusal is harmless: the option matters only for a gRPC client that still waits.
+            // An error is ignored: the option matters only if the caller is a gRPC client that is
+            // still waiting.
             let _ = core
                 .engine
                 .set_call_option(connection, id, CallOption::Resumable);
@@ -277,13 +278,13 @@ impl StreamCore {
     }
 
     /// Sends a message. Returns `False`, having sent nothing, if there is no credit or the task
-    /// must yield first.
+    /// must first yield to the event loop.
     fn _send(&self, payload: &Bound<'_, PyAny>) -> PyResult<bool> {
         Ok(self.may_send(payload, true)? && self.send(payload, true)?)
     }
 
-    /// Sends `payloads` from index `start` until it must wait or yield. Returns the index of the
-    /// first unsent payload.
+    /// Sends `payloads` from index `start` until the task must wait for credit or yield to the
+    /// event loop. Returns the index of the first unsent payload.
     fn _send_many(&self, payloads: &Bound<'_, PyList>, start: usize) -> PyResult<usize> {
         let mut sent = start;
         while let Ok(payload) = payloads.get_item(sent)
@@ -313,7 +314,8 @@ impl StreamCore {
         self.finish_sending(py)
     }
 
-    /// Takes the next message. Returns `None` if none has arrived, or if the task must yield first.
+    /// Takes the next message. Returns `None` if none has arrived, or if the task must first yield
+    /// to the event loop.
     fn _next(&self, py: Python<'_>) -> PyResult<Option<Py<PyBytes>>> {
         let taken = self.read(py, |state| {
             match state.chunks.is_empty() || self.engine().may_receive() {
@@ -324,8 +326,8 @@ impl StreamCore {
         taken.map(Option::flatten)
     }
 
-    /// Takes all messages that have arrived; `None` if there are none. With `hold`, later reads do
-    /// not acknowledge them.
+    /// Takes all messages that have arrived; `None` if there are none. Normally the next read
+    /// acknowledges them to the peer; with `hold`, only an explicit `acknowledge` does.
     #[pyo3(signature = (hold = false))]
     fn _batch<'py>(&self, py: Python<'py>, hold: bool) -> PyResult<Option<Bound<'py, PyList>>> {
         let chunks = self.read(py, |state| {
@@ -338,8 +340,9 @@ impl StreamCore {
         chunks.map(|chunks| PyList::new(py, chunks)).transpose()
     }
 
-    /// Sends the messages that have arrived to `sink`, and takes those that it accepts without
-    /// acknowledging them. Returns whether it accepted all, or `None` if none had arrived.
+    /// Forwards the messages that have arrived to the stream `sink`, as far as it has credit. They
+    /// are removed from this stream but not acknowledged. Returns whether all were forwarded, or
+    /// `None` if none had arrived.
     fn _forward(&self, py: Python<'_>, sink: &StreamCore) -> PyResult<Option<bool>> {
         let first = |state: &mut State| state.chunks.front().map(|chunk| chunk.clone_ref(py));
         let mut next = self.read(py, first)?;
@@ -390,10 +393,11 @@ impl StreamCore {
             .map(Py::into_any)
     }
 
-    /// Returns a ticket for the queue of tasks that wait to send on this stream.
+    /// Returns a `Ticket`: the task's place in the queue of those that wait for credit on this
+    /// stream.
     fn _ticket(&self, py: Python<'_>) -> PyResult<Ticket> {
-        // A task whose time slice is used up yields first. If the stream has ended, its next
-        // attempt raises.
+        // Raise if the stream has ended, unless the task has used up its time slice. In that case
+        // it yields to the event loop first, and its next attempt to send raises.
         if !self.engine().slice.is_over() {
             self.check_open(py)?;
         }
@@ -401,7 +405,8 @@ impl StreamCore {
         Ok(Ticket::new(self.peer(py), self.name(py).to_str()?, flow))
     }
 
-    /// Returns a ticket for the queue of tasks that wait to open a stream on this subject.
+    /// Returns a `Ticket`: the task's place in the queue of those that wait to open a stream on
+    /// this subject.
     fn _opening_ticket(&self, py: Python<'_>) -> PyResult<Ticket> {
         let subject = self.name(py).to_str()?;
         let peer_handle = self.current_peer(py);

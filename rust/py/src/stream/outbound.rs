@@ -31,8 +31,9 @@ impl Outbound {
         outbound
     }
 
-    /// Keeps a sent message for replay. The limit is checked beforehand, so the last message kept
-    /// may have any size; the one after it disables the replay.
+    /// Keeps a sent message, to send it again if the call is retried. `REPLAY_BYTES_MAX` is checked
+    /// before the message is added, so the one that exceeds it is still kept. A further message
+    /// discards them all, and the call can no longer be retried.
     fn keep(&mut self, message: Body<'_>) {
         if self.replay_bytes > REPLAY_BYTES_MAX {
             self.replay = None;
@@ -81,8 +82,8 @@ impl StreamCore {
             engine.open_stream_until(peer, subject, none, deadline, &self.metadata)?;
         let kept = outbound.replay.as_deref().unwrap_or_default();
         for message in kept {
-            // Refusals other than `Oversize` mean that the connection has ended, which an event
-            // reports.
+            // Errors other than `Oversize` are ignored: they mean that the connection has ended,
+            // which a later event reports.
             let sent = engine.stream_send(connection, id, Body::Owned(message.clone()));
             if let Err(refusal @ Refusal::Oversize { .. }) = sent {
                 engine.stream_reset(connection, id, FaultCode::Cancelled, Retry::Unknown, "");

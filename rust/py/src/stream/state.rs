@@ -63,8 +63,8 @@ pub(crate) struct Outbound {
 #[pyclass(frozen, subclass, module = "ztransport._ztransport")]
 pub(crate) struct StreamCore {
     pub(crate) peer_handle: Py<PeerHandle>,
-    /// The stream's first key. It identifies the queue of its senders, even after a retry has
-    /// changed `State::key`.
+    /// The connection and id under which the stream was first opened. They identify the queue of
+    /// its waiting senders, even after a gRPC retry has changed `State::key`.
     pub(crate) opened_as: OnceLock<Key>,
     /// The deadline of a gRPC call.
     pub(crate) deadline: OnceLock<Time>,
@@ -186,7 +186,8 @@ impl StreamCore {
         self.subject.bind(py)
     }
 
-    /// Returns the stream's peer, which changes if a group retries a refused gRPC call elsewhere.
+    /// Returns the stream's peer. It changes if a load-balancing `Group` retries a refused gRPC
+    /// call at another server.
     pub(crate) fn current_peer(&self, py: Python<'_>) -> Py<PeerHandle> {
         let state = self.state.lock();
         let moved = state.outbound.as_ref().and_then(|it| it.moved_to.as_ref());

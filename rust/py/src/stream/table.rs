@@ -21,7 +21,8 @@ pub(crate) struct ConnectionEntry {
     pub(crate) node: NodeKey,
     /// The subjects' names, indexed by the numbers that the peer has given them.
     pub(crate) names: Vec<Option<Py<PyString>>>,
-    /// The cached routes, indexed by subject number. They are valid for `generation`.
+    /// The cached handlers and subscription of each subject, indexed by subject number. They are
+    /// valid while `generation` equals `Engine::generation`.
     pub(crate) routes: Vec<Option<Arc<Route>>>,
     pub(crate) generation: u64,
     /// Streams by their ids.
@@ -29,7 +30,8 @@ pub(crate) struct ConnectionEntry {
     pub(crate) handlers: HandlerQueue<QueuedHandler>,
 }
 
-/// A stream whose handler waits to start until running handlers hold less than `handler_bytes_max`.
+/// A stream whose handler has not started yet. It starts when the messages held by the connection's
+/// running handlers take less than `handler_bytes_max`.
 pub(crate) struct QueuedHandler {
     pub(crate) handler: Arc<Handler>,
     pub(crate) stream: Box<dyn StreamJob>,
@@ -68,8 +70,8 @@ pub(crate) fn start_due(engine: &Bound<'_, Engine>) -> PyResult<()> {
         .try_for_each(|connection| start_handlers(engine, connection))
 }
 
-/// Removes a stream that has ended, and returns it. If its handler is still queued, it starts now,
-/// because the peer may have sent all its messages.
+/// Removes a stream that has ended, and returns it. If its handler has not started yet, it starts
+/// now, because the stream may hold a complete set of messages from the peer.
 pub(crate) fn forget(
     engine: &Bound<'_, Engine>,
     (connection, id): Key,
