@@ -169,7 +169,7 @@ class Engine:
         Returns `True` if work remains: let other tasks run, then call again without waiting.
         """
     def flush(self) -> None:
-        """Write the output that calls have queued outside a turn."""
+        """Write the output that calls have queued since `turn` last ran."""
     def flush_due(self) -> None:
         """Like `flush`, but only if output was queued, for a loop that calls it every iteration."""
     def call(self, method: Callable[..., Any], *arguments: Any) -> Any:
@@ -243,7 +243,7 @@ class CallQueue:
         """Reply with the fault for a handler's exception."""
     @staticmethod
     def is_one_way(message: Message) -> bool:
-        """Return whether a message is one-way, so that a drain counts its handler."""
+        """Return whether a message is one-way, so that a graceful shutdown counts its handler."""
     def backlog(self) -> tuple[int, float]:
         """Return the number of queued calls, and the seconds that the oldest has waited."""
     def close(self) -> None:
@@ -361,24 +361,24 @@ class Worker:
     """The state of one pooled task that runs async handlers."""
 
     def start(self, cancel: Callable[[], object]) -> tuple[Any, Any, Context | None] | None:
-        """Register the function that cancels this new task, and take a job as `woken` does."""
+        """Register the function that cancels this new task, and take a call as `woken` does."""
     def woken(self) -> tuple[Any, Any, Context | None] | None:
-        """Take the oldest job for which a task was woken. `None` means that the task must end.
+        """Take the oldest handler call that a task was woken for; `None` if this task must end.
 
-        A job is a handler, its argument, and the context to run it in (`None` for the task's own).
+        A call is a handler, its argument, and the context to run it in (`None` for the task's own).
         """
     def finish(self, result: Any) -> None:
-        """Complete the current job with its handler's return value."""
+        """Complete the task's current request or stream with its handler's return value."""
     def fail(self, error: BaseException) -> None:
-        """Complete the current job with its handler's exception."""
+        """Complete the task's current request or stream with its handler's exception."""
     def next(self) -> tuple[Any, Any, Context | None] | Waiter | None:
-        """Return the next job, a waiter after which to call `woken`, or `None` to end the task."""
+        """Return the next handler call, a waiter to await before `woken`, or `None` to end."""
     def has_one_way(self, node: NodeCore) -> bool:
         """Whether the task is handling a one-way message of this node."""
     def end(self) -> None:
         """Record that the task has ended.
 
-        A job that it did not complete gets a fault, and one that it never took is queued again.
+        A handler call that it did not complete gets a fault; one it never took is queued again.
         """
 
 def audit_fields(

@@ -1,5 +1,5 @@
 //! The engine's public interface. Each method passes a command to the layer that it concerns, and
-//! the resulting events are delivered by a later [`Engine::poll`].
+//! the resulting events are delivered by a later `Engine::poll`.
 
 use std::net::SocketAddr;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
@@ -709,9 +709,10 @@ impl<O: Os> Engine<O> {
         self.command_if_open(on, |codec| codec.stream_reset(id, code, retry, text));
     }
 
-    /// Whether the application may reset a stream that it could also read to its end. Some peers
-    /// treat many resets as an attack, so such optional resets are rate-limited (wire
-    /// specification, W-39). A result of `true` counts against that limit.
+    /// Whether the application may reset a stream that it could also read to its end.
+    ///
+    /// Some peers treat many resets as an attack, so such optional resets are rate-limited (W-39 in
+    /// docs/protocol/zt1.md). A result of `true` counts against that limit.
     pub fn spend_optional_reset(&mut self, on: ConnectionKey, id: u64) -> bool {
         let connections = &mut self.turn.connections;
         let may_reset =

@@ -65,7 +65,7 @@ impl CallQueue {
         })
     }
 
-    /// Return whether a message is one-way, so that a drain counts its handler.
+    /// Return whether a message is one-way, so that a graceful shutdown counts its handler.
     #[staticmethod]
     fn is_one_way(message: &Message) -> bool {
         message.request_key().is_none()

@@ -87,7 +87,7 @@ impl Engine {
         dispatch::turn(slf)
     }
 
-    /// Write the output that calls have queued outside a turn.
+    /// Write the output that calls have queued since `turn` last ran.
     fn flush(slf: &Bound<'_, Self>) -> PyResult<()> {
         slf.get().slice.renew();
         let is_in_turn = slf.get().with(slf.py(), |core| {

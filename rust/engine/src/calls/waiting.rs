@@ -87,8 +87,8 @@ impl Calls {
     }
 
     /// Sends the calls and messages queued for a peer, which may have gained credit or a
-    /// connection. If the peer is shutting down and will not be redialled, its queued calls fail
-    /// instead.
+    /// connection. If the peer is a gRPC server that has sent GOAWAY and will not be redialled, its
+    /// queued calls fail instead.
     pub(crate) fn send_queued<O: Os>(
         &mut self,
         connections: &mut Connections<O>,

@@ -377,7 +377,8 @@ impl<O: Os> Connection<O> {
     }
 
     /// Restarts the timeout of a half-closed connection, so that requests already received are
-    /// handled for as long as the application makes progress (wire specification, W-79 and W-80).
+    /// handled for as long as the application makes progress (W-79 and W-80 in
+    /// docs/protocol/zeebe.md).
     #[inline]
     pub(super) fn note_progress(&mut self, now: Time) {
         let timeout_ms = match (self.read_half, self.write_half) {

@@ -32,7 +32,7 @@ use gossip::{
 };
 use streams::GossipConnections;
 
-/// The membership changes since the last call of [`Member::take_changes`].
+/// The membership changes since the last call of `Member::take_changes`.
 #[derive(Debug, Default)]
 pub struct MemberChanges {
     /// The new record of each member that changed, in the order of the changes.

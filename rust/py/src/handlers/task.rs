@@ -13,15 +13,15 @@ use crate::runtime::node::NodeCore;
 
 #[pymethods]
 impl Worker {
-    /// Register the function that cancels this new task, and take a job as `woken` does.
+    /// Register the function that cancels this new task, and take a call as `woken` does.
     fn start(slf: &Bound<'_, Self>, cancel: Py<PyAny>) -> PyResult<Option<Py<PyAny>>> {
         slf.get().state.lock().cancel = Some(cancel);
         Worker::woken(slf)
     }
 
-    /// Take the oldest job for which a task was woken. `None` means that the task must end.
+    /// Take the oldest handler call that a task was woken for; `None` if this task must end.
     ///
-    /// A job is a handler, its argument, and the context to run it in (`None` for the task's own).
+    /// A call is a handler, its argument, and the context to run it in (`None` for the task's own).
     fn woken(slf: &Bound<'_, Self>) -> PyResult<Option<Py<PyAny>>> {
         let (py, own) = (slf.py(), slf.get());
         match (own.engine.get()).with(py, |core| core.workers().take_assigned(slf))? {
@@ -33,7 +33,7 @@ impl Worker {
         }
     }
 
-    /// Complete the current job with its handler's return value.
+    /// Complete the task's current request or stream with its handler's return value.
     fn finish(&self, result: &Bound<'_, PyAny>) -> PyResult<()> {
         match self.take_job(result.py())? {
             Some(Job::Message(message)) => {
@@ -45,7 +45,7 @@ impl Worker {
         }
     }
 
-    /// Complete the current job with its handler's exception.
+    /// Complete the task's current request or stream with its handler's exception.
     fn fail(&self, py: Python<'_>, error: Bound<'_, PyAny>) -> PyResult<()> {
         match self.take_job(py)? {
             Some(Job::Message(message)) => {
@@ -57,7 +57,7 @@ impl Worker {
         }
     }
 
-    /// Return the next job, a waiter after which to call `woken`, or `None` to end the task.
+    /// Return the next handler call, a waiter to await before `woken`, or `None` to end.
     fn next(slf: &Bound<'_, Self>) -> PyResult<Option<Py<PyAny>>> {
         let (py, own) = (slf.py(), slf.get());
         let engine = own.engine.get();
@@ -103,7 +103,7 @@ impl Worker {
 
     /// Record that the task has ended.
     ///
-    /// A job that it did not complete gets a fault, and one that it never took is queued again.
+    /// A handler call that it did not complete gets a fault; one it never took is queued again.
     pub(crate) fn end(&self, py: Python<'_>) -> PyResult<()> {
         if std::mem::replace(&mut self.state.lock().has_ended, true) {
             return Ok(());

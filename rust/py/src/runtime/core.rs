@@ -221,7 +221,7 @@ impl Engine {
     }
 
     /// Creates a waiter on which the current task can sleep. The callback `note` receives the
-    /// waiter's token, and must store it for whoever will pass it to [`Core::wake`].
+    /// waiter's token, and must store it for whoever will pass it to `Core::wake`.
     pub(crate) fn park(
         slf: &Bound<'_, Engine>,
         note: impl FnOnce(&mut Core, u64),
