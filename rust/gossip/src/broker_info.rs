@@ -255,7 +255,8 @@ mod tests {
     fn truncated_or_corrupt_broker_info_never_panics() {
         for end in (0..PROPERTY.len() - 4).step_by(4) {
             let decoded = BrokerInfo::decode(&PROPERTY[..end]);
-            // Older versions omit the health group, so a message that ends before it is valid.
+            // Older Zeebe versions do not send the final list of partition health, so input that is
+            // cut just before that list is still valid.
             assert!(decoded.is_err() || decoded.is_ok_and(|info| info.health.is_empty()));
         }
         for at in 0..PROPERTY.len() {

@@ -66,7 +66,8 @@ impl fmt::Display for Misuse {
 
 impl std::error::Error for Misuse {}
 
-/// The reason for dropping a datagram. A dropped datagram changes only a statistic.
+/// The reason for dropping a received datagram. Dropping one only increments a counter in the
+/// statistics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Drop {
@@ -74,19 +75,23 @@ pub enum Drop {
     Length,
     /// The header has an unexpected magic byte, version, kind or flag.
     Header,
-    /// The header's key epoch is not installed, or is being retired and the sender is no member.
+    /// The datagram is sealed with a cluster key that is not installed here, or with an old key
+    /// that is about to be discarded and is accepted only from current members.
     Epoch,
-    /// The sender id is the local member's own.
+    /// The datagram carries the receiver's own id as its sender id, so it was reflected back.
     Reflected,
-    /// The counter was already seen, or is older than the replay window.
+    /// The datagram's counter was already received from this sender, or is too old for the replay
+    /// window to tell.
     Replay,
-    /// The sender's generation has left or was superseded, and has a final tombstone.
+    /// The sender has left the cluster or was replaced by a restart, so its id is never accepted
+    /// again.
     Retired,
     /// Authentication failed: the datagram is forged, or was sealed for another receiver.
     Forged,
     /// The body is authentic but cannot be decoded.
     Malformed,
-    /// The sender is unknown and the table of senders is full, or a hello reply was not solicited.
+    /// The sender is unknown and the table of senders is full, or the datagram replies to a join
+    /// request (a hello) although none is outstanding.
     UnknownSender,
     /// The local member has left or is leaving.
     Departed,
@@ -107,7 +112,7 @@ impl Drop {
         Self::Departed,
     ];
 
-    /// The name of the counter for this reason.
+    /// The name under which the statistics count datagrams dropped for this reason.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {

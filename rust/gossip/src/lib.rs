@@ -55,7 +55,10 @@
 //!
 //! | Term | Meaning |
 //! |---|---|
-//! | view | One member's table of all members and their states. |
+//! | view | The member table: one member's list of all members and their states. |
+//! | claim | A report that a member is in some state, which may be outdated or wrong. |
+//! | description | What a member advertises in an `alive` message: name, address and properties. |
+//! | hello | A join request, sent to a seed address. |
 //! | present | Alive or suspected, as opposed to dead or departed. |
 //! | generation | One run of a named member, with its own random id, `sid`. |
 //! | incarnation | A counter within a generation, which the member raises to refute a suspicion. |

@@ -21,18 +21,20 @@ pub const NAME_BYTES_MAX: usize = 255;
 pub const PROPERTIES_BYTES_MAX: usize = 768;
 /// Upper bound for [`Settings::members_max`].
 pub const MEMBERS_CEILING: u32 = 65_536;
-/// The maximum incarnation on the wire. A member accused at this incarnation cannot refute, so it
-/// starts a new generation.
+/// The highest incarnation number that can be sent. A member refutes a suspicion by raising its
+/// incarnation, so one that is suspected at this value must rejoin under a new id instead.
 pub const INCARNATION_MAX: u32 = i32::MAX as u32;
-/// Size of the replay window: the number of recent counters tracked per sender.
+/// Number of recent datagram counters that are remembered per sender, to detect replays.
 pub const WINDOW_COUNTERS: u64 = 1_024;
 /// The maximum datagram counter, which has 48 bits on the wire.
 pub const COUNTER_MAX: u64 = (1 << 48) - 1;
 /// Maximum number of installed cluster keys: the current one and, during a rotation, the next.
 pub const KEYS_MAX: usize = 2;
-/// Number of hash buckets into which a view's digest is split for anti-entropy.
+/// Number of hash buckets into which the member table is split. Two members compare the hashes of
+/// their buckets to find the entries in which their tables differ.
 pub const BUCKETS: usize = 256;
-/// Maximum number of datagrams in one anti-entropy response.
+/// Maximum number of datagrams in the response to one anti-entropy request, which asks for the
+/// entries in which two member tables differ.
 pub const SYNC_DATAGRAMS_MAX: usize = 64;
 /// Capacity of the output queue. Further datagrams are dropped, which the protocol treats as loss.
 pub const OUTPUT_DATAGRAMS_MAX: usize = 1_024;
@@ -40,32 +42,41 @@ pub const OUTPUT_DATAGRAMS_MAX: usize = 1_024;
 pub const RELAYS_MAX: usize = 256;
 /// Maximum number of seed addresses.
 pub const SEEDS_MAX: usize = 64;
-/// Maximum number of hellos that await a reply; the oldest is forgotten.
+/// Maximum number of join requests (hellos) that await a reply. Beyond that, the oldest is
+/// forgotten.
 pub const HELLOS_MAX: usize = 64;
-/// Fast dissemination divides the gossip interval by this factor (G-52).
+/// Joins, updates, deaths and leaves are first gossiped in rounds that are this many times closer
+/// together than normal ("fast dissemination", G-52).
 pub const FAST_ROUND_FACTOR: u64 = 10;
-/// Fast dissemination is suspended while more rumours than this are queued.
+/// While more rumours than this are queued, gossip rounds keep their normal interval even for
+/// urgent rumours, which bounds the send rate.
 pub const FAST_RUMOURS_MAX: usize = 512;
-/// Maximum number of tombstones of forgotten generations; the oldest is evicted.
+/// Maximum number of ids of removed members that are remembered, so that replayed datagrams cannot
+/// revive them. Beyond that, the oldest id is evicted.
 pub const TOMBSTONES_MAX: usize = 131_072;
-/// Maximum number of recent generations. A member that needs more gives up its name (G-35).
+/// Maximum number of ids (generations) that a member may use in quick succession. Needing more
+/// means that another live member has the same name, so it gives the name up (G-35).
 pub const GENERATIONS_MAX: u32 = 16;
-/// Each period of this length without a new generation restores one of [`GENERATIONS_MAX`].
+/// Each period of this length in which a member keeps its id lowers by one its count of recent ids,
+/// which [`GENERATIONS_MAX`] limits.
 pub const GENERATION_REFILL_MS: u64 = 600_000;
-/// Maximum time that leaving is delayed while a join awaits the seed's view (G-34).
+/// Maximum time for which a member that leaves in the middle of its join waits for the seed's
+/// member list, so that it knows whom to notify (G-34).
 pub const LEAVE_WAIT_MS: u64 = 2_000;
 /// Rate limit, and burst size, for responding to anti-entropy requests.
 pub const SYNCS_PER_SECOND: u32 = 500;
 /// Rate limit, and burst size, for the datagrams of anti-entropy responses: 2.4 MB/s at 1,200 bytes
 /// each.
 pub const SYNC_DATAGRAMS_PER_SECOND: u32 = 2_048;
-/// Rate limit, and burst size, for the messages that readmit members forgotten as dead (G-58).
+/// Rate limit, and burst size, for the messages that help a member rejoin after it was wrongly
+/// declared dead and then forgotten, as in a long partition (G-58).
 pub const TOMBSTONE_REPLIES_PER_SECOND: u32 = 100;
 /// Upper bound for every configured duration: 24 hours.
 pub const TIME_MS_CEILING: u32 = 24 * 60 * 60 * 1_000;
 
 const _: () = {
-    // The largest member description must fit in the smallest datagram together with a ping.
+    // The largest `alive` message (a member's name, address and properties) must fit in the
+    // smallest datagram together with a ping.
     assert!(ENVELOPE_BYTES + 14 + 48 + NAME_BYTES_MAX + PROPERTIES_BYTES_MAX <= DATAGRAM_BYTES_MIN);
     assert!(ENVELOPE_BYTES + 8 + BUCKETS * 4 <= DATAGRAM_BYTES_MIN);
     assert!(DATAGRAM_BYTES_MIN <= DATAGRAM_BYTES_CEILING);
@@ -77,24 +88,25 @@ const _: () = {
 /// The retransmission budget: the number of datagrams in which a member sends each rumour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Budget {
-    /// A multiple of ⌈log10(N + 1)⌉ datagrams in a cluster of N members.
+    /// Each rumour is sent in a multiple of ⌈log10(N + 1)⌉ datagrams, in a cluster of N members.
     Logarithmic {
-        /// The multiplier for refutations, deaths and leaves: 1 to 64.
+        /// The multiplier of the logarithm for rumours of refutations, deaths and leaves: 1 to 64.
         urgent: u32,
-        /// The multiplier for all other rumours: 1 to 64.
+        /// The multiplier of the logarithm for rumours of suspicions, joins and updates: 1 to 64.
         other: u32,
     },
-    /// A fixed number of datagrams, regardless of cluster size: 1 to 1,024.
+    /// Each rumour is sent in this many datagrams, regardless of cluster size: 1 to 1,024.
     Fixed(u32),
 }
 
-/// The minimum time that a suspected member has to refute.
+/// The formula for the minimum time that a suspected member gets to prove that it is alive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Floor {
-    /// Twice the dissemination time, plus this allowance for a slow member in milliseconds: 0 to
-    /// 600,000.
+    /// The minimum suspicion timeout is twice the time that a rumour needs to reach all members,
+    /// plus this allowance for a slow member in milliseconds: 0 to 600,000.
     Additive(u32),
-    /// This multiple of max(1, log10 N) probe intervals, as in HashiCorp's memberlist: 1 to 64.
+    /// The minimum suspicion timeout is this multiple of max(1, log10 N) probe intervals for N
+    /// members, as in HashiCorp's memberlist: 1 to 64.
     Multiple(u32),
 }
 
@@ -105,7 +117,8 @@ pub struct Settings {
     pub datagram_bytes_max: usize,
     /// Maximum number of members in the view, including dead and departed ones: 2 to 65,536.
     pub members_max: u32,
-    /// SWIM's protocol period, the time between probes while local health is good: 10 to 60,000.
+    /// SWIM's protocol period: the time between two probes, unless Lifeguard stretches it because
+    /// the local member is slow. 10 to 60,000.
     pub probe_interval_ms: u32,
     /// Lower bound of the adaptive wait for an ack before probing indirectly: 1 to
     /// `probe_timeout_ms_max`.
@@ -114,14 +127,15 @@ pub struct Settings {
     pub probe_timeout_ms_max: u32,
     /// Number of members that probe a target indirectly after a direct probe times out: 0 to 16.
     pub helpers: u32,
-    /// Whether a ping that times out is also repeated over the transport's connection.
+    /// Whether a UDP ping that times out is repeated over the TCP connection to the same member, in
+    /// case only UDP is blocked.
     pub stream_probes: bool,
     /// Time between gossip rounds: 10 to 60,000.
     pub gossip_interval_ms: u32,
     /// Number of members that receive a datagram in each gossip round: 1 to 16.
     pub gossip_fanout: u32,
-    /// Whether an idle member sends a new rumour immediately and uses fast dissemination, instead
-    /// of waiting for the next round.
+    /// Whether a member with no recent gossip round sends a new rumour immediately, and shortens
+    /// the first rounds of urgent rumours. Otherwise every rumour waits for the next regular round.
     pub gossip_eager: bool,
     /// Whether pings and acks carry rumours.
     pub piggyback: bool,
@@ -131,15 +145,18 @@ pub struct Settings {
     pub suspicion_floor: Floor,
     /// The maximum suspicion timeout, as a multiple of the minimum: 1 to 64.
     pub suspicion_ceiling: u32,
-    /// Number of independent confirmations that reduce the suspicion timeout to its minimum: 0 to
-    /// 4.
+    /// Number of other members that must also suspect a member for its suspicion timeout to shrink
+    /// to the minimum: 0 to 4.
     pub confirmations: u32,
-    /// Maximum of Lifeguard's local health score: 0 to 8. Zero disables the multiplier.
+    /// Maximum of Lifeguard's local health score, by which a member that is itself slow lengthens
+    /// its probe interval and timeout: 0 to 8. Zero disables that.
     pub health_max: u32,
-    /// Mean time between attempts to reach a dead member and a missing seed: 100 to 24 h.
+    /// Mean time between attempts to heal a partition, by contacting a dead member and a seed that
+    /// is not in the cluster: 100 ms to 24 h.
     pub reconnect_interval_ms: u32,
-    /// Minimum time between anti-entropy exchanges: 100 to 24 h. It backs off to 16 times this
-    /// value while exchanges bring nothing new.
+    /// Minimum time between anti-entropy exchanges, in which two members reconcile their member
+    /// tables: 100 ms to 24 h. It backs off to 16 times this value while exchanges bring nothing
+    /// new.
     pub sync_interval_ms: u32,
     /// Time for which dead and departed members stay in the view: 1,000 to 24 h.
     pub remember_ms: u32,
@@ -304,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn g_52_retransmissions_and_suspicion_timeout_grow_logarithmically() {
+    fn g_52_retransmissions_and_suspicion_timeout_grow_with_the_log_of_the_cluster_size() {
         let settings = Settings::default();
         let sends: Vec<u16> = [1, 9, 10, 99, 100, 10_000]
             .map(|count| settings.sends_max(false, count))

@@ -10,7 +10,8 @@ pub const fn mix(word: u64) -> u64 {
     word ^ (word >> 31)
 }
 
-/// SplitMix64. It selects probe and gossip targets, and is never used for secrets.
+/// The SplitMix64 pseudo-random generator. It selects probe and gossip targets, and is never used
+/// for secrets.
 #[derive(Clone, Debug)]
 pub struct Random(u64);
 

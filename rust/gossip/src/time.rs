@@ -1,22 +1,22 @@
-//! Monotonic time, supplied by the driver.
+//! Monotonic time. This crate reads no clock: its caller passes the time in.
 
-/// A point in time: nanoseconds since an epoch that the driver chooses, real or virtual. It must
-/// never decrease.
+/// A point in time: nanoseconds since an origin that the caller chooses, on a real or simulated
+/// clock. It must never decrease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Time(u64);
 
 impl Time {
-    /// The driver's epoch.
+    /// The origin from which times are counted.
     pub const ZERO: Self = Self(0);
 
-    /// The time `nanos` nanoseconds after the epoch.
+    /// The time `nanos` nanoseconds after `Time::ZERO`.
     #[inline]
     #[must_use]
     pub const fn from_nanos(nanos: u64) -> Self {
         Self(nanos)
     }
 
-    /// Nanoseconds since the epoch.
+    /// Nanoseconds since `Time::ZERO`.
     #[inline]
     #[must_use]
     pub const fn as_nanos(self) -> u64 {

@@ -1,4 +1,5 @@
-//! Zeebe's unicast datagram: the cluster's preamble, a length and a Kryo message.
+//! Zeebe's UDP datagram: a four-byte hash of the cluster name (the preamble), a length, and a
+//! message in Kryo, a Java serialisation format.
 
 use super::limits::DATAGRAM_BYTES_MAX;
 use super::names::{Class, NamesRead, NamesWritten};
@@ -24,7 +25,7 @@ pub struct Datagram {
     pub source: Option<HostPort>,
     /// The subject that selects the receiver's handler.
     pub subject: String,
-    /// The encoded message for that handler.
+    /// The message body, which the handler selected by `subject` decodes.
     pub payload: Vec<u8>,
 }
 

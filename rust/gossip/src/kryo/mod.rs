@@ -1,8 +1,9 @@
-//! The subset of Kryo 5 that Zeebe's membership uses: member records, pairs and lists of them, and
-//! the gossip datagram.
+//! The subset of Kryo 5, a Java serialisation format, that Zeebe's membership uses: member records,
+//! pairs and lists of them, and the gossip datagram.
 //!
-//! Classes are registered by number and references are off. Objects are written in chunks, preceded
-//! by their field names, so that fields of newer releases can be skipped. The output is
+//! Zeebe identifies classes by registered numbers, and turns Kryo's tracking of object references
+//! off. Each field of an object is written in length-prefixed chunks, and the field names precede
+//! the first object of a class, so a reader can skip the fields of newer releases. The output is
 //! byte-identical to a JVM's; the input may be chunked in any way.
 
 pub mod limits;

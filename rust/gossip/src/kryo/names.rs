@@ -52,7 +52,8 @@ impl Class {
     }
 }
 
-/// The field names that the input has listed so far, per class. Unknown names are stored as `""`.
+/// The field names that the input has listed so far, per class. A name that this decoder does not
+/// know is stored as `""`, so that its field is skipped.
 #[derive(Debug, Default)]
 pub(super) struct NamesRead([Option<Vec<&'static str>>; Class::COUNT]);
 

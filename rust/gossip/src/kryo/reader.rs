@@ -47,7 +47,8 @@ impl<'a> Reader<'a> {
         self.continued(u32::from(first & 0x7F), first & 0x80 != 0, 7)
     }
 
-    /// Reads the rest of a varint whose first byte held the low `first_shift` bits, `first`.
+    /// Reads the remaining bytes of a varint. `first` holds the low `first_shift` bits, taken from
+    /// the first byte, and `more` is that byte's continuation bit.
     fn continued(&mut self, first: u32, more: bool, first_shift: u32) -> Result<u32, Malformed> {
         let (mut value, mut more, mut shift) = (u64::from(first), more, first_shift);
         while more {
@@ -111,7 +112,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reads the compact ASCII form, in which the last byte has its top bit set.
+    /// Reads a string in Kryo's compact ASCII form, which has no length prefix: the last byte has
+    /// its top bit set.
     fn ascii(&mut self) -> Result<String, Malformed> {
         let last = self.rest.iter().take(STRING_UNITS_MAX + 1);
         let last = last.enumerate().find(|(_, byte)| **byte & 0x80 != 0);
@@ -157,7 +159,8 @@ impl<'a> Reader<'a> {
         self.byte().map(|byte| u16::from(byte & 0x3F))
     }
 
-    /// Reads one field: joins its chunks, up to the empty one, and decodes them with `read`.
+    /// Reads one field of an object, and decodes it with `read`. Kryo stores a field as
+    /// length-prefixed chunks that end with an empty one.
     pub(super) fn field<T>(
         &mut self,
         read: impl FnOnce(&mut Reader<'_>) -> Result<T, Malformed>,
@@ -169,7 +172,8 @@ impl<'a> Reader<'a> {
         Ok(value)
     }
 
-    /// Returns a field's joined chunks, copying only if there are several.
+    /// Reads the length-prefixed chunks of one field and concatenates them. A single chunk is
+    /// borrowed from the input instead of copied.
     fn chunks(&mut self) -> Result<Cow<'a, [u8]>, Malformed> {
         let first = self.chunk()?;
         let mut content = Cow::Borrowed(first);
@@ -196,17 +200,20 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// [`Reader::string`] as a function that is generic over the lifetime, for [`Reader::field`].
+/// Calls [`Reader::string`]. The method itself is tied to one lifetime, so it cannot be passed to
+/// [`Reader::field`].
 pub(super) fn string(input: &mut Reader<'_>) -> Result<Option<String>, Malformed> {
     input.string()
 }
 
-/// [`Reader::int`] as a function that is generic over the lifetime, for [`Reader::field`].
+/// Calls [`Reader::int`]. The method itself is tied to one lifetime, so it cannot be passed to
+/// [`Reader::field`].
 pub(super) fn int(input: &mut Reader<'_>) -> Result<i32, Malformed> {
     input.int()
 }
 
-/// [`Reader::long`] as a function that is generic over the lifetime, for [`Reader::field`].
+/// Calls [`Reader::long`]. The method itself is tied to one lifetime, so it cannot be passed to
+/// [`Reader::field`].
 pub(super) fn long(input: &mut Reader<'_>) -> Result<i64, Malformed> {
     input.long()
 }

@@ -22,7 +22,8 @@ pub struct HostPort {
     pub port: u16,
 }
 
-/// A member's state. Later variants take precedence.
+/// A Zeebe member's state. If two records have the same incarnation number, the one with the later
+/// variant wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum MemberState {
     /// The member responds to probes.
@@ -61,12 +62,13 @@ pub struct Record {
     pub rack: Option<String>,
     /// The availability zone that the member advertises.
     pub zone: Option<String>,
-    /// SWIM's incarnation number. Only the member raises it; it starts at the wall-clock time in
-    /// milliseconds.
+    /// SWIM's incarnation number, which orders the records of one member. It starts at the
+    /// wall-clock time in milliseconds, and only that member raises it.
     pub incarnation: i64,
     /// The start time of the member's process, in wall-clock milliseconds. It identifies a restart.
     pub timestamp: i64,
-    /// The member's state; `None` for a contact point that has never replied.
+    /// The member's state; `None` in the placeholder record for a seed address (a contact point)
+    /// that has never replied.
     pub state: Option<MemberState>,
     /// The Zeebe version that the member runs.
     pub release: Option<Release>,

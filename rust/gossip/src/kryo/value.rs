@@ -115,7 +115,8 @@ pub fn decode_list(bytes: &[u8]) -> Result<Vec<Record>, Malformed> {
     })
 }
 
-/// Reads the header of a list whose elements share a class. Returns whether they may be null.
+/// Reads the header of a list whose elements all have the same class. Returns whether elements may
+/// be null.
 fn read_list_head(reader: &mut Reader<'_>) -> Result<bool, Malformed> {
     expect_class(reader, Class::Record.number())?;
     match reader.byte()? {

@@ -1,4 +1,5 @@
-//! Writes Kryo's primitives, in the chunks in which the JVM writes them.
+//! Writes Kryo's primitive types, and splits fields into the same length-prefixed chunks as Kryo
+//! does on the JVM.
 
 /// Encodes one value. Like Kryo on the JVM, it flushes all enclosing fields whenever an inner field
 /// ends, so that the chunk boundaries, and hence the bytes, are identical.
@@ -97,7 +98,8 @@ impl Writer {
         self.byte(0);
     }
 
-    /// Emits the pending bytes of each open field as a chunk of its parent, innermost first.
+    /// Writes the buffered bytes of each unfinished field into the enclosing field, as one
+    /// length-prefixed chunk. The innermost field goes first.
     fn flush(&mut self) {
         for level in (0..self.open.len()).rev() {
             let chunk = std::mem::take(&mut self.open[level]);
@@ -160,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_nested_field_splits_the_chunks_of_its_parent() {
+    fn writing_a_nested_field_ends_the_current_chunk_of_the_enclosing_field() {
         let mut writer = Writer::default();
         writer.field(|outer| {
             outer.byte(7);

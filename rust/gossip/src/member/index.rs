@@ -1,4 +1,5 @@
-//! A copy-on-write index from hashes to slots.
+//! A copy-on-write index that finds a member's position (slot) in the member table, from the hash
+//! of its id or name.
 
 use std::sync::Arc;
 

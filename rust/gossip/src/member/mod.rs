@@ -1,4 +1,5 @@
-//! The view of the cluster, and the precedence of claims about a member.
+//! One member's table of all members (its view), and the rule that decides between conflicting
+//! reports about a member.
 
 mod index;
 mod order;

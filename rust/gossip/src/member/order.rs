@@ -1,9 +1,11 @@
-//! The total order of claims about one name (G-31).
+//! The total order that decides which of two conflicting reports (claims) about a member wins
+//! (G-31).
 
 use crate::wire::State;
 
-/// The precedence of a claim about one member name. A later generation wins; within a generation,
-/// leaving is final; then the later incarnation wins, then dead over suspect over alive.
+/// The rank of a claim: a report that the member with some name is in some state. A later run of
+/// the member (generation) wins; within a generation, leaving is final; then the later incarnation
+/// wins, then dead over suspect over alive.
 ///
 /// The order is total, so keeping the maximum is commutative, associative and idempotent: members
 /// that have received the same claims agree, regardless of order and repetition.
@@ -16,7 +18,7 @@ pub struct Precedence {
 }
 
 impl Precedence {
-    /// The precedence of the claim that a member is in `state` at this generation and incarnation.
+    /// Ranks the report that a member is in `state` at this generation and incarnation.
     #[inline]
     #[must_use]
     pub const fn new(generation: u64, incarnation: u32, state: State) -> Self {
@@ -28,20 +30,20 @@ impl Precedence {
         }
     }
 
-    /// Returns the claim that wins.
+    /// Returns the higher of two precedences, which is that of the report to keep.
     #[inline]
     #[must_use]
     pub fn merge(self, other: Self) -> Self {
         self.max(other)
     }
 
-    /// The claimed state.
+    /// The state in which the member is reported to be.
     #[must_use]
     pub const fn state(self) -> State {
         self.state
     }
 
-    /// The incarnation that the claim refers to.
+    /// The member's incarnation number at which it is reported to be in this state.
     #[must_use]
     pub const fn incarnation(self) -> u32 {
         self.incarnation
@@ -64,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn g_30_merge_is_commutative_associative_and_idempotent() {
+    fn g_30_merging_reports_about_a_member_is_commutative_associative_and_idempotent() {
         let all = all();
         assert_eq!(all.len(), 48);
         for &a in &all {
@@ -83,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn g_31_a_later_generation_wins_and_leaving_is_final() {
+    fn g_31_a_later_run_of_a_member_takes_precedence_and_leaving_is_final_within_a_run() {
         let of = Precedence::new;
         assert!(of(2, 0, State::Alive) > of(1, u32::MAX, State::Left));
         assert!(of(1, 0, State::Left) > of(1, u32::MAX, State::Alive));

@@ -1,4 +1,4 @@
-//! The stored form of a member's description.
+//! The stored form of what a member advertises about itself: its id, name, address and properties.
 
 use crate::wire::{Address, Description, Properties};
 
@@ -39,7 +39,8 @@ impl Profile {
         }
     }
 
-    /// Borrows the profile as a wire description at the member's current `incarnation`.
+    /// Borrows the profile in the form that is sent in an `alive` message, adding the member's
+    /// current `incarnation`.
     #[must_use]
     pub fn describe(&self, incarnation: u32) -> Description<'_> {
         Description {

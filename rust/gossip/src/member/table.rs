@@ -11,14 +11,14 @@ use super::index::Index;
 use super::pages::Pages;
 use super::{Precedence, Profile};
 
-/// One member's entry in the view.
+/// One member's entry in the table of all known members.
 #[derive(Clone, Debug)]
 pub struct Record {
-    /// The random id of the member's current generation.
+    /// The member's random id, which changes whenever the member restarts.
     pub sid: u64,
     /// The time of the member's last change of state or incarnation.
     pub since: Time,
-    /// The member's latest known description.
+    /// The latest known name, address and properties of the member.
     pub profile: Arc<Profile>,
     /// The member's latest known incarnation.
     pub incarnation: u32,
@@ -27,7 +27,8 @@ pub struct Record {
 }
 
 impl Record {
-    /// The precedence that a claim must exceed to replace this record's state.
+    /// The rank of this record's state. A report about the member replaces the state only if it
+    /// ranks higher.
     #[inline]
     #[must_use]
     pub fn precedence(&self) -> Precedence {
@@ -35,8 +36,9 @@ impl Record {
     }
 }
 
-/// One member's view of the cluster. Each record occupies a stable numbered slot, and is indexed by
-/// id and by name. The digest of the present members is maintained incrementally.
+/// One member's table of all members: its *view* of the cluster. Each record occupies a stable
+/// numbered slot, and is indexed by id and by name. A hash of the alive and suspected members (the
+/// digest) is updated with every change, so that two views can be compared cheaply.
 #[derive(Clone, Debug)]
 pub struct Table {
     slots: Pages<Option<Record>>,
@@ -95,21 +97,22 @@ impl Table {
         self.slots.len() as u32
     }
 
-    /// The sum of a keyed hash of each present member's id, generation, incarnation and state:
-    /// equal views have equal digests.
+    /// A hash of the table, by which two members detect that their tables differ. It is the sum of
+    /// a keyed hash of each alive or suspected member's id, generation, incarnation and state.
     #[inline]
     #[must_use]
     pub const fn digest(&self) -> u64 {
         self.digest
     }
 
-    /// The digest split into 256 buckets by a hash of the member id, to locate differences.
+    /// The table's hash, split into 256 partial sums by a hash of the member id. Comparing these
+    /// shows in which members two tables may differ.
     #[must_use]
     pub fn buckets(&self) -> &[u64] {
         &self.buckets
     }
 
-    /// The digest bucket that the member `sid` belongs to.
+    /// The index in `buckets` of the partial hash that covers the member with the id `sid`.
     #[inline]
     #[must_use]
     pub const fn bucket_of(&self, sid: u64) -> usize {
@@ -131,7 +134,7 @@ impl Table {
         self.by_sid.find(hash, |_| true)
     }
 
-    /// Finds the slot of the latest known generation of a name.
+    /// Finds the slot of the member with this name. After a restart, that is its latest known run.
     #[must_use]
     pub fn find_name(&self, name: &str) -> Option<u32> {
         self.by_name.find(self.name_hash(name), |slot| {
@@ -161,7 +164,8 @@ impl Table {
         slot
     }
 
-    /// Replaces the record in `slot` with a later generation of the same name.
+    /// Replaces the record in `slot` with that of a later run (generation) of the member with the
+    /// same name.
     pub fn replace(&mut self, slot: u32, record: Record) {
         self.take(slot);
         self.put(slot, record);
@@ -197,7 +201,8 @@ impl Table {
         true
     }
 
-    /// Adds a record to the digest and to the count of present members, or subtracts it.
+    /// Adds a record to the table's hash and to its count of alive or suspected members, or
+    /// subtracts it if `add` is false.
     fn count(&mut self, record: &Record, add: bool) {
         let hash = fingerprint(self.digest_key, record);
         let one = u32::from(record.state.is_present());
@@ -209,8 +214,8 @@ impl Table {
         self.adjust_digest(record.sid, hash, one);
     }
 
-    /// Adds wrapping deltas to the digest, to the bucket of `sid` and to the count of present
-    /// members.
+    /// Adds `hash` to the table's hash and to the bucket of the member `sid`, and `present` to the
+    /// count of alive or suspected members. The additions wrap, so a negated value subtracts.
     fn adjust_digest(&mut self, sid: u64, hash: u64, present: u32) {
         let bucket = self.bucket_of(sid);
         self.digest = self.digest.wrapping_add(hash);
@@ -218,7 +223,8 @@ impl Table {
         self.present = self.present.wrapping_add(present);
     }
 
-    /// Modifies the record in `slot` and updates the digest. `change` must keep the id and name.
+    /// Modifies the record in `slot` and updates the table's hash. `change` must keep the member's
+    /// id and name, because the indexes are not updated.
     pub fn update(&mut self, slot: u32, change: impl FnOnce(&mut Record)) {
         let entry = self.slots.get_mut(slot as usize);
         let Some(record) = entry.and_then(Option::as_mut) else {
@@ -269,7 +275,8 @@ impl Table {
     }
 }
 
-/// A record's contribution to the digest. Dead and departed members contribute nothing.
+/// The amount that a record adds to the hash of the whole table. Members that are dead or have left
+/// add nothing.
 fn fingerprint(digest_key: u64, record: &Record) -> u64 {
     if !record.state.is_present() {
         return 0;
@@ -327,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn g_40_equal_views_have_equal_digests() {
+    fn g_40_member_tables_with_the_same_live_members_have_equal_digests() {
         let mut one = Table::new(5, 1);
         let mut other = Table::new(5, 2);
         for sid in 1..=50 {

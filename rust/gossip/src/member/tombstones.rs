@@ -1,26 +1,31 @@
-//! Tombstones of forgotten generations (G-9).
+//! Tombstones: the ids of members that were removed from the member table, kept so that old
+//! messages cannot bring them back (G-9).
 
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::limits::TOMBSTONES_MAX;
 
-/// The record of how a forgotten generation ended.
+/// What is remembered about a member id after its removal from the member table: how that member
+/// ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Tombstone {
-    /// The generation left or was superseded by a later one, and is never accepted again.
+    /// The member left, or was replaced by a restart with a new id. The old id is never accepted
+    /// again.
     Final,
-    /// The generation was declared dead. It may be alive behind a partition that outlasted its
-    /// record, so it can return in a later incarnation.
+    /// The member was declared dead. It may really be alive behind a long partition, so it can
+    /// return if it advertises a higher incarnation number.
     Dead {
-        /// The incarnation in which it was declared dead.
+        /// The member's incarnation number when it was declared dead.
         incarnation: u32,
-        /// The highest datagram counter accepted from it. Datagrams up to this one may be replays.
+        /// The highest datagram counter accepted from the member. Datagrams up to this one may be
+        /// replays, and are dropped.
         counter: u64,
     },
 }
 
-/// The ids of up to 131,072 forgotten generations, so that replayed datagrams cannot revive them. A
-/// key rotation invalidates such recordings and clears the ids.
+/// The ids of up to 131,072 removed members, so that replayed datagrams cannot revive them. The ids
+/// are cleared after a key rotation, because datagrams recorded under the old key no longer
+/// authenticate.
 #[derive(Clone, Debug, Default)]
 pub struct Tombstones {
     ids: BTreeMap<u64, Tombstone>,
@@ -28,7 +33,7 @@ pub struct Tombstones {
 }
 
 impl Tombstones {
-    /// Returns the tombstone of the generation `sid`, if it has one.
+    /// Returns the tombstone of the member id `sid`, if it has one.
     #[inline]
     #[must_use]
     pub fn get(&self, sid: u64) -> Option<Tombstone> {
@@ -38,7 +43,8 @@ impl Tombstones {
         self.ids.get(&sid).copied()
     }
 
-    /// Whether the generation `sid` left or was superseded, and so can never return.
+    /// Whether the member with the id `sid` has left or was replaced by a restart, so that this id
+    /// can never return.
     #[inline]
     #[must_use]
     pub fn is_final(&self, sid: u64) -> bool {

@@ -24,7 +24,8 @@ impl Label {
         Self(label)
     }
 
-    /// The label's first eight bytes as a little-endian number, used to key view digests.
+    /// The first eight bytes of the cluster name's hash, as a little-endian number. All members use
+    /// it as the key when they hash their member tables.
     #[must_use]
     pub fn word(&self) -> u64 {
         let (first, _) = self.0.split_at(8);
@@ -104,14 +105,15 @@ impl fmt::Debug for Sealing {
     }
 }
 
-/// The AEAD key of one sender in one epoch, derived from the cluster key (G-4).
+/// The AEAD key with which one member encrypts its datagrams. It is derived from that member's id
+/// and one cluster key (G-4).
 pub struct SenderKey {
     epoch: u8,
     key: LessSafeKey,
 }
 
 impl SenderKey {
-    /// The epoch of the cluster key that this key was derived from.
+    /// The number (epoch) of the cluster key that this key was derived from.
     #[inline]
     #[must_use]
     pub const fn epoch(&self) -> u8 {
@@ -133,7 +135,8 @@ struct Entry {
     own: SenderKey,
 }
 
-/// The installed cluster keys, newest last, and the local sender keys.
+/// The installed cluster keys, newest last, each with the key derived from it for the local
+/// member's own datagrams.
 pub struct Keyring {
     label: Label,
     sid: u64,
@@ -142,8 +145,8 @@ pub struct Keyring {
 }
 
 impl Keyring {
-    /// Creates the keyring of the member `sid`. The id must never have been used with this cluster
-    /// key: its counter, and so its nonces, start at 1.
+    /// Creates the keyring of the member with the id `sid`. That id must never have been used with
+    /// this cluster key: its datagram counter starts at 1, so AEAD nonces would repeat.
     #[must_use]
     pub fn new(label: Label, sealing: &Sealing, sid: u64) -> Self {
         let mut ring = Self {
@@ -166,13 +169,13 @@ impl Keyring {
         !self.entries.is_empty()
     }
 
-    /// The epoch of the newest installed key; 0 in plaintext.
+    /// The number (epoch) of the newest installed cluster key; 0 if gossip is not encrypted.
     #[must_use]
     pub fn newest(&self) -> u8 {
         self.entries.last().map_or(0, |entry| entry.epoch)
     }
 
-    /// The epoch of the oldest installed key; 0 in plaintext.
+    /// The number (epoch) of the oldest installed cluster key; 0 if gossip is not encrypted.
     #[must_use]
     pub fn oldest(&self) -> u8 {
         self.entries.first().map_or(0, |entry| entry.epoch)
@@ -210,7 +213,8 @@ impl Keyring {
         self.entries.retain(|entry| entry.epoch == newest);
     }
 
-    /// Derives the local sender keys for a new id, whose counter starts again at 1.
+    /// Switches the local member to a new id, and derives the keys for its own datagrams from that
+    /// id. With new keys, the datagram counter may safely start at 1 again.
     pub fn set_sender_id(&mut self, sid: u64) {
         self.sid = sid;
         let cipher = self.cipher;
@@ -225,16 +229,20 @@ impl Keyring {
         self.entries.push(Entry { epoch, secret, own });
     }
 
-    /// Derives the key with which `sid` seals in `epoch`; `None` if that epoch is not installed.
+    /// Derives the key with which the member `sid` encrypts under the cluster key numbered `epoch`;
+    /// `None` if that cluster key is not installed.
     #[must_use]
     pub fn sender_key(&self, epoch: u8, sid: u64) -> Option<SenderKey> {
         let entry = self.entries.iter().find(|entry| entry.epoch == epoch)?;
         Some(derive(&entry.secret, self.cipher, epoch, sid))
     }
 
-    /// Seals a datagram in place. `out` holds space for the header, followed by the body; this
-    /// fills in the header and appends the tag. `receiver` is 0 for a hello, and `epoch` must be
-    /// installed. Without keys the body stays plaintext, padded to the sealed length.
+    /// Encrypts and authenticates a datagram in place. `out` holds space for the header, followed
+    /// by the body; this fills in the header and appends the tag.
+    ///
+    /// `receiver` is the receiving member's id, or 0 in a join request (hello), where it is not
+    /// known yet. The cluster key numbered `epoch` must be installed. Without keys the body stays
+    /// plaintext, padded to the same length.
     pub fn seal(&self, kind: Kind, epoch: u8, counter: u64, receiver: u64, out: &mut Vec<u8>) {
         let sealed = self.is_sealed();
         let header = Header {
@@ -288,8 +296,8 @@ impl Keyring {
         aad
     }
 
-    /// The plaintext substitute for the tag. It detects a wrong receiver or cluster, but not
-    /// forgery.
+    /// The 16 bytes that replace the AEAD tag when gossip is not encrypted. They detect a datagram
+    /// meant for another receiver or cluster, but not a forgery.
     fn trailer(&self, receiver: u64) -> [u8; TAG_BYTES] {
         let mut trailer = [0; TAG_BYTES];
         trailer[..8].copy_from_slice(&receiver.to_le_bytes());

@@ -1,12 +1,12 @@
-//! The replay window over a sender's last 1,024 counters.
+//! Replay protection: tracks which of a sender's last 1,024 datagram counters have been received.
 
 use crate::limits::WINDOW_COUNTERS;
 
 /// The bitmap has one spare word, because sliding the window clears whole words.
 const WORDS: usize = (WINDOW_COUNTERS / 64) as usize + 1;
 
-/// A sliding window (RFC 6479). Each counter is accepted once, and none that is older than the
-/// window.
+/// A sliding window against replayed datagrams (RFC 6479). Each datagram counter is accepted once,
+/// and none that is older than the window.
 #[derive(Clone, Debug, Default)]
 pub struct ReplayWindow {
     highest: u64,
@@ -30,7 +30,7 @@ impl ReplayWindow {
         window
     }
 
-    /// The highest counter seen.
+    /// The highest datagram counter accepted from this sender.
     #[must_use]
     pub const fn highest(&self) -> u64 {
         self.highest
@@ -66,7 +66,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn g_7_each_counter_is_accepted_once() {
+    fn g_7_the_replay_window_accepts_each_datagram_counter_once() {
         let mut window = ReplayWindow::default();
         let mut taken = BTreeSet::new();
         let mut random = Random::new(11);
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn g_7_a_restored_window_accepts_only_later_counters() {
+    fn g_7_a_replay_window_restored_at_a_counter_accepts_only_higher_counters() {
         for start in [0, 63, 64, 5_000] {
             let mut window = ReplayWindow::after(start);
             assert!((0..=start).all(|counter| !window.is_new(counter)));
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn g_7_counters_older_than_the_window_are_rejected() {
+    fn g_7_datagram_counters_older_than_the_replay_window_are_rejected() {
         let mut window = ReplayWindow::default();
         window.commit(5_000);
         assert!(window.is_new(5_000 - 1_023) && !window.is_new(5_000 - 1_024));

@@ -29,7 +29,8 @@ impl Node {
         self.gossip_at = Some(self.gossip_at.map_or(next, |due| due.min(next)));
     }
 
-    /// The time between gossip rounds, which is shorter during fast dissemination.
+    /// The time between gossip rounds. It is shorter while a recent join, update, death or leave is
+    /// queued ("fast dissemination").
     fn round_interval_ms(&self) -> u64 {
         let interval = u64::from(self.settings.gossip_interval_ms);
         if self.settings.gossip_eager && self.rumours.needs_fast_rounds() {
@@ -39,8 +40,9 @@ impl Node {
         }
     }
 
-    /// The retransmission budget for a rumour of this rank. A confirmation gets only a third,
-    /// because it merely shortens a suspicion that is already spreading.
+    /// The number of datagrams in which a rumour of this rank is sent. A further accusation of a
+    /// member that is already suspected (a confirmation) gets only a third as many, because it
+    /// merely shortens a suspicion that is already spreading.
     pub(super) fn sends_max(&self, rank: Rank) -> u16 {
         let count = self.table.present();
         match rank {
@@ -55,8 +57,8 @@ impl Node {
     }
 
     /// Runs a gossip round: sends the queued rumours to a few random members. Rounds stop when the
-    /// queue is empty, and a round is postponed if fast dissemination has ended since it was
-    /// scheduled.
+    /// queue is empty. A round that was scheduled with the short interval is postponed if no queued
+    /// rumour needs that interval any more.
     pub(super) fn gossip(&mut self, now: Time) {
         if self.rumours.is_empty() {
             self.gossip_at = None;
@@ -76,8 +78,8 @@ impl Node {
         }
     }
 
-    /// Picks up to `count` distinct present members at random, excluding the local one and
-    /// `without`.
+    /// Picks the table slots of up to `count` distinct alive or suspected members at random,
+    /// excluding the local member and the slot `without`.
     pub(super) fn pick_present(&mut self, count: u32, without: Option<u32>) -> Vec<u32> {
         let mut picked: Vec<u32> = Vec::with_capacity(count as usize);
         let own = self.own_slot;

@@ -15,15 +15,17 @@ pub enum EventKind {
     Joined,
     /// The member left voluntarily.
     Left,
-    /// The member was declared dead, or was replaced by a later generation of its name.
+    /// The member was declared dead, or was replaced by a restarted member with the same name.
     Failed,
     /// The member has failed a probe, and may still refute the suspicion.
     Suspected,
-    /// The member refuted a suspicion, or changed its description.
+    /// The member proved to be alive after a suspicion, or changed what it advertises, such as its
+    /// properties.
     Updated,
-    /// Local member only: it gave up its name, because another member keeps claiming it.
+    /// The local member has stopped, because another live member keeps using the same name.
     NameLost,
-    /// Local member only: it cannot join, because the cluster is retiring its only key.
+    /// The local member cannot join and has stopped, because it has only the old cluster key, which
+    /// the cluster is about to discard.
     KeyRetired,
 }
 
@@ -33,11 +35,12 @@ pub enum EventKind {
 pub struct Event {
     /// The kind of change.
     pub kind: EventKind,
-    /// The description of the member that changed.
+    /// The name, address and properties of the member that changed.
     pub profile: Arc<Profile>,
 }
 
-/// The last reported state of a member that has changed since.
+/// A member's state as it was last reported to the application, kept to compare with its current
+/// state.
 #[derive(Clone, Debug)]
 struct Reported {
     profile: Arc<Profile>,
@@ -55,8 +58,8 @@ pub(super) struct PendingEvents {
 }
 
 impl PendingEvents {
-    /// Saves the last reported state of `slot`, unless a change is already pending. Call this
-    /// before modifying the record.
+    /// Saves the state in which the application last saw the member in `slot`, unless an unreported
+    /// change has already saved it. Call this before modifying the member's record.
     pub(super) fn before_change(&mut self, table: &Table, slot: u32) {
         self.changed.entry(slot).or_insert_with(|| {
             table.get(slot).map(|record| Reported {
@@ -66,7 +69,7 @@ impl PendingEvents {
         });
     }
 
-    /// Marks the newly filled `slot` as changed, with no previously reported state.
+    /// Notes that `slot` now holds a new member, which the application has never seen.
     pub(super) fn before_change_of_new(&mut self, slot: u32) {
         self.changed.entry(slot).or_insert(None);
     }
@@ -93,8 +96,9 @@ impl PendingEvents {
     }
 }
 
-/// Turns the difference between a slot's reported and current state into up to two events: the
-/// failure of a generation that is gone, then the change or arrival of the current one.
+/// Turns the difference between a table slot's last reported and current state into up to two
+/// events: the failure of a member that the slot no longer holds, then the change or arrival of the
+/// member that it holds now.
 fn compare(
     reported: Option<Reported>,
     current: Option<Reported>,
@@ -115,7 +119,8 @@ fn compare(
     (ended, begun)
 }
 
-/// The event for a generation that the application has not seen yet, which may already have ended.
+/// The first event to report for a member that the application has not seen yet. That member may
+/// already have died or left.
 const fn first_event_kind(state: State) -> EventKind {
     match state {
         State::Alive | State::Suspect => EventKind::Joined,

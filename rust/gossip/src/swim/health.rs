@@ -1,7 +1,8 @@
 //! Lifeguard's local health multiplier, an estimate of whether the local member is the slow one.
 
-/// A score from 0 (healthy) to a maximum. A member in poor health probes with longer timeouts, and
-/// its accusations do not confirm suspicions.
+/// Lifeguard's estimate of how slow the local member is, from 0 (healthy) to a maximum. A member
+/// with a score above 0 probes with longer timeouts, and its accusations do not shorten another
+/// member's suspicion timeout.
 #[derive(Clone, Debug)]
 pub(super) struct Health {
     score: u32,

@@ -26,10 +26,11 @@ pub(super) struct Origin {
     pub(super) now: Time,
     pub(super) sid: u64,
     pub(super) address: Address,
-    /// The transport that the message arrived on, which replies must use too (G-17).
+    /// Whether the message arrived over UDP or a connection. Replies must go the same way (G-17).
     pub(super) via: Via,
-    /// Whether the message is part of an anti-entropy response. Such state is second-hand: it is
-    /// not gossiped further, and confirms no suspicion (G-42).
+    /// Whether the message is part of an anti-entropy response, which copies another member's
+    /// table. Such second-hand state is not gossiped further, and does not count as an independent
+    /// accusation of a suspected member (G-42).
     pub(super) from_sync: bool,
 }
 
@@ -137,9 +138,10 @@ impl Node {
         self.process_body(arrival, header, body.ok_or(Drop::Forged)?, new_key)
     }
 
-    /// Rejects replays, then derives the sender's key; returns `None` if it is already cached. A
-    /// derivation costs about as much as reading the datagram, so it is not rate-limited: forgeries
-    /// could exhaust a limit and lock out joining members.
+    /// Rejects a replayed datagram, then derives the key that decrypts the sender's datagrams;
+    /// returns `None` if that key is already cached. Deriving a key costs about as much as reading
+    /// the datagram, so it is not rate-limited: forgeries could exhaust a limit and lock out
+    /// joining members.
     fn key_for(&self, header: &Header) -> Result<Option<SenderKey>, Drop> {
         if let Some(sender) = self.senders.get(&header.sid) {
             if !sender.window.is_new(header.counter) {
@@ -183,8 +185,9 @@ impl Node {
         Ok(())
     }
 
-    /// Requests the description of a sender whose join rumour has not arrived yet. Its pings are
-    /// acknowledged meanwhile, so that a wave of joins causes no suspicions.
+    /// Asks a sender that is not in the member table yet for its name, address and properties. Its
+    /// pings are acknowledged meanwhile, so that it does not suspect this member when many join at
+    /// once.
     fn request_unknown_sender(&mut self, origin: Origin) {
         if self.table.find(origin.sid).is_none() {
             self.want(origin, &origin.sid.to_le_bytes());
@@ -211,7 +214,8 @@ impl Node {
     fn dispatch(&mut self, mut origin: Origin, body: &[u8]) {
         let mut messages = Messages::new(body);
         loop {
-            // Fast path: most messages are rumours, and most of those are already known.
+            // Fast path for suspect, dead, left and refute messages. They are most of the traffic,
+            // and usually repeat what is already known.
             while let Some(claim) = messages.next_claim() {
                 self.merge_claim(origin, &claim);
             }
@@ -236,7 +240,8 @@ impl Node {
             Message::Digest { half, buckets } => self.on_digest(origin, half, buckets),
             Message::Summaries(summaries) => self.on_summaries(origin, summaries),
             Message::Want(sids) => self.on_want(origin, sids),
-            // Claims and `Part` are handled in `dispatch`; hellos have their own datagram kinds.
+            // These messages are handled elsewhere: member states and `Part` in `dispatch`, and
+            // hellos and their replies in datagrams of their own kind.
             Message::Suspect { .. }
             | Message::Dead { .. }
             | Message::Left { .. }

@@ -15,36 +15,43 @@ use super::{EventKind, Node};
 const RETRY_MS_MIN: u64 = 100;
 /// The delay between join attempts doubles up to this limit.
 const RETRY_MS_MAX: u64 = 1_000;
-/// After a view has been requested, replies from other seeds are ignored for this long, because one
-/// view is enough.
+/// After a joining member has requested one seed's member table, it ignores replies from other
+/// seeds for this long, because one table is enough.
 const VIEW_REQUEST_GAP_MS: u64 = 80;
-/// Number of anti-entropy exchanges after joining. In a wave of joins the seed's view is outdated
-/// at once, and rumours use up their retransmissions before later members arrive.
+/// Number of times that a member reconciles its table with a random other member after joining.
+/// When many join at once, the seed's table is outdated immediately, and the rumours of earlier
+/// joins stop circulating before later members arrive.
 const FOLLOW_UP_SYNCS: u32 = 3;
-/// Time between the exchanges that follow a join.
+/// Time between the anti-entropy exchanges that a member runs right after joining.
 const FOLLOW_UP_INTERVAL_MS: u64 = 200;
-/// Size of a hello reply's body. A shorter hello gets no reply, to prevent amplification.
+/// Size of the body of the reply to a join request (hello). A request with a shorter body gets no
+/// reply, so that a spoofed request cannot amplify traffic.
 const REPLY_BYTES: usize = 19;
-/// Hello reply status: the joiner's generation has ended, so it must start a new one.
+/// Status in the reply to a join request: the joiner's id has left or was superseded, so it must
+/// retry with a new id.
 const STATUS_RENEW: u8 = 1;
-/// Hello reply status: the hello's key is being retired, so the joiner needs the next key.
+/// Status in the reply to a join request: the request used a cluster key that is about to be
+/// discarded, so the joiner needs the next key.
 const STATUS_KEY_RETIRES: u8 = 2;
-/// Hello reply status: the replying member itself has the joiner's name.
+/// Status in the reply to a join request: the replying member has the same name as the joiner.
 const STATUS_NAME_TAKEN: u8 = 3;
 
-/// The seeds and the outstanding hellos.
+/// The progress of joining a cluster: the seed addresses, and the join requests (hellos) that await
+/// a reply.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Join {
     seeds: Vec<Address>,
-    /// The counter and destination of each hello that awaits a reply.
+    /// The datagram counter and destination of each join request (hello) that awaits a reply. The
+    /// reply must echo that counter.
     hellos: VecDeque<(u64, Address)>,
     next: Time,
     /// The delay to apply after the next join attempt.
     retry_ms: u64,
-    /// The last time that a seed's view was requested.
+    /// The last time that this member requested a seed's member table.
     view_requested: Option<Time>,
     joined: bool,
-    /// Number of follow-up exchanges still to run after joining.
+    /// Number of anti-entropy exchanges still to run after joining, to learn of members that joined
+    /// at the same time.
     follow_up_syncs: u32,
 }
 
@@ -60,8 +67,8 @@ impl Join {
         self.hellos.push_back((counter, to));
     }
 
-    /// Records that a complete view has arrived. Returns whether this completes a join through a
-    /// seed.
+    /// Records that the last datagram of another member's table has arrived. Returns whether this
+    /// completes a join through a seed.
     pub(super) fn finished(&mut self, now: Time) -> bool {
         let first = !std::mem::replace(&mut self.joined, true) && self.view_requested.is_some();
         if first {
@@ -71,12 +78,14 @@ impl Join {
         first
     }
 
-    /// Whether this member has introduced itself to a seed, and still awaits the seed's view.
+    /// Whether this member has introduced itself to a seed, and still awaits the seed's member
+    /// table.
     pub(super) const fn awaits_view(&self) -> bool {
         self.view_requested.is_some() && !self.joined
     }
 
-    /// Removes the outstanding hello with the counter `echo`, and returns whether there was one.
+    /// Removes the outstanding join request whose datagram counter a reply has echoed. Returns
+    /// whether there was such a request.
     fn take_outstanding(&mut self, echo: u64) -> bool {
         let at = self.hellos.iter().position(|&(counter, _)| counter == echo);
         at.is_some_and(|at| self.hellos.remove(at).is_some())
@@ -84,8 +93,9 @@ impl Join {
 }
 
 impl Node {
-    /// Sends hellos to `seeds` until one replies and sends its view. Afterwards, seeds that are
-    /// missing from the view get an occasional hello, so that partitions heal.
+    /// Sends join requests (hellos) to `seeds` until one replies and sends its member table.
+    /// Afterwards, seeds that are missing from the cluster get an occasional hello, so that
+    /// partitions heal.
     ///
     /// # Errors
     /// [`Misuse::OutOfRange`] for more than 64 seeds, [`Misuse::Departed`] after leaving.
@@ -114,7 +124,8 @@ impl Node {
         Ok(())
     }
 
-    /// Whether a view has arrived since [`Node::join`], or that call had no other member as a seed.
+    /// Whether the join is complete: a member table has arrived since [`Node::join`], or that call
+    /// had no other member as a seed.
     #[must_use]
     pub const fn is_joined(&self) -> bool {
         self.join.joined
@@ -155,8 +166,9 @@ impl Node {
         }
     }
 
-    /// Tries to heal a partition: pings a random dead member, which lets it refute, and sends a
-    /// hello to a random seed unless that is present.
+    /// Tries to heal a partition. Pings a random member that was declared dead, so that it can
+    /// refute that if it is alive. Also sends a join request to a random seed, unless a live member
+    /// has that address.
     fn reconnect(&mut self) {
         let dead = self
             .table
@@ -178,9 +190,9 @@ impl Node {
         }
     }
 
-    /// Replies to a hello. A hello may be a replay, so it changes no state, and its single reply is
-    /// never longer than itself. Hellos are not rate-limited: replays could exhaust a limit and
-    /// lock out joining members.
+    /// Replies to a join request (hello). The request may be a replay, so it changes no state, and
+    /// its single reply is never longer than the request. Requests are not rate-limited: replays
+    /// could exhaust a limit and lock out joining members.
     pub(super) fn on_hello(
         &mut self,
         arrival: Arrival,
@@ -272,13 +284,13 @@ impl Node {
         Ok(())
     }
 
-    /// Whether to give up the name to a seed that has it too: only if the seed's generation is
-    /// older, and this member has not joined yet.
+    /// Whether this member must stop because a seed has the same name. It does so only if it has
+    /// not joined yet, and the seed started earlier (has a lower `generation`).
     fn yields_name(&self, generation: u64) -> bool {
         self.is_alone() && generation < self.profile().generation
     }
 
-    /// Whether this member has not joined yet and knows no other present member.
+    /// Whether this member has not joined yet and knows no other live member.
     pub(super) fn is_alone(&self) -> bool {
         !self.is_joined() && self.table.present() == 1
     }

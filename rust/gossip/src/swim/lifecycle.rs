@@ -1,4 +1,5 @@
-//! The local member's own transitions: refute, update, start a new generation, leave.
+//! Changes that the local member makes to its own state: refuting a suspicion, updating its
+//! properties, taking a new id, and leaving.
 
 use std::sync::Arc;
 
@@ -13,9 +14,11 @@ use super::rumours::{Rank, Rumour};
 use super::{EventKind, Node, new_sid};
 
 impl Node {
-    /// Handles a claim about the local member. An accusation of the current incarnation is refuted
-    /// by incrementing it, and an older one by repeating the description. A claim that cannot be
-    /// refuted starts a new generation (G-36).
+    /// Handles a report about the local member's own state.
+    ///
+    /// A suspicion or death at the current incarnation number is refuted by incrementing that
+    /// number. An older one is answered by gossiping the current state again. A report that cannot
+    /// be refuted (a leave, or the maximum incarnation) makes the member take a new id (G-36).
     pub(super) fn on_claim_about_self(&mut self, origin: Origin, incarnation: u32, state: State) {
         let now = origin.now;
         let own = self.incarnation();
@@ -36,8 +39,9 @@ impl Node {
         self.refute_to_unknown(origin);
     }
 
-    /// Handles another member that claims the local name. If its generation is later, this member
-    /// moves above it, because the clock may have stepped back between two starts (G-33).
+    /// Handles a report of another member with the local member's name. If the other's generation
+    /// (normally its start time) is later, this member takes a still later one: the other may be
+    /// its own previous run, from before the clock stepped back (G-33).
     pub(super) fn on_name_conflict(&mut self, now: Time, sid: u64, generation: u64) {
         let own = (self.profile().generation, self.sid);
         if self.leaving || self.tombstones.is_final(sid) {
@@ -60,7 +64,8 @@ impl Node {
         self.table.update(self.own_slot, change);
     }
 
-    /// Gossips the local member's current state, with or without its full description.
+    /// Gossips the local member's current state; `with_description` adds its name, address and
+    /// properties.
     pub(super) fn announce(&mut self, now: Time, with_description: bool) {
         let rumour = Rumour {
             rank: Rank::Own,
@@ -71,9 +76,9 @@ impl Node {
         self.enqueue_rumour(now, self.own_slot, rumour);
     }
 
-    /// Starts a new generation above `generation`, with a new id and sender key, to which no
-    /// earlier claim applies. Having to do so repeatedly means that another live member has the
-    /// same name, so this member then gives it up (G-35).
+    /// Takes a new id and sender key, and a generation number above `generation`, so that no
+    /// earlier report about this member applies any more. Having to do so repeatedly means that
+    /// another live member has the same name, so this member then stops (G-35).
     pub(super) fn start_new_generation(&mut self, now: Time, generation: u64) {
         self.count_generation(now);
         if self.recent_generations > GENERATIONS_MAX {
@@ -100,8 +105,8 @@ impl Node {
         self.announce(now, true);
     }
 
-    /// Counts a new generation. A name conflict produces many within seconds, so the count decays
-    /// over time, and occasional ones never add up to the limit.
+    /// Counts that the local member takes a new id. Only a name conflict causes many new ids within
+    /// seconds, so the count decays over time, and occasional ones never add up to the limit.
     fn count_generation(&mut self, now: Time) {
         let refilled =
             now.saturating_since(self.generation_started) / (GENERATION_REFILL_MS * 1_000_000);
@@ -118,7 +123,8 @@ impl Node {
         self.departed = true;
     }
 
-    /// Changes the local description and gossips it in a new incarnation.
+    /// Changes what the local member advertises about itself, and gossips that with a higher
+    /// incarnation number, so that it replaces the old information.
     pub(super) fn update_description(&mut self, now: Time, change: impl FnOnce(&mut Profile)) {
         let mut profile = self.profile().clone();
         change(&mut profile);
@@ -147,7 +153,8 @@ impl Node {
         Ok(())
     }
 
-    /// Gossips the local description after joining, in addition to the seed's rumour about it.
+    /// Gossips the local member's name, address and properties after it has joined. The seed
+    /// gossips the join too.
     pub(super) fn announce_join(&mut self, now: Time) {
         let rumour = Rumour {
             rank: Rank::Join,
@@ -158,11 +165,11 @@ impl Node {
         self.enqueue_rumour(now, self.own_slot, rumour);
     }
 
-    /// Leaves the cluster permanently. The leave is gossiped until its retransmission budget is
-    /// spent, and then [`Node::is_departed`] becomes true.
+    /// Leaves the cluster permanently. The leave is gossiped in the usual number of datagrams, and
+    /// then [`Node::is_departed`] becomes true.
     ///
-    /// A member that is alone departs immediately. One that awaits a seed's view first waits up to
-    /// two seconds for it, because others may already know this member.
+    /// A member that is alone departs immediately. One that awaits a seed's member table first
+    /// waits up to two seconds for it, because others may already know this member.
     pub fn leave(&mut self, now: Time) {
         if self.leaving || self.leave_by.is_some() {
             return;
@@ -181,7 +188,8 @@ impl Node {
         self.table.present() == 1 && self.join.awaits_view()
     }
 
-    /// Starts a requested leave, once the seed's view has arrived or the wait for it has timed out.
+    /// Starts gossiping a requested leave. In the middle of a join, that waits until the seed's
+    /// member table has arrived or the wait has timed out.
     pub(super) fn tick_leave(&mut self, now: Time) {
         let due = |by: Time| by <= now || !self.awaits_first_view();
         if self.leaving || !self.leave_by.is_some_and(due) {
@@ -198,7 +206,8 @@ impl Node {
         self.announce(now, true);
     }
 
-    /// Marks the member as departed: the datagram being written is the last to carry its leave.
+    /// Marks the local member as gone, so that it sends nothing after the datagram being written,
+    /// which is the last to announce its leave.
     pub(super) const fn departed_after_output(&mut self) {
         self.departed = true;
     }

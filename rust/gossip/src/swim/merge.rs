@@ -1,4 +1,4 @@
-//! Merges claims from other members into the view.
+//! Merges what other members report (claims) into the local member table (the view).
 
 use std::sync::Arc;
 
@@ -11,7 +11,8 @@ use super::input::Origin;
 use super::output::{Content, To};
 use super::rumours::{Rank, Rumour};
 
-/// A claim about a member's state, without its description.
+/// A report that a member is alive, suspected, dead or has left, without its name, address and
+/// properties.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Update {
     pub(super) sid: u64,
@@ -37,8 +38,8 @@ impl Node {
         self.merge_update(origin, &update);
     }
 
-    /// Merges a claim about a member's state. A claim about the local member may be refuted; for
-    /// any other, the claim with the higher precedence is kept (G-31).
+    /// Merges a report about a member's state. If it is about the local member, it may be refuted.
+    /// Otherwise it replaces the stored state if it has the higher precedence (G-31).
     pub(super) fn merge_update(&mut self, origin: Origin, update: &Update) {
         if update.sid == self.sid {
             return self.on_claim_about_self(origin, update.incarnation, update.state);
@@ -49,7 +50,8 @@ impl Node {
         let Some(record) = self.table.get(slot) else {
             return;
         };
-        // The same id implies the same generation, so the comparison can use 0 for both.
+        // Both states belong to the same member id, and so to the same generation. The generation
+        // cannot affect the comparison, so 0 stands in for it.
         let known = Precedence::new(0, record.incarnation, record.state);
         let state = downgrade_synced_death(record.state, update.state, origin.from_sync);
         let claimed = Precedence::new(0, update.incarnation, state);
@@ -65,8 +67,8 @@ impl Node {
         }
     }
 
-    /// Merges an `alive` message, which may describe a new member, a later generation of a known
-    /// name, or a later incarnation.
+    /// Merges an `alive` message. It may describe a new member, a restart of a known member under a
+    /// new id, or a known member with a higher incarnation number.
     pub(super) fn merge_description(&mut self, origin: Origin, description: &Description<'_>) {
         let sid = description.sid;
         if sid == self.sid {
@@ -75,7 +77,8 @@ impl Node {
         if *description.name == *self.profile().name {
             return self.on_name_conflict(origin.now, sid, description.generation);
         }
-        // Admit a member only if it shares a key with this one (G-62). It is reconsidered later.
+        // During a key rotation, do not admit a member that has no cluster key in common with this
+        // one (G-62). Anti-entropy offers it again later.
         if !self.shares_key_with(description.installed, description.ready) && !self.has_present(sid)
         {
             return;
@@ -134,9 +137,9 @@ impl Node {
         self.propagate(origin, slot, Rank::Join, alive_update(description), true);
     }
 
-    /// Notifies a generation that another has claimed its name. A superseded generation receives no
-    /// more gossip, so if it is still alive it could not otherwise reclaim the name. Only a small
-    /// sample of members sends this (G-33).
+    /// Tells the member in `slot` that another member with its name has replaced it. A replaced
+    /// member receives no more gossip, so if it is still alive it could not otherwise reclaim the
+    /// name. Only a small random sample of members sends this (G-33).
     fn notify_superseded(&mut self, slot: u32, description: &Description<'_>) {
         let Some(record) = self.table.get(slot) else {
             return;
@@ -155,7 +158,7 @@ impl Node {
             return;
         }
         self.clear_tombstone(description.sid);
-        // A member that was alone has not announced itself yet.
+        // A member that was alone had nobody to gossip its own existence to, so it does that now.
         if self.table.present() == 1 && !origin.from_sync {
             self.announce(origin.now, true);
         }
@@ -164,7 +167,8 @@ impl Node {
         self.propagate(origin, slot, Rank::Join, alive_update(description), true);
     }
 
-    /// Discards the state kept for an ended generation, and leaves a tombstone.
+    /// Discards the suspicion, rumour and replay window of a member that is being removed or
+    /// replaced, and leaves a tombstone for its id.
     fn end_generation(&mut self, slot: u32, sid: u64, ended: Tombstone) {
         self.suspicions.end(slot);
         self.rumours.remove(slot);
@@ -174,7 +178,8 @@ impl Node {
 
     /// Evicts a random dead or departed member from a full view. Returns whether there was one.
     fn evict_one(&mut self) -> bool {
-        // Skip the search if all are present, so that a flood of invented members stays cheap.
+        // Skip the search if no member is dead or has left, so that refusing a flood of made-up
+        // members stays cheap.
         if self.table.present() == self.table.len() {
             return false;
         }
@@ -197,8 +202,8 @@ impl Node {
         }
     }
 
-    /// Stores an update that has won the merge, starts or ends the suspicion timer, and propagates
-    /// it.
+    /// Stores a member's new state, which has taken precedence over the old one. Starts or ends the
+    /// member's suspicion timer, and queues the change for gossip.
     pub(super) fn apply(
         &mut self,
         origin: Origin,
@@ -238,7 +243,8 @@ impl Node {
         );
     }
 
-    /// Queues a change for gossip. A change learned through anti-entropy is only counted (G-42).
+    /// Queues a member's change for gossip. A change learned through anti-entropy is second-hand,
+    /// so it is not gossiped, and only marks that exchange as useful (G-42).
     pub(super) fn propagate(
         &mut self,
         origin: Origin,
@@ -275,8 +281,9 @@ const fn rank(state: State, with_description: bool) -> Rank {
     }
 }
 
-/// Treats the death of a present member, if learned through anti-entropy, as a suspicion. It may
-/// come from the other side of a healed partition, so the member gets time to refute (G-42).
+/// Returns the state to store for a reported one. If anti-entropy reports a live member as dead,
+/// the member is only suspected: the report may come from the other side of a healed partition, so
+/// the member gets time to refute it (G-42).
 fn downgrade_synced_death(known: State, claimed: State, from_sync: bool) -> State {
     if from_sync && claimed == State::Dead && known.is_present() {
         State::Suspect

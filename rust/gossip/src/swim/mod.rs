@@ -64,22 +64,24 @@ pub struct Identity {
     pub name: String,
     /// The address that other members send to.
     pub address: Address,
-    /// The transports on which the member receives gossip: `REACH_DATAGRAM`, `REACH_STREAM` or
-    /// both.
+    /// How the member can receive gossip: over UDP (`REACH_DATAGRAM`), over connections
+    /// (`REACH_STREAM`), or both.
     pub reach: u8,
     /// The member's initial [`Properties`], encoded.
     pub properties: Vec<u8>,
-    /// Orders the runs of this name; normally the start time in wall-clock milliseconds. If the
-    /// clock has stepped back, the member moves above the generation that others remember.
+    /// Distinguishes restarts of a member with the same name: the higher generation replaces the
+    /// lower. It is normally the start time in wall-clock milliseconds. If the clock has stepped
+    /// back, the member raises it above the value that others remember.
     pub generation: u64,
     /// The cluster key, or the explicit choice of plaintext.
     pub sealing: Sealing,
-    /// 64 bits of operating-system entropy, which must differ for every start. The member's id, and
-    /// hence its sender key, is derived from it.
+    /// 64 bits of operating-system entropy, which must differ for every start. The member's id is
+    /// derived from it, and the key for its datagrams from that id.
     pub seed: u64,
 }
 
-/// A sender's key and replay window.
+/// What is kept for each member that sends to this one: the key that decrypts its datagrams, and
+/// the window that detects replays.
 struct SenderState {
     key: Option<SenderKey>,
     window: ReplayWindow,
@@ -96,13 +98,15 @@ pub struct Node {
     settings: Settings,
     keyring: Keyring,
     random: Random,
-    /// The random id of the current generation.
+    /// The local member's random id. It changes with every new generation, as after a name
+    /// conflict.
     sid: u64,
-    /// The counter of the last datagram sent in this generation.
+    /// The counter of the last datagram sent under the current id.
     counter: u64,
-    /// Number of recent generations including the current one, to detect name conflicts (G-35).
+    /// Number of ids that this member has used recently, including the current one. A high count
+    /// means that another member has the same name (G-35).
     recent_generations: u32,
-    /// The start time of the current generation.
+    /// The time at which this member took its current id.
     generation_started: Time,
     table: Table,
     /// The local member's slot in `table`.
@@ -127,7 +131,8 @@ pub struct Node {
     key_retirement: KeyRetirement,
     output: VecDeque<Outgoing>,
     events: PendingEvents,
-    /// Set once leaving is requested: the time at which to stop waiting for a seed's view.
+    /// Set once leaving is requested: the latest time at which the leave starts. It lies in the
+    /// future only while an unfinished join awaits the seed's member table.
     leave_by: Option<Time>,
     leaving: bool,
     departed: bool,
@@ -207,19 +212,21 @@ impl Node {
         })
     }
 
-    /// The random id of the local member's current generation.
+    /// The local member's random id. It changes if the member must start a new generation, as after
+    /// a name conflict.
     #[must_use]
     pub const fn sid(&self) -> u64 {
         self.sid
     }
 
-    /// The local member's current incarnation.
+    /// The local member's incarnation number, which it raises to refute a suspicion or publish a
+    /// change.
     #[must_use]
     pub fn incarnation(&self) -> u32 {
         self.record().incarnation
     }
 
-    /// The description that the local member advertises.
+    /// What the local member advertises about itself: its id, name, address and properties.
     #[must_use]
     pub fn profile(&self) -> &Profile {
         &self.record().profile
@@ -261,7 +268,8 @@ impl Node {
         self.rumours.len()
     }
 
-    /// Whether all digests received for at least a dissemination time have matched the local view.
+    /// Whether the cluster appears to agree on its members: every table hash (digest) received has
+    /// matched the local one, for as long as a rumour needs to reach all members.
     #[must_use]
     pub fn is_converged(&self, now: Time) -> bool {
         self.converges_at().is_some_and(|at| at <= now)
@@ -286,15 +294,16 @@ impl Node {
         self.keyring.is_sealed()
     }
 
-    /// Whether the member has finished leaving, or lost its name or key. It then sends nothing
-    /// more.
+    /// Whether the member has stopped: it has finished leaving, lost its name to another member, or
+    /// lacks the current cluster key. It then sends nothing more.
     #[must_use]
     pub const fn is_departed(&self) -> bool {
         self.departed
     }
 
     /// Reports that the application's event loop stalled for `millis`. A stall of at least the
-    /// maximum probe timeout worsens the local health score.
+    /// maximum probe timeout worsens Lifeguard's local health score, so that this member waits
+    /// longer before it suspects others.
     pub fn report_lag(&mut self, millis: u64) {
         if millis >= u64::from(self.settings.probe_timeout_ms_max) {
             self.health.worsen(1);

@@ -1,6 +1,9 @@
 //! An exhaustive model check of three members, running the production code. Messages may be
-//! reordered, duplicated or lost. Two observers suspect, declare dead and forget the third, which
-//! refutes, leaves, crashes and restarts. Names are merged independently, so one subject suffices.
+//! reordered, duplicated or lost.
+//!
+//! Two members, the *observers*, suspect, declare dead and forget the third, the *subject*, which
+//! refutes, leaves, crashes and restarts. Reports about different members do not interact, so one
+//! subject suffices.
 
 use std::collections::{HashMap, HashSet};
 use std::hash::Hash;
@@ -40,26 +43,28 @@ pub(super) fn explore_states<M: Copy + Eq + Hash>(
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum InjectedBug {
     None,
-    /// Observers keep the latest claim instead of the one with the highest precedence.
+    /// Members keep the report that arrived last, instead of the one with the highest precedence.
     LastWriterWins,
-    /// The subject ignores accusations.
+    /// The observed member does not refute reports that it is suspected or dead.
     NeverRefutes,
-    /// Observers forget a member without keeping a tombstone.
+    /// Members remove a dead or departed member without remembering its id, so old reports can
+    /// revive it.
     NoTombstones,
 }
 
 /// The limits that keep the state space finite.
 #[derive(Clone, Copy, Debug)]
 struct Bounds {
-    /// The subject stops refuting at this incarnation.
+    /// The observed member stops refuting suspicions once it has reached this incarnation number.
     incarnation_max: u32,
-    /// Number of times that the subject's process starts.
+    /// Number of times that the observed member's process starts.
     generations: usize,
-    /// Whether observers may forget a dead or departed subject.
+    /// Whether the observed member may be removed from the others' tables after it has died or
+    /// left.
     forgets: bool,
 }
 
-/// A possible claim about the subject.
+/// A report about the observed member's state that may be sent in the model.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct ModelClaim {
     generation: usize,
@@ -91,7 +96,7 @@ fn all_claims(bounds: Bounds) -> Vec<ModelClaim> {
     rows.flat_map(of).collect()
 }
 
-/// The state from which a node is rebuilt.
+/// The parts of a `Node` that the search saves, and from which it rebuilds the node for each step.
 #[derive(Clone)]
 struct SavedNode {
     number: u64,
@@ -141,11 +146,13 @@ fn new_node(number: u64, table: Table) -> Node {
     Node::with_view(Settings::default(), &identity(number), table, NOW).expect("a member")
 }
 
-/// An observer's state of the subject, and its tombstones.
+/// What one observing member knows about the observed member: its current state, and tombstones for
+/// its earlier ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Observer {
     current: Option<ModelClaim>,
-    /// The highest claim that the observer has ever stored, per generation.
+    /// For each run of the observed member, the highest-ranking state that this observer has ever
+    /// stored. It serves to detect a step backwards.
     peaks: [Option<ModelClaim>; GENERATIONS],
     tombstones: [Option<Tombstone>; GENERATIONS],
 }
@@ -158,14 +165,16 @@ struct Subject {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Action {
-    /// Receives a claim. The flags are: from anti-entropy, and with the description.
+    /// The observer receives a report about the observed member. The two flags say whether it comes
+    /// from anti-entropy, and whether it is a full `alive` message.
     Receive(ModelClaim, bool, bool),
     Suspect,
     DeclareDead,
     Forget,
 }
 
-/// Every observer state found so far, and its transitions.
+/// Runs the production code for single steps of the model, and caches each member state and
+/// transition that it finds.
 struct Explorer {
     bug: InjectedBug,
     bounds: Bounds,
@@ -224,7 +233,8 @@ impl Explorer {
         })
     }
 
-    /// Interns an observer's state. Returns its index, and the claims that it sends as a bit set.
+    /// Numbers an observing member's state, reusing the number of an equal earlier state. Returns
+    /// the number, and a bit set of the reports that a member in this state sends.
     fn number(
         &mut self,
         mut peaks: [Option<ModelClaim>; GENERATIONS],
@@ -255,7 +265,8 @@ impl Explorer {
         Ok((number, sent))
     }
 
-    /// The suspicions of forgotten members in the node's output queue, as a bit set of claims.
+    /// Returns the `suspect` messages in the node's output queue, as a bit set of reports. A node
+    /// sends those when it is told that a member it has forgotten as dead is alive.
     fn suspicions_sent(&self, node: &Node) -> u32 {
         let mut sent = 0;
         for outgoing in &node.output {
@@ -308,8 +319,8 @@ impl Explorer {
             }
             Action::Suspect => slot.into_iter().for_each(|slot| node.accuse(NOW, slot)),
             Action::DeclareDead => {
-                // Timers are not part of the saved state, so restart the suspicion and let it
-                // expire.
+                // Timers are not part of the saved state, so start the suspicion timer again and
+                // let it expire.
                 slot.into_iter()
                     .for_each(|slot| node.start_suspicion(NOW, slot, 1));
                 node.declare_expired_dead(END);
@@ -334,7 +345,8 @@ impl Explorer {
         }
     }
 
-    /// Delivers a claim to the subject, and returns the subject's resulting state.
+    /// Delivers a report about the observed member to that member itself, and returns its resulting
+    /// state.
     fn deliver_to_subject(&mut self, subject: Subject, claim: ModelClaim) -> Subject {
         let own = subject.own;
         let reached =
@@ -371,8 +383,8 @@ fn sent_claims(bounds: Bounds, sent: u32) -> impl Iterator<Item = ModelClaim> {
         .filter(move |claim| sent & claim.bit(bounds) != 0)
 }
 
-/// Checks that, within a generation, an observer's state never loses precedence and a leave is
-/// final, even if the observer has forgotten the member in between.
+/// Checks that an observer's record of one run of a member never steps back to a lower precedence,
+/// and that a leave is final, even if the observer has forgotten the member in between.
 fn check_monotonic(
     peaks: [Option<ModelClaim>; GENERATIONS],
     current: ModelClaim,

@@ -7,7 +7,8 @@ use crate::wire::{Address, Kind, Message, State};
 use super::Node;
 use super::rumours::{Rank, Rumour};
 
-/// Size of a digest message: type, length, half selector and one `u32` per bucket.
+/// Encoded size of an anti-entropy request (a `Digest` message): the type, the length, one byte
+/// that selects a half of each bucket's 64-bit hash, and that `u32` half for every bucket.
 const DIGEST_BYTES: usize = 1 + 2 + 1 + BUCKETS * 4;
 
 /// The transport that carries a datagram.
@@ -15,8 +16,8 @@ const DIGEST_BYTES: usize = 1 + 2 + 1 + BUCKETS * 4;
 pub enum Via {
     /// UDP, the normal path.
     Datagram,
-    /// The node's connection to the member, one message per datagram; the fallback where UDP is
-    /// blocked.
+    /// The TCP connection to the member, which carries each datagram as one message. It is the
+    /// fallback where UDP is blocked.
     Stream,
 }
 
@@ -34,11 +35,14 @@ pub struct Transmit {
 /// A datagram's recipient.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum To {
-    /// A member of the view, by slot and id. The id detects that the slot was reused meanwhile.
+    /// A known member, by its slot in the member table and its id. The id detects that the slot was
+    /// given to another member while the datagram was queued.
     Member(u32, u64),
-    /// A known id at an explicit address, such as a seed or a sender that is not in the view.
+    /// A member id with an explicit address, for a recipient that is not in the member table, such
+    /// as a seed.
     Contact(u64, Address),
-    /// An address whose member id is not known; only for hellos.
+    /// An address at which the member's id is not known yet. Only join requests (hellos) are sent
+    /// this way.
     Address(Address),
 }
 
@@ -50,16 +54,20 @@ pub(super) enum Content {
     PingReq(u32, u64),
     Nack(u32),
     Gossip,
-    /// An anti-entropy request, preceded by the local description if the receiver may lack it.
+    /// An anti-entropy request with hashes of the member table. The local member's `alive` message
+    /// precedes it if the receiver may not know this member.
     Digest(Introduction),
     /// A body that is already encoded.
     Body(Vec<u8>),
     Hello,
-    /// A hello reply: the echoed counter, the status, the generation and the hello's key epoch.
+    /// The reply to a join request (hello): the request's datagram counter, the status, the
+    /// generation known for the joiner's name, and the number of the cluster key that the request
+    /// used.
     HelloReply(u64, u8, u64, u8),
 }
 
-/// Whether a digest is preceded by the local description.
+/// Whether an anti-entropy request is preceded by an `alive` message that introduces the local
+/// member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Introduction {
     With,
@@ -75,7 +83,7 @@ pub(super) struct Outgoing {
     pub(super) content: Content,
 }
 
-/// A datagram's resolved destination and the key epoch to seal it with.
+/// A datagram's resolved destination, and the number (epoch) of the cluster key to encrypt it with.
 struct Route {
     transmit: Transmit,
     slot: Option<u32>,
@@ -178,9 +186,9 @@ impl Node {
         })
     }
 
-    /// Selects the newest key that the receiver has, so that a rotation cuts no member off. Once
-    /// this member is ready, all present members have the newest, so it is also used for dead
-    /// members whose records are stale.
+    /// Selects the cluster key for a datagram to a member: the newest that it has, so that a
+    /// rotation cuts no member off. Once all live members are known to have the new key, that key
+    /// is used for everyone, including dead members whose records are outdated.
     pub(super) fn epoch_for(&self, record: &Record) -> u8 {
         let oldest = self.keyring.oldest();
         if record.profile.installed == oldest && !self.is_retiring(oldest) {
@@ -227,8 +235,8 @@ impl Node {
         Message::Alive(record.profile.describe(record.incarnation)).encode(out);
     }
 
-    /// Queues an anti-entropy request. A receiver outside the view may not know this member, so the
-    /// local description goes first, in the same datagram if it fits.
+    /// Queues an anti-entropy request. A receiver that is not in the member table may not know this
+    /// member either, so an `alive` message introduces it first, in the same datagram if that fits.
     pub(super) fn send_digest(&mut self, via: Via, to: To) {
         if matches!(to, To::Member(..)) {
             return self.send_by(via, to, Content::Digest(Introduction::Without));
@@ -252,8 +260,8 @@ impl Node {
         hello.encode(out);
     }
 
-    /// Fills the datagram with rumours: first any accusation of the receiver, then the queue in
-    /// priority order (G-50).
+    /// Fills the rest of the datagram with rumours. If the receiver is considered suspected, dead
+    /// or gone, that goes first; then come the queued rumours in priority order (G-50).
     fn write_rumours(&mut self, receiver: Option<u32>, out: &mut Vec<u8>) {
         if let Some(slot) = receiver {
             self.write_accusation(slot, out);
@@ -280,8 +288,8 @@ impl Node {
         }
     }
 
-    /// Writes the receiver's own state if that is not alive, so that it can refute. This is
-    /// Lifeguard's buddy system.
+    /// Tells the datagram's receiver if it is not considered alive, so that it can refute that at
+    /// once. This is Lifeguard's buddy system.
     fn write_accusation(&self, slot: u32, out: &mut Vec<u8>) {
         let Some(record) = self.table.get(slot) else {
             return;

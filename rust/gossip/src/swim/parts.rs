@@ -9,12 +9,12 @@ pub(super) struct Parts {
     limit: usize,
     bodies: Vec<Vec<u8>>,
     body: Vec<u8>,
-    /// The encoded summaries that will be appended to the current body.
+    /// The encoded member states (summaries) that will be appended to the current datagram body.
     summaries: Vec<u8>,
     truncated: bool,
 }
 
-/// Space reserved for the type and length of a body's summaries message.
+/// Bytes reserved in each datagram body for the type and length fields of its `Summaries` message.
 const SUMMARIES_HEAD: usize = 4;
 const SUMMARY_BYTES_MAX: usize = 19;
 
@@ -29,7 +29,8 @@ impl Parts {
         }
     }
 
-    /// Adds a member's description or summary. Returns false once the response is full.
+    /// Adds a member to the response: its full `alive` message if `with_description` and it is
+    /// live, otherwise only its state. Returns false once the response is full.
     pub(super) fn put(&mut self, record: &Record, with_description: bool) -> bool {
         if self.truncated {
             return false;
@@ -73,13 +74,14 @@ impl Parts {
         self.bodies.push(std::mem::take(&mut self.body));
     }
 
-    /// Returns all bodies, with the final one marked as last.
+    /// Returns the datagram bodies of the response, with the final one marked as its end.
     pub(super) fn finish(mut self) -> Vec<Vec<u8>> {
         self.close(true);
         self.bodies
     }
 
-    /// Returns all bodies without marking one as last, for the response to a `want` message.
+    /// Returns the datagram bodies without marking an end. This is for the response to a `Want`
+    /// message, whose receiver must not take it for a complete member table.
     pub(super) fn finish_unmarked(mut self) -> Vec<Vec<u8>> {
         if !self.body.is_empty() {
             self.close(false);

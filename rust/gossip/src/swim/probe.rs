@@ -23,7 +23,8 @@ struct Probe {
     sent: Time,
     /// The time at which to start indirect probes; `None` once they have been sent.
     indirect_at: Option<Time>,
-    /// Number of helpers that have sent no nack. Their silence suggests a local problem.
+    /// Number of members asked to probe indirectly that have not sent a negative ack. If they stay
+    /// silent too, the problem is probably the local member's.
     silent_helpers: u32,
     helpers: u32,
 }
@@ -68,7 +69,8 @@ impl Prober {
         indirect_at.map_or(self.next, |indirect_at| indirect_at.min(self.next))
     }
 
-    /// Records a nack: the helper is reachable, although the target has not responded to it.
+    /// Records a negative ack from a member that was asked to probe indirectly. It shows that this
+    /// helper is reachable, although the target has not responded to it.
     pub(super) fn nack(&mut self, seq: u32) {
         if let Some(probe) = self.current.as_mut().filter(|probe| probe.seq == seq) {
             probe.silent_helpers = probe.silent_helpers.saturating_sub(1);
@@ -95,8 +97,9 @@ impl Prober {
 }
 
 impl Node {
-    /// At the end of a protocol period, concludes the current probe and starts the next. Before
-    /// that, starts indirect probes if they are due.
+    /// Runs the probe timer. At the end of a protocol period, it concludes the current probe and
+    /// starts the next. Within the period, it starts indirect probes if the direct one has timed
+    /// out.
     pub(super) fn tick_probe(&mut self, now: Time) {
         if self.leaving {
             self.prober.current = None;
@@ -143,15 +146,16 @@ impl Node {
         }
     }
 
-    /// Decides at random whether this member acts, such that about twice as many members act in the
-    /// whole cluster as a suspicion needs confirmations.
+    /// Decides at random whether this member takes an action that only a few members need to take.
+    /// In the whole cluster, about twice `Settings::confirmations` members get true.
     pub(super) fn is_sampled(&mut self) -> bool {
         let sample_size = u64::from(2 * self.settings.confirmations);
         self.random.below(self.table.present().max(1).into()) < sample_size
     }
 
-    /// Selects the priority target if it is still suspected, or else the next present member in the
-    /// round-robin. Each pass is shuffled again.
+    /// Selects the member to probe: a newly suspected one that was marked to go first, if it is
+    /// still suspected, or else the next live member in the round-robin. Each pass over the members
+    /// is shuffled again.
     fn next_target(&mut self, now: Time) -> Option<u32> {
         let priority_target = self.prober.priority_target.take();
         let suspected = |record: &crate::member::Record| record.state == State::Suspect;
@@ -230,7 +234,8 @@ impl Node {
         self.compare_digest(origin, digest);
     }
 
-    /// Compensates for a local stall of `nanos`, during which acks and refutations went unread
+    /// Compensates for the local process having stalled for `nanos`, during which acks and
+    /// refutations went unread. Without this, it would blame other members for its own delay
     /// (G-55).
     pub(super) fn on_local_stall(&mut self, nanos: u64) {
         self.suspicions.extend(nanos);

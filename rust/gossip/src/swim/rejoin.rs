@@ -10,8 +10,9 @@ use super::output::Content;
 use super::{Node, SenderState};
 
 impl Node {
-    /// Whether a tombstone bars `sid` from the view at `incarnation`. A member that was forgotten
-    /// as dead must first refute its death with a later incarnation, and this prompts it to.
+    /// Whether the member `sid` was removed earlier and may not be added again at `incarnation`.
+    /// One that was removed as dead must first refute its death with a higher incarnation number,
+    /// so this also sends a suspicion that prompts it to.
     pub(super) fn is_barred(&mut self, origin: Origin, sid: u64, incarnation: u32) -> bool {
         match self.tombstones.get(sid) {
             None => false,
@@ -26,22 +27,25 @@ impl Node {
         }
     }
 
-    /// Handles a claim about an id that is not in the view. It matters only if it reports a
-    /// forgotten member as alive.
+    /// Handles a report about a member id that is not in the member table. It matters only if it
+    /// says that a member removed earlier is alive.
     pub(super) fn on_claim_about_unknown(&mut self, origin: Origin, update: &Update) {
         if update.state != State::Alive || self.tombstones.get(update.sid).is_none() {
             return;
         }
         let barred = self.is_barred(origin, update.sid, update.incarnation);
-        // During anti-entropy, `on_summaries` requests the missing descriptions in one batch.
+        // Ask the sender for the member's name, address and properties. During anti-entropy,
+        // `on_summaries` does that for all unknown members in one request.
         if !barred && !origin.from_sync && self.tombstone_reply_limit.take(origin.now) {
             self.want(origin, &update.sid.to_le_bytes());
         }
     }
 
-    /// Replies with a suspicion of a forgotten member, which then reaches that member and makes it
-    /// refute. The nonzero health keeps it from counting as a confirmation, since no probe has
-    /// failed.
+    /// Replies with a suspicion of a member that was removed as dead. The suspicion spreads to that
+    /// member, which refutes it if it is alive.
+    ///
+    /// No probe has failed, so the message carries a nonzero health score: receivers do not let
+    /// such an accusation shorten the suspicion timeout.
     fn accuse_forgotten(&mut self, origin: Origin, sid: u64, incarnation: u32) {
         if !self.tombstone_reply_limit.take(origin.now) {
             return;
@@ -57,8 +61,8 @@ impl Node {
         self.reply(origin, Content::Body(body));
     }
 
-    /// Sends the refutation directly to an accuser that is not in the view, which gossip would
-    /// miss.
+    /// Sends the local member's refutation directly to an accuser that is not in the member table,
+    /// because gossip goes only to members in the table.
     pub(super) fn refute_to_unknown(&mut self, origin: Origin) {
         if self.table.find(origin.sid).is_none() && self.tombstone_reply_limit.take(origin.now) {
             let mut body = Vec::new();

@@ -10,12 +10,13 @@ use super::output::Content;
 /// A probe on behalf of another member.
 #[derive(Clone, Debug)]
 pub(super) struct Relay {
-    /// The sender of the ping request.
+    /// The member that asked for the indirect probe, and to which the result goes.
     requester: Origin,
     request_seq: u32,
     /// The sequence number of the ping that this member sent to the target.
     seq: u32,
-    /// The time at which to send a nack if no ack has arrived; `None` once it is sent.
+    /// The time at which to tell the requester that the target has not responded (a negative ack);
+    /// `None` once that is sent.
     nack_at: Option<Time>,
     expires_at: Time,
 }

@@ -21,20 +21,22 @@ impl KeyRetirement {
     }
 }
 
-/// The progress of a rotation, as this member sees it.
+/// The progress of a change of the cluster key, as this member sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rotation {
-    /// The epoch of the newest installed key.
+    /// The number (epoch) of the newest installed cluster key.
     pub epoch: u8,
     /// Whether the rotation is in progress here: the old key is still installed.
     pub in_progress: bool,
-    /// Number of present members, including the local one.
+    /// Number of members that are alive or suspected, including the local one.
     pub present: u32,
-    /// Number of present members that have installed the newest key.
+    /// Number of alive or suspected members that have installed the newest cluster key.
     pub installed: u32,
-    /// Number of present members that have seen all others install the newest key.
+    /// Number of alive or suspected members that have seen all others install the newest cluster
+    /// key.
     pub ready: u32,
-    /// The names of up to 32 present members that have not installed the newest key.
+    /// The names of up to 32 alive or suspected members that have not installed the newest cluster
+    /// key.
     pub laggards: Vec<Box<str>>,
 }
 
@@ -61,7 +63,8 @@ impl Node {
             return Err(Misuse::Departed);
         }
         self.keyring.install(epoch, key)?;
-        // Members that have only the new key were ignored until now, so fetch them soon.
+        // Members that have only the new key were ignored until now, so run anti-entropy soon to
+        // learn of them.
         self.sync.expedite();
         self.update_description(now, |profile| profile.installed = epoch);
         self.tick_rotation(now);
@@ -96,9 +99,9 @@ impl Node {
         rotation
     }
 
-    /// Whether this member certainly shares a key with one that advertises these epochs. A member
-    /// is only sure to hold its `installed` and `ready` keys: once ready, it may discard the old
-    /// key at any time (G-62).
+    /// Whether this member certainly shares a cluster key with one that advertises these key
+    /// numbers. A member is only sure to hold its newest key (`installed`) and the newest that it
+    /// has seen everyone install (`ready`), because it may discard an older one at any time (G-62).
     #[inline]
     pub(super) fn shares_key_with(&self, installed: u8, ready: u8) -> bool {
         let own = self.profile();
@@ -106,24 +109,25 @@ impl Node {
         has(installed) || has(ready)
     }
 
-    /// Whether the installed key of `epoch` is about to be discarded. Apart from hellos, it is then
-    /// accepted only from present members.
+    /// Whether the cluster key numbered `epoch` is the old one, and about to be discarded because
+    /// all members have the new one. It is then accepted only from known live members, and in join
+    /// requests so that they can be refused.
     #[inline]
     pub(super) fn is_retiring(&self, epoch: u8) -> bool {
         let newest = self.keyring.newest();
         epoch != newest && self.profile().ready == newest
     }
 
-    /// Handles a seed's reply that the key of `epoch` is being retired. A member that has no newer
-    /// key and knows no one can never join, so it stops.
+    /// Handles a seed's reply that the cluster key numbered `epoch` is about to be discarded. A
+    /// member that has no newer key and knows no other member can never join, so it stops.
     pub(super) fn refused_for_key(&mut self, epoch: u8) {
         if self.is_alone() && epoch == self.keyring.newest() {
             self.end(EventKind::KeyRetired);
         }
     }
 
-    /// Advances a rotation, once per probe interval: advertises readiness when all members have the
-    /// new key, and schedules the old key's retirement when all are ready.
+    /// Advances a key rotation, once per probe interval. When all members have the new key, this
+    /// member advertises that it is ready. When all are ready, it schedules discarding the old key.
     pub(super) fn tick_rotation(&mut self, now: Time) {
         if self.keyring.oldest() == self.keyring.newest() || self.leaving {
             return;
@@ -143,8 +147,8 @@ impl Node {
         }
     }
 
-    /// Discards the old key when that is due. Recorded datagrams can then no longer be replayed, so
-    /// the tombstones are cleared too.
+    /// Discards the old cluster key when that is due. Datagrams recorded under that key can then no
+    /// longer be replayed, so the tombstones that guard against such replays are cleared too.
     pub(super) fn tick_key_retirement(&mut self, now: Time) {
         if self.key_retirement.retire_at.is_some_and(|at| at <= now) {
             self.key_retirement.retire_at = None;

@@ -15,46 +15,50 @@ pub(super) enum Rank {
     Death,
     /// A member is newly suspected.
     Suspicion,
-    /// A further, independent accusation of a suspected member.
+    /// Another member has also failed to probe a member that is already suspected.
     Confirmation,
-    /// Another member has refuted an accusation.
+    /// Another member has proved to be alive after it was suspected.
     Refutation,
     /// A member has joined.
     Join,
-    /// A member has changed its description, or returned from the dead.
+    /// A member has changed what it advertises, such as its properties, or has returned after being
+    /// declared dead.
     Description,
 }
 
-/// A queued rumour about one member; the state itself is read from the view when it is sent.
-/// Packed, because a partition produces one for half the cluster.
+/// A queued rumour about one member. The member's state is not stored here, but read from the
+/// member table when the rumour is sent. The struct is packed, because a partition queues rumours
+/// about half the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(Rust, packed(4))]
 pub(super) struct Rumour {
     pub(super) rank: Rank,
-    /// Whether to send the member's full description instead of only its state.
+    /// Whether to send the member's name, address and properties instead of only its state.
     pub(super) with_description: bool,
-    /// The id of the member that accused it or declared it dead, or 0.
+    /// The id of the member that suspected the rumour's subject or declared it dead; otherwise 0.
     pub(super) by: u64,
-    /// The accuser's local health score.
+    /// The accuser's Lifeguard health score; above 0, the accuser may itself be the slow one.
     pub(super) health: u8,
 }
 
 impl Rumour {
-    /// Whether to use fast dissemination: for joins, updates, deaths and leaves, which applications
-    /// wait for. Suspicions and refutations have seconds to spread, and CPU-starved members produce
-    /// them continuously.
+    /// Whether the rumour's first gossip rounds use the short interval. Joins, updates, deaths and
+    /// leaves do, because applications wait for them. Suspicions and refutations do not: they have
+    /// seconds to spread, and CPU-starved members produce them continuously.
     pub(super) const fn needs_fast_dissemination(&self) -> bool {
         self.with_description || matches!(self.rank, Rank::Death | Rank::Leave)
     }
 }
 
-/// A rumour's sort key; the smallest is sent first. From the top bit down it packs: not about the
-/// local member, times sent, rank, inverted serial number (newest first), and the slot in 17 bits.
+/// A rumour's sort key; the smallest is sent first. From the top bit down it packs: a bit that is
+/// clear for rumours about the local member, the times sent, the rank, the inverted serial number
+/// (so the newest goes first), and the member's table slot in 17 bits.
 type Key = u64;
 
 const SLOT_BITS: u32 = 17;
 const _: () = assert!(MEMBERS_CEILING < 1 << SLOT_BITS);
-/// Placeholder in the send order for a rumour whose budget is spent, until `sort` removes it.
+/// Marks the place in `Rumours::order` of a rumour that has been sent often enough, until `sort`
+/// removes it.
 const EXPIRED: Key = u64::MAX;
 /// A datagram counts as full after this many rumours have not fitted.
 const SKIPS_MAX: u32 = 4;
@@ -63,7 +67,8 @@ const SKIPS_MAX: u32 = 4;
 struct Entry {
     rumour: Rumour,
     sends: u16,
-    /// Number of initial transmissions that use fast dissemination.
+    /// Number of the rumour's first transmissions during which gossip rounds use the short
+    /// interval.
     fast_sends: u16,
     serial: u32,
 }
@@ -82,7 +87,7 @@ pub(super) struct Rumours {
     /// moves few elements.
     order: Vec<Key>,
     entries: BySlot<Entry>,
-    /// Number of rumours that are in their fast dissemination phase.
+    /// Number of queued rumours that still need gossip rounds at the short interval.
     fast_count: usize,
     serial: u32,
 }
@@ -113,7 +118,8 @@ impl Rumours {
         self.fast_count > 0 && self.len() <= FAST_RUMOURS_MAX
     }
 
-    /// Queues a rumour whose first `fast_sends` transmissions use fast dissemination.
+    /// Queues a rumour about the member in `slot`, replacing any earlier one. Gossip rounds use the
+    /// short interval until it has been sent `fast_sends` times.
     pub(super) fn push(&mut self, slot: u32, rumour: Rumour, fast_sends: u16) {
         self.remove(slot);
         self.serial = self.serial.wrapping_add(1);
@@ -146,9 +152,11 @@ impl Rumours {
         self.entries.get(&slot).map(|entry| entry.rumour)
     }
 
-    /// Offers rumours to `take` in send order, skipping the one about the slot `without`, until a
-    /// few have been refused. Each accepted rumour counts one transmission, and expires at
-    /// `sends_max` of its rank. Returns the number accepted.
+    /// Offers rumours to `take` in priority order, until it has refused a few because they do not
+    /// fit. The rumour about the member in the slot `without` is skipped.
+    ///
+    /// An accepted rumour counts as sent once, and leaves the queue when it has been sent
+    /// `sends_max` times for its rank. Returns the number accepted.
     pub(super) fn offer(
         &mut self,
         without: Option<u32>,
@@ -178,8 +186,8 @@ impl Rumours {
         taken
     }
 
-    /// Counts one transmission of the rumour at `index`. This changes its key, so `sort` must
-    /// follow.
+    /// Counts one transmission of the rumour at `index`. This changes its sort key, so the caller
+    /// must then call `sort`.
     fn count_send(&mut self, index: usize, sends_max: u16) {
         let slot = slot_of(self.order[index]);
         let Some(entry) = self.entries.get_mut(&slot) else {
@@ -238,13 +246,13 @@ mod tests {
         slots
     }
 
-    /// Counts one transmission of only the rumour in `slot`.
+    /// Simulates sending a datagram that carries only the rumour about the member in `slot`.
     fn send(rumours: &mut Rumours, slot: u32, sends_max: u16) {
         rumours.offer(None, |offered, _| offered == slot, |_| sends_max);
     }
 
     #[test]
-    fn g_50_rumours_are_sent_own_first_then_by_send_count_and_rank() {
+    fn g_50_the_local_members_rumour_goes_first_then_the_least_sent_then_the_most_urgent() {
         let mut rumours = Rumours::default();
         let ranks = [Rank::Suspicion, Rank::Death, Rank::Death, Rank::Own];
         for (slot, rank) in (0..).zip(ranks) {
@@ -278,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn g_51_a_newer_rumour_replaces_the_older_and_expires_with_its_budget() {
+    fn g_51_a_newer_rumour_about_a_member_replaces_the_older_and_restarts_the_send_count() {
         let mut rumours = Rumours::default();
         rumours.push(7, rumour(Rank::Suspicion), 0);
         send(&mut rumours, 7, 3);
@@ -292,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn g_52_fast_dissemination_ends_with_the_fast_sends_or_the_rumour() {
+    fn g_52_short_gossip_intervals_end_after_a_rumours_first_sends_or_when_it_expires() {
         let mut rumours = Rumours::default();
         rumours.push(1, rumour(Rank::Death), 2);
         send(&mut rumours, 1, 4);
@@ -306,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn g_52_a_long_rumour_queue_disables_fast_dissemination() {
+    fn g_52_a_long_rumour_queue_disables_short_gossip_intervals() {
         let mut rumours = Rumours::default();
         (0..FAST_RUMOURS_MAX as u32).for_each(|slot| rumours.push(slot, rumour(Rank::Death), 1));
         assert!(rumours.needs_fast_rounds());

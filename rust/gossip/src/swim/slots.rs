@@ -1,10 +1,11 @@
-//! A hash map keyed by a member's slot in the view.
+//! A hash map keyed by a member's position (slot) in the member table.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 
-/// Slots are dense, locally assigned numbers that no peer controls, so one multiplication suffices
-/// as a hash. No rule may depend on the iteration order of such a map.
+/// Hashes positions in the member table. They are small, locally assigned numbers that no peer
+/// controls, so one multiplication suffices. Protocol behaviour must not depend on the iteration
+/// order of a map with this hasher.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct SlotHasher(u64);
 
@@ -26,5 +27,5 @@ impl Hasher for SlotHasher {
     }
 }
 
-/// A sparse map from view slots to values.
+/// A sparse map from positions (slots) in the member table to values.
 pub(super) type BySlot<T> = HashMap<u32, T, BuildHasherDefault<SlotHasher>>;

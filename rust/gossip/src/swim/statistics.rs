@@ -23,13 +23,14 @@ pub struct Statistics {
     pub probes: u64,
     /// Probes that got neither a direct nor an indirect ack.
     pub probes_failed: u64,
-    /// Accusations that the local member refuted.
+    /// Number of times that the local member refuted a report that it was suspected or dead.
     pub refutations: u64,
-    /// Suspicions started, by a local probe or by a rumour.
+    /// Number of times that this member began to suspect another, after its own probe failed or a
+    /// rumour reported it.
     pub suspicions: u64,
     /// Members that this member declared dead after their suspicion timed out.
     pub deaths: u64,
-    /// Members not added because the view is full.
+    /// Members that were not added because the member table was full.
     pub members_refused: u64,
     /// Anti-entropy exchanges started.
     pub syncs: u64,

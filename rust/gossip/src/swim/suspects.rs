@@ -51,8 +51,8 @@ impl Node {
         self.suspicions.start(slot, suspicion);
     }
 
-    /// Handles a further accusation of a suspect. If it is independent and from a healthy member,
-    /// it shortens the timeout and is gossiped.
+    /// Handles a further accusation of a member that is already suspected. If the accuser is a new
+    /// one and is not slow itself, the accusation shortens the suspicion timeout and is gossiped.
     pub(super) fn on_confirmation(&mut self, now: Time, slot: u32, update: Update) {
         if update.health > 0 || !self.suspicions.confirm(slot, update.by) {
             return;

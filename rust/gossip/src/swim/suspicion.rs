@@ -1,4 +1,4 @@
-//! Suspicion timeouts (G-54).
+//! The timeouts after which suspected members are declared dead (G-54).
 
 use std::collections::BTreeSet;
 
@@ -6,12 +6,12 @@ use crate::time::Time;
 
 use super::slots::BySlot;
 
-/// Number of confirming members stored per suspicion. At most four count, and the last need not be
-/// stored, since no duplicate check follows it.
+/// Number of further accusers stored per suspicion, so that none is counted twice. At most four are
+/// counted, and the fourth need not be stored, because nothing is counted after it.
 const CONFIRMERS_KEPT: usize = 3;
 
-/// One suspected member, with Lifeguard's dynamic timeout. Packed, because a partition makes half
-/// the cluster suspect at once.
+/// One suspected member, with Lifeguard's timeout, which shrinks as more members accuse it. The
+/// struct is packed, because a partition makes half the cluster suspect at once.
 #[derive(Clone, Copy, Debug)]
 #[repr(Rust, packed(4))]
 pub(super) struct Suspicion {
@@ -19,12 +19,12 @@ pub(super) struct Suspicion {
     min: u64,
     /// The id of the first accuser.
     accuser: u64,
-    /// The low 32 bits of each confirming member's id, or 0 for an unused entry. On a collision the
-    /// second member's confirmation is ignored.
+    /// The low 32 bits of the id of each further member that has accused the suspect, or 0 for an
+    /// unused entry. If two ids share those bits, the second accusation is ignored.
     confirmers: [u32; CONFIRMERS_KEPT],
     /// The maximum timeout, as a multiple of `min`.
     ceiling: u8,
-    /// Number of independent confirmations that reduce the timeout to `min`.
+    /// Number of further accusers that reduce the suspicion timeout to `min`.
     needed: u8,
     confirmed: u8,
 }
@@ -55,8 +55,8 @@ impl Suspicion {
         started.after_nanos(nanos.max(min))
     }
 
-    /// Records an accusation. Returns whether it shortened the timeout, which needs a new accuser
-    /// and a timeout above its minimum.
+    /// Records a further accusation of the suspect. Returns whether it shortened the timeout, which
+    /// it does only if the accuser is new and the timeout is still above its minimum.
     fn confirm(&mut self, accuser: u64) -> bool {
         let (half, first, mut confirmers) = (accuser as u32, self.accuser, self.confirmers);
         let known = accuser == 0 || accuser == first || confirmers.contains(&half);
@@ -92,8 +92,8 @@ impl Suspicions {
         }
     }
 
-    /// Records an accusation by a healthy member. Returns whether it shortened the timeout, and so
-    /// is worth gossiping.
+    /// Records that a member which is not slow itself also suspects the member in `slot`. Returns
+    /// whether that shortened the timeout, and so is worth gossiping.
     pub(super) fn confirm(&mut self, slot: u32, accuser: u64) -> bool {
         let Some(suspicion) = self.by_slot.get_mut(&slot) else {
             return false;
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn g_54_confirmations_shorten_the_suspicion_timeout() {
+    fn g_54_accusations_by_further_members_shorten_the_suspicion_timeout() {
         let mut suspicions = Suspicions::default();
         let second = 1_000_000_000;
         suspicions.start(3, Suspicion::new(Time::ZERO, 1, 5 * second, 6, 3));

@@ -1,4 +1,4 @@
-//! Anti-entropy: members whose views keep differing exchange the differences.
+//! Anti-entropy: members whose member tables keep differing exchange the differences.
 
 use crate::limits::{BUCKETS, DATAGRAM_BYTES_MIN, HEADER_BYTES, TAG_BYTES};
 use crate::member::Tombstone;
@@ -23,7 +23,7 @@ impl Node {
         }
     }
 
-    /// Starts an exchange with a message's sender.
+    /// Starts an anti-entropy exchange with the sender of a message.
     fn sync_with_sender(&mut self, origin: Origin) {
         self.sync.begin(origin.now);
         self.statistics.syncs += 1;
@@ -31,14 +31,15 @@ impl Node {
         self.send_digest(origin.via, to);
     }
 
-    /// Starts an exchange by sending the local digest to `to`.
+    /// Starts an anti-entropy exchange, by sending hashes of the local member table to `to`.
     pub(super) fn start_sync(&mut self, now: Time, via: Via, to: To) {
         self.sync.begin(now);
         self.statistics.syncs += 1;
         self.send_digest(via, to);
     }
 
-    /// Starts an exchange with a random member if a catch-up exchange is due (G-43).
+    /// Starts an anti-entropy exchange with a random member if one is due. They are scheduled in
+    /// quick succession while this member is far behind, as after a healed partition (G-43).
     pub(super) fn catch_up(&mut self, now: Time) {
         if !self.sync.is_catch_up_due(now) || self.leaving {
             return;
@@ -48,7 +49,7 @@ impl Node {
         }
     }
 
-    /// Starts an exchange with the member in `slot`.
+    /// Starts an anti-entropy exchange with the member in `slot`.
     pub(super) fn sync_with_member(&mut self, now: Time, slot: u32) {
         if let Some(sid) = self.table.get(slot).map(|record| record.sid) {
             self.start_sync(now, Via::Datagram, To::Member(slot, sid));
@@ -83,9 +84,10 @@ impl Node {
         }
     }
 
-    /// Encodes the members of all differing buckets: descriptions where the requester's bucket is
-    /// empty, and summaries elsewhere. It starts at a random slot, so that truncated responses
-    /// cover different members.
+    /// Encodes an anti-entropy response: the members in each hash bucket where the two tables
+    /// differ. If the requester's bucket is empty it gets full `alive` messages, and otherwise only
+    /// states. The scan starts at a random slot, so that truncated responses cover different
+    /// members.
     fn encode_differences(
         &mut self,
         differs: &[bool],
@@ -94,7 +96,7 @@ impl Node {
         let mut parts = Parts::new(self.settings.datagram_bytes_max);
         let slots = self.table.slots();
         let start = self.random.below(slots.into()) as u32;
-        // The local description goes first, because the requester may not know the responder.
+        // The local member goes first, because the requester may not know it yet.
         let order = std::iter::once(self.own_slot)
             .chain(start..slots)
             .chain(0..start);
@@ -150,7 +152,8 @@ impl Node {
             && known.is_none_or(|record| record.profile.version < summary.version)
     }
 
-    /// Whether the summarised member has no tombstone that bars it from the view.
+    /// Whether a member listed in an anti-entropy response may be added to the table: it was never
+    /// removed, or was removed as dead and has raised its incarnation number since.
     fn is_admissible(&self, summary: &Summary) -> bool {
         match self.tombstones.get(summary.sid) {
             None => true,
@@ -159,7 +162,8 @@ impl Node {
         }
     }
 
-    /// Requests a member's description if `version` is newer than the stored one.
+    /// Asks the sender for the name, address and properties of the member `sid`, if their `version`
+    /// is newer than the stored one.
     pub(super) fn want_newer(&mut self, origin: Origin, sid: u64, version: u32) {
         let slot = self.table.find(sid);
         let known = slot.and_then(|slot| self.table.get(slot));

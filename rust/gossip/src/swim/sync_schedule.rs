@@ -13,39 +13,42 @@ use crate::member::Table;
 use crate::time::Time;
 use crate::wire::Message;
 
-/// Number of consecutive empty exchanges before backoff starts. The first members tried may lack
-/// the same updates as this one.
+/// Number of consecutive anti-entropy exchanges that may bring nothing new before their interval
+/// starts to grow. The first members tried may lack the same updates as this one.
 const EMPTY_SYNCS_BEFORE_BACKOFF: u32 = 3;
-/// Maximum number of times that backoff doubles the interval between exchanges.
+/// Maximum number of times that backoff doubles the interval between anti-entropy exchanges.
 const DOUBLINGS_MAX: u32 = 4;
-/// Catching up starts when one exchange reports this many members as newly alive.
+/// A member that learns of this many live members in one anti-entropy exchange is far behind, and
+/// starts running exchanges in quick succession ("catching up").
 const CATCH_UP_THRESHOLD: u32 = 256;
 
-/// Tracks whether other members' digests match the local one, and when to sync next.
+/// Tracks whether the hashes (digests) of other members' tables match the local one, and when to
+/// start the next anti-entropy exchange.
 #[derive(Clone, Debug)]
 pub(super) struct SyncSchedule {
-    /// The start of the current run of matching digests, and the digest that matched.
+    /// The time since which all received table hashes have matched the local one, and that hash.
     matched: Option<(Time, u64)>,
     differs_since: Option<Time>,
-    /// The last time that a received digest differed from the local one.
+    /// The last time that another member's table hash differed from the local one.
     last_mismatch: Time,
-    /// The start time of the last exchange.
+    /// The start time of the last anti-entropy exchange.
     last_start: Option<Time>,
-    /// The earliest time at which a mismatch may start another exchange.
+    /// The earliest time at which a differing table hash may start another anti-entropy exchange.
     next: Time,
-    /// Number of consecutive exchanges that brought nothing new.
+    /// Number of consecutive anti-entropy exchanges that brought nothing new.
     empty_syncs: u32,
-    /// Whether the current exchange has changed the view.
+    /// Whether the current anti-entropy exchange has changed the member table.
     learned_something: bool,
-    /// Number of members that the current exchange has reported as newly alive.
+    /// Number of members that the current anti-entropy exchange has reported as newly alive.
     newly_alive: u32,
-    /// The time of the next exchange while catching up; otherwise `None`.
+    /// The time of the next anti-entropy exchange while this member is far behind the cluster;
+    /// otherwise `None`.
     catch_up_at: Option<Time>,
     interval_ms: u64,
-    /// Nanoseconds between exchanges while catching up.
+    /// Nanoseconds between anti-entropy exchanges while this member is far behind the cluster.
     catch_up_interval: u64,
-    /// The half of each 64-bit bucket digest that is sent. It alternates, so that a collision in
-    /// one half cannot hide a difference permanently.
+    /// Selects which 32 bits of each bucket's 64-bit hash an anti-entropy request carries. It
+    /// alternates, so that a collision in one half cannot hide a difference permanently.
     half: u8,
 }
 
@@ -69,21 +72,23 @@ impl SyncSchedule {
         }
     }
 
-    /// The time since which all received digests have equalled `digest`, if they have.
+    /// The time since which the table hashes received from other members have all equalled
+    /// `digest`; `None` if the last one did not.
     pub(super) fn matched_since(&self, digest: u64) -> Option<Time> {
         let matched = self.matched.filter(|&(_, view)| view == digest);
         matched.map(|(since, _)| since)
     }
 
-    /// Lets the next mismatch start an exchange without waiting for a dissemination time, and
-    /// resets the backoff.
+    /// Lets the next differing table hash start an anti-entropy exchange, without first waiting for
+    /// gossip to resolve the difference. Also resets the backoff.
     pub(super) const fn expedite(&mut self) {
         self.differs_since = Some(Time::ZERO);
         self.empty_syncs = 0;
     }
 
-    /// Records a matching digest. One match proves little, since its sender may lack the same
-    /// updates, so a mismatch is forgotten only after `settling` nanoseconds without another.
+    /// Records that another member's table hash matched the local one. One match proves little,
+    /// since that member may lack the same updates, so an earlier mismatch is forgotten only after
+    /// `settling` nanoseconds without another.
     pub(super) fn on_digest_match(&mut self, now: Time, digest: u64, settling: u64) {
         let since = self.matched_since(digest).unwrap_or(now);
         self.matched = Some((since, digest));
@@ -94,9 +99,9 @@ impl SyncSchedule {
         }
     }
 
-    /// Records a differing digest, and returns whether to start an exchange: the backoff must have
-    /// passed, and either mismatches have lasted `settling` nanoseconds or the last exchange was
-    /// useful.
+    /// Records that another member's table hash differed from the local one, and returns whether to
+    /// start an anti-entropy exchange. The backoff must have passed, and either mismatches have
+    /// lasted `settling` nanoseconds or the last exchange brought something new.
     pub(super) fn on_digest_mismatch(&mut self, now: Time, settling: u64) -> bool {
         self.matched = None;
         self.last_mismatch = now;
@@ -104,7 +109,8 @@ impl SyncSchedule {
         (self.learned_something || now.saturating_since(since) >= settling) && now >= self.next
     }
 
-    /// Records the start of an exchange, and backs off if the previous ones brought nothing.
+    /// Records the start of an anti-entropy exchange, and delays the next one longer if the
+    /// previous ones brought nothing new.
     pub(super) fn begin(&mut self, now: Time) {
         self.empty_syncs = if self.learned_something {
             0
@@ -124,8 +130,9 @@ impl SyncSchedule {
         self.half ^= 1;
     }
 
-    /// Whether to sync in return with a member whose request showed a difference. The pause keeps
-    /// two members from triggering each other endlessly.
+    /// Whether to send an anti-entropy request back to a member whose own request showed that the
+    /// tables differ. A minimum gap since the last exchange keeps two members from triggering each
+    /// other endlessly.
     pub(super) fn may_sync_back(&self, now: Time) -> bool {
         self.last_start
             .is_none_or(|last_start| now.saturating_since(last_start) >= self.catch_up_interval)
@@ -135,8 +142,8 @@ impl SyncSchedule {
         self.learned_something = true;
     }
 
-    /// Counts a member that the current exchange reported as newly alive, and starts catching up at
-    /// the threshold.
+    /// Counts a member that the current anti-entropy exchange reported as newly alive. At
+    /// `CATCH_UP_THRESHOLD`, schedules further exchanges in quick succession.
     pub(super) fn count_newly_alive(&mut self, now: Time) {
         self.newly_alive += 1;
         if self.newly_alive == CATCH_UP_THRESHOLD {
@@ -147,18 +154,21 @@ impl SyncSchedule {
         }
     }
 
-    /// Whether to continue a truncated response immediately: only if it averaged one newly alive
-    /// member per datagram, and no catch-up exchange is scheduled anyway.
+    /// Whether to ask for more immediately after an anti-entropy response was cut off at its size
+    /// limit. That is worthwhile only if it averaged one newly alive member per datagram, and no
+    /// further exchange is scheduled anyway.
     pub(super) const fn continues_truncated(&self) -> bool {
         self.catch_up_at.is_none() && self.newly_alive >= SYNC_DATAGRAMS_MAX as u32
     }
 
-    /// The time of the next catch-up exchange, if one is scheduled.
+    /// The time of the next anti-entropy exchange, if this member is far behind and has scheduled
+    /// one.
     pub(super) const fn catch_up_at(&self) -> Option<Time> {
         self.catch_up_at
     }
 
-    /// Whether a catch-up exchange is due. Ends catching up after several empty exchanges.
+    /// Whether the next of the rapid anti-entropy exchanges of a member that is far behind is due.
+    /// Ends that series once several in a row have brought nothing new.
     pub(super) fn is_catch_up_due(&mut self, now: Time) -> bool {
         if self.catch_up_at.is_none_or(|at| at > now) {
             return false;
@@ -169,7 +179,7 @@ impl SyncSchedule {
         self.catch_up_at.is_some()
     }
 
-    /// Appends a digest message with the current half of every bucket.
+    /// Appends an anti-entropy request, with the currently selected 32 bits of every bucket's hash.
     pub(super) fn write(&self, table: &Table, out: &mut Vec<u8>) {
         let mut buckets = [0; BUCKETS * 4];
         for (chunk, &bucket) in buckets.chunks_exact_mut(4).zip(table.buckets()) {
@@ -189,7 +199,8 @@ pub(super) const fn half_of(bucket: u64, half: u8) -> u32 {
 mod tests {
     use super::*;
 
-    /// A schedule whose exchange began at time 0 and reported `newly_alive` members 20 ms later.
+    /// A schedule whose anti-entropy exchange began at time 0, and reported `newly_alive` members
+    /// 20 ms later.
     fn after_sync_with(newly_alive: u32) -> SyncSchedule {
         let mut sync = SyncSchedule::new(&Settings::default());
         sync.begin(Time::ZERO);
@@ -202,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn g_43_a_sync_with_many_new_members_starts_catch_up() {
+    fn g_43_a_sync_that_reveals_many_new_members_schedules_further_syncs() {
         assert_eq!(after_sync_with(CATCH_UP_THRESHOLD - 1).catch_up_at(), None);
         let mut sync = after_sync_with(CATCH_UP_THRESHOLD);
         assert_eq!(sync.catch_up_at(), Some(ms(200)));
@@ -212,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn g_43_catch_up_starts_immediately_after_a_slow_response() {
+    fn g_43_the_next_sync_is_due_at_once_if_a_response_with_many_new_members_arrives_late() {
         let mut sync = SyncSchedule::new(&Settings::default());
         sync.begin(Time::ZERO);
         (0..CATCH_UP_THRESHOLD).for_each(|_| sync.count_newly_alive(ms(900)));
@@ -220,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn g_43_catch_up_stops_after_several_empty_syncs() {
+    fn g_43_rapid_catch_up_syncs_stop_after_several_bring_nothing_new() {
         let mut sync = after_sync_with(CATCH_UP_THRESHOLD);
         sync.mark_useful();
         let mut followed = 0;
@@ -230,7 +241,8 @@ mod tests {
                 followed += 1;
             }
         }
-        // One extra exchange runs, because the first follows a useful one.
+        // The first exchange follows a useful one and resets the count of empty ones, so one more
+        // than the limit runs.
         assert_eq!(
             (followed, sync.catch_up_at()),
             (EMPTY_SYNCS_BEFORE_BACKOFF + 1, None)
@@ -238,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn g_43_matching_digests_end_catch_up() {
+    fn g_43_rapid_catch_up_syncs_stop_once_member_table_hashes_keep_matching() {
         let mut sync = after_sync_with(CATCH_UP_THRESHOLD);
         assert!(!sync.on_digest_mismatch(ms(100), 1_000_000));
         sync.on_digest_match(ms(100), 7, 1_000_000);
@@ -251,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn g_41_a_truncated_response_is_continued_if_it_averaged_one_new_member_per_datagram() {
+    fn g_41_a_truncated_sync_response_is_continued_if_it_averaged_one_new_member_per_datagram() {
         let cut = SYNC_DATAGRAMS_MAX as u32;
         let continues = [cut - 1, cut, CATCH_UP_THRESHOLD - 1]
             .map(|newly_alive| after_sync_with(newly_alive).continues_truncated());

@@ -24,8 +24,8 @@ impl Node {
         Some(others.into_iter().flatten().fold(first, Time::min))
     }
 
-    /// Runs all timers that are due. A call that is later than the maximum probe timeout counts as
-    /// a local stall, for which no other member is blamed (G-55).
+    /// Runs all timers that are due. If this call is late by more than the maximum probe timeout,
+    /// the local process has stalled, and no other member is blamed for the missing replies (G-55).
     pub fn handle_timeout(&mut self, now: Time) {
         let Some(due) = self.poll_timeout().filter(|&due| due <= now) else {
             return;

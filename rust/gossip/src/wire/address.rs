@@ -1,4 +1,4 @@
-//! A member's address. It is always numeric: the driver resolves names.
+//! A member's address. It is always numeric: the caller of this crate resolves host names.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! Decodes and validates a body without allocating.
+//! Decodes and validates the messages in a datagram's body, without allocating.
 
 use crate::limits::BUCKETS;
 
@@ -71,21 +71,24 @@ impl<'a> Messages<'a> {
     }
 }
 
-/// A rumour's claim about one member. Unlike a [`Message`], it fits in registers.
+/// A decoded suspect, dead, left or refute message: a report about one member's state. Unlike a
+/// [`Message`], it fits in registers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Claim {
-    /// The id of the member that the claim is about.
+    /// The id of the member whose state is reported.
     pub sid: u64,
-    /// The member's incarnation that the claim refers to.
+    /// The member's incarnation number at which it is reported to be in `state`.
     pub incarnation: u32,
-    /// The claimed state.
+    /// The state in which the member is reported to be.
     pub state: State,
-    /// The id of the member that suspects it or declared it dead; 0 for a refutation or leave.
+    /// The id of the member that raised the suspicion or declared the death; 0 for a refutation or
+    /// leave.
     pub by: u64,
-    /// The accuser's local health score; 0 is healthy.
+    /// For a suspicion, the accuser's Lifeguard health score. Above 0, the accuser may itself be
+    /// the slow one.
     pub health: u8,
-    /// For a refutation, the incarnation in which the member's description last changed; otherwise
-    /// 0.
+    /// For a refutation, the incarnation number at which the member last changed what it
+    /// advertises, so that receivers can detect an outdated copy; otherwise 0.
     pub version: u32,
 }
 
@@ -110,8 +113,9 @@ impl Messages<'_> {
     }
 }
 
-/// Decodes a claim. Always inlined: returning it through memory and reloading it at other widths
-/// stalls the CPU's store forwarding.
+/// Decodes the fields of a suspect, dead, left or refute message. It is always inlined: otherwise
+/// the result is stored to memory and reloaded at other widths, which stalls the CPU's store
+/// forwarding.
 #[inline(always)]
 fn claim(state: State, fields: &mut Reader<'_>) -> Result<Claim, Malformed> {
     let mut claim = Claim {

@@ -12,9 +12,10 @@ const VERSION: u8 = 1;
 pub enum Kind {
     /// A sealed datagram between members.
     Sealed = 0,
-    /// A hello to an address whose member id is not known yet, so it is sealed for receiver 0.
+    /// A join request, sent to an address whose member id is not known yet. It is authenticated
+    /// with 0 in place of the receiver's id.
     Hello = 1,
-    /// The reply to a hello, sealed for the hello's sender.
+    /// The reply to a join request, encrypted for the member that sent the request.
     HelloReply = 2,
     /// The plaintext form of [`Kind::Sealed`].
     Plain = 3,
@@ -51,12 +52,13 @@ impl Kind {
     }
 }
 
-/// A datagram's sender, key epoch and counter.
+/// The unencrypted start of a datagram: its kind, its sender, the number of its cluster key, and
+/// its counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
     /// The datagram's kind: ordinary, hello or hello reply, and sealed or plaintext.
     pub kind: Kind,
-    /// The epoch of the cluster key that seals the datagram, modulo 256.
+    /// The number, modulo 256, of the cluster key under which the datagram is encrypted.
     pub epoch: u8,
     /// The sender's id, which is never 0.
     pub sid: u64,

@@ -10,7 +10,8 @@ use super::cursor::put_varint;
 use super::summary::Summaries;
 use super::{Address, Properties};
 
-/// A member's state within one generation and incarnation, in order of precedence.
+/// A member's state. Between two reports with the same generation and incarnation number, the later
+/// variant wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum State {
@@ -20,14 +21,14 @@ pub enum State {
     Suspect = 1,
     /// The member did not refute a suspicion in time.
     Dead = 2,
-    /// The member announced that it is leaving. This is final for its generation.
+    /// The member announced that it is leaving. It can return only under a new id.
     Left = 3,
 }
 
 impl State {
     pub(super) const ALL: [Self; 4] = [Self::Alive, Self::Suspect, Self::Dead, Self::Left];
 
-    /// Whether the member counts as present: alive or suspected.
+    /// Whether the member counts as part of the cluster ("present"): it is alive or suspected.
     #[inline]
     #[must_use]
     pub const fn is_present(self) -> bool {
@@ -38,21 +39,22 @@ impl State {
 /// Everything that a member advertises about itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Description<'a> {
-    /// The member's random id, which is new in every generation.
+    /// The member's random id, which changes whenever the member restarts.
     pub sid: u64,
     /// Orders the runs of processes with this name: a later run has a higher generation.
     pub generation: u64,
     /// SWIM's incarnation number. The member raises it to refute an accusation or to publish a
     /// change.
     pub incarnation: u32,
-    /// The incarnation in which the rest of the description last changed.
+    /// The incarnation number at which the member last changed the other fields, so that receivers
+    /// can tell which of two copies is newer.
     pub version: u32,
     /// The transports on which the member receives gossip: bit 0 for UDP, bit 1 for connections.
     /// Unknown bits are preserved.
     pub reach: u8,
-    /// The epoch of the newest cluster key that the member has installed, modulo 256.
+    /// The number (epoch), modulo 256, of the newest cluster key that the member has installed.
     pub installed: u8,
-    /// The newest key epoch that the member has seen all members install.
+    /// The number (epoch) of the newest cluster key that the member has seen all members install.
     pub ready: u8,
     /// The address at which the member receives datagrams.
     pub address: Address,
@@ -69,14 +71,16 @@ pub enum Message<'a> {
     Ping {
         /// The sequence number, chosen by the sender.
         seq: u32,
-        /// The digest of the sender's view.
+        /// A hash of the sender's member table. If it keeps differing from the receiver's, the two
+        /// reconcile their tables.
         digest: u64,
     },
     /// Acknowledges a ping, or reports that the target of a [`Message::PingReq`] responded.
     Ack {
         /// The sequence number of the ping or ping request.
         seq: u32,
-        /// The digest of the sender's view.
+        /// A hash of the sender's member table. If it keeps differing from the receiver's, the two
+        /// reconcile their tables.
         digest: u64,
     },
     /// An indirect probe: requests that the receiver ping a third member.
@@ -86,23 +90,25 @@ pub enum Message<'a> {
         /// The id of the member to ping.
         target: u64,
     },
-    /// Lifeguard's negative ack: the helper received a ping request, but has no ack from the target
-    /// yet.
+    /// Lifeguard's negative ack: the sender was asked to ping a third member, but has no ack from
+    /// it yet.
     Nack {
         /// The sequence number of the ping request.
         seq: u32,
     },
-    /// Announces a live member with its full description.
+    /// Announces a live member, with its name, address and properties.
     Alive(Description<'a>),
     /// Reports that a member has failed a probe.
     Suspect {
         /// The id of the suspected member.
         sid: u64,
-        /// The incarnation in which the member is suspected.
+        /// The member's incarnation number when it was suspected. It refutes the suspicion by
+        /// raising that number.
         incarnation: u32,
         /// The id of the member whose probe failed.
         accuser: u64,
-        /// The accuser's local health score at the time; 0 is healthy.
+        /// The accuser's Lifeguard health score at the time. Above 0, the accuser may itself be the
+        /// slow one.
         health: u8,
     },
     /// Reports that a member did not refute a suspicion in time.
@@ -121,21 +127,26 @@ pub enum Message<'a> {
         /// The incarnation in which the member left.
         incarnation: u32,
     },
-    /// Reports that a member is alive in a new incarnation, without repeating its description.
+    /// Reports that a member is alive with a higher incarnation number, which overrides a suspicion
+    /// or death. It omits the member's name, address and properties.
     Refute {
         /// The id of the refuting member.
         sid: u64,
         /// The member's new incarnation.
         incarnation: u32,
-        /// The incarnation in which the member's description last changed.
+        /// The incarnation number at which the member last changed what it advertises, so that
+        /// receivers can detect an outdated copy.
         version: u32,
     },
-    /// An anti-entropy request: 32 bits of each bucket's digest. The response covers the buckets
-    /// that differ.
+    /// An anti-entropy request. The sender's member table is split into hash buckets, and this
+    /// carries 32 bits of each bucket's hash. The response lists the members of the buckets that
+    /// differ.
     Digest {
-        /// Selects the half of each 64-bit digest: 0 for the lower 32 bits, 1 for the upper.
+        /// Says which half of each bucket's 64-bit hash is sent: 0 for the lower 32 bits, 1 for the
+        /// upper.
         half: u8,
-        /// One little-endian `u32` per bucket.
+        /// The selected half of the hash of each bucket of the member table, as little-endian
+        /// `u32`s.
         buckets: &'a [u8; BUCKETS * 4],
     },
     /// Marks the rest of the datagram as part of an anti-entropy response, whose content is merged
@@ -146,31 +157,36 @@ pub enum Message<'a> {
         /// Whether the response was truncated at its size limit.
         more: bool,
     },
-    /// The states of the members in the digest buckets that differ.
+    /// Part of an anti-entropy response: the states of the members in the hash buckets where the
+    /// two member tables differ.
     Summaries(Summaries<'a>),
-    /// Requests the descriptions of members, given as a sequence of little-endian ids.
+    /// Requests the full `alive` messages of some members, given as a sequence of little-endian
+    /// ids.
     Want(&'a [u8]),
     /// Starts a join: discovers the id of the member at a seed address.
     Hello {
-        /// The sender's generation.
+        /// The sender's generation, which orders its restarts: normally its start time.
         generation: u64,
         /// The sender's name.
         name: &'a str,
     },
     /// The reply to a [`Message::Hello`].
     HelloReply {
-        /// The datagram counter of the hello, which proves that the reply is fresh.
+        /// The datagram counter of the join request (hello) that this answers, which proves that
+        /// the reply is not a replay.
         echo: u64,
-        /// 0: go ahead and join. 1: the joiner's generation has ended. 2: its key is being retired.
-        /// 3: the seed has the same name.
+        /// The seed's verdict on the join. 0: go ahead. 1: the joiner's id has left or was
+        /// superseded, so it needs a new one. 2: its cluster key is about to be discarded. 3: the
+        /// seed has the same name.
         status: u8,
-        /// The generation that the seed knows for the joiner's name under another id, or 0.
+        /// The generation of another member with the joiner's name, if the seed knows one;
+        /// otherwise 0. The joiner must exceed it to replace that member.
         generation: u64,
     },
 }
 
-/// A hello's fields are padded to the size of a hello reply's, so that replies cannot amplify
-/// traffic.
+/// The fields of a join request (hello) are padded to the size of its reply's, so that spoofed
+/// requests cannot amplify traffic.
 const HELLO_FIELDS_MIN: usize = 8 + 1 + 8;
 impl Message<'_> {
     /// Appends the message's encoding to `out`.

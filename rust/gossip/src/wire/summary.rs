@@ -8,15 +8,16 @@ use super::{Malformed, State};
 pub struct Summary {
     /// The member's id.
     pub sid: u64,
-    /// The member's state in the responder's view.
+    /// The member's state in the table of the member that sends the response.
     pub state: State,
-    /// The incarnation that the state refers to.
+    /// The member's incarnation number at which it is in `state`.
     pub incarnation: u32,
-    /// The incarnation in which the member's description last changed.
+    /// The incarnation number at which the member last changed what it advertises, so that the
+    /// receiver can detect an outdated copy.
     pub version: u32,
 }
 
-/// A sequence of encoded summaries.
+/// A sequence of encoded member states (`Summary`), which is decoded while iterating.
 #[derive(Clone, Copy, Debug)]
 pub struct Summaries<'a> {
     reader: Reader<'a>,

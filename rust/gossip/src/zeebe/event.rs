@@ -19,7 +19,7 @@ pub struct Event {
 struct Entry {
     /// The member's record as last reported to the application, if it was reported.
     reported: Option<Record>,
-    /// Whether the member's previous run left or failed, if it has ended.
+    /// If the member was removed since the last event, whether it left or failed.
     ended: Option<EventKind>,
 }
 
@@ -31,8 +31,8 @@ pub(super) struct PendingEvents {
 }
 
 impl PendingEvents {
-    /// Saves the last reported record of a member, unless a change is already pending. Call this
-    /// before modifying the member.
+    /// Saves the record with which the application last saw a member, unless an unreported change
+    /// has already saved it. Call this before modifying the member.
     pub(super) fn before_change(&mut self, id: &str, reported: Option<&Record>) {
         if !self.entries.contains_key(id) {
             let reported = reported.cloned();
@@ -73,8 +73,9 @@ impl Node {
     }
 }
 
-/// Turns the difference between a member's reported and current record into up to two events: the
-/// end of a previous run, then the change or arrival of the current one.
+/// Turns the difference between a member's last reported and current record into up to two events:
+/// the end of the reported process, if it is gone or has restarted, then the change or arrival of
+/// the current one.
 fn compare(entry: Entry, current: Option<&Record>) -> (Option<Event>, Option<Event>) {
     let event = |kind, record| Some(Event { kind, record });
     let ended = entry.ended.unwrap_or(EventKind::Failed);

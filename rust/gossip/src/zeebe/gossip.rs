@@ -13,7 +13,7 @@ use super::merge::Source;
 #[derive(Debug)]
 pub(super) struct Rumour {
     record: Record,
-    /// Number of gossip rounds in which the update is still to be sent.
+    /// Number of gossip rounds in which this record is still to be sent.
     rounds: u32,
 }
 
@@ -56,8 +56,8 @@ impl Node {
         self.gossip_at.get_or_insert(next);
     }
 
-    /// Runs a gossip round if one is due: removes expired suspects, and sends the queued rumours to
-    /// a few members.
+    /// Runs a gossip round if one is due: removes the members that have been suspected for too
+    /// long, and sends the queued rumours to a few members.
     pub(super) fn tick_gossip(&mut self, now: Time) {
         if self.gossip_at.is_none_or(|at| now < at) {
             return;

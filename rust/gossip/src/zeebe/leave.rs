@@ -1,6 +1,6 @@
-//! Graceful leave. Zeebe's members leave silently and are removed twelve seconds later, but they
-//! accept a member's own claim to be dead. This module sends that claim by datagram, and reliably
-//! in probes.
+//! Graceful leave. Zeebe's own members leave silently and are removed twelve seconds later, but
+//! they accept a member's report that it is itself dead. This module sends that report by UDP, and
+//! also in probe requests, which are delivered reliably.
 
 use super::Node;
 use super::request::Pending;

@@ -1,4 +1,5 @@
-//! Merges records by Zeebe's rule, with checks against forged and stale rumours.
+//! Merges received member records into the member table by Zeebe's rules, with added checks against
+//! forged and outdated rumours.
 
 use super::settings::AHEAD_MS_MAX;
 use super::{Member, Node};
@@ -6,7 +7,8 @@ use crate::kryo::{MemberState, Record};
 use crate::swim::EventKind;
 use crate::time::Time;
 
-/// Whether a received record comes from its own member, which decides how far it is trusted.
+/// Whether a received record was sent by the member that it describes, which decides how far it is
+/// trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Source {
     /// The member that the record describes sent it, in a request or a reply.
@@ -25,8 +27,8 @@ impl Node {
             self.statistics.refused += 1;
             return;
         };
-        // Incarnations start at wall-clock time. Reject one far in the future, which the real
-        // member could never exceed.
+        // Incarnation numbers start at the wall-clock time. Reject one far in the future, because
+        // the real member could never exceed it to correct a forged record.
         if !(0..=self.wall_now(now) + AHEAD_MS_MAX).contains(&record.incarnation) {
             self.statistics.refused += 1;
         } else if record.id == self.own.id {
@@ -39,9 +41,9 @@ impl Node {
         }
     }
 
-    /// Adds an unknown member. Zeebe adds any member that is reported alive. Here, a second-hand
-    /// record that a tombstone covers is verified by a probe, so that a late rumour cannot revive a
-    /// removed member.
+    /// Adds an unknown member. Zeebe adds any member that is reported alive. Here, if the member
+    /// was removed earlier and a third party reports it without a higher incarnation number, it is
+    /// probed first, so that a late rumour cannot revive it.
     fn merge_unknown_member(&mut self, now: Time, record: Record, source: Source) {
         if source == Source::SecondHand && self.tombstones.covers(&record.id, record.incarnation) {
             self.statistics.stale += 1;
@@ -66,7 +68,8 @@ impl Node {
         let progressed = record.incarnation == incarnation && Some(state) > known_state;
         match state {
             MemberState::Dead if later || progressed => {
-                // Only a member raises its own incarnation, so a later death is a voluntary leave.
+                // Only a member raises its own incarnation number. A death with a higher number
+                // therefore comes from that member, and means that it left voluntarily.
                 let left = later || source == Source::FirstHand;
                 let kind = if left {
                     EventKind::Left
@@ -81,7 +84,8 @@ impl Node {
             }
             _ if later => self.replace(now, record),
             MemberState::Suspect if progressed => self.suspect(now, &record.id),
-            // A restarted member's own record corrects the stale fields that others relayed.
+            // The member has restarted, and others relayed its new incarnation with its old address
+            // and version. Its own record corrects those.
             _ if source == Source::FirstHand
                 && record.incarnation == incarnation
                 && record.timestamp > timestamp =>
@@ -92,9 +96,9 @@ impl Node {
         }
     }
 
-    /// Verifies a doubtful rumour by probing its member. Zeebe accepts a reported death
-    /// immediately; here a forged datagram cannot remove a live member, while a real leave is
-    /// confirmed by one failed probe.
+    /// Probes a member to verify a rumour that it has died, or has returned after its removal.
+    /// Zeebe accepts a reported death immediately; here a forged datagram cannot remove a live
+    /// member, while a real leave is confirmed by one failed probe.
     fn verify(&mut self, record: Record, removed: Option<EventKind>) {
         if self.begin_check(record, removed) {
             self.statistics.checked += 1;
@@ -113,7 +117,8 @@ impl Node {
     }
 
     /// Replaces a member's record with a newer one. Zeebe's members relay a restarted member with
-    /// its old address and version, so those fields follow the later start timestamp.
+    /// its old address and version, so those two fields are taken from whichever record has the
+    /// later start time.
     fn replace(&mut self, now: Time, mut record: Record) {
         let Some(member) = self.members.get_mut(&record.id) else {
             return;
@@ -151,7 +156,8 @@ impl Node {
         self.enqueue_rumour(now, record);
     }
 
-    /// Removes a member, leaves a tombstone at `record.incarnation`, and gossips the death.
+    /// Removes a member and gossips its death. A tombstone with `record.incarnation` keeps older
+    /// rumours from adding it again.
     pub(super) fn remove(&mut self, now: Time, record: &Record, kind: EventKind) {
         let Some(member) = self.members.remove(&record.id) else {
             return;
@@ -184,8 +190,9 @@ impl Node {
         }
     }
 
-    /// Refutes an accusation of the local member immediately. Zeebe ignores those until it is
-    /// probed.
+    /// Refutes a report that the local member is suspected or dead, or has a higher incarnation
+    /// number than it really has. This happens immediately, whereas Zeebe ignores such a report
+    /// until it arrives in a probe.
     pub(super) fn on_claim_about_self(&mut self, now: Time, record: &Record) {
         let accused = record.state.is_some_and(|state| state > MemberState::Alive);
         if record.incarnation > self.own.incarnation {

@@ -45,7 +45,7 @@ pub const SYNC: &str = "atomix-membership-sync";
 /// The subject of gossip datagrams.
 pub const GOSSIP: &str = "atomix-membership-gossip";
 
-/// The identity and contact points with which a member starts.
+/// The identity with which a member starts, and the addresses through which it joins.
 #[derive(Clone, Debug)]
 pub struct Identity {
     /// The cluster's name, which must match Zeebe's `cluster.clusterName`.
@@ -66,7 +66,7 @@ pub struct Identity {
     pub seed: u64,
 }
 
-/// Another member that is present.
+/// Another member that is alive or suspected.
 #[derive(Debug)]
 struct Member {
     /// The member's record, whose state is alive or suspect.
@@ -100,7 +100,8 @@ pub struct Node {
     gossip_at: Option<Time>,
     sync: SyncSchedule,
     rumours: BTreeMap<String, Rumour>,
-    /// Whether the next gossip round sends the local record to all members, after a refutation.
+    /// Whether the next gossip round sends the local record to all members, because this member has
+    /// just refuted a suspicion.
     broadcast_pending: bool,
     pending: BTreeMap<u64, Pending>,
     token: u64,
@@ -167,8 +168,8 @@ impl Node {
         &self.statistics
     }
 
-    /// Whether the last synced view equalled the local one, or this member is alone and has no
-    /// contact point to try.
+    /// Whether the member list last fetched from another member equalled the local one, or this
+    /// member is alone and has no seed address to try.
     #[must_use]
     pub fn is_converged(&self) -> bool {
         let alone = self.members.is_empty() && self.unknown_seeds().next().is_none();

@@ -8,7 +8,8 @@ use crate::time::Time;
 use super::merge::Source;
 
 impl Node {
-    /// The contact points whose address belongs neither to a known member nor to the local one.
+    /// The seed addresses (Zeebe's contact points) that belong neither to a known member nor to the
+    /// local one.
     pub(super) fn unknown_seeds(&self) -> impl Iterator<Item = &HostPort> {
         self.seeds.iter().filter(|seed| {
             let here = |record: &Record| record.address.as_ref() == Some(seed);
@@ -16,7 +17,7 @@ impl Node {
         })
     }
 
-    /// Probes all contact points, to join at startup.
+    /// Probes all seed addresses (Zeebe's contact points), to join the cluster at startup.
     pub(super) fn probe_contact_points(&mut self) {
         let seeds: Vec<HostPort> = self.unknown_seeds().cloned().collect();
         for seed in seeds {
@@ -32,8 +33,8 @@ impl Node {
         }
     }
 
-    /// Probes the next target in the round-robin: unknown contact points, then members. The
-    /// following probe is scheduled when this one completes.
+    /// Probes the next target in a round-robin over the seed addresses without a known member, and
+    /// then the members. The following probe is scheduled when this one completes.
     pub(super) fn tick_probe(&mut self, now: Time) {
         if self.probe_at.is_none_or(|at| now < at) {
             return;
@@ -68,7 +69,8 @@ impl Node {
         }
     }
 
-    /// Whether the target is still in the view, in the incarnation that was probed.
+    /// Whether a probed member is still in the member table with the same incarnation number, so
+    /// that the probe's result still applies.
     fn is_current(&self, target: &Record) -> bool {
         let known = self.members.get(&target.id);
         known.is_some_and(|member| member.record.incarnation == target.incarnation)
@@ -93,8 +95,8 @@ impl Node {
         }
     }
 
-    /// Handles one helper's result. The first success ends the indirect probe; the target is
-    /// suspected only when the last helper has failed.
+    /// Handles the result from one of the members that were asked to probe `suspect`. The first
+    /// success ends the indirect probe; the target is suspected only when all of them have failed.
     pub(super) fn end_indirect_probe(
         &mut self,
         now: Time,
@@ -130,8 +132,8 @@ impl Node {
     }
 }
 
-/// Builds a placeholder record for probing a contact point. Its member id is unknown, so the
-/// address serves as the id.
+/// Builds a placeholder record for probing a seed address. The id of the member there is unknown,
+/// so the address serves as the id.
 fn contact_point(seed: &HostPort) -> Record {
     Record {
         id: format!("{}:{}", seed.name, seed.port),

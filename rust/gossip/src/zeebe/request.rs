@@ -11,7 +11,7 @@ use crate::swim::EventKind;
 use crate::time::Time;
 use crate::wire::Malformed;
 
-/// A request to send over the messaging protocol.
+/// A membership request for the caller to send over Zeebe's TCP messaging protocol.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request {
     /// Identifies the request in the matching call to `handle_reply`.
@@ -22,11 +22,12 @@ pub struct Request {
     pub subject: &'static str,
     /// The Kryo-encoded request body.
     pub payload: Vec<u8>,
-    /// The time after which the driver must fail the request, including the time to connect.
+    /// The time after which the caller must report the request as failed, including the time to
+    /// connect.
     pub timeout_ms: u32,
 }
 
-/// The way in which the driver must respond to an incoming request.
+/// How the caller must respond to an incoming membership request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Response {
     /// Reply immediately with these bytes.
@@ -58,17 +59,18 @@ impl std::error::Error for Refused {}
 /// The purpose of an outstanding request.
 #[derive(Debug)]
 pub(super) enum Pending {
-    /// The round-robin probe. The next one is scheduled when it completes.
+    /// The regular probe of the next member in the round-robin. The following one is scheduled when
+    /// it completes.
     Probe(Record),
-    /// The startup probe of a contact point.
+    /// The probe of a seed address (a contact point), sent at startup to join the cluster.
     ContactPoint,
-    /// A request to a helper to probe `suspect`. The requests of one indirect probe share a
-    /// `group`.
+    /// A request that another member probe `suspect`. Several members are asked at once, and their
+    /// requests share a `group`.
     Indirect { suspect: Record, group: u64 },
-    /// A request for the full view of the member with this id.
+    /// A request for the full member list of the member with this id.
     Sync(String),
-    /// A probe that verifies a doubtful rumour, and the event with which to remove the member if it
-    /// fails.
+    /// A probe that verifies a rumour of a member's death or return. If the probe fails and an
+    /// event is given, the member is removed with that event.
     Check(Record, Option<EventKind>),
     /// A probe on behalf of another member.
     Relay(Record),
@@ -111,8 +113,8 @@ impl Node {
     /// member, which is refuted first if it is an accusation or has a later incarnation.
     fn on_probe(&mut self, now: Time, payload: &[u8]) -> Result<Response, Malformed> {
         let (prober, claim) = decode_pair(payload)?;
-        // The ids differ if the prober used a contact point's placeholder, or meant a previous
-        // member at this address.
+        // The record is about this member only if the ids match. They differ if the prober knew
+        // just the address, or meant a previous member at this address.
         if claim.id == self.own.id {
             self.merge(now, claim, Source::SecondHand);
         }
@@ -167,10 +169,12 @@ impl Node {
         None
     }
 
-    /// Merges a probe's reply, and returns whether it came from the member `id`.
+    /// Merges the record in a probe's reply into the member table, and returns whether it came from
+    /// the member `id`.
     pub(super) fn merge_probe_reply(&mut self, now: Time, id: &str, reply: Option<&[u8]>) -> bool {
         let record = reply.and_then(|bytes| decode_record(bytes).ok());
-        // Zeebe accepts any reply from the address, even if another member now has it.
+        // Check the id, because another member may have taken over the address. Zeebe itself
+        // accepts any reply.
         let responded = record.as_ref().is_some_and(|record| record.id == id);
         if let Some(record) = record {
             self.merge(now, record, Source::FirstHand);
@@ -181,8 +185,8 @@ impl Node {
         responded
     }
 
-    /// Starts a probe that verifies a doubtful rumour. Returns false if the member has no address
-    /// or is already being verified, or if too many checks are running.
+    /// Starts a probe that verifies a rumour of a member's death or return. Returns false if the
+    /// member has no address or is already being verified, or if too many such probes are running.
     pub(super) fn begin_check(&mut self, record: Record, removed: Option<EventKind>) -> bool {
         let known = self.members.get(&record.id);
         let known = known.and_then(|member| member.record.address.clone());
@@ -197,7 +201,8 @@ impl Node {
         if ids.len() >= CHECKS_MAX || ids.contains(&&*record.id) {
             return false;
         }
-        // Probe the member as a suspect, so that it raises its incarnation if it is alive.
+        // Tell the member in the probe that it is suspected. If it is alive, it then raises its
+        // incarnation number, which overrides the rumour.
         let claim = Record {
             state: Some(MemberState::Suspect),
             ..record.clone()

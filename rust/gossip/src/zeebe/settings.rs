@@ -3,26 +3,28 @@
 use crate::error::Misuse;
 use crate::kryo::limits::RECORDS_MAX;
 
-/// Maximum number of contact points.
+/// Maximum number of seed addresses, which Zeebe calls contact points.
 pub const SEEDS_MAX: usize = 64;
 /// Maximum number of concurrent probes on behalf of others. Further requests get a negative reply.
 pub const RELAYS_MAX: usize = 64;
-/// Maximum number of concurrent probes that verify doubtful rumours.
+/// Maximum number of concurrent probes that verify rumours of a member's death or return.
 pub const CHECKS_MAX: usize = 16;
 /// Maximum number of members that are notified of a leave over a connection. All get a datagram.
 pub const LEAVE_PROBES_MAX: usize = 64;
-/// Number of gossip rounds in which a change is sent. Zeebe uses one, and loses a fifth of its
-/// rumours.
+/// Number of gossip rounds in which a change is sent. Zeebe uses one, so that each of its rumours
+/// misses about a fifth of the members.
 pub const RUMOUR_ROUNDS: u32 = 3;
 /// Maximum size of the records in one datagram, unless a single record is larger.
 pub const GOSSIP_BYTES_MAX: usize = 1_300;
 /// Capacity of the output queue. Further datagrams are dropped, which the protocol treats as loss.
 pub const DATAGRAMS_MAX: usize = 8_192;
-/// Maximum lead of an incarnation over the local wall clock.
+/// Maximum milliseconds by which a received incarnation number, which starts at its member's
+/// wall-clock time, may be ahead of the local wall clock.
 pub const AHEAD_MS_MAX: i64 = 24 * 60 * 60 * 1_000;
-/// The initial delay between syncs while views differ. It doubles up to the sync interval.
+/// The initial delay between fetches of another member's list (syncs) while the lists differ. It
+/// doubles up to the sync interval.
 pub const UNSETTLED_SYNC_MS: u32 = 250;
-/// The minimum timeout of a sync request.
+/// The minimum timeout of a request for another member's full member list.
 pub const SYNC_TIMEOUT_MS_MIN: u32 = 1_000;
 /// Upper bound for every configured duration: 24 hours.
 pub const TIME_MS_CEILING: u32 = 24 * 60 * 60 * 1_000;
@@ -32,7 +34,8 @@ pub const TIME_MS_CEILING: u32 = 24 * 60 * 60 * 1_000;
 pub struct Settings {
     /// Whether a locally detected suspicion is sent to all members immediately.
     pub broadcast_updates: bool,
-    /// Whether a refutation is sent to all members, instead of only being gossiped.
+    /// Whether a member that refutes a suspicion of itself sends that to all members, instead of
+    /// only gossiping it.
     pub broadcast_disputes: bool,
     /// Whether a suspected member is notified directly.
     pub notify_suspect: bool,
@@ -49,7 +52,8 @@ pub struct Settings {
     pub suspect_probes: u32,
     /// Time for which a member is suspected before it is removed: 0 to 24 h.
     pub failure_timeout_ms: u32,
-    /// Time between syncs while views agree: 10 to 24 h.
+    /// Time between fetches of another member's full list (syncs) while the lists agree: 10 ms to
+    /// 24 h.
     pub sync_interval_ms: u32,
     /// Maximum number of members in the view: 2 to 4,096.
     pub members_max: u32,

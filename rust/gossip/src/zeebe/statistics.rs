@@ -3,13 +3,13 @@
 /// A member's counters since its start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Statistics {
-    /// Probes started, including those of contact points and on behalf of other members.
+    /// Probes started, including those of seed addresses and those on behalf of other members.
     pub probes: u64,
     /// Probes that got no reply from the intended member.
     pub probes_failed: u64,
-    /// Sync requests sent.
+    /// Requests sent for another member's full member list.
     pub syncs: u64,
-    /// Sync requests that got no valid reply.
+    /// Requests for another member's full member list that got no valid reply.
     pub syncs_failed: u64,
     /// Datagrams queued for sending.
     pub datagrams_sent: u64,
@@ -21,16 +21,17 @@ pub struct Statistics {
     pub requests_malformed: u64,
     /// Outdated rumours that reported a removed member as alive.
     pub stale: u64,
-    /// Doubtful rumours that were verified by a probe.
+    /// Probes started to verify a rumour of a member's death or return.
     pub checked: u64,
-    /// Records refused because the view was full, the address or state was missing, or the
-    /// incarnation was implausible.
+    /// Received member records that were ignored: the member table was full, the address or state
+    /// was missing, or the incarnation number was negative or too far in the future.
     pub refused: u64,
-    /// Suspicions started, by a local probe or by a rumour.
+    /// Number of times that this member began to suspect another, after its own probe failed or a
+    /// rumour reported it.
     pub suspicions: u64,
     /// Members removed as failed.
     pub deaths: u64,
-    /// Claims about the local member that it refuted.
+    /// Number of times that the local member refuted a wrong report about itself.
     pub refutations: u64,
 }
 

@@ -1,4 +1,5 @@
-//! Fetches another member's full view.
+//! Anti-entropy in Zeebe's protocol: periodically fetches another member's full member list (a
+//! sync), and merges it.
 
 use super::request::Pending;
 use super::settings::UNSETTLED_SYNC_MS;
@@ -8,10 +9,12 @@ use crate::time::Time;
 
 use super::merge::Source;
 
-/// The next member to sync with, and whether the last view matched ours.
+/// Decides when to fetch another member's full list next, and from whom. Also records whether the
+/// last list matched the local one.
 #[derive(Debug)]
 pub(super) struct SyncSchedule {
-    /// The time of the next sync; `None` while one is running, or there is no other member.
+    /// The time at which to fetch another member's list next; `None` while a fetch is running, or
+    /// there is no other member.
     pub(super) at: Option<Time>,
     running: bool,
     targets: Vec<String>,
@@ -30,7 +33,8 @@ impl SyncSchedule {
         }
     }
 
-    /// Schedules an early sync, because the view has changed. Zeebe waits for its regular interval.
+    /// Schedules an early fetch of another member's list, because the local list has changed. Zeebe
+    /// itself would wait for its regular interval.
     pub(super) fn on_view_changed(&mut self, now: Time) {
         self.settled = false;
         self.wait_ms = UNSETTLED_SYNC_MS;
@@ -62,7 +66,7 @@ impl Node {
         }
     }
 
-    /// Selects the next member to sync with, in a shuffled round-robin.
+    /// Selects the member whose full list to fetch next, in a shuffled round-robin.
     fn next_to_sync(&mut self) -> Option<Record> {
         if self.sync.targets.is_empty() {
             let all = self.pick(usize::MAX, None);

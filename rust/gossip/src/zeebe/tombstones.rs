@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-/// The last incarnation of each removed member. The oldest is evicted when it is full.
+/// The last incarnation number of each removed member, so that outdated rumours cannot revive it.
+/// At `count_max` entries, the oldest is evicted.
 #[derive(Debug)]
 pub(super) struct Tombstones {
     incarnations: BTreeMap<String, i64>,

@@ -1,4 +1,4 @@
-//! Anti-entropy between views that differ in many members (G-43).
+//! Anti-entropy between member tables that differ in many members (G-43).
 
 use ztransport_gossip::limits::{BUCKETS, SYNC_DATAGRAMS_MAX, SYNC_DATAGRAMS_PER_SECOND};
 use ztransport_gossip::wire::{Description, Message, State, Summaries, Summary};
@@ -6,7 +6,7 @@ use ztransport_gossip::{Node, Time};
 
 use crate::support::{FakeSender, TestCluster, address, sent};
 
-/// Number of member descriptions that the tests pack into one anti-entropy datagram.
+/// Number of `alive` messages that the tests pack into one datagram of an anti-entropy response.
 const MEMBERS_PER_DATAGRAM: u64 = 16;
 
 /// A cluster of three, whose first member has learned of `count` invented members through
@@ -54,7 +54,8 @@ fn deliver(cluster: &mut TestCluster, sender: &mut FakeSender, messages: &[Messa
     assert_eq!(result, Ok(()));
 }
 
-/// Counts the exchanges that a member starts in the next `millis`, while none gets a response.
+/// Counts the anti-entropy exchanges that a member starts in the next `millis`, while none gets a
+/// response.
 fn syncs_started(node: &mut Node, from: Time, millis: u64) -> u64 {
     let before = node.statistics().syncs;
     for at in (10..=millis).step_by(10) {
@@ -65,7 +66,7 @@ fn syncs_started(node: &mut Node, from: Time, millis: u64) -> u64 {
 }
 
 #[test]
-fn g_43_a_large_sync_starts_catch_up_that_ends_after_four_empty_syncs() {
+fn g_43_learning_of_256_members_in_one_sync_starts_more_syncs_until_four_bring_nothing() {
     let (mut cluster, _) = after_sync_with(256);
     let now = cluster.now;
     assert_eq!(syncs_started(&mut cluster.nodes[0], now, 400), 2);
@@ -74,14 +75,14 @@ fn g_43_a_large_sync_starts_catch_up_that_ends_after_four_empty_syncs() {
 }
 
 #[test]
-fn g_43_a_small_sync_skips_catch_up() {
+fn g_43_learning_of_only_255_members_in_one_sync_starts_no_further_syncs() {
     let (mut cluster, _) = after_sync_with(255);
     let now = cluster.now;
     assert_eq!(syncs_started(&mut cluster.nodes[0], now, 5_000), 0);
 }
 
 #[test]
-fn g_43_synced_suspicions_and_deaths_do_not_start_catch_up() {
+fn g_43_learning_of_many_suspicions_or_deaths_in_a_sync_starts_no_further_syncs() {
     for state in [State::Suspect, State::Dead] {
         let (mut cluster, mut sender) = after_sync_with(255);
         for sid in 1..=255 {
@@ -122,7 +123,8 @@ fn g_43_sync_responses_are_limited_in_size_and_rate() {
             let count = sent(&mut cluster.nodes[0]).len();
             (total, longest) = (total + count, longest.max(count));
         }
-        // The first response may be followed by the member's own sync request.
+        // After its first response, the member may send an anti-entropy request of its own, so the
+        // bounds allow one more datagram.
         let limit = SYNC_DATAGRAMS_PER_SECOND as usize;
         assert!(
             (limit - SYNC_DATAGRAMS_MAX..=limit + 1).contains(&total),

@@ -168,7 +168,7 @@ fn g_15_one_malformed_message_invalidates_the_whole_body() {
 }
 
 #[test]
-fn g_16_the_smallest_datagram_fits_58_suspicions_or_the_largest_description() {
+fn g_16_a_1200_byte_datagram_fits_58_suspect_messages_or_the_largest_alive_message() {
     let suspect = encoded(&Message::Suspect {
         sid: 1,
         incarnation: 1,

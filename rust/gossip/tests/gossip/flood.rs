@@ -12,7 +12,8 @@ const FLOOD: u64 = 5_000;
 fn join_through(cluster: &mut TestCluster, flood: &[Packet]) {
     let deliver_flood = |cluster: &mut TestCluster| {
         for packet in flood {
-            // Forgeries are dropped and replayed hellos are accepted; either is fine here.
+            // The result does not matter: the flood is either forgeries, which are dropped, or
+            // replayed join requests, which get a reply.
             let _ = cluster.deliver(packet).expect("it is for a member");
         }
         cluster.nodes.iter_mut().for_each(|node| {
@@ -55,7 +56,7 @@ fn g_8_a_flood_of_forgeries_does_not_delay_joining() {
 }
 
 #[test]
-fn g_20_a_flood_of_replayed_hellos_does_not_delay_joining() {
+fn g_20_a_flood_of_replayed_join_requests_does_not_delay_a_real_join() {
     let mut cluster = TestCluster::joined(2);
     let hello = Message::Hello {
         generation: 1,

@@ -71,7 +71,7 @@ fn g_6_a_forged_datagram_changes_nothing_and_gets_no_reply() {
 }
 
 #[test]
-fn g_6_replayed_traffic_changes_no_members_view() {
+fn g_6_replayed_datagrams_change_no_member_table() {
     let mut cluster = TestCluster::joined(3);
     let recorded = cluster.recorded.clone();
     let before = digests(&cluster);
@@ -113,7 +113,7 @@ fn g_6_replayed_traffic_changes_no_members_view() {
 }
 
 #[test]
-fn g_20_a_hello_gets_one_reply_that_is_no_longer_than_itself() {
+fn g_20_a_join_request_gets_one_reply_that_is_no_longer_than_the_request() {
     let mut member = node(1);
     let hello = Message::Hello {
         generation: 1,
@@ -132,7 +132,7 @@ fn g_20_a_hello_gets_one_reply_that_is_no_longer_than_itself() {
 }
 
 #[test]
-fn g_20_a_hello_shorter_than_its_reply_is_dropped() {
+fn g_20_a_join_request_shorter_than_its_reply_is_dropped_to_prevent_amplification() {
     let mut member = node(1);
     let ring = FakeSender::new(77, &key(1)).keyring;
     let mut short = vec![0; 18];
@@ -151,7 +151,7 @@ fn g_20_a_hello_shorter_than_its_reply_is_dropped() {
 }
 
 #[test]
-fn g_21_a_hello_reply_is_accepted_once_and_only_with_the_right_echo() {
+fn g_21_a_join_reply_is_accepted_once_and_only_if_it_echoes_the_requests_counter() {
     let mut cluster = TestCluster::new(2);
     let seed = address(1);
     cluster.nodes[1].join(Time::ZERO, &[seed]).unwrap();
@@ -203,7 +203,7 @@ fn g_15_valid_messages_in_a_malformed_body_have_no_effect() {
 }
 
 #[test]
-fn g_57_a_full_view_refuses_new_members() {
+fn g_57_a_full_member_table_refuses_new_members() {
     let settings = Settings {
         members_max: 4,
         ..Settings::default()
@@ -302,7 +302,7 @@ fn g_7_a_late_joiner_rejects_replayed_earlier_traffic() {
 }
 
 #[test]
-fn g_9_replayed_datagrams_of_a_forgotten_member_are_dropped() {
+fn g_9_replayed_datagrams_of_a_member_that_left_and_was_removed_are_dropped() {
     let mut cluster = cluster_with_short_memory(3);
     let now = cluster.now;
     cluster.nodes[2].leave(now);

@@ -5,8 +5,8 @@ use ztransport_gossip::{EventKind, Node, Settings, Time};
 
 use crate::support::{Packet, TestCluster, address, identity, identity_with_seed, key, node, sent};
 
-/// Two members in the middle of a join: the seed knows the joiner, but the seed's view has not been
-/// delivered. Returns those withheld datagrams too.
+/// Two members in the middle of a join: the seed knows the joiner, but the datagrams with the
+/// seed's member table have not been delivered. Also returns those datagrams.
 fn half_joined() -> (TestCluster, Vec<Packet>) {
     let mut cluster = TestCluster::new(2);
     let result = cluster.nodes[1].join(Time::ZERO, &[address(1)]);
@@ -40,10 +40,11 @@ fn g_34_a_leave_during_a_join_still_reaches_the_seed() {
     assert!(cluster.nodes[1].is_departed());
 }
 
-/// Tries many ids, because one pair in 256 shares a digest bucket. The joiner's bucket for the seed
-/// is then not empty, and the seed must send its description regardless.
+/// A seed sends full member details only for hash buckets that are empty at the joiner. For one
+/// pair of ids in 256, the joiner itself is in the seed's bucket, and the seed must send its own
+/// details regardless. The test tries many ids to hit that case.
 #[test]
-fn g_41_a_joiner_always_learns_the_description_of_its_seed() {
+fn g_41_a_joiner_always_adds_its_seed_to_its_member_table() {
     for seed in 0..1_500 {
         let identity = identity_with_seed(2, seed + 1_000);
         let newcomer = Node::new(Settings::default(), &identity, Time::ZERO).unwrap();
@@ -60,7 +61,7 @@ fn g_41_a_joiner_always_learns_the_description_of_its_seed() {
 }
 
 #[test]
-fn a_view_is_not_converged_right_after_a_change() {
+fn membership_is_not_reported_as_converged_right_after_a_member_leaves() {
     let mut cluster = TestCluster::joined(3);
     cluster.run(3_000);
     assert!(cluster.nodes[0].is_converged(cluster.now));
@@ -74,7 +75,7 @@ fn a_view_is_not_converged_right_after_a_change() {
 }
 
 #[test]
-fn g_34_a_leave_waits_at_most_two_seconds_for_the_seeds_view() {
+fn g_34_a_leave_during_a_join_waits_at_most_two_seconds_for_the_seeds_member_table() {
     let (mut cluster, _) = half_joined();
     let leaver = &mut cluster.nodes[1];
     leaver.leave(Time::ZERO);
@@ -85,7 +86,7 @@ fn g_34_a_leave_waits_at_most_two_seconds_for_the_seeds_view() {
 }
 
 #[test]
-fn g_34_a_member_that_reached_no_seed_departs_immediately() {
+fn g_34_a_member_that_reached_no_seed_finishes_leaving_immediately() {
     let mut member = node(2);
     member.join(Time::ZERO, &[address(1)]).unwrap();
     member.leave(Time::ZERO);
@@ -111,7 +112,7 @@ fn g_52_a_leave_reaches_twelve_members_within_60_ms() {
 }
 
 #[test]
-fn g_22_hellos_to_a_silent_seed_back_off_exponentially() {
+fn g_22_join_requests_to_a_silent_seed_back_off_exponentially() {
     let mut member = node(2);
     member.join(Time::ZERO, &[address(1)]).unwrap();
     let mut times = Vec::new();
@@ -151,7 +152,7 @@ fn g_22_a_joiner_announces_itself_to_other_members() {
 }
 
 #[test]
-fn g_22_a_joiner_runs_three_follow_up_syncs() {
+fn g_22_a_member_runs_three_more_anti_entropy_exchanges_after_joining() {
     let mut cluster = TestCluster::new(2);
     let result = cluster.nodes[1].join(Time::ZERO, &[address(1)]);
     result.unwrap();
@@ -183,8 +184,9 @@ fn with_duplicate_name(generation: u64) -> TestCluster {
 }
 
 #[test]
-fn g_35_a_joiner_with_the_seeds_name_gives_up_immediately() {
-    // The joiner's generation is later than the seed's, or earlier because its clock stepped back.
+fn g_35_a_joiner_with_the_same_name_as_its_seed_stops_immediately() {
+    // The joiner's generation (its start time) is later than the seed's 100, or earlier because its
+    // clock stepped back.
     for generation in [101, 99] {
         let mut cluster = with_duplicate_name(generation);
         let sid = cluster.nodes[0].sid();

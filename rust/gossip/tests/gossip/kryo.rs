@@ -23,8 +23,9 @@ const DATAGRAM: &str = "
     f603037061796c6f61e4736f757263e57375626a6563f4 0505010203ff00
     0e013132372e302e302eb18667000000 1861746f6d69782d6d656d626572736869702d676f737369f000";
 
-/// A probe that Zeebe 8.5.8 sent to an unknown contact point. Its records are nested in a pair, so
-/// their fields are chunked differently from a top-level record's.
+/// A probe request that Zeebe 8.5.8 sent to a seed address whose member it did not know yet. Its
+/// two records are nested in a pair, so their fields are split into other chunks than in a
+/// top-level record.
 const PROBE: &str = "
     fa03026c6566f472696768f459f8030b616464726573f3686f73f469e469e4696e6361726e6174696f6e4e756d62
     65f270726f706572746965f3726163eb73746174e574696d657374616df076657273696fee7a6f6ee50e01313237
@@ -39,7 +40,8 @@ const PROBE: &str = "
     623038662d3630393735636436383933350201002b0029f6032603a537643566343136382d613764652d34613931
     2d623038662d36303937356364363839333502010003000100040002360103000180030001000300010003000100
     03000180010000";
-/// A sync reply from Zeebe 8.5.8, with the records of a ztransport member and of itself.
+/// Zeebe 8.5.8's reply to a request for its member list, with the records of a ztransport member
+/// and of itself.
 const LIST: &str = "
     2683f803000b616464726573f3686f73f469e469e4696e6361726e6174696f6e4e756d6265f270726f7065727469
     65f3726163eb73746174e574696d657374616df076657273696fee7a6f6ee50e013132372e302e302eb121870000
@@ -106,7 +108,7 @@ fn a_datagram_is_encoded_byte_for_byte_as_on_the_jvm() {
 }
 
 #[test]
-fn probes_and_lists_are_encoded_byte_for_byte_as_on_the_jvm() {
+fn probe_requests_and_member_lists_are_encoded_byte_for_byte_as_on_the_jvm() {
     let golden = bytes_of(PROBE);
     let (prober, target) = decode_pair(&golden).unwrap();
     assert_eq!((&*prober.id, prober.state), ("0", Some(MemberState::Alive)));
@@ -184,7 +186,7 @@ fn an_unknown_field_of_a_newer_zeebe_is_skipped() {
 }
 
 #[test]
-fn a_record_needs_only_an_id() {
+fn a_member_record_decodes_with_only_an_id_but_not_without_one() {
     let bare = Record {
         id: "c0ffee".into(),
         ..Record::default()
@@ -215,7 +217,7 @@ fn huge_length_prefixes_are_rejected_before_allocating() {
 }
 
 #[test]
-fn a_truncated_or_overlong_pair_is_rejected() {
+fn a_pair_of_records_that_is_truncated_or_has_trailing_bytes_is_rejected() {
     let valid = encode_pair(&record(), &record());
     for end in 0..valid.len() {
         assert!(decode_pair(&valid[..end]).is_err(), "cut at {end}");

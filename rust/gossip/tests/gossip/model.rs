@@ -1,6 +1,6 @@
-//! An exhaustive check of the precedence order alone. Two observers track a third member, the
-//! subject, which crashes, restarts, refutes and leaves, while messages are lost, duplicated and
-//! reordered.
+//! An exhaustive check of the precedence order, which decides between conflicting reports (claims)
+//! about a member. Two observers track a third member, the subject, which crashes, restarts,
+//! refutes and leaves, while messages are lost, duplicated and reordered.
 
 use std::collections::HashSet;
 
@@ -8,10 +8,11 @@ use ztransport_gossip::member::Precedence;
 use ztransport_gossip::wire::State;
 
 const GENERATIONS: u64 = 2;
-/// The subject stops refuting at this incarnation, which keeps the state space finite.
+/// The observed member stops refuting suspicions at this incarnation number, which keeps the state
+/// space finite.
 const LAST_INCARNATION: u32 = 2;
 
-/// A claim about the subject.
+/// A report about the observed member's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct ModelClaim {
     generation: u64,
@@ -24,7 +25,7 @@ impl ModelClaim {
         Precedence::new(self.generation, self.incarnation, self.state)
     }
 
-    /// Returns the claim that wins under the production precedence order.
+    /// Returns whichever of two reports about a member wins under the production precedence order.
     fn merge(self, other: Self) -> Self {
         let merged = self.precedence().merge(other.precedence());
         if merged == self.precedence() {
@@ -39,7 +40,7 @@ impl ModelClaim {
     }
 }
 
-/// Lists every possible claim about the subject.
+/// Lists every possible report about the observed member's state.
 fn all_claims() -> Vec<ModelClaim> {
     let states = [State::Alive, State::Suspect, State::Dead, State::Left];
     let generations = (0..GENERATIONS)
@@ -54,7 +55,7 @@ fn all_claims() -> Vec<ModelClaim> {
     generations.flat_map(of).collect()
 }
 
-/// A set of claims, with one bit each.
+/// A set of reports about the observed member, with one bit for each possible report.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct ClaimSet(u32);
 
@@ -71,8 +72,8 @@ impl ClaimSet {
     }
 }
 
-/// The subject, the two observers' states of it, and all claims sent so far. A sent claim may
-/// arrive at any time, any number of times, or never.
+/// The observed member's real state, what each of the two observers believes about it, and all
+/// reports sent so far. A sent report may arrive at any time, any number of times, or never.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct GlobalState {
     up: bool,
@@ -101,7 +102,8 @@ impl GlobalState {
         self.up && self.own.state == State::Alive
     }
 
-    /// Adds the current state of the subject and of each observer to the sent claims.
+    /// Lets all three members gossip: adds what each currently holds about the observed member to
+    /// the reports sent.
     fn with_claims_sent(mut self) -> Self {
         self.sent.add(self.own);
         for claim in self.observed {
@@ -122,8 +124,8 @@ impl GlobalState {
         next.with_claims_sent()
     }
 
-    /// The state after the subject has refuted `claim`, if that is an accusation which it can
-    /// refute.
+    /// The state after the observed member has refuted `claim` by raising its incarnation number;
+    /// `None` unless `claim` is a suspicion or death that it can refute.
     fn refute(&self, claim: ModelClaim) -> Option<Self> {
         let accuses = matches!(claim.state, State::Suspect | State::Dead)
             && (claim.generation, claim.incarnation) == (self.own.generation, self.own.incarnation);
@@ -171,7 +173,8 @@ impl GlobalState {
         next
     }
 
-    /// Delivers every sent claim to every member until nothing changes, and returns that state.
+    /// Delivers every report sent so far to every member until nothing changes, and returns that
+    /// state.
     fn quiesce(&self) -> Self {
         let mut settled = *self;
         loop {
@@ -215,8 +218,8 @@ impl GlobalState {
     }
 }
 
-/// Checks that no observer's state loses precedence in a step, and that a leave is final within its
-/// generation.
+/// Checks that one step never replaces an observer's record of the member with one of lower
+/// precedence, and that only a restart undoes a leave.
 fn check_step(before: &GlobalState, after: &GlobalState) {
     for (was, is) in before.observed.into_iter().zip(after.observed) {
         assert!(
@@ -232,7 +235,7 @@ fn check_step(before: &GlobalState, after: &GlobalState) {
 }
 
 #[test]
-fn g_30_g_31_observers_converge_and_never_regress_in_any_message_order() {
+fn g_30_g_31_two_members_agree_on_a_third_and_never_revert_its_state_in_any_message_order() {
     let mut seen = HashSet::from([GlobalState::first()]);
     let mut frontier = vec![GlobalState::first()];
     while let Some(state) = frontier.pop() {

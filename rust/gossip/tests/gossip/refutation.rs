@@ -1,4 +1,5 @@
-//! Refutation, new generations and name conflicts (G-32 to G-36, G-42).
+//! How a member responds to wrong reports about itself, and to another member with its name (G-32
+//! to G-36, G-42).
 
 use ztransport_gossip::limits::{GENERATION_REFILL_MS, GENERATIONS_MAX, INCARNATION_MAX};
 use ztransport_gossip::wire::{Description, Message, State};
@@ -9,7 +10,7 @@ use crate::support::{
 };
 
 #[test]
-fn g_32_an_accused_member_refutes_with_the_next_incarnation() {
+fn g_32_a_member_reported_as_suspect_or_dead_refutes_by_raising_its_incarnation() {
     let mut cluster = TestCluster::joined(2);
     let sid = cluster.nodes[0].sid();
     let mut sender = FakeSender::of(&cluster.nodes[1]);
@@ -47,7 +48,7 @@ fn sent_after_tick(cluster: &mut TestCluster) -> Vec<Packet> {
 }
 
 #[test]
-fn g_36_an_irrefutable_claim_starts_a_new_generation() {
+fn g_36_a_member_takes_a_new_id_if_it_cannot_refute_a_report_of_its_death_or_leave() {
     let last = |sid, by| Message::Dead {
         sid,
         incarnation: INCARNATION_MAX,
@@ -83,7 +84,7 @@ fn alive<'a>(of: &'a Node, sid: u64, generation: u64) -> Message<'a> {
 }
 
 #[test]
-fn g_33_a_member_moves_above_a_later_generation_of_its_own_name() {
+fn g_33_a_member_raises_its_generation_above_that_of_a_later_member_with_the_same_name() {
     let mut cluster = TestCluster::joined(2);
     let duplicate = node(1);
     let mut sender = FakeSender::of(&cluster.nodes[1]);
@@ -134,8 +135,9 @@ fn g_35_a_member_gives_up_its_name_after_repeated_conflicts() {
 }
 
 #[test]
-fn g_35_ten_quiet_minutes_allow_one_more_generation() {
-    // The sixteenth conflict exceeds the limit, unless a quiet period has restored one generation.
+fn g_35_ten_minutes_without_a_name_conflict_let_a_member_survive_one_more_conflict() {
+    // Each name conflict makes the member take a new id. The sixteenth exceeds the limit, unless a
+    // long enough pause has lowered the count by one.
     for (millis, lost) in [
         (GENERATION_REFILL_MS - 1, true),
         (GENERATION_REFILL_MS, false),
@@ -211,7 +213,7 @@ fn g_42_a_death_learned_through_anti_entropy_is_only_a_suspicion() {
 }
 
 #[test]
-fn g_33_a_member_reclaims_its_name_from_a_forged_far_future_generation() {
+fn g_33_a_member_reclaims_its_name_after_a_forged_restart_dated_far_in_the_future() {
     let mut cluster = TestCluster::joined(3);
     let name = cluster.nodes[0].profile().name.clone();
     let far = 1 << 60;

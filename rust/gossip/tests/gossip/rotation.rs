@@ -5,7 +5,7 @@ use ztransport_gossip::seal::{Cipher, Sealing};
 use ztransport_gossip::wire::{Kind, Message};
 use ztransport_gossip::{Drop, EventKind, Node, Settings};
 
-/// The key of epoch 1, for a member that starts with only the new key.
+/// The new cluster key (number 1), for a member that starts without the old one.
 fn next_key() -> Sealing {
     Sealing::ClusterKey {
         epoch: 1,
@@ -46,7 +46,7 @@ fn event_kinds(node: &mut Node) -> Vec<EventKind> {
 }
 
 #[test]
-fn g_62_a_joiner_with_only_the_retiring_key_stops_with_key_retired() {
+fn g_62_a_joiner_with_only_the_old_key_stops_if_that_key_is_about_to_be_discarded() {
     let mut cluster = ready();
     start_joining(&mut cluster, 3, key(1));
     cluster.exchange();
@@ -62,7 +62,7 @@ fn g_62_a_joiner_with_only_the_retiring_key_stops_with_key_retired() {
 }
 
 #[test]
-fn g_62_a_joiner_with_only_the_old_key_delays_an_early_rotation() {
+fn g_62_a_member_that_joins_early_in_a_rotation_delays_it_until_it_gets_the_new_key() {
     let mut cluster = TestCluster::joined(2);
     install(&mut cluster, 2);
     start_joining(&mut cluster, 3, key(1));
@@ -85,7 +85,7 @@ fn g_62_a_joiner_with_only_the_old_key_delays_an_early_rotation() {
 }
 
 #[test]
-fn g_62_a_ready_member_accepts_the_old_key_only_from_known_members() {
+fn g_62_once_all_members_have_the_new_key_only_known_members_may_use_the_old_one() {
     let mut cluster = ready();
     let mut sender = FakeSender::new(4_242, &key(1));
     let ping = Message::Ping { seq: 1, digest: 2 };
@@ -100,7 +100,7 @@ fn g_62_a_ready_member_accepts_the_old_key_only_from_known_members() {
 }
 
 #[test]
-fn g_62_a_joined_member_ignores_an_unsolicited_key_refusal() {
+fn g_62_a_joined_member_ignores_an_unsolicited_reply_that_its_key_is_outdated() {
     let mut cluster = TestCluster::joined(2);
     let mut sender = FakeSender::new(4_242, &key(1));
     let refusal = Message::HelloReply {
@@ -115,7 +115,7 @@ fn g_62_a_joined_member_ignores_an_unsolicited_key_refusal() {
 }
 
 #[test]
-fn g_62_a_joiner_with_only_the_new_key_is_unknown_to_laggards_until_they_install_it() {
+fn g_62_a_joiner_with_only_the_new_key_is_unknown_to_a_member_until_it_installs_that_key() {
     let mut cluster = TestCluster::joined(2);
     install(&mut cluster, 1);
     cluster.run(2_000);
@@ -149,7 +149,7 @@ fn g_62_a_joiner_with_only_the_new_key_is_unknown_to_laggards_until_they_install
 }
 
 #[test]
-fn g_62_a_hello_sealed_with_a_discarded_key_gets_no_reply() {
+fn g_62_a_join_request_encrypted_with_a_discarded_key_gets_no_reply() {
     let mut cluster = ready();
     cluster.run(10_000);
     start_joining(&mut cluster, 3, key(1));

@@ -1,4 +1,4 @@
-//! The sealing of datagrams, without a member (G-4, G-5, G-10).
+//! Encryption and authentication of datagrams, tested on the keyring alone (G-4, G-5, G-10).
 
 use ztransport_gossip::error::Misuse;
 use ztransport_gossip::limits::ENVELOPE_BYTES;
@@ -30,7 +30,7 @@ fn sealed(ring: &Keyring, counter: u64) -> Vec<u8> {
 }
 
 #[test]
-fn g_4_a_datagram_opens_only_with_its_senders_key_and_cipher() {
+fn g_4_a_datagram_decrypts_only_with_its_senders_key_and_cipher() {
     for cipher in [Cipher::ChaCha20Poly1305, Cipher::Aes256Gcm] {
         let (one, other) = (ring(11, "c", 1, cipher), ring(22, "c", 1, cipher));
         let datagram = sealed(&one, 1);
@@ -54,7 +54,7 @@ fn g_4_a_datagram_opens_only_with_its_senders_key_and_cipher() {
 }
 
 #[test]
-fn g_5_a_datagram_opens_only_unmodified_at_its_receiver_and_cluster() {
+fn g_5_a_datagram_decrypts_only_if_unmodified_and_at_its_intended_receiver_and_cluster() {
     let cipher = Cipher::default();
     let (one, other) = (ring(11, "c", 1, cipher), ring(22, "c", 1, cipher));
     let datagram = sealed(&one, 9);

@@ -128,7 +128,7 @@ impl TestCluster {
     }
 }
 
-/// Seals arbitrary messages under a chosen sender id and key.
+/// Builds encrypted datagrams with arbitrary messages, under a chosen sender id and cluster key.
 pub struct FakeSender {
     pub keyring: Keyring,
     pub sid: u64,
@@ -172,7 +172,7 @@ pub fn identity_with_seed(number: u8, seed: u64) -> Identity {
     }
 }
 
-/// The digest of each member's view.
+/// The hash of each member's member table. Members that agree have equal hashes.
 pub fn digests(cluster: &TestCluster) -> Vec<u64> {
     cluster
         .nodes

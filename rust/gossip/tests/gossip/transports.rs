@@ -21,7 +21,7 @@ fn deliver(node: &mut Node, now: Time, via: Via, bytes: &mut [u8]) {
 const PING: Message<'_> = Message::Ping { seq: 1, digest: 2 };
 
 #[test]
-fn g_17_an_ack_uses_the_transport_of_its_ping() {
+fn g_17_an_ack_goes_over_udp_or_a_connection_as_its_ping_did() {
     for via in [Via::Stream, Via::Datagram] {
         let mut cluster = TestCluster::joined(2);
         let mut sender = FakeSender::of(&cluster.nodes[1]);
@@ -55,7 +55,7 @@ fn g_17_replies_to_an_unknown_sender_use_its_transport_and_address() {
 }
 
 #[test]
-fn g_17_a_helper_forwards_the_ack_over_the_transport_of_the_ping_request() {
+fn g_17_the_ack_of_an_indirect_probe_returns_over_the_transport_of_the_ping_request() {
     let mut cluster = TestCluster::joined(3);
     let (mut requester, mut target) = (
         FakeSender::of(&cluster.nodes[1]),
@@ -117,7 +117,7 @@ fn g_56_only_members_that_accept_connections_are_pinged_over_one() {
 }
 
 #[test]
-fn g_52_gossip_rounds_slow_down_after_fast_dissemination() {
+fn g_52_a_leave_is_gossiped_every_20_ms_at_first_and_then_every_200_ms() {
     let mut cluster = TestCluster::joined(12);
     cluster.run(10_000);
     let start = cluster.now;
@@ -131,7 +131,8 @@ fn g_52_gossip_rounds_slow_down_after_fast_dissemination() {
         let count = sent(&mut cluster.nodes[0]).len();
         rounds.extend((count >= 3).then_some(milli));
     }
-    // The budget is twelve datagrams, three per round, and the first eight use fast rounds.
+    // The leave is sent in twelve datagrams, three per round. Rounds are 20 ms apart until eight
+    // are sent, and then 200 ms.
     assert_eq!(rounds, [0, 20, 40, 240]);
     assert!(cluster.nodes[0].is_departed());
 }

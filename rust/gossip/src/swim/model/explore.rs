@@ -95,13 +95,15 @@ impl Explorer {
                 .into_iter()
                 .map(|subject| self.with_subject(state, subject)),
         );
-        // The observers are interchangeable, so sorting them merges symmetric states.
+        // The two observing members are interchangeable, so sorting their states makes mirror
+        // images equal and shrinks the search.
         next.iter_mut()
             .for_each(|state| state.observers.sort_unstable());
         Ok(next)
     }
 
-    /// Delivers every sent claim to every member until nothing changes, and returns that state.
+    /// Delivers every report sent so far to every member until nothing changes, and returns that
+    /// state.
     fn quiesce(&mut self, mut state: GlobalState) -> Result<GlobalState, String> {
         loop {
             let before = state;
@@ -123,8 +125,8 @@ impl Explorer {
         }
     }
 
-    /// Checks that both observers eventually agree with a running subject on whether it is alive or
-    /// has left.
+    /// Checks that, if the observed member is running, the two other members eventually agree with
+    /// it on whether it is alive or has left.
     fn check(&mut self, state: GlobalState) -> Result<(), String> {
         let Subject { up, own } = state.subject;
         if !up || own.state != State::Left && own.incarnation >= self.bounds.incarnation_max {
@@ -167,7 +169,7 @@ const WITH_FORGETTING: Bounds = Bounds {
 };
 
 #[test]
-fn g_30_g_32_g_34_merge_invariants_hold_in_every_interleaving_of_three_members() {
+fn g_30_g_32_g_34_member_states_never_regress_and_refutations_win_in_every_interleaving() {
     for (bounds, states_min) in [(WITH_RESTART, 50_000), (WITH_FORGETTING, 1_500)] {
         let states = explore(InjectedBug::None, bounds).unwrap_or_else(|error| panic!("{error}"));
         assert!(

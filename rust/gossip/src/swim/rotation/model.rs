@@ -32,7 +32,8 @@ enum InjectedBug {
     NeverAdvances,
 }
 
-/// One generation of a process: its name, and the epoch of the key it starts with.
+/// One start of a process in the model: its member name, and the number (epoch) of the only cluster
+/// key that it starts with.
 #[derive(Clone, Copy, Debug)]
 struct Launch {
     name: &'static str,
@@ -57,7 +58,8 @@ struct FaultBudget {
     leaves: u8,
 }
 
-/// A possible claim about a generation: its state and, if it is alive, its description.
+/// A report about one process that may be sent in the model: its state and, if it is alive, the
+/// cluster keys that it advertises.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 struct ModelClaim {
     process_id: usize,
@@ -69,7 +71,8 @@ struct ModelClaim {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Action {
-    /// Receives the claim with this index, with or without the description.
+    /// The node receives the report with this index in `Explorer::claims`, as a full `alive`
+    /// message if the flag is set.
     Receive(usize, bool),
     Install,
     Advance,
@@ -79,7 +82,7 @@ enum Action {
     Leave,
 }
 
-/// The part of a node's state that identifies it in the search.
+/// The part of a node's state by which the search decides whether it has visited that state before.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct View {
     process_id: usize,
@@ -90,14 +93,15 @@ struct View {
     tombstones: [Option<Tombstone>; PROCESSES_MAX],
 }
 
-/// The state from which a node is rebuilt.
+/// The parts of a `Node` that the search saves, and from which it rebuilds the node for each step.
 struct SavedNode {
     view: View,
     table: Table,
     tombstones: Tombstones,
 }
 
-/// Every node state found so far, and its transitions.
+/// Runs the production code for single steps of the model, and caches each node state and
+/// transition that it finds.
 struct Explorer {
     bug: InjectedBug,
     scenario: Scenario,
@@ -210,7 +214,7 @@ impl Explorer {
         }
     }
 
-    /// Interns a node's state and returns its index.
+    /// Numbers a node's state, reusing the number of an equal earlier state.
     fn number(&mut self, process_id: usize, node: &Node) -> usize {
         let view = self.view_of(process_id, node);
         if let Some(&number) = self.numbers.get(&view) {
@@ -276,8 +280,8 @@ impl Explorer {
         node.declare_expired_dead(END);
     }
 
-    /// Delivers a claim in a real datagram, sealed with the node's newest key. The sender is a
-    /// present third member if there is one, since any member may relay a claim.
+    /// Delivers a report about a member in a real datagram, encrypted with the node's newest key.
+    /// The sender is a live third member if there is one, since any member may relay a report.
     fn receive(&self, node: &mut Node, claim: ModelClaim, with_description: bool) {
         let others = node.table.iter().filter(|(_, record)| {
             record.state.is_present()

@@ -18,7 +18,7 @@ use ztransport_gossip::{Misuse, Time};
 use world::{CLUSTER, InFlight, SECOND, WALL_MS, World, datagram, host, identity, kinds};
 
 #[test]
-fn members_join_through_one_contact_point_and_converge() {
+fn members_join_through_one_seed_address_and_converge() {
     let mut world = World::default();
     for port in 1..=5 {
         world.start(port, &[3]);
@@ -44,7 +44,7 @@ fn members_join_through_one_contact_point_and_converge() {
 }
 
 #[test]
-fn a_lone_member_converges_once_its_contact_point_starts() {
+fn a_lone_member_joins_once_a_member_starts_at_its_seed_address() {
     let mut world = World::default();
     world.start(1, &[1, 2]);
     assert!(
@@ -64,7 +64,7 @@ fn a_lone_member_converges_once_its_contact_point_starts() {
 }
 
 #[test]
-fn syncs_converge_the_cluster_when_all_datagrams_are_lost() {
+fn fetching_full_member_lists_converges_the_cluster_when_all_datagrams_are_lost() {
     let mut world = World {
         datagrams_lost: true,
         ..World::default()
@@ -117,7 +117,8 @@ fn a_crashed_member_is_suspected_and_then_removed() {
     for port in [1, 2] {
         let events = world.events_about(port, 3);
         assert_eq!(kinds(&events), [EventKind::Suspected, EventKind::Failed]);
-        // Two members and a contact point are probed in round-robin, one per second.
+        // Each member probes at most three targets (two members and a seed address) in a
+        // round-robin, one per second, so it probes the crashed one within about three seconds.
         assert!(events[0].0 - killed <= 3 * SECOND + 500, "{events:?}");
         assert!(events[1].0 - events[0].0 <= 10 * SECOND + 500, "{events:?}");
         let statistics = world.nodes[&port].statistics();
@@ -220,15 +221,17 @@ fn a_leave_is_known_within_a_round_trip_and_is_final() {
 }
 
 #[test]
-fn a_relayed_leave_is_verified_and_then_reported_as_left() {
+fn a_leave_learned_from_a_third_member_is_verified_and_then_reported_as_left() {
     let mut world = World::of_three();
-    // Only member 2 receives the leave directly.
+    // Block the path from the leaving member 3 to member 1, which must then learn of the leave from
+    // member 2.
     world.blocked.extend([(3, 1)]);
     world.nodes.get_mut(&3).unwrap().leave();
     world.drain(3);
     let left = world.now_ms;
     world.run(SECOND);
-    // A failed probe may report a suspicion before the rumour arrives.
+    // Only the last event must be the leave: member 1's own probe may fail first and report a
+    // suspicion.
     let events = world.events_about(1, 3);
     assert_eq!(events.last().unwrap().1, EventKind::Left);
     assert!(events.last().unwrap().0 - left <= 600, "{events:?}");
@@ -249,7 +252,8 @@ fn a_late_rumour_does_not_revive_a_removed_member() {
     );
     let statistics = *world.nodes[&1].statistics();
     assert_eq!((statistics.stale, statistics.checked), (1, 1));
-    // A later incarnation is a restart, which the tombstone does not cover.
+    // A record with a higher incarnation number means that the member has restarted, so its earlier
+    // removal must not keep it out.
     let later = Record {
         incarnation: late.incarnation + 60_000,
         ..late
@@ -354,7 +358,7 @@ fn a_crashed_member_is_removed_although_another_replies_at_its_address() {
 }
 
 #[test]
-fn records_beyond_the_view_limit_or_without_an_address_are_refused() {
+fn member_records_beyond_the_member_limit_or_without_an_address_are_refused() {
     let mut world = World::default();
     let settings = Settings {
         members_max: 3,
@@ -380,7 +384,7 @@ fn records_beyond_the_view_limit_or_without_an_address_are_refused() {
 }
 
 #[test]
-fn foreign_and_malformed_datagrams_are_dropped() {
+fn datagrams_that_are_malformed_or_have_another_cluster_or_subject_are_dropped() {
     let mut world = World::default();
     world.start(1, &[]);
     let list = encode_list([Record::default()].iter());
@@ -400,7 +404,7 @@ fn foreign_and_malformed_datagrams_are_dropped() {
 }
 
 #[test]
-fn sync_and_probe_requests_get_zeebes_replies() {
+fn a_sync_request_gets_the_member_list_and_a_probe_gets_the_members_own_record() {
     let mut world = World::of_three();
     let (now, requester) = (world.time(), world.nodes[&2].own().clone());
     let node = world.nodes.get_mut(&1).unwrap();

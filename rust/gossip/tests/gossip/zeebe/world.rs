@@ -1,4 +1,4 @@
-//! A simulated network and driver for a few members of Zeebe's protocol.
+//! A simulated network and clock that run a few members of Zeebe's membership protocol.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +18,7 @@ pub const LATENCY_MS: u64 = 1;
 #[derive(Debug)]
 pub enum InFlight {
     Datagram(u16, Vec<u8>),
-    /// The sender's port, and its request.
+    /// A request in flight, with the port of the member that sent it.
     Request(u16, Request),
     /// The requester's port, the request's token, and the reply or `None` for a failure.
     Reply(u16, u64, Option<Vec<u8>>),
@@ -33,8 +33,8 @@ pub struct World {
     /// The (source, destination) port pairs between which traffic is dropped.
     pub blocked: BTreeSet<(u16, u16)>,
     pub datagrams_lost: bool,
-    /// Indirect probes in progress: maps the helper's port and token to the requester's port and
-    /// token.
+    /// Indirect probes in progress. Maps the port and request token of the member that probes to
+    /// those of the member that asked it to, which awaits the result.
     pub waiting: BTreeMap<(u16, u64), (u16, u64)>,
     pub events: BTreeMap<u16, Vec<(u64, Event)>>,
 }

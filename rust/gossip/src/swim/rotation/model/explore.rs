@@ -4,7 +4,8 @@ use std::collections::{HashMap, HashSet};
 
 use super::*;
 
-/// The lifecycle of a process. A running one holds the index of its node state.
+/// The lifecycle of a process in the model. `Up` holds the index of its saved state in
+/// `Explorer::nodes`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Process {
     NotStarted,
@@ -40,7 +41,8 @@ impl GlobalState {
 /// The state-space search of one scenario, with its caches.
 struct Search {
     explorer: Explorer,
-    /// Cache of the claims that each node state sends, as a bit set.
+    /// Caches, for each numbered node state, the bit set of membership reports that a node in that
+    /// state sends.
     claims_sent: HashMap<usize, u128>,
     reaches: HashMap<(usize, usize), bool>,
     /// The combinations of process states for which `check_liveness` has already run.
@@ -101,8 +103,9 @@ impl Search {
         state
     }
 
-    /// Lists the deliveries of every claim sent so far. Refutations without a description matter
-    /// only in scenarios with false deaths.
+    /// Lists one delivery action for each membership report sent so far. An `alive` report can also
+    /// arrive as a bare refutation, which matters only in scenarios where a live member is declared
+    /// dead.
     fn receive_actions(&self, state: GlobalState) -> Vec<Action> {
         let can_refute = self.explorer.scenario.faults.false_deaths > 0;
         let mut actions = Vec::new();
@@ -194,7 +197,7 @@ impl Search {
         }
     }
 
-    /// Checks that any two members that consider each other present share a key.
+    /// Checks that any two members that consider each other alive have a cluster key in common.
     fn check_common_key(&self, state: GlobalState) -> Result<(), String> {
         for (process_id, number) in state.up() {
             for (other, another) in state.up().filter(|(other, _)| *other > process_id) {
@@ -214,7 +217,7 @@ impl Search {
     }
 
     /// Checks that, once faults stop and all members get the new key, all discard the old key and
-    /// consider each other present.
+    /// consider each other alive.
     fn check_liveness(&mut self, state: GlobalState) -> Result<(), String> {
         if !self.checked_for_liveness.insert(state.processes) {
             return Ok(());
@@ -231,8 +234,8 @@ impl Search {
         }
     }
 
-    /// Lets one member run its pending local actions, and receive the claims of all members that
-    /// can reach it.
+    /// Lets one member take its pending steps of the rotation and declare ended members dead, and
+    /// delivers to it the reports of all members whose datagrams it accepts.
     fn step_without_faults(&mut self, state: GlobalState, process_id: usize) -> GlobalState {
         let mut own = state.number(process_id);
         let view = self.view(own);
@@ -332,17 +335,18 @@ const OLD: Launch = launch("c", 0);
 const NEW: Launch = launch("c", 1);
 const NEW_TOO: Launch = launch("d", 1);
 
-/// Three members, one of which leaves or crashes during the rotation.
+/// Scenarios with three members, one of which leaves or crashes during the key rotation.
 const ONE_LEAVES: Scenario = scenario(&[A, B, OLD], 3, (0, 0, 1));
 const ONE_CRASHES: Scenario = scenario(&[A, B, OLD], 3, (0, 1, 0));
-/// A third member joins with only the old or only the new key, while another crashes or leaves.
+/// Scenarios in which a member joins with only the old or only the new key, while a member may
+/// crash or leave.
 const OLD_KEY_JOINS: Scenario = scenario(&[A, B, OLD], 2, (0, 1, 0));
 const NEW_KEY_JOINS: Scenario = scenario(&[A, B, NEW], 2, (0, 1, 1));
 const BOTH_KEYS_JOIN: Scenario = scenario(&[A, OLD, NEW_TOO], 1, (0, 1, 0));
-/// A member crashes and restarts with only the old or only the new key.
+/// Scenarios in which a member crashes, and restarts with only the old or only the new key.
 const OLD_KEY_RESTARTS: Scenario = scenario(&[A, OLD, OLD], 2, (0, 1, 0));
 const NEW_KEY_RESTARTS: Scenario = scenario(&[A, B, OLD, NEW], 3, (0, 1, 0));
-/// A live member is wrongly declared dead.
+/// A scenario in which a live member is wrongly declared dead during the key rotation.
 const FALSE_DEATH: Scenario = scenario(&[A, B], 2, (1, 0, 0));
 
 #[test]
