@@ -46,7 +46,7 @@ async fn listen(acceptor: TlsAcceptor) -> Result<(), Failure> {
     writeln!(std::io::stdout(), "{}", listener.local_addr()?)?;
     loop {
         let (socket, _) = listener.accept().await?;
-        // A connection's errors are ignored.
+        // Serve each connection in a detached task, whose error ends only that connection.
         drop(tokio::spawn(serve(acceptor.clone(), socket)));
     }
 }

@@ -1,4 +1,4 @@
-//! The payloads to send in a measurement window, in order.
+//! The payloads that the load generator sends during one measurement, in order.
 
 use bytes::{Buf, Bytes};
 use rand::rngs::Xoshiro256PlusPlus;
@@ -45,8 +45,8 @@ impl Bodies {
         })
     }
 
-    /// Limits a non-repeating sequence to its first `share` (0 to 1), so that the warm-up cannot
-    /// use up the payloads.
+    /// Limits a non-repeating sequence to the first fraction `share` (0 to 1) of its payloads, so
+    /// that the warm-up leaves enough for the measurement.
     pub(crate) fn allow(&mut self, share: f64) {
         if let Some(end) = &mut self.end {
             *end = (self.all.len() as f64 * share) as usize;
@@ -70,8 +70,8 @@ impl Bodies {
     }
 }
 
-/// An incompressible payload of length `bytes`. It is seeded by its length, so every run sends the
-/// same.
+/// An incompressible payload of length `bytes`. The length is also the random seed, so every run
+/// sends the same payload.
 pub(crate) fn random_bytes(bytes: usize) -> Bytes {
     let mut payload = vec![0; bytes];
     Xoshiro256PlusPlus::seed_from_u64(bytes as u64).fill_bytes(&mut payload);
@@ -94,14 +94,14 @@ mod tests {
     }
 
     #[test]
-    fn repeated_bodies_cycle_from_their_start() {
+    fn repeating_payloads_cycle_from_the_given_start_index() {
         let mut bodies = Bodies::parse(FILE.into(), Some(6)).unwrap();
         bodies.allow(0.0);
         assert_eq!(sent(&mut bodies, 5), ["bc", "d", "a", "", "bc"]);
     }
 
     #[test]
-    fn unique_bodies_are_sent_once_and_a_warm_up_gets_only_its_share() {
+    fn non_repeating_payloads_are_sent_once_and_the_warm_up_uses_only_its_fraction() {
         let mut bodies = Bodies::parse(FILE.into(), None).unwrap();
         bodies.allow(0.25);
         assert_eq!(sent(&mut bodies, 9), ["a"]);

@@ -15,7 +15,8 @@ pub(crate) struct Connects {
     node: NodeKey,
     target: Target,
     at_once: usize,
-    /// Each operation in flight, with the payload to send once its connection is up.
+    /// Each connection that has not finished its one request yet, with the payload to send once it
+    /// is established.
     operations: HashMap<PeerKey, (InFlight, Bytes)>,
     template: RequestTemplate,
     negotiated: Option<Negotiated>,
@@ -46,7 +47,8 @@ impl Connects {
         }
     }
 
-    /// Ends an operation and closes its connection. Returns `None` if it had already ended.
+    /// Ends the dial-and-request operation on `peer`, and closes its connection. Returns `None` if
+    /// it had already ended.
     fn end(&mut self, engine: &mut Engine, peer: PeerKey) -> Option<InFlight> {
         let (operation, _) = self.operations.remove(&peer)?;
         engine.close_peer(peer);
@@ -67,7 +69,8 @@ impl Connects {
 }
 
 impl Pattern for Connects {
-    /// An open loop dials on schedule, however many earlier connections are still pending.
+    /// Sets the number of concurrent connections. An open loop has no limit: it dials on schedule,
+    /// however many earlier connections are still pending.
     fn begin(&mut self, spec: &Spec) {
         self.at_once = match spec.load {
             Load::Closed {} => spec.connections * spec.window,

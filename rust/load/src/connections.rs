@@ -9,7 +9,8 @@ use crate::names;
 use crate::pattern::Negotiated;
 use crate::spec::Target;
 
-/// Maximum concurrent dials, so that one listener accepts them all.
+/// Maximum number of connections that are dialled at once, so that they do not overflow the
+/// server's accept queue.
 const DIALS_AT_ONCE_MAX: usize = 64;
 
 /// A set of connections, addressed by index, and whether each still accepts new operations.

@@ -86,8 +86,8 @@ impl EventLoop {
         }
     }
 
-    /// Blocks until the engine has work or the time `until` is reached. Returns whether it may have
-    /// work.
+    /// Blocks until the engine has work or the time `until` is reached. Returns whether the engine
+    /// may have work, which is false if only the timer fired.
     pub(crate) fn wait(&mut self, until: Option<u64>) -> Result<bool, String> {
         let descriptor = self.engine.as_fd();
         if let Some(bound) = self.engine.spin_nanos()

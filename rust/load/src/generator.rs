@@ -1,9 +1,11 @@
-//! The `generate` command: runs one measurement window for each JSON line on standard input.
+//! The `generate` command: runs one timed measurement (a *window*) for each JSON line on standard
+//! input.
 //!
 //! For each window it prints `{"event": "begin"}` when measuring starts, `{"event": "end"}` when
 //! all operations have ended, and then the result. If the window cannot run, it prints `{"event":
-//! "refused", "error": …}` and reads the next line. A gated window waits for a line of input after
-//! `begin`, and for another after `end`, so that the harness can read CPU times at both points.
+//! "refused", "error": …}` and reads the next line. If the line sets `gated`, the generator waits
+//! for a line of input after `begin`, and for another after `end`, so that the benchmark harness
+//! can read CPU times at both points.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io::{self, BufRead, Read, Write};
@@ -29,12 +31,12 @@ use crate::window::{Schedule, Window};
 
 /// Maximum length of an input line, in bytes.
 const LINE_BYTES_MAX: u64 = 64 * 1024;
-/// How long idle connections are kept for reuse. Their pings get no response meanwhile, so this
-/// must be below a server's liveness timeout of 15 s.
+/// How long connections are kept for reuse between measurements. The generator does not answer
+/// pings meanwhile, so this must be below the 15 s after which a server drops a silent peer.
 const IDLE_NANOS_MAX: u64 = 10_000_000_000;
 
-/// Connections that earlier windows left open, by their `keep` name, with the time of their last
-/// use.
+/// Connections that earlier measurements left open for reuse, with the time of their last use. The
+/// key is the `keep` field of the measurement's specification.
 type IdleClients = HashMap<String, (Clients, u64)>;
 
 #[derive(Serialize)]
@@ -101,9 +103,10 @@ pub(crate) fn run(input: impl BufRead, mut output: impl Write) -> io::Result<()>
 
 /// The reason why a measurement window has no result.
 enum Stop {
-    /// The window is invalid or has failed. The harness gets this message, and may request another.
+    /// The measurement's specification is invalid, or the measurement has failed. The benchmark
+    /// harness gets this message, and may request another measurement.
     Refused(String),
-    /// Reading from or writing to the harness failed, which ends the process.
+    /// Reading standard input or writing standard output failed, which ends the process.
     Io(io::Error),
 }
 
@@ -145,7 +148,8 @@ fn measure_window(
         return Ok(());
     }
     let outcome = outcome(&window, ended, clients.pattern.negotiated())?;
-    // Keep only clean connections: after an error, one may be lost or have replies in flight.
+    // Keep the connections for reuse only if there was no transport error: after one, a connection
+    // may be lost or have replies in flight.
     let name = spec.keep.filter(|_| window.tally.is_clean());
     kept.extend(name.map(|name| (name, (clients, ended))));
     Ok(write_line(output, &Output::Result(outcome))?)
@@ -154,7 +158,7 @@ fn measure_window(
 /// The facts about this program that go into a benchmark record.
 #[derive(Serialize)]
 struct About {
-    /// The engine's idle strategy: sleeping or busy polling.
+    /// What the engine does when it has no work: `sleep`, `spin` (busy polling) or `adaptive`.
     idle: &'static str,
     profile: &'static str,
 }
@@ -216,7 +220,8 @@ impl Clients {
         bodies.allow(seconds / (seconds + spec.seconds));
         self.run(bodies, &mut window)?;
         bodies.allow(1.0);
-        // Failing with gRPC statuses is a valid result, so only other errors abort the window.
+        // Abort if the warm-up sent requests and none succeeded, unless every failure was a gRPC
+        // status: a server that replies with error statuses can still be measured.
         if window.tally.completed > 0 || window.tally.sent == 0 || window.tally.is_clean() {
             return Ok(());
         }

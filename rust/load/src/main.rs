@@ -52,7 +52,7 @@ fn main() {
     }
 }
 
-/// Runs the subcommand on the command line. An error is a message for the user.
+/// Runs the subcommand that the command line names. An error is a message for the user.
 fn run() -> Result<(), String> {
     match options::parse()? {
         Command::About => generator::about(io::stdout()).map_err(error_text),

@@ -12,10 +12,12 @@ use crate::window::{DRAIN_NANOS_MAX, Next, Window};
 
 /// Maximum sends between two polls of the sockets.
 const SENDS_AT_ONCE_MAX: usize = 256;
-/// The number of sends that share one clock reading as their timestamp.
+/// The number of consecutive sends that share one clock reading as their timestamp, to save clock
+/// reads.
 const SENDS_PER_CLOCK_READ: usize = 64;
 
-/// Runs `window` until all its operations have ended, and returns the time at that point.
+/// Runs one timed measurement, `window`, until all its operations have ended, and returns the time
+/// at that point.
 pub(crate) fn run(
     event_loop: &mut EventLoop,
     pattern: &mut dyn Pattern,
@@ -24,7 +26,8 @@ pub(crate) fn run(
 ) -> Result<u64, String> {
     let mut ready = true;
     loop {
-        // Skip the poll if only the timer woke us, which saves a system call per send.
+        // Do not poll the engine if only the send timer ended the wait, which saves a system call
+        // per send.
         let again = ready
             && event_loop.poll(&mut |engine, batch| {
                 pattern.handle_batch(engine, batch, window, now_nanos());
@@ -39,8 +42,8 @@ pub(crate) fn run(
     }
 }
 
-/// Sends the operations that are due, at most `SENDS_AT_ONCE_MAX`, so that a backlog cannot delay
-/// reading.
+/// Sends the operations that are due. It stops after `SENDS_AT_ONCE_MAX`, so that a backlog of
+/// sends cannot delay reading the replies.
 fn send_due(
     engine: &mut Engine,
     pattern: &mut dyn Pattern,
@@ -84,8 +87,8 @@ fn wait(event_loop: &mut EventLoop, next: Next) -> Result<bool, String> {
     event_loop.wait(Some(until))
 }
 
-/// Waits for the outstanding replies, and counts those that miss `DRAIN_NANOS_MAX` as errors.
-/// Returns the end time.
+/// Waits for the outstanding replies after the last send, and counts those that do not arrive
+/// within `DRAIN_NANOS_MAX` as errors. Returns the end time.
 fn drain(
     event_loop: &mut EventLoop,
     pattern: &mut dyn Pattern,

@@ -62,8 +62,8 @@ const STATUSES: [(&str, bool); 16] = [
     ("UNAUTHENTICATED", false),
 ];
 
-/// The gRPC status in a fault, and whether it is the service's own reply. An undefined code is
-/// `UNKNOWN`.
+/// Returns the name of the gRPC status that an error reply carries, if any, and whether that status
+/// comes from the service itself rather than the infrastructure. An undefined code is `UNKNOWN`.
 pub(crate) fn status(code: FaultCode) -> Option<(&'static str, bool)> {
     let FaultCode::Rejected(wire) = code else {
         return None;
@@ -83,15 +83,16 @@ pub(crate) fn refusal(refusal: Refusal) -> &'static str {
     }
 }
 
-/// The connection closed without an error while it was still in use.
+/// The error name for a connection that closed without an error while it was still in use.
 pub(crate) const LOST: &str = "ConnectionLost";
-/// The peer sent GOAWAY or ended a subscription.
+/// The error name for a peer that sent GOAWAY or ended a subscription.
 pub(crate) const GOING_AWAY: &str = "ShuttingDown";
-/// No reply arrived before the deadline.
+/// The error name for a request that got no reply before its deadline.
 pub(crate) const EXPIRED: &str = "DeadlineExceeded";
-/// An echo reply's length differs from its request's.
+/// The error name for an echo reply whose length differs from its request's.
 pub(crate) const WRONG_REPLY: &str = "WrongReply";
-/// A scheduled operation was still unsent when the window ended.
+/// The error name for a scheduled operation that was still unsent when the measurement ended.
 pub(crate) const UNSENT: &str = "Unsent";
-/// An operation was sent, but had neither completed nor failed when the window ended.
+/// The error name for an operation that was sent, but had neither completed nor failed when the
+/// measurement ended.
 pub(crate) const NO_REPLY: &str = "Unanswered";

@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn complete_frames_are_echoed_and_a_partial_one_is_kept() {
+    fn complete_frames_get_a_response_and_a_partial_frame_is_left_unconsumed() {
         let mut input = Vec::new();
         put(&mut input, Header::new(Kind::Subject, 0, 1, 0), b"echo");
         put(

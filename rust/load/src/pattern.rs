@@ -1,4 +1,5 @@
-//! The interface of a load pattern, and the parts that the patterns share.
+//! The interface of a load pattern (request/reply, publish/subscribe, or a connection per request),
+//! and the code that the patterns share.
 
 use std::time::Duration;
 
@@ -20,9 +21,10 @@ pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) enum SendResult {
     /// The operation is in flight.
     Sent,
-    /// The concurrency or credit limit is reached, so an operation must end first.
+    /// The concurrency limit is reached or flow-control credit is used up, so another operation
+    /// must end first.
     AtCapacity,
-    /// The engine refused the operation. Holds the error name.
+    /// The engine refused to send the operation. Holds the name under which the error is counted.
     Refused(&'static str),
     /// No open connection is left.
     NoPeer,
@@ -72,9 +74,9 @@ impl Negotiated {
 pub(crate) struct InFlight {
     pub(crate) intended: u64,
     pub(crate) sent: u64,
-    /// The index of its connection.
+    /// The index of the connection on which the operation was sent.
     pub(crate) connection: u32,
-    /// The length of its payload.
+    /// The length of the operation's payload, which an echo reply must match.
     pub(crate) bytes: usize,
 }
 
@@ -109,7 +111,8 @@ impl RequestTemplate {
         sent.map(drop).map_err(names::refusal)
     }
 
-    /// Records a reply of `bytes` bytes. An echo must be as long as its request.
+    /// Records a reply of `bytes` bytes. Unless `any_reply` is set, a reply that is not as long as
+    /// its request counts as an error.
     pub(crate) fn replied(&self, operation: InFlight, bytes: usize, window: &mut Window, now: u64) {
         if self.any_reply || bytes == operation.bytes {
             window.tally.bytes += (operation.bytes + bytes) as u64;
@@ -119,7 +122,8 @@ impl RequestTemplate {
         }
     }
 
-    /// Records a fault. With `any_reply`, a handler's rejection counts as a completed request.
+    /// Records an error reply. If `any_reply` is set, a rejection by the server's handler counts as
+    /// a completed request instead of an error.
     pub(crate) fn faulted(
         &self,
         operation: InFlight,

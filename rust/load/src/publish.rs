@@ -30,7 +30,8 @@ struct Stream {
     id: u64,
     sent: u64,
     acknowledged: u64,
-    /// Send permits set aside until the stream has flow-control credit again.
+    /// Number of this publisher's entries taken out of `PubSub::permits` because its stream had no
+    /// flow-control credit. They are put back when credit arrives.
     parked: u32,
 }
 
@@ -40,12 +41,12 @@ pub(crate) struct PubSub {
     subscriptions: Subscriptions,
     topic: String,
     metadata: Vec<u8>,
-    /// One entry for each message that may be sent now: the index of its publisher, longest waiting
-    /// first.
+    /// Limits concurrency: holds a publisher's index once for each further message that it may send
+    /// now. The publisher that has waited longest is first.
     permits: VecDeque<u32>,
     /// The publisher's index for each message that has not reached every subscriber, oldest first.
     in_flight: VecDeque<u32>,
-    /// The number of messages in this window that have reached every subscriber.
+    /// The number of messages in the current measurement that have reached every subscriber.
     delivered: u64,
     /// A reused buffer for assembling small messages.
     message: Vec<u8>,
@@ -60,7 +61,8 @@ impl PubSub {
         target: &Target,
     ) -> Result<PubSub, String> {
         let publishers = Connections::dial(event_loop, target, spec.publishers)?;
-        // Open streams only after all dials, because dialling discards other events.
+        // Dial the subscribers before opening any stream, because waiting for a dial discards all
+        // other engine events.
         let subscribers = Connections::dial(event_loop, target, spec.subscribers)?;
         let subscriptions = Subscriptions::new(&mut event_loop.engine, subscribers, &spec.subject)?;
         let mut messages = PubSub {
@@ -81,8 +83,8 @@ impl PubSub {
         Ok(messages)
     }
 
-    /// Waits until the broker has confirmed every subscription. Messages left from an earlier
-    /// window are discarded.
+    /// Waits until the broker has confirmed every subscription. Messages that arrive meanwhile are
+    /// left from an earlier measurement, and are discarded.
     fn await_subscriptions(&mut self, event_loop: &mut EventLoop) -> Result<(), String> {
         let until = now_nanos() + CALL_TIMEOUT.as_nanos() as u64;
         let mut before = Window::new(Schedule::Closed, now_nanos(), 0, 0);
@@ -129,7 +131,8 @@ impl PubSub {
         }
     }
 
-    /// Publishes a message on the next stream that has a permit and flow-control credit.
+    /// Publishes a message on the next stream that is below its concurrency limit and has
+    /// flow-control credit.
     fn publish(&mut self, engine: &mut Engine, parts: [&[u8]; 3]) -> SendResult {
         while let Some(number) = self.permits.pop_front() {
             if !self.publishers.is_open(number) {
@@ -142,7 +145,8 @@ impl PubSub {
                     self.in_flight.push_back(number);
                     return SendResult::Sent;
                 }
-                // A later event reports either new credit or the stream's end.
+                // Skip this stream for now. A later event reports either new flow-control credit or
+                // the stream's end.
                 Err(Refusal::WouldBlock | Refusal::Unknown) => stream.parked += 1,
                 Err(refusal) => {
                     self.publishers.close(number);
@@ -158,7 +162,8 @@ impl PubSub {
         }
     }
 
-    /// Ends the messages that have reached every subscriber, and returns their permits.
+    /// Completes the messages that have reached every subscriber, which lets their publishers send
+    /// as many new ones.
     fn complete_delivered(&mut self, window: &mut Window) {
         let sent = self.delivered + self.in_flight.len() as u64;
         let delivered = self.subscriptions.delivered_to_all().unwrap_or(sent);
@@ -202,7 +207,8 @@ impl PubSub {
                 let name = failure.unwrap_or(names::LOST);
                 let lost = self.lost(number, name, window);
                 if self.publishers.close(number) && lost == 0 {
-                    // Losing an idle connection still counts as one error.
+                    // No message was lost with the connection, but its loss still counts as one
+                    // error.
                     window.tally.failed(name, 1);
                 }
             }
@@ -284,8 +290,8 @@ impl Pattern for PubSub {
     }
 }
 
-/// Concatenates the parts of a message. A large one gets its own allocation, because the engine
-/// keeps it.
+/// Concatenates the parts of a message. A small one is built in the reused `buffer`; a large one
+/// gets its own allocation, because the engine keeps it while sending its fragments.
 fn joined<'a>(parts: [&[u8]; 3], buffer: &'a mut Vec<u8>) -> Body<'a> {
     if parts.iter().map(|part| part.len()).sum::<usize>() > FRAGMENT_BYTES_MAX {
         return Body::Owned(parts.concat().into());

@@ -23,9 +23,10 @@ struct Config {
 struct LegConfig {
     listen: SocketAddr,
     upstream: SocketAddr,
-    /// TLS towards clients, which the relay terminates.
+    /// The TLS settings with which the relay accepts clients; `None` forwards their bytes
+    /// unchanged.
     tls: Option<TlsConfig>,
-    /// TLS towards the upstream, which the relay originates.
+    /// The TLS settings with which the relay connects to the upstream server; `None` adds no TLS.
     upstream_tls: Option<TlsConfig>,
 }
 

@@ -14,13 +14,14 @@ use crate::pattern::{InFlight, Negotiated, Pattern, RequestTemplate, SendResult}
 use crate::spec::{Load, Spec, Target};
 use crate::window::Window;
 
-/// The total number of send permits in an open loop. Each takes 4 bytes.
+/// Maximum number of requests in flight in an open loop, over all connections. It bounds
+/// `Requests::permits`, which takes 4 bytes for each.
 const PERMITS_MAX: usize = 1 << 20;
 
 pub(crate) struct Requests {
     connections: Connections,
-    /// One entry for each request that may be sent now: the index of its connection, longest
-    /// waiting first.
+    /// Limits concurrency: holds a connection's index once for each further request that may be
+    /// sent on it now. The connection that has waited longest is first.
     permits: VecDeque<u32>,
     operations: Slab<InFlight>,
     /// The number of concurrent requests that the peer allows on one connection.
@@ -30,14 +31,16 @@ pub(crate) struct Requests {
 }
 
 impl Requests {
-    /// Establishes the connections, and reads the peer's request credit.
+    /// Establishes the connections, and reads how many concurrent requests the server's flow
+    /// control allows on each.
     pub(crate) fn new(
         event_loop: &mut EventLoop,
         spec: &Spec,
         target: &Target,
     ) -> Result<Requests, String> {
         let connections = Connections::dial(event_loop, target, spec.connections)?;
-        // gRPC calls beyond the server's stream limit queue in the engine, which counts as latency.
+        // gRPC needs no limit from the server here: calls beyond its stream limit queue in the
+        // engine, and that wait counts as latency.
         let credit = if spec.is_grpc() {
             CALLS_MAX as usize
         } else {
@@ -53,7 +56,8 @@ impl Requests {
         })
     }
 
-    /// Takes the next send permit of an open connection, and returns that connection's index.
+    /// Reserves capacity for one request on an open connection, and returns that connection's
+    /// index; `None` if all are at their limit.
     fn permit(&mut self) -> Option<u32> {
         while let Some(number) = self.permits.pop_front() {
             if self.connections.is_open(number) {
@@ -63,7 +67,7 @@ impl Requests {
         None
     }
 
-    /// Removes a request from those in flight, and returns its permit to the queue.
+    /// Removes a request from those in flight, which lets its connection send another.
     fn end(&mut self, token: u64) -> Option<InFlight> {
         let operation = self.operations.try_remove(token as usize)?;
         self.permits.push_back(operation.connection);
@@ -78,7 +82,8 @@ impl Requests {
 }
 
 impl Pattern for Requests {
-    /// Gives each connection one permit per concurrent request, limited by the peer's credit.
+    /// Sets how many concurrent requests each connection may have: as many as specified, but no
+    /// more than the server's flow control allows.
     fn begin(&mut self, spec: &Spec) {
         let wanted = match spec.load {
             Load::Closed {} => spec.window,
@@ -183,8 +188,8 @@ impl Requests {
         number.is_some_and(|number| self.connections.close(number))
     }
 
-    /// Handles GOAWAY. Running requests continue, but it counts as an error, because the load is no
-    /// longer as specified.
+    /// Handles the server's GOAWAY. Running requests continue, but the connection takes no new
+    /// ones. That counts as one error, because the load is no longer as specified.
     fn handle_goaway(&mut self, batch: &Batch, window: &mut Window) {
         if self.close(batch) {
             window.tally.failed(names::GOING_AWAY, 1);

@@ -14,9 +14,9 @@ const NANOS_PER_SECOND: f64 = 1e9;
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Arrivals {
-    /// Equal gaps.
+    /// The sends are evenly spaced.
     Constant,
-    /// Exponential and independent: a Poisson process.
+    /// The gaps between sends are independent and exponentially distributed: a Poisson process.
     Poisson,
 }
 
@@ -31,7 +31,8 @@ pub(crate) fn intended(
     seed: u64,
     seconds: f64,
 ) -> Result<Vec<u64>, String> {
-    // The 1 % margin covers a Poisson count above its mean; `poisson` truncates any excess.
+    // Stay 1 % below `SENDS_MAX`, because a Poisson schedule may have more sends than expected. If
+    // it still exceeds the limit, `poisson` truncates it.
     let expected = rate * seconds;
     if !(expected >= 1.0 && expected <= SENDS_MAX as f64 * 0.99) {
         let text =
@@ -71,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_constant_rate_has_equal_gaps_and_ends_in_time() {
+    fn a_constant_rate_schedule_has_equal_gaps_and_stays_within_its_duration() {
         let times = intended(Arrivals::Constant, 1_000.0, 0, 0.01).unwrap();
         assert_eq!(times.len(), 10);
         assert_eq!(&times[..3], [0, 1_000_000, 2_000_000]);
@@ -83,7 +84,8 @@ mod tests {
         let with = |seed| intended(Arrivals::Poisson, 10_000.0, seed, 1.0).unwrap();
         assert_eq!(with(7), with(7));
         assert_ne!(with(7), with(8));
-        // Fixed values, so that a library upgrade cannot silently change a recorded schedule.
+        // Pin the first send times, so that an upgrade of the random number library cannot silently
+        // change the schedule of a recorded benchmark.
         assert_eq!(&with(7)[..3], [289_389, 465_347, 498_535]);
     }
 

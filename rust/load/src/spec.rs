@@ -102,7 +102,7 @@ pub(crate) struct Spec {
     pub(crate) pattern: Kind,
     pub(crate) subject: String,
     pub(crate) payload_bytes: usize,
-    /// A file of `payload_bytes` bytes to send instead of a random payload.
+    /// A file of `payload_bytes` bytes, which every message carries instead of a random payload.
     #[serde(default)]
     payload_file: Option<PathBuf>,
     /// A file with a payload for each message, see [`Bodies::parse`].
@@ -113,11 +113,12 @@ pub(crate) struct Spec {
     /// Metadata pairs sent with every request, or with every publisher's stream.
     #[serde(default)]
     metadata: Vec<(String, String)>,
-    /// Whether any reply or rejection counts as a completion, as for a user's handler. Otherwise a
-    /// reply must be as long as its request.
+    /// Whether any reply or rejection counts as a completed request, as is needed to measure a
+    /// user's own handler. Otherwise the server must echo: a reply must be as long as its request.
     #[serde(default)]
     pub(crate) any_reply: bool,
-    /// Whether to wait for a line of input after the warm-up, and again before printing the result.
+    /// Whether to wait for a line of input after the warm-up, and again before printing the result,
+    /// so that the benchmark harness can read CPU times at both points.
     #[serde(default)]
     pub(crate) gated: bool,
     #[serde(default = "default_one")]
@@ -136,7 +137,8 @@ pub(crate) struct Spec {
     pub(crate) in_flight_max: usize,
     #[serde(default)]
     pub(crate) warm_up_s: f64,
-    /// If set, the connections stay open for reuse by later windows with the same value.
+    /// A name under which the connections stay open after the measurement. A later measurement with
+    /// the same name reuses them.
     #[serde(default)]
     pub(crate) keep: Option<String>,
     /// The warm-up in seconds when connections are reused, in place of `warm_up_s`.
@@ -157,12 +159,14 @@ fn default_in_flight_max() -> usize {
     1 << 16
 }
 
-/// The default cipher suite. There is only one, so that all compared variants use the same.
+/// The default list of cipher suites. It has one entry, so that all configurations in a benchmark
+/// negotiate the same suite.
 fn cipher_suites() -> Vec<String> {
     vec!["TLS_AES_128_GCM_SHA256".to_owned()]
 }
 
-/// The default key exchange group. There is only one, so that all compared variants use the same.
+/// The default list of key exchange groups. It has one entry, so that all configurations in a
+/// benchmark negotiate the same group.
 fn groups() -> Vec<String> {
     vec!["X25519".to_owned()]
 }
@@ -215,8 +219,8 @@ impl Spec {
         self.payload_file.is_none() && self.bodies_file.is_none()
     }
 
-    /// The payloads to send. For a random published message, `payload_bytes` includes its
-    /// timestamps.
+    /// Reads or generates the payloads to send. A random payload for publishing is shortened by the
+    /// timestamps that will precede it, so that the whole message has `payload_bytes`.
     pub(crate) fn bodies(&self) -> Result<Bodies, String> {
         let read = |path: &PathBuf| {
             let content = std::fs::read(path).map(Bytes::from);
@@ -272,8 +276,8 @@ impl Spec {
         loaded.map(Some).map_err(|error| error.to_string())
     }
 
-    /// Resolves `address`. With a `server_name`, the engine dials that name but connects to the
-    /// same addresses.
+    /// Resolves `address`. If `server_name` is set, the engine is told to dial that name, so that
+    /// TLS verifies it, but is given the IP addresses of `address` to connect to.
     pub(crate) fn target(&self) -> Result<Target, String> {
         let unknown = |why: &dyn std::fmt::Display| format!("address {:?}: {why}", self.address);
         let target = |dialled, addresses| Target {
@@ -319,8 +323,8 @@ pub(crate) struct Target {
 }
 
 impl Target {
-    /// Dials connection `number`. Only pooled peers are redialled, so each connection gets its own
-    /// pool.
+    /// Dials the connection with the index `number`. The engine redials only pooled peers, and a
+    /// pool shares one connection per address, so each connection gets a pool of its own.
     pub(crate) fn dial(
         &self,
         engine: &mut Engine,

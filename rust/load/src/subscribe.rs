@@ -9,7 +9,8 @@ use crate::spec::TIMESTAMPS_BYTES;
 use crate::window::Window;
 
 const SUBJECT: &str = "subscribe";
-/// The bit that the benchmark's server sets in the send time of a message that its handler rejected.
+/// The benchmark's server sets this bit in a message's send timestamp to tell subscribers that its
+/// handler rejected the message.
 const REJECTED: u64 = 1 << 63;
 
 /// One subscriber's stream.
@@ -17,7 +18,8 @@ const REJECTED: u64 = 1 << 63;
 struct Subscription {
     on: ConnectionKey,
     id: u64,
-    /// Whether the broker has confirmed the subscription with its first chunk.
+    /// Whether the broker has confirmed the subscription, which it does with the stream's first
+    /// message.
     is_confirmed: bool,
     /// Messages received in this measurement window.
     delivered: u64,
@@ -65,8 +67,8 @@ impl Subscriptions {
         self.subscribers.is_any_open()
     }
 
-    /// The number of this window's messages that every remaining subscriber has received; `None` if
-    /// none remains.
+    /// The number of messages of the current measurement that every connected subscriber has
+    /// received; `None` if no subscriber is left.
     pub(crate) fn delivered_to_all(&self) -> Option<u64> {
         let open = |number: &usize| self.subscribers.is_open(*number as u32);
         (0..self.subscriptions.len())
@@ -75,8 +77,8 @@ impl Subscriptions {
             .min()
     }
 
-    /// Records the deliveries in one subscriber's batch. `sent` is the number of messages published
-    /// so far.
+    /// Handles a batch of engine events for one subscriber, and records the messages delivered to
+    /// it. `sent` is the number of messages published so far.
     pub(crate) fn handle_batch(
         &mut self,
         engine: &mut Engine,
@@ -112,8 +114,8 @@ impl Subscriptions {
         }
     }
 
-    /// Records one chunk. The first only confirms the subscription. Messages scheduled before this
-    /// window began are ignored.
+    /// Records a message that a subscriber received. The stream's first message only confirms the
+    /// subscription, and messages scheduled before this measurement began are ignored.
     fn delivered(&mut self, number: u32, message: &[u8], window: &mut Window, now: u64) {
         let subscription = &mut self.subscriptions[number as usize];
         if !subscription.is_confirmed {
@@ -139,8 +141,8 @@ impl Subscriptions {
         }
     }
 
-    /// Resets the counts after a window, and acknowledges all deliveries so that the broker can
-    /// drop them.
+    /// Resets the delivery counts after a measurement, and acknowledges all received messages so
+    /// that the broker can drop them.
     pub(crate) fn finish(&mut self, engine: &mut Engine) {
         for subscription in &mut self.subscriptions {
             subscription.delivered = 0;

@@ -19,15 +19,15 @@ pub(crate) struct Tally {
     open: bool,
     pub(crate) sent: u64,
     pub(crate) completed: u64,
-    /// The completed operations that the handler rejected.
+    /// Number of completed operations whose result was a rejection by the server's handler.
     pub(crate) rejected: u64,
     /// Payload bytes of the completed operations: requests and replies, or deliveries.
     pub(crate) bytes: u64,
     /// Scheduled sends that had to wait for the in-flight limit or for flow-control credit.
     pub(crate) capped: u64,
     errors: BTreeMap<&'static str, u64>,
-    /// Counts of gRPC statuses other than OK. Each such call is also counted as rejected or as an
-    /// error.
+    /// Counts of the gRPC statuses other than OK, by name. Each such call is also counted in
+    /// `rejected` or in `errors`.
     pub(crate) statuses: BTreeMap<&'static str, u64>,
     /// The name and message of the first error that had a message.
     pub(crate) first_error: Option<(&'static str, String)>,
@@ -60,7 +60,8 @@ impl Tally {
         }
     }
 
-    /// Records the send delay at the first attempt of a scheduled send, successful or not.
+    /// Records how late the generator was when it first tried to start a scheduled send, whether or
+    /// not the send could start then.
     pub(crate) fn attempted(&mut self, intended: u64, now: u64) {
         self.send_delay
             .saturating_record(now.saturating_sub(intended));
@@ -72,12 +73,14 @@ impl Tally {
         }
     }
 
-    /// Keeps an error's message if it is the first.
+    /// Stores an error's name and message for the report, unless an earlier error is already
+    /// stored.
     pub(crate) fn note_first_error(&mut self, name: &'static str, text: impl FnOnce() -> String) {
         self.first_error.get_or_insert_with(|| (name, text()));
     }
 
-    /// Whether every error was a gRPC status, so that no operation can still be in flight.
+    /// Whether every error was a gRPC status from the server. If so, every failed call has really
+    /// ended, and the connections can be reused.
     pub(crate) fn is_clean(&self) -> bool {
         let mut names = self.errors.keys();
         names.all(|name| self.statuses.contains_key(name))

@@ -39,7 +39,8 @@ impl Timer {
         }
         let setting = Itimerspec {
             it_interval: time(0),
-            // A time of 0 would disarm the timer.
+            // `timerfd_settime` takes a time of 0 as "disarm", so a real deadline must be at least
+            // 1 ns.
             it_value: at.map_or(time(0), |at| time(at.max(1))),
         };
         timerfd_settime(&self.descriptor, TimerfdTimerFlags::ABSTIME, &setting)

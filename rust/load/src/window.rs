@@ -7,7 +7,8 @@
 
 use crate::tally::Tally;
 
-/// How long after a window's end overdue sends may still start, in nanoseconds.
+/// How long after the end of a measurement the generator may still start sends that are behind
+/// schedule, in nanoseconds.
 pub(crate) const OVERRUN_NANOS_MAX: u64 = 2_000_000_000;
 /// How long to wait for replies after the last send, in nanoseconds.
 pub(crate) const DRAIN_NANOS_MAX: u64 = 7_000_000_000;
@@ -28,33 +29,35 @@ pub(crate) enum Next {
     Done,
 }
 
-/// The times at which a window's operations should start.
+/// The times at which the operations of a measurement should start.
 #[derive(Debug)]
 pub(crate) enum Schedule {
-    /// Closed loop: whenever the concurrency limit allows.
+    /// Closed loop: an operation starts whenever the concurrency limit allows.
     Closed,
-    /// Open loop: at fixed times.
+    /// Open loop: operations start at fixed times, regardless of replies.
     Open {
-        /// Ascending offsets from the window's start, in nanoseconds.
+        /// The scheduled send times in ascending order, as nanoseconds from the start of the
+        /// measurement.
         times: Vec<u64>,
     },
 }
 
-/// One measurement window. Times are nanoseconds on the monotonic clock.
+/// The state of one timed measurement (a window): its schedule, its operations in flight and its
+/// results. Times are nanoseconds on the monotonic clock.
 #[derive(Debug)]
 pub(crate) struct Window {
     pub(crate) tally: Tally,
     schedule: Schedule,
     begin: u64,
     end: u64,
-    /// How long after `end` overdue sends may still start.
+    /// How long after `end` sends that are behind schedule may still start.
     overrun: u64,
     in_flight: usize,
     in_flight_max: usize,
     /// The number of sends after which a closed loop ends.
     sends_max: u64,
-    /// The number of scheduled operations sent. `attempted` also counts those deferred for lack of
-    /// capacity.
+    /// The number of scheduled operations that have been sent. `attempted` also counts those that
+    /// are due but wait for the in-flight limit or for flow-control credit.
     sent: usize,
     attempted: usize,
     /// The time of the last send.
@@ -80,7 +83,8 @@ impl Window {
         }
     }
 
-    /// Drops overdue sends at the window's end, since a warm-up need not clear its backlog.
+    /// Makes the measurement stop sending at its end even if it is behind schedule. This is for a
+    /// warm-up, which need not clear its backlog.
     pub(crate) fn without_overrun(self) -> Window {
         Window { overrun: 0, ..self }
     }
@@ -114,8 +118,8 @@ impl Window {
         }
     }
 
-    /// The time until which a due send waits to be coalesced with later ones; `None` to send it
-    /// now.
+    /// The time until which a due send is held back, so that it shares a socket write with later
+    /// sends; `None` to send it now.
     fn coalesce_until(&self, intended: u64, now: u64) -> Option<u64> {
         let sent_at = self.sent_at.filter(|&sent_at| sent_at != now)?;
         Some(sent_at.min(intended) + COALESCE_NANOS_MAX).filter(|&until| now < until)
@@ -129,7 +133,8 @@ impl Window {
         }
     }
 
-    /// Handles a send that found no capacity: counts every send due by `now` as capped, once each.
+    /// Handles a send that must wait for the in-flight limit or for flow-control credit. Every send
+    /// that is due by `now` is counted in `Tally::capped`, once each.
     pub(crate) fn defer(&mut self, now: u64) -> Next {
         let Schedule::Open { times } = &self.schedule else {
             return Next::At(self.end);
@@ -141,7 +146,8 @@ impl Window {
             self.tally.capped += 1;
             self.attempted += 1;
         }
-        // Wake up when the next send is due, so that its send delay excludes the wait for capacity.
+        // Wake up when the next send is due, even if it will have to wait too. Otherwise its wait
+        // for capacity would be recorded as lateness of the generator.
         let next = times.get(self.attempted).map(|offset| self.begin + offset);
         Next::At(next.unwrap_or(self.end + self.overrun + 1))
     }
@@ -268,13 +274,15 @@ mod tests {
     }
 
     #[test]
-    fn server_stall_raises_response_time_but_not_service_time() {
+    fn server_stall_raises_latency_from_the_scheduled_send_but_not_from_the_actual_send() {
         let (seconds, stop) = (10.0, 1.4);
         let mut window = open(3_000.0, seconds, 64);
         let stopped = 4 * SECOND..4 * SECOND + (stop * 1e9) as u64;
         simulate(&mut window, &mut Server::new(100_000, stopped), &(0..0));
-        // At 30 % utilization, a send scheduled u after the stall began waits for the rest of the
-        // stall and for earlier sends: stop - u + 0.3 u. That gives this 99th percentile:
+        // The server is 30 % utilized. A request scheduled u seconds into the stall of `stop`
+        // seconds waits for the rest of the stall, and then for the backlog before it: stop - u +
+        // 0.3 u. The slowest 1 % are those with u below 1 % of the run, which gives this 99th
+        // percentile:
         let theory = stop - 0.01 * seconds * (1.0 - 0.3);
         let response = window.tally.response().value_at_quantile(0.99) as f64 / 1e9;
         assert!(
@@ -291,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn generator_stall_is_recorded_as_send_delay() {
+    fn a_stall_of_the_load_generator_is_recorded_as_send_delay_not_as_service_time() {
         let mut window = open(3_000.0, 1.0, 64);
         let asleep = SECOND + 100 * MS..SECOND + 200 * MS;
         simulate(&mut window, &mut Server::new(1_000, 0..0), &asleep);
@@ -302,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn uncapped_response_time_is_send_delay_plus_service_time() {
+    fn without_an_in_flight_limit_response_time_is_send_delay_plus_service_time() {
         let mut window = open(1_000.0, 1.0, usize::MAX);
         simulate(&mut window, &mut Server::new(MS / 2, 0..0), &(0..0));
         let total =
@@ -350,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn in_flight_limit_defers_sends_and_counts_each_once() {
+    fn sends_over_the_in_flight_limit_wait_and_are_each_counted_once_as_capped() {
         let times = vec![0, 1, 2, 3];
         let mut window = Window::new(Schedule::Open { times }, 100, 10, 2);
         for at in [100, 101] {

@@ -15,7 +15,8 @@ use rustix::time::{
 /// microseconds to wake for a timer, which would add to the delay.
 const SPIN_BEFORE: Duration = Duration::from_micros(100);
 
-/// Bytes from the connection in `slot`. Empty `bytes` mark the end of its stream.
+/// Bytes that the delay line holds for the connection in `slot`. Empty `bytes` mean that the client
+/// has closed its sending half.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Chunk {
     pub(crate) slot: usize,
@@ -73,11 +74,12 @@ impl DelayLine {
     /// the queue is empty.
     pub(crate) fn arm(&mut self, now: Instant) -> io::Result<()> {
         let Some((at, _)) = self.chunks.front() else {
-            // Clear the timer's readiness. The read fails harmlessly if it has not fired.
+            // Read the timerfd, so that epoll stops reporting it. The read fails harmlessly if the
+            // timer has not fired.
             let _ = rustix::io::read(&self.timer, &mut [0; 8]);
             return Ok(());
         };
-        // A zero wait would disarm the timer.
+        // Wait at least 1 ns, because `timerfd_settime` takes a time of 0 as "disarm".
         let wait = at
             .saturating_duration_since(now + SPIN_BEFORE)
             .max(Duration::from_nanos(1));
@@ -126,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn chunks_are_released_in_order_and_never_early() {
+    fn delayed_chunks_are_released_in_order_and_never_before_their_delay_has_passed() {
         let start = Instant::now();
         let mut line = DelayLine::new(Duration::from_micros(200)).unwrap();
         line.put(start, chunk(1)).unwrap();

@@ -6,8 +6,8 @@ use crate::side::{ReadOutcome, Side};
 
 /// Maximum bytes buffered for one socket before the relay stops reading from the other.
 pub const HELD_BYTES_MAX: usize = 256 << 10;
-/// Maximum bytes of one connection in the delay line. This is Linux's default limit for a TCP send
-/// buffer.
+/// Maximum bytes of one connection that may wait in the queue that emulates latency. The value is
+/// Linux's default limit for a TCP send buffer.
 const DELAYED_BYTES_MAX: usize = 4 << 20;
 
 /// One of the two sockets of a relayed connection.
@@ -32,7 +32,7 @@ pub(crate) struct Pair {
     pub(crate) upstream: Side,
     /// Distinguishes this connection from earlier ones in the same slab slot.
     pub(crate) generation: u64,
-    /// Bytes of this connection in the delay line.
+    /// Bytes of this connection that wait in the queue that emulates latency.
     pub(crate) delayed_bytes: usize,
     pub(crate) watched: [Interest; 2],
 }
@@ -48,10 +48,11 @@ impl Pair {
         }
     }
 
-    /// Reads from one socket into `plain`, unless backpressure has paused it. Returns whether its
-    /// stream has just ended.
+    /// Reads from one socket into `plain`, unless backpressure has paused that socket. Returns
+    /// whether its peer has just closed its sending half.
     ///
-    /// After a hang-up, the socket is read to its end regardless of backpressure, and then fails.
+    /// If epoll has reported a hang-up or error, the socket is read to its end regardless of
+    /// backpressure, and the next call returns an error.
     pub(crate) fn receive(
         &mut self,
         from: End,
@@ -136,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn reading_pauses_at_the_limit_of_delayed_bytes() {
+    fn reading_from_the_client_pauses_when_too_many_of_its_bytes_are_being_delayed() {
         let ((accepted, _dialler), (upstream, _server)) = (side(), side());
         let mut pair = Pair::new(accepted, upstream, 1);
         pair.delayed_bytes = DELAYED_BYTES_MAX - 1;

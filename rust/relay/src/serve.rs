@@ -160,7 +160,7 @@ impl Relay {
     /// Handles one socket's readiness: flushes its output, then forwards or delays its input.
     fn relay(&mut self, slot: usize, end: End, is_hung_up: bool) -> io::Result<()> {
         let Some(pair) = self.pairs.get_mut(slot) else {
-            return Ok(()); // closed by an earlier event of this batch
+            return Ok(()); // An earlier event of this epoll batch closed the connection.
         };
         self.plain.clear();
         let result = pair.side(end).flush().and_then(|()| {
@@ -173,7 +173,7 @@ impl Relay {
         self.close_or_watch(slot, &result)
     }
 
-    /// Forwards the delayed chunks that are due.
+    /// Forwards to their upstreams the held-back bytes whose emulated network delay has passed.
     fn release(&mut self) -> io::Result<()> {
         let now = self.line.await_due();
         while let Some(chunk) = self.line.pop_due(now) {
@@ -247,7 +247,8 @@ fn update_interests(epoll: &OwnedFd, slot: usize, pair: &mut Pair) -> io::Result
     let wanted = pair.interests();
     for (index, side) in [&pair.accepted, &pair.upstream].into_iter().enumerate() {
         if side.is_closed() {
-            // epoll would report its hang-up forever. It may have been removed already.
+            // Unregister a closed socket, because epoll would report its hang-up forever. The error
+            // is ignored, since the socket may be unregistered already.
             let _ = epoll::delete(epoll, side);
         } else if wanted[index] != pair.watched[index] {
             let data = epoll::EventData::new_u64((slot as u64) << KIND_BITS | index as u64);

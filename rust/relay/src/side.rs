@@ -61,7 +61,7 @@ impl Side {
             None => plain.extend_from_slice(&buffer[..count]),
             Some(filter) => {
                 let opened = filter.handle_input(&buffer[..count], plain);
-                self.flush()?; // sends handshake messages and alerts
+                self.flush()?; // Send any handshake messages or alerts that the input caused.
                 opened.map_err(io::Error::other)?;
             }
         }

@@ -62,7 +62,7 @@ fn data_and_end_of_stream_are_forwarded_in_both_directions() {
 }
 
 #[test]
-fn nothing_goes_upstream_before_the_delay() {
+fn client_data_reaches_the_upstream_no_earlier_than_the_configured_delay() {
     let (address, upstream) = relay(DELAY);
     let mut client = TcpStream::connect(address).unwrap();
     let (mut server, _) = upstream.accept().unwrap();
