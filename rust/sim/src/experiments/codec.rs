@@ -17,19 +17,22 @@ const BATCH: usize = 100;
 /// Virtual time between received datagrams, long enough that no rate limit is exhausted.
 const PAUSE_MS: u64 = 1;
 
-/// Number of members that an attacker with the cluster key invents, for the cost of refusing them.
+/// Number of made-up members that an attacker with the cluster key announces. The experiment
+/// reports how long refusing them all takes.
 const INVENTED: u64 = 20_000;
 
-/// The first incarnation whose varint has three bytes. The next two million have the same size.
+/// The smallest incarnation number whose varint encoding has three bytes. The next two million have
+/// the same size, so the datagrams keep their length while the benchmark counts up from here.
 const INCARNATION_LONG: u32 = 1 << 14;
 
-/// A sender and a receiver of one cluster, and the ids of the members that are suspected.
+/// The benchmark's state: a member that receives datagrams, the keys of another that sends them,
+/// and the ids of the members that those datagrams report as suspected.
 struct Bench {
     receiver: Node,
     sender: Keyring,
     sid: u64,
     suspects: Vec<u64>,
-    /// The incarnation in which the suspects are accused.
+    /// The incarnation number that the generated `suspect` messages carry.
     incarnation: u32,
     counter: u64,
     now: Time,
@@ -50,8 +53,8 @@ pub(super) fn run(options: &Options) -> Result<Value, String> {
     let (rumours, bytes) = (bench.suspects.len(), bench.sealed().len());
     let mut costs = bench.member_costs();
     let new = bench.suspects.len();
-    // Discard the output that the suspicions caused, so that only replies to dropped datagrams
-    // count.
+    // Discard the datagrams that the valid input caused, so that the count below has only replies
+    // to invalid input.
     bench.drain();
     costs.extend(bench.drop_costs());
     let replies = bench.drain();
@@ -74,7 +77,8 @@ pub(super) fn run(options: &Options) -> Result<Value, String> {
     Ok(results)
 }
 
-/// The median costs per rumour. The cost of merging is that of receiving minus that of opening.
+/// The median CPU costs per rumour. Merging cannot be timed alone, so its cost is that of receiving
+/// a datagram minus that of decrypting it.
 fn per_rumour(costs: &[(&str, Nanos)], rumours: f64, new: f64) -> Value {
     let median = |name: &str| {
         let found = costs.iter().find(|(known, _)| *known == name);
@@ -88,7 +92,8 @@ fn per_rumour(costs: &[(&str, Nanos)], rumours: f64, new: f64) -> Value {
     })
 }
 
-/// The longest prefix of `members` whose suspicions at `incarnation` fit in one datagram.
+/// Returns as many of the first `members` as one datagram can report as suspected, at this
+/// incarnation number.
 fn suspects(members: &[u64], incarnation: u32) -> Vec<u64> {
     let capacity = DATAGRAM_BYTES_MIN - ENVELOPE_BYTES;
     let mut body = Vec::new();
@@ -110,7 +115,8 @@ const fn suspect(sid: u64, incarnation: u32, accuser: u64) -> Message<'static> {
 
 impl Bench {
     fn new(options: &Options) -> Self {
-        // The view is full, so invented members are refused.
+        // Limit the member table to its current size, so that the receiver refuses any made-up
+        // member.
         let settings = Settings {
             members_max: options.nodes,
             ..Settings::default()
@@ -283,8 +289,9 @@ impl Bench {
         self.time(|bench| bench.batch(|_| {}), open)
     }
 
-    /// Times merging new suspicions: each datagram uses a later incarnation than the previous one.
-    /// Those have longer varints, so fewer suspicions fit.
+    /// Times merging suspicions that are new to the receiver: each datagram carries a higher
+    /// incarnation number than the previous one. High numbers have longer varints, so fewer
+    /// suspicions fit in a datagram.
     fn merge_new(&mut self) -> Nanos {
         self.suspects = suspects(&self.suspects, INCARNATION_LONG);
         self.incarnation = INCARNATION_LONG;
@@ -305,8 +312,8 @@ impl Bench {
         self.time_receive(|_| {})
     }
 
-    /// Builds a full datagram that describes invented members. Returns their number, and the
-    /// datagram.
+    /// Builds a full datagram of `alive` messages for made-up members. Returns their number, and
+    /// the datagram.
     fn invented(&mut self) -> (u64, Vec<u8>) {
         let own = self.receiver.profile().clone();
         let mut out = vec![0; HEADER_BYTES];
@@ -328,8 +335,8 @@ impl Bench {
         unreachable!("datagrams are bounded")
     }
 
-    /// Times how a full view refuses a datagram of invented members. Also returns their number per
-    /// datagram.
+    /// Times how a member whose table is full refuses a datagram of made-up members. Also returns
+    /// their number per datagram.
     fn refuse_invented(&mut self) -> (u64, Nanos) {
         let (each, _) = self.invented();
         let datagrams = |bench: &mut Self| (0..BATCH).map(|_| bench.invented().1).collect();

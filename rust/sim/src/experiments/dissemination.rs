@@ -15,7 +15,8 @@ struct Spread {
     sends: u64,
 }
 
-/// The settings of an experiment arm. All isolate gossip by making probes and anti-entropy rare.
+/// The gossip settings of the variant `arm` of the experiment. All variants make probes and
+/// anti-entropy rare, so that the rumour spreads by gossip alone.
 fn settings(arm: &str) -> Result<Settings, String> {
     let quiet = Settings {
         probe_interval_ms: 60_000,
@@ -29,7 +30,8 @@ fn settings(arm: &str) -> Result<Settings, String> {
         other: 4,
     };
     match arm {
-        // Gossip rounds at a fixed interval, as in the published dissemination curves.
+        // Plain gossip in rounds at a fixed interval, which is comparable with the dissemination
+        // curves in the literature.
         "reference" => Ok(Settings {
             gossip_eager: false,
             budget: four,
@@ -108,7 +110,8 @@ fn spread(options: &Options, settings: &Settings, seed: u64) -> Spread {
     let mut rounds = Vec::new();
     let round = f64::from(settings.gossip_interval_ms) * 1e6;
     let mut silent = false;
-    // Run one round past the last queued rumour. Anything learned later is not due to gossip.
+    // Run until one round after the last member has stopped gossiping the rumour. Anything learned
+    // later would not be due to gossip.
     while !silent {
         silent = world.nodes.iter().all(|node| node.member.rumours() == 0);
         let end = world.now.after_millis(settings.gossip_interval_ms.into());

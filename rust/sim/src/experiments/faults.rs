@@ -12,7 +12,8 @@ use crate::membership::{Protection, World, address};
 /// Virtual seconds for which a cluster runs before a member is killed.
 const WARM_UP_SECONDS: u64 = 5;
 
-/// The detection times and costs, accumulated over all runs.
+/// The times that members took to detect a killed member, and the traffic that this caused,
+/// accumulated over all runs.
 #[derive(Default)]
 struct Kills {
     first: Vec<f64>,
@@ -80,7 +81,8 @@ impl Kills {
     }
 }
 
-/// The total number of datagrams sent, minus one ping and one ack per probe. This assumes no loss.
+/// Estimates the datagrams sent for gossip: all that were sent, minus one ping and one ack per
+/// probe. This assumes no loss.
 fn gossip_sent(world: &World) -> i64 {
     let own = world.nodes.iter().map(|node| {
         let statistics = node.member.statistics();
@@ -96,8 +98,9 @@ fn probe_failure_probability(loss: f64, helpers: i32) -> f64 {
     (1.0 - passes.powi(2)) * (1.0 - passes.powi(4)).powi(helpers)
 }
 
-/// Compares the number of failed probes under packet loss with the closed form. Probes over
-/// connections and Lifeguard's local health are off, as the formula assumes.
+/// Compares the number of failed probes under packet loss with the prediction of
+/// `probe_failure_probability`. Probes over TCP connections and Lifeguard's adaptive timeouts are
+/// off, as that formula assumes.
 pub(super) fn suspicions(options: &Options) -> Result<Value, String> {
     let settings = Settings {
         stream_probes: false,
@@ -112,7 +115,7 @@ pub(super) fn suspicions(options: &Options) -> Result<Value, String> {
             deaths += u32::from(observation.event.kind == EventKind::Failed);
         });
         for node in &world.nodes {
-            // Each member's last probe may still be in progress.
+            // Leave out each member's last probe, which may still be in progress.
             probes += node.member.statistics().probes.saturating_sub(1);
             failed += node.member.statistics().probes_failed;
         }
@@ -131,8 +134,9 @@ pub(super) fn suspicions(options: &Options) -> Result<Value, String> {
     }))
 }
 
-/// Members join one at a time under packet loss, with one helper and a probe every two seconds, as
-/// in figure 4 of the SWIM paper. Reports the size of the smallest view at the end.
+/// Members join one at a time under packet loss, with a probe every two seconds and one indirect
+/// probe after a failure, as in figure 4 of the SWIM paper. Reports the smallest number of live
+/// members that any member knows at the end.
 pub(super) fn joins(options: &Options) -> Result<Value, String> {
     let settings = Settings {
         probe_interval_ms: 2_000,
@@ -182,8 +186,8 @@ pub(super) fn wave(options: &Options) -> Result<Value, String> {
     Ok(json!({ "seconds_to_all_see_all": summary(times), "unfinished": unfinished }))
 }
 
-/// Runs in steps of `step_ms` until every view satisfies `is_settled`. Returns that time, or `None`
-/// after `seconds`.
+/// Runs in steps of `step_ms` until every member's table satisfies `is_settled`. Returns that time,
+/// or `None` if it is not reached within `seconds`.
 fn settle(
     world: &mut World,
     seconds: u64,

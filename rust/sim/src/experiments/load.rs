@@ -48,8 +48,8 @@ pub(super) fn speed(options: &Options) -> Result<Value, String> {
     }))
 }
 
-/// Computes the trace hash of a run in which one member crashes at the start. Every build must give
-/// the same hash.
+/// Computes a hash of all datagram deliveries in a run in which one member crashes at the start.
+/// Every build must give the same hash, which shows that the simulation is deterministic.
 pub(super) fn trace(options: &Options) -> Result<Value, String> {
     let settings = Settings::default();
     let mut world = World::formed(options.nodes, options.seed, &settings, Protection::Modelled);

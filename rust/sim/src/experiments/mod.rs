@@ -12,7 +12,7 @@ use ztransport_gossip::Time;
 
 use crate::membership::simulate;
 
-/// The parameters of an experiment; each uses those it needs.
+/// The parameters of an experiment. Each experiment ignores those that it does not need.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// Number of members in the cluster.

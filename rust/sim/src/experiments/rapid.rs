@@ -9,7 +9,7 @@ use crate::membership::{Protection, World};
 
 /// One in this many members is faulty.
 const FAULTY_ONE_IN: u32 = 100;
-/// A flapping member alternates between unreachable and reachable with this period.
+/// A flapping member is reachable for this long, then unreachable for as long, and so on.
 const FLAP_SECONDS: u64 = 20;
 /// The fraction of datagrams that a lossy member loses, in both directions.
 const LOSS: f64 = 0.8;
@@ -27,8 +27,8 @@ pub(super) fn run(options: &Options) -> Result<Value, String> {
     }))
 }
 
-/// Runs one seed. Returns how often a healthy member reported a healthy member as failed, and how
-/// often a faulty one.
+/// Runs the simulation for one seed. Returns two counts of failure events at healthy members: those
+/// about other healthy members, and those about faulty members.
 fn count_removals(options: &Options, seed: u64) -> Result<(u32, u32), String> {
     let settings = Settings::default();
     let mut world = World::formed(options.nodes, seed, &settings, Protection::Modelled);

@@ -1,4 +1,5 @@
-//! CPU-starved members accuse others and are accused: the usual cause of false deaths.
+//! Counts the live members that are declared dead when some members are CPU-starved. Such members
+//! read datagrams late, so they suspect others and are suspected themselves.
 
 use serde_json::{Value, json};
 use ztransport_gossip::{EventKind, Settings};
@@ -13,7 +14,8 @@ fn settings(arm: &str) -> Result<Settings, String> {
     let lifeguard = Settings::default();
     match arm {
         "default" => Ok(lifeguard),
-        // SWIM without Lifeguard: no local health, and every suspicion has the minimum timeout.
+        // SWIM without the Lifeguard extensions: a slow member does not lengthen its probe
+        // timeouts, and every suspicion has the minimum timeout.
         "plain" => Ok(Settings {
             health_max: 0,
             confirmations: 0,

@@ -7,12 +7,12 @@ use ztransport_gossip::wire::State;
 
 use super::world::World;
 
-/// The state that one member's view has for one name.
+/// One entry of a member's table: what it knows about the member with some name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ViewEntry {
-    /// The generation of the name.
+    /// The member's generation, which is higher after each restart.
     pub generation: u64,
-    /// The id of that generation.
+    /// The member's random id, which changes with its generation.
     pub sid: u64,
     /// The member's incarnation.
     pub incarnation: u32,
@@ -20,18 +20,18 @@ pub struct ViewEntry {
     pub state: State,
 }
 
-/// A copy of one member's view at one moment.
+/// A copy of one member's table of all members (its view) at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Snapshot {
-    /// The id of the member that owns the view.
+    /// The id of the member whose table this is.
     pub own_sid: u64,
-    /// Whether that member has started to leave.
+    /// Whether the member whose table this is has started to leave the cluster.
     pub leaving: bool,
-    /// The entries of the view by name, including the owner's.
+    /// The entries of the member table by name, including that of the table's owner.
     pub names: BTreeMap<String, ViewEntry>,
     /// The number of rumours queued for retransmission.
     pub rumours: usize,
-    /// The configured limit on the size of the view.
+    /// The configured limit on the number of members in the table.
     pub members_max: usize,
 }
 
@@ -63,11 +63,12 @@ impl Snapshot {
 /// The description of a violated invariant.
 pub type Violation = String;
 
-/// Checks that no entry regresses between two views of one member: not to an earlier generation or
-/// incarnation, not from left to any other state, and not to a weaker state within an incarnation.
+/// Checks that no entry of a member's table steps back between two snapshots: not to an earlier
+/// generation or incarnation, not from left to any other state, and within an incarnation not from
+/// dead or suspected towards alive.
 ///
 /// # Errors
-/// The name, with both entries.
+/// A message with the name of the entry, and its old and new value.
 pub fn check_monotonic(before: &Snapshot, after: &Snapshot) -> Result<(), Violation> {
     for (name, new) in &after.names {
         let Some(old) = before.names.get(name) else {
@@ -93,10 +94,10 @@ fn regresses(before: ViewEntry, after: ViewEntry) -> bool {
     }
 }
 
-/// Checks that a member sees itself as alive under its own id, unless it is leaving.
+/// Checks that a member's own table lists it as alive under its own id, unless it is leaving.
 ///
 /// # Errors
-/// The state that it has for itself instead.
+/// A message with the state that the table lists instead.
 pub fn check_self_alive(snapshot: &Snapshot) -> Result<(), Violation> {
     let own = snapshot
         .names
@@ -109,11 +110,11 @@ pub fn check_self_alive(snapshot: &Snapshot) -> Result<(), Violation> {
     }
 }
 
-/// Checks that the view has no incarnation above the one that its member has really reached, as
-/// given by `incarnations`.
+/// Checks that a table lists no member with a higher incarnation number than that member has really
+/// reached. `incarnations` has the real numbers by member id.
 ///
 /// # Errors
-/// The name and the incarnation.
+/// A message with the member's name and the listed incarnation.
 pub fn check_no_invented_incarnation(
     snapshot: &Snapshot,
     incarnations: &BTreeMap<u64, u32>,
@@ -132,10 +133,11 @@ pub fn check_no_invented_incarnation(
     Ok(())
 }
 
-/// Checks that the view respects its size limit, and has at most one rumour per member.
+/// Checks that a member's table respects its size limit, and that at most one rumour is queued per
+/// listed member.
 ///
 /// # Errors
-/// The sizes and the limit.
+/// A message with the sizes and the limit.
 pub fn check_bounded(snapshot: &Snapshot) -> Result<(), Violation> {
     let (count, max) = (snapshot.names.len(), snapshot.members_max);
     if count > max || snapshot.rumours > count {
@@ -147,10 +149,10 @@ pub fn check_bounded(snapshot: &Snapshot) -> Result<(), Violation> {
     Ok(())
 }
 
-/// Checks that all views have the same present members, in the same states.
+/// Checks that all member tables list the same alive or suspected members, in the same states.
 ///
 /// # Errors
-/// The first name on which two views differ.
+/// A message with the first name on which two tables differ.
 pub fn check_same_views(snapshots: &[Snapshot]) -> Result<(), Violation> {
     let present = |snapshot: &Snapshot| -> BTreeMap<String, ViewEntry> {
         let entries = snapshot.names.clone().into_iter();
@@ -179,8 +181,8 @@ pub fn check_same_views(snapshots: &[Snapshot]) -> Result<(), Violation> {
 /// Checks the membership invariants after every step of a simulation.
 #[derive(Default)]
 pub struct InvariantChecker {
-    /// Per node: the generation of its process, and the last entry seen for each name in that
-    /// generation.
+    /// For each node: how often its process has started, and the last entry that its table has had
+    /// for each member since that start.
     seen: BTreeMap<u32, (u64, Snapshot)>,
     incarnations: BTreeMap<u64, u32>,
 }
@@ -214,8 +216,8 @@ impl InvariantChecker {
         match self.seen.get_mut(&index) {
             Some((same, seen)) if *same == generation => {
                 check_monotonic(seen, &after)?;
-                // Keep entries that the member has forgotten, to detect their return in an older
-                // state.
+                // Keep the entries that the member has since removed from its table, to detect one
+                // that returns in an older state.
                 seen.names.extend(after.names);
             }
             _ => drop(self.seen.insert(index, (generation, after))),
@@ -257,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_regressing_view_entry_is_detected() {
+    fn a_member_table_entry_that_reverts_to_an_older_state_is_detected() {
         let regressions = [
             (entry(1, 3, State::Dead), entry(1, 3, State::Alive)),
             (entry(1, 3, State::Left), entry(1, 9, State::Alive)),
@@ -292,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn an_incarnation_that_was_never_reached_is_detected() {
+    fn a_member_listed_with_an_incarnation_number_that_it_never_reached_is_detected() {
         let view = snapshot(entry(1, 3, State::Alive));
         assert!(check_no_invented_incarnation(&view, &[(11, 3)].into()).is_ok());
         assert!(check_no_invented_incarnation(&view, &[(11, 2)].into()).is_err());
@@ -300,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn an_oversized_view_or_rumour_queue_is_detected() {
+    fn an_oversized_member_table_or_rumour_queue_is_detected() {
         let mut view = snapshot(entry(1, 0, State::Alive));
         assert!(check_bounded(&view).is_ok());
         view.rumours = 2;
@@ -310,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn the_checker_reports_a_regression_with_its_seed() {
+    fn the_checker_reports_a_reverted_table_entry_with_the_simulations_random_seed() {
         let mut world = World::formed(3, 77, &Settings::default(), Protection::Modelled);
         let mut checker = InvariantChecker::default();
         checker.register_nodes(&world);
@@ -356,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn views_that_differ_in_present_members_are_detected() {
+    fn member_tables_that_disagree_about_a_live_member_are_detected() {
         let view = |state| snapshot(entry(1, 0, state));
         assert!(check_same_views(&[view(State::Alive), view(State::Alive)]).is_ok());
         assert!(check_same_views(&[view(State::Alive), view(State::Suspect)]).is_err());

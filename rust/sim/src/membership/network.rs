@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn partitions_block_both_directions_and_cuts_block_one() {
+    fn a_partition_blocks_both_directions_and_a_one_way_fault_blocks_only_one() {
         let network = Network {
             sides: vec![0, 0, 1],
             cut: [(0, 1)].into(),

@@ -59,17 +59,19 @@ impl Observation {
     }
 }
 
-/// Whether datagrams are really sealed. Large simulations model only the overhead in bytes.
+/// Whether simulated datagrams are really encrypted. Large simulations skip the encryption, and
+/// model only its overhead in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protection {
-    /// Plaintext, padded to the sealed length.
+    /// Datagrams are plaintext, padded to the length that they would have if encrypted.
     Modelled,
     /// Encrypted and authenticated, as in production.
     Sealed,
 }
 
 impl Protection {
-    /// The corresponding member configuration. All simulated clusters use the same key.
+    /// The `Sealing` option that gives a member this protection. All simulated clusters use the
+    /// same key.
     #[must_use]
     pub fn sealing(self) -> Sealing {
         match self {

@@ -10,8 +10,9 @@ use super::world::World;
 
 /// Virtual seconds that the cluster gets to form before faults start.
 const FORMING_SECONDS: u64 = 10;
-/// Fault-free virtual seconds after which all views must agree. This covers the longest suspicion
-/// timeout of a member in poor health, and several reconnection attempts.
+/// Virtual seconds without faults after which all member tables must agree. This covers the longest
+/// suspicion timeout of a member whose timeouts Lifeguard has stretched, and several attempts to
+/// reach lost members.
 const RECOVERY_SECONDS: u64 = 120;
 /// The faults and repairs, of which one is chosen uniformly at random every second.
 const FAULTS: [InjectFault; 12] = [
@@ -254,8 +255,8 @@ mod tests {
     #[test]
     fn a_violation_reports_its_seed_and_replay_command() {
         let world = World::formed(3, 77, &Settings::default(), Protection::Modelled);
-        // A checker that knows no members treats every view entry as invented, which forces a
-        // violation.
+        // This checker was never told the members' real incarnation numbers, so it rejects the
+        // first table that it sees. That forces a violation.
         let mut simulation = Simulation {
             world,
             checker: InvariantChecker::default(),

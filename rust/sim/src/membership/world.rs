@@ -152,7 +152,8 @@ impl World {
         self.nodes[index as usize].up = false;
     }
 
-    /// Restarts a node with an empty view and the next generation, and joins through `seeds`.
+    /// Restarts a node's process as a new member with the same name, which knows no one and joins
+    /// through `seeds`.
     pub fn restart(&mut self, index: u32, seeds: &[Address]) {
         let generation = self.nodes[index as usize].generation + 1;
         let mut node = self.new_node(index, generation, None);
@@ -280,7 +281,8 @@ impl World {
         }
     }
 
-    /// Arms a node's timer unless it is already due earlier. A timer that fires early is harmless.
+    /// Arms a node's timer for `at`, unless it is already set to fire earlier. Firing early is
+    /// harmless, because the timer is then armed again.
     fn arm(&mut self, index: u32, at: Time) {
         let timer_at = &mut self.nodes[index as usize].timer_at;
         if timer_at.is_none_or(|timer_at| at < timer_at) {

@@ -1,4 +1,5 @@
-//! Runs many seeds, with a resumable record.
+//! Runs the simulation for many random seeds, and accumulates the results in a JSON file (the
+//! record) from which a later invocation can continue.
 
 use std::collections::BTreeMap;
 use std::num::NonZero;
@@ -21,17 +22,19 @@ pub struct Campaign {
     pub runs: u64,
     /// The total virtual time of all runs.
     pub virtual_seconds: f64,
-    /// The number of times that each notable state and each fault was reached.
+    /// How often each fault was injected and each state of interest, such as a cancelled handler,
+    /// was reached, by label.
     pub coverage: BTreeMap<String, u64>,
-    /// The coverage of each invariant.
+    /// How much each invariant was exercised, by the invariant's name.
     pub invariants: BTreeMap<String, Tally>,
-    /// The violation of each seed that failed.
+    /// The description of the violated invariant, for each random seed whose run failed.
     pub violations: BTreeMap<u64, String>,
 }
 
 impl Campaign {
-    /// Runs further seeds in parallel, one per core, while `may_begin` accepts the number already
-    /// started. Each finished run is added to the results and passed to `on_report` with its seed.
+    /// Runs the simulation for further seeds in parallel, one per core. Before each run,
+    /// `may_begin` gets the number of runs started so far, and can stop by returning false. Each
+    /// finished run is added to the results and passed to `on_report` with its seed.
     pub fn run(
         &mut self,
         seconds: u64,
@@ -139,7 +142,7 @@ impl Campaign {
 fn from_json(value: &Value) -> Option<Campaign> {
     let map = |name: &str| value.get(name)?.as_object();
     let coverage = map("marks")?.iter();
-    // Older records lack this key.
+    // Files written by older versions have no "rules" key, so it is optional.
     let invariants = map("rules").into_iter().flatten();
     let violations = map("broken")?.iter();
     Some(Campaign {

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-/// Each invariant, with the coverage labels that count how often it was exercised.
+/// The name of each invariant, with the labels of the events that exercise it. A run counts those
+/// events through `Checker::cover`.
 pub(super) const INVARIANTS: [(&str, &[&str]); 9] = [
     (
         "answers",
@@ -44,12 +45,13 @@ pub struct Tally {
     pub seeds: u64,
     /// Number of events that the invariant was checked against.
     pub events: u64,
-    /// The total virtual time of those runs.
+    /// The total virtual time of the runs that exercised the invariant.
     pub seconds: f64,
 }
 
 impl Tally {
-    /// Adds a run, unless it had no events for this invariant.
+    /// Adds a run that exercised the invariant `events` times in `seconds` of virtual time. A run
+    /// that never exercised it is not counted.
     pub(super) fn add(&mut self, events: u64, seconds: f64) {
         if events > 0 {
             self.seeds += 1;

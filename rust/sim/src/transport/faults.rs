@@ -11,7 +11,8 @@ const SECOND: u64 = 1_000 * MILLI;
 
 pub(super) type InjectFault = fn(&mut World, slot: u32);
 
-/// The faults that can be injected. Their names are keys of the record.
+/// The faults that can be injected. Their names are keys in the JSON file of results, so they must
+/// not change.
 pub(super) const FAULTS: [(&str, InjectFault); 10] = [
     ("crash", crash),
     ("lose power", lose_power),
@@ -30,7 +31,8 @@ pub(super) fn fault_names() -> impl Iterator<Item = &'static str> {
     FAULTS.iter().map(|(name, _)| *name)
 }
 
-/// Injects one fault into a slot, chosen by the plan's weights.
+/// Injects one random fault into the process at the cluster position `slot`. The run's plan gives
+/// each kind of fault its probability.
 pub(super) fn inject_random_fault(world: &mut World, slot: u32) {
     let plan = Rc::clone(&world.plan);
     let sum: u64 = plan.weights.iter().sum();
@@ -94,7 +96,7 @@ fn freeze(world: &mut World, slot: u32) {
     world.kernel.borrow_mut().freeze(pid, until);
 }
 
-/// Picks a random open connection of the process in a slot.
+/// Picks a random open connection of the process at the cluster position `slot`.
 fn connection(world: &mut World, slot: u32) -> Option<u32> {
     let pid = pid_at(world, slot)?;
     world.kernel.borrow_mut().any_connection(pid)
@@ -147,7 +149,8 @@ pub(super) fn leave(world: &mut World, slot: u32) {
     }
 }
 
-/// A rolling deployment: a new process takes over the slot's address, then the old one drains.
+/// Simulates a rolling deployment: a new process takes over the service address of the one in
+/// `slot`, which then shuts down gracefully.
 fn deploy(world: &mut World, slot: u32) {
     let old = pid_at(world, slot);
     let kind = world.slots[slot as usize].kind;

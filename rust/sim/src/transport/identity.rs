@@ -9,15 +9,17 @@ use ztransport_tls::ErrorKind;
 /// The role of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ProcessKind {
-    /// Handles requests, one-way messages and streams.
+    /// A server that handles requests, one-way messages and streams.
     Broker,
-    /// Forwards requests to brokers and workers.
+    /// A proxy that forwards requests to brokers and workers.
     Gateway,
-    /// Dials gateways and brokers, and sends requests, one-way messages and streams.
+    /// A client that dials gateways and brokers, and sends requests, one-way messages and streams.
     Client,
-    /// Dials a gateway, registers there, and handles the jobs that it forwards.
+    /// A process that dials a gateway, registers there, and handles the requests that the gateway
+    /// forwards to it.
     Worker,
-    /// Dials, sends a few one-way messages and shuts down gracefully, over and over.
+    /// A short-lived client that dials, sends a few one-way messages and shuts down gracefully, and
+    /// is then started again.
     Visitor,
 }
 
@@ -36,7 +38,8 @@ impl Identity {
         }
     }
 
-    /// An impostor's claim: another process's identity, or its own with a more privileged role.
+    /// Returns a false identity for an impostor to claim: that of another process, or its own node
+    /// id with a more privileged role.
     pub(crate) fn forged(self, variant: u32) -> Identity {
         let other = Identity::of(ProcessKind::Client, 2);
         match variant % 2 {

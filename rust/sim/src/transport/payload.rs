@@ -15,8 +15,8 @@ const NUMBER_BYTES: usize = 8;
 const BEHAVIOUR_BYTES: usize = 8;
 const FAIL: u64 = u64::MAX;
 
-/// Builds a payload from a number and a behaviour, padded to `bytes` with a pattern derived from
-/// the number.
+/// Builds a payload that holds a request's or message's number and the behaviour for its handler.
+/// It is padded to `bytes` with the number's low byte, so that corruption can be detected.
 pub(crate) fn build_payload(number: u64, behaviour: Behaviour, bytes: u64) -> Vec<u8> {
     let behaviour = match behaviour {
         Behaviour::Now => 0,
@@ -29,7 +29,7 @@ pub(crate) fn build_payload(number: u64, behaviour: Behaviour, bytes: u64) -> Ve
     payload
 }
 
-/// The number at the start of a payload; 0 if the payload is too short.
+/// The request or message number at the start of a payload; 0 if the payload is too short.
 pub(crate) fn number_of(payload: &[u8]) -> u64 {
     let bytes = payload.first_chunk::<NUMBER_BYTES>();
     bytes.map_or(0, |bytes| u64::from_le_bytes(*bytes))

@@ -1,4 +1,5 @@
-//! The configuration that a seed selects: processes, settings, workload and fault rates.
+//! The random configuration of one simulation run, derived from its seed: processes, settings,
+//! workload and fault rates.
 
 use ztransport_engine::limits::READ_BYTES_PER_TURN;
 use ztransport_engine::{ConnectionLimits, NodeSettings, ZeebeSettings};
@@ -10,7 +11,7 @@ use super::kernel::NetworkModel;
 
 const MILLI: u64 = 1_000_000;
 
-/// The workload of callers and senders. Times are in nanoseconds.
+/// The amount and kind of traffic that simulated clients generate. Times are in nanoseconds.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Workload {
     /// Number of tasks per client that send requests.
@@ -21,13 +22,14 @@ pub(crate) struct Workload {
     pub(crate) writers: usize,
     /// The mean pause between two calls of one task.
     pub(crate) pause: u64,
-    /// One in this many requests is a long poll, which is held until it is cancelled; 0 for none.
+    /// One in this many requests is a long poll, whose handler does not reply until the caller
+    /// cancels it; 0 for none.
     pub(crate) long_polls: u64,
     /// Percentage of calls that the caller cancels after a random time.
     pub(crate) cancel_percent: u64,
     /// Percentage of calls that have a deadline.
     pub(crate) deadlines: u64,
-    /// The maximum duration of an ordinary handler.
+    /// The maximum time that a handler takes to reply, except for long polls.
     pub(crate) work: u64,
     /// The maximum message size. Most messages are below 100 bytes.
     pub(crate) bytes: u64,
@@ -49,10 +51,11 @@ pub(crate) struct Plan {
     pub(crate) fault_interval: u64,
     /// The lifetime of certificates in nanoseconds; `None` for plaintext.
     pub(crate) certificates: Option<u64>,
-    /// One in this many slots outside the core claims an identity that its certificate lacks; 0 for
-    /// none.
+    /// One in this many processes claims an identity that its certificate lacks; 0 for none. The
+    /// first four processes, which must always recover, never do.
     pub(crate) impostors: u64,
-    /// One in this many clients and visitors outside the core uses Zeebe's protocol; 0 for none.
+    /// One in this many clients uses Zeebe's protocol instead of ZT/1; 0 for none. The two clients
+    /// among the first four processes never do.
     pub(crate) zeebe: u64,
 }
 
@@ -71,8 +74,8 @@ impl Plan {
             workload: workload(random),
             connection_limits: connection_limits(random, &limits),
             limits,
-            // Disable about half the faults per run, because some bugs need a long time without the
-            // others.
+            // Disable about half the kinds of fault in each run, because some bugs appear only
+            // after a long time without the other kinds.
             weights: (0..fault_count)
                 .map(|_| one_of(random, &[0, 0, 1, 3]))
                 .collect(),
@@ -86,7 +89,8 @@ impl Plan {
         }
     }
 
-    /// The memory bound per connection: its flow-control limit plus one read.
+    /// The most received bytes that a process may hold for one connection: the connection's
+    /// flow-control limit, plus what the engine reads in one loop iteration.
     pub(crate) fn held_bytes_max(&self) -> u64 {
         READ_BYTES_PER_TURN as u64 + self.limits.connection_bytes_max
     }
@@ -134,7 +138,8 @@ fn kinds(random: &mut Random) -> Vec<ProcessKind> {
 fn network(random: &mut Random) -> NetworkModel {
     let delay_min = one_of(random, &[20_000, 200_000, 5 * MILLI]);
     let delay_max = delay_min * one_of(random, &[1, 2, 20]);
-    // A small socket buffer on a high-latency path would make every message slow.
+    // Use a large socket buffer on a high-latency network, where a small one would limit throughput
+    // so much that every message would be slow.
     let buffer_min = if delay_max > MILLI { 1 << 20 } else { 4 << 10 };
     NetworkModel {
         delay_min,
@@ -159,7 +164,8 @@ fn workload(random: &mut Random) -> Workload {
     }
 }
 
-/// Draws the default flow-control windows or small ones, which expose senders that exceed them.
+/// Picks at random either the default flow-control limits or small ones. Small limits are reached
+/// often, which exposes a sender that exceeds them.
 fn windows(random: &mut Random) -> Limits {
     match random.below(2) {
         0 => Limits::default(),

@@ -1,4 +1,6 @@
-//! One run in three phases: random faults, recovery of the core, and quiescence without leaks.
+//! One simulation run, in three phases. First, random faults hit all processes. Then the first four
+//! (the core) must recover while the others keep failing. Finally the workload stops, and nothing
+//! may have leaked.
 
 use std::rc::Rc;
 
@@ -12,7 +14,8 @@ use super::world::{CORE, World};
 
 const MILLI: u64 = 1_000_000;
 const SECOND: u64 = 1_000 * MILLI;
-/// The duration for which recovery probes are sent through the core.
+/// The duration for which requests are sent to check that the processes spared from further faults
+/// have recovered.
 const RECOVERY_NANOS: u64 = 10 * SECOND;
 
 /// The result of a run.
@@ -23,11 +26,13 @@ pub struct Report {
     pub trace: u64,
     /// The virtual duration of the run in nanoseconds.
     pub nanos: u64,
-    /// The run's trace, coverage and first invariant violation.
+    /// The invariant checker, with the run's event log, its counts of faults and states reached,
+    /// and its first violation.
     pub checker: Checker,
 }
 
-/// Runs the simulation of one seed, with `seconds` of faults before recovery and quiescence.
+/// Runs the simulation for one random seed: `seconds` of faults, then a check that the cluster
+/// recovers, and a check for leaks.
 #[must_use]
 pub fn simulate(seed: u64, seconds: u64) -> Report {
     let mut world = World::new(seed, Plan::new(seed, FAULTS.len()));
@@ -64,11 +69,13 @@ fn fault_phase(world: &mut World, seconds: u64) {
     }
 }
 
-/// Heals the core and checks that its calls succeed, while the other processes keep failing.
+/// Stops the faults of the first four processes (the core), and checks that calls between them
+/// succeed while the other processes keep failing.
 fn recovery_phase(world: &mut World, _: u64) {
     world.log("the core is healed");
     world.kernel.borrow_mut().heal();
-    // Kill core processes that are still draining, which would keep their slots empty for too long.
+    // Among the four processes that must recover, kill any that is still shutting down gracefully.
+    // Otherwise its successor would start too late.
     for slot in 0..CORE {
         let pid = pid_at(world, slot);
         let process = pid.and_then(|pid| world.processes.get(&pid));
@@ -111,7 +118,8 @@ fn recovery_phase(world: &mut World, _: u64) {
     }
 }
 
-/// Kills or freezes up to two processes outside the core for the rest of the recovery phase.
+/// Kills or freezes up to two processes for the rest of the recovery phase. The first four
+/// processes, which must recover regardless, are spared.
 fn break_permanently(world: &mut World) {
     let others = CORE..world.slots.len() as u32;
     let mut chosen = others.collect::<Vec<_>>();
@@ -142,13 +150,14 @@ fn probe_core(world: &mut World, probes: u32) {
     }
 }
 
-/// Restarts all processes and stops the workload, then checks that no work or memory is left.
+/// Restarts the processes that were left dead or frozen, and stops the workload. Then checks that
+/// no work or memory is left.
 fn quiescence_phase(world: &mut World, _: u64) {
     world.log("all is quiet");
     for slot in CORE..world.slots.len() as u32 {
         if std::mem::take(&mut world.slots[slot as usize].is_broken) {
-            // Count this as a fault, because a gateway may still hold one-way messages for the
-            // process.
+            // `crash` ends a frozen process and records a fault for it. That excuses the loss of
+            // one-way messages that a gateway may still hold for the process.
             crash(world, slot);
             world.slots[slot as usize].restart_at = Some(world.now());
         }

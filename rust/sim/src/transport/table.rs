@@ -1,4 +1,5 @@
-//! Prints a record as Markdown: how often each invariant and each fault was exercised.
+//! Formats the results of many simulation runs as Markdown: how often each invariant was exercised
+//! and each fault injected.
 
 use std::fmt::Write;
 

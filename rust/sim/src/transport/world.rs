@@ -1,4 +1,4 @@
-//! All processes of one run.
+//! The simulated cluster of one run: starts, runs and restarts its processes.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -15,8 +15,8 @@ use super::process::{Activity, Process, Stage};
 
 const MILLI: u64 = 1_000_000;
 const PORT: u16 = 7_000;
-/// The first four slots are the core: a broker, a gateway and two clients, which must recover after
-/// the faults.
+/// Number of cluster positions (slots) that form the *core*: a broker, a gateway and two clients,
+/// which must recover after the faults while the other processes keep failing.
 pub(super) const CORE: u32 = 4;
 /// An idle connection must close within this time after its peer's certificate expires.
 const EXPIRED_NANOS_MAX: u64 = 1_000 * MILLI;
@@ -29,17 +29,19 @@ const CLOCK_READ_NANOS: u64 = 500;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Slot {
     pub(super) kind: ProcessKind,
-    /// The id of the process that currently has the slot's address.
+    /// The id of the process that currently runs at this position, and receives its connections.
     pub(super) pid: Option<u32>,
-    /// The last octet of the slot's machine address, incremented when it moves to another machine.
+    /// The last octet of the IP address of the machine that hosts this position. Incrementing it
+    /// moves the next process to another machine.
     pub(super) machine: u8,
-    /// Whether the slot stays dead or frozen until the quiescence phase.
+    /// Whether this position's process stays dead or frozen until the last phase of the run.
     pub(super) is_broken: bool,
-    /// Whether the slot's processes claim an identity that their certificate does not have.
+    /// Whether the processes at this position claim an identity that their certificate does not
+    /// have.
     pub(super) is_impostor: bool,
-    /// Whether the slot's processes dial with Zeebe's protocol.
+    /// Whether the processes at this position dial with Zeebe's protocol.
     pub(super) speaks_zeebe: bool,
-    /// The time at which the slot's next process starts, while it has none.
+    /// While no process runs at this position, the time at which the next one starts.
     pub(super) restart_at: Option<u64>,
 }
 
@@ -142,10 +144,12 @@ impl World {
         }
     }
 
-    /// Checks during quiescence that no connection has outlived its peer's certificate.
+    /// Checks, after the workload has stopped, that no connection is still open although its peer's
+    /// certificate has expired.
     pub(super) fn check_certificates(&mut self) {
         let kernel = self.kernel.borrow();
-        // Skip sockets of ended processes: the backlog of a powered-off listener is never closed.
+        // Skip the sockets of ended processes: connections that a powered-off machine had not
+        // accepted yet stay open forever.
         let is_running = |socket: &&SimulatedSocket| self.processes.contains_key(&socket.pid);
         let open = kernel.sockets.values().filter(is_running);
         let open = open.filter(|socket| socket.state == SocketState::Open);
@@ -159,15 +163,14 @@ impl World {
         }
     }
 
-    // Process lifecycle.
-
-    /// The IP address of the machine that currently hosts a slot.
+    /// The IP address of the machine that currently hosts the cluster position `slot`.
     pub(super) fn ip_of(&self, slot: u32) -> IpAddr {
         let machine = self.slots[slot as usize].machine;
         Ipv4Addr::new(10, 1, slot as u8, machine).into()
     }
 
-    /// Starts a process in a slot, and routes the slot's service address to it if it listens.
+    /// Starts a process at the cluster position `slot`. If it is a server, the position's virtual
+    /// address is routed to it.
     pub(super) fn start(&mut self, slot: u32) -> u32 {
         self.last_pid += 1;
         let (pid, now, ip) = (self.last_pid, self.now(), self.ip_of(slot));
@@ -231,8 +234,9 @@ impl World {
         identity.forged(pid)
     }
 
-    /// Selects the slots that a process dials. Gateways dial all brokers, clients a gateway and
-    /// perhaps a broker, workers a gateway, and visitors either.
+    /// Selects the cluster positions (slots) that a process dials. Gateways dial all brokers,
+    /// clients a gateway and perhaps a broker, workers a gateway, and short-lived clients
+    /// (visitors) one of the two.
     fn dialled_by(&mut self, slot: u32, kind: ProcessKind) -> Vec<u32> {
         let all = |kind: ProcessKind| {
             let slots = (0..).zip(&self.slots);
@@ -242,7 +246,8 @@ impl World {
             .map(|(number, _)| number)
             .collect();
         let brokers: Vec<u32> = all(ProcessKind::Broker).map(|(number, _)| number).collect();
-        // Core clients dial only the core, so that their recovery depends on no other slot.
+        // The first two clients dial only the first gateway and broker. These four processes must
+        // recover from faults, so they may not depend on any other.
         let choice = if slot < CORE { 0 } else { slot as usize };
         let gateway = gateways[choice % gateways.len()];
         let broker = brokers[choice % brokers.len()];

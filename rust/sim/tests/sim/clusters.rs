@@ -11,7 +11,8 @@ fn seconds(count: u64) -> Time {
     Time::ZERO.after_millis(count * 1_000)
 }
 
-/// Runs until second `end`, and returns the member's name for every failure event.
+/// Runs until second `end`, and returns the name of the failed member for each failure event that
+/// any member reported.
 fn failures(world: &mut World, end: u64) -> Vec<String> {
     let mut failed = Vec::new();
     world.run(seconds(end), |_, observation| {
@@ -77,7 +78,7 @@ fn g_61_a_member_without_the_new_key_is_reported_but_not_cut_off() {
     );
 }
 
-/// The epochs of a member's newest and oldest key.
+/// The numbers (epochs) of a member's newest and oldest installed cluster key.
 fn keys(world: &World, index: usize) -> (u8, u8) {
     let rotation = world.nodes[index].member.rotation();
     (
@@ -86,7 +87,8 @@ fn keys(world: &World, index: usize) -> (u8, u8) {
     )
 }
 
-/// Finds two members that have no key in common, given each one's newest and oldest epoch.
+/// Finds two members that have no cluster key in common, given the numbers of each one's newest and
+/// oldest key.
 fn without_common_key(keys: &[(u8, u8)]) -> Option<(usize, usize)> {
     let oldest = (0..keys.len()).max_by_key(|&index| keys[index].1)?;
     let newest = (0..keys.len()).min_by_key(|&index| keys[index].0)?;
@@ -94,7 +96,7 @@ fn without_common_key(keys: &[(u8, u8)]) -> Option<(usize, usize)> {
 }
 
 #[test]
-fn the_common_key_check_detects_disjoint_keys() {
+fn without_common_key_finds_two_members_that_share_no_cluster_key() {
     assert_eq!(without_common_key(&[(1, 0), (0, 0), (1, 0)]), None);
     assert_eq!(without_common_key(&[(1, 1), (1, 0), (0, 0)]), Some((2, 0)));
 }
@@ -128,8 +130,8 @@ fn g_60_any_two_members_share_a_key_throughout_a_rotation() {
     }
 }
 
-/// The forgeries are well formed but sealed with a wrong key, and use both real and unknown sender
-/// ids.
+/// The forged datagrams are well formed but encrypted with a wrong key, and use both real and
+/// unknown sender ids.
 #[test]
 fn g_8_a_flood_of_forgeries_causes_no_membership_events() {
     let mut world = sealed(10, 8);
@@ -195,7 +197,7 @@ fn g_32_a_forged_death_is_refuted_within_one_protocol_period() {
 }
 
 #[test]
-fn g_55_a_short_stall_causes_no_false_deaths() {
+fn g_55_pausing_a_member_briefly_gets_no_member_declared_dead() {
     for seed in 1..10 {
         let mut world = sealed(20, seed);
         world.run(seconds(5), |_, _| {});
@@ -248,7 +250,7 @@ fn g_41_anti_entropy_transfers_only_the_differences() {
 }
 
 #[test]
-fn g_56_a_member_that_receives_nothing_fails_every_probe_and_reaches_the_worst_health() {
+fn g_56_a_member_that_receives_nothing_fails_every_probe_and_gets_the_worst_health_score() {
     let mut world = World::formed(30, 6, &Settings::default(), Protection::Modelled);
     // Node 0 receives no datagrams, so only its own probes can make it suspect others.
     world.network.cut = (1..30).map(|index| (index, 0)).collect();

@@ -1,4 +1,5 @@
-//! Partitions that last longer than dead members are remembered (G-58).
+//! Partitions that last so long that each side declares the other's members dead and removes them
+//! from its tables (G-58).
 
 use ztransport_gossip::{EventKind, Settings, Time};
 use ztransport_sim::membership::invariants::{InvariantChecker, Snapshot, check_same_views};
@@ -37,7 +38,7 @@ fn counts(world: &World) -> Vec<u32> {
         .collect()
 }
 
-/// Partitions odd from even nodes until each side has forgotten the other.
+/// Partitions odd from even nodes, until each side has removed the other's members from its tables.
 fn partition(world: &mut World) {
     let count = world.nodes.len();
     world.network.sides = (0..count).map(|index| (index % 2) as u8).collect();
@@ -75,12 +76,12 @@ fn heal(world: &mut World, limit: u64) -> Vec<EventKind> {
 }
 
 #[test]
-fn g_58_partitions_that_forgot_each_other_merge_through_their_seeds() {
+fn g_58_the_sides_of_a_long_partition_merge_again_through_their_seed_addresses() {
     type Seeds = fn(u32) -> Vec<u32>;
     let cases: [(u64, Seeds); 3] = [
         (1, |index| if index == 0 { vec![] } else { vec![0] }),
         (2, |_| vec![0, 1, 2]),
-        // A single member has a seed on the other side.
+        // In this case, only node 3 has a seed address on the other side of the partition.
         (3, |index| match index {
             0 => vec![],
             3 => vec![0],
@@ -115,7 +116,7 @@ fn g_58_partitions_that_forgot_each_other_merge_through_their_seeds() {
 }
 
 #[test]
-fn g_58_partitions_stay_apart_without_a_seed_on_the_other_side() {
+fn g_58_the_sides_of_a_long_partition_stay_apart_without_a_seed_address_on_the_other_side() {
     let mut world = joined(6, 4, |index| if index == 0 { vec![] } else { vec![0] });
     partition(&mut world);
     // Clear the seed lists, so that no member contacts the other side.

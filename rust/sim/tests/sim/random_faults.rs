@@ -39,14 +39,14 @@ fn members_join_through_one_seed_and_converge_despite_loss() {
 }
 
 #[test]
-fn g_40_all_views_converge_after_random_faults() {
+fn g_40_all_member_tables_converge_after_random_faults() {
     for seed in 1..=20 {
         simulate(10, seed, 60).unwrap_or_else(|violation| panic!("{violation}"));
     }
 }
 
 #[test]
-fn a_seed_determines_the_membership_trace() {
+fn the_same_random_seed_reproduces_a_membership_simulation_and_another_does_not() {
     let trace = |seed| {
         simulate(6, seed, 20)
             .expect("no invariant is violated")
@@ -57,7 +57,7 @@ fn a_seed_determines_the_membership_trace() {
 }
 
 #[test]
-fn the_replay_command_reproduces_the_same_trace() {
+fn the_printed_replay_command_reproduces_the_same_datagram_deliveries() {
     let command = replay(6, 5, 20);
     let (name, arguments) = command.split_once(' ').expect("a name and arguments");
     assert_eq!(name, "ztransport-sim");
@@ -75,12 +75,13 @@ fn the_replay_command_reproduces_the_same_trace() {
     );
 }
 
-/// The expected trace hash of one small simulation. A change to the protocol's behaviour changes
-/// it. `make sim` compares optimised and unoptimised builds.
+/// The expected hash of all datagram deliveries in one small simulation. Any change to the
+/// protocol's behaviour changes it. `make sim` compares the hash between optimised and unoptimised
+/// builds.
 const TRACE: &str = "2627c78c6ac7b190";
 
 #[test]
-fn the_trace_of_a_fixed_seed_is_the_same_in_every_build() {
+fn a_simulation_with_a_fixed_seed_delivers_the_same_datagrams_in_every_build() {
     let options = Options {
         nodes: 100,
         seed: 7,

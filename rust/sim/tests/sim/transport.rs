@@ -1,8 +1,10 @@
-//! A fixed set of seeds of the engine's simulation. `make storm` runs more.
+//! Runs the deterministic simulation of the engine for a fixed set of random seeds. `make storm`
+//! runs more seeds.
 
 use ztransport_sim::transport::{Campaign, simulate};
 
-/// Number of seeds, chosen so that the test takes less than a minute.
+/// Number of simulation runs, each with its own seed. It is chosen so that the test takes less than
+/// a minute.
 const RUNS: u64 = 24;
 /// Virtual seconds of faults in each run.
 const SECONDS: u64 = 20;
@@ -64,7 +66,7 @@ fn random_faults_violate_no_invariant_and_cover_every_required_state() {
 }
 
 #[test]
-fn a_seed_determines_the_engine_trace() {
+fn the_same_random_seed_reproduces_an_engine_simulation_and_another_does_not() {
     for seed in 1..=5 {
         let traces = [simulate(seed, 8).trace, simulate(seed, 8).trace];
         assert_eq!(traces[0], traces[1], "seed {seed}");

@@ -16,19 +16,21 @@ const MILLI: u64 = 1_000_000;
 /// A deadline may fire this much early, because deadlines are sent in whole milliseconds.
 const EARLY_NANOS_MAX: u64 = 2 * MILLI;
 
-/// The maximum latency of a call with an immediate handler, if no fault affects either end.
+/// The maximum latency of a call whose handler replies immediately, if no fault affects the caller
+/// or the server.
 const DELAY_NANOS_MAX: u64 = 2_000 * MILLI;
 
 /// The end of a call, as its caller sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// A reply arrived, which carries this request number.
+    /// A reply arrived. It carries the number of the request that it answers, so that a mix-up can
+    /// be detected.
     Reply(u64),
     /// The call failed with this code and retry advice.
     Error(FaultCode, Retry),
     /// The caller cancelled the call.
     Cancelled,
-    /// The caller's process ended first.
+    /// The caller's process crashed or exited before the call ended.
     Orphaned,
 }
 
@@ -36,12 +38,13 @@ pub(crate) enum Outcome {
 #[derive(Debug)]
 struct Call {
     caller: u32,
-    /// The slot of the caller's process.
+    /// The caller's position in the cluster (its slot), by which faults are recorded.
     slot: u32,
     began: u64,
     timeout: Option<u64>,
     outcome: Option<(u64, Outcome)>,
-    /// The slot that must reply promptly, for an immediate handler over an established connection.
+    /// The server's position in the cluster (its slot), if the call must end quickly because its
+    /// handler replies immediately and its connection is established.
     prompt_server: Option<u32>,
     /// Number of handlers that have started on the request. More than one is a violation.
     handler_runs: u32,
@@ -56,16 +59,20 @@ pub struct Checker {
     calls: BTreeMap<u64, Call>,
     pub(crate) lanes: Vec<Lane>,
     pub(crate) streams: Vec<Stream>,
-    /// The slots whose processes claim an identity that their certificate does not have.
+    /// The cluster positions (slots) whose processes claim an identity that their certificate does
+    /// not have.
     pub(crate) impostors: BTreeSet<u32>,
-    /// Per slot, the time until which a graceful restart may delay calls. It must not lose
-    /// messages.
+    /// For each cluster position (slot), the time until which a graceful restart of its process may
+    /// delay calls. Unlike a fault, such a restart does not excuse lost messages.
     pub(crate) restarting_until: BTreeMap<u32, u64>,
-    /// The processes that use Zeebe's protocol, which does not confirm one-way messages.
+    /// The processes that use Zeebe's protocol. It does not acknowledge one-way messages, so these
+    /// senders cannot know how many were lost.
     pub(crate) unconfirmed: BTreeSet<u32>,
-    /// Per slot, the time until which a fault may lose or delay its traffic.
+    /// For each cluster position (slot), the time until which an injected fault may lose or delay
+    /// its traffic.
     pub(crate) faulty_until: BTreeMap<u32, u64>,
-    /// The number of times that each notable state and each fault was reached.
+    /// How often each fault was injected and each state of interest, such as a cancelled handler,
+    /// was reached, by label.
     pub coverage: BTreeMap<&'static str, u64>,
     /// The first invariant violation, if any.
     pub violation: Option<String>,
@@ -74,7 +81,8 @@ pub struct Checker {
 }
 
 impl Checker {
-    /// Counts that a notable state or fault was reached. The label becomes a key of the record.
+    /// Counts that a fault was injected or a state of interest was reached. The label becomes a key
+    /// in the JSON file of results.
     pub(crate) fn cover(&mut self, detail: &'static str) {
         *self.coverage.entry(detail).or_default() += 1;
     }
@@ -93,8 +101,9 @@ impl Checker {
             .get_or_insert_with(|| format!("{invariant}: at {seconds:.6} s {detail}"));
     }
 
-    /// Reports a violation if the process in `slot`, which has just succeeded at something, is an
-    /// impostor.
+    /// Reports a violation if the process in `slot` claims an identity that its certificate lacks.
+    /// The caller has just seen it succeed at the action `done`, which the engine should have
+    /// prevented.
     pub(crate) fn check_not_impostor(&mut self, slot: u32, done: &str) {
         if self.impostors.contains(&slot) {
             let text = format!(
@@ -104,13 +113,15 @@ impl Checker {
         }
     }
 
-    /// Records that a fault may lose or delay a slot's traffic until the given time.
+    /// Records that a fault may lose or delay the traffic of the process at the cluster position
+    /// `slot` until the given time.
     pub(crate) fn mark_fault(&mut self, slot: u32, until: u64) {
         let faulty_until = self.faulty_until.entry(slot).or_default();
         *faulty_until = until.max(*faulty_until);
     }
 
-    /// Whether a fault has affected any of `slots` at or after the time `since`.
+    /// Whether a fault has affected a process at any of the cluster positions `slots`, at or after
+    /// the time `since`.
     pub(crate) fn is_affected(&self, slots: &[u32], since: u64) -> bool {
         let mut faulty_until = slots.iter().filter_map(|slot| self.faulty_until.get(slot));
         faulty_until.any(|until| *until >= since)
@@ -133,15 +144,16 @@ impl Checker {
         number
     }
 
-    /// Requires a prompt reply to a call, whose handler in `slot` is immediate and connected.
+    /// Requires that a call end within `DELAY_NANOS_MAX`, because the server in `slot` is connected
+    /// and its handler replies immediately.
     pub(crate) fn expect_prompt_reply(&mut self, number: u64, slot: u32) {
         if let Some(call) = self.calls.get_mut(&number) {
             call.prompt_server = Some(slot);
         }
     }
 
-    /// Checks isolation: a prompt call whose ends no fault affected must end quickly, whatever
-    /// happens to other processes.
+    /// Checks that faults elsewhere do not delay a call: if its handler replies immediately, and no
+    /// fault or restart affected its caller or server, it must have ended quickly.
     fn check_delay(&mut self, number: u64) {
         let Some(call) = self.calls.get(&number) else {
             return;
@@ -194,8 +206,8 @@ impl Checker {
         }
     }
 
-    /// Records a call's outcome, and checks that it is the only one, the right reply and no early
-    /// timeout.
+    /// Records a call's outcome. Checks that the call had no earlier outcome, that a reply belongs
+    /// to this request, and that a timeout did not fire before the deadline.
     pub(crate) fn end_call(&mut self, number: u64, outcome: Outcome) {
         let now = self.now;
         let Some(call) = self.calls.get_mut(&number) else {
@@ -243,7 +255,8 @@ impl Checker {
         }
     }
 
-    /// Records that a process has ended, which orphans its calls and stops its handlers.
+    /// Records that a process has ended, so that its outstanding calls need no result and its
+    /// handlers no longer count as running.
     pub(crate) fn end_process(&mut self, pid: u32) {
         let now = self.now;
         for call in self.calls.values_mut() {
@@ -254,8 +267,8 @@ impl Checker {
         }
     }
 
-    /// Checks after quiescence that every call has ended, no handler is running, and no message or
-    /// stream is unaccounted for.
+    /// Checks, after the workload has stopped and the cluster has settled, that every call has
+    /// ended, no handler is running, and no message or stream is unaccounted for.
     pub(crate) fn check_quiet(&mut self) {
         let unended = self.calls.iter().find(|(_, call)| call.outcome.is_none());
         if let Some((number, call)) = unended {

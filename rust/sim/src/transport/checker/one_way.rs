@@ -4,18 +4,20 @@ use std::collections::BTreeMap;
 
 use super::Checker;
 
-/// The one-way messages of one sender to one peer on one subject, which must arrive in order.
+/// A *lane*: the sequence of one-way messages from one sender to one peer on one subject, which
+/// must arrive in order.
 #[derive(Clone, Debug)]
 pub(crate) struct Lane {
     /// The id of the sending process.
     pid: u32,
-    /// The slots of the sender, its peer, and the final receiver. The last two differ if the peer
-    /// forwards.
+    /// The cluster positions (slots) of the sender, of the peer that it sends to, and of the final
+    /// receiver. The last two differ if that peer is a gateway that forwards the messages.
     slots: [u32; 3],
     began: u64,
     sent: u64,
-    /// The last message that arrived through each forwarding process. Order is checked per
-    /// forwarder, because a new gateway may overtake the last messages of the one that it replaces.
+    /// The sequence number of the last message that arrived through each forwarding process. Order
+    /// is checked per forwarder, because a new gateway may overtake the last messages of the one
+    /// that it replaces.
     last: BTreeMap<u32, u64>,
     /// The process that forwarded each message, by sequence number.
     forwarded_by: BTreeMap<u64, u32>,
@@ -31,7 +33,8 @@ impl Lane {
 }
 
 impl Checker {
-    /// Starts a lane between a sender's and a receiver's slot, and returns its number.
+    /// Starts tracking a new ordered sequence of one-way messages (a lane), and returns its number.
+    /// `slots` are the cluster positions of the sender and the receiver.
     pub(crate) fn open_lane(&mut self, pid: u32, slots: [u32; 2]) -> u64 {
         self.lanes.push(Lane {
             pid,
@@ -45,7 +48,8 @@ impl Checker {
         self.lanes.len() as u64 - 1
     }
 
-    /// Records that a gateway process forwarded a one-way message to the slot `to`.
+    /// Records that the gateway `process` forwarded the one-way message `number` of the sequence
+    /// `lane` to the process at the cluster position `to`.
     pub(crate) fn record_forward(&mut self, process: u32, lane: u64, number: u64, to: u32) {
         self.cover("a one-way message was passed on");
         if let Some(lane) = self.lanes.get_mut(lane as usize) {
@@ -54,14 +58,15 @@ impl Checker {
         }
     }
 
-    /// Records that the process in `slot` was notified of lost messages, which excuses their loss.
+    /// Records that the gateway in `slot` knows that it could not deliver forwarded one-way
+    /// messages. The loss was not silent, so it is treated like a fault instead of a violation.
     pub(crate) fn excuse_loss(&mut self, slot: u32) {
         self.cover("one-way messages were undelivered");
         let now = self.now;
         self.mark_fault(slot, now);
     }
 
-    /// The sequence number of a lane's next message.
+    /// The sequence number for the next one-way message in the ordered sequence `lane`.
     pub(crate) fn next_on(&self, lane: u64) -> u64 {
         self.lanes[lane as usize].sent + 1
     }
@@ -96,8 +101,8 @@ impl Checker {
         }
     }
 
-    /// Checks that a sender's count of unconfirmed messages covers those that were really lost,
-    /// even after faults.
+    /// Checks that the engine does not hide lost one-way messages: even after faults, the number
+    /// that the sender's statistics report as unconfirmed must be at least the number really lost.
     pub(crate) fn check_losses(&mut self, pid: u32, unconfirmed: u64) {
         let is_own = |lane: &&Lane| lane.pid == pid && lane.slots[1] == lane.slots[2];
         let own = self.lanes.iter().filter(is_own);
@@ -109,7 +114,8 @@ impl Checker {
         }
     }
 
-    /// Checks that every one-way message has arrived, except on lanes that a fault affected.
+    /// Checks that every one-way message has arrived, unless a fault affected its sender, forwarder
+    /// or receiver.
     pub(crate) fn check_lanes(&mut self) {
         let lost = |lane: &Lane| lane.lost() > 0 && !self.is_affected(&lane.slots, lane.began);
         let Some(number) = self.lanes.iter().position(lost) else {

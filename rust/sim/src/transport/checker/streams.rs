@@ -2,7 +2,8 @@
 
 use super::Checker;
 
-/// The number of a stream's other direction. Directions that the opener writes have even numbers.
+/// Returns the number of a stream's other direction. The checker numbers the two directions 2n and
+/// 2n + 1, and the side that opened the stream writes the even one.
 pub(crate) const fn opposite(direction: u64) -> u64 {
     direction ^ 1
 }
@@ -24,8 +25,9 @@ pub(crate) struct Stream {
 }
 
 impl Checker {
-    /// Starts a stream with the `planned` numbers of messages from and to its opener. Returns the
-    /// number of the opener's direction.
+    /// Starts tracking a stream. `planned` has the number of messages that its opener will send,
+    /// and the number that it will receive. Returns the number that identifies the direction in
+    /// which the opener writes.
     pub(crate) fn open_stream(&mut self, [from, to]: [u32; 2], planned: [u64; 2]) -> u64 {
         for (slots, planned) in [[from, to], [to, from]].into_iter().zip(planned) {
             self.streams.push(Stream {
@@ -43,7 +45,8 @@ impl Checker {
         self.streams.len() as u64 - 2
     }
 
-    /// The sequence number of a direction's next message; `None` once all have been sent.
+    /// The sequence number of the next message to write in one direction of a stream; `None` once
+    /// all planned messages have been sent.
     pub(crate) fn next_in(&self, direction: u64) -> Option<u64> {
         let Stream { sent, planned, .. } = self.streams[direction as usize];
         (sent < planned).then_some(sent + 1)
@@ -71,7 +74,8 @@ impl Checker {
         self.streams[stream as usize].consumed += u64::from(count);
     }
 
-    /// Checks that an acknowledgement does not exceed what the reader has consumed.
+    /// Records that a stream's writer was told that `count` messages were consumed, and checks that
+    /// the reader has really consumed that many.
     pub(crate) fn acknowledged(&mut self, number: u64, count: u64) {
         let consumed = self.streams[number as usize].consumed;
         self.streams[number as usize].acknowledged = count;
@@ -100,7 +104,8 @@ impl Checker {
         self.cover("a stream was lost");
     }
 
-    /// Checks that a writer whose reader has quit knows exactly how many messages were consumed.
+    /// Checks that, after a stream's reader has quit early, the acknowledgements have told the
+    /// writer exactly how many messages were consumed.
     pub(crate) fn reader_left(&mut self, number: u64) {
         let stream = &mut self.streams[number as usize];
         stream.is_over = true;
@@ -131,7 +136,8 @@ impl Checker {
         }
     }
 
-    /// Checks that every stream that no fault affected has ended for its opener.
+    /// Checks that the opener of every stream has seen it close or reset, unless a fault affected
+    /// one of its ends.
     pub(crate) fn check_streams(&mut self) {
         let stuck =
             |stream: &Stream| !stream.is_over && !self.is_affected(&stream.slots, stream.began);

@@ -120,7 +120,8 @@ impl Driver {
         Ok(())
     }
 
-    /// Forwards a one-way message. The engine returns the credit to its sender.
+    /// Forwards a one-way message to another peer. The engine takes over returning the message's
+    /// flow-control credit to the original sender.
     pub(crate) fn forward_send(
         &mut self,
         credit: MessageCredit,

@@ -9,7 +9,8 @@ use ztransport_proto::time::Time;
 /// The application's handle to a peer: an index into the driver's table of peers.
 pub(crate) type PeerHandle = usize;
 
-/// Identifies an incoming request, or a stream. Unlike wire ids, its serial number is never reused.
+/// Identifies an incoming request or a stream. Keys are compared by a serial number that is never
+/// reused, unlike the ids on the wire.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RequestKey {
     pub(super) serial: u64,
@@ -44,7 +45,8 @@ pub(crate) enum AppEvent {
     Up(PeerHandle),
     /// A peer was closed permanently, and will not be redialled.
     Gone(PeerHandle),
-    /// Sending to this peer may be retried after a refusal.
+    /// A send that this peer refused for lack of flow-control credit or of a connection may now be
+    /// tried again.
     Credit(PeerHandle),
     /// An incoming request, to be passed to a handler.
     Request {
@@ -56,7 +58,8 @@ pub(crate) enum AppEvent {
     },
     /// The caller of a request has cancelled it or disconnected.
     Cancelled(RequestKey),
-    /// An incoming one-way message. Its credit is held until `consume` is called.
+    /// An incoming one-way message. It uses up its sender's flow-control credit until the
+    /// application calls `Driver::consume`.
     Message {
         subject: String,
         payload: Vec<u8>,
@@ -64,7 +67,8 @@ pub(crate) enum AppEvent {
     },
     /// One of the process's connections has closed.
     Closed,
-    /// A peer was rejected because its certificate did not match its claim.
+    /// A peer was rejected because its certificate did not match the node id or role that it
+    /// claimed.
     Refused,
     /// The engine reports that forwarded one-way messages were lost.
     Undelivered,
@@ -72,24 +76,25 @@ pub(crate) enum AppEvent {
     Stream(RequestKey, StreamEvent),
     /// The outgoing call with this token has ended.
     Ended(u64, Result<Vec<u8>, (FaultCode, Retry)>),
-    /// A draining node has no more work in flight.
+    /// A node that is shutting down gracefully has no more work in flight.
     Drained(NodeKey),
 }
 
-/// An event for a stream's owner.
+/// An event on one stream, for the application code that reads and writes it.
 #[derive(Debug)]
 pub(crate) enum StreamEvent {
     Opened(Vec<u8>),
     Data(Vec<u8>),
     End,
     Credit,
-    /// The total number of messages that the reader has consumed.
+    /// The peer's acknowledgement: the total number of this side's messages that it has consumed.
     Acknowledged(u64),
     Reset(FaultCode),
     Closed,
 }
 
-/// The credit that a received one-way message holds: its connection, subject number and size.
+/// What is needed to return the flow-control credit of a received one-way message: its connection,
+/// subject number and size.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MessageCredit {
     pub(crate) connection: ConnectionKey,

@@ -1,5 +1,6 @@
-//! The simulator's counterpart of the Python binding. It drives one engine like an event loop and
-//! maps names to keys, without protocol rules of its own.
+//! Connects a simulated application to its engine, as the Python binding does for a real one. It
+//! polls the engine like an event loop, and translates between the engine's keys and the
+//! application's handles. It has no protocol rules of its own.
 
 mod commands;
 mod events;
@@ -25,7 +26,8 @@ pub(crate) struct PeerState {
     pub(crate) is_gone: bool,
 }
 
-/// An engine and the binding's state for it.
+/// An engine, with the tables of peers, calls and streams that the Python binding would keep for
+/// it.
 pub(crate) struct Driver {
     pub(crate) engine: Engine<Machine>,
     pub(crate) batch: Batch,
@@ -82,7 +84,8 @@ impl Driver {
             for event in std::mem::take(&mut batch.peer_events) {
                 self.on_peer_event(batch.peer, batch.node, event, events);
             }
-            // A subject's name arrives with the first message that uses its number.
+            // Messages name their subject by number. Remember the name of each number, which
+            // arrives only with the first message that uses it.
             let named = self.subjects.entry(batch.connection).or_default();
             named.extend(batch.subjects.drain(..));
             for event in std::mem::take(&mut batch.events) {
@@ -167,8 +170,8 @@ impl Driver {
                 let Some((handle, subject)) = self.route(batch, number) else {
                     return;
                 };
-                // Zeebe's protocol does not distinguish one-way messages from requests, so the
-                // subject decides.
+                // Zeebe's protocol does not distinguish one-way messages from requests. In the
+                // simulation, the subjects of one-way messages start with "event".
                 let is_one_way = subject.starts_with("event");
                 if is_one_way && self.engine.treat_as_one_way(batch.connection, id) {
                     return events.push(message(batch, subject, number, &payload));
@@ -301,7 +304,8 @@ impl Driver {
         })
     }
 
-    /// Handles a peer's permanent close, and checks that the engine returns the attached handle.
+    /// Handles a peer that is closed for good. Checks that the engine's closing event gives back
+    /// the handle that `register_peer` attached to the peer.
     fn on_peer_gone(&mut self, peer: PeerKey, mut value: Value, events: &mut Vec<AppEvent>) {
         let Some(handle) = value.take::<PeerHandle>() else {
             let violation = format!("the value attached to {peer:?} was not returned");

@@ -62,8 +62,8 @@ impl Kernel {
         }
     }
 
-    /// Resets a connection at both ends. Each first receives a random prefix of the bytes in
-    /// flight.
+    /// Resets a connection at both ends. Each end first receives a random prefix of the bytes that
+    /// were in flight to it.
     pub(crate) fn cut(&mut self, id: SocketId) {
         let other = self.sockets.get(&id).and_then(|socket| socket.other);
         for id in [Some(id), other].into_iter().flatten() {

@@ -87,8 +87,8 @@ impl Kernel {
         }
     }
 
-    /// Processes the next event, or returns `None` if there is none until `end`. The inner value is
-    /// the process that must run now, if any.
+    /// Processes the next event, or returns `None` if none is due by `end`. If the event is that a
+    /// process is scheduled to run, the inner value is its id, and the caller must run it.
     pub(crate) fn step(&mut self, end: u64) -> Option<Option<u32>> {
         let &Reverse((time, _, event)) = self.queue.peek()?;
         if time > end {
@@ -334,7 +334,8 @@ impl Kernel {
                 return;
             }
             (_, Segment::Opened) => socket.state = SocketState::Open,
-            // Discard data from a sender that has not received the reset yet.
+            // This socket has been reset, so discard the data that its peer sent before learning of
+            // that.
             (_, Segment::Data(_)) if socket.is_reset => {}
             (_, Segment::Data(bytes)) => socket.inbox.extend(bytes),
             (_, Segment::Fin) => socket.ended = true,
@@ -448,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_delivers_a_random_prefix_and_then_a_reset() {
+    fn cutting_a_connection_delivers_a_random_prefix_of_its_data_and_then_a_reset() {
         let mut lengths = BTreeSet::new();
         for seed in 0..100 {
             let mut kernel = kernel(seed);
@@ -463,9 +464,10 @@ mod tests {
         assert!(lengths.len() > 20, "{lengths:?}");
     }
 
-    /// A service address belongs to no machine, so faults must apply to the listener behind it.
+    /// A service address is a virtual IP that belongs to no machine, so faults of the machine
+    /// behind it must affect connections to that address.
     #[test]
-    fn partitions_and_power_loss_affect_connections_through_a_service_address() {
+    fn partitions_and_power_loss_affect_connections_made_through_a_virtual_ip() {
         let service = SocketAddr::from(([10, 0, 0, 1], 7));
         let faults: [fn(&mut Kernel); 2] = [
             |kernel| kernel.partition(SERVER.ip(), CLIENT, u64::MAX),
@@ -521,8 +523,8 @@ mod tests {
         assert_eq!(read_all(&mut kernel, client).1, Some(ECONNRESET));
     }
 
-    /// The sender keeps writing until the reset reaches it. Delivering those bytes would leave a
-    /// gap in the stream.
+    /// A sender keeps writing until the reset reaches it. The reset has dropped earlier bytes, so
+    /// delivering the later ones would leave a gap in the byte stream.
     #[test]
     fn no_bytes_are_delivered_after_a_reset() {
         for seed in 1..=20 {

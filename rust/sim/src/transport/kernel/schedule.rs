@@ -23,7 +23,8 @@ pub(crate) struct Schedule {
 }
 
 impl Kernel {
-    /// Starts scheduling a process. Its clock advances by `step` on every read.
+    /// Starts scheduling a process. Each time that it reads its clock, the clock advances by `step`
+    /// nanoseconds, which simulates CPU time.
     pub(crate) fn start(&mut self, pid: u32, step: u64) {
         let started_at = self.now;
         let schedule = Schedule {
@@ -97,7 +98,8 @@ impl Kernel {
         self.run_at(pid, until);
     }
 
-    /// Reads a process's clock, in nanoseconds since it started, and charges it for the read.
+    /// Reads a process's clock, in nanoseconds since it started. Each read advances the clock a
+    /// little, to simulate the CPU time that the process uses.
     pub(crate) fn clock(&mut self, pid: u32) -> u64 {
         let now = self.now;
         let Some(schedule) = self.schedules.get_mut(&pid) else {

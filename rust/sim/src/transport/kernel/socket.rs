@@ -54,17 +54,18 @@ pub(crate) struct SimulatedSocket {
     pub(crate) state: SocketState,
     pub(crate) local: SocketAddr,
     pub(crate) remote: SocketAddr,
-    /// The IP addresses of the local and the remote machine. `remote` may be a service address
-    /// instead.
+    /// The IP addresses of the local and the remote machine, by which faults apply. The field
+    /// `remote` cannot serve for that, because it may hold a virtual IP.
     pub(crate) machines: [IpAddr; 2],
     pub(crate) other: Option<SocketId>,
     /// The bytes that have arrived but were not read yet.
     pub(crate) inbox: VecDeque<u8>,
     /// The segments in flight to this socket, with their arrival times.
     pub(crate) in_flight: VecDeque<(u64, Segment)>,
-    /// The number of data bytes in `flight`.
+    /// The number of data bytes in `in_flight`.
     pub(crate) in_flight_bytes: usize,
-    /// A stall: no segment is delivered before this time.
+    /// No segment is delivered to this socket before this time, which simulates a stalled
+    /// connection.
     pub(crate) clear_at: u64,
     /// The maximum number of bytes that may be in flight or unread.
     pub(crate) buffer_bytes: usize,

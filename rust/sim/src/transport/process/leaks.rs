@@ -1,13 +1,15 @@
-//! Checks a process's memory bound during a run, and its leaks after quiescence.
+//! Checks that a process stays within its memory bound during a run, and has leaked nothing once
+//! the workload has stopped.
 
 use crate::transport::checker::Checker;
 
 use super::Process;
 
-/// A connection that holds more than this counts as having exercised flow control.
+/// If a process holds more received bytes than this for one connection, the run counts as having
+/// exercised flow control.
 const MUCH_BYTES: u64 = 128 << 10;
-/// The bytes that a connection may hold after quiescence: part of a HELLO, because connections are
-/// still replaced.
+/// The received bytes that a connection may hold after the workload has stopped. Old connections
+/// are still being replaced then, so a new one may hold part of its HELLO handshake frame.
 const HELLO_BYTES_MAX: u64 = 256;
 
 impl Process {
@@ -27,8 +29,8 @@ impl Process {
         }
     }
 
-    /// Checks for leaks after quiescence: no credit is held, and no call, stream or byte is
-    /// pending.
+    /// Checks for leaks after the workload has stopped: all flow-control credit has been returned,
+    /// and no call, stream or byte is pending.
     pub(crate) fn check_quiet(&self, checker: &mut Checker) {
         // A Zeebe client that lost power in mid-message leaves a partial message behind, until the
         // timeout for slow messages closes the connection.

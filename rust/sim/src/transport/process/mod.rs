@@ -23,8 +23,8 @@ use requests::Caller;
 use streaming::{Key, StreamSide};
 
 const MILLI: u64 = 1_000_000;
-/// The grace period of a drain before connections are closed by force, as in the Python package's
-/// servers.
+/// How long a graceful shutdown may take before connections are closed by force, as in the Python
+/// package's servers.
 const DRAIN_NANOS: u64 = 30_000 * MILLI;
 const REDIAL_NANOS: u64 = 500 * MILLI;
 const MEMORY_CHECK_NANOS: u64 = 20 * MILLI;
@@ -39,11 +39,11 @@ pub(crate) enum Task {
     Abort(RequestKey),
     Send(usize),
     Register(usize),
-    /// Open the next stream of the writer task with this index.
+    /// Lets the client task with this index open its next stream.
     Open(usize),
     /// Resume a stream's reader after a pause.
     Resume(RequestKey),
-    /// Send a recovery probe, which must succeed.
+    /// Sends a request that must succeed, to check that the cluster has recovered from the faults.
     ProbeRecovery,
     ForceClose,
     Exit,
@@ -52,7 +52,8 @@ pub(crate) enum Task {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
     Working,
-    /// The process is draining: it starts no new work, and finishes what is running.
+    /// The process is shutting down gracefully: it starts no new work, and finishes what is
+    /// running.
     Draining,
     Exited,
 }
@@ -62,9 +63,10 @@ pub(crate) enum Stage {
 pub(crate) enum Activity {
     /// The full workload.
     Busy,
-    /// A light workload without long polls or floods, used during recovery.
+    /// A light workload without long polls or floods, used while the run checks that the cluster
+    /// recovers from its faults.
     Light,
-    /// No new work, used during quiescence.
+    /// No new work, used at the end of a run so that leaks can be detected.
     Idle,
 }
 
@@ -73,7 +75,8 @@ pub(crate) struct Process {
     pub(crate) pid: u32,
     pub(crate) slot: u32,
     pub(crate) kind: ProcessKind,
-    /// The identity that the process claims in its HELLO.
+    /// The node id and role that the process claims in its HELLO handshake. An impostor's differ
+    /// from its certificate's.
     claim: Identity,
     /// Whether the process dials with Zeebe's protocol, which has no cancellation, confirmations or
     /// streams.
@@ -84,20 +87,22 @@ pub(crate) struct Process {
     pub(crate) driver: Driver,
     pub(crate) dial_node: NodeKey,
     pub(crate) listen_node: Option<NodeKey>,
-    /// The slots that the process dials, each with its current peer if it has one.
+    /// The cluster positions (slots) of the servers that this process dials, each with the handle
+    /// of its peer while it has one.
     pub(crate) dials: Vec<(u32, Option<PeerHandle>)>,
     pub(crate) activity: Activity,
     pub(crate) senders: Vec<Sender>,
-    /// The outstanding calls by token, each with its origin and request number.
+    /// The outstanding calls by the driver's token, each with the task that made it and the
+    /// invariant checker's number for the request.
     pub(crate) outstanding: BTreeMap<u64, (Caller, u64)>,
-    /// The running handlers, each with its request number.
+    /// The running handlers, each with the invariant checker's number for its request.
     pub(crate) handling: BTreeMap<RequestKey, u64>,
     pub(crate) streams: BTreeMap<Key, StreamSide>,
     /// The workers that are registered at this gateway, each with its open registration call.
     pub(crate) workers: Vec<(RequestKey, PeerHandle)>,
     tasks: BTreeMap<(u64, u64), Task>,
     serial: u64,
-    /// The time of the next check of the memory invariant.
+    /// The time at which to check next that no connection holds too much memory.
     next_memory_check: u64,
 }
 
@@ -257,7 +262,8 @@ impl Process {
                 payload,
                 credit,
             } => self.on_message(checker, &subject, &payload, credit),
-            // Zeebe's protocol has no confirmations or GOAWAY, so any close may lose messages.
+            // Zeebe's protocol has no acknowledgements or GOAWAY, so any close may lose messages.
+            // Record the close as a fault, so that the checker excuses such losses.
             AppEvent::Closed if self.speaks_zeebe => checker.mark_fault(self.slot, checker.now),
             AppEvent::Closed => {}
             AppEvent::Refused => checker.cover("an impostor was refused"),
@@ -274,7 +280,8 @@ impl Process {
             .dials
             .iter()
             .position(|(_, peer)| *peer == Some(handle));
-        // Zeebe's protocol carries no identity claims to check.
+        // An impostor must never get a connection established. Zeebe's protocol is exempt, because
+        // its peers do not claim an identity.
         if let Some(index) = dialled.filter(|_| !self.speaks_zeebe) {
             checker.check_not_impostor(self.slot, "has dialled");
             checker.check_not_impostor(self.dials[index].0, "was dialled");
@@ -295,8 +302,6 @@ impl Process {
         }
     }
 
-    // Shutdown.
-
     /// Starts a graceful shutdown, in which running work may finish.
     pub(crate) fn leave(&mut self, now: u64) {
         if self.stage != Stage::Working {
@@ -310,8 +315,9 @@ impl Process {
         self.schedule(now, DRAIN_NANOS, Task::ForceClose);
     }
 
-    /// Drains the listening node first, then the dialling one: a gateway needs its brokers to
-    /// finish its clients' calls.
+    /// Starts the graceful shutdown of the process's next open node: first the one that accepts
+    /// connections, then the one that dials. A gateway needs its connections to brokers until its
+    /// clients' calls have finished.
     fn drain_next(&mut self) {
         let node = self.listen_node.unwrap_or(self.dial_node);
         self.driver.engine.drain_node(node);
@@ -327,7 +333,7 @@ impl Process {
         self.schedule(checker.now, nanos, Task::Exit);
     }
 
-    /// Closes all connections by force, after the drain's grace period.
+    /// Closes all connections by force, because the graceful shutdown has exceeded its time limit.
     fn force_close(&mut self, checker: &mut Checker) {
         checker.cover("a node was cut");
         self.driver.engine.close_node(self.dial_node);
@@ -338,7 +344,8 @@ impl Process {
     }
 }
 
-/// The stable service address of a slot, which leads to its current process.
+/// The virtual address of the cluster position `slot`. It stays the same across restarts, and leads
+/// to the position's current process.
 pub(crate) fn address_of(slot: u32) -> String {
     format!("10.0.{slot}.1:7000")
 }

@@ -12,14 +12,16 @@ use super::{Activity, Process, Stage, Task};
 
 const MILLI: u64 = 1_000_000;
 
-/// The approximate number of bytes in a burst that floods the peer.
+/// The approximate size of a burst of one-way messages that is meant to flood the peer, unless its
+/// limit of 2,000 messages is reached first.
 const FLOOD_BYTES: u64 = 32 << 20;
 
 /// One task that sends one-way messages to one peer, on one subject.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sender {
     dial: usize,
-    /// The sender's current peer, and the checker's lane for it. A new peer gets a new lane.
+    /// The sender's current peer, and the number of the ordered message sequence (lane) under which
+    /// the invariant checker tracks what is sent to it. A new peer starts a new sequence.
     lane: Option<(PeerHandle, u64)>,
     /// The remainder of a burst that flow control interrupted.
     rest: Option<Burst>,
@@ -30,12 +32,14 @@ pub(crate) struct Sender {
 #[derive(Clone, Copy, Debug)]
 struct Burst {
     left: u64,
-    /// For a flood, the maximum size of each message; otherwise sizes follow the workload.
+    /// If the burst is meant to flood the peer, the maximum size of each message. With `None`,
+    /// messages have the workload's usual sizes.
     bytes: Option<u64>,
 }
 
 impl Process {
-    /// Starts `count` sender tasks, each of which sends to a random one of the dialled slots.
+    /// Starts `count` tasks that send one-way messages, each to a random one of the servers that
+    /// this process dials.
     pub(crate) fn start_senders(&mut self, now: u64, count: usize) {
         for sender in 0..count {
             let dial = self.random.below(self.dials.len() as u64) as usize;
@@ -49,8 +53,8 @@ impl Process {
         }
     }
 
-    /// Draws a sender's next burst. Most are short; a few are large enough to exhaust every
-    /// flow-control window.
+    /// Draws a sender's next burst of messages. Most bursts are short; a few are floods, meant to
+    /// exhaust the flow-control windows.
     fn burst(&mut self) -> Burst {
         let Workload { bytes, burst, .. } = self.plan.workload;
         if self.activity == Activity::Busy && self.happens(3) {
@@ -127,7 +131,8 @@ impl Process {
     }
 }
 
-/// Builds a one-way message: the lane number, followed by a payload with its sequence number.
+/// Builds a one-way message from the number of the ordered sequence that it belongs to (its lane)
+/// and its position in that sequence, so that the receiver can check the order.
 fn message(lane: u64, number: u64, bytes: u64) -> Vec<u8> {
     let rest = build_payload(number, Behaviour::Now, bytes);
     [&lane.to_le_bytes()[..], &rest].concat()

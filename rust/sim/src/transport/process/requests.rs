@@ -1,4 +1,5 @@
-//! The workload of requests: client calls, worker registrations and recovery probes.
+//! The requests that simulated processes send: ordinary client calls, registrations of workers at
+//! gateways, and probes that check recovery from faults.
 
 use ztransport_proto::fault::{FaultCode, Retry};
 
@@ -12,20 +13,22 @@ const MILLI: u64 = 1_000_000;
 /// The delay of a long-polling handler, which outlasts the run unless it is cancelled.
 pub(crate) const HOLD_NANOS_MAX: u64 = 600_000 * MILLI;
 
-/// The timeout of a recovery probe. The reply must arrive within half of it.
+/// The timeout of a request that checks whether the cluster has recovered from its faults. The
+/// reply must arrive within half of this time.
 const RECOVERY_TIMEOUT_NANOS: u64 = 4_000 * MILLI;
 
 /// The outcome of a call that the engine refused to send.
 const REFUSED: Outcome = Outcome::Error(FaultCode::Overloaded, Retry::NotStarted);
 
-/// The origin of a call, which determines what follows its result.
+/// The task that made a call, which determines what happens after its result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Caller {
     /// The client task with this index, which sends one request after another.
     Task(usize),
     /// A worker's registration at the gateway with this index in `dials`.
     Registration(usize),
-    /// A recovery probe sent at this time, which must succeed promptly.
+    /// A request sent at this time to check that the cluster has recovered. It must succeed
+    /// promptly.
     RecoveryProbe(u64),
 }
 
@@ -68,8 +71,8 @@ impl Process {
         let subject = one_of(&mut self.random, &["work", "work", "job", "ping"]);
         let bytes = self.length();
         let number = checker.begin_call(self.pid, self.slot, timeout);
-        // In Zeebe's protocol a full window blocks the whole connection, so no promptness is
-        // required.
+        // A "ping" is answered immediately, so require a quick reply. Zeebe's protocol is exempt:
+        // other traffic that exhausts its flow control blocks the whole connection.
         if subject == "ping" && self.driver.is_up(handle) && !self.speaks_zeebe {
             checker.expect_prompt_reply(number, self.dials[dial].0);
         }
@@ -144,7 +147,8 @@ impl Process {
         self.schedule_next(checker, caller_kind);
     }
 
-    /// Sends a recovery probe through the core's gateway to the core's broker.
+    /// Checks recovery from faults: sends a request that must succeed, through the gateway to the
+    /// broker that no longer suffer any.
     pub(crate) fn probe_recovery(&mut self, checker: &mut Checker) {
         let number = checker.begin_call(self.pid, self.slot, Some(RECOVERY_TIMEOUT_NANOS));
         let Some(handle) = self.dials[0].1 else {

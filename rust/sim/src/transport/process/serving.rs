@@ -54,7 +54,8 @@ impl Process {
         }
     }
 
-    /// Fails a request as not started, without running a handler.
+    /// Fails a request without running a handler, and tells the caller that it was not started, so
+    /// that a retry is safe.
     fn refuse(&mut self, request: RequestKey, code: FaultCode) {
         self.driver.fault(request, code, Retry::NotStarted);
     }
@@ -119,7 +120,8 @@ impl Process {
         }
     }
 
-    /// Ends a cancelled handler. It still sends a fault, which returns the request's credit.
+    /// Ends a handler whose caller has cancelled. An error reply is still sent, because that
+    /// returns the request's flow-control credit to the caller.
     pub(crate) fn abort(&mut self, checker: &mut Checker, request: RequestKey) {
         if self.finish_handler(checker, request).is_some() {
             checker.cover("a handler was cancelled");
@@ -128,7 +130,9 @@ impl Process {
         }
     }
 
-    /// Handles a one-way message. A gateway forwards odd-numbered lanes to a broker.
+    /// Handles a received one-way message. Each belongs to a numbered sequence (a lane). A gateway
+    /// forwards the odd-numbered sequences to a broker and consumes the others itself, so that both
+    /// paths are tested.
     pub(crate) fn on_message(
         &mut self,
         checker: &mut Checker,

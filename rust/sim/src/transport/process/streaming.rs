@@ -33,8 +33,8 @@ pub(crate) struct StreamSide {
 #[derive(Debug)]
 enum Role {
     Endpoint(Endpoint),
-    /// A gateway's side, paired with the stream `other`. `acknowledged` counts what the peer has
-    /// consumed.
+    /// A gateway relays this stream to and from the stream `other`. `acknowledged` is the number of
+    /// messages that this stream's peer has reported as consumed.
     Relay {
         other: Key,
         acknowledged: u64,
@@ -45,13 +45,14 @@ enum Role {
 struct Endpoint {
     /// The index of the client task that opened the stream; `None` at a broker.
     opener: Option<usize>,
-    /// The checker's number for the direction that this side writes.
+    /// The number by which the invariant checker identifies the direction of the stream that this
+    /// side writes.
     writes: u64,
     /// Number of messages read but not acknowledged. They are acknowledged in batches of
     /// `commit_count`.
     held: u32,
     commit_count: u32,
-    /// The fault to inject after reading the message with this number.
+    /// Makes the reader stall or quit, after it has read the message with this sequence number.
     reader_fault: Option<(u64, ReaderFault)>,
     is_paused: bool,
 }
