@@ -44,8 +44,8 @@ impl MinimumRate {
     }
 }
 
-/// Buffers of completed messages that are kept for reuse. Two suffice: the driver holds one message
-/// while the next arrives.
+/// The maximum number of reassembly buffers kept for reuse after their messages are complete. Two
+/// suffice: the application holds one message while the next arrives.
 const BUFFERS_KEPT_MAX: usize = 2;
 
 /// A partially received message.
@@ -55,9 +55,9 @@ pub(crate) struct Message {
     pub(crate) bytes: Vec<u8>,
     /// The metadata of the first fragment.
     pub(crate) metadata: Option<Metadata>,
-    /// The subject of the first fragment.
+    /// The subject that the message's first fragment named.
     pub(crate) subject: u16,
-    /// The deadline of the first fragment.
+    /// The request deadline that the message's first fragment carried, if any.
     pub(crate) deadline: Option<Time>,
     total: usize,
     began: Time,
@@ -99,16 +99,17 @@ pub(crate) struct Assembly {
     min_rate: MinimumRate,
     /// The earliest time at which a partial message can fall below the minimum rate.
     next: Option<Time>,
-    /// Buffers of the most recently completed messages. Fresh memory from the system costs more
-    /// than copying a payload into it, so the next message reuses a buffer that the driver has
-    /// dropped.
+    /// The buffers of the most recently completed messages. Getting fresh memory from the system
+    /// costs more than copying a payload into it, so a new message reuses one of these buffers once
+    /// the application has dropped its reference.
     last: Vec<Arc<Vec<u8>>>,
     /// Whether a message has completed since the last call of `shrink`.
     is_used: bool,
 }
 
 impl Assembly {
-    /// Creates an empty table that allows `reply_bytes_max` announced bytes of partial replies.
+    /// Creates an empty reassembly table. The announced lengths of partially received replies may
+    /// add up to at most `reply_bytes_max`.
     #[must_use]
     pub(crate) fn new(reply_bytes_max: u64, min_rate: MinimumRate) -> Self {
         Self {
@@ -136,8 +137,8 @@ impl Assembly {
         bytes
     }
 
-    /// Wraps a complete message for the driver, and keeps a reference in order to reuse the buffer
-    /// once the driver has dropped it.
+    /// Wraps a reassembled message in an `Arc` for the application. A second reference is kept
+    /// here, so that the buffer can be reused once the application has dropped its own.
     #[must_use]
     pub(crate) fn share(&mut self, bytes: Vec<u8>) -> Arc<Vec<u8>> {
         if self.last.len() >= BUFFERS_KEPT_MAX {
@@ -149,7 +150,8 @@ impl Assembly {
         bytes
     }
 
-    /// Frees the reusable buffers if no message has completed since the last call.
+    /// Frees the reassembly buffers kept for reuse, if no message has completed since the last
+    /// call.
     pub(crate) fn shrink(&mut self) {
         if !std::mem::take(&mut self.is_used) {
             self.last = Vec::new();
@@ -169,7 +171,7 @@ impl Assembly {
         messages.any(|message| message.subject == subject)
     }
 
-    /// Whether there are no partial messages.
+    /// Whether no fragmented message is partially received.
     #[must_use]
     pub(crate) fn is_empty(&self) -> bool {
         self.messages.is_empty()
@@ -295,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn w_54_partial_replies_are_limited_by_their_announced_length() {
+    fn w_54_the_total_announced_length_of_partially_received_replies_is_limited() {
         for (total, accepted) in [(89, true), (90, true), (91, false)] {
             let mut assembly = Assembly::new(100, MIN_RATE);
             assembly.begin(Key::Send(1), message(1_000)).unwrap();
@@ -310,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn removing_a_partial_message_releases_its_bytes_and_deadline() {
+    fn removing_a_partial_message_clears_its_announced_bytes_and_its_timeout() {
         let mut assembly = Assembly::new(100, MIN_RATE);
         for _ in 0..1_000 {
             assembly.begin(Key::Request(7), message(100)).unwrap();
@@ -355,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn the_minimum_rate_applies_only_after_the_grace_period() {
+    fn the_minimum_transfer_rate_of_a_message_applies_only_after_the_grace_period() {
         let at = |millis| Time::ZERO.after_millis(millis);
         assert_eq!(MIN_RATE.deadline(Time::ZERO, 0), at(10_000));
         assert_eq!(MIN_RATE.deadline(Time::ZERO, 40_960), at(10_000));
@@ -363,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn a_partial_message_fails_once_it_falls_below_the_minimum_rate() {
+    fn a_fragmented_message_that_arrives_below_the_minimum_rate_is_an_error() {
         let mut assembly = Assembly::new(1 << 20, MIN_RATE);
         assembly.begin(Key::Send(1), message(100_000)).unwrap();
         assembly.extend(Key::Send(1), &[0; 45_046], false).unwrap();

@@ -62,8 +62,8 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// The piece size of [`append`]. It is below the length from which the C library's `memcpy`
-/// switches to a repeated string instruction (`rep movsb`).
+/// The size of the pieces in which [`append`] copies long slices. It is below the length from which
+/// the C library's `memcpy` switches to `rep movsb`, which can be much slower.
 const COPY_BYTES: usize = 2 * 1024;
 
 /// Appends `bytes` to `out`, in small pieces if they are long.
@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_field_is_read_whole_or_not_at_all() {
+    fn reading_a_field_succeeds_only_if_all_its_bytes_are_present() {
         let bytes = [9, 0, 0, 0, 0, 0, 0, 0];
         for end in 0..=bytes.len() {
             let reader = || Reader::new(&bytes[..end]);
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn a_short_read_consumes_nothing() {
+    fn a_read_that_fails_for_lack_of_bytes_consumes_no_input() {
         let mut reader = Reader::new(&[7, 0, 0]);
         assert_eq!((reader.u32(), reader.rest().len()), (None, 3));
         assert_eq!((reader.u16(), reader.rest()), (Some(7), &[0][..]));

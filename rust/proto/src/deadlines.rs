@@ -5,7 +5,8 @@ use std::collections::BinaryHeap;
 
 use crate::time::Time;
 
-/// Stale entries that the heap tolerates in addition to one for each live id.
+/// The number of stale entries (deadlines of finished requests) that the heap tolerates before it
+/// is compacted, in addition to one for each unfinished request.
 const STALE_MAX: usize = 64;
 
 /// A min-heap of deadlines with lazy deletion: the entry of a finished request stays until its
@@ -16,8 +17,9 @@ pub struct Deadlines {
 }
 
 impl Deadlines {
-    /// Adds a deadline for `id`. `live` is the number of ids in use. If that shows most entries to
-    /// be stale, the heap first drops those for which `is_live` returns `false`.
+    /// Adds a deadline for request `id`. `live` is the number of unfinished requests. If most
+    /// entries thus belong to finished ones, the heap first drops those for which `is_live` returns
+    /// `false`.
     #[inline]
     pub fn push(&mut self, deadline: Time, id: u64, live: usize, is_live: impl Fn(u64) -> bool) {
         if self.heap.len() > 2 * live + STALE_MAX {
@@ -26,14 +28,16 @@ impl Deadlines {
         self.heap.push(Reverse((deadline, id)));
     }
 
-    /// The earliest deadline in the heap, which may belong to a stale entry.
+    /// The earliest deadline in the heap. Deletion is lazy, so it may be that of a finished
+    /// request.
     #[inline]
     #[must_use]
     pub fn next(&self) -> Option<Time> {
         self.heap.peek().map(|Reverse((deadline, _))| *deadline)
     }
 
-    /// Removes and returns an id whose deadline is at or before `now`. The id may be stale.
+    /// Removes and returns an id whose deadline is at or before `now`. Deletion is lazy, so that
+    /// request may already have finished.
     pub fn pop_due(&mut self, now: Time) -> Option<u64> {
         if self.next()? > now {
             return None;
@@ -66,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn stale_entries_are_bounded() {
+    fn deadlines_of_finished_requests_do_not_accumulate_in_the_heap() {
         let mut deadlines = Deadlines::default();
         for id in 0..10_000 {
             deadlines.push(Time::from_nanos(id), id, 1, |live| live == id);

@@ -43,11 +43,11 @@ pub enum Reason {
     WrongState,
     /// A frame or a message that is longer than allowed.
     Oversize,
-    /// More requests, messages or bytes than the window allows.
+    /// The peer sent more requests, messages or bytes than flow control allows.
     OverWindow,
-    /// A CREDIT or CONFIRM total decreases, or exceeds what was sent.
+    /// A cumulative count in the peer's CREDIT or CONFIRM frame decreases, or exceeds what we sent.
     BadCredit,
-    /// A subject that was not announced, or announced out of order.
+    /// The peer used a subject number that it had not announced, or announced one out of order.
     BadSubject,
     /// Too many frames for requests and streams that do not exist.
     UnknownIds,
@@ -55,7 +55,7 @@ pub enum Reason {
     Flood,
     /// A frame or a message that arrives too slowly.
     SlowFrame,
-    /// The announced lengths of partially received replies exceed their budget.
+    /// The announced lengths of all partially received replies exceed the memory allowed for them.
     AssemblyFull,
     /// The input ends inside a frame or a fragmented message.
     Truncated,
@@ -100,7 +100,8 @@ impl Reason {
         }
     }
 
-    /// The category of this reason's cause.
+    /// The category of this reason: a protocol violation, an exceeded limit, or a connection that
+    /// ended or timed out.
     #[must_use]
     pub const fn blame(self) -> Blame {
         match self {
@@ -215,7 +216,8 @@ impl Error {
         self.reason
     }
 
-    /// The category of this error's cause.
+    /// The category of this error: a protocol violation, an exceeded limit, or a connection that
+    /// ended or timed out.
     #[must_use]
     pub const fn blame(&self) -> Blame {
         self.reason.blame()

@@ -1,4 +1,4 @@
-//! The events that all codecs produce, and the errors of their commands.
+//! The events that the connections of all protocols produce, and the errors of attempts to send.
 
 use std::fmt;
 
@@ -12,7 +12,8 @@ pub enum Event {
     /// The handshake is complete: the peer's HELLO, or its equivalent in another protocol, was
     /// accepted.
     HandshakeComplete,
-    /// The peer has started to use a subject. `peer_subject` returns its name.
+    /// The peer has started to use a new subject, the name that selects a handler. The connection's
+    /// method `peer_subject` returns that name.
     SubjectAnnounced {
         /// The number by which later events refer to the subject.
         subject: u16,
@@ -21,7 +22,7 @@ pub enum Event {
     Request {
         /// The id to pass to `reply` or `fault`.
         id: u64,
-        /// The subject's number, from `SubjectAnnounced`.
+        /// The number of the request's subject, as introduced by a `SubjectAnnounced` event.
         subject: u16,
         /// The time at which the caller stops waiting for the reply.
         deadline: Option<Time>,
@@ -31,39 +32,40 @@ pub enum Event {
         payload: Payload,
     },
     /// The peer cancelled its request, or the request's deadline passed. The application should
-    /// stop the work, but must still call `reply` or `fault` to free the request's slot. The caller
-    /// never sees that reply.
+    /// stop the work, but must still call `reply` or `fault`, because the request counts against
+    /// flow control until then. The caller never sees that reply.
     Cancelled {
         /// The id from the `Request` event.
         id: u64,
     },
-    /// A gRPC server has sent the response headers for our request ahead of its status.
-    /// `ReplyMetadata` repeats them.
+    /// A gRPC server has sent the response headers for our request ahead of its status. The later
+    /// `ReplyMetadata` event repeats these headers.
     ReplyHeaders {
-        /// The token that was passed to `request`.
+        /// The opaque value that the caller passed to `request` to identify this request.
         token: u64,
         /// The response headers.
         metadata: Option<Metadata>,
     },
-    /// The metadata of a gRPC server's response, if it has any. The `Reply` or `Fault` comes next.
+    /// The headers and trailers of a gRPC server's response, if it has any. The request's `Reply`
+    /// or `Fault` event comes next.
     ReplyMetadata {
-        /// The token that was passed to `request`.
+        /// The opaque value that the caller passed to `request` to identify this request.
         token: u64,
-        /// The metadata sent before the response message.
+        /// The gRPC response headers, which precede the response message.
         headers: Option<Metadata>,
-        /// The metadata sent with the status.
+        /// The gRPC trailers, which come with the call's status.
         trailers: Option<Metadata>,
     },
     /// The reply to our request has arrived.
     Reply {
-        /// The token that was passed to `request`.
+        /// The opaque value that the caller passed to `request` to identify this request.
         token: u64,
         /// The reply's payload.
         payload: Payload,
     },
     /// Our request failed.
     Fault {
-        /// The token that was passed to `request`.
+        /// The opaque value that the caller passed to `request` to identify this request.
         token: u64,
         /// The cause of the failure.
         code: FaultCode,
@@ -75,12 +77,12 @@ pub enum Event {
     /// The deadline of our request passed. The codec cancels it at the peer, if the protocol
     /// allows.
     Expired {
-        /// The token that was passed to `request`.
+        /// The opaque value that the caller passed to `request` to identify this request.
         token: u64,
     },
     /// A one-way message arrived.
     Send {
-        /// The subject's number, from `SubjectAnnounced`.
+        /// The number of the message's subject, as introduced by a `SubjectAnnounced` event.
         subject: u16,
         /// The metadata sent with the message.
         metadata: Option<Metadata>,
@@ -89,15 +91,16 @@ pub enum Event {
     },
     /// The peer opened a stream.
     StreamOpened {
-        /// The id by which commands and later events refer to the stream.
+        /// The id by which method calls and later events refer to the stream.
         id: u64,
-        /// The subject's number, from `SubjectAnnounced`.
+        /// The number of the stream's subject, as introduced by a `SubjectAnnounced` event.
         subject: u16,
         /// The time at which the caller stops waiting. Only gRPC streams have a deadline.
         deadline: Option<Time>,
         /// The metadata sent when the stream was opened.
         metadata: Option<Metadata>,
-        /// The payload sent when the stream was opened. It uses none of the stream's credit.
+        /// The payload sent when the stream was opened. It does not count against the stream's
+        /// flow-control window.
         payload: Payload,
     },
     /// A message arrived on a stream.
@@ -141,16 +144,16 @@ pub enum Event {
         id: u64,
         /// The cause of the failure.
         code: FaultCode,
-        /// `NotStarted` if the server has not processed the call.
+        /// Whether a retry is safe: `NotStarted` if the gRPC server has not processed the call.
         retry: Retry,
         /// The status message, UTF-8.
         text: Payload,
     },
-    /// The peer's application has consumed this many of our messages on the stream.
+    /// The peer's application has consumed the first `count` of our messages on a stream.
     StreamAcknowledged {
         /// The stream's id.
         id: u64,
-        /// The cumulative count since the stream was opened.
+        /// The number of messages consumed since the stream was opened.
         count: u64,
     },
     /// Credit or buffer space is available again for a stream on which a message was refused.
@@ -166,10 +169,10 @@ pub enum Event {
     /// Credit or buffer space is available again for a subject on which a one-way message or the
     /// opening of a stream was refused.
     SubjectCredit {
-        /// The number that `subject` returned for the subject.
+        /// The number that the connection's method `subject` returned for the subject's name.
         subject: u16,
     },
-    /// Request credit is available again: requests that were refused may be retried.
+    /// Flow-control credit or buffer space is available again, so refused requests may be retried.
     RequestCredit,
     /// The peer sent GOAWAY: it finishes running calls, but no new ones may start on this
     /// connection.
@@ -197,7 +200,7 @@ impl From<u64> for Caller {
     }
 }
 
-/// The reason for which a command was refused. Nothing was sent.
+/// The reason for which a connection refused to send something. Nothing was sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SendError {
     /// The peer's flow-control window is full for this subject or stream. A credit event follows
@@ -225,7 +228,8 @@ pub enum SendError {
     Closed,
     /// The peer has sent GOAWAY, so no new request, one-way message or stream may start.
     GoingAway,
-    /// The connection's protocol does not support this command. The text explains what is missing.
+    /// The connection's protocol does not support this operation. The text explains what is
+    /// missing.
     Unsupported(&'static str),
 }
 

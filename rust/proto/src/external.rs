@@ -12,8 +12,9 @@ use crate::statistics::Statistics;
 use crate::table::State;
 use crate::time::Time;
 
-/// A gRPC client's stream accepts messages without waiting for credit until their total exceeds
-/// this many bytes. If the server refuses the call, the messages kept for a retry can therefore be
+/// The bytes that a gRPC client's stream accepts before it first waits for flow-control credit.
+///
+/// This many bytes of messages can be kept for a retry: if the server refuses the call, they can be
 /// resent on a new stream without blocking.
 pub const REPLAY_BYTES_MAX: usize = 256 * 1024;
 
@@ -37,8 +38,8 @@ pub enum CallOption<'a> {
     Trailers(&'a [u8]),
     /// The name of the compression algorithm for subsequent messages.
     Compression(&'a str),
-    /// If this side closes the connection during the call, the client gets a status that invites it
-    /// to call again.
+    /// Marks the call as safe to restart: if this side closes the connection during the call, the
+    /// client gets a retryable status.
     Resumable,
 }
 
@@ -95,7 +96,8 @@ pub trait ExternalCodec: fmt::Debug + Send {
     /// yet.
     fn output_bytes(&self) -> usize;
 
-    /// Whether the driver must stop reading, because the codec has not processed earlier input yet.
+    /// Whether reading from the socket must pause, because the codec has not processed earlier
+    /// input yet.
     fn is_full(&self) -> bool;
 
     /// The name of the protocol.
@@ -107,8 +109,8 @@ pub trait ExternalCodec: fmt::Debug + Send {
     /// The peer's identity and limits, once the handshake is complete.
     fn peer(&self) -> Option<&Hello>;
 
-    /// Whether the protocol allows no further calls, as after a server's GOAWAY. The driver then
-    /// closes the connection once it is drained.
+    /// Whether the protocol allows no further calls, as after a server's GOAWAY. The connection
+    /// should then be closed once its running calls have ended.
     fn has_ended(&self) -> bool {
         self.state() == State::Closed
     }
@@ -119,7 +121,7 @@ pub trait ExternalCodec: fmt::Debug + Send {
     /// The connection's traffic counters.
     fn statistics(&self) -> Statistics;
 
-    /// Fails the connection with an error that the driver detected, such as a rejected identity.
+    /// Fails the connection with an error found outside the codec, such as a rejected identity.
     fn refuse(&mut self, error: &Error);
 
     /// Starts a graceful shutdown: sends GOAWAY, so that the peer starts no new calls.
@@ -144,12 +146,13 @@ pub trait ExternalCodec: fmt::Debug + Send {
     /// Notes that the application is waiting for the next message of a stream.
     fn await_stream(&mut self, _id: u64) {}
 
-    /// The number of unconfirmed one-way messages: always 0, as external codecs have none.
+    /// The number of our one-way messages that the peer has not confirmed. It is always 0, because
+    /// gRPC has no one-way messages.
     fn unconfirmed(&self) -> u64 {
         0
     }
 
-    // Incoming calls, which a server implements.
+    // The following methods handle incoming calls, so only a server overrides them.
 
     /// The name of a subject that the peer uses.
     fn peer_subject(&self, _subject: u16) -> &str {
@@ -176,7 +179,7 @@ pub trait ExternalCodec: fmt::Debug + Send {
         Err(NO_CALL_OPTIONS)
     }
 
-    // Outgoing calls, which a client implements.
+    // The following methods make outgoing calls, so only a client overrides them.
 
     /// Returns the number to pass to `request` or `open_stream` for a subject. It is valid until
     /// the next call of this method.
@@ -189,7 +192,8 @@ pub trait ExternalCodec: fmt::Debug + Send {
         false
     }
 
-    /// Whether a request and a stream would each start without waiting for another call to end.
+    /// Whether both a new request and a new stream are within the limits on concurrent calls, so
+    /// that either would start without waiting.
     fn has_capacity(&self) -> bool {
         false
     }
@@ -230,7 +234,8 @@ pub trait ExternalCodec: fmt::Debug + Send {
         Vec::new()
     }
 
-    /// Cancels our request. Returns its token, or `None` if it has ended.
+    /// Cancels our request. Returns the token that was passed to `request`, or `None` if the
+    /// request has already ended.
     fn cancel(&mut self, _now: Time, _id: u64) -> Option<u64> {
         None
     }

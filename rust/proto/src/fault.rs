@@ -1,4 +1,4 @@
-//! Fault codes and retry classes.
+//! The codes that give the cause of a failed call, and whether retrying that call is safe.
 
 use std::fmt;
 
@@ -71,7 +71,7 @@ impl FaultCode {
         }
     }
 
-    /// Decodes a code. Every number is valid.
+    /// Decodes a fault code from its number on the wire. Every number is valid.
     #[must_use]
     pub const fn from_wire(code: u16) -> Self {
         match code {
@@ -114,7 +114,7 @@ impl fmt::Display for FaultCode {
     }
 }
 
-/// Whether a retry is safe. Every fault carries it (W-42).
+/// Whether it is safe to retry a failed request. Every FAULT frame carries this class (W-42).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Retry {
     /// The handler never started, so a retry is safe.
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn w_42_only_three_retry_classes_exist() {
+    fn w_42_only_the_wire_values_0_to_2_decode_as_a_faults_retry_class() {
         for wire in 0..=u8::MAX {
             assert_eq!(
                 Retry::from_wire(wire).map(Retry::to_wire),

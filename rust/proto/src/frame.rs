@@ -48,16 +48,17 @@ pub enum Kind {
     Ping = 0x0d,
     /// The response to a PING.
     Pong = 0x0e,
-    /// Starts a graceful shutdown: the receiver must start nothing new on the connection.
+    /// Starts a graceful shutdown: its receiver must start no new request, one-way message or
+    /// stream.
     GoAway = 0x0f,
     /// The number of one-way messages delivered so far, sent during a graceful shutdown.
     Confirm = 0x10,
-    /// The sender has a message to send but no credit for it.
+    /// Asks for flow-control credit: the frame's sender has a message to send but no credit for it.
     Blocked = 0x11,
 }
 
 impl Kind {
-    /// Every type, in the order of their numbers, which are 1 to 17.
+    /// Every frame type, in the order of their wire numbers, which are 1 to 17.
     pub const ALL: [Self; 17] = [
         Self::Hello,
         Self::Subject,
@@ -98,7 +99,7 @@ pub struct Header {
     pub kind: u8,
     /// A combination of [`LAST`], [`METADATA`] and [`CONTINUED`].
     pub flags: u8,
-    /// A subject's number, or 0.
+    /// The number that stands for the message's subject name, or 0 if the frame has no subject.
     pub subject: u16,
     /// The id of a request or stream, or 0.
     pub id: u64,

@@ -1,4 +1,4 @@
-//! The HELLO frame.
+//! Encodes and decodes HELLO, the handshake frame in which each side gives its identity and limits.
 
 use crate::buffer::Reader;
 use crate::error::{Error, Reason};
@@ -8,8 +8,8 @@ use crate::limits::*;
 /// The protocol version that this crate implements.
 pub const VERSION: u16 = 1;
 
-/// The capability bit of a node that credits a stream's bytes independently of its message count
-/// (W-31).
+/// The capability bit of a node that returns flow-control credit for a stream's bytes independently
+/// of acknowledging its messages (W-31).
 pub const BYTE_CREDIT: u64 = 1;
 
 /// The local node's identity and limits, which it advertises in HELLO.
@@ -45,7 +45,7 @@ pub struct Hello {
     pub message_bytes_max: u32,
     /// The maximum number of outstanding requests per subject.
     pub request_window_count: u32,
-    /// The maximum number of subject numbers that we may assign.
+    /// The maximum number of subjects that we may have announced to the peer at a time.
     pub subjects_max: u32,
     /// The maximum number of unconsumed one-way messages per subject.
     pub subject_window_count: u32,
@@ -106,7 +106,8 @@ impl Hello {
         }
     }
 
-    /// The division of the peer's connection budget among requests, messages and replies.
+    /// The division of the peer's memory budget for this connection among requests, messages and
+    /// replies.
     #[inline]
     #[must_use]
     pub const fn shares(&self) -> Shares {
@@ -142,8 +143,8 @@ impl Hello {
         self.capabilities & BYTE_CREDIT != 0
     }
 
-    /// Reads the body of HELLO. Unknown fields are skipped; known fields that are missing keep
-    /// their initial values, but versions, cluster and node id must be there.
+    /// Decodes the body of a HELLO frame. Unknown fields are skipped. The versions, cluster and
+    /// node id are required; any other missing field keeps its value from `Hello::initial`.
     pub fn decode(body: &[u8]) -> Result<Self, Error> {
         if body.len() > HELLO_BYTES_MAX {
             return Err(bad("HELLO is longer than 4 KiB"));
@@ -217,8 +218,8 @@ impl Hello {
         }
     }
 
-    /// The advertised values as `Limits`, with defaults for the rest, so that they can be
-    /// validated.
+    /// Copies the values that this HELLO advertises into a `Limits`, with defaults for its other
+    /// fields, so that `Limits::validate` can check them.
     fn limits(&self) -> Limits {
         Limits {
             message_bytes_max: self.message_bytes_max,

@@ -13,7 +13,7 @@ use crate::frame::{CONTINUED, Header, Kind, LAST, METADATA};
 use crate::hello::Hello;
 use crate::limits::{FRAGMENT_BYTES_MAX, FRAGMENT_BYTES_SENT, HEADER_BYTES, LANES_STARTED_MAX};
 
-/// A message queued in a lane.
+/// An outgoing message in the send queue ("lane") of its request, reply, subject or stream.
 #[derive(Debug)]
 pub(crate) struct Item {
     /// The type, subject and id of the message's frames. The flags are set for each fragment.
@@ -36,8 +36,8 @@ impl Item {
         self.rest() + HEADER_BYTES
     }
 
-    /// The bytes that this message takes from the peer's budget for partial replies: its length if
-    /// it is a reply, otherwise 0.
+    /// The bytes that this message counts against the peer's limit on partially received replies:
+    /// its length if it is a reply, otherwise 0.
     fn reply_cost(&self) -> u64 {
         if self.header.kind == Kind::Reply as u8 {
             self.body.len() as u64
@@ -117,7 +117,7 @@ pub(crate) fn message_fields(
     fields
 }
 
-/// One frame produced by a lane.
+/// One outgoing frame of a queued message: a fragment, or the whole message if it is small.
 #[derive(Debug)]
 pub(crate) struct Fragment {
     /// The frame's header, without its length.
@@ -133,19 +133,20 @@ pub(crate) struct Fragment {
 #[derive(Debug, Default)]
 struct Lane {
     items: VecDeque<Item>,
-    /// Whether the first item is counted among the fragmented messages in progress.
+    /// Whether the first message in this queue has begun to be sent in fragments, and so counts
+    /// against the limit on fragmented messages in progress.
     started: bool,
 }
 
-/// One queue per subject, request, reply and stream with pending output. They are served
-/// round-robin, one fragment at a time.
+/// One send queue ("lane") for each subject, request, reply and stream that has a fragmented
+/// message pending. The queues are served round-robin, one fragment at a time.
 #[derive(Debug)]
 pub(crate) struct Lanes {
     lanes: HashMap<Key, Lane>,
-    /// Lanes that may send, in round-robin order.
+    /// The keys of the send queues that may send their next frame, in round-robin order.
     order: VecDeque<Key>,
-    /// Lanes whose next message is fragmented and may not start yet, because of the limit on
-    /// messages in progress or on partial replies.
+    /// The keys of the send queues whose next message needs fragments and may not start yet,
+    /// because too many fragmented messages, or too many bytes of replies, are in progress.
     waiting: VecDeque<Key>,
     bytes: usize,
     started: usize,
@@ -174,29 +175,29 @@ impl Lanes {
         self.reply_bytes_max = bytes;
     }
 
-    /// The bytes queued in all lanes, including one header for each message.
+    /// The unsent bytes in all send queues, including one frame header for each message.
     #[inline]
     #[must_use]
     pub(crate) const fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Whether all lanes are empty.
+    /// Whether no message is waiting in any send queue.
     #[inline]
     #[must_use]
     pub(crate) fn is_empty(&self) -> bool {
         self.lanes.is_empty()
     }
 
-    /// Whether the lane of `key` has queued messages.
+    /// Whether the request, reply, subject or stream `key` has queued messages.
     #[inline]
     #[must_use]
     pub(crate) fn contains(&self, key: Key) -> bool {
         self.bytes > 0 && self.lanes.contains_key(&key)
     }
 
-    /// Whether a fragmented request may start now: no other message is waiting to start, and the
-    /// limit on messages in progress is not reached.
+    /// Whether a fragmented request may start now: no other fragmented message is waiting to start,
+    /// and fewer than the maximum are in progress.
     #[must_use]
     pub(crate) fn can_start(&self) -> bool {
         self.waiting.is_empty() && self.started < LANES_STARTED_MAX
@@ -207,8 +208,8 @@ impl Lanes {
         self.started < LANES_STARTED_MAX && self.reply_bytes + cost <= self.reply_bytes_max
     }
 
-    /// Appends a message to its lane. If its first fragment is already written, the caller must
-    /// have checked `can_start`, and the lane must be empty.
+    /// Appends a message to the send queue of `key`. If the message's first fragment is already
+    /// written, the caller must have checked `can_start`, and that queue must be empty.
     pub(crate) fn push(&mut self, key: Key, item: Item) {
         self.bytes += item.cost();
         let begun = item.sent > 0;
@@ -251,7 +252,7 @@ impl Lanes {
         }
     }
 
-    /// Produces the next frame, serving the lanes round-robin.
+    /// Produces the next frame to send, serving the send queues round-robin.
     pub(crate) fn next_frame(&mut self) -> Option<Fragment> {
         self.start_waiting();
         let key = self.order.pop_front()?;
@@ -292,7 +293,7 @@ impl Lanes {
         }
     }
 
-    /// Discards all messages queued in the lane of `key`.
+    /// Discards all queued messages of the request, reply, subject or stream `key`.
     pub(crate) fn remove(&mut self, key: Key) {
         let Some(lane) = self.lanes.remove(&key) else {
             return;
@@ -375,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn w_19_fragmented_replies_start_in_order_within_the_peers_byte_limit() {
+    fn w_19_fragmented_replies_wait_in_order_for_space_in_the_peers_reassembly_limit() {
         let mut lanes = lanes(200_000);
         for (id, bytes) in [(1, 120_000), (2, 120_000), (3, 70_000)] {
             lanes.push(Key::Reply(id), item(Kind::Reply, id, bytes));
@@ -385,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn w_19_removing_a_fragmented_reply_lets_the_next_one_start() {
+    fn w_19_discarding_a_partly_sent_reply_lets_a_waiting_fragmented_reply_start() {
         let mut lanes = lanes(200_000);
         lanes.push(Key::Reply(1), item(Kind::Reply, 1, 150_000));
         lanes.push(Key::Reply(2), item(Kind::Reply, 2, 150_000));

@@ -47,7 +47,7 @@
 //! # Ok::<(), ztransport_proto::SendError>(())
 //! ```
 
-// clippy.toml lists the clock, socket and thread APIs that this forbids.
+// This crate must stay sans-I/O, so forbid the clock, socket and thread APIs listed in clippy.toml.
 #![forbid(clippy::disallowed_methods, clippy::disallowed_types)]
 
 // The modules form layers. Each may import only those before it in this list:

@@ -8,9 +8,10 @@ pub const PREFACE_BYTES: usize = 8;
 pub const HEADER_BYTES: usize = 16;
 /// The maximum payload of one frame.
 pub const FRAGMENT_BYTES_MAX: usize = 64 * 1024;
-/// The payload size of the fragments that this side sends, except the last. With its header, such a
-/// fragment fills four TLS records and fits one of the kernel's 64 KiB segments. The maximum size
-/// would spill into one more of each.
+/// The payload size of the fragments that this side sends, except a message's last.
+///
+/// With its header, such a fragment fits into four TLS records and one of the kernel's 64 KiB
+/// segments. A fragment of the full 64 KiB would need a fifth record and a second segment.
 pub const FRAGMENT_BYTES_SENT: usize = 63 * 1024;
 /// The minimum payload of every fragment but the last, so that a peer cannot split a message into a
 /// flood of tiny frames.
@@ -51,8 +52,10 @@ pub const REQUEST_WINDOW_COUNT_CEILING: u32 = 1 << 16;
 pub const SUBJECTS_INITIAL: u32 = 16;
 /// The largest value allowed for `subjects_max`: subject numbers have 16 bits, and 0 means none.
 pub const SUBJECTS_CEILING: u32 = u16::MAX as u32;
-/// The largest `subjects_max` that HELLO advertises. The rest of the 16-bit range is kept for local
-/// keys of names whose numbers the peer has just reassigned.
+/// The largest `subjects_max` that HELLO advertises.
+///
+/// Events identify the peer's subjects by 16-bit local keys. When the peer reassigns a subject
+/// number, the old name keeps its key for a while, so half of the keys are kept spare.
 pub const SUBJECTS_ADVERTISED_MAX: u32 = 1 << 15;
 /// The minimum of `subject_window_count`, which also applies until the peer's HELLO arrives.
 pub const SUBJECT_WINDOW_COUNT_INITIAL: u32 = 256;
@@ -74,26 +77,30 @@ pub const CONNECTION_BYTES_CEILING: u64 = 1 << 40;
 pub const LIVENESS_TIMEOUT_MS_MIN: u32 = 100;
 /// The largest value allowed for any timeout or interval: 24 hours.
 pub const TIMEOUT_MS_CEILING: u32 = 24 * 60 * 60 * 1_000;
-/// The minimum of `overhead_burst`, so that senders can rely on this many frames without content
-/// being tolerated at once.
+/// The minimum of `overhead_burst`, so that a sender can rely on any peer tolerating a burst of
+/// this many frames that carry no message, such as PING.
 pub const OVERHEAD_BURST_MIN: u32 = 1_000;
-/// The minimum of `overhead_per_second`, so that senders can rely on this rate of frames without
-/// content being tolerated.
+/// The minimum of `overhead_per_second`, so that a sender can rely on any peer tolerating this rate
+/// of frames that carry no message, such as PING.
 pub const OVERHEAD_PER_SECOND_MIN: u32 = 100;
 /// The maximum number of fragmented messages that a sender has in progress at once.
 pub const LANES_STARTED_MAX: usize = 16;
-/// The maximum number of requests delivered to the application in one batch. Their replies may be
-/// large, and only once those are queued does the send buffer show whether the peer reads (W-59).
+/// The maximum number of requests delivered to the application in one batch.
+///
+/// Requests are held back while the peer does not read its replies, but that shows only once those
+/// replies are queued. Small batches limit how many large replies can pile up first (W-59).
 pub const REQUEST_BATCH_MAX: usize = 32;
 /// If a timer fires more than this late, the local event loop was stalled, and the delay does not
 /// count against the peer's timeouts (W-49).
 pub const LOCAL_STALL_MS: u32 = 100;
 
-/// The default time for which a gRPC peer may be silent or not read. It is long because a proxy
-/// stops reading while its own client does, and a PING then waits behind the data.
+/// The default time for which a gRPC peer may stay silent, or not read, before it is disconnected.
+///
+/// It is long because a proxy stops reading from us while its own client does not read, and our
+/// keepalive PING then waits behind the unread data.
 pub const GRPC_TIMEOUT_MS_DEFAULT: u32 = 120_000;
 
-/// The length of a Zeebe handshake: the preamble and the version.
+/// The length of a Zeebe handshake: a 4-byte hash of the cluster name and a 2-byte version.
 pub const ZEEBE_HANDSHAKE_BYTES: usize = 6;
 /// The maximum length of a Zeebe subject on the wire, where the length is a signed 16-bit integer.
 pub const ZEEBE_SUBJECT_BYTES_MAX: usize = i16::MAX as usize;
@@ -102,11 +109,11 @@ pub const ZEEBE_SUBJECT_BYTES_MAX: usize = i16::MAX as usize;
 pub const ZEEBE_GATHER_BYTES: usize = 16 * 1024;
 /// The maximum bytes of a compressed Zeebe stream that are decompressed before they are parsed.
 pub const ZEEBE_DECOMPRESS_BYTES: usize = 64 * 1024;
-/// The maximum expansion ratio of a compressed Zeebe stream, beyond an allowance of one message. It
-/// stops decompression bombs.
+/// The maximum ratio of decompressed to compressed bytes on a Zeebe connection, which stops
+/// decompression bombs. One message of the maximum size is allowed on top of it.
 pub const ZEEBE_DECOMPRESS_RATIO_MAX: u64 = 100;
-/// The maximum number of our outstanding Zeebe requests. The protocol advertises no window, so this
-/// limit is local.
+/// The maximum number of our outstanding Zeebe requests. A Zeebe peer advertises no limit, so this
+/// side chooses its own.
 pub const ZEEBE_OUTSTANDING_COUNT_MAX: usize = 1 << 16;
 
 /// Queued fragments are moved into the send buffer until it holds this many bytes.
@@ -114,8 +121,8 @@ pub const OUTPUT_CHUNK_BYTES: usize = FRAGMENT_BYTES_SENT;
 /// The maximum bytes that one `poll_output` returns, unless a single frame is longer. It is large
 /// enough for the output of one loop iteration to go out in one write.
 pub const OUTPUT_POLL_BYTES_MAX: usize = 160 * 1024;
-/// The send buffer records a frame boundary about every this many bytes. `poll_output` splits the
-/// output only at these boundaries.
+/// The approximate distance between the frame boundaries that the send buffer remembers.
+/// `poll_output` splits long output only at these boundaries.
 pub const OUTPUT_MARK_BYTES: usize = 32 * 1024;
 /// Requests are refused when the send buffer reaches this multiple of `output_bytes_high`.
 pub const REQUEST_OUTPUT_FACTOR: usize = 4;
@@ -179,7 +186,8 @@ pub struct Limits {
     pub liveness_timeout_ms: u32,
     /// The burst of frames without content, such as PING, that the peer may send: at least 1,000.
     pub overhead_burst: u32,
-    /// The sustained rate of frames without content that the peer may send: at least 100.
+    /// The sustained rate of frames that carry no message, such as PING, that the peer may send: at
+    /// least 100 per second.
     pub overhead_per_second: u32,
     /// The connection is closed after more than this many frames for unknown requests or streams.
     pub unknown_ids_max: u32,
@@ -196,10 +204,10 @@ pub struct Limits {
     /// The maximum number of concurrent calls on a gRPC connection; 0 for the limits on requests
     /// and streams together.
     pub grpc_calls_max: u32,
-    /// `ping_interval_ms` for gRPC connections; 0 for the default of
+    /// The interval between keepalive pings on gRPC connections; 0 for the default of
     /// [`Limits::grpc_ping_interval`].
     pub grpc_ping_interval_ms: u32,
-    /// `liveness_timeout_ms` for gRPC connections; 0 for the default of
+    /// The silence after which a gRPC connection is closed; 0 for the default of
     /// [`Limits::grpc_liveness_timeout`].
     pub grpc_liveness_timeout_ms: u32,
 }
@@ -244,11 +252,12 @@ pub struct LimitOutOfRange {
     pub name: &'static str,
     /// The rejected value.
     pub value: u64,
-    /// The minimum allowed, given the other limits.
+    /// The smallest value that this limit may have, given the other limits.
     pub min: u64,
-    /// The maximum allowed, given the other limits.
+    /// The largest value that this limit may have, given the other limits.
     pub max: u64,
-    /// Another limit that could be raised to allow the value, and the minimum it would need.
+    /// The name of another limit that could be raised to make the rejected value valid, and the
+    /// value that it would need.
     pub alternative: Option<(&'static str, u64)>,
 }
 

@@ -12,11 +12,14 @@ use crate::limits::Limits;
 use crate::table::Role;
 use crate::time::Time;
 
-/// The number of ticks in a ping interval.
+/// The number of steps ("ticks") into which the ping interval is divided. Ping times are rounded
+/// down to a tick, so that many connections share one wake-up.
 const TICKS_PER_INTERVAL: u64 = 50;
-/// An acceptor repeats its PING this many ticks early, so that it arrives before the dialer's is due.
+/// The accepting side pings this many ticks (fiftieths of the ping interval) early. Its PING then
+/// arrives before the dialer's own is due, and an idle dialer can skip that one.
 const ACCEPTOR_LEAD_TICKS: u64 = 2;
-/// Consecutive pings that an idle dialer may skip. The next one refreshes its round-trip time.
+/// The number of consecutive keepalive pings that an idle dialer may skip because it has just sent
+/// a PONG. It then sends one anyway, to refresh its estimate of the round-trip time.
 const SKIPPED_PINGS_MAX: u8 = 11;
 
 /// A partially received frame.
@@ -26,7 +29,8 @@ struct Partial {
     bytes: usize,
 }
 
-/// The liveness state of the peer.
+/// The state of one connection's keepalive pings, and of the timeouts that detect a dead or slow
+/// peer.
 #[derive(Debug)]
 pub(crate) struct Liveness {
     role: Role,
@@ -36,22 +40,22 @@ pub(crate) struct Liveness {
     /// The deadline for the peer's HELLO; `None` once it has arrived.
     hello_by: Option<Time>,
     last_input_at: Time,
-    /// The bytes of the last input that were not consumed. The driver passes them in again, which
-    /// must not count as activity of the peer.
+    /// The number of bytes left unparsed from the last input. They are passed in again with the
+    /// next input, and must not count as new activity of the peer.
     leftover: usize,
     partial: Option<Partial>,
     ping_at: Time,
     ping: Option<(u64, Time)>,
     pings: u64,
-    /// The time of the latest PONG sent since a ping was last due.
+    /// The time at which we last sent a PONG, if that was after our own ping was last due.
     pong_sent_at: Option<Time>,
-    /// The connection's message count when a ping was last due. If it is unchanged, it was idle.
+    /// The connection's total of sent and received messages when a ping was last due. If the total
+    /// is unchanged at the next ping, the connection was idle in between.
     messages: u64,
     skips_left: u8,
     rtt_ns: u64,
     /// Whether the peer has half-closed the connection, so that silence is expected. Pings
-    /// continue: if the peer is gone, writing them fails and the driver closes the connection
-    /// (W-56).
+    /// continue: if the peer is gone, writing them fails, which closes the connection (W-56).
     input_ended: bool,
 }
 
@@ -87,7 +91,8 @@ impl Liveness {
         self.ping_at = self.tick_after(now, TICKS_PER_INTERVAL);
     }
 
-    /// The tick at which a ping is due, at most one interval after the keepalive at `sent`.
+    /// The time at which the next ping is due: at most one ping interval after our PING or PONG at
+    /// `sent`.
     fn ping_time_after(&self, sent: Time) -> Time {
         match self.role {
             Role::Dialer => self.tick_after(sent, TICKS_PER_INTERVAL),
@@ -95,7 +100,8 @@ impl Liveness {
         }
     }
 
-    /// The last tick within `ticks` of `start`.
+    /// The time `ticks` fiftieths of the ping interval after `start`, rounded down to a multiple of
+    /// that step so that connections share wake-ups.
     fn tick_after(&self, start: Time, ticks: u64) -> Time {
         let tick = (u64::from(self.interval_ms) * 1_000_000 / TICKS_PER_INTERVAL).max(1);
         Time::from_nanos((start.as_nanos() / tick + ticks).saturating_mul(tick))
@@ -109,9 +115,11 @@ impl Liveness {
         }
     }
 
-    /// Tracks the minimum rate after parsing, which left `leftover` bytes. `partial` is whether
-    /// those are an incomplete frame. That frame is the same as in the last call unless `progress`
-    /// was made.
+    /// Tracks how fast an incomplete frame arrives, so that one below the minimum rate can time
+    /// out.
+    ///
+    /// Parsing has left `leftover` bytes, and `partial` is whether those are an incomplete frame.
+    /// It is the same frame as in the last call, unless `progress` shows that bytes were consumed.
     #[inline]
     pub(crate) fn note_parsed(
         &mut self,
@@ -199,7 +207,8 @@ impl Liveness {
         self.pong_sent_at = Some(now);
     }
 
-    /// Postpones a due ping if a PONG stands in for it, and returns whether one does.
+    /// Postpones a due PING if the PONG that an idle dialer sent recently has already shown the
+    /// peer that it is alive. Returns whether the PING was postponed.
     fn skip_ping(&mut self, now: Time, messages: u64) -> bool {
         let is_idle = std::mem::replace(&mut self.messages, messages) == messages;
         let may_skip = self.role == Role::Dialer && self.skips_left > 0 && !self.input_ended;

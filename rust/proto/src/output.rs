@@ -14,7 +14,8 @@ use crate::limits::{HEADER_BYTES, OUTPUT_CHUNK_BYTES, OUTPUT_MARK_BYTES, OUTPUT_
 /// The buffer capacity that an idle connection keeps.
 const IDLE_BYTES: usize = 4 * 1024;
 
-/// The queue and length of the chunk that was last returned to the driver and is not consumed yet.
+/// The bytes that were last handed out for writing and are not yet marked as sent: their length,
+/// and whether they are control frames or ordered frames.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Polled {
     #[default]
@@ -28,35 +29,38 @@ enum Polled {
 pub(crate) struct Output {
     control: Vec<u8>,
     ready: Vec<u8>,
-    /// The bytes at the front of `ready` that were already sent.
+    /// The number of bytes at the front of the buffer `ready` that were already sent.
     head: usize,
-    /// The total bytes ever appended to `ready`.
+    /// The total bytes ever appended to `ready`, the buffer of ordered (non-control) frames.
     written: u64,
-    /// The total bytes of `ready` that were sent.
+    /// The total bytes ever sent from `ready`, the buffer of ordered (non-control) frames.
     sent: u64,
-    /// The positions of frame boundaries at which `ready` may be split into chunks.
+    /// The offsets of some frame boundaries, counted like `written`. Output that is too long for
+    /// one write is split only at these.
     marks: VecDeque<u64>,
     marked: u64,
     polled: Polled,
     control_sent: u64,
-    /// The largest length of `ready` since the last call of `shrink`.
+    /// The largest length of the buffer `ready` since the last call of `shrink`.
     peak: usize,
-    /// Fragmented messages, which move into `ready` one fragment at a time.
+    /// The queues of fragmented messages, which move into the buffer `ready` one fragment at a
+    /// time.
     pub(crate) lanes: Lanes,
 }
 
 impl Output {
-    /// Queues a control frame, which overtakes all ordered frames.
+    /// Queues a control frame, such as CREDIT or PING, which is sent ahead of all queued messages.
     pub(crate) fn put_control(&mut self, header: Header, body: &[u8]) {
         put(&mut self.control, header, body);
     }
 
-    /// Queues the preface. It must be the first output, and is the only output that is not a frame.
+    /// Queues the magic bytes that start a ZT/1 connection. They must be the first output, and are
+    /// the only output that is not a frame.
     pub(crate) fn put_preface(&mut self, preface: &[u8]) {
         self.control.extend_from_slice(preface);
     }
 
-    /// Queues an ordered frame whose body is `fields` followed by `payload`.
+    /// Queues a frame behind all earlier ones. Its body is `fields` followed by `payload`.
     #[inline]
     pub(crate) fn put(&mut self, header: Header, fields: &[u8], payload: &[u8]) {
         let length = fields.len() + payload.len();
@@ -87,14 +91,15 @@ impl Output {
         }
     }
 
-    /// The total bytes of ordered frames ever queued, which is the position of the next frame.
+    /// The total bytes ever queued, excluding control frames. This is the offset of the next frame,
+    /// which has been sent once `sent` has passed it.
     #[inline]
     #[must_use]
     pub(crate) const fn written(&self) -> u64 {
         self.written
     }
 
-    /// The total bytes of ordered frames that were sent.
+    /// The total bytes sent, excluding control frames.
     #[inline]
     #[must_use]
     pub(crate) const fn sent(&self) -> u64 {
@@ -107,15 +112,15 @@ impl Output {
         self.sent + self.control_sent
     }
 
-    /// The bytes waiting to be sent, including those in lanes.
+    /// The bytes waiting to be sent, including the unsent fragments of large messages.
     #[inline]
     #[must_use]
     pub(crate) const fn bytes(&self) -> usize {
         self.control.len() + self.ready.len() - self.head + self.lanes.bytes()
     }
 
-    /// Moves fragments from the lanes into the ordered queue until it holds one chunk. Calls
-    /// `ended` with the header and end position of each frame that completes a message.
+    /// Moves fragments of large messages into the send buffer until it holds `OUTPUT_CHUNK_BYTES`.
+    /// Calls `ended` with the header and end offset of each frame that completes a message.
     pub(crate) fn fill(&mut self, mut ended: impl FnMut(Header, u64)) {
         while self.ready.len() - self.head < OUTPUT_CHUNK_BYTES {
             let Some(fragment) = self.lanes.next_frame() else {
@@ -128,7 +133,8 @@ impl Output {
         }
     }
 
-    /// The next bytes to send: all control frames if there are any, otherwise ordered frames.
+    /// The next bytes to send: all queued control frames if there are any, otherwise the oldest
+    /// other frames.
     pub(crate) fn chunk(&mut self) -> &[u8] {
         if !self.control.is_empty() {
             self.polled = Polled::Control(self.control.len());
@@ -153,7 +159,7 @@ impl Output {
         fitting.or_else(|| cuts.min()).unwrap_or(all)
     }
 
-    /// Removes the chunk last returned by `chunk`, which the driver has sent.
+    /// Removes the bytes last returned by `chunk`, which have been written to the socket.
     pub(crate) fn consume(&mut self) {
         match std::mem::replace(&mut self.polled, Polled::Nothing) {
             Polled::Nothing => {}
@@ -197,7 +203,8 @@ impl Output {
         }
     }
 
-    /// Discards all unsent output, for an acceptor whose HELLO must not be sent.
+    /// Discards all unsent output, including control frames. An acceptor that refuses the handshake
+    /// uses this to withhold its HELLO.
     pub(crate) fn drop_all(&mut self) {
         self.drop_messages();
         self.control.clear();
@@ -219,7 +226,7 @@ impl Output {
         self.marks.shrink_to(8);
     }
 
-    /// The allocated capacity of both queues, in bytes.
+    /// The allocated capacity of the buffers for control frames and for all other frames, in bytes.
     #[must_use]
     pub(crate) fn capacity(&self) -> usize {
         self.ready.capacity() + self.control.capacity()

@@ -8,7 +8,8 @@ use crate::time::{NANOS_PER_SECOND, Time};
 pub struct Overhead {
     burst: u32,
     per_second: u32,
-    /// Tokens in units of one billionth, so that filling by the nanosecond is exact.
+    /// The tokens in the bucket, counted in billionths of a token so that refilling by the
+    /// nanosecond is exact.
     tokens: u128,
     filled: Time,
     frames_seen: u64,
@@ -28,9 +29,10 @@ impl Overhead {
         }
     }
 
-    /// Takes one token, or returns `false` if the bucket is empty. `frames` is the total number of
-    /// messages received so far. Each earns one token; passing the total keeps the bucket off the
-    /// path of ordinary messages.
+    /// Takes one token from the bucket, or returns `false` if it is empty.
+    ///
+    /// `frames` is the total number of messages received so far, each of which earns one token.
+    /// Passing the total here spares ordinary messages from updating the bucket.
     pub fn spend(&mut self, now: Time, frames: u64) -> bool {
         self.fill(now, frames);
         let rest = self.tokens.checked_sub(units(1));
@@ -56,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn w_50_a_full_bucket_allows_exactly_its_burst() {
+    fn w_50_a_full_token_bucket_allows_exactly_its_burst_size_of_frames() {
         let mut bucket = Overhead::new(1_000, 100, Time::ZERO);
         for count in 1..=1_001 {
             assert_eq!(bucket.spend(Time::ZERO, 0), count <= 1_000, "frame {count}");
@@ -64,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn w_50_the_bucket_refills_one_token_every_ten_milliseconds() {
+    fn w_50_a_token_bucket_with_rate_100_refills_one_token_every_ten_milliseconds() {
         let mut bucket = Overhead::new(1, 100, Time::ZERO);
         assert!(bucket.spend(Time::ZERO, 0));
         let next = Time::ZERO.after_millis(10);
@@ -73,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn w_50_each_received_message_earns_one_token_up_to_the_burst() {
+    fn w_50_each_received_message_adds_a_token_to_the_rate_limit_bucket_until_it_is_full() {
         let mut bucket = Overhead::new(2, 100, Time::ZERO);
         assert!(bucket.spend(Time::ZERO, 0) && bucket.spend(Time::ZERO, 0));
         assert!(!bucket.spend(Time::ZERO, 0));

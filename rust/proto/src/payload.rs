@@ -13,7 +13,8 @@ pub enum Body<'a> {
     Borrowed(&'a [u8]),
     /// Bytes that the codec may keep, and copy to the output one fragment at a time.
     Owned(Bytes),
-    /// Bytes that are read only once the message is accepted, so that a refusal costs no copy.
+    /// Bytes that are read only once flow control has accepted the message, so that a refused
+    /// message costs no copy.
     Deferred(&'a dyn DeferredBytes),
 }
 
@@ -22,7 +23,7 @@ pub trait DeferredBytes {
     /// The number of bytes.
     fn size(&self) -> usize;
 
-    /// Returns the bytes. The first call makes the copy.
+    /// Returns the payload's bytes. The first call copies them from their source.
     fn bytes(&self) -> &Bytes;
 }
 
@@ -33,8 +34,8 @@ impl fmt::Debug for dyn DeferredBytes + '_ {
 }
 
 impl Body<'_> {
-    /// The payload's size in bytes. Limit checks use this, because it does not copy a deferred
-    /// payload.
+    /// The payload's size in bytes. Limit checks use this method because, unlike `as_slice`, it
+    /// does not make a `Deferred` payload copy its bytes.
     #[inline]
     #[must_use]
     pub fn size(&self) -> usize {
@@ -45,7 +46,7 @@ impl Body<'_> {
         }
     }
 
-    /// The payload's bytes. This makes the copy of a deferred payload.
+    /// The payload's bytes. For a `Deferred` payload, this triggers the copy from its source.
     #[inline]
     #[must_use]
     pub fn as_slice(&self) -> &[u8] {
@@ -130,8 +131,8 @@ impl Payload {
 }
 
 impl From<Range<usize>> for Payload {
-    /// The casts are lossless, because an input has at most [`crate::limits::INPUT_BYTES_MAX`]
-    /// bytes.
+    /// Refers to a range of the input. The casts to `u32` are lossless, because an input has at
+    /// most [`crate::limits::INPUT_BYTES_MAX`] bytes.
     #[inline]
     fn from(range: Range<usize>) -> Self {
         Self::Span {
@@ -153,7 +154,7 @@ struct Block {
 }
 
 impl Metadata {
-    /// The encoded pairs.
+    /// Returns the metadata's key-value pairs in their wire encoding.
     #[must_use]
     pub fn into_boxed_slice(self) -> Box<[u8]> {
         self.0.bytes

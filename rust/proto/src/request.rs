@@ -24,22 +24,24 @@ struct OutgoingRequest {
     /// The request's id, or 0 while the slot is free.
     id: u64,
     origin: Caller,
-    /// The position of the request's first byte in the output.
+    /// The offset of the request's first byte in the connection's output, which shows whether any
+    /// of it has been sent.
     position: u64,
     bytes: u32,
     subject: u16,
-    /// Whether the caller still awaits the reply. A cancelled or expired request keeps its slot
-    /// until the reply arrives.
+    /// Whether the caller still awaits the reply. A cancelled or expired request stays in the table
+    /// until its reply arrives.
     waiting: bool,
 }
 
-/// The number and budget cost of the outstanding requests on one subject.
+/// The number of outstanding requests on one subject, and the bytes that they count against the
+/// connection's budget.
 #[derive(Clone, Copy, Debug, Default)]
 struct Load {
     count: u32,
     cost: u64,
-    /// The request counter when this subject number was last reassigned. Requests up to it belong
-    /// to the former subject, and are not counted here.
+    /// The value of the request id counter when this subject number was last reassigned to another
+    /// name. Requests up to that value belong to the former name, and are not counted here.
     since: u64,
 }
 
@@ -51,16 +53,17 @@ pub(crate) struct Outgoing {
     counter: u64,
     in_flight: u32,
     waiting: u32,
-    /// The load of this node's own requests, indexed by subject number.
+    /// The number and bytes of this node's own outstanding requests, indexed by subject number.
     loads: Vec<Load>,
-    /// The load of requests that are forwarded for a gateway's clients.
+    /// The number and bytes of the outstanding requests forwarded for a gateway's clients.
     pub(crate) callers: Callers,
     deadlines: Deadlines,
 }
 
 impl Outgoing {
-    /// Whether this node may send a request of its own. The subject must stay within the peer's
-    /// per-subject `window`, and within its fair share of the connection's slots and bytes.
+    /// Whether flow control lets this node send a request of its own, as opposed to a forwarded
+    /// one. The subject must stay within the peer's per-subject `window`, and within its fair share
+    /// of the connection's limits on requests and bytes.
     #[inline]
     #[must_use]
     pub(crate) fn fits(
@@ -78,14 +81,15 @@ impl Outgoing {
             && held.allows_request(Claim::new(own.cost, bytes, own.count == 0), shares)
     }
 
-    /// The current and maximum request load at the peer, for the fair-share check of forwarded
-    /// requests.
+    /// The number and bytes of our outstanding requests and the peer's limits on them, from which a
+    /// gateway computes each client's fair share.
     #[must_use]
     pub(crate) fn bounds(&self, window: u32, held: &Held, shares: Shares) -> Bounds {
         Bounds::new(self.in_flight, held, window, shares)
     }
 
-    /// Whether all slots are in use, so that no subject may send a request.
+    /// Whether the connection's limit on outstanding requests is reached, so that no subject may
+    /// send another.
     #[must_use]
     pub(crate) fn is_full(&self, window: u32) -> bool {
         !is_fair(0, 1, self.in_flight.into(), request_slots(window).into())
@@ -103,7 +107,8 @@ impl Outgoing {
         self.load(subject).count == 0 && self.callers.is_idle(subject)
     }
 
-    /// Resets the load of a subject number that was reassigned to another name.
+    /// Resets the count of outstanding requests for a subject number that was reassigned to another
+    /// name.
     pub(crate) fn reset_subject(&mut self, subject: u16) {
         if let Some(load) = self.loads.get_mut(usize::from(subject)) {
             *load = Load {
@@ -132,8 +137,8 @@ impl Outgoing {
         }
     }
 
-    /// Allocates a slot for a request that has passed the flow-control checks, and returns its id.
-    /// `position` is where the request starts in the output.
+    /// Adds a request that has passed the flow-control checks to the table, and returns its id.
+    /// `position` is the offset of its first byte in the connection's output.
     #[inline]
     pub(crate) fn insert(
         &mut self,
@@ -201,9 +206,9 @@ impl Outgoing {
                 .is_some_and(|request| request.id == id)
     }
 
-    /// Frees a request's slot because its reply or fault has arrived. Returns the token,
-    /// `Some(None)` if the request was cancelled or has expired, or `None` if the id is not
-    /// outstanding.
+    /// Removes a request from the table because its reply or fault has arrived. Returns the token
+    /// that identifies its caller, `Some(None)` if the request was cancelled or has expired, or
+    /// `None` if the id is not outstanding.
     #[inline]
     pub(crate) fn complete(&mut self, id: u64, held: &mut Held) -> Option<Option<u64>> {
         let request = self.get_mut(id)?;
@@ -221,8 +226,8 @@ impl Outgoing {
         Some(waiting.then_some(origin.token))
     }
 
-    /// Marks a request as no longer awaited, and returns its token. The slot stays in use until the
-    /// reply arrives.
+    /// Marks a request as no longer awaited, and returns the token that identifies its caller. The
+    /// request stays in the table until its reply arrives.
     pub(crate) fn abandon(&mut self, id: u64) -> Option<u64> {
         let request = self.get_mut(id).filter(|request| request.waiting)?;
         request.waiting = false;
@@ -231,7 +236,8 @@ impl Outgoing {
         Some(token)
     }
 
-    /// Abandons the next request whose deadline has passed, and returns its id and token.
+    /// Marks the next request whose deadline has passed as no longer awaited, and returns its id
+    /// and its caller's token.
     pub(crate) fn pop_expired(&mut self, now: Time) -> Option<(u64, u64)> {
         loop {
             let id = self.deadlines.pop_due(now)?;
@@ -248,8 +254,9 @@ impl Outgoing {
         self.deadlines.next()
     }
 
-    /// Abandons all awaited requests, and returns their tokens and retry classes. `sent` is how
-    /// much output was sent: a request at or after that position never started.
+    /// Marks all requests as no longer awaited, and returns each caller's token and whether a retry
+    /// is safe. `sent` is the number of output bytes sent: a request at or after that offset never
+    /// reached the peer.
     pub(crate) fn take_waiting(&mut self, sent: u64) -> Vec<(u64, Retry)> {
         let waiting = self
             .slots
@@ -273,7 +280,7 @@ impl Outgoing {
         waiting.map(|request| request.id).collect()
     }
 
-    /// The number of slots in use, including those of cancelled requests.
+    /// The number of requests without a reply yet, including cancelled and expired ones.
     #[must_use]
     pub(crate) const fn in_flight(&self) -> u32 {
         self.in_flight
@@ -297,9 +304,10 @@ impl Outgoing {
 /// The progress of an incoming request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Status {
-    /// The slot is free.
+    /// No request occupies this slot of the table.
     Free,
-    /// The request is not with the application yet: its fragments are arriving, or it is postponed.
+    /// The request has not been delivered to the application yet: its fragments are still arriving,
+    /// or it is held back until the peer reads earlier replies.
     Arriving,
     /// The application is handling the request.
     Running,
@@ -316,8 +324,9 @@ struct IncomingRequest {
     deadline: Option<Time>,
     bytes: u32,
     status: Status,
-    /// The output position at which the slot's last reply ends. Until that much is sent, the peer
-    /// cannot know that the slot is free, so reusing it violates the window (W-27).
+    /// The output offset at which the reply to this slot's previous request ends. Until that much
+    /// is sent, the peer cannot know that the slot is free, so a request that reuses the slot
+    /// violates flow control (W-27).
     free_at: u64,
 }
 
@@ -329,14 +338,15 @@ const UNUSED: IncomingRequest = IncomingRequest {
     free_at: 0,
 };
 
-/// The result of checking a new incoming request or stream against the window.
+/// The result of checking a new incoming request or stream against the flow-control limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Admission {
-    /// Accepted: the slot is now allocated.
+    /// The request or stream is accepted, and now occupies its slot in the table.
     New,
-    /// The id does not increase, so the frame is dropped.
+    /// The id is not newer than the last accepted one, so the frame is dropped.
     Duplicate,
-    /// The slot is in use or out of range, or the bytes exceed the budget.
+    /// The peer has violated flow control: the table slot that the id names is in use or out of
+    /// range, or the bytes exceed the connection's budget.
     OverWindow,
 }
 
@@ -351,8 +361,9 @@ pub(crate) struct Incoming {
 }
 
 impl Incoming {
-    /// Checks a new request against the window and allocates its slot. `sent` is how much output
-    /// was sent.
+    /// Checks an incoming request against flow control, and stores it in the table slot that its id
+    /// names. `sent`, the number of output bytes sent, shows whether the slot's previous reply has
+    /// gone out.
     #[inline]
     pub(crate) fn admit(
         &mut self,
@@ -408,7 +419,8 @@ impl Incoming {
         entry.map_or(Status::Free, |entry| entry.status)
     }
 
-    /// Whether the counter in `id` is no greater than that of the last admitted request.
+    /// Whether `id` is not newer than the last accepted request, judged by the counter in its high
+    /// bits.
     #[must_use]
     pub(crate) const fn is_past(&self, id: u64) -> bool {
         id >> SLOT_BITS <= self.counter
@@ -466,8 +478,8 @@ impl Incoming {
         }
     }
 
-    /// Finishes a request whose reply is in the output and ends at `position`. The peer may reuse
-    /// the slot once that much is sent.
+    /// Finishes an incoming request whose reply is in the send buffer and ends at output offset
+    /// `position`. The peer may reuse the request's table slot once that much is sent.
     #[inline]
     pub(crate) fn complete(&mut self, id: u64, position: u64, held: &mut Held) {
         let Some(entry) = self.get_mut(id) else {
@@ -478,13 +490,13 @@ impl Incoming {
         self.running -= 1;
     }
 
-    /// The number of admitted requests whose reply is not completely in the output.
+    /// The number of accepted requests whose reply is not yet completely in the send buffer.
     #[must_use]
     pub(crate) const fn running(&self) -> u32 {
         self.running
     }
 
-    /// The total number of requests admitted on this connection.
+    /// The total number of incoming requests accepted on this connection.
     #[must_use]
     pub(crate) const fn begun(&self) -> u64 {
         self.begun

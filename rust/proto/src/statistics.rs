@@ -5,7 +5,7 @@
 pub struct Count {
     /// The number of messages.
     pub messages: u64,
-    /// Their total size in bytes, including metadata.
+    /// The total size of the counted messages in bytes, including metadata.
     pub bytes: u64,
 }
 
@@ -62,18 +62,18 @@ pub struct Statistics {
     pub requests_in_flight: u64,
     /// Incoming requests that we have not replied to yet.
     pub requests_running: u64,
-    /// The number of further requests that one subject could send, if all outstanding requests were
-    /// its own.
+    /// The number of further requests that flow control would allow on one subject, assuming that
+    /// all outstanding requests are on that subject.
     pub request_credit: u64,
-    /// The bytes of further requests that one subject could send, if everything in flight were its
-    /// own.
+    /// The bytes of further requests that flow control would allow on one subject, assuming that
+    /// everything in flight is on that subject.
     pub request_credit_bytes: u64,
     /// Open streams, whichever side opened them.
     pub streams_open: u64,
     /// The total announced length of partially received messages.
     pub assembly_bytes: u64,
-    /// The bytes of the connection budget that the peer uses. Consumed messages count until their
-    /// credit is sent.
+    /// The bytes that the peer's requests, messages and partial replies count against
+    /// `connection_bytes_max`. Consumed messages count until their credit is sent.
     pub held_bytes: u64,
     /// Bytes queued for the peer.
     pub output_bytes: u64,

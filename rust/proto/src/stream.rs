@@ -21,14 +21,16 @@ pub(crate) struct Stream {
     pub(crate) sent: Sender,
     /// The flow-control window of the messages that we receive.
     pub(crate) received: Receiver,
-    /// The budget cost of the STREAM_OPEN message, which is held until the stream closes.
+    /// The bytes that the STREAM_OPEN message counts against the connection's budget, until the
+    /// stream closes.
     pub(crate) opening: u64,
-    /// The output position at which our STREAM_OPEN ends. Until that much is sent, a control frame
-    /// for this stream would overtake it.
+    /// The output offset at which our STREAM_OPEN ends. Until that much is sent, a control frame
+    /// for this stream, such as CREDIT, would overtake the STREAM_OPEN.
     pub(crate) opening_end: u64,
     /// Whether the application has finished sending.
     pub(crate) finished: bool,
-    /// Whether our STREAM_END is in the output, as opposed to queued behind fragments.
+    /// Whether our STREAM_END is in the send buffer, as opposed to waiting behind a fragmented
+    /// message.
     pub(crate) end_written: bool,
     /// Whether we have reset the stream. Incoming messages are then discarded.
     pub(crate) reset_sent: bool,
@@ -38,10 +40,11 @@ pub(crate) struct Stream {
     pub(crate) opened_at: Option<Time>,
     /// Whether the local reader has taken all messages and is waiting for more.
     pub(crate) demand: Demand,
-    /// Whether the peer's reader is waiting for a message, which may then use the reserved part of
-    /// the budget.
+    /// Whether the peer has signalled that its reader is waiting. Our next message may then use the
+    /// part of the connection's byte budget that is reserved for awaited messages.
     pub(crate) is_awaited: bool,
-    /// The number of the peer's CREDIT frames that did not advance the message count.
+    /// The number of the peer's CREDIT frames that acknowledged no new message. Too many of them
+    /// count as flooding.
     pub(crate) bare_credits: u64,
 }
 
@@ -56,8 +59,8 @@ pub(crate) enum Demand {
 }
 
 impl Stream {
-    /// Whether the application has had a chance to serve the stream. A reset of such a stream does
-    /// not count towards the limit on reset floods (W-39).
+    /// Whether the application has had a chance to serve the stream. Only the peer's resets of
+    /// streams that had no such chance count as a rapid-reset flood (W-39).
     pub(crate) fn was_served(&self, now: Time) -> bool {
         self.opened_at < Some(now) || self.sent.count() > 0 || !self.is_sending()
     }
@@ -68,7 +71,8 @@ impl Stream {
         !self.finished && !self.reset_sent
     }
 
-    /// Whether both sides have ended and each has credited all of the other's messages (W-36).
+    /// Whether both sides have ended the stream, and each has returned credit for all of the
+    /// other's messages (W-36).
     #[must_use]
     pub(crate) fn is_closed(&self) -> bool {
         let settled = self.sent.is_settled() && self.received.is_settled();
@@ -76,7 +80,8 @@ impl Stream {
     }
 }
 
-/// An occupied slot. The full id distinguishes its stream from earlier ones in the same slot.
+/// An entry in the table of streams. Table slots are reused, so the full id is kept to distinguish
+/// this stream from earlier ones in the same slot.
 #[derive(Debug)]
 struct Slot {
     id: u64,
@@ -137,7 +142,8 @@ pub(crate) struct Streams {
 }
 
 impl Streams {
-    /// Creates an empty table. `role` determines bit 0 of the ids that this side assigns.
+    /// Creates an empty table of streams. The ids that this side assigns are odd if its `role` is
+    /// dialer, and even otherwise.
     #[must_use]
     pub(crate) fn new(role: Role) -> Self {
         let parity = u64::from(role == Role::Dialer);
@@ -197,7 +203,8 @@ impl Streams {
         }
     }
 
-    /// Whether the counter in `id` is no greater than that of the last stream opened by its side.
+    /// Whether `id` is not newer than the last stream that the same side opened, judged by the
+    /// counter in its high bits.
     #[must_use]
     pub(crate) fn is_past(&self, id: u64) -> bool {
         id >> SLOT_BITS <= self.side(id).counter
@@ -208,7 +215,8 @@ impl Streams {
         self.side_mut(id).get_mut(id).map(|slot| &mut slot.stream)
     }
 
-    /// Frees a stream's slot, if it exists, and releases its messages from both connection budgets.
+    /// Removes a stream, if it exists, and frees the bytes that its messages count against each
+    /// side's connection budget.
     pub(crate) fn remove(&mut self, id: u64, ours: &mut Held, theirs: &mut Held) {
         let is_theirs = self.is_theirs(id);
         let Some(stream) = self.side_mut(id).remove(id) else {
@@ -255,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn w_34_stream_slots_are_reused_but_stream_ids_are_not() {
+    fn w_34_a_new_stream_reuses_a_closed_streams_table_slot_but_gets_a_new_id() {
         let mut streams = Streams::new(Role::Acceptor);
         let (mut ours, mut theirs) = (Held::default(), Held::default());
         let first = streams.open(1).unwrap();

@@ -10,10 +10,11 @@ use crate::flow_control::{Held, Receiver, Sender, Total, Window};
 
 /// Subjects with this prefix carry ztransport's internal traffic, such as gossip.
 const RESERVED_PREFIX: &str = "zt/";
-/// Numbers are reused only once this many are assigned, or as many as the peer allows if that is
-/// fewer.
+/// Subject numbers are reassigned to new names only once this many are in use, or as many as the
+/// peer allows if that is fewer.
 const NUMBERS_KEPT: usize = 1_024;
-/// The maximum number of entries searched for a reusable number before a new one is assigned.
+/// The maximum number of subjects examined in search of a number that can be reassigned, before an
+/// unused number is taken instead.
 const SEARCH_MAX: usize = 64;
 
 fn index_of(number: u16) -> usize {
@@ -49,14 +50,14 @@ pub(crate) struct Outgoing {
     /// A cache of the last lookup, since consecutive messages often have the same subject.
     last: Option<(Arc<str>, u16)>,
     subjects: Vec<OutgoingSubject>,
-    /// The name that the placeholder number 0 stands for. It gets a real number only when a message
-    /// on it is actually sent.
+    /// The subject name for which the placeholder number 0 was last returned. The name gets a real
+    /// number only when a message on it is actually sent.
     unnumbered: String,
-    /// An always unused window, returned for the placeholder number 0.
+    /// An empty flow-control window, which stands in for that of a subject with no number yet.
     unsent: Sender,
     /// The number of subjects with messages that the peer has not credited yet.
     unsettled: usize,
-    /// The index at which the next search for a reusable number starts.
+    /// The index at which the next search for a subject number that can be reassigned starts.
     cursor: usize,
 }
 
@@ -80,27 +81,30 @@ impl Outgoing {
         self.numbers.get(name).copied().unwrap_or_default()
     }
 
-    /// Whether so many numbers are assigned that a new subject should try to reuse one.
+    /// Whether so many subject numbers are assigned that a new subject should try to reuse one.
     #[must_use]
     pub(crate) fn is_full(&self, max: u32) -> bool {
         self.subjects.len() >= NUMBERS_KEPT.min(max as usize)
     }
 
-    /// Makes the placeholder number 0 stand for `name`, until a message is sent on it.
+    /// Defers giving the subject `name` a number until a message is sent on it. Until then, the
+    /// placeholder number 0 stands for it.
     pub(crate) fn postpone(&mut self, name: &str) {
         name.clone_into(&mut self.unnumbered);
     }
 
-    /// Removes and returns the name that the placeholder number 0 stands for.
+    /// Removes and returns the subject name that is waiting for a number, for which the placeholder
+    /// 0 has stood so far.
     pub(crate) fn take_postponed(&mut self) -> String {
         std::mem::take(&mut self.unnumbered)
     }
 
     /// Assigns a number to a new subject, or returns `None` if none is available.
     ///
-    /// Once the table is full, this prefers to reuse a number whose messages are all credited and
-    /// that `is_free` of requests. Failing that, it takes a new number or, when `max` are assigned,
-    /// one that still has requests. The former subject loses its number.
+    /// Once many numbers are in use, this prefers to reassign one that has no uncredited messages
+    /// and, according to `is_free`, no outstanding requests. Failing that, it takes an unused
+    /// number or, when `max` are assigned, one that still has requests. The former subject loses
+    /// its number.
     pub(crate) fn insert(
         &mut self,
         name: &str,
@@ -130,8 +134,9 @@ impl Outgoing {
         Some(number)
     }
 
-    /// Searches up to `tries` entries for a reusable number. The search is round-robin, so that
-    /// each subject keeps its number for as long as possible.
+    /// Searches up to `tries` subjects for one without uncredited messages, whose number can be
+    /// reassigned. The search is round-robin, so that each subject keeps its number for as long as
+    /// possible.
     fn find_settled(&mut self, tries: usize, is_free: impl Fn(u16) -> bool) -> Option<usize> {
         let count = self.subjects.len();
         let mut candidates = (self.cursor..count).chain(0..self.cursor).take(tries);
@@ -148,15 +153,16 @@ impl Outgoing {
         subject.map_or(&self.unsent, |subject| &subject.credit)
     }
 
-    /// Whether `number` is assigned, or is the placeholder 0 with a name waiting for it.
+    /// Whether `number` is assigned to a subject, or is the placeholder 0 while a subject name is
+    /// waiting for its number.
     #[inline]
     #[must_use]
     pub(crate) fn contains(&self, number: u16) -> bool {
         index_of(number) < self.subjects.len() || number == 0 && !self.unnumbered.is_empty()
     }
 
-    /// Whether one more subject may have unconsumed one-way messages. Their numbers cannot be
-    /// reassigned, so a quarter of all numbers is kept free for requests and streams.
+    /// Whether one more subject may have one-way messages in flight. Such a subject's number cannot
+    /// be reassigned, so a quarter of the `max` numbers is kept free for requests and streams.
     #[inline]
     #[must_use]
     pub(crate) fn has_number(&self, max: u32) -> bool {
@@ -210,7 +216,8 @@ impl Outgoing {
 /// A subject that the peer sends on.
 #[derive(Debug)]
 pub(crate) struct IncomingSubject {
-    /// The local key of the name that this subject number currently stands for.
+    /// The local key by which events refer to the subject's name. It equals the peer's subject
+    /// number until the peer starts to reassign numbers.
     pub(crate) key: u16,
     /// The flow-control window of the peer's one-way messages on this subject.
     pub(crate) credit: Receiver,
@@ -230,18 +237,20 @@ struct Name {
 /// still be on their way to the application.
 #[derive(Debug, Default)]
 pub(crate) struct Incoming {
-    /// Indexed by the peer's subject number, minus one.
+    /// The state of each subject, indexed by the peer's number for it, minus one.
     subjects: Vec<IncomingSubject>,
-    /// Indexed by local key, minus one.
+    /// The subject names, indexed by the local key that events use for them, minus one.
     names: Vec<Name>,
     free: Vec<u16>,
-    /// Keys of names whose numbers were reassigned, which cannot be reused yet.
+    /// The local keys of subject names whose numbers the peer has reassigned. These keys cannot be
+    /// reused yet, because undelivered messages may refer to them.
     replaced: Vec<u16>,
 }
 
 impl Incoming {
-    /// Handles a SUBJECT frame and returns the name's key. Returns `None` unless `number` is the
-    /// next unassigned one within `max`, or one whose messages are all credited.
+    /// Handles a SUBJECT frame, which gives `name` a `number`, and returns the local key by which
+    /// events will refer to the name. Returns `None` unless `number` is the next unassigned one
+    /// within `max`, or one whose messages are all credited.
     pub(crate) fn insert(&mut self, number: u16, name: &str, max: u32) -> Option<u16> {
         let index = index_of(number);
         let is_next = index == self.subjects.len() && index < max as usize;
@@ -272,8 +281,9 @@ impl Incoming {
         u16::try_from(self.names.len()).ok()
     }
 
-    /// Makes the keys of replaced names reusable, since the application has handled all earlier
-    /// events. A key stays reserved while a message that `is_arriving` still refers to it.
+    /// Frees the local keys of subject names whose numbers the peer has reassigned. This is safe at
+    /// the start of an input, when the application has handled all earlier events. A key stays
+    /// reserved while `is_arriving` finds an undelivered message that refers to it.
     #[inline]
     pub(crate) fn begin_input(&mut self, is_arriving: impl Fn(u16) -> bool) {
         if !self.replaced.is_empty() {
@@ -302,7 +312,8 @@ impl Incoming {
         self.subjects.get_mut(index_of(number))
     }
 
-    /// The peer's number for the subject with this key, or `None` if that number was reassigned.
+    /// The peer's number for the subject that events refer to by the local `key`, or `None` if the
+    /// peer has reassigned that number.
     #[must_use]
     pub(crate) fn number_of(&self, key: u16) -> Option<u16> {
         let number = self.names.get(index_of(key))?.number;
@@ -322,7 +333,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn w_14_subject_numbers_are_consecutive_and_bounded() {
+    fn w_14_subject_numbers_are_assigned_consecutively_up_to_the_peers_limit() {
         let (mut ours, mut theirs) = (Outgoing::default(), Incoming::default());
         for (number, name) in [(1, "a"), (2, "b")] {
             assert_eq!(ours.insert(name, 2, |_| true), Some(number));
@@ -363,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn w_14_a_replaced_subject_keeps_its_key_until_its_messages_are_delivered() {
+    fn w_14_undelivered_messages_keep_their_subject_name_when_its_number_is_reassigned() {
         let mut theirs = Incoming::default();
         assert_eq!(theirs.insert(1, "a", 1), Some(1));
         assert_eq!(theirs.insert(1, "b", 1), Some(2));

@@ -6,7 +6,7 @@ use crate::limits::{
     FRAME_BODY_BYTES_MAX, HELLO_BYTES_MAX, SUBJECT_NAME_BYTES_MAX, TEXT_BYTES_MAX,
 };
 
-/// The side of a connection that a codec implements.
+/// Whether this side opened the connection or accepted it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     /// The side that opened the connection, and sends the first bytes.
@@ -15,7 +15,7 @@ pub enum Role {
     Acceptor,
 }
 
-/// The lifecycle state of a connection, as the driver sees it.
+/// The lifecycle state of a connection, in terms that apply to all protocols.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
     /// The handshake is not complete.
@@ -50,9 +50,9 @@ pub enum Phase {
 pub enum Verdict {
     /// Process the frame.
     Accept,
-    /// Ignore the frame, but charge it to the rate limit for frames without content.
+    /// Ignore the frame, but count it against the rate limit that stops floods of control frames.
     Skip,
-    /// Ignore the frame without counting it.
+    /// Ignore the frame without counting it against any limit, because the connection has failed.
     Discard,
     /// Fail the connection, because the frame type is not defined.
     Unknown,
@@ -60,8 +60,8 @@ pub enum Verdict {
     Refuse,
 }
 
-/// The state table has a column for each of the types 1 to 17, one for all skippable types, and one
-/// for all other undefined types.
+/// The number of columns in the state table: one for each of the frame types 1 to 17, one for all
+/// extension types that may be skipped, and one for all other undefined types.
 const COLUMNS: usize = 19;
 
 #[rustfmt::skip]
@@ -72,7 +72,7 @@ const TABLE: [[Verdict; COLUMNS]; 5] = {
         [A,      R,   R,  R,    A,    R,     R,   R,   R,   R,  R,    R,     R,   R,   R,     R,      R,      R,    U], // DialerHandshake
         [A,      R,   R,  R,    R,    R,     R,   R,   R,   R,  R,    R,     R,   R,   R,     R,      R,      R,    U], // AcceptorHandshake
         [R,      A,   A,  A,    A,    A,     A,   A,   A,   A,  A,    A,     A,   A,   A,     A,      A,      S,    U], // Open
-        [R,      A,   A,  A,    A,    A,     A,   A,   A,   A,  A,    A,     A,   A,   A,     A,      A,      S,    U], // Leaving
+        [R,      A,   A,  A,    A,    A,     A,   A,   A,   A,  A,    A,     A,   A,   A,     A,      A,      S,    U], // GoAwaySent
         [X,      X,   X,  X,    X,    X,     X,   X,   X,   X,  X,    X,     X,   X,   X,     X,      X,      X,    X], // Closed
     ]
 };
@@ -92,10 +92,10 @@ pub fn decide(phase: Phase, kind: u8) -> Verdict {
 enum Field {
     Zero,
     Set,
-    /// Nonzero in the first fragment of a message, and zero in the others.
+    /// The header field must be nonzero in the first fragment of a message, and zero in the others.
     SetFirst,
     Any,
-    /// Exactly one of subject and id is nonzero.
+    /// Exactly one of the header fields `subject` and `id` must be nonzero.
     OneOf,
 }
 

@@ -1,11 +1,11 @@
-//! Timestamps on the driver's clock.
+//! Timestamps, which the caller supplies because this crate never reads a clock.
 
 use std::num::NonZeroU64;
 
 /// Nanoseconds in one second.
 pub const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
-/// A point in time: nanoseconds since an epoch that the driver chooses, on a real or virtual clock.
+/// A point in time: nanoseconds since an epoch that the caller chooses, on a real or virtual clock.
 ///
 /// The value is stored plus one, so that `Option<Time>` takes no more space than a `u64`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_add_and_compare() {
+    fn timestamps_can_be_advanced_subtracted_and_compared() {
         let time = Time::from_nanos(5).after_micros(1).after_millis(1);
         assert_eq!(time.as_nanos(), 1_001_005);
         assert_eq!(time.saturating_since(Time::from_nanos(5)), 1_001_000);

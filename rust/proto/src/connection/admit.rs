@@ -1,4 +1,4 @@
-//! Admission of an incoming message: checks its id, window and subject.
+//! Decides whether to accept an incoming message, by its id, flow-control window and subject.
 
 use super::Connection;
 use super::message::{FirstFragment, key_of};
@@ -13,8 +13,9 @@ pub(super) fn over_window() -> Error {
 }
 
 impl Connection {
-    /// Checks a message's first frame against its window and charges it. Returns `false` if the
-    /// message is to be dropped, and an error if the peer has violated the protocol.
+    /// Checks an incoming message's first frame against flow control, and counts the message as
+    /// received. Returns `false` if the message is to be dropped, and an error if the peer has
+    /// violated the protocol.
     pub(super) fn admit(
         &mut self,
         kind: Kind,
@@ -45,7 +46,8 @@ impl Connection {
         }
     }
 
-    /// Checks an incoming request of `bytes` against the request window, and allocates its slot.
+    /// Checks an incoming request of `bytes` against the flow-control limits on requests, and
+    /// allocates its slot in the table of incoming requests.
     #[inline]
     pub(super) fn allocate_slot(&mut self, id: u64, bytes: usize) -> Admission {
         let limits = &self.settings.limits;

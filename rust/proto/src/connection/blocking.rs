@@ -1,8 +1,8 @@
 //! The sender's side of flow control: refuses messages that lack credit or buffer space, and emits
 //! an event when they may be retried.
 //!
-//! The connection never queues a refused message. It records only the flow and the message's size;
-//! the driver keeps the message and sends it again after the event.
+//! The connection never queues a refused message. It records only the subject or stream (the
+//! "flow") and the message's size; the caller keeps the message and sends it again after the event.
 
 use super::Connection;
 use crate::event::{Event, SendError};
@@ -10,22 +10,24 @@ use crate::flow_control::{Blocked, Claim, Flow, Limit, Need, Sender, Waiters, Wi
 use crate::frame::{Header, Kind};
 use crate::time::Time;
 
-/// The flows and requests that were refused. Each blocked flow gets one event when it may retry,
-/// and all requests share one.
+/// The subjects, streams and requests that flow control has refused to send. Each blocked subject
+/// or stream gets its own event when it may retry; all requests share one event.
 #[derive(Debug, Default)]
 pub(super) struct Blocking {
     pub(super) flows: Waiters,
-    /// Whether a flow is waiting for the send buffer to drain.
+    /// Whether a blocked subject or stream is waiting for the send buffer to drain.
     awaits_output: bool,
-    /// The time at which to wake more flows, in case those already woken send nothing.
+    /// The time at which to wake more blocked senders, in case those already woken send nothing.
     pub(super) retry_at: Option<Time>,
     pub(super) requests: RequestWaits,
-    /// Whether we have sent BLOCKED since the last CREDIT arrived.
+    /// Whether we have sent a BLOCKED frame, which asks the peer for flow-control credit, since its
+    /// last CREDIT frame arrived.
     pub(super) has_sent_blocked: bool,
     last: Blocked,
 }
 
-/// The resources that refused requests are waiting for. The driver queues the requests themselves.
+/// The resources for which refused requests are waiting. Only these flags are kept here: the code
+/// that drives the connection queues the requests and retries them.
 #[derive(Debug, Default)]
 pub(super) struct RequestWaits {
     pub(super) credit: bool,
@@ -35,8 +37,8 @@ pub(super) struct RequestWaits {
 }
 
 impl Connection {
-    /// Checks that a message of `bytes` has credit and buffer space. If not, registers its flow as
-    /// blocked and returns the refusal.
+    /// Checks that there is flow-control credit and send buffer space for a message of `bytes`. If
+    /// not, registers its subject or stream as blocked and returns the error.
     #[inline(always)]
     pub(super) fn check_flow(&mut self, flow: Flow, bytes: usize) -> Result<(), SendError> {
         let has_credit = match self.need(flow, bytes) {
@@ -92,8 +94,9 @@ impl Connection {
         high.saturating_sub(self.output.bytes()) as u64
     }
 
-    /// Registers a flow as blocked, records the limit responsible, and sends BLOCKED if necessary.
-    /// A flow that is refused twice is woken when the smaller of its messages fits.
+    /// Registers a subject or stream as blocked, records which limit refused its message, and asks
+    /// the peer for credit with BLOCKED if necessary. If it was blocked already, it is woken when
+    /// the smaller of the two refused messages fits.
     #[cold]
     fn block(&mut self, flow: Flow, bytes: usize, has_credit: bool) -> SendError {
         let bytes = bytes.min(self.blocking.flows.bytes(flow).unwrap_or(bytes));
@@ -148,8 +151,8 @@ impl Connection {
         )
     }
 
-    /// Returns the limit that refused the last message or opening of a stream, and clears that
-    /// record.
+    /// Returns the flow-control limit that last refused to send a message or to open a stream, and
+    /// forgets it.
     pub fn take_blocked(&mut self) -> Blocked {
         std::mem::take(&mut self.blocking.last)
     }
@@ -162,7 +165,8 @@ impl Connection {
         }
     }
 
-    /// Re-evaluates what a blocked flow needs, after its credit has changed.
+    /// Recomputes which resource a blocked subject or stream waits for, after its flow-control
+    /// credit has changed.
     pub(super) fn reconsider(&mut self, flow: Flow) {
         self.held_by_peer.was_freed = true;
         if let Some(bytes) = self.blocking.flows.bytes(flow) {
@@ -170,7 +174,8 @@ impl Connection {
         }
     }
 
-    /// Re-evaluates all blocked flows, after the peer's HELLO has raised the limits.
+    /// Recomputes which resource each blocked subject or stream waits for, after the peer's HELLO
+    /// has replaced the initial minimum limits with its own.
     pub(super) fn reconsider_all(&mut self) {
         self.held_by_peer.was_freed = true;
         for flow in self.blocking.flows.flows() {
@@ -178,22 +183,23 @@ impl Connection {
         }
     }
 
-    /// Removes a flow from the wait queues, which may let the next one proceed. Returns whether it
-    /// was waiting.
+    /// Removes a subject or stream from the queues of blocked senders, which may let the next in
+    /// line proceed. Returns whether it was blocked.
     pub(super) fn unblock(&mut self, flow: Flow) -> bool {
         let was_waiting = self.blocking.flows.remove(flow);
         self.held_by_peer.was_freed |= was_waiting;
         was_waiting
     }
 
-    /// Called after output was sent. The flows woken earlier have had their chance to send, so more
-    /// can be woken without waiting for `retry_at`.
+    /// Notes that output was sent. The blocked senders that were woken earlier have thus had their
+    /// chance to send, so more can be woken without waiting for the `retry_at` timer.
     pub(super) fn note_output_sent(&mut self) {
         self.blocking.awaits_output |= self.blocking.retry_at.is_some();
     }
 
-    /// Appends the events caused by commands or by sent output, rather than by input. While there
-    /// are any, [`poll_timeout`](Self::poll_timeout) returns [`Time::ZERO`].
+    /// Appends the events that did not come from input, but from the application's own calls or
+    /// from sending output. While any are pending, [`poll_timeout`](Self::poll_timeout) returns
+    /// [`Time::ZERO`].
     pub fn poll_events(&mut self, events: &mut Vec<Event>) {
         self.push_pending_events(events);
     }

@@ -46,7 +46,8 @@ impl Connection {
     }
 
     /// Replies to an incoming request. If the request was cancelled, a `Cancelled` fault is sent
-    /// instead of the payload, only to free the caller's slot.
+    /// instead of the payload, because the caller counts the request as outstanding until some
+    /// response arrives.
     pub fn reply(&mut self, id: u64, body: Body<'_>) -> Result<(), SendError> {
         if self.is_closed() {
             return Err(SendError::Closed);
@@ -115,8 +116,9 @@ impl Connection {
         Ok(())
     }
 
-    /// Writes a message as a single frame. Queues it in its lane instead if it needs fragments, or
-    /// if it must follow earlier messages in that lane.
+    /// Writes a message to the send buffer as a single frame. If the message needs fragments, or
+    /// must follow queued messages of the same subject or stream, it goes into their send queue
+    /// ("lane") instead.
     #[inline]
     pub(super) fn put_message(
         &mut self,

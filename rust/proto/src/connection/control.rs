@@ -90,8 +90,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Handles CANCEL. One for each admitted request is free; more are charged to the rate limit
-    /// for frames without content.
+    /// Handles a CANCEL frame. The peer may send one for each request that we have accepted; any
+    /// more count against the rate limit that stops floods of control frames.
     pub(super) fn handle_cancel(&mut self, id: u64, events: &mut Vec<Event>) -> Result<(), Error> {
         self.statistics.received.cancels += 1;
         if self.statistics.received.cancels > self.incoming.begun() {
@@ -115,7 +115,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Responds to PING with PONG, and sends all pending credit for subjects (W-33).
+    /// Responds to PING with PONG. Also sends all batched flow-control credit for one-way messages,
+    /// so that none is withheld indefinitely (W-33).
     pub(super) fn handle_ping(&mut self, frame: Frame<'_>) -> Result<(), Error> {
         self.charge_overhead()?;
         self.statistics.received.pings += 1;

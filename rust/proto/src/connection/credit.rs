@@ -1,4 +1,5 @@
-//! Sends and receives CREDIT frames, and responds to BLOCKED (W-31, W-32).
+//! Sends and receives flow-control credit in CREDIT frames, and responds to BLOCKED frames, with
+//! which a stalled sender asks for credit (W-31, W-32).
 
 use std::collections::BTreeSet;
 
@@ -11,18 +12,19 @@ use crate::frame::{Header, Kind, credit_body, read_credit};
 use crate::stream::Demand;
 use crate::time::Time;
 
-/// Credit that has not been sent to the peer yet.
+/// Tracks the flow-control credit that is being batched and has not been sent to the peer yet.
 #[derive(Debug, Default)]
 pub(super) struct Reports {
-    /// The flows whose credit must be sent if the peer sends BLOCKED.
+    /// The subjects and streams whose batched credit must be sent if the peer asks with BLOCKED.
     pub(super) flows: BTreeSet<Flow>,
-    /// The streams with a delayed acknowledgement. All are sent by `due_at`.
+    /// The ids of the streams whose acknowledgement is delayed for batching. All these
+    /// acknowledgements are sent by `due_at`.
     counts: Vec<u64>,
     pub(super) due_at: Option<Time>,
-    /// Whether the peer has sent BLOCKED since our last CREDIT.
+    /// Whether the peer has asked for credit with a BLOCKED frame since we last sent CREDIT.
     peer_is_blocked: bool,
-    /// The number of CREDIT frames sent. Each entitles the peer to one more BLOCKED, which
-    /// `blocked_frames` counts.
+    /// The number of CREDIT frames sent. Each entitles the peer to one more BLOCKED frame that does
+    /// not count as flooding; `blocked_frames` counts those that it has used.
     credits: u64,
     blocked_frames: u64,
 }
@@ -52,8 +54,8 @@ impl Connection {
                 Flow::Subject(subject)
             }
         };
-        // Any CREDIT is a response to our BLOCKED, so flows that are still blocked must send it
-        // again.
+        // The peer treats any CREDIT as the response to our BLOCKED frame, so BLOCKED must be sent
+        // again if a subject or stream still lacks credit.
         self.blocking.has_sent_blocked = false;
         self.reconsider(flow);
         Ok(())
@@ -86,7 +88,8 @@ impl Connection {
         if messages.ok_or_else(bad_credit)? == 0 {
             stream.is_awaited |= held == stream.sent.held() && stream.sent.is_taken();
             stream.bare_credits += 1;
-            // A legitimate reader sends up to two such credits per message (one when it waits, one
+            // This CREDIT acknowledges no new message, so limit such frames against flooding. A
+            // legitimate reader sends up to two per message (one when it waits for the message, one
             // when it takes the bytes), and one while it waits for the end of the stream.
             return match stream.bare_credits <= 2 * stream.sent.count() + 1 {
                 true => Ok(()),
@@ -101,7 +104,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Handles BLOCKED: sends all pending credit now, or as soon as there is some.
+    /// Handles the peer's BLOCKED frame, which asks for flow-control credit: sends all batched
+    /// credit now, or as soon as there is some.
     pub(super) fn handle_blocked(&mut self) -> Result<(), Error> {
         if self.reports.blocked_frames > self.reports.credits {
             self.charge_overhead()?;
@@ -195,11 +199,11 @@ impl Connection {
         }
     }
 
-    /// Records that the application has finished `count` more messages of a stream, and has taken
-    /// `bytes` more.
+    /// Records that the application has finished processing `count` more messages of a stream, and
+    /// has read `bytes` more from it.
     ///
-    /// CREDIT is sent immediately if half the window or everything received is consumed. Otherwise
-    /// a new count is sent after a short delay (W-32, W-38).
+    /// CREDIT is sent immediately if half the flow-control window or everything received is
+    /// consumed. Otherwise finished messages are acknowledged after a short delay (W-32, W-38).
     pub fn release_stream(&mut self, id: u64, count: u32, bytes: u64) {
         let window = self.settings.limits.stream_window();
         let Some(stream) = self.streams.get_mut(id) else {
@@ -218,9 +222,11 @@ impl Connection {
         self.respond_to_blocked();
     }
 
-    /// Notes that the application is waiting for the next message of a stream. Pending
-    /// acknowledgements are sent now. After BLOCKED, the peer also learns that the reader is
-    /// waiting, which lets it use the reserved part of the budget.
+    /// Notes that the application is waiting for the next message of a stream, and sends pending
+    /// acknowledgements now.
+    ///
+    /// A peer that has sent BLOCKED is also notified that the reader is waiting. It may then use
+    /// the part of the connection's byte budget that is reserved for awaited messages.
     pub fn await_stream(&mut self, id: u64) {
         let window = self.settings.limits.stream_window();
         let Some(stream) = self.streams.get_mut(id) else {
@@ -245,8 +251,9 @@ impl Connection {
         }
     }
 
-    /// Responds to BLOCKED for one stream. Sends its pending credit and, if the reader is waiting,
-    /// signals that by repeating the last CREDIT (W-32).
+    /// Responds to the peer's BLOCKED frame for one stream by sending the stream's batched credit.
+    /// If the application is waiting for a message, the last CREDIT is then repeated, which signals
+    /// that to the peer (W-32).
     fn report_stream(&mut self, id: u64) {
         self.flush_credit_stream(id);
         let Some(stream) = self.streams.get_mut(id) else {
@@ -259,8 +266,8 @@ impl Connection {
             return;
         }
         if stream.opening_end > self.output.sent() {
-            // CREDIT is a control frame, and would overtake our unsent STREAM_OPEN. Try again
-            // later.
+            // CREDIT is a control frame, so it would overtake this stream's STREAM_OPEN, which is
+            // still in the send buffer. Keep the stream listed, to try again later.
             return self.list_stream(id);
         }
         stream.demand = Demand::Reported;

@@ -119,8 +119,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Completes our request `id` because its reply or fault has arrived. Returns the token, or
-    /// `None` if the request is unknown or no longer awaited.
+    /// Completes our request `id` because its reply or fault has arrived. Returns the token that
+    /// identifies its caller, or `None` if the request is unknown or no longer awaited.
     pub(super) fn complete_request(&mut self, id: u64) -> Result<Option<u64>, Error> {
         if self.output.lanes.contains(Key::Request(id)) {
             return Err(Error::new(

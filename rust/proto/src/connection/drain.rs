@@ -27,18 +27,21 @@ use crate::fault::FaultCode;
 use crate::frame::{Header, Kind, LAST, read_reason, reason_body};
 use crate::table::Phase;
 
-/// The CONFIRM counts of both sides.
+/// Both sides' counts of delivered one-way messages, which they exchange in CONFIRM frames during a
+/// graceful shutdown.
 #[derive(Debug, Default)]
 pub(super) struct Confirmations {
     /// The number of the peer's one-way messages that our application has received.
     delivered: u64,
-    /// The count in the last CONFIRM that we sent.
+    /// The number of delivered one-way messages that our last CONFIRM frame reported.
     reported: u64,
-    /// Whether we have sent CONFIRM with LAST, promising to start nothing new.
+    /// Whether we have sent a CONFIRM frame with the flag LAST, which promises that we start no new
+    /// request, one-way message or stream.
     last_sent: bool,
     /// The number of our one-way messages that the peer has confirmed.
     peer_delivered: u64,
-    /// Whether the peer has sent CONFIRM with LAST.
+    /// Whether the peer has sent a CONFIRM frame with the flag LAST, which promises that it starts
+    /// no new request, one-way message or stream.
     last_received: bool,
 }
 
@@ -98,8 +101,8 @@ impl Connection {
         (self.input_ended || is_settled) && self.incoming.running() == 0 && is_flushed
     }
 
-    /// Records that the application has received all one-way messages returned so far. While the
-    /// connection is draining, this sends CONFIRM.
+    /// Records that all one-way messages parsed so far have reached the application. During a
+    /// graceful shutdown, this reports their number to the peer in a CONFIRM frame.
     pub fn confirm(&mut self) {
         self.confirmations.delivered = self.statistics.received.sends.messages;
         self.put_confirm();
@@ -120,8 +123,9 @@ impl Connection {
         self.is_draining() && self.confirmations.reported < self.statistics.received.sends.messages
     }
 
-    /// While draining, queues a CONFIRM if the count has grown or LAST can now be set. As an
-    /// ordered frame, it follows everything that this side has begun.
+    /// During a graceful shutdown, queues a CONFIRM frame if more one-way messages were delivered,
+    /// or if its flag LAST can now promise that we start nothing new. CONFIRM does not overtake
+    /// other frames, so it follows everything that this side has begun.
     pub(super) fn put_confirm(&mut self) {
         if !self.is_draining() || !self.hello_received || self.is_closed() {
             return;
@@ -165,14 +169,16 @@ impl Connection {
         undelivered.min(self.subjects.unconsumed())
     }
 
-    /// Whether the peer has received all our one-way messages on `subject`. While draining, the
-    /// peer sends credit immediately, so the result is up to date.
+    /// Whether the peer has received all our one-way messages on `subject`. This relies on the
+    /// peer's flow-control credit, which is up to date during a graceful shutdown because it is not
+    /// batched then.
     #[must_use]
     pub fn has_delivered_on(&self, subject: &str) -> bool {
         self.unconfirmed() == 0 || self.subjects.is_settled(subject)
     }
 
-    /// Whether the peer has confirmed all our one-way messages and promised to start nothing new.
+    /// Whether the peer has confirmed all our one-way messages, and promised to start no new
+    /// request, one-way message or stream.
     fn is_confirmed(&self) -> bool {
         self.confirmations.last_received && self.unconfirmed() == 0
     }

@@ -1,4 +1,5 @@
-//! Input: the preface, framing, and fast paths for common frames.
+//! Parses the bytes received on a ZT/1 connection: the preface, then frames, with fast paths for
+//! the common ones.
 
 use std::ops::Range;
 
@@ -185,7 +186,8 @@ impl Connection {
         }))
     }
 
-    /// Validates a frame by its header alone, and returns the state table's action for it.
+    /// Validates a frame by its header alone, and returns whether the connection's current state
+    /// requires processing or ignoring the frame.
     fn check_header(&self, header: &Header) -> Result<Verdict, Error> {
         let verdict = table::decide(self.phase, header.kind);
         match (verdict, Kind::from_wire(header.kind)) {

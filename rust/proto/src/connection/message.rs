@@ -14,7 +14,7 @@ use crate::limits::{FRAGMENT_BYTES_MAX, FRAGMENT_BYTES_MIN};
 use crate::metadata;
 use crate::time::Time;
 
-/// The fields of a first fragment.
+/// The parsed fields of a message's first frame, which may be its only one.
 pub(super) struct FirstFragment {
     deadline: Option<Time>,
     /// The payload length of the whole message.
@@ -71,8 +71,8 @@ impl Connection {
         self.begin(kind, &frame, &first, subject)
     }
 
-    /// Translates the peer's subject number to the local key. Replies and stream messages have no
-    /// subject, and get 0.
+    /// Translates the peer's subject number to the local key by which events refer to that subject.
+    /// Replies and stream messages have no subject, and get 0.
     fn find_subject(&self, kind: Kind, number: u16) -> Result<u16, Error> {
         if matches!(kind, Kind::Reply | Kind::StreamData) {
             return Ok(0);
@@ -202,8 +202,9 @@ impl Connection {
         self.deliver(kind, frame.header.id, complete, events)
     }
 
-    /// Handles a continuation fragment that has no partial message. It is dropped if its message
-    /// may have been dropped; otherwise it is a protocol error.
+    /// Handles a continuation fragment for which no message is being reassembled. The fragment is
+    /// ignored if we may have discarded the start of its message, as after a reset; otherwise it is
+    /// a protocol error.
     fn handle_stray_fragment(&mut self, kind: Kind, id: u64) -> Result<(), Error> {
         let nothing = || Error::new(Reason::BadFrame, "a fragment continues no message");
         match kind {

@@ -41,20 +41,21 @@ mod subject;
 mod timeout;
 mod transmit;
 
-/// One ZT/1 connection: bytes, commands and a time in; bytes, events and a next deadline out.
+/// One ZT/1 connection: bytes, send calls and the time go in; bytes, events and the next deadline
+/// come out.
 ///
-/// The driver repeats three steps. It calls the `handle_*` methods and commands, sends everything
-/// that [`poll_output`](Self::poll_output) returns, and only then waits for input or for
+/// The code that drives it repeats three steps. It calls the `handle_*` and sending methods, writes
+/// everything that [`poll_output`](Self::poll_output) returns, and only then waits for input or for
 /// [`poll_timeout`](Self::poll_timeout). An error from `handle_*` is fatal, but the output may hold
 /// one last frame that reports it to the peer.
 #[derive(Debug)]
 pub struct Connection {
     role: Role,
     settings: Arc<Settings>,
-    /// The most recent time passed in by the driver.
+    /// The current time, as last passed in by the caller. The connection never reads a clock.
     now: Time,
     phase: Phase,
-    /// Whether the dialer's preface has yet to arrive.
+    /// Whether the magic bytes with which a dialer starts the connection have yet to arrive.
     preface_due: bool,
     /// The peer's identity and limits. Until its HELLO arrives, these are the protocol's minimums.
     peer: Box<Hello>,
@@ -76,7 +77,7 @@ pub struct Connection {
     peer_subjects: subjects::Incoming,
     streams: Streams,
     assembly: Assembly,
-    /// The rate limit for incoming frames without content.
+    /// The rate limit against floods of incoming frames that carry no message, such as PING.
     overhead: Overhead,
     /// The bytes that our requests and messages occupy in the peer's connection budget.
     held_by_peer: Held,
@@ -85,12 +86,13 @@ pub struct Connection {
     reports: Reports,
     /// The rate limit for streams that the peer resets before the application could serve them.
     resets: Overhead,
-    /// The rate limit for avoidable resets that we send to an older peer, which counts every reset
-    /// as flooding (W-39).
+    /// The rate limit for the stream resets that we could avoid by reading the stream to its end.
+    /// It applies to older peers, which count every reset as flooding (W-39).
     optional_resets: Overhead,
     liveness: Liveness,
     blocking: Blocking,
-    /// Events caused by commands, which the next `handle_*` or `poll_events` call returns.
+    /// Events caused by the application's own calls rather than by input. The next `handle_*` or
+    /// `poll_events` call returns them.
     pending: Vec<Event>,
     statistics: Statistics,
     confirmations: Confirmations,
@@ -98,14 +100,16 @@ pub struct Connection {
     late_frames: u64,
 }
 
-/// The burst and rate of avoidable resets to a peer without `BYTE_CREDIT`. Both are a fraction of
-/// what such a peer tolerates, which leaves the rest for unavoidable resets.
+/// The burst and rate of avoidable stream resets that we send to an older peer, one without the
+/// capability `BYTE_CREDIT`. Such a peer counts every reset as flooding, so both values are a
+/// fraction of what it tolerates, which leaves the rest for unavoidable resets.
 const OPTIONAL_RESETS_BURST: u32 = 200;
 const OPTIONAL_RESETS_PER_SECOND: u32 = 10;
 
 impl Connection {
     /// Creates the state of a connection that was established at `now`. A dialer queues its preface
-    /// and HELLO immediately, and may already send within the initial windows.
+    /// and HELLO immediately. Before the peer's HELLO arrives, it may already send within the
+    /// minimum limits that every peer supports.
     #[must_use]
     pub fn new(role: Role, settings: Arc<Settings>, now: Time) -> Self {
         let limits = &settings.limits;
@@ -254,8 +258,8 @@ impl Connection {
         statistics
     }
 
-    /// Fails the connection with an error that the driver detected, such as a rejected identity.
-    /// The peer gets a FAULT. An acceptor that has sent nothing yet withholds its HELLO.
+    /// Fails the connection with an error found outside the codec, such as a rejected identity. The
+    /// peer gets a FAULT frame. An acceptor that has sent nothing yet withholds its HELLO.
     pub fn refuse(&mut self, error: &Error) {
         if self.phase != Phase::Closed {
             if self.role == Role::Acceptor && self.output.sent_total() == 0 {
@@ -300,7 +304,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Charges a frame without content to the rate limit, and fails if that is exceeded.
+    /// Counts a frame that carries no message, such as PING, against the rate limit for such
+    /// frames. Fails if the peer has exceeded that limit.
     fn charge_overhead(&mut self) -> Result<(), Error> {
         if self.overhead.spend(self.now, self.messages_received()) {
             return Ok(());

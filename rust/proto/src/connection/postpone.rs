@@ -10,7 +10,10 @@ impl Connection {
     }
 
     /// The number of events at which to stop parsing an input that has contained `requests` new
-    /// requests so far. The limit drops once they make a full batch.
+    /// requests so far.
+    ///
+    /// Parsing stops early after a full batch of requests, so that their replies are queued, and
+    /// show whether the peer reads them, before more requests start.
     #[inline]
     pub(super) fn events_max(&self, requests: u64, events_max: usize) -> usize {
         match requests < REQUEST_BATCH_MAX as u64 {
@@ -19,8 +22,8 @@ impl Connection {
         }
     }
 
-    /// Whether a new request must be held back, because of unread replies or to keep requests in
-    /// order.
+    /// Whether an incoming request must be held back from the application: either the peer has left
+    /// too many replies unread, or earlier requests are held back and must start first.
     #[inline]
     pub(super) fn must_postpone(&self) -> bool {
         self.has_unread_replies() || !self.postponed.is_empty()

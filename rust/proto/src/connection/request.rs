@@ -11,7 +11,7 @@ use crate::time::Time;
 
 impl Connection {
     /// Sends a request, and returns its id for [`cancel`](Self::cancel). The outcome arrives as a
-    /// `Reply`, `Fault` or `Expired` event with the caller's token.
+    /// `Reply`, `Fault` or `Expired` event, which carries the opaque token given in `origin`.
     pub fn request(
         &mut self,
         now: Time,
@@ -65,12 +65,14 @@ impl Connection {
         Ok(())
     }
 
-    /// Records that a request lacks credit and returns the refusal. Sends BLOCKED if credit for
-    /// messages would free enough of the budget.
+    /// Records that a request lacks flow-control credit, and returns the error. If the request
+    /// would fit once the peer credits our one-way and stream messages, asks for that credit with a
+    /// BLOCKED frame.
     fn refuse_request(&mut self, caller: u64, subject: u16, bytes: usize) -> SendError {
         self.blocking.requests.credit = true;
-        // The request is retried after every reply anyway, so BLOCKED helps only if uncredited
-        // messages are the sole obstacle.
+        // Requests and messages share the peer's byte budget. A refused request is retried after
+        // every reply anyway, so asking for credit helps only if the request would fit without the
+        // messages' bytes.
         let held = Held {
             messages: 0,
             ..self.held_by_peer
@@ -81,8 +83,9 @@ impl Connection {
         self.request_refusal(caller)
     }
 
-    /// Chooses the error that shows how much is blocked: all requests (`WouldBlock`), all of this
-    /// caller's (`NoShare`), or only those on this subject (`NoCredit`).
+    /// Chooses the error for a request that flow control has refused. It shows which requests are
+    /// blocked: all (`WouldBlock`), all of this caller's (`NoShare`), or only those on this subject
+    /// (`NoCredit`).
     fn request_refusal(&self, caller: u64) -> SendError {
         if self.outgoing.is_full(self.peer.request_window_count) {
             SendError::WouldBlock
@@ -139,8 +142,9 @@ impl Connection {
         }
     }
 
-    /// Writes a request. Its first frame bypasses the lanes, because request ids must increase on
-    /// the wire.
+    /// Writes a request to the send buffer. Only its later fragments wait in a round-robin send
+    /// queue: the first frame is written at once, because the peer drops a request whose id is
+    /// lower than that of an earlier one.
     #[inline]
     fn put_request(
         &mut self,
@@ -182,8 +186,9 @@ impl Connection {
         }
     }
 
-    /// Cancels our request and sends CANCEL. The request keeps its slot in the window until the
-    /// peer replies. Returns its token, or `None` if it is already finished or cancelled.
+    /// Cancels our request and sends CANCEL. The request counts as outstanding for flow control
+    /// until the peer replies. Returns the token that identifies its caller, or `None` if it is
+    /// already finished or cancelled.
     pub fn cancel(&mut self, now: Time, id: u64) -> Option<u64> {
         self.now = now;
         let token = self.outgoing.abandon(id)?;
@@ -200,8 +205,9 @@ impl Connection {
         }
     }
 
-    /// Drops a request's unsent fragments and queues CANCEL. It is an ordered frame, so that it
-    /// cannot overtake the fragments that are already in the output.
+    /// Drops a request's unsent fragments and queues a CANCEL frame. Unlike a control frame, CANCEL
+    /// keeps its place in the send buffer, so it cannot overtake the request's fragments that are
+    /// already there.
     pub(super) fn put_cancel(&mut self, id: u64) {
         if !self.is_closed() {
             self.output.lanes.remove(Key::Request(id));

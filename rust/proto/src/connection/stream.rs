@@ -1,4 +1,5 @@
-//! Streams: the frames that open and end them, and the commands.
+//! Opens, sends on, ends and resets streams, and handles the peer's frames that open, end or reset
+//! them.
 
 use super::Connection;
 use super::admit::over_window;
@@ -40,7 +41,8 @@ impl Connection {
         }
     }
 
-    /// Charges a stream's opening message to the connection budget, until the stream closes.
+    /// Counts the message that opened a stream against the receiver's byte budget for the
+    /// connection, until the stream closes.
     fn hold_opening(&mut self, id: u64, bytes: usize) {
         let held = if self.streams.is_theirs(id) {
             &mut self.held_locally
@@ -111,8 +113,9 @@ impl Connection {
         if !stream.was_served(self.now) && self.streams.is_theirs(id) {
             self.charge_reset()?;
         }
-        // Respond with a reset. If we have already reset the stream, that frame may still be in the
-        // lane that is dropped below, and must then be written again.
+        // Respond to the peer's reset with our own. If we have already reset the stream, that frame
+        // may still be in the stream's send queue, which is dropped below, so it must be written
+        // again.
         if must_notify || self.output.lanes.contains(Key::Stream(id)) {
             let body = reason_body(FaultCode::Cancelled, "");
             self.output
@@ -129,7 +132,8 @@ impl Connection {
     }
 
     /// Handles STREAM_RESET or CREDIT for a stream that is not open. Such a frame may legitimately
-    /// cross the stream's close, so one per stream is free. More are charged to the rate limit.
+    /// be in flight when the stream closes, so one per stream is tolerated. Any more count against
+    /// the rate limit that stops floods of control frames.
     pub(super) fn handle_late_frame(&mut self, id: u64) -> Result<(), Error> {
         if !self.streams.is_past(id) {
             return self.drop_unknown_id();
@@ -148,7 +152,8 @@ impl Connection {
         self.unblock(Flow::Stream(id));
     }
 
-    /// Removes the stream if both sides have ended it and credited all its messages.
+    /// Removes a stream if both sides have ended it, and have returned flow-control credit for all
+    /// its messages.
     pub(super) fn settle_stream(&mut self, id: u64) {
         let Some(stream) = self.streams.get_mut(id) else {
             return;
@@ -162,7 +167,8 @@ impl Connection {
         }
     }
 
-    /// Records that our STREAM_END is in the output, which may close the stream.
+    /// Records that our STREAM_END has reached the send buffer, which may be the last condition for
+    /// closing the stream.
     pub(super) fn note_end_written(&mut self, id: u64) {
         if let Some(stream) = self.streams.get_mut(id) {
             stream.end_written = true;
@@ -170,8 +176,8 @@ impl Connection {
         }
     }
 
-    /// Opens a stream on `subject` and returns its id. `body` is limited to 64 KiB, and is not
-    /// acknowledged.
+    /// Opens a stream on `subject` and returns its id. `body` is sent with the opening frame; it is
+    /// limited to 64 KiB and, unlike the stream's messages, is not acknowledged.
     #[expect(
         clippy::needless_pass_by_value,
         reason = "every command that sends takes a Body"
@@ -236,8 +242,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Ends our direction of a stream; the peer may continue to send. The stream gets no further
-    /// credit events.
+    /// Ends our direction of a stream; the peer may continue to send. No more `StreamCredit` events
+    /// are emitted for the stream.
     pub fn stream_finish(&mut self, id: u64) -> Result<(), SendError> {
         if self.is_closed() {
             return Err(SendError::Closed);
@@ -279,17 +285,19 @@ impl Connection {
         self.settle_stream(id);
     }
 
-    /// Whether a stream may be reset now instead of being read to its end. A peer without
-    /// `BYTE_CREDIT` counts every reset of a stream that we opened as flooding, so those resets are
-    /// rate-limited, and `true` uses up one of them (W-39).
+    /// Whether a stream may be reset now instead of being read to its end.
+    ///
+    /// An older peer, without the capability `BYTE_CREDIT`, counts every reset of a stream that we
+    /// opened as flooding. Those resets are therefore rate-limited, and a result of `true` uses up
+    /// one of them (W-39).
     pub fn spend_optional_reset(&mut self, now: Time, id: u64) -> bool {
         self.peer.has_byte_credit()
             || self.streams.is_theirs(id)
             || self.optional_resets.spend(now, 0)
     }
 
-    /// Queues STREAM_END or STREAM_RESET after the stream's messages. Returns whether it went
-    /// straight to the output, rather than into the stream's lane.
+    /// Queues STREAM_END or STREAM_RESET after the stream's messages. Returns whether the frame
+    /// went straight into the send buffer, rather than waiting behind a fragmented message.
     fn put_last(&mut self, kind: Kind, id: u64, body: Vec<u8>) -> bool {
         let (key, header) = (Key::Stream(id), Header::new(kind, 0, 0, id));
         let is_next = !self.output.lanes.contains(key);

@@ -7,8 +7,8 @@ use crate::frame::{Header, Kind};
 use crate::limits::SUBJECT_NAME_BYTES_MAX;
 
 impl Connection {
-    /// Returns the number to pass to sending commands for the subject `name`, and announces it to
-    /// the peer on first use.
+    /// Returns the number by which the sending methods identify the subject `name`, and announces
+    /// it to the peer on first use.
     ///
     /// The number is valid only until the next call, which may reassign an idle number to another
     /// name. If `name` may have to reuse a number, this returns the placeholder 0. The real number
@@ -36,8 +36,8 @@ impl Connection {
         self.announce(name)
     }
 
-    /// Returns the subject number to send with, assigning a real one if `subject` is the
-    /// placeholder 0.
+    /// Returns the subject number to put in an outgoing frame. If `subject` is 0, the placeholder
+    /// for a name that has no number yet, a number is assigned and announced to the peer now.
     #[inline]
     pub(super) fn assign_number(&mut self, subject: u16) -> Result<u16, SendError> {
         if subject > 0 {

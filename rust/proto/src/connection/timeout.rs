@@ -63,7 +63,8 @@ impl Connection {
         self.push_pending_events(events);
     }
 
-    /// Releases the memory that was not needed since a ping was last due (W-53).
+    /// Releases buffer and table memory that went unused during the last ping interval, so that an
+    /// idle connection stays small (W-53).
     fn shrink(&mut self) {
         self.assembly.shrink();
         if self.output.is_empty() {
@@ -73,7 +74,8 @@ impl Connection {
         }
     }
 
-    /// Sends a keepalive PING, unless one is outstanding or a PONG stands in for it (W-48).
+    /// Sends a keepalive PING, unless the last one still awaits its PONG, or a PONG that we sent
+    /// recently has already shown the peer that we are alive (W-48).
     fn ping(&mut self) {
         let messages = self.statistics.sent.messages() + self.statistics.received.messages();
         if let Some(value) = self.liveness.ping(self.now, messages) {

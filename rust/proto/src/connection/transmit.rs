@@ -1,4 +1,4 @@
-//! Hands the send buffer's bytes to the driver.
+//! Hands the bytes in the send buffer to the code that writes them to the socket.
 
 use super::Connection;
 use crate::frame::Kind;

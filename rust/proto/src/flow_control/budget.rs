@@ -1,4 +1,5 @@
-//! The connection budget: the limit on the bytes that all flows have in flight together.
+//! The connection budget: the limit on the bytes that all subjects and streams ("flows") have in
+//! flight together.
 //!
 //! The receiver enforces only the totals (W-54). The sender divides them by two rules of its own:
 //!
@@ -10,8 +11,8 @@
 use super::{MESSAGE_OVERHEAD_BYTES, SMALL_FLOW_BYTES_MAX};
 use crate::limits::{Limits, REQUEST_WINDOW_COUNT_CEILING};
 
-/// The maximum number of outstanding requests over all subjects, given the per-subject `window`
-/// (W-25).
+/// The maximum number of outstanding requests on a connection, given the maximum `window` for one
+/// subject (W-25).
 #[inline]
 #[must_use]
 pub const fn request_slots(window: u32) -> u32 {
@@ -23,12 +24,13 @@ pub const fn request_slots(window: u32) -> u32 {
     }
 }
 
-/// The division of `connection_bytes_max` among requests, messages and replies (W-54).
+/// The division of a receiver's memory budget for one connection, `connection_bytes_max`, among
+/// requests, messages and replies (W-54).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shares {
-    /// The receiver's `connection_bytes_max`.
+    /// The whole budget in bytes: the receiver's `connection_bytes_max`.
     pub bytes: u64,
-    /// The receiver's `message_bytes_max`.
+    /// The size of the largest message that the receiver accepts: its `message_bytes_max`.
     pub message_bytes: u32,
 }
 
@@ -48,7 +50,7 @@ impl Shares {
         self.bytes / 2
     }
 
-    /// The maximum byte window of one subject or stream.
+    /// The most bytes that one subject or stream may have in flight.
     #[inline]
     #[must_use]
     pub const fn flow(self) -> u64 {
@@ -75,34 +77,35 @@ impl Limits {
     }
 }
 
-/// The amount that a message of `bytes` counts against the connection budget. A fixed overhead
-/// bounds the number of empty messages.
+/// The amount that a message of `bytes` counts against the connection's byte budget. A fixed
+/// overhead is added, so that the budget also bounds the number of empty messages.
 #[inline]
 #[must_use]
 pub(crate) const fn cost(bytes: usize) -> u64 {
     bytes as u64 + MESSAGE_OVERHEAD_BYTES
 }
 
-/// The fair-share rule: a flow that holds `own` may add `more` if it would then hold no more than
-/// is now free. `held` is the total of all flows, and `max` the budget. A message always fits into
-/// an empty budget.
+/// The fair-share rule: a subject or stream that uses `own` of a shared budget may add `more` if it
+/// would then use no more than is now free. `held` is the total in use, and `max` the budget. A
+/// message always fits into an unused budget.
 #[inline]
 #[must_use]
 pub(crate) const fn is_fair(own: u64, more: u64, held: u64, max: u64) -> bool {
     held == 0 || own + more <= max.saturating_sub(held)
 }
 
-/// Determines how much of the connection budget a message may fill.
+/// The priority of an outgoing message, which determines how much of the connection's byte budget
+/// it may fill.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Priority {
     /// The first message in flight on its subject, or one that a stream's reader is waiting for. It
-    /// may use the whole budget.
+    /// is likely to be consumed soon, so it may use the connection's whole byte budget.
     Awaited,
-    /// A message of a flow with little in flight. It must leave space for one message of the
-    /// maximum size, plus a sixteenth of the budget.
+    /// A message of a subject or stream with little in flight. It must leave enough of the
+    /// connection's byte budget free for one message of the maximum size, plus a sixteenth.
     Small,
-    /// Any other message. It must leave space for one message of the maximum size, plus an eighth
-    /// of the budget.
+    /// A message of a subject or stream with much in flight. It must leave enough of the
+    /// connection's byte budget free for one message of the maximum size, plus an eighth.
     Bulk,
 }
 
@@ -118,10 +121,10 @@ impl Priority {
     }
 }
 
-/// The part of the connection budget that one more message needs.
+/// A sender's request for space in the connection's byte budget, for one more message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Claim {
-    /// The budget that the message's flow already uses.
+    /// The bytes of the connection's budget that the message's subject or stream already uses.
     pub(super) own: u64,
     pub(super) cost: u64,
     pub(super) priority: Priority,
@@ -157,51 +160,56 @@ impl Claim {
 /// The used part of a receiver's connection budget, in bytes. Sender and receiver each keep a copy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Held {
-    /// The cost of outstanding requests.
+    /// The bytes that outstanding requests count against the budget.
     pub(crate) requests: u64,
-    /// The cost of one-way and stream messages that are not credited yet.
+    /// The bytes that one-way and stream messages count against the budget, until the receiver
+    /// returns their credit.
     pub(crate) messages: u64,
     /// Whether budget or credit was freed since blocked senders were last checked.
     pub(crate) was_freed: bool,
 }
 
 impl Held {
-    /// The cost of requests and messages together.
+    /// The bytes of the connection's budget that requests and messages use together.
     #[inline]
     #[must_use]
     pub(crate) const fn all(&self) -> u64 {
         self.requests + self.messages
     }
 
-    /// Frees the budget of requests that have got their reply.
+    /// Returns `cost` bytes to the connection's budget, for requests that have got their reply.
     #[inline]
     pub(crate) fn release_requests(&mut self, cost: u64) {
         self.requests -= cost;
         self.was_freed = true;
     }
 
-    /// Frees the budget of messages that were credited or dropped.
+    /// Returns `cost` bytes to the connection's budget, for messages that were consumed or dropped.
     #[inline]
     pub(crate) fn release_messages(&mut self, cost: u64) {
         self.messages -= cost;
         self.was_freed = true;
     }
 
-    /// Whether the sender's fair-share and reserve rules allow another one-way or stream message.
+    /// Whether the sender may send another one-way or stream message: it must leave other subjects
+    /// and streams their fair share of the byte budget, and leave the part reserved for higher
+    /// priorities.
     #[inline]
     #[must_use]
     pub(crate) const fn allows_message(&self, claim: Claim, shares: Shares) -> bool {
         claim.fits(self.messages, shares.messages(), shares) && self.allows_request(claim, shares)
     }
 
-    /// Whether the sender's fair-share and reserve rules allow another request.
+    /// Whether the sender may send another request: it must leave other subjects their fair share
+    /// of the byte budget, and leave the part reserved for higher priorities.
     #[inline]
     #[must_use]
     pub(crate) const fn allows_request(&self, claim: Claim, shares: Shares) -> bool {
         claim.fits(self.all(), shares.all(), shares)
     }
 
-    /// Whether the receiver's hard limits allow a one-way or stream message that costs `more`.
+    /// Whether the receiver's byte budget has space for a one-way or stream message that counts as
+    /// `more` bytes.
     #[inline]
     #[must_use]
     pub(crate) const fn accepts(&self, more: u64, shares: Shares) -> bool {
@@ -209,7 +217,7 @@ impl Held {
             && self.accepts_request(more, shares)
     }
 
-    /// Whether the receiver's hard limit allows a request that costs `more`.
+    /// Whether the receiver's byte budget has space for a request that counts as `more` bytes.
     #[inline]
     #[must_use]
     pub(crate) const fn accepts_request(&self, more: u64, shares: Shares) -> bool {
@@ -222,7 +230,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unread_flows_always_leave_budget_for_a_message_that_a_reader_awaits() {
+    fn unread_streams_cannot_use_up_the_byte_budget_reserved_for_a_waiting_reader() {
         let shares = Limits::default().shares();
         for bytes in [0, 1_000, 60_000, 4 << 20] {
             let mut held = Held::default();

@@ -1,4 +1,5 @@
-//! Forwarded requests: the fair-share rule, applied to each caller of a gateway.
+//! Shares a peer's request capacity fairly among the clients ("callers") whose requests a gateway
+//! forwards to it.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +8,7 @@ use super::{Held, Priority, Shares, cost, is_fair, request_slots};
 /// The caller id of this node's own requests, which are not forwarded for any client.
 pub(crate) const NO_CALLER: u64 = 0;
 
-/// A number of outstanding requests, and their cost in the connection budget.
+/// A number of outstanding requests, and the bytes that they count against the connection's budget.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Load {
     count: u64,
@@ -15,8 +16,8 @@ struct Load {
 }
 
 impl Load {
-    /// Applies the fair-share rule, by count and by bytes, to one more request of this load. `held`
-    /// is the total load and `max` its limit.
+    /// Whether one more request of `cost` bytes keeps these requests within their fair share, by
+    /// count and by bytes. `held` is the total of all who share the limit `max`.
     fn is_fair(self, cost: u64, held: Self, max: Self) -> bool {
         is_fair(self.count, 1, held.count, max.count)
             && is_fair(self.cost, cost, held.cost, max.cost)
@@ -30,13 +31,13 @@ impl Load {
     }
 }
 
-/// The current and maximum load of all requests at a peer.
+/// The number and bytes of all our outstanding requests at a peer, and the limits on them.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Bounds {
     window: u32,
     held: Load,
     max: Load,
-    /// The maximum load of all callers together on one subject.
+    /// The maximum number and bytes of requests that all clients together may have on one subject.
     subject_max: Load,
 }
 
@@ -58,11 +59,12 @@ impl Bounds {
     }
 }
 
-/// Forwarded requests without a reply, including cancelled ones.
+/// Counts the outstanding requests that a gateway has forwarded for each of its clients. Cancelled
+/// requests count until their reply arrives.
 #[derive(Debug, Default)]
 pub(crate) struct Callers {
-    /// The load by caller and subject. `NO_CALLER` keys the sum over all callers, and `None` the
-    /// sum over all subjects.
+    /// The outstanding requests by client and subject. The client `NO_CALLER` holds the sum over
+    /// all clients, and the subject `None` the sum over all subjects.
     loads: BTreeMap<(u64, Option<u16>), Load>,
 }
 
@@ -72,10 +74,12 @@ impl Callers {
         load.copied().unwrap_or_default()
     }
 
-    /// Whether a request may be forwarded for `caller`. Besides the per-subject window, it must
-    /// leave a fair share to the subject's other callers, and to other callers and this caller's
-    /// other subjects. Unless it is the caller's first on the subject, the subject as a whole must
-    /// also leave a fair share to other subjects.
+    /// Whether a request may be forwarded for the client `caller`.
+    ///
+    /// The client must stay within the peer's limit on requests per subject. It must also leave a
+    /// fair share to the subject's other clients, and to other clients and its own other subjects.
+    /// Unless this is the client's first request on the subject, the subject as a whole must also
+    /// leave a fair share to other subjects.
     pub(crate) fn fits(&self, caller: u64, subject: u16, bytes: usize, bounds: &Bounds) -> bool {
         let (cost, subject) = (cost(bytes), Some(subject));
         let (own, same) = (self.load(caller, subject), self.load(NO_CALLER, subject));
@@ -86,8 +90,8 @@ impl Callers {
             && (own.count == 0 || same.is_fair(cost, bounds.held, bounds.max))
     }
 
-    /// Whether a caller has used its fair share of the connection, so that it is blocked on every
-    /// subject.
+    /// Whether the client `caller` has used its fair share of the peer's request capacity, so that
+    /// its requests are refused on every subject.
     pub(crate) fn has_used_share(&self, caller: u64, bounds: &Bounds) -> bool {
         let all = self.load(caller, None);
         caller != NO_CALLER && !all.is_fair(cost(0), bounds.held, bounds.max)
@@ -120,8 +124,8 @@ impl Callers {
     }
 }
 
-/// The entries of `loads` that count a request: the caller's total, the caller's load on the
-/// subject, and the subject's total.
+/// The three keys under which a forwarded request is counted: its client's total, its client's
+/// total on the subject, and the subject's total.
 const fn keys(caller: u64, subject: u16) -> [(u64, Option<u16>); 3] {
     let subject = Some(subject);
     [(caller, None), (caller, subject), (NO_CALLER, subject)]

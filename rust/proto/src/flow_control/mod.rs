@@ -43,16 +43,16 @@ pub(crate) use waiters::{Flow, Need, Waiters};
 pub use window::Window;
 pub(crate) use window::{Receiver, Sender, Total};
 
-/// The initial byte window of a flow (W-30).
+/// The bytes that a subject or stream may have in flight before its window has grown (W-30).
 const WINDOW_BYTES_INITIAL: u64 = 256 * 1024;
 /// The bytes that each message counts in the connection budget beyond its payload and metadata
 /// (W-54).
 const MESSAGE_OVERHEAD_BYTES: u64 = 256;
-/// A flow with at most this many bytes in flight has priority over bulk transfers in the connection
-/// budget.
+/// A subject or stream with at most this many bytes in flight has priority over bulk transfers in
+/// the connection's byte budget.
 const SMALL_FLOW_BYTES_MAX: u64 = 8 * 1024;
-/// A peer without the capability `BYTE_CREDIT` counts a CREDIT as flooding if it frees no more than
-/// this many bytes and does not advance the message count (W-31).
+/// An older peer, without the capability `BYTE_CREDIT`, counts a CREDIT frame as flooding if it
+/// frees no more than this many bytes and acknowledges no new message (W-31).
 const LEGACY_CREDIT_BYTES: u64 = 4 * 1024;
 /// The longest time for which a stream acknowledgement is delayed, in order to batch it with later
 /// ones (W-38).
@@ -63,7 +63,7 @@ pub const LONG_WAIT_MS: u64 = 2_000;
 /// The limit that blocks a sender or a stream handler.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Limit {
-    /// The byte window of the flow, or the budget of the connection.
+    /// The limit on bytes in flight, for one subject or stream or for the whole connection.
     ConnectionBytes,
     /// The number of outstanding requests.
     RequestCount,
@@ -73,7 +73,7 @@ pub enum Limit {
     StreamCount,
     /// The number of subjects with unread messages.
     Subjects,
-    /// The bytes that running stream handlers have taken and not acknowledged.
+    /// The limit on the bytes that running stream handlers have read but not acknowledged.
     HandlerBytes,
     /// The number of concurrent calls at a gRPC server.
     Calls,
@@ -102,7 +102,7 @@ impl Limit {
     }
 }
 
-/// Completes the sentence "waiting for …".
+/// Describes the limit in words that complete the sentence "waiting for …".
 impl std::fmt::Display for Limit {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let name = self.name();
@@ -124,6 +124,7 @@ impl std::fmt::Display for Limit {
 pub struct Blocked {
     /// The limit that was reached.
     pub limit: Limit,
-    /// The subject number in the `Event::SubjectCredit` that will follow, if that is known.
+    /// The subject number of the `Event::SubjectCredit` that will signal when to retry, if that
+    /// number is known.
     pub subject: Option<u16>,
 }

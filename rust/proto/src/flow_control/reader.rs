@@ -6,39 +6,43 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-/// The maximum number of messages whose credit is batched while a subscriber takes them one at a
-/// time.
+/// The maximum number of one-way messages whose flow-control credit is collected before it is
+/// returned, while a subscriber reads them one at a time.
 const CREDIT_COUNT_MAX: u32 = 64;
 
-/// The progress of a stream's reader since it was last reported.
+/// The messages that a stream's reader has taken from its buffer, and those that it has finished
+/// processing, since the connection was last updated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
     /// The number of messages that the reader took from the buffer.
     pub taken: u32,
-    /// The size of the taken messages, which is returned as byte credit.
+    /// The bytes of the messages taken from the buffer, which are returned to the sender as credit.
     pub taken_bytes: u64,
-    /// The number of messages that the reader finished, which are acknowledged to the sender.
+    /// The number of messages that the reader finished processing, which are acknowledged to the
+    /// sender.
     pub finished: u32,
-    /// The size of the finished messages.
+    /// The bytes of the messages that the reader finished processing.
     pub finished_bytes: u64,
 }
 
-/// Tracks which messages a stream's reader has taken and finished. There is deliberately no method
-/// for discarding a message, because a discarded message is never acknowledged.
+/// Tracks which messages a stream's reader has taken from its buffer, and which it has finished
+/// processing. There is deliberately no method for discarding a message, because a discarded
+/// message is never acknowledged.
 #[derive(Debug, Default)]
 pub struct StreamLedger {
-    /// Sizes of the messages that are taken and not finished.
+    /// The sizes of the messages that the reader has taken but not finished processing, oldest
+    /// first.
     unfinished: VecDeque<u32>,
     finished: u64,
-    /// The sequence number of the last message taken with `hold`, which only an explicit
-    /// acknowledgement finishes.
+    /// The sequence number of the last message that the application must acknowledge explicitly, or
+    /// 0 if there has been none.
     held: u64,
     progress: Progress,
 }
 
 impl StreamLedger {
-    /// Records that the reader took a message of `bytes`. With `hold`, only `acknowledge` finishes
-    /// it.
+    /// Records that the reader took a message of `bytes` from the buffer. With `hold`, the message
+    /// is not acknowledged automatically, but only by a call of `acknowledge`.
     #[inline]
     pub fn take(&mut self, bytes: usize, hold: bool) {
         self.unfinished.push_back(bytes as u32);
@@ -49,7 +53,7 @@ impl StreamLedger {
         }
     }
 
-    /// The total number of messages taken.
+    /// The number of messages that the reader has taken from the stream's buffer so far.
     #[must_use]
     pub fn taken(&self) -> u64 {
         self.finished + self.unfinished.len() as u64
@@ -61,8 +65,8 @@ impl StreamLedger {
         self.held > self.finished
     }
 
-    /// Finishes all taken messages, unless one is held: acknowledgements are cumulative, so they
-    /// cannot skip it.
+    /// Acknowledges all messages that the reader has taken, unless one of them awaits an explicit
+    /// acknowledgement: acknowledgements are cumulative, so they cannot skip it.
     #[inline]
     pub fn finish(&mut self) {
         if !self.is_holding() {
@@ -70,7 +74,8 @@ impl StreamLedger {
         }
     }
 
-    /// Finishes the first `count` messages of the stream, or as many of them as were taken.
+    /// Acknowledges the first `count` messages of the stream, or as many of them as the reader has
+    /// taken.
     #[inline]
     pub fn acknowledge(&mut self, count: u64) {
         while self.finished < count
@@ -82,7 +87,7 @@ impl StreamLedger {
         }
     }
 
-    /// Returns the reader's progress since the last call, if any.
+    /// Returns what the reader has taken and finished processing since the last call, if anything.
     #[inline]
     pub fn progress(&mut self) -> Option<Progress> {
         let progress = std::mem::take(&mut self.progress);
@@ -91,10 +96,11 @@ impl StreamLedger {
 }
 
 /// Limits the memory held by the stream handlers of one connection. Handlers of new streams wait
-/// while running ones hold too many unfinished bytes.
+/// while running ones have read too many bytes without acknowledging them.
 #[derive(Debug)]
 pub struct HandlerQueue<T> {
-    /// Bytes that running handlers have taken and not finished, by stream and in total.
+    /// The bytes that running handlers have read but not acknowledged, by stream id. `bytes` is
+    /// their sum.
     running: BTreeMap<u64, u64>,
     bytes: u64,
     /// The handlers that have not started, by stream id, which is their order of arrival.
@@ -117,8 +123,8 @@ impl<T> HandlerQueue<T> {
         self.waiting.insert(id, handler);
     }
 
-    /// Removes the oldest queued handler and counts it as running, unless running handlers hold
-    /// more than `bytes_max`.
+    /// Removes the oldest queued stream handler and counts it as running, unless running handlers
+    /// hold more than `bytes_max` of unacknowledged messages.
     pub fn pop(&mut self, bytes_max: u64) -> Option<T> {
         let first = self
             .waiting
@@ -134,8 +140,8 @@ impl<T> HandlerQueue<T> {
         !self.waiting.is_empty()
     }
 
-    /// Updates the bytes held by the handler of stream `id`. Does nothing if the stream has no
-    /// running handler.
+    /// Updates the unacknowledged bytes that the handler of stream `id` holds. Does nothing if the
+    /// stream has no running handler.
     #[inline]
     pub fn record(&mut self, id: u64, progress: Progress) {
         if let Some(own) = self.running.get_mut(&id) {
@@ -144,7 +150,8 @@ impl<T> HandlerQueue<T> {
         }
     }
 
-    /// Releases the bytes of a stream that has ended. Returns its handler if that has not started.
+    /// Stops counting the unacknowledged bytes of a stream that has ended. Returns the stream's
+    /// handler if that was still queued.
     pub fn remove(&mut self, id: u64) -> Option<T> {
         self.bytes -= self.running.remove(&id).unwrap_or_default();
         self.waiting.remove(&id)
@@ -156,9 +163,9 @@ impl<T> HandlerQueue<T> {
 pub struct Credit<S> {
     /// The sender to which the credit is returned.
     pub sender: S,
-    /// The number of messages.
+    /// The number of messages that this credit covers.
     pub count: u32,
-    /// Their total size in bytes, including metadata.
+    /// The total size of the credited messages in bytes, including metadata.
     pub bytes: u64,
 }
 
@@ -169,13 +176,15 @@ pub struct SubscriptionLedger<S> {
     bytes_max: u64,
     bytes: u64,
     buffered: VecDeque<Credit<S>>,
-    /// The number and bytes of the messages already taken from the first entry of `buffered`.
+    /// The number and bytes of the messages that the subscriber has already taken from the oldest
+    /// batch in `buffered`.
     partial: (u32, u64),
     taken: VecDeque<Credit<S>>,
 }
 
 impl<S: Copy> SubscriptionLedger<S> {
-    /// Creates the ledger of an empty buffer that is full at `bytes_max`.
+    /// Creates the credit accounting for an empty subscription buffer, which counts as full at
+    /// `bytes_max`.
     #[must_use]
     pub fn new(bytes_max: u64) -> Self {
         Self {
@@ -199,8 +208,8 @@ impl<S: Copy> SubscriptionLedger<S> {
         self.buffered.push_back(credit);
     }
 
-    /// Records that the subscriber took the oldest message, of size `bytes`. Returns the credit to
-    /// send now.
+    /// Records that the subscriber took the oldest buffered message, of size `bytes`. Returns the
+    /// flow-control credit that is now due to senders.
     #[inline]
     pub fn take(&mut self, bytes: u64) -> Vec<Credit<S>> {
         self.bytes -= bytes;
@@ -223,15 +232,17 @@ impl<S: Copy> SubscriptionLedger<S> {
         self.due()
     }
 
-    /// Records that the subscriber took all buffered messages. Returns the credit to send now.
+    /// Records that the subscriber took all buffered messages. Returns the flow-control credit that
+    /// is now due to senders.
     pub fn take_all(&mut self) -> Vec<Credit<S>> {
         (self.bytes, self.partial) = (0, (0, 0));
         self.taken.append(&mut self.buffered);
         self.due()
     }
 
-    /// Releases withheld credit, oldest first, until the senders could refill the buffer with it.
-    /// An empty buffer withholds nothing, because no later read would release it.
+    /// Releases withheld flow-control credit, oldest first, until the senders could use it to fill
+    /// the subscription's buffer again. An empty buffer withholds nothing, because no later read
+    /// would release the credit.
     fn due(&mut self) -> Vec<Credit<S>> {
         let (mut due, mut expected) = (Vec::new(), self.bytes);
         while (expected < self.bytes_max || self.buffered.is_empty())
@@ -249,7 +260,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_held_message_blocks_the_acknowledgement_of_later_ones() {
+    fn a_message_awaiting_explicit_acknowledgement_keeps_later_ones_unacknowledged() {
         let mut ledger = StreamLedger::default();
         ledger.take(5, true);
         ledger.take(7, false);
@@ -263,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_subscription_withholds_credit_and_returns_it_in_order() {
+    fn a_full_subscription_buffer_withholds_credit_and_later_returns_it_oldest_first() {
         let mut ledger = SubscriptionLedger::new(25);
         for sender in 0..5 {
             ledger.push(Credit {

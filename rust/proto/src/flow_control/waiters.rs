@@ -1,4 +1,5 @@
-//! Blocked flows, and the order in which they resume. No operation scans all of them.
+//! The subjects and streams ("flows") that flow control has blocked, and the order in which they
+//! resume. They are indexed, so that waking one does not scan them all.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,12 +11,12 @@ use crate::event::Event;
 pub(crate) enum Flow {
     Subject(u16),
     Stream(u64),
-    /// The opening of a stream on a subject.
+    /// An attempt to open a stream on the subject with this number.
     Opening(u16),
 }
 
 impl Flow {
-    /// The event that notifies this flow's sender that it may retry.
+    /// The event that notifies the blocked sender of this subject or stream that it may retry.
     pub(crate) fn event(self) -> Event {
         match self {
             Self::Subject(subject) | Self::Opening(subject) => Event::SubjectCredit { subject },
@@ -24,19 +25,20 @@ impl Flow {
     }
 }
 
-/// The resource that a flow's next message needs.
+/// The flow-control resource that the next message of a subject or stream needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Need {
-    /// Credit in the flow's own window. With `must_send_blocked`, the receiver may not send that
-    /// credit unless it gets BLOCKED.
+    /// Credit in the window of the subject or stream itself. With `must_send_blocked`, the receiver
+    /// might not send that credit unless we ask for it with a BLOCKED frame.
     Window { must_send_blocked: bool },
-    /// Space in the connection budget. `takes_number` is set for a subject with nothing in flight,
-    /// which also counts against the limit on subjects with unread messages (W-14).
+    /// Space in the connection's byte budget. `takes_number` is set for a subject with nothing in
+    /// flight: its message would also count against the limit on subjects with unread messages
+    /// (W-14).
     Budget { claim: Claim, takes_number: bool },
 }
 
-/// The key of a wait queue. Only flows with similar needs share a queue, so that a large message at
-/// its head does not block much smaller ones.
+/// The key of a queue of blocked senders. Only senders with similar needs share a queue, so that a
+/// large message at its head does not block much smaller ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Class {
     priority: Priority,
@@ -56,31 +58,33 @@ impl Class {
 
 #[derive(Clone, Copy, Debug)]
 struct Waiter {
-    /// The flow's place in the order of arrival; lower tickets are woken first.
+    /// The blocked sender's place in the order of arrival; lower tickets are woken first.
     ticket: u64,
-    /// The number of messages that the flow had sent when it blocked, if it counts them. This shows
-    /// whether it has sent anything since it was woken.
+    /// The number of messages that the subject or stream had sent when it blocked, if they are
+    /// counted. A sender that blocks again with the same number keeps its place in the queue.
     sent: Option<u64>,
     bytes: usize,
     need: Need,
 }
 
-/// All blocked flows of a connection.
+/// All subjects and streams of a connection that flow control has blocked.
 #[derive(Debug, Default)]
 pub(crate) struct Waiters {
     flows: BTreeMap<Flow, Waiter>,
-    /// The flows that wait for the connection budget, by class and then by ticket. No queue is
-    /// empty.
+    /// The senders that wait for space in the connection's byte budget, grouped by similar needs
+    /// and then in order of arrival. No queue is empty.
     queues: BTreeMap<Class, BTreeMap<u64, (Flow, Claim)>>,
-    /// The flows that wait for their own window, and will get no credit without BLOCKED.
+    /// The senders that wait for credit in their own window, and will get none unless we ask the
+    /// peer with a BLOCKED frame.
     needing_blocked: BTreeSet<Flow>,
-    /// Flows that were woken. One that is refused again before it has sent anything keeps its place.
+    /// The senders that were woken. One that is refused again before it has sent anything keeps its
+    /// former place in the queue.
     woken: BTreeMap<Flow, Waiter>,
     tickets: u64,
 }
 
 impl Waiters {
-    /// The size of the refused message, if `flow` is blocked.
+    /// The size of the refused message, if the subject or stream `flow` is blocked.
     pub(crate) fn bytes(&self, flow: Flow) -> Option<usize> {
         self.flows.get(&flow).map(|waiter| waiter.bytes)
     }
@@ -89,13 +93,15 @@ impl Waiters {
         self.flows.keys().copied().collect()
     }
 
-    /// Whether any flow needs to be checked again when the budget or the send buffer changes.
+    /// Whether any blocked sender must be checked again when space in the connection's byte budget
+    /// or send buffer is freed.
     #[inline]
     pub(crate) fn is_interested(&self) -> bool {
         !self.queues.is_empty() || !self.needing_blocked.is_empty()
     }
 
-    /// Registers a blocked flow. A flow that is already registered keeps its place in the order.
+    /// Registers a subject or stream as blocked. If it is blocked already, it keeps its place in
+    /// the order of waking.
     pub(crate) fn insert(&mut self, flow: Flow, sent: Option<u64>, bytes: usize, need: Need) {
         self.tickets += 1;
         let unserved = self
@@ -129,7 +135,7 @@ impl Waiters {
         }
     }
 
-    /// Removes a flow, and returns whether it was waiting.
+    /// Stops tracking a subject or stream, and returns whether it was blocked.
     pub(crate) fn remove(&mut self, flow: Flow) -> bool {
         self.woken.remove(&flow);
         self.dequeue(flow).is_some()
@@ -153,8 +159,9 @@ impl Waiters {
         Some(waiter)
     }
 
-    /// Yields the ticket, flow and cost of the head of each queue, or `None` for a head that does
-    /// not fit.
+    /// For each queue of blocked senders, yields the first one's ticket (its order of arrival),
+    /// subject or stream, and message cost. Yields `None` if that sender's message does not fit
+    /// yet.
     fn heads(
         &self,
         held: Held,
@@ -168,8 +175,8 @@ impl Waiters {
         })
     }
 
-    /// Whether BLOCKED is needed, because a flow lacks credit that the receiver might not send
-    /// unprompted.
+    /// Whether we must ask the peer for credit with a BLOCKED frame, because a sender lacks credit
+    /// that the peer might not send unprompted.
     pub(crate) fn must_send_blocked(&self, held: Held, shares: Shares, has_number: bool) -> bool {
         !self.needing_blocked.is_empty()
             || self
@@ -177,8 +184,9 @@ impl Waiters {
                 .any(|head| head.is_none())
     }
 
-    /// Wakes flows, oldest first, until their messages would fill the budget or the `space` left in
-    /// the send buffer. Returns whether more flows would fit if the woken ones send nothing.
+    /// Wakes blocked senders, oldest first, until their messages would fill the connection's byte
+    /// budget or the `space` left in the send buffer. Returns whether more senders would fit if the
+    /// woken ones send nothing.
     pub(crate) fn wake(
         &mut self,
         held: Held,
@@ -196,7 +204,8 @@ impl Waiters {
             }
             events.push(flow.event());
             promised.messages += cost;
-            // A flow with a small message usually sends several, so assume a minimum size for each.
+            // A woken sender of a small message usually sends several more, so assume that each
+            // sender uses a minimum amount of the send buffer.
             space = space.saturating_sub(cost.max(SMALL_FLOW_BYTES_MAX));
         }
         self.heads(held, shares, has_number)
@@ -211,8 +220,8 @@ mod tests {
 
     const MIB: usize = 1 << 20;
 
-    /// Blocks the given streams and wakes them while 12.5 of 16 MiB are in use. Returns the events,
-    /// and whether more streams would fit.
+    /// Blocks streams with the given ids and message sizes, then wakes them while 12.5 MiB of the
+    /// 16 MiB budget are in use. Returns the events, and whether more streams would fit.
     fn woken(streams: &[(u64, usize)], space: u64) -> (Vec<Event>, bool) {
         let (mut waiters, mut events) = (Waiters::default(), Vec::new());
         for &(id, bytes) in streams {
@@ -240,14 +249,14 @@ mod tests {
     }
 
     #[test]
-    fn blocked_streams_are_woken_in_arrival_order_while_they_fit() {
+    fn blocked_streams_are_woken_oldest_first_until_the_budget_or_send_buffer_is_full() {
         let streams = [(9, MIB), (3, 2 * MIB), (5, MIB), (9, MIB)];
         assert_eq!(woken(&streams, u64::MAX), (credit_events(&[9, 3]), true));
         assert_eq!(woken(&streams, 1), (credit_events(&[9]), true));
     }
 
     #[test]
-    fn a_message_too_large_for_the_budget_does_not_block_a_smaller_one() {
+    fn a_message_that_exceeds_the_free_byte_budget_does_not_block_a_smaller_one() {
         assert_eq!(
             woken(&[(1, 4 * MIB), (2, MIB)], u64::MAX),
             (credit_events(&[2]), false)

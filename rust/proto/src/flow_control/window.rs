@@ -9,20 +9,21 @@ use super::{
 };
 use crate::limits::Limits;
 
-/// The maximum that one flow may have in flight.
+/// A flow-control window: the most that one subject or stream may have in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Window {
-    /// The maximum number of messages.
+    /// The maximum number of messages in flight.
     pub count: u32,
-    /// Their maximum total size in bytes, including metadata.
+    /// The maximum total size of the messages in flight, in bytes, including metadata.
     pub bytes: u64,
-    /// Whether the receiver has the capability `BYTE_CREDIT`.
+    /// Whether the receiver can return credit for a stream's bytes independently of its message
+    /// count, which it advertises as the capability `BYTE_CREDIT`.
     pub has_byte_credit: bool,
 }
 
 impl Limits {
-    /// The local limit on incoming requests over all subjects, for Zeebe's protocol, which
-    /// advertises no window.
+    /// The limit on the number and bytes of incoming Zeebe requests over all subjects. Zeebe's
+    /// protocol has no flow control, so this limit is enforced locally and not advertised.
     #[inline]
     #[must_use]
     pub const fn request_window(&self) -> Window {
@@ -56,12 +57,12 @@ impl Limits {
     }
 }
 
-/// A cumulative count of a flow's messages and bytes.
+/// The cumulative number of messages and bytes on one subject or stream.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Total {
     /// The number of messages.
     pub(crate) count: u64,
-    /// Their total size in bytes, including metadata.
+    /// The total size of the counted messages in bytes, including metadata.
     pub(crate) bytes: u64,
 }
 
@@ -78,8 +79,8 @@ impl Total {
     }
 }
 
-/// The current size of a flow's byte window. It doubles whenever the reader has consumed a whole
-/// window; both ends compute that from the same CREDIT frames.
+/// The bytes that a subject or stream may currently have in flight. The size doubles whenever the
+/// reader has consumed a whole window; both ends compute that from the same CREDIT frames.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct ByteWindow {
     bytes: u64,
@@ -97,8 +98,9 @@ impl Default for ByteWindow {
 }
 
 impl ByteWindow {
-    /// Whether a message of `bytes` fits, given the totals `last` (sent) and `past` (credited). If
-    /// nothing else is in flight, a message may exceed the byte window, or it could never be sent.
+    /// Whether a message of `bytes` fits the window, given the cumulative totals `last` (sent) and
+    /// `past` (credited). If nothing else is in flight, a message may exceed the byte window, as a
+    /// larger one could otherwise never be sent.
     #[inline]
     fn fits(&self, last: &Total, past: &Total, bytes: usize, max: Window) -> bool {
         let count = last.count - past.count;
@@ -114,9 +116,9 @@ impl ByteWindow {
         }
     }
 
-    /// Whether the difference between two totals reaches the threshold at which a receiver sends
-    /// CREDIT unprompted: half the window, or a quarter of the maximum window in budget cost
-    /// (W-32).
+    /// Whether the messages between the totals `past` and `last` are enough for a receiver to send
+    /// CREDIT unprompted. They must fill half the current window by count or bytes, or a quarter of
+    /// the maximum window with the per-message overhead included (W-32).
     fn reaches_credit_threshold(&self, last: &Total, past: &Total, max: Window) -> bool {
         last.count - past.count >= u64::from(max.count / 2)
             || last.bytes - past.bytes >= self.bytes / 2
@@ -124,7 +126,7 @@ impl ByteWindow {
     }
 }
 
-/// The sender's end of a window.
+/// The sender's flow-control state for one subject or stream.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Sender {
     sent: Total,
@@ -133,9 +135,9 @@ pub(crate) struct Sender {
 }
 
 impl Sender {
-    /// The resource that a message of `bytes` needs next: credit in this window, or else space in
-    /// the connection budget. `is_awaited` is whether the receiver is expected to consume it
-    /// promptly.
+    /// The flow-control resource that a message of `bytes` needs next: credit in this window, or
+    /// else space in the connection's byte budget. `is_awaited` is whether the receiver is expected
+    /// to consume the message promptly.
     #[inline]
     #[must_use]
     pub(crate) fn need(
@@ -157,28 +159,31 @@ impl Sender {
         }
     }
 
-    /// Whether the peer has credited all bytes.
+    /// Whether the peer has returned credit for all bytes sent, even if it has not acknowledged all
+    /// messages.
     #[must_use]
     pub(crate) fn is_taken(&self) -> bool {
         self.sent.bytes == self.consumed.bytes
     }
 
-    /// Charges a sent message to the window and the budget. The caller has checked that it fits.
+    /// Counts a sent message against its flow-control window and the connection's byte budget. The
+    /// caller has checked that the message fits.
     #[inline]
     pub(crate) fn spend(&mut self, bytes: usize, held: &mut Held) {
         self.sent.add(1, bytes as u64);
         held.messages += cost(bytes);
     }
 
-    /// The budget cost of the messages that the peer has not credited yet.
+    /// The bytes that sent messages count against the connection's budget, because the peer has not
+    /// returned their credit yet.
     #[inline]
     #[must_use]
     pub(crate) fn held(&self) -> u64 {
         self.sent.cost() - self.consumed.cost()
     }
 
-    /// Whether a blocked sender needs BLOCKED, because consuming everything in flight would not
-    /// make the receiver send CREDIT unprompted.
+    /// Whether a blocked sender must ask for credit with a BLOCKED frame, because too little is in
+    /// flight for the receiver to send CREDIT unprompted, even after consuming all of it.
     #[must_use]
     pub(crate) fn must_send_blocked(&self, max: Window) -> bool {
         self.is_taken()
@@ -221,20 +226,21 @@ impl Sender {
     }
 }
 
-/// The receiver's end of a window.
+/// The receiver's flow-control state for one subject or stream.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Receiver {
     received: Total,
     released: Total,
     reported: Total,
-    /// Whether the flow is in the connection's set of flows to report after BLOCKED.
+    /// Whether this subject or stream is already in the connection's set of those whose batched
+    /// credit is sent when the peer asks with a BLOCKED frame.
     pub(crate) is_listed: bool,
     window: ByteWindow,
 }
 
 impl Receiver {
-    /// Charges a received message to the window and the budget. Returns `false` if it exceeds the
-    /// credit that the peer was given.
+    /// Counts a received message against its flow-control window and the connection's byte budget.
+    /// Returns `false` if the message exceeds the credit that the peer was given.
     #[inline]
     #[must_use]
     pub(crate) fn charge(
@@ -253,7 +259,8 @@ impl Receiver {
         fits
     }
 
-    /// The budget cost of the received messages for which no CREDIT was sent yet.
+    /// The bytes that received messages count against the connection's budget, because no CREDIT
+    /// was sent for them yet.
     #[must_use]
     pub(crate) fn held(&self) -> u64 {
         self.received.cost() - self.reported.cost()
@@ -270,7 +277,7 @@ impl Receiver {
         }
     }
 
-    /// The totals in the last CREDIT that was sent.
+    /// The cumulative message and byte counts in the last CREDIT frame that we sent.
     #[must_use]
     pub(crate) fn reported(&self) -> Total {
         self.reported
@@ -288,44 +295,45 @@ impl Receiver {
         self.reported == self.received
     }
 
-    /// Whether CREDIT should be sent unprompted, because about half the window is consumed and
-    /// unreported.
+    /// Whether a CREDIT frame should be sent unprompted, because the application has consumed about
+    /// half the window since the last one.
     #[must_use]
     pub(crate) fn is_due(&self, max: Window) -> bool {
         self.window
             .reaches_credit_threshold(&self.released, &self.reported, max)
     }
 
-    /// Whether the application has taken all received bytes, even if it has not finished the
-    /// messages.
+    /// Whether the application has read all received bytes, even if it has not finished processing
+    /// the messages.
     #[must_use]
     pub(crate) fn is_taken(&self) -> bool {
         self.released.bytes == self.received.bytes
     }
 
-    /// Whether the application has finished messages that are not acknowledged to the peer yet.
+    /// Whether the application has finished processing messages that are not acknowledged to the
+    /// peer yet.
     #[must_use]
     pub(crate) fn owes_count(&self) -> bool {
         self.released.count > self.reported.count
     }
 
-    /// Whether so much is uncredited that a blocked peer would wait for CREDIT without sending
-    /// BLOCKED.
+    /// Whether so much was received since our last CREDIT that a blocked peer expects the next one
+    /// unprompted, and so would not ask for it with a BLOCKED frame.
     #[must_use]
     pub(crate) fn peer_expects_credit(&self, max: Window) -> bool {
         self.window
             .reaches_credit_threshold(&self.received, &self.reported, max)
     }
 
-    /// Whether the next CREDIT would change enough for a peer without `BYTE_CREDIT` not to count it
-    /// as flooding.
+    /// Whether the next CREDIT frame would free enough that an older peer, without the capability
+    /// `BYTE_CREDIT`, does not count it as flooding.
     #[must_use]
     pub(crate) fn is_useful_to_legacy_peer(&self) -> bool {
         self.owes_count() || self.released.bytes - self.reported.bytes > LEGACY_CREDIT_BYTES
     }
 
-    /// Marks everything consumed as reported. Returns the totals for a CREDIT frame, or `None` if
-    /// they are unchanged.
+    /// Records that credit is being sent for everything that the application has consumed. Returns
+    /// the cumulative counts for the CREDIT frame, or `None` if they are unchanged since the last.
     pub(crate) fn report(&mut self, max: Window, held: &mut Held) -> Option<Total> {
         let has_changed = self.released != self.reported;
         held.release_messages(self.released.cost() - self.reported.cost());
@@ -350,7 +358,8 @@ mod tests {
     };
     const START: usize = WINDOW_BYTES_INITIAL as usize;
 
-    /// Both ends of one window, each with its own copy of the connection budget.
+    /// The sender and receiver of one flow-control window, each with its own count of the
+    /// connection's used byte budget.
     #[derive(Default)]
     struct Ends {
         sender: Sender,
@@ -381,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn w_30_both_ends_enforce_the_exact_size_of_a_window() {
+    fn w_30_sender_and_receiver_allow_exactly_one_window_of_data_in_flight() {
         let half = START / 2;
         for (bytes, fits) in [(half - 1, true), (half, true), (half + 1, false)] {
             let mut ends = Ends::default();
@@ -457,7 +466,7 @@ mod tests {
     }
 
     #[test]
-    fn w_32_credit_is_due_at_half_the_window() {
+    fn w_32_credit_is_due_once_the_application_has_consumed_half_the_window() {
         let window = Window {
             count: 10,
             ..WINDOW
@@ -483,7 +492,7 @@ mod tests {
     }
 
     #[test]
-    fn releasing_all_messages_also_releases_all_their_bytes() {
+    fn consuming_all_received_messages_credits_all_bytes_even_if_fewer_are_reported() {
         let mut ends = Ends::default();
         assert!(ends.send(7));
         ends.receiver.release(9, 3);

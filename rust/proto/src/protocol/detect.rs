@@ -80,9 +80,9 @@ impl Codec {
         )))
     }
 
-    /// Selects the codec from the first bytes, or stays undecided if more are needed. ZT/1 is
-    /// chosen only when the others are ruled out, because Zeebe's preamble is a hash that may start
-    /// with any bytes (W-70).
+    /// Selects the codec from the dialer's first bytes, or stays undecided if more are needed. ZT/1
+    /// is chosen only when the others are ruled out, because a Zeebe connection starts with a hash
+    /// of the cluster name, which may be any bytes (W-70).
     #[cold]
     pub(super) fn detect(&mut self, input: &[u8]) {
         let Self::Undecided(zt, undecided) = self else {

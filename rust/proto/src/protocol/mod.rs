@@ -1,5 +1,5 @@
-//! Dispatches events and commands to a connection's codec, so that the driver can treat all
-//! protocols alike.
+//! Dispatches calls to the state machine ("codec") of a connection's protocol, so that the engine
+//! can treat all protocols alike.
 
 use crate::connection::Connection;
 use crate::error::Error;
@@ -28,8 +28,8 @@ pub enum HalfClose {
     Cancel,
     /// The peer may still be reading, so its requests run for as long as replies can be written.
     Reply,
-    /// The peer expects no replies, but its requests are one-way messages and run to completion
-    /// (W-79).
+    /// The peer has shut down gracefully after sending one-way messages, which Zeebe's protocol
+    /// encodes as requests. Their handlers run to completion, though no reply is expected (W-79).
     Finish,
 }
 
@@ -42,8 +42,8 @@ pub enum Codec {
     Zeebe(Box<zeebe::Connection>),
     /// A protocol implemented in another crate, such as gRPC.
     External(Box<dyn ExternalCodec>),
-    /// An accepted connection whose protocol is not detected yet. A ZT/1 connection stands in, and
-    /// enforces the handshake timeout.
+    /// An accepted connection whose protocol is not detected yet. Until it is, the contained ZT/1
+    /// connection receives all calls and enforces the handshake timeout.
     Undecided(Connection, Box<Undecided>),
 }
 
@@ -58,8 +58,8 @@ macro_rules! any_protocol {
     };
 }
 
-/// Evaluates a separate expression for ZT/1, Zeebe and external codecs. An expression need not use
-/// the codec.
+/// Evaluates one of three expressions, depending on whether the codec is ZT/1, Zeebe or external
+/// (gRPC). An expression may leave the bound `$codec` unused.
 macro_rules! per_protocol {
     ($this:expr, $codec:ident => $zt:expr, $zeebe:expr, $external:expr) => {
         match $this {
@@ -90,8 +90,9 @@ impl Codec {
         if matches!(self, Self::Undecided(..)) {
             self.detect(input);
         }
-        // ZT/1 limits its batches of requests itself. In the other protocols any event may be a
-        // request, so the limit applies to all events (W-59).
+        // Requests must reach the application in small batches, to bound unread replies (W-59). The
+        // ZT/1 codec enforces that itself. For the others, any event may be a request, so cap the
+        // number of all events.
         let requests_max = events_max.min(REQUEST_BATCH_MAX);
         match self {
             Self::Zt(codec) => codec.handle_input(now, input, events, events_max),
@@ -142,8 +143,8 @@ impl Codec {
         any_protocol!(self, codec => codec.output_bytes())
     }
 
-    /// Whether the driver must stop reading to apply back-pressure. Never true for ZT/1, whose
-    /// senders are limited by credit instead.
+    /// Whether reading from the socket must pause to apply back-pressure. Never true for ZT/1,
+    /// whose senders are limited by flow-control credit instead.
     #[inline]
     #[must_use]
     pub fn is_full(&self) -> bool {
@@ -154,8 +155,8 @@ impl Codec {
         }
     }
 
-    /// Whether an external codec's protocol allows no further calls, so that the driver should
-    /// close the connection once it is drained.
+    /// Whether a gRPC connection allows no further calls, so that it should be closed once its
+    /// running calls have ended. Always `false` for the built-in protocols.
     #[inline]
     #[must_use]
     pub fn has_ended(&self) -> bool {
@@ -182,7 +183,7 @@ impl Codec {
         }
     }
 
-    /// Records that the application has received all one-way messages returned so far. See
+    /// Records that all one-way messages parsed so far have reached the application. See
     /// [`Connection::confirm`].
     #[inline]
     pub fn confirm(&mut self) {
@@ -197,7 +198,8 @@ impl Codec {
         per_protocol!(self, codec => codec.prepare_close(), (), codec.end_all());
     }
 
-    /// Whether the peer has sent GOAWAY. It then closes the connection itself once it is drained.
+    /// Whether the peer has sent GOAWAY. Such a peer closes the connection itself once all calls in
+    /// flight have ended.
     #[must_use]
     pub fn has_received_goaway(&self) -> bool {
         match self {
@@ -232,8 +234,8 @@ impl Codec {
         }
     }
 
-    /// Like [`has_delivered`](Self::has_delivered), but for one subject if the protocol tracks
-    /// subjects separately.
+    /// Whether the peer has received all our one-way messages on `subject`. Only ZT/1 tracks
+    /// subjects separately; otherwise this equals [`has_delivered`](Self::has_delivered).
     #[must_use]
     pub fn has_delivered_on(&self, subject: &str) -> bool {
         match self {
@@ -298,13 +300,13 @@ impl Codec {
         any_protocol!(self, codec => codec.statistics())
     }
 
-    /// Fails the connection with an error that the driver detected, such as a rejected identity.
+    /// Fails the connection with an error found outside the codec, such as a rejected identity.
     pub fn refuse(&mut self, error: &Error) {
         per_protocol!(self, codec => codec.refuse(error), codec.refuse(), codec.refuse(error));
     }
 
-    /// Returns the number to pass to sending commands for the subject `name`. It is valid until the
-    /// next call.
+    /// Returns the number by which `request`, `send` and `open_stream` identify the subject `name`.
+    /// It is valid until the next call of this method.
     #[inline]
     pub fn subject(&mut self, name: &str) -> Result<u16, SendError> {
         any_protocol!(self, codec => codec.subject(name))
@@ -328,7 +330,8 @@ impl Codec {
             codec.request(now, subject, body, deadline, metadata, origin.into().token))
     }
 
-    /// Cancels our request. Returns its token, or `None` if it is already finished or cancelled.
+    /// Cancels our request. Returns the token that identifies its caller, or `None` if the request
+    /// is already finished or cancelled.
     pub fn cancel(&mut self, now: Time, id: u64) -> Option<u64> {
         any_protocol!(self, codec => codec.cancel(now, id))
     }
@@ -363,7 +366,9 @@ impl Codec {
     ) -> Result<(), SendError> {
         per_protocol!(self,
             codec => codec.fault(id, code, retry, text),
-            // Zeebe's protocol has no retry class, and its NO_HANDLER implies "not started".
+            // A Zeebe caller takes the status NO_HANDLER to mean that the request never started and
+            // is safe to retry. If it is unknown whether the request ran, send a handler failure
+            // instead.
             match (code, retry) {
                 (FaultCode::NoHandler, Retry::Unknown) => {
                     codec.fault(id, FaultCode::HandlerFailure, text)
@@ -413,7 +418,8 @@ impl Codec {
         per_protocol!(self, codec => codec.goaway(code, text), codec.goaway(), codec.goaway(code, text));
     }
 
-    /// Opens a stream. Only external codecs give it a `deadline`.
+    /// Opens a stream, and returns its id. `deadline` applies only to gRPC, as ZT/1 streams have
+    /// none.
     pub fn open_stream(
         &mut self,
         now: Time,
@@ -439,7 +445,8 @@ impl Codec {
         per_protocol!(self, codec => codec.stream_finish(id), Err(NO_STREAMS), codec.stream_finish(id))
     }
 
-    /// Aborts a stream in both directions. Only external codecs transmit `retry`.
+    /// Aborts a stream in both directions. `retry`, whether the call is safe to repeat, reaches the
+    /// peer only with gRPC.
     pub fn stream_reset(&mut self, id: u64, code: FaultCode, retry: Retry, text: &str) {
         per_protocol!(self,
             codec => codec.stream_reset(id, code, text),
@@ -456,8 +463,10 @@ impl Codec {
             codec.release_stream(id, count, bytes));
     }
 
-    /// Turns the progress of a stream's reader into credit. ZT/1 counts a message once the reader
-    /// has finished it. External codecs have no acknowledgements, and count it once it is taken.
+    /// Returns flow-control credit for what a stream's reader has consumed.
+    ///
+    /// ZT/1 acknowledges a message once the reader has finished processing it. gRPC has no
+    /// acknowledgements, and counts a message as soon as it is taken from the buffer.
     #[inline]
     pub fn advance_stream(&mut self, id: u64, progress: Progress) {
         let count = per_protocol!(self, _codec => progress.finished, 0, progress.taken);
@@ -471,7 +480,7 @@ impl Codec {
         }
     }
 
-    /// Returns the limit that refused the last stream message, and clears that record.
+    /// Returns the flow-control limit that last refused a stream message, and forgets it.
     pub fn take_blocked(&mut self) -> Blocked {
         let output = Blocked {
             limit: Limit::SendBuffer,
@@ -480,8 +489,8 @@ impl Codec {
         per_protocol!(self, codec => codec.take_blocked(), output, output)
     }
 
-    /// Returns the limit that refused the last one-way message or opening of a stream, and clears
-    /// that record.
+    /// Returns the flow-control limit that last refused to send a one-way message or to open a
+    /// stream, and forgets it.
     pub fn take_opening_blocked(&mut self) -> Blocked {
         let blocked = self.take_blocked();
         let limit = per_protocol!(self, _codec => blocked.limit, blocked.limit, Limit::Calls);
@@ -499,8 +508,8 @@ impl Codec {
         per_protocol!(self, codec => codec.await_stream(id), (), codec.await_stream(id));
     }
 
-    /// Whether a stream may be reset now instead of being read to its end. Such resets are
-    /// rate-limited for older peers, and `true` uses up one of them (W-39).
+    /// Whether a stream may be reset now instead of being read to its end. Older ZT/1 peers count
+    /// resets as flooding, so these are rate-limited, and a result of `true` uses up one (W-39).
     pub fn spend_optional_reset(&mut self, now: Time, id: u64) -> bool {
         self.zt()
             .is_none_or(|codec| codec.spend_optional_reset(now, id))

@@ -13,7 +13,7 @@ use crate::time::Time;
 const NO_METADATA: &str = "Zeebe's protocol carries no metadata";
 
 impl Connection {
-    /// Returns the local number to pass to sending commands for the subject `name`.
+    /// Returns the local number by which `request` and `send` identify the subject `name`.
     pub fn subject(&mut self, name: &str) -> Result<u16, SendError> {
         if let Some(number) = self.names.find(name) {
             return Ok(number);
@@ -72,8 +72,8 @@ impl Connection {
         Ok(id)
     }
 
-    /// Cancels our request locally and returns its token. A late reply is dropped. The peer is not
-    /// notified, because Zeebe's protocol has no cancellation.
+    /// Cancels our request locally, and returns the token that identifies its caller. A late reply
+    /// is dropped. The peer is not notified, because Zeebe's protocol has no cancellation.
     pub fn cancel(&mut self, now: Time, id: u64) -> Option<u64> {
         self.now = now;
         let token = self.outgoing.abandon(id)?;
@@ -137,13 +137,13 @@ impl Connection {
     }
 
     /// Treats an incoming request as a one-way message, which looks the same on the wire. It gets
-    /// no reply, and [`release_subject`](Self::release_subject) frees its space in the window.
-    /// Returns `false` if the request is unknown.
+    /// no reply, and counts against the limit on unconsumed messages until
+    /// [`release_subject`](Self::release_subject). Returns `false` if the request is unknown.
     pub fn treat_as_one_way(&mut self, id: u64) -> bool {
         self.incoming.treat_as_one_way(id)
     }
 
-    /// Frees the window space of one-way messages that the application has consumed.
+    /// Records that the application has consumed one-way messages, which may let reading resume.
     pub fn release_subject(&mut self, count: u32, bytes: u64) {
         self.incoming.release(count, bytes);
         self.update_full();
@@ -182,8 +182,8 @@ impl Connection {
         self.put_heartbeat_request(heartbeat::HEARTBEAT_SUBJECT, &[]);
     }
 
-    /// Writes our address block, unless that was done already. It must precede our first message
-    /// (W-71).
+    /// Writes our advertised address, unless that was done already. Zeebe's protocol requires it
+    /// once, before our first request or reply (W-71).
     #[inline]
     pub(super) fn put_address(&mut self) {
         if !std::mem::replace(&mut self.address_sent, true) {
@@ -208,7 +208,8 @@ impl Connection {
         self.update_full();
     }
 
-    /// Clears `full` if the window has space again, so that the driver resumes reading.
+    /// Clears the flag `full`, which pauses reading from the socket, if the limits on incoming
+    /// requests and messages allow another one.
     fn update_full(&mut self) {
         if self.full {
             let limits = &self.settings.limits;

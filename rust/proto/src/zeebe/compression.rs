@@ -107,10 +107,11 @@ fn deflate(state: &mut Compress, bytes: &[u8], compressed: &mut Vec<u8>) {
 /// Decompresses input in bounded steps, and refuses decompression bombs.
 pub(super) struct Decompressor {
     stream: Stream,
-    /// The total bytes of compressed input so far; the next field counts the output.
+    /// The total bytes of compressed input so far. `decompressed` is the total output for them.
     compressed: u64,
     decompressed: u64,
-    /// The output bytes allowed in addition to the input times [`ZEEBE_DECOMPRESS_RATIO_MAX`].
+    /// The decompressed bytes allowed on top of the compressed bytes times
+    /// [`ZEEBE_DECOMPRESS_RATIO_MAX`]. Any more are refused as a decompression bomb.
     allowance: u64,
 }
 
@@ -132,7 +133,7 @@ enum Stage {
     Ended,
 }
 
-/// One complete chunk of a Snappy stream, as the source of the decoder.
+/// One complete chunk of a Snappy stream, from which the Snappy decoder reads.
 #[derive(Default)]
 struct Chunk {
     bytes: Vec<u8>,

@@ -92,8 +92,9 @@ impl Connection {
         self.reply_directly(head, text.as_bytes(), status::HANDLER_EXCEPTION);
     }
 
-    /// Replies without involving the application. The reply occupies the window like any other, so
-    /// that a peer which never reads stays bounded.
+    /// Replies to a request without involving the application. Like any other reply, this one
+    /// counts against the limit on incoming requests until it is sent, so a peer that never reads
+    /// cannot make the send buffer grow without bound.
     fn reply_directly(&mut self, head: &Head, payload: &[u8], status: u8) {
         let id = self.incoming.begin(head.id, 0, head.length);
         self.put_reply(id, head.id, &Body::Borrowed(payload), status);
@@ -105,8 +106,9 @@ impl Connection {
         self.reply_directly(head, &reply, status::OK);
     }
 
-    /// Handles a request that a listener sent to us as the dialer. Only the heartbeats of some
-    /// Zeebe 8.7 releases are allowed, and they get no reply (W-82).
+    /// Handles a request that arrives on a connection that we dialled, where normally only replies
+    /// arrive. Only the heartbeats of some Zeebe 8.7 releases are allowed, and they get no reply
+    /// (W-82).
     pub(super) fn handle_listener_heartbeat(&mut self, subject: &[u8]) -> Result<(), Error> {
         if subject != heartbeat::HEARTBEAT_SUBJECT.as_bytes() {
             return Err(Error::new(Reason::WrongState, WRONG_DIRECTION));
@@ -224,7 +226,8 @@ impl Connection {
         }
     }
 
-    /// Writes the reply to the request with local id `id`, which is `wire` on the wire.
+    /// Writes the reply to an incoming request. `id` is our local id for the request, and `wire`
+    /// the id that the peer gave it.
     #[inline]
     pub(super) fn put_reply(&mut self, id: u64, wire: u64, body: &Body<'_>, status: u8) {
         self.put_address();

@@ -32,14 +32,15 @@ fn block(bytes: &[u8], template: u16) -> Option<&[u8]> {
     reader.bytes(length.into()).filter(|_| is_ours)
 }
 
-/// Encodes a dialer's offer of heartbeats, with its liveness timeout. The last byte declines
-/// wall-clock timestamps in heartbeats.
+/// Encodes the request with which a dialer offers to send heartbeats, with its liveness timeout.
+/// The last byte turns off wall-clock timestamps in heartbeats.
 pub(super) fn setup_request(timeout_ms: u32) -> Vec<u8> {
     let [a, b, c, d] = timeout_ms.to_le_bytes();
     message(SETUP_REQUEST, &[a, b, c, d, 0])
 }
 
-/// Decodes the timeout in a dialer's offer; `None` if the offer is malformed or the timeout is 0.
+/// Decodes the liveness timeout in a dialer's heartbeat setup request; `None` if the request is
+/// malformed or the timeout is 0.
 fn read_setup_request(bytes: &[u8]) -> Option<u32> {
     let timeout_ms = Reader::new(block(bytes, SETUP_REQUEST)?).u32()?;
     (timeout_ms != 0).then_some(timeout_ms)
@@ -52,13 +53,14 @@ fn accepts(bytes: &[u8]) -> bool {
 /// The heartbeat state of one connection.
 #[derive(Debug, Default)]
 pub(super) struct Heartbeat {
-    /// Dialer: the id of the offer or heartbeat that awaits a reply.
+    /// On the dialing side, the id of the heartbeat or setup request that awaits a reply.
     outstanding: Option<u64>,
-    /// Dialer: the heartbeat interval, once heartbeats are enabled.
+    /// On the dialing side, the interval between heartbeats, once they are enabled.
     interval_ms: Option<u32>,
-    /// Dialer: whether the listener is of a release that does not reply to heartbeats.
+    /// On the dialing side, whether the peer runs a Zeebe release that does not reply to
+    /// heartbeats.
     expects_no_reply: bool,
-    /// Acceptor: the timeout that the dialer offered.
+    /// On the accepting side, the liveness timeout from the dialer's heartbeat setup request.
     offered_ms: Option<u32>,
     /// The liveness timeout in force, if any.
     timeout_ms: Option<u32>,
@@ -67,39 +69,41 @@ pub(super) struct Heartbeat {
 }
 
 impl Heartbeat {
-    /// Acceptor: returns the reply to an offer. The offered timeout takes effect only with the
-    /// first heartbeat.
+    /// On the accepting side, returns the reply to a dialer's heartbeat setup request. The liveness
+    /// timeout in that request takes effect only with the first heartbeat.
     pub(super) fn reply_to_setup(&mut self, request: &[u8]) -> Vec<u8> {
         let timeout_ms = read_setup_request(request);
         self.offered_ms = timeout_ms.map(|millis| millis.max(LIVENESS_TIMEOUT_MS_MIN));
         message(SETUP_RESPONSE, &[u8::from(timeout_ms.is_some()), 0])
     }
 
-    /// Acceptor: handles a heartbeat, which activates the offered timeout.
+    /// On the accepting side, handles a heartbeat. This activates the liveness timeout from the
+    /// dialer's setup request.
     pub(super) fn note_heartbeat(&mut self) {
         self.timeout_ms = self.offered_ms;
     }
 
-    /// Dialer: handles an unsolicited heartbeat from the listener. Such a listener expects
-    /// heartbeats too, and neither side replies to them.
+    /// On the dialing side, handles an unsolicited heartbeat from the listener. Such a listener
+    /// expects heartbeats too, and neither side replies to them.
     pub(super) fn note_listener_heartbeat(&mut self, interval_ms: Option<u32>, timeout_ms: u32) {
         (self.expects_no_reply, self.outstanding) = (true, None);
         (self.interval_ms, self.timeout_ms) = (interval_ms, Some(timeout_ms));
     }
 
-    /// Dialer: records the id of an offer or heartbeat that was just sent.
+    /// On the dialing side, records the id of a heartbeat or setup request that was just sent.
     pub(super) fn note_request(&mut self, id: u64) {
         self.outstanding = (!self.expects_no_reply).then_some(id);
     }
 
-    /// Dialer: whether `id` belongs to the outstanding offer or heartbeat.
+    /// On the dialing side, whether `id` is that of the heartbeat or setup request that awaits a
+    /// reply.
     #[inline]
     pub(super) fn is_outstanding(&self, id: u64) -> bool {
         self.outstanding == Some(id)
     }
 
-    /// Dialer: handles the reply to an offer or heartbeat. If it accepts the offer, `interval_ms`
-    /// and `timeout_ms` take effect.
+    /// On the dialing side, handles the reply to a heartbeat or setup request. If the reply accepts
+    /// the setup request, `interval_ms` and `timeout_ms` take effect.
     pub(super) fn handle_reply(
         &mut self,
         ok: bool,
@@ -119,7 +123,8 @@ impl Heartbeat {
         self.last_write = Some(now);
     }
 
-    /// Dialer: the time of the next heartbeat. There is none while the last one awaits its reply.
+    /// On the dialing side, the time of the next heartbeat. None is due while the last one awaits
+    /// its reply.
     pub(super) fn next_heartbeat(&self) -> Option<Time> {
         let (interval_ms, last_write) = self.interval_ms.zip(self.last_write)?;
         let due = last_write.after_millis(interval_ms.into());
@@ -138,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn w_82_the_heartbeat_offer_and_its_reply_match_zeebes_encoding() {
+    fn w_82_the_heartbeat_setup_request_and_its_reply_match_zeebes_encoding() {
         let offer = setup_request(15_000);
         assert_eq!(offer, b"\x05\0\x01\0\x0a\0\x02\0\x98\x3a\0\0\0");
         let mut acceptor = Heartbeat::default();
@@ -155,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn w_82_a_malformed_or_zero_heartbeat_offer_is_declined() {
+    fn w_82_a_heartbeat_setup_request_that_is_malformed_or_has_timeout_0_is_declined() {
         for offer in [
             &b""[..],
             b"\x05\0\x01\0\x0a\0\x02\0\0\0\0\0\0",

@@ -1,5 +1,5 @@
-//! Incoming requests. Each holds its slot until its reply is sent, so a peer that never reads is
-//! limited to the window.
+//! The table of incoming Zeebe requests. Each counts against a limit (the "window") until its reply
+//! is sent, so a peer that never reads can make us hold only that many.
 
 use std::collections::VecDeque;
 
@@ -11,7 +11,7 @@ const SLOT_BITS: u32 = 16;
 struct Entry {
     /// The local id of the request, or 0 while the slot is free.
     id: u64,
-    /// The id that the peer chose, which need not be unique.
+    /// The request's id on the wire. The peer chooses it, so it need not be unique.
     wire: u64,
     subject: u16,
     bytes: u32,
@@ -48,16 +48,17 @@ pub(super) struct Incoming {
     slots: Vec<Entry>,
     free: Vec<u16>,
     counter: u64,
-    /// The load on the request window: running requests and unsent replies.
+    /// The number and bytes of running requests and unsent replies, which count against the limit
+    /// on incoming requests.
     held: Load,
     /// The number of requests that the application is handling.
     running: usize,
-    /// The end position and size of each reply in the send buffer.
+    /// The output offset at which each unsent reply ends, and that reply's size.
     unsent_replies: VecDeque<(u64, u32)>,
     /// The unconsumed requests that the application treats as one-way messages.
     unconsumed: Load,
-    /// The requests of the current input. The application may still treat any of them as one-way,
-    /// so they also count against that window.
+    /// The requests parsed from the current input. The application may yet treat any of them as a
+    /// one-way message, so they also count against the limit on those.
     undecided: Load,
 }
 
@@ -68,8 +69,9 @@ impl Incoming {
         self.undecided = Load::default();
     }
 
-    /// Whether a request of `bytes` fits both the window for `requests` and that for one-way
-    /// `sends`. An empty window accepts any size.
+    /// Whether an incoming request of `bytes` is within both the limit on `requests` and that on
+    /// one-way messages, `sends`, as it may turn out to be either. A limit with nothing counted
+    /// against it accepts any size.
     #[inline]
     pub(super) fn fits(&self, bytes: usize, requests: Window, sends: Window) -> bool {
         let sent = Load {
@@ -118,8 +120,8 @@ impl Incoming {
         Some(ended)
     }
 
-    /// Finishes a request whose reply has `bytes` and ends at output `position`. The reply takes
-    /// the request's place in the window until it is sent.
+    /// Finishes a request whose reply has `bytes` and ends at output offset `position`. Until the
+    /// reply is sent, it counts against the limit on requests in the request's place.
     #[inline]
     pub(super) fn complete(&mut self, id: u64, position: u64, bytes: usize) {
         if let Some(entry) = self.end(id) {
@@ -128,7 +130,8 @@ impl Incoming {
         }
     }
 
-    /// Frees the window space of the replies within the first `sent` bytes of output.
+    /// Stops counting the replies within the first `sent` bytes of output against the limit on
+    /// incoming requests.
     #[inline]
     pub(super) fn note_sent(&mut self, sent: u64) {
         while let Some((end, bytes)) = self.unsent_replies.front()
@@ -139,8 +142,8 @@ impl Incoming {
         }
     }
 
-    /// Moves a running request to the window of one-way messages; it gets no reply. Returns `false`
-    /// if the request is unknown.
+    /// Counts a running request against the limit on one-way messages instead of that on requests;
+    /// it gets no reply. Returns `false` if the request is unknown.
     pub(super) fn treat_as_one_way(&mut self, id: u64) -> bool {
         let Some(entry) = self.end(id) else {
             return false;
@@ -150,7 +153,7 @@ impl Incoming {
         true
     }
 
-    /// Frees the window space of one-way messages that the application has consumed.
+    /// Stops counting one-way messages that the application has consumed against their limit.
     pub(super) fn release(&mut self, count: u32, bytes: u64) {
         self.unconsumed.remove(count.into(), bytes);
     }
@@ -178,7 +181,7 @@ mod tests {
     };
 
     #[test]
-    fn w_80_a_request_holds_its_window_slot_until_its_reply_is_sent() {
+    fn w_80_a_request_counts_against_the_request_limit_until_its_reply_is_sent() {
         let mut incoming = Incoming::default();
         let (one, two) = (incoming.begin(7, 1, 10), incoming.begin(7, 2, 10));
         assert!(!incoming.fits(0, NARROW, WIDE));
@@ -197,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn w_80_requests_must_fit_the_byte_window_unless_it_is_empty() {
+    fn w_80_a_request_may_exceed_the_byte_limit_only_if_no_other_is_pending() {
         let mut incoming = Incoming::default();
         assert!(incoming.fits(101, NARROW, WIDE));
         incoming.begin(1, 1, 60);
@@ -207,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn w_80_reply_bytes_count_against_the_window_until_they_are_sent() {
+    fn w_80_a_reply_counts_against_the_byte_limit_for_requests_until_it_is_sent() {
         let mut incoming = Incoming::default();
         let id = incoming.begin(1, 1, 60);
         incoming.complete(id, 200, 90);
@@ -217,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn w_81_a_one_way_message_occupies_its_window_until_it_is_consumed() {
+    fn w_81_a_one_way_message_counts_against_the_message_limit_until_it_is_consumed() {
         let mut incoming = Incoming::default();
         for wire in 0..2 {
             let id = incoming.begin(wire, 1, 10);
@@ -231,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn unclassified_requests_also_count_against_the_one_way_window() {
+    fn a_request_that_may_yet_be_a_one_way_message_counts_against_the_message_limit() {
         let mut incoming = Incoming::default();
         for wire in 0..2 {
             incoming.begin(wire, 1, 10);

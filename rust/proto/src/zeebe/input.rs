@@ -1,4 +1,4 @@
-//! Input: the handshake, decompression and framing.
+//! Parses the bytes received on a Zeebe connection: the handshake, decompression and framing.
 
 use super::heartbeat;
 use super::wire::{self, Head, Kind};
@@ -36,8 +36,8 @@ impl Partial {
     }
 }
 
-/// Bytes to parse. Payloads can refer to them without a copy only if they are the driver's input,
-/// as opposed to decompressed data.
+/// Bytes to parse. Payloads can refer to them without a copy only if they are the caller's input
+/// buffer, as opposed to decompressed data.
 #[derive(Clone, Copy)]
 struct Source<'a> {
     bytes: &'a [u8],
@@ -332,7 +332,8 @@ impl Connection {
             self.refuse_oversize(&head, events);
         }
         self.frames += 1;
-        // The pages of this allocation are committed only as bytes arrive.
+        // Reserving the announced length up front is cheap: the system commits the pages only as
+        // bytes arrive.
         let bytes = Vec::with_capacity(if is_wanted { head.length } else { 0 });
         self.partial = Some(Partial {
             head,
@@ -355,7 +356,8 @@ impl Connection {
         is_allowed.then_some(()).ok_or_else(refusal)
     }
 
-    /// Whether a request must stay in the input because the window is full. Updates `full`.
+    /// Whether the next request must stay unparsed, because the limit on incoming requests or
+    /// one-way messages is reached. Sets the flag `full`, which pauses reading, to the result.
     #[inline]
     fn must_wait(&mut self, head: &Head) -> bool {
         if self.role == Role::Acceptor {

@@ -14,18 +14,18 @@ struct Partial {
     bytes: usize,
 }
 
-/// The liveness state of the peer.
+/// The state of the timeouts that detect a dead or slow Zeebe peer.
 #[derive(Debug)]
 pub(super) struct Liveness {
     min_rate: MinimumRate,
     /// The deadline for the peer's handshake; `None` once it has arrived.
     handshake_by: Option<Time>,
     last_input_at: Time,
-    /// The bytes of the last input that were not consumed. The driver passes them in again, which
-    /// must not count as activity of the peer.
+    /// The number of bytes left unparsed from the last input. They are passed in again with the
+    /// next input, and must not count as new activity of the peer.
     leftover: usize,
     partial: Option<Partial>,
-    /// The time at which reading was paused because the window is full.
+    /// The time at which we paused reading, because too many of the peer's requests are pending.
     paused: Option<Time>,
     input_ended: bool,
 }
@@ -60,8 +60,9 @@ impl Liveness {
         }
     }
 
-    /// Tracks the minimum rate after parsing, which left `leftover` bytes. `bytes` of the
-    /// incomplete frame with sequence number `frame` have arrived.
+    /// Tracks how fast an incomplete frame arrives, so that one below the minimum rate can time
+    /// out. Parsing has left `leftover` bytes, and `bytes` of the frame with sequence number
+    /// `frame` have arrived.
     #[inline]
     pub(super) fn note_parsed(&mut self, now: Time, leftover: usize, frame: u64, bytes: usize) {
         self.leftover = leftover;
@@ -74,8 +75,8 @@ impl Liveness {
         });
     }
 
-    /// Records that reading is paused or resumed. Time spent paused does not count against the
-    /// peer.
+    /// Records that we paused or resumed reading. The peer's timeouts are extended by the time
+    /// spent paused.
     pub(super) fn pause(&mut self, now: Time, paused: bool) {
         if paused {
             self.paused.get_or_insert(now);

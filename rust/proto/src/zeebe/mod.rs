@@ -55,22 +55,23 @@ enum Stage {
 pub struct Connection {
     role: Role,
     settings: Arc<Settings>,
-    /// The most recent time passed in by the driver.
+    /// The current time, as last passed in by the caller. The connection never reads a clock.
     now: Time,
     stage: Stage,
     version: Version,
-    /// A stand-in for the HELLO that Zeebe's protocol lacks. Only the advertised address comes from
-    /// the peer.
+    /// The peer's details, in the form of the HELLO frame that ZT/1 has and Zeebe's protocol lacks.
+    /// Only the advertised address comes from the peer; the rest are placeholders.
     peer: Hello,
-    /// Whether the peer's address block has yet to arrive.
+    /// Whether the peer's advertised address, which precedes its first frame, has yet to arrive.
     address_due: bool,
-    /// Whether our address block was written.
+    /// Whether we have written our advertised address, which precedes our first frame.
     address_sent: bool,
     /// Whether the peer has half-closed the connection.
     input_ended: bool,
     /// Whether a graceful shutdown has started, so that new requests are declined.
     draining: bool,
-    /// Whether parsing is paused because the next request does not fit the window.
+    /// Whether parsing is paused because the next request would exceed the limit on pending
+    /// requests or one-way messages.
     full: bool,
     decompressor: Option<Decompressor>,
     /// Decompressed bytes that are not parsed yet.
@@ -86,7 +87,8 @@ pub struct Connection {
     peer_names: Names,
     heartbeat: Heartbeat,
     liveness: Liveness,
-    /// The subjects that wait for the send buffer to drain. `None` stands for all requests.
+    /// The numbers of the subjects whose senders wait for the send buffer to drain. `None` means
+    /// that requests are waiting, on any subject.
     blocked: BTreeSet<Option<u16>>,
     /// Whether a request was refused because too many are outstanding.
     awaits_replies: bool,
@@ -97,8 +99,8 @@ pub struct Connection {
     /// During a graceful shutdown, the id of the request whose reply will prove that the peer has
     /// read all our one-way messages (W-79).
     barrier: Option<u64>,
-    /// Whether the peer has sent a barrier request after its messages, which shows that it is
-    /// shutting down gracefully.
+    /// Whether the peer has followed its messages with a heartbeat setup request (a "barrier"),
+    /// whose reply proves that we have read them. A peer sends that when it shuts down gracefully.
     has_received_barrier: bool,
 }
 
@@ -199,8 +201,8 @@ impl Connection {
         is_settled && self.incoming.running() == 0 && self.output.bytes() == 0
     }
 
-    /// Whether the window for incoming requests is full. The driver must stop reading until it is
-    /// not, and then pass in the unconsumed input again.
+    /// Whether the limit on pending incoming requests or one-way messages is reached. The caller
+    /// must then stop reading until this is `false`, and pass in the unconsumed input again.
     #[inline]
     #[must_use]
     pub fn is_full(&self) -> bool {
@@ -234,7 +236,8 @@ impl Connection {
         let mut statistics = self.statistics;
         statistics.sent.wire_bytes = self.output.wire_bytes();
         statistics.unconfirmed = match self.barrier {
-            // Until the barrier's reply arrives, any of the messages may be unread.
+            // A graceful shutdown has sent a final request, whose reply proves that the peer has
+            // read our one-way messages. Until that reply arrives, any of them may be unread.
             Some(_) => statistics.sent.sends.messages,
             None => self.unconfirmed(),
         };
@@ -245,8 +248,8 @@ impl Connection {
         statistics
     }
 
-    /// Fails the connection because of an error that the driver detected. Zeebe's protocol has no
-    /// frame to report it to the peer.
+    /// Fails the connection because of an error found outside the codec. Zeebe's protocol has no
+    /// frame to report the error to the peer.
     pub fn refuse(&mut self) {
         self.fail();
     }

@@ -1,4 +1,5 @@
-//! Local numbers for subjects, which are text on the wire.
+//! Assigns local numbers to subject names. Zeebe's protocol sends a subject as text, but events and
+//! send methods identify it by number.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -26,7 +27,7 @@ impl Names {
         usize::from(number).wrapping_sub(1) < self.names.len()
     }
 
-    /// The number of a name that was used before.
+    /// Looks up the number of a subject name; `None` if it has not been assigned one.
     #[inline]
     pub(super) fn find(&mut self, name: &str) -> Option<u16> {
         if self.last != 0 && self.name(self.last) == name {
@@ -54,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn subject_numbers_are_stable_and_limited() {
+    fn a_subject_keeps_its_number_and_subjects_beyond_the_limit_get_none() {
         let mut names = Names::default();
         assert_eq!(
             (names.insert("a", 2), names.insert("b", 2)),

@@ -9,14 +9,16 @@ use crate::time::Time;
 #[derive(Clone, Copy, Debug)]
 struct Entry {
     token: u64,
-    /// The position of the request's first byte in the output.
+    /// The offset of the request's first byte in the connection's output, which shows whether any
+    /// of it has been sent.
     position: u64,
 }
 
 /// The result of matching a reply to an outgoing request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ReplyMatch {
-    /// The reply is for the awaited request with this token.
+    /// The reply is for a request that is still awaited. The value is the token that identifies its
+    /// caller.
     Waiting(u64),
     /// The reply is for a one-way message, or for a request that was cancelled or has expired.
     Late,
@@ -29,7 +31,8 @@ pub(super) enum ReplyMatch {
 pub(super) struct Outgoing {
     waiting: HashMap<u64, Entry>,
     last: u64,
-    /// The number of requests that may still get a reply which no caller awaits.
+    /// The number of one-way messages and cancelled or expired requests that may still get a reply.
+    /// That many replies without a waiting caller count as late rather than unknown.
     abandoned: u64,
     deadlines: Deadlines,
 }
@@ -75,14 +78,15 @@ impl Outgoing {
         ReplyMatch::Late
     }
 
-    /// Marks a request as no longer awaited, and returns its token.
+    /// Marks a request as no longer awaited, and returns the token that identifies its caller.
     pub(super) fn abandon(&mut self, id: u64) -> Option<u64> {
         let entry = self.waiting.remove(&id)?;
         self.abandoned += 1;
         Some(entry.token)
     }
 
-    /// Abandons the next request whose deadline has passed, and returns its token.
+    /// Marks the next request whose deadline has passed as no longer awaited, and returns its
+    /// caller's token.
     pub(super) fn pop_expired(&mut self, now: Time) -> Option<u64> {
         loop {
             let id = self.deadlines.pop_due(now)?;
@@ -98,9 +102,9 @@ impl Outgoing {
         self.deadlines.next()
     }
 
-    /// Removes all awaited requests, and returns their tokens and retry classes in the order of
-    /// sending. `sent` is how much output was sent: a request at or after that position never
-    /// started.
+    /// Removes all awaited requests, and returns each caller's token and whether a retry is safe,
+    /// in the order of sending. `sent` is the number of output bytes sent: a request at or after
+    /// that offset never reached the peer.
     pub(super) fn take_waiting(&mut self, sent: u64) -> Vec<(u64, Retry)> {
         let mut entries: Vec<_> = self.waiting.drain().collect();
         entries.sort_unstable_by_key(|(id, _)| *id);

@@ -17,11 +17,11 @@ const IDLE_BYTES: usize = 4 * 1024;
 #[derive(Debug)]
 pub(super) struct Output {
     ready: Vec<u8>,
-    /// The bytes at the front of `ready` that were already sent.
+    /// The number of bytes at the front of the buffer `ready` that were already sent.
     head: usize,
     /// Large payloads that are sent from their own buffers without a copy, in order.
     kept: VecDeque<Kept>,
-    /// The total unsent bytes in `kept`.
+    /// The total unsent bytes of the large payloads in `kept`.
     kept_bytes: usize,
     sent: u64,
     /// The length of the handshake, which is never compressed.
@@ -29,13 +29,13 @@ pub(super) struct Output {
     compressor: Option<Compressor>,
     compressed: Vec<u8>,
     compressed_bytes: u64,
-    /// The uncompressed length of the chunk that was last returned to the driver and is not
-    /// consumed yet.
+    /// The uncompressed length of the bytes that were last handed out for writing and are not yet
+    /// marked as sent.
     polled: usize,
 }
 
-/// The unsent rest of a payload that is not copied, and its position in the output. The bytes
-/// before and after it are in `ready`.
+/// The unsent rest of a large payload that is sent from its own buffer, and its offset in the
+/// output. The bytes before and after it are in the ordinary send buffer.
 #[derive(Debug)]
 struct Kept {
     at: u64,
@@ -82,8 +82,8 @@ impl Output {
         self.ready.push(status);
     }
 
-    /// Appends a payload. A large reference-counted one is kept instead of copied, because the copy
-    /// would need fresh memory each time.
+    /// Appends a payload to the output. A large reference-counted one is kept by reference instead
+    /// of copied, because each such copy would need a fresh allocation.
     #[inline]
     fn put_body(&mut self, body: &Body<'_>) {
         match body.shared() {
@@ -163,7 +163,7 @@ impl Output {
         (self.compressor, self.compressed) = (Some(compressor), compressed);
     }
 
-    /// Removes the chunk last returned by `chunk`, which the driver has sent.
+    /// Removes the bytes last returned by `chunk`, which have been written to the socket.
     pub(super) fn consume(&mut self) {
         let polled = std::mem::take(&mut self.polled);
         let is_compressed = self.sent >= self.uncompressed_until;
@@ -254,8 +254,8 @@ mod tests {
         let mut output = written(&[Body::Owned(payload.clone())]);
         assert!(output.ready.capacity() < OUTPUT_CHUNK_BYTES);
         assert!(!payload.is_unique());
-        // Each payload needs its own chunks. Three more hold the request's head, its tail together
-        // with the reply's head, and the reply's tail.
+        // The two large payloads are sent in chunks of their own. Three more chunks hold the
+        // framing: before the request's payload, between the payloads, and after the reply's.
         assert_eq!(
             drain(&mut output).1,
             3 + 2 * LONG.div_ceil(OUTPUT_CHUNK_BYTES)

@@ -11,7 +11,8 @@ use crate::limits::{NAME_BYTES_MAX, ZEEBE_HANDSHAKE_BYTES, ZEEBE_SUBJECT_BYTES_M
 const VARINT_BYTES_MAX: usize = 5;
 const VARLONG_BYTES_MAX: usize = 9;
 
-/// A version of Zeebe's protocol. The versions differ only in the address block.
+/// A version of Zeebe's protocol. The versions differ only in how each side encodes its advertised
+/// address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Version {
     /// Addresses are IP octets.
@@ -46,8 +47,8 @@ pub(super) fn handshake(cluster: &str, version: Version) -> [u8; ZEEBE_HANDSHAKE
     [a, b, c, d, high, low]
 }
 
-/// Reads a handshake, and fails if its preamble is not that of `cluster`. Returns `None` while it
-/// is incomplete, and `Some(None)` for an unknown version.
+/// Reads the peer's handshake, and fails if it does not start with the hash of the name `cluster`.
+/// Returns `None` while it is incomplete, and `Some(None)` for an unknown version.
 pub(super) fn read_handshake(
     bytes: &[u8],
     cluster: &str,
@@ -75,7 +76,7 @@ pub(super) struct Head {
     pub(super) id: u64,
     /// The length of the payload in bytes.
     pub(super) length: usize,
-    /// The encoded length of this head in bytes.
+    /// The number of bytes that the frame's kind, id and length take on the wire.
     pub(super) bytes: usize,
 }
 
@@ -192,8 +193,8 @@ pub(super) fn put_subject(out: &mut Vec<u8>, subject: &str) {
     out.extend_from_slice(subject.as_bytes());
 }
 
-/// Reads the peer's address block. Returns the unverified address as `host:port` and the block's
-/// length, or `None` if it is incomplete.
+/// Reads the address that the peer advertises before its first frame. Returns the unverified
+/// address as `host:port` and its encoded length, or `None` if it is incomplete.
 pub(super) fn read_address(
     bytes: &[u8],
     version: Version,
@@ -254,8 +255,8 @@ fn read_octets(bytes: &[u8]) -> Result<Option<(String, usize)>, Error> {
 /// The address that a side advertises if it does not listen.
 pub(super) const NO_ADDRESS: &str = "0.0.0.0:0";
 
-/// Appends our address block. If `advertise` is not `host:port`, [`NO_ADDRESS`] is sent. Version 1
-/// can encode only IP addresses, so there a host name becomes `0.0.0.0`.
+/// Appends our advertised address. If `advertise` is not `host:port`, [`NO_ADDRESS`] is sent.
+/// Version 1 can encode only IP addresses, so there a host name becomes `0.0.0.0`.
 pub(super) fn put_address(out: &mut Vec<u8>, version: Version, advertise: &str) {
     let (host, port) = split_address(advertise);
     match version {
@@ -288,7 +289,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn w_70_the_preamble_is_the_hash_of_the_clusters_name() {
+    fn w_70_a_connections_first_four_bytes_are_javas_hash_of_the_cluster_name() {
         assert_eq!(preamble("zeebe-cluster"), [0xeb, 0x6e, 0xec, 0x8a]);
         assert_eq!(preamble(""), [0; 4]);
         // A character outside the Basic Multilingual Plane is hashed as two UTF-16 units.
@@ -343,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn w_71_address_blocks_round_trip_in_both_protocol_versions() {
+    fn w_71_advertised_addresses_round_trip_in_both_protocol_versions() {
         for (version, advertise, hex, decoded) in [
             (
                 Version::V2,
@@ -383,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn w_71_a_malformed_address_block_is_refused() {
+    fn w_71_a_malformed_advertised_address_is_refused() {
         let long = [&[0x01, 0x00][..], &[b'a'; 256], &[0; 4]].concat();
         for (version, bytes) in [
             (Version::V1, &b"\x05\0\0\0\0\0\0\0\0\0"[..]),
