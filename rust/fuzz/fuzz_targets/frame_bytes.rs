@@ -41,7 +41,7 @@ fn handshake(role: Role) -> Vec<u8> {
 }
 
 /// Sends requests and messages and opens a stream, so that fuzzed replies, credits and resets can
-/// refer to something.
+/// match something outstanding.
 fn start_own_traffic(connection: &mut Connection) {
     let _ = connection.subject("own");
     for token in 0..4 {
@@ -99,7 +99,8 @@ fn react(connection: &mut Connection, event: &Event, input: &[u8]) {
             }
         }
         Event::Cancelled { id } => {
-            // This can fail: the request may have been replied to since the event was produced.
+            // Sending the fault can fail, because the request may have been replied to since the
+            // event was produced.
             let _ = connection.fault(*id, FaultCode::Cancelled, Retry::Failed, "");
         }
         Event::Send {

@@ -86,7 +86,8 @@ fuzz_target!(|input: &[u8]| {
         deliver(&mut node, now, rest);
         return check(&mut node);
     }
-    // Act as a member that holds the key. The byte 0xFE separates the bodies of its datagrams.
+    // Act as a cluster member that holds the encryption key, so that the fuzzed bytes pass
+    // authentication. The byte 0xFE splits them into the bodies of successive datagrams.
     let mut counter = 0;
     for body in rest.split(|&byte| byte == 0xFE) {
         assert_eq!(

@@ -57,7 +57,8 @@ fn round_trip(bytes: &[u8]) {
     }
 }
 
-/// Runs the member for 19 virtual seconds, failing every request that it sends.
+/// Runs the Zeebe cluster member `node` for 19 virtual seconds, failing every request that it
+/// sends.
 fn drive(node: &mut Node) {
     for second in 1..20 {
         let now = Time::ZERO.after_millis(second * 1_000);

@@ -12,7 +12,8 @@ use ztransport_proto::{
     Body, Connection, Event, FaultCode, Limits, Retry, Role, SendError, Settings, Time,
 };
 
-/// The number of rounds within which all calls and streams must finish.
+/// The number of times that both sides exchange their output after the last operation. All calls
+/// and streams must finish within these rounds.
 const ROUNDS: usize = 64;
 
 struct Side {
@@ -262,7 +263,8 @@ impl World {
         }
     }
 
-    /// Finishes all requests and streams, and asserts that both connections are drained.
+    /// Finishes all requests and streams, and asserts that neither connection has anything left in
+    /// flight.
     fn settle(&mut self) {
         for _ in 0..ROUNDS {
             for at in 0..2 {

@@ -50,7 +50,7 @@ fn prepared(choice: u8) -> Codec {
     codec
 }
 
-/// Sends requests and one-way messages, so that fuzzed replies can refer to something.
+/// Sends requests and one-way messages, so that fuzzed replies can match an outstanding id.
 fn start_own_traffic(codec: &mut Codec) {
     let subject = codec.subject("own").unwrap();
     for token in 0..4 {

@@ -7,8 +7,8 @@ use crate::support::{
     End, Pair, connected_with_subject, frame, minimum_limits, pattern, raw_frame,
 };
 
-/// Feeds `end` up to `count` inputs. Returns how many it accepted, and the reason of the error that
-/// stopped it.
+/// Feeds the connection `end` up to `count` inputs, which `bytes` builds from their index. Returns
+/// how many it accepted, and the reason of the error that stopped it.
 fn flood(end: &mut End, count: usize, bytes: impl Fn(usize) -> Vec<u8>) -> (usize, &'static str) {
     for index in 0..count {
         if let Err(error) = end.read(Time::ZERO, &bytes(index)) {
@@ -49,7 +49,7 @@ fn w_56_replies_are_still_delivered_after_the_caller_half_closes() {
 }
 
 #[test]
-fn w_50_more_than_1000_frames_without_content_close_the_connection() {
+fn w_50_a_burst_of_more_than_1000_control_frames_closes_the_connection() {
     let floods = [
         ("ping", frame(Kind::Ping, 0, 0, 0, &[0; 8]), 1_000),
         ("pong", frame(Kind::Pong, 0, 0, 0, &[0; 8]), 1_000),
@@ -60,7 +60,8 @@ fn w_50_more_than_1000_frames_without_content_close_the_connection() {
             frame(Kind::Credit, 0, 1, 0, &credit_body(0, 0)),
             1_000,
         ),
-        // The first CANCEL is free, because one request was received.
+        // One more CANCEL is tolerated than other frames: the peer may cancel the one request that
+        // it has sent without that counting as flooding.
         ("cancel", frame(Kind::Cancel, 0, 0, 0x1_0000, b""), 1_001),
     ];
     for (name, bytes, accepted) in floods {
@@ -88,7 +89,7 @@ fn w_50_repeated_goaway_frames_count_as_a_flood() {
 }
 
 #[test]
-fn w_50_a_steady_100_pings_per_second_are_no_flood() {
+fn w_50_a_steady_100_pings_per_second_do_not_close_the_connection() {
     let mut end = connected_with_subject(Limits::default());
     let ping = frame(Kind::Ping, 0, 0, 0, &[0; 8]);
     for count in 0..10_000_u64 {
@@ -199,7 +200,7 @@ fn w_26_a_flood_of_frames_for_unknown_streams_closes_the_connection() {
 }
 
 #[test]
-fn w_27_a_peer_that_never_reads_replies_is_limited_to_its_request_window() {
+fn w_27_a_peer_that_never_reads_replies_is_disconnected_at_the_request_limit() {
     let mut end = connected_with_subject(Limits::default());
     let mut accepted = 0_u64;
     let reason = loop {
@@ -217,7 +218,7 @@ fn w_27_a_peer_that_never_reads_replies_is_limited_to_its_request_window() {
 }
 
 #[test]
-fn w_27_a_request_slot_can_be_reused_once_its_reply_is_sent() {
+fn w_27_a_request_stops_counting_against_flow_control_once_its_reply_is_sent() {
     let mut end = connected_with_subject(Limits::default());
     for count in 1..10_000 {
         end.read(Time::ZERO, &request(count, 0)).unwrap();
@@ -230,7 +231,7 @@ fn w_27_a_request_slot_can_be_reused_once_its_reply_is_sent() {
 }
 
 #[test]
-fn w_28_cancelled_requests_count_against_the_window_until_their_handlers_end() {
+fn w_28_cancelled_requests_count_against_flow_control_until_their_handlers_end() {
     let mut end = connected_with_subject(minimum_limits());
     let mut live = 0;
     let mut reason = "";
@@ -256,7 +257,7 @@ fn w_28_cancelled_requests_count_against_the_window_until_their_handlers_end() {
 }
 
 #[test]
-fn w_28_any_number_of_cancellations_is_allowed_if_their_handlers_end() {
+fn w_28_a_peer_may_cancel_any_number_of_requests_if_each_handler_ends_promptly() {
     let mut end = connected_with_subject(minimum_limits());
     for count in 0..1_000_000_u64 {
         let id = (count + 1) << 16;
@@ -293,7 +294,7 @@ fn w_39_rapidly_opening_and_resetting_streams_closes_the_connection() {
 }
 
 #[test]
-fn w_54_partial_requests_are_limited_by_the_connection_budget() {
+fn w_54_partially_received_requests_are_limited_by_the_connections_byte_budget() {
     let mut end = connected_with_subject(Limits::default());
     let begin = |index: usize| {
         let body = [&[0; 4][..], &(1_u32 << 20).to_le_bytes(), &[0; 4_096]].concat();

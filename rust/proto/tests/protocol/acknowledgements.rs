@@ -1,11 +1,11 @@
-//! Credit and acknowledgement of streams are separate, and both survive a reset.
+//! Tests of stream acknowledgements, flow-control credit for a stream's bytes, and stream resets.
 
 use ztransport_proto::frame::{Kind, LAST, PREFACE, credit_body};
 use ztransport_proto::{Body, Event, FaultCode, Limits, Role, Time};
 
 use crate::support::{End, Pair, frame, hello_frame, pattern, settings};
 
-/// The dialer opens a stream and sends messages of these sizes.
+/// Makes the dialer open a stream and send messages of the given `sizes`. Returns the stream's id.
 fn upload(pair: &mut Pair, sizes: &[usize]) -> u64 {
     let dialer = &mut pair.dialer.connection;
     let id = dialer
@@ -77,7 +77,7 @@ fn w_37_a_reset_after_finishing_a_stream_still_delivers_its_messages() {
 }
 
 #[test]
-fn w_39_streams_that_were_served_may_be_reset_at_any_rate() {
+fn w_39_streams_that_the_application_had_time_to_serve_may_be_reset_at_any_rate() {
     let mut pair = Pair::with_subject(Limits::default());
     for _ in 0..5_000 {
         let id = upload(&mut pair, &[]);
@@ -92,7 +92,7 @@ fn w_39_streams_that_were_served_may_be_reset_at_any_rate() {
 }
 
 #[test]
-fn w_31_a_peer_without_byte_credit_gets_no_small_bytes_only_credit() {
+fn w_31_an_older_peer_gets_no_credit_frame_that_frees_at_most_4_kib_and_no_message() {
     let mut hello = hello_frame(&settings("old", Limits::default()));
     let field = hello.windows(5).position(|field| field == [12, 0, 8, 0, 1]);
     hello[field.unwrap() + 4] = 0;
@@ -121,7 +121,7 @@ fn w_31_a_peer_without_byte_credit_gets_no_small_bytes_only_credit() {
 }
 
 #[test]
-fn w_39_avoidable_resets_are_rate_limited_only_for_a_peer_without_byte_credit() {
+fn w_39_avoidable_stream_resets_are_rate_limited_only_when_sent_to_an_older_peer() {
     for (capability, expected) in [(0, [200, 10]), (1, [5_000, 5_000])] {
         let mut hello = hello_frame(&settings("peer", Limits::default()));
         let field = hello.windows(5).position(|field| field == [12, 0, 8, 0, 1]);

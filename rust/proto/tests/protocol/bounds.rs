@@ -53,7 +53,7 @@ fn subject_keys(pair: &Pair) -> usize {
 }
 
 #[test]
-fn w_14_reusing_numbers_allows_any_number_of_subjects_on_one_connection() {
+fn w_14_a_connection_carries_more_subjects_than_its_limit_by_reusing_their_numbers() {
     let mut pair = Pair::new(minimum_limits());
     let (mut sent, mut accepted) = (Vec::new(), Vec::new());
     for number in 1..2_000 {
@@ -93,7 +93,7 @@ fn w_14_reassigning_a_subject_number_with_unconsumed_messages_is_an_error() {
 }
 
 #[test]
-fn w_14_unread_subjects_leave_subject_numbers_for_requests() {
+fn w_14_subjects_with_unread_messages_cannot_take_the_subject_numbers_that_requests_need() {
     let mut pair = Pair::new(minimum_limits());
     let names = (0..).map(|number| format!("slow.{number}"));
     let sent = names.take_while(|name| send(&mut pair, name, b"x").is_ok());
@@ -114,7 +114,7 @@ fn w_14_unread_subjects_leave_subject_numbers_for_requests() {
 }
 
 #[test]
-fn w_14_a_refused_message_assigns_no_subject_number() {
+fn w_14_a_message_refused_by_flow_control_does_not_announce_its_subject_to_the_peer() {
     let mut pair = Pair::new(minimum_limits());
     let names = |kind| (0..300).map(move |number| format!("{kind}.{number}"));
     let sent = names("order").filter(|name| send(&mut pair, name, b"x").is_ok());
@@ -139,7 +139,7 @@ fn w_14_a_refused_message_assigns_no_subject_number() {
 }
 
 #[test]
-fn w_14_thousands_of_unread_subjects_do_not_block_a_new_one() {
+fn w_14_thousands_of_subjects_with_unread_messages_do_not_block_a_new_subject() {
     let mut pair = Pair::new(Limits::default());
     for number in 0..1_500 {
         request(&mut pair, &format!("done.{number}"), b"x").unwrap();
@@ -158,7 +158,7 @@ fn w_14_thousands_of_unread_subjects_do_not_block_a_new_one() {
 }
 
 #[test]
-fn w_32_a_blocked_sender_gets_even_small_credit_immediately() {
+fn w_32_flow_control_credit_is_sent_to_a_blocked_sender_without_batching() {
     let mut pair = Pair::with_subject(Limits::default());
     pair.dialer.send(1, b"x").unwrap();
     pair.dialer.send(1, b"x").unwrap();
@@ -176,7 +176,7 @@ fn w_32_a_blocked_sender_gets_even_small_credit_immediately() {
 }
 
 #[test]
-fn w_32_credit_is_sent_immediately_after_goaway() {
+fn w_32_flow_control_credit_is_no_longer_batched_after_goaway() {
     let mut pair = Pair::with_subject(Limits::default());
     for _ in 0..2 {
         pair.dialer.send(1, b"x").unwrap();
@@ -192,7 +192,7 @@ fn w_32_credit_is_sent_immediately_after_goaway() {
 }
 
 #[test]
-fn w_54_streams_and_subjects_share_one_connection_budget() {
+fn w_54_stream_and_one_way_messages_count_against_the_same_connection_byte_limit() {
     let limits = Limits::default();
     let mut end = connected_with_subject(limits.clone());
     let mut refused = None;
@@ -286,8 +286,8 @@ fn streams_that_each_fill_the_send_buffer_are_served_round_robin() {
     let mut pair = Pair::new(limits);
     let ids = [(); 3].map(|()| open_stream(&mut pair));
     let (mut woken, mut served) = (ids.to_vec(), Vec::new());
-    // The first stream fills the buffer and is also the first to block, so it is served in the
-    // first two rounds.
+    // The first stream fills the send buffer and is also the first to block, so it sends in both of
+    // the first two rounds. Seven rounds thus serve the three streams twice in turn.
     for _ in 0..7 {
         for id in woken.drain(..) {
             while pair
@@ -388,7 +388,7 @@ fn w_59_unread_replies_stay_bounded_when_all_requests_arrive_in_one_read() {
 }
 
 #[test]
-fn w_59_a_postponed_request_can_be_cancelled() {
+fn w_59_a_request_cancelled_while_it_is_held_back_never_reaches_the_application() {
     let mut pair = Pair::new(minimum_limits());
     let replied = request_without_reading(&mut pair, 50);
     pair.dialer.connection.cancel_all(pair.now);

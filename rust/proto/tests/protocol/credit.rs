@@ -42,7 +42,7 @@ fn forward_until_refused(
 }
 
 #[test]
-fn w_30_one_way_messages_are_refused_above_the_subjects_count_window() {
+fn w_30_one_way_messages_are_refused_once_a_subject_has_too_many_in_flight() {
     let mut pair = Pair::with_subject(minimum_limits());
     assert_eq!(
         send_until_refused(&mut pair, b"x"),
@@ -54,7 +54,7 @@ fn w_30_one_way_messages_are_refused_above_the_subjects_count_window() {
 }
 
 #[test]
-fn w_30_one_way_messages_are_refused_above_the_subjects_byte_window() {
+fn w_30_one_way_messages_are_refused_once_a_subject_has_too_many_bytes_in_flight() {
     let mut pair = Pair::with_subject(minimum_limits());
     assert_eq!(
         send_until_refused(&mut pair, &pattern(65_536)),
@@ -64,7 +64,7 @@ fn w_30_one_way_messages_are_refused_above_the_subjects_byte_window() {
 }
 
 #[test]
-fn w_30_one_slow_subject_stalls_no_other() {
+fn w_30_a_subject_that_is_out_of_credit_blocks_neither_other_subjects_nor_requests() {
     let mut pair = Pair::with_subject(minimum_limits());
     assert_eq!(pair.dialer.connection.subject("audit"), Ok(2));
     send_until_refused(&mut pair, b"x");
@@ -162,7 +162,7 @@ fn w_31_an_invalid_credit_frame_closes_the_connection() {
 }
 
 #[test]
-fn w_25_requests_are_refused_above_the_window_until_a_slot_is_freed() {
+fn w_25_requests_beyond_the_outstanding_limit_are_refused_until_one_completes() {
     let mut pair = Pair::with_subject(minimum_limits());
     for token in 0..64 {
         pair.request(b"x", 0, token).unwrap();
@@ -183,9 +183,9 @@ fn w_25_requests_are_refused_above_the_window_until_a_slot_is_freed() {
 }
 
 #[test]
-fn w_25_each_subject_gets_half_of_the_remaining_request_bytes() {
-    // One subject gets half of the 2.56 MiB outside the reserve, and each further one half of the
-    // rest.
+fn w_25_requests_on_one_subject_may_use_half_of_the_byte_budget_that_others_have_left() {
+    // The first subject may use half of the 2.56 MiB that the byte budget allows for bulk requests,
+    // and each further subject half of what is left.
     let mut pair = Pair::with_subject(minimum_limits());
     let accepted =
         [1, 2, 3].map(|subject| request_until_refused(&mut pair, subject, &pattern(65_536)));
@@ -193,7 +193,7 @@ fn w_25_each_subject_gets_half_of_the_remaining_request_bytes() {
 }
 
 #[test]
-fn w_25_requests_on_one_subject_leave_slots_for_other_subjects() {
+fn w_25_one_subject_cannot_use_up_the_connections_limit_on_outstanding_requests() {
     let mut pair = Pair::with_subject(Limits::default());
     let accepted: Vec<usize> = (1..=9)
         .map(|subject| request_until_refused(&mut pair, subject, b"x"))
@@ -202,7 +202,7 @@ fn w_25_requests_on_one_subject_leave_slots_for_other_subjects() {
 }
 
 #[test]
-fn forwarded_requests_of_one_caller_leave_slots_for_other_callers() {
+fn one_client_of_a_gateway_cannot_use_up_the_limit_on_outstanding_forwarded_requests() {
     let mut pair = Pair::new(Limits::default());
     let mut forward = |caller, subject| forward_until_refused(&mut pair, caller, subject, b"x");
     let same = [1, 2, 3, 4].map(|caller| forward(caller, 1).0);
@@ -215,7 +215,7 @@ fn forwarded_requests_of_one_caller_leave_slots_for_other_callers() {
 }
 
 #[test]
-fn forwarded_requests_of_some_callers_leave_bytes_for_other_callers() {
+fn a_few_clients_of_a_gateway_cannot_use_up_the_byte_budget_for_forwarded_requests() {
     let mut pair = Pair::new(Limits::default());
     for caller in 1..4 {
         for subject in 1..50 {
@@ -225,7 +225,8 @@ fn forwarded_requests_of_some_callers_leave_bytes_for_other_callers() {
         }
     }
     assert!(forward_until_refused(&mut pair, 4, 1, &pattern(1 << 20)).0 > 0);
-    // One caller on one subject gets a third of the 3 MiB budget for requests.
+    // A single client on a single subject may use a third of the 3 MiB budget for requests: 16
+    // requests of 64 KiB.
     let mut pair = Pair::with_subject(minimum_limits());
     assert_eq!(
         forward_until_refused(&mut pair, 1, 1, &pattern(65_536)).0,
@@ -233,7 +234,8 @@ fn forwarded_requests_of_some_callers_leave_bytes_for_other_callers() {
     );
 }
 
-/// The reply that frees the slot belongs to a cancelled request, so it causes no `Reply` event.
+/// A reply to a cancelled request causes no `Reply` event, but it still frees flow-control credit,
+/// so a blocked caller must get a `RequestCredit` event.
 #[test]
 fn a_late_reply_to_a_cancelled_request_wakes_a_blocked_caller() {
     let mut pair = Pair::new(minimum_limits());
@@ -259,10 +261,11 @@ fn a_late_reply_to_a_cancelled_request_wakes_a_blocked_caller() {
     assert!(pair.dialer.connection.poll_timeout() > Some(pair.now));
 }
 
-/// Otherwise each message that the peer consumes would cause a CREDIT, and each CREDIT a futile
-/// retry.
+/// A BLOCKED frame cannot help a caller that is at its limit of outstanding requests. Sending one
+/// anyway would make the peer send CREDIT for each message that it consumes, and each CREDIT would
+/// cause a futile retry.
 #[test]
-fn w_32_a_caller_that_only_waits_for_replies_sends_no_blocked_frame() {
+fn w_32_a_caller_at_its_limit_of_outstanding_requests_does_not_ask_the_peer_for_credit() {
     let mut pair = Pair::with_subject(minimum_limits());
     pair.dialer.send(1, b"not consumed").unwrap();
     assert_eq!(forward_until_refused(&mut pair, 1, 1, b"x").0, 64);
@@ -291,8 +294,8 @@ fn w_25_a_peer_that_exceeds_the_request_window_is_disconnected() {
         let error = end.read(Time::ZERO, &request(257, slot, 0)).unwrap_err();
         assert_eq!(error.reason(), "over_window", "slot {slot}");
     }
-    // The 3 MiB budget would hold 48 requests of 64 KiB, but each costs 256 bytes more than its
-    // payload.
+    // The 3 MiB budget would hold 48 requests of 64 KiB, but each counts as 256 bytes more than its
+    // payload. `rest` is the largest payload that the 48th can have.
     let rest = 65_536 - 48 * 256;
     for (bytes, accepted) in [(rest - 1, true), (rest, true), (rest + 1, false)] {
         let mut end = connected_with_subject(minimum_limits());
@@ -309,7 +312,7 @@ fn w_25_a_peer_that_exceeds_the_request_window_is_disconnected() {
 }
 
 #[test]
-fn w_60_one_way_messages_stop_at_the_high_water_mark() {
+fn w_60_one_way_messages_are_refused_at_the_send_buffers_high_water_mark() {
     let limits = Limits {
         output_bytes_high: 1_000,
         output_bytes_low: 500,
@@ -330,7 +333,7 @@ fn w_60_one_way_messages_stop_at_the_high_water_mark() {
 }
 
 #[test]
-fn w_60_requests_stop_at_four_times_the_high_water_mark() {
+fn w_60_requests_are_refused_at_four_times_the_send_buffers_high_water_mark() {
     let limits = Limits {
         output_bytes_high: 1_000,
         output_bytes_low: 500,
@@ -347,7 +350,7 @@ fn w_60_requests_stop_at_four_times_the_high_water_mark() {
 }
 
 #[test]
-fn w_19_a_17th_fragmented_request_waits_but_small_requests_do_not() {
+fn w_19_with_16_fragmented_requests_in_progress_another_must_wait_but_a_small_one_is_sent() {
     let mut pair = Pair::with_subject(Limits::default());
     let large = pattern(70_000);
     for token in 0..16 {

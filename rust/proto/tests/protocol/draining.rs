@@ -27,7 +27,7 @@ fn w_43_one_way_messages_are_confirmed_immediately_after_goaway() {
 }
 
 #[test]
-fn w_44_the_sender_of_goaway_is_drained_only_once_its_messages_are_confirmed() {
+fn w_44_the_sender_of_goaway_may_close_only_once_the_peer_has_confirmed_its_messages() {
     let mut pair = Pair::with_subject(Limits::default());
     pair.dialer.send(1, b"x").unwrap();
     send_goaway(&mut pair);
@@ -42,9 +42,10 @@ fn w_44_the_sender_of_goaway_is_drained_only_once_its_messages_are_confirmed() {
     assert!(pair.dialer.connection.is_drained() && pair.acceptor.connection.is_drained());
 }
 
-/// Gossip that a failed member never read must not be reported as a lost message of the user.
+/// Internal messages, such as gossip to a failed cluster member, may go unread. They must not be
+/// reported to the user as possibly lost one-way messages.
 #[test]
-fn w_43_messages_on_internal_subjects_do_not_count_as_unconfirmed() {
+fn w_43_internal_messages_such_as_gossip_are_not_counted_as_unconfirmed_user_messages() {
     let mut pair = Pair::with_subject(Limits::default());
     let own = pair.dialer.connection.subject("zt/gossip").unwrap();
     pair.dialer.send(own, b"x").unwrap();
@@ -54,7 +55,7 @@ fn w_43_messages_on_internal_subjects_do_not_count_as_unconfirmed() {
 }
 
 #[test]
-fn w_43_the_final_confirm_is_sent_after_all_pending_fragments() {
+fn w_43_the_final_confirm_frame_of_a_shutdown_follows_all_queued_message_fragments() {
     let mut pair = Pair::with_subject(Limits::default());
     assert_eq!(pair.acceptor.connection.subject("back"), Ok(1));
     pair.exchange();
@@ -81,7 +82,7 @@ fn w_43_the_final_confirm_is_sent_after_all_pending_fragments() {
 }
 
 #[test]
-fn w_43_a_confirm_that_decreases_or_exceeds_what_was_sent_is_an_error() {
+fn w_43_a_confirmed_message_count_that_decreases_or_exceeds_what_was_sent_is_an_error() {
     let confirm = |count: u64| frame(Kind::Confirm, 0, 0, 0, &count.to_le_bytes());
     for (counts, accepted) in [(&[2][..], true), (&[3], false), (&[2, 1], false)] {
         let mut pair = Pair::with_subject(Limits::default());

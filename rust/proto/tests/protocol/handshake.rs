@@ -171,7 +171,7 @@ fn decoded(more: &[u8]) -> Result<Hello, &'static str> {
 }
 
 #[test]
-fn w_9_hello_round_trips() {
+fn w_9_a_hello_frame_keeps_its_identity_and_limits_through_encoding_and_decoding() {
     let settings = settings("a", Limits::default());
     let hello = Hello::decode(&hello::encode(&settings)).unwrap();
     assert_eq!(
@@ -192,7 +192,7 @@ fn w_9_hello_round_trips() {
 }
 
 #[test]
-fn w_9_unknown_hello_fields_are_skipped_but_tags_must_ascend() {
+fn w_9_unknown_hello_fields_are_skipped_but_fields_out_of_tag_order_are_refused() {
     assert!(decoded(&field(999, b"new")).is_ok());
     let ascending = [
         field(11, &5_000_u32.to_le_bytes()),
@@ -217,7 +217,8 @@ fn w_9_hello_truncated_inside_a_field_is_refused() {
     let ends: Vec<usize> = (0..body.len())
         .filter(|end| Hello::decode(&body[..*end]).is_ok())
         .collect();
-    // A cut between two fields, after the required ones, leaves a valid shorter HELLO.
+    // A HELLO that is truncated between two fields, after the required ones, is still valid.
+    // Compute those offsets: they must be the only ones at which decoding succeeded.
     let mut expected = Vec::new();
     let mut at = 0;
     while at < body.len() {
@@ -270,7 +271,8 @@ fn w_9_hello_allows_up_to_16_roles_of_1_to_64_bytes() {
 #[test]
 fn w_10_a_version_mismatch_is_reported_to_both_sides() {
     let mut newer = hello_frame(&settings("a", Limits::default()));
-    // The version range follows the frame header and the first field's tag and length.
+    // Make the HELLO offer only version 2. Its version range is at offset 20, after the frame
+    // header and the first field's tag and length.
     newer[20..24].copy_from_slice(&[2, 0, 2, 0]);
     let mut end = acceptor();
     let error = end.read(Time::ZERO, &[&PREFACE[..], &newer].concat());
@@ -329,7 +331,7 @@ fn w_11_hello_with_a_limit_below_its_minimum_is_refused() {
 }
 
 #[test]
-fn w_12_a_dialer_may_send_within_the_initial_windows_before_hello() {
+fn w_12_a_dialer_may_send_up_to_64_requests_before_the_peers_hello_arrives() {
     let mut pair = Pair::before_handshake(Limits::default(), Limits::default());
     assert_eq!(pair.dialer.connection.subject("log"), Ok(1));
     for (count, accepted) in [(63, true), (64, true), (65, false)] {
@@ -384,7 +386,7 @@ fn w_13_a_second_hello_ends_the_connection() {
 }
 
 #[test]
-fn w_44_running_calls_and_calls_that_cross_goaway_are_served() {
+fn w_44_calls_sent_before_the_caller_received_goaway_are_still_served() {
     let mut pair = Pair::with_subject(Limits::default());
     pair.request(b"running", 0, 1).unwrap();
     pair.exchange();
@@ -438,7 +440,7 @@ fn w_44_goaway_during_the_handshake_is_sent_after_hello() {
 }
 
 #[test]
-fn w_45_nothing_is_read_after_an_error() {
+fn w_45_a_connection_ignores_all_input_after_a_protocol_error() {
     let mut end = connected(Role::Acceptor, Limits::default());
     end.read(Time::ZERO, &frame(Kind::Hello, 0, 0, 0, b""))
         .unwrap_err();

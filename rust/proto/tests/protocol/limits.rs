@@ -78,7 +78,7 @@ fn a_frame_with_maximum_payload_and_metadata_is_accepted() {
 }
 
 #[test]
-fn w_18_an_announced_length_above_message_bytes_max_is_refused() {
+fn w_18_a_first_fragment_that_announces_more_than_message_bytes_max_is_refused() {
     let limit = Limits::default().message_bytes_max;
     for (total, accepted) in [
         (limit - 1, true),
@@ -242,7 +242,7 @@ fn the_error_for_an_invalid_limit_gives_the_allowed_range() {
 }
 
 #[test]
-fn the_error_for_a_message_limit_too_large_for_the_budget_names_both_limits() {
+fn the_error_for_a_message_limit_too_large_for_connection_bytes_max_names_both_limits() {
     let limits = Limits {
         message_bytes_max: 64 << 20,
         ..Limits::default()

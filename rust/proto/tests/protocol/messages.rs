@@ -16,7 +16,7 @@ fn total(bytes: usize) -> [u8; 4] {
 }
 
 #[test]
-fn w_14_a_subject_is_announced_once() {
+fn w_14_a_subjects_name_is_sent_to_the_peer_only_on_its_first_use() {
     let mut pair = Pair::with_subject(Limits::default());
     assert_eq!(pair.dialer.connection.subject("log"), Ok(1));
     assert_eq!(pair.dialer.connection.subject("audit"), Ok(2));
@@ -211,7 +211,7 @@ fn w_19_a_small_message_overtakes_a_large_one_on_another_subject() {
 }
 
 #[test]
-fn w_8_skippable_frames_are_skipped() {
+fn w_8_frames_of_unknown_types_from_0x80_are_ignored_and_counted() {
     let mut end = connected_with_subject(Limits::default());
     for kind in 0x80..=0xff {
         let skipped = crate::support::raw_frame(kind, 0xff, 9, 9, b"whatever");

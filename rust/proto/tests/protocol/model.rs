@@ -17,7 +17,8 @@ const SEED: [u8; 32] = *b"ztransport proto model test v1..";
 const CASES: u32 = 200;
 
 impl World {
-    /// Checks the pending events of both sides against the model.
+    /// Checks the events that both connections have produced against the model of their expected
+    /// state.
     pub(crate) fn check_events(&mut self) {
         for side in 0..2 {
             for event in self.end(side).take_events() {
@@ -192,6 +193,6 @@ fn w_60_random_operations_lose_no_message_and_leave_no_sender_blocked() {
 }
 
 #[test]
-fn a_lost_connection_reports_exactly_the_outstanding_requests() {
+fn a_lost_connection_reports_exactly_the_requests_that_still_awaited_a_reply() {
     run(operations(), World::lose);
 }

@@ -1,4 +1,5 @@
-//! Random operations for the model.
+//! Generates the random operations, such as send, cancel and reset, for the model-based tests in
+//! `model.rs`.
 
 use proptest::prelude::*;
 use ztransport_proto::Limits;

@@ -12,7 +12,8 @@ fn request_id(event: &Event) -> u64 {
     *id
 }
 
-/// Returns a pair whose acceptor has received one request with token 7, and the request's id.
+/// Returns two connected ends whose acceptor has received one request, and that request's id.
+/// Events at the dialer identify the request by the token 7.
 fn pair_with_request(deadline_ms: u64) -> (Pair, u64) {
     let mut pair = Pair::with_subject(Limits::default());
     pair.request(b"question", deadline_ms, 7).unwrap();
@@ -104,7 +105,7 @@ fn w_20_large_requests_and_replies_arrive_whole() {
 }
 
 #[test]
-fn w_21_a_fault_carries_its_code_retry_class_and_text() {
+fn w_21_a_failed_request_reports_its_error_code_retry_safety_and_text_to_the_caller() {
     let (mut pair, id) = pair_with_request(0);
     let code = FaultCode::Rejected(0x1234);
     pair.acceptor
@@ -178,7 +179,7 @@ fn w_22_a_request_that_expires_between_fragments_is_never_started() {
 }
 
 #[test]
-fn w_23_a_cancelled_request_keeps_its_slot_until_the_peer_replies() {
+fn w_23_a_cancelled_request_counts_as_in_flight_until_the_peer_replies() {
     let (mut pair, id) = pair_with_request(0);
     assert_eq!(pair.dialer.connection.cancel(pair.now, id), Some(7));
     assert_eq!(pair.dialer.connection.cancel(pair.now, id), None);
@@ -214,7 +215,7 @@ fn w_23_no_fragment_of_a_request_is_sent_after_its_cancel() {
 }
 
 #[test]
-fn w_23_a_reply_that_crosses_a_cancel_is_dropped() {
+fn w_23_a_reply_already_in_flight_when_its_request_is_cancelled_is_dropped() {
     let (mut pair, id) = pair_with_request(0);
     pair.acceptor
         .connection
@@ -241,7 +242,7 @@ fn w_24_only_unsent_requests_are_safe_to_retry_after_a_lost_connection() {
 }
 
 #[test]
-fn w_24_a_request_discarded_by_a_connection_error_counts_as_not_started() {
+fn w_24_an_unsent_request_discarded_by_a_connection_error_is_safe_to_retry() {
     let mut pair = Pair::with_subject(Limits::default());
     pair.request(b"stayed", 0, 2).unwrap();
     let garbage = frame(Kind::Hello, 0, 0, 0, b"");
@@ -253,7 +254,7 @@ fn w_24_a_request_discarded_by_a_connection_error_counts_as_not_started() {
 }
 
 #[test]
-fn w_20_a_request_can_still_be_failed_after_an_oversize_reply_is_refused() {
+fn w_20_a_handler_whose_reply_is_refused_as_too_large_can_still_send_an_error() {
     let (mut pair, id) = pair_with_request(0);
     let limit = Limits::default().message_bytes_max;
     let body = Body::Owned(vec![0; limit as usize + 1].into());

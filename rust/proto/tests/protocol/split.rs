@@ -98,7 +98,7 @@ fn read_in(pieces: &[&[u8]]) -> (Vec<Event>, Vec<u8>) {
     reader.finish()
 }
 
-/// The length of the preface and HELLO, after which `Reader` sends its requests.
+/// The length in bytes of the dialer's preface and HELLO frame, which start the test input.
 fn handshake_bytes() -> usize {
     PREFACE.len() + hello_frame(&settings("a", Limits::default())).len()
 }

@@ -5,7 +5,7 @@ use ztransport_proto::{Body, Event, FaultCode, Limits, Role, SendError, Time};
 
 use crate::support::{Pair, connected_with_subject, frame, minimum_limits, pattern, whole};
 
-/// A pair with one stream that the dialer has opened.
+/// Returns two connected ends with one stream that the dialer has opened, and that stream's id.
 fn opened(limits: Limits) -> (Pair, u64) {
     let mut pair = Pair::with_subject(limits);
     let id = open(&mut pair);
@@ -136,7 +136,7 @@ fn w_36_stream_end_follows_the_fragments_of_the_last_message() {
 }
 
 #[test]
-fn w_37_a_reset_ends_both_ways_and_frees_the_slot() {
+fn w_37_a_reset_ends_both_directions_of_a_stream_and_lets_another_stream_open() {
     let (mut pair, id) = opened(minimum_limits());
     pair.acceptor
         .connection
@@ -191,7 +191,7 @@ fn w_37_a_reset_discards_a_partially_received_message() {
 }
 
 #[test]
-fn w_37_a_reset_after_both_sides_finished_is_harmless() {
+fn w_37_resetting_a_stream_that_both_sides_have_finished_causes_no_error() {
     let (mut pair, id) = opened(Limits::default());
     pair.dialer.connection.stream_finish(id).unwrap();
     pair.exchange();
@@ -335,7 +335,7 @@ fn w_35_invalid_stream_frame_sequences_close_the_connection() {
 }
 
 #[test]
-fn w_37_the_window_is_still_enforced_on_a_stream_that_was_reset() {
+fn w_37_flow_control_is_still_enforced_on_a_stream_that_was_reset() {
     let mut end = connected_with_subject(minimum_limits());
     let open = frame(Kind::StreamOpen, LAST, 1, 0x1_0001, b"");
     end.read(Time::ZERO, &open).unwrap();

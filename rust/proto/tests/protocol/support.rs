@@ -9,8 +9,8 @@ use ztransport_proto::{
     Body, Connection, Error, Event, Limits, Payload, Role, SendError, Settings, Time, hello,
 };
 
-/// The event limit of each `handle_input` call. It is small, so that every test also exercises
-/// stopping early.
+/// The most events that one `handle_input` call may produce. It is small, so that every test also
+/// exercises parsing that stops early and resumes.
 const EVENTS_MAX: usize = 7;
 
 pub(crate) fn settings(node_id: &str, limits: Limits) -> Arc<Settings> {
@@ -128,7 +128,8 @@ impl End {
         self.connection.handle_timeout(now, &mut self.events)
     }
 
-    /// Confirms all one-way messages delivered so far, then removes and returns all pending output.
+    /// Tells the connection that its one-way messages have reached the application, then removes
+    /// and returns all its pending output.
     pub(crate) fn write(&mut self, now: Time) -> Vec<u8> {
         let mut bytes = Vec::new();
         self.connection.confirm();
@@ -215,7 +216,7 @@ impl Pair {
         pair
     }
 
-    /// A pair in which the dialer has announced subject 1.
+    /// Creates two connected ends, of which the dialer has announced the subject "log" as number 1.
     pub(crate) fn with_subject(limits: Limits) -> Self {
         let mut pair = Self::new(limits);
         assert_eq!(pair.dialer.connection.subject("log"), Ok(1));

@@ -1,4 +1,4 @@
-//! Checks the state table, and every combination of frame type and flags against it.
+//! Tests which frame types, flags and header fields a connection accepts in each state.
 
 use ztransport_proto::frame::{CONTINUED, Kind, LAST, METADATA, PREFACE};
 use ztransport_proto::table::{Phase, Verdict, decide};
@@ -114,7 +114,7 @@ fn w_12_every_invalid_header_before_hello_fails_with_the_expected_reason() {
 }
 
 #[test]
-fn a_bad_header_is_refused_before_its_body() {
+fn an_invalid_frame_header_is_refused_before_its_body_arrives() {
     for (kind, flags) in [(0x12, 0), (0x01, 0), (0x07, 0x80), (0x0d, 1), (0x06, 0)] {
         let mut end = connected(Role::Acceptor, Limits::default());
         let bytes = raw_frame(kind, flags, 1, 1, &[0; 64]);

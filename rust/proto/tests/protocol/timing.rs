@@ -81,7 +81,8 @@ fn w_47_unconsumed_bytes_passed_in_again_do_not_restart_the_liveness_timeout() {
             .unwrap();
         assert_eq!(run(&mut end, now), Ok(()));
     }
-    // With the default limits, the incomplete frame times out before the liveness timeout passes.
+    // With the default limits, the incomplete frame fails for arriving too slowly before the
+    // liveness timeout passes. The second connection below is given longer for it.
     assert_eq!(run(&mut end, at(60_000)), Err((at(11_000), "slow_frame")));
     let mut end = connected(
         Role::Acceptor,
@@ -101,7 +102,7 @@ fn w_47_unconsumed_bytes_passed_in_again_do_not_restart_the_liveness_timeout() {
 }
 
 #[test]
-fn w_48_pings_measure_the_round_trip() {
+fn w_48_both_sides_measure_the_round_trip_time_with_keepalive_pings() {
     let mut pair = Pair::new(Limits::default());
     pair.advance(20_000);
     let [dialer, acceptor] = [&pair.dialer, &pair.acceptor].map(|end| end.connection.statistics());
@@ -111,7 +112,7 @@ fn w_48_pings_measure_the_round_trip() {
 }
 
 #[test]
-fn w_48_connections_that_began_within_one_tick_ping_together() {
+fn w_48_connections_opened_in_the_same_100_ms_step_ping_at_the_same_time() {
     let hello = hello_frame(&settings("b", Limits::default()));
     let cases = [
         (Role::Dialer, &[][..], 5_100),
@@ -128,7 +129,7 @@ fn w_48_connections_that_began_within_one_tick_ping_together() {
 }
 
 #[test]
-fn w_48_an_idle_dialer_sends_every_twelfth_ping_while_the_acceptor_pings() {
+fn w_48_an_idle_dialer_skips_11_of_12_keepalive_pings_while_its_peer_pings_it() {
     let mut pair = Pair::new(Limits::default());
     pair.advance(100_000);
     assert_eq!(pair.dialer.connection.statistics().sent.pings, 2);
@@ -136,7 +137,7 @@ fn w_48_an_idle_dialer_sends_every_twelfth_ping_while_the_acceptor_pings() {
 }
 
 #[test]
-fn w_48_a_dialer_with_traffic_skips_no_ping() {
+fn w_48_a_dialer_that_is_not_idle_sends_a_keepalive_ping_in_every_interval() {
     let mut pair = Pair::with_subject(Limits::default());
     for token in 0..5 {
         pair.request(b"", 0, token).unwrap();
@@ -147,7 +148,7 @@ fn w_48_a_dialer_with_traffic_skips_no_ping() {
 }
 
 #[test]
-fn w_48_a_dialer_pings_within_one_interval_of_its_last_pong() {
+fn w_48_a_dialer_that_skips_a_ping_sends_the_next_within_one_interval_of_its_last_pong() {
     let mut end = connected(Role::Dialer, Limits::default());
     run(&mut end, at(5_000)).unwrap();
     let pong = frame(Kind::Pong, 0, 0, 0, &u64::to_le_bytes(1));
@@ -161,7 +162,7 @@ fn w_48_a_dialer_pings_within_one_interval_of_its_last_pong() {
 }
 
 #[test]
-fn w_48_the_round_trip_is_smoothed() {
+fn w_48_the_round_trip_time_is_a_moving_average_of_the_ping_samples() {
     let mut end = connected(Role::Acceptor, Limits::default());
     let mut now = 0;
     for (value, trip) in [(1, 80), (2, 160)] {

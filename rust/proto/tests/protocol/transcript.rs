@@ -1,4 +1,5 @@
-//! Parses and replays transcripts. tests/vectors/README.md describes their format.
+//! Parses and replays transcripts: golden files that list a connection's inputs and its expected
+//! events and output. tests/vectors/README.md describes their format.
 
 use std::fmt::Write;
 
@@ -8,7 +9,7 @@ use ztransport_proto::{
     Role, SendError, Settings, Time,
 };
 
-/// The event limit of each `handle_input` call, which no transcript reaches.
+/// The most events that one `handle_input` call may produce. No transcript produces that many.
 const EVENTS_MAX: usize = 100;
 
 /// Formats bytes as hexadecimal digits, with long runs of one byte written as `00*65536`.

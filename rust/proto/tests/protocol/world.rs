@@ -1,4 +1,5 @@
-//! Two connections and a model of their expected state. Every operation is applied to both.
+//! The state of the model-based tests: two real connections and a model of their expected state.
+//! Every random operation is applied to the connections and to the model.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -8,7 +9,7 @@ use ztransport_proto::{Body, FaultCode, Retry, SendError};
 use crate::operations::{Operation, SUBJECTS, limits};
 use crate::support::{End, Pair, pattern};
 
-/// The model of a stream at one side.
+/// The expected state of a stream at one end of the connection.
 #[derive(Default)]
 pub(crate) struct Stream {
     /// The sizes of the messages that have arrived and are not consumed.
@@ -18,19 +19,22 @@ pub(crate) struct Stream {
     pub(crate) finished: bool,
 }
 
-/// The model of one side of the connection.
+/// The expected state of one end of the connection.
 #[derive(Default)]
 pub(crate) struct Side {
     /// The sizes of the peer's one-way messages that are still in transit, by subject.
     pub(crate) expected: BTreeMap<u16, VecDeque<usize>>,
     pub(crate) held: BTreeMap<u16, VecDeque<usize>>,
-    /// The ids of our requests that await a reply, by token.
+    /// The ids of our requests that await a reply, keyed by the unique token that the test gave
+    /// each.
     pub(crate) waiting: BTreeMap<u64, u64>,
-    /// The sizes of the replies that the peer has sent to our requests, by token.
+    /// The sizes of the replies that the peer has sent to our requests, keyed by each request's
+    /// unique token.
     pub(crate) replies: BTreeMap<u64, usize>,
-    /// The tokens of the peer's requests that we have not replied to, by id.
+    /// The peer's requests that we have not replied to: a map from request id to the unique token
+    /// in the request's payload.
     pub(crate) running: BTreeMap<u64, u64>,
-    /// Tokens of the peer's requests that have arrived.
+    /// The unique tokens in the payloads of all requests that have arrived from the peer.
     pub(crate) seen: BTreeSet<u64>,
     pub(crate) streams: BTreeMap<u64, Stream>,
     /// The sizes of the peer's stream messages that are still in transit, by stream id.
@@ -51,7 +55,8 @@ pub(crate) fn nth<K: Copy + Ord, V>(map: &BTreeMap<K, V>, pick: usize) -> Option
     map.keys().nth(pick % map.len().max(1)).copied()
 }
 
-/// A payload of `size` bytes: the token, followed by a pattern that the receiver verifies.
+/// A payload of `size` bytes: `token`, which identifies a request, followed by a pattern that the
+/// receiver verifies.
 fn message(size: usize, token: u64) -> Body<'static> {
     let mut bytes = pattern(size);
     bytes[..8].copy_from_slice(&token.to_le_bytes());
@@ -124,8 +129,8 @@ impl World {
         let (token, now) = (self.token, self.pair.now);
         let deadline = (deadline_ms > 10).then(|| now.after_millis(deadline_ms));
         let body = message(size, token);
-        // Three requests in four are forwarded for one of three callers. Caller 0 is the node
-        // itself.
+        // Treat three requests in four as forwarded by a gateway for one of three clients. Caller 0
+        // means that the request is the node's own.
         let caller = token % 4;
         let origin = Caller { token, caller };
         match self
@@ -250,8 +255,8 @@ impl World {
         self.end(side).connection.release_stream(id, count, bytes);
     }
 
-    /// Moves a side's output into transit, and delivers up to `bytes` of what is in transit to the
-    /// other side.
+    /// Moves a side's output into the simulated network, and delivers up to `bytes` of what is in
+    /// transit to the other side.
     pub(crate) fn deliver(&mut self, side: usize, bytes: usize) {
         let now = self.pair.now;
         let output = self.end(side).write(now);

@@ -1,4 +1,5 @@
-//! Zeebe's protocol (W-70 to W-86), tested through `Codec` as a driver uses it.
+//! Tests Zeebe's protocol (clauses W-70 to W-86) through `Codec`, the interface that the engine
+//! uses.
 
 use ztransport_proto::zeebe::Compression;
 use ztransport_proto::{
@@ -8,7 +9,7 @@ use ztransport_proto::{
 
 const EVENTS_MAX: usize = 1_000;
 const HANDSHAKE: [u8; 6] = [0xeb, 0x6e, 0xec, 0x8a, 0, 2];
-/// The address block `a:1`.
+/// The advertised address `a:1`, as a Zeebe peer encodes it before its first frame.
 const ADDRESS: [u8; 7] = [0, 1, b'a', 0, 0, 0, 1];
 
 /// One side of a connection, and the events that it has produced with copies of their payloads.
@@ -156,7 +157,7 @@ fn pair(compression: Compression, limits: Limits) -> (Side, Side) {
 }
 
 #[test]
-fn w_70_the_first_bytes_choose_the_protocol() {
+fn w_70_a_listener_detects_zeebe_or_zt1_from_the_dialers_first_bytes() {
     let zt = *b"ZT/1\r\n\x1a\n";
     for (bytes, protocol) in [(&HANDSHAKE[..], "zeebe"), (&zt[..], "zt/1")] {
         for cut in 0..bytes.len() {
@@ -185,7 +186,7 @@ fn w_70_the_first_bytes_choose_the_protocol() {
 }
 
 #[test]
-fn w_70_an_unknown_version_gets_the_latest_from_a_listener_and_fails_a_dialer() {
+fn w_70_given_an_unknown_version_a_listener_replies_with_the_latest_and_a_dialer_fails() {
     for version in [0, 7, 0xffff_u16] {
         let mut side = Side::new(
             Role::Acceptor,
@@ -202,7 +203,7 @@ fn w_70_an_unknown_version_gets_the_latest_from_a_listener_and_fails_a_dialer() 
 }
 
 #[test]
-fn w_70_a_different_preamble_is_a_wrong_cluster_error() {
+fn w_70_a_handshake_with_the_hash_of_another_cluster_name_is_a_wrong_cluster_error() {
     let mut dialer = Side::dialer();
     let error = dialer.read(&[0xeb, 0x6f]).unwrap_err();
     assert_eq!(
@@ -322,7 +323,7 @@ fn w_75_fault_codes_map_to_zeebes_three_error_statuses() {
 }
 
 #[test]
-fn w_75_error_statuses_map_to_fault_codes_and_retry_classes() {
+fn w_75_zeebes_error_statuses_map_to_fault_codes_and_to_whether_a_retry_is_safe() {
     for (status, code, retry) in [
         (1, FaultCode::NoHandler, Retry::NotStarted),
         (2, FaultCode::HandlerFailure, Retry::Failed),
@@ -347,7 +348,8 @@ fn w_75_error_statuses_map_to_fault_codes_and_retry_classes() {
     );
 }
 
-/// An oversized request is refused from its head, and the next request is still served.
+/// An oversized request is refused as soon as its length is read, and the next request is still
+/// served.
 #[test]
 fn w_76_sender_and_receiver_enforce_the_message_size_limit() {
     let limit = 65_536;
@@ -435,7 +437,7 @@ fn w_77_unmatched_replies_are_dropped_and_more_than_1000_close_the_connection() 
 }
 
 #[test]
-fn w_78_a_deadline_ends_one_call_and_a_late_reply_is_dropped() {
+fn w_78_a_deadline_expires_only_its_own_request_and_late_replies_are_dropped() {
     let (mut dialer, _) = pair(Compression::None, without_heartbeats());
     let subject = dialer.codec.subject("s").unwrap();
     let deadline = Some(Time::ZERO.after_millis(5_000));
@@ -484,7 +486,7 @@ fn w_79_a_one_way_message_is_a_request_whose_reply_is_dropped() {
 }
 
 #[test]
-fn w_79_a_draining_dialer_waits_for_proof_that_its_messages_were_read() {
+fn w_79_a_dialer_shutting_down_waits_for_proof_that_its_one_way_messages_were_read() {
     let (mut dialer, mut acceptor) = pair(Compression::None, without_heartbeats());
     let subject = dialer.codec.subject("s").unwrap();
     let sent = dialer.codec.send(subject, Body::Borrowed(b"x"), &[]);
@@ -499,9 +501,10 @@ fn w_79_a_draining_dialer_waits_for_proof_that_its_messages_were_read() {
     assert_eq!(is_known(&dialer), (true, true));
 }
 
-/// Both running requests and unsent replies fill the window.
+/// Both running requests and unsent replies count against `request_window_count`, at which the
+/// connection stops reading.
 #[test]
-fn w_80_a_full_request_window_pauses_reading() {
+fn w_80_reading_pauses_while_the_limit_on_pending_incoming_requests_is_reached() {
     let limits = Limits {
         request_window_count: 64,
         ..without_heartbeats()
@@ -541,7 +544,7 @@ fn w_80_the_peer_does_not_time_out_while_reading_is_paused() {
 }
 
 #[test]
-fn w_81_consuming_a_one_way_message_resumes_reading() {
+fn w_81_reading_paused_by_unconsumed_one_way_messages_resumes_when_one_is_consumed() {
     let limits = Limits {
         connection_bytes_max: 4 << 20,
         zeebe_message_bytes_max: 65_536,
@@ -586,7 +589,7 @@ fn w_82_an_idle_connection_stays_open_until_its_heartbeats_stop() {
 }
 
 #[test]
-fn w_82_a_peer_without_heartbeats_may_be_silent() {
+fn w_82_a_silent_peer_is_not_timed_out_unless_heartbeats_were_negotiated() {
     let mut dialer = Side::new(
         Role::Dialer,
         Protocols::Zeebe(Compression::None),
