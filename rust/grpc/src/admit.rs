@@ -18,8 +18,8 @@ use crate::response::{self, Response};
 use crate::server::{Kind, Route};
 use crate::status::{RESOURCE_EXHAUSTED, Status, UNAVAILABLE, UNIMPLEMENTED};
 
-/// The health check method. It bypasses the queue: its responses are tiny, so it need not wait for
-/// a client that reads other responses slowly.
+/// The gRPC health check method. Its calls bypass the queue of calls waiting to start: their
+/// responses are tiny, so they need not wait while the client reads other responses slowly.
 const HEALTH_CHECK: &str = "grpc.health.v1.Health/Check";
 
 const EXHAUSTED: &str = "too many calls wait on this connection: send fewer at once, or raise the \
@@ -48,7 +48,8 @@ impl Connection {
             name: name.unwrap_or_default().into(),
             is_registered: false,
         };
-        // Cancelled calls count until their handlers have ended.
+        // Enforce the limit on concurrent calls. Cancelled calls count against it until their
+        // handlers have ended.
         if self.calls.len() >= calls_max(&self.settings.limits) as usize {
             self.count(method, &Status::new(UNAVAILABLE, ""), self.now);
             return response::refuse_unstarted(&mut respond);
@@ -139,7 +140,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Resumes the calls whose queued memory reservations fit now.
+    /// Resumes the calls that were waiting for memory for their next message, as far as the memory
+    /// budget now allows.
     pub(crate) fn admit_waiting(&mut self, events: &mut Vec<Event>) {
         while let Some((id, reservation)) = self.memory.admission.grant() {
             let Some(call) = self.calls.get_mut(&id) else {
@@ -147,17 +149,18 @@ impl Connection {
                 continue;
             };
             call.request.grant(reservation);
-            // Restart the stall check: time in the admission queue is not the client's fault.
+            // Restart the check for a stalled upload, because the time that the call waited for
+            // memory is not the client's fault.
             call.check = None;
             self.advance(id, events);
         }
     }
 
-    /// The oldest queued call that may start.
+    /// The stream id of the oldest queued call whose handler may start now.
     ///
     /// This is the backpressure on responses: no call starts while more than half of
-    /// `connection_bytes_max` waits for the client to read it. Output of running streams counts
-    /// only against new streams.
+    /// `connection_bytes_max` waits for the client to read it. The unread output of running streams
+    /// holds back only new streams, not unary calls.
     pub(crate) fn startable(&self) -> Option<u32> {
         let limits = &self.settings.limits;
         let unread_max = limits.connection_bytes_max / 2;
@@ -221,12 +224,14 @@ impl Connection {
             return;
         };
         let stream = windows.stream_target();
-        // This fails while the client has not acknowledged the last SETTINGS.
+        // Changing the stream window fails while the client has not acknowledged our last SETTINGS
+        // frame. A later call tries again.
         if stream != windows.stream && http.set_initial_window_size(stream).is_ok() {
             (windows.stream, self.is_dirty) = (stream, true);
         }
         let connection = windows.connection_target();
-        // Until the smaller stream window applies, more credit would only go to queued calls.
+        // Do not grow the connection window while a reduction of the stream window is still
+        // pending: the extra credit would only go to calls that are queued.
         let may_grow = windows.stream <= stream;
         if connection < windows.connection || connection > windows.connection && may_grow {
             http.set_target_window_size(connection);

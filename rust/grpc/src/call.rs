@@ -13,9 +13,10 @@ use crate::response::Response;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
-    /// No handler exists yet, and the node's start-up grace period has not ended.
+    /// The call's method has no handler yet. The call waits, because one may still be registered
+    /// during the node's start-up grace period.
     Unrouted,
-    /// The message of a unary call is arriving, or waits for admission.
+    /// The request message of a unary call is arriving, or waits for memory to be reserved for it.
     Arriving,
     /// The call is ready, and waits for its handler to be started.
     Queued,
@@ -31,39 +32,44 @@ pub(crate) enum Stage {
 pub(crate) struct Call {
     pub(crate) stage: Stage,
     pub(crate) is_stream: bool,
-    /// Whether the call was still open after the read that delivered it. Calls of a rapid-reset
-    /// attack (CVE-2023-44487) are not.
+    /// Whether the call was still open after the socket read that delivered it. The calls of a
+    /// rapid-reset attack (CVE-2023-44487) are cancelled within that same read.
     pub(crate) has_been_polled: bool,
-    /// The method; taken when the call's status is counted.
+    /// The called method. It becomes `None` once the call's final status is recorded in the
+    /// per-method counters.
     pub(crate) method: Option<Method>,
     pub(crate) started_at: Time,
     pub(crate) deadline: Option<Time>,
     pub(crate) check: Option<Check>,
-    /// Consecutive checks at which the request message had stalled.
+    /// The number of consecutive progress checks at which the request message was arriving too
+    /// slowly.
     pub(crate) stalls: u8,
     pub(crate) metadata: Option<Metadata>,
     /// The request message of a unary call, while the call is queued.
     pub(crate) message: Vec<u8>,
     pub(crate) request: Request,
     pub(crate) response: Response,
-    /// Whether `StreamEnd` was emitted for the client's half-close.
+    /// Whether the application has got the `StreamEnd` event for the client's half-close.
     pub(crate) is_end_delivered: bool,
-    /// Whether a send was refused because the previous message still waits for credit.
+    /// Whether the handler's last send was refused because its previous message still waits for
+    /// flow-control credit.
     pub(crate) is_blocked: bool,
     /// Whether a server shutdown ends this call with the retryable UNAVAILABLE even after it has
     /// started.
     pub(crate) is_resumable: bool,
-    /// This call's share of the connection's [`Backlog`].
+    /// This call's response bytes that wait for flow-control credit, as last added to the
+    /// connection's total.
     pub(crate) backlog: Backlog,
     waker: Option<Waker>,
 }
 
-/// The next check of a call's route or progress.
+/// A scheduled check of a call: whether its method has got a handler, or whether its upload has
+/// stalled.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Check {
     pub(crate) at: Time,
-    /// Bytes that the call had received when the check was scheduled. The next field is the same
-    /// count for its connection.
+    /// The bytes that the call had received when the check was scheduled. `connection_bytes` is the
+    /// same count for the whole connection.
     pub(crate) call_bytes: u64,
     pub(crate) connection_bytes: u64,
 }
@@ -71,14 +77,15 @@ pub(crate) struct Check {
 /// Response bytes that wait for the client's flow-control credit.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Backlog {
-    /// Bytes of streams whose handlers still run, at most one message each.
+    /// The unsent response bytes of streams whose handlers still run: at most one message each.
     pub(crate) running: usize,
-    /// Bytes of calls whose handlers have ended.
+    /// The unsent response bytes of calls whose handlers have ended.
     pub(crate) finished: usize,
 }
 
 impl Backlog {
-    /// Replaces one call's share `part` of this total with `new`.
+    /// Updates this connection-wide total when one call's unsent bytes change from `part` to `new`,
+    /// and stores `new` in `part`.
     pub(crate) fn update(&mut self, part: &mut Self, new: Self) {
         self.running = self.running + new.running - part.running;
         self.finished = self.finished + new.finished - part.finished;

@@ -1,4 +1,5 @@
-//! The timers of a server's calls: deadlines, routing retries and stalled uploads.
+//! The timers of a gRPC server's calls: deadlines, repeated lookups of a missing handler, and the
+//! detection of stalled uploads.
 
 use ztransport_proto::event::Event;
 use ztransport_proto::time::Time;
@@ -15,7 +16,8 @@ impl Connection {
         self.deadlines.push(at, id.into(), 2 * calls.len(), is_live);
     }
 
-    /// Schedules a check of the call's route or progress, unless one is pending.
+    /// Schedules a check, in `millis`, of whether call `id` has got a handler or its upload has
+    /// stalled. Does nothing if a check is already pending.
     pub(crate) fn schedule_check(&mut self, id: u32, millis: u64) {
         if let Some(call) = self.calls.get_mut(&id).filter(|call| call.check.is_none()) {
             let at = self.now.after_millis(millis);
@@ -28,8 +30,9 @@ impl Connection {
         }
     }
 
-    /// Handles a call's timer: expires it, retries its routing, or aborts a stalled upload. Uploads
-    /// are not checked if the event loop itself `was_stalled`.
+    /// Handles a call's timer: fails the call at its deadline, looks for its missing handler again,
+    /// or aborts a stalled upload. Uploads are not checked if the local event loop `was_stalled`,
+    /// as the delay is then not the client's fault.
     pub(crate) fn handle_call_timer(
         &mut self,
         id: u32,
@@ -44,7 +47,8 @@ impl Connection {
                 true => {
                     "the deadline passed in the queue: see connection_bytes_max and streams_max"
                 }
-                // Use the wording of grpcio's client, whose own timer races with this one.
+                // Use the same text as grpcio's client, so that the caller sees one message whether
+                // its own timer or this one fires first.
                 false => "Deadline Exceeded",
             };
             let status = Status::new(DEADLINE_EXCEEDED, text);
@@ -63,8 +67,9 @@ impl Connection {
         self.advance(id, events);
     }
 
-    /// Whether a call's message has arrived below its share of the connection's minimum rate since
-    /// the last check. A stream may pause inside a message while no other call waits for memory.
+    /// Whether a call's upload has stalled: since the last check, its message has arrived below the
+    /// connection's minimum rate divided among all receiving calls. A stream may pause inside a
+    /// message while no other call waits for memory.
     fn has_stalled(&mut self, id: u32, since: Check) -> bool {
         let (Some(call), limits) = (self.calls.get_mut(&id), &self.settings.limits) else {
             return false;

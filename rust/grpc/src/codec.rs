@@ -130,8 +130,8 @@ impl ExternalCodec for Connection {
             }
             self.is_dirty = false;
             if let Http::Open(http) = &mut self.http {
-                // Polling may also read input or close the connection. Events cannot be emitted
-                // here, so the next `drive` handles that.
+                // Polling `h2` for output may also make it read input or close the connection. This
+                // method cannot emit events, so flag that work for the next call of `drive`.
                 let unread = self.pipe.buffers().input.len();
                 let context = &mut Context::from_waker(Waker::noop());
                 self.has_more_work |= http.poll_closed(context).is_ready();
@@ -209,7 +209,8 @@ impl ExternalCodec for Connection {
         });
     }
 
-    /// Starts a graceful shutdown with GOAWAY. `h2` cannot attach the code or the text.
+    /// Starts a graceful shutdown with GOAWAY. The fault code and text are ignored, because `h2`
+    /// cannot attach them to that frame.
     fn goaway(&mut self, _: FaultCode, _: &str) {
         if self.goaway_until.is_some() {
             return;
@@ -221,7 +222,9 @@ impl ExternalCodec for Connection {
         }
     }
 
-    /// Fails all calls. Only unstarted and resumable calls get UNAVAILABLE, which clients retry.
+    /// Fails all calls because the connection is about to close. Clients retry UNAVAILABLE, so only
+    /// calls that have not started or are marked as resumable get that status; the others get
+    /// ABORTED.
     fn end_all(&mut self) {
         let aborted = Status::new(ABORTED, "the server closed during the call");
         let unavailable = Status::new(UNAVAILABLE, "the server closed before the call started");
@@ -354,8 +357,8 @@ impl Connection {
             .ok_or(SendError::Unknown)
     }
 
-    /// The unary call that a handler replies to. If it was abandoned, this removes it and returns
-    /// `None`.
+    /// Looks up the unary call that a handler is replying to. If the call was cancelled or has
+    /// failed in the meantime, this removes it and returns `None`.
     fn pending_request(&mut self, id: u64) -> Result<Option<&mut Call>, SendError> {
         let call = self.calls.get(&(id as u32));
         match call.map(|call| (call.stage, call.is_stream)) {

@@ -34,7 +34,7 @@ pub(crate) enum Http {
     /// The client's preface has not arrived.
     Handshake(Handshake<Pipe, Bytes>),
     Open(server::Connection<Pipe, Bytes>),
-    /// HTTP/2 has ended. Output left in the pipe may still be sent.
+    /// The HTTP/2 connection has ended, but output that `h2` has already written may still be sent.
     Closed,
 }
 
@@ -52,8 +52,8 @@ pub(crate) struct Connection {
     /// Whether `h2` may have something new to write.
     pub(crate) is_dirty: bool,
     pub(crate) calls: BTreeMap<u32, Box<Call>>,
-    /// Calls that arrived with the last input. Only those still open at the next input or timeout
-    /// get a waker.
+    /// The stream ids of the calls that arrived with the last input. Most are replied to at once,
+    /// so only those still open at the next input or timeout get a waker.
     pub(crate) new_calls: Vec<u32>,
     pub(crate) woken: Arc<Woken>,
     /// Unary calls that wait for their handler to start, by stream id and so oldest first.
@@ -66,18 +66,20 @@ pub(crate) struct Connection {
     pub(crate) backlog: Backlog,
     /// Response bytes that have flow-control credit, and wait in `h2` for the socket.
     pub(crate) unwritten: usize,
-    /// Whether `h2` may have input that has not become events yet, as after a full batch.
+    /// Whether `h2` may hold input that has not become events yet, for example because the last
+    /// batch of events was full.
     pub(crate) has_more_work: bool,
     pub(crate) names: Names,
     pub(crate) deadlines: Deadlines,
-    /// Events raised outside `drive`, which delivers them.
+    /// Events that arose outside the method `drive`, whose next call delivers them.
     pub(crate) pending_events: Vec<Event>,
     /// Ended calls not yet added to the counters: method, status code and start time.
     finished: Vec<(Method, u8, Time)>,
     pub(crate) frames: FrameScanner,
     pub(crate) guard: Guard,
     pub(crate) statistics: Statistics,
-    /// When a graceful shutdown stops waiting for the client's acknowledgement.
+    /// The time at which a graceful shutdown stops waiting for the client to acknowledge GOAWAY;
+    /// `None` until the shutdown starts.
     pub(crate) goaway_until: Option<Time>,
     pub(crate) has_ended: bool,
 }
@@ -196,13 +198,14 @@ impl Connection {
         }
     }
 
-    /// Takes the bytes that `h2` has written to the pipe.
+    /// Takes the bytes that `h2` has written to its in-memory socket, to send them to the client.
     pub(crate) fn take_output(&mut self) -> BytesMut {
         let mut buffers = self.pipe.buffers();
         let output = buffers.output.split();
         self.unwritten = match buffers.is_blocked {
             true => self.unwritten.saturating_sub(output.len()),
-            // `h2` has nothing left, so also drop the count of data discarded with cancelled calls.
+            // `h2` has written everything, so reset the count of unwritten bytes. It would
+            // otherwise keep the data that `h2` discarded with cancelled calls.
             false => 0,
         };
         output
@@ -263,8 +266,8 @@ impl Connection {
         }
     }
 
-    /// Like [`send`](Self::send), right after a handler's output. A waker is created only if bytes
-    /// are waiting, which is rare.
+    /// Sends the response data that a handler has just produced, like [`send`](Self::send). A waker
+    /// is created only if bytes must wait for flow-control credit, which is rare.
     pub(crate) fn send_now(&mut self, id: u32) {
         let Some(call) = self.calls.get_mut(&id) else {
             return;
@@ -276,9 +279,9 @@ impl Connection {
         self.send(id, &waker, &mut Vec::new());
     }
 
-    /// The size above which trailers exceed the client's limit, whether or not it counts base64
-    /// overhead. Such trailers are not sent, because grpc-java would close the connection with all
-    /// its calls.
+    /// The size above which trailers certainly exceed the client's limit on headers: 4/3 of it, as
+    /// some clients count binary values without their base64 overhead. Such trailers are not sent,
+    /// because grpc-java would close the connection with all its calls.
     pub(crate) fn trailer_bytes_max(&self) -> usize {
         let announced = self.frames.header_list_bytes_max;
         announced.map_or(usize::MAX, |max| (max as usize / 3).saturating_mul(4))
@@ -358,8 +361,8 @@ impl Connection {
         self.abandon(id, code, &status.text, events);
     }
 
-    /// Cancels a call's handler, or removes the call if none is running. A unary call keeps its
-    /// slot and its memory until its handler has ended.
+    /// Cancels a call's handler, or removes the call if no handler is running. A unary call counts
+    /// against the limits on concurrent calls and memory until its handler has ended.
     fn abandon(&mut self, id: u32, code: FaultCode, text: &str, events: &mut Vec<Event>) {
         let Some(call) = self.calls.get_mut(&id) else {
             return;
@@ -374,7 +377,8 @@ impl Connection {
                 let text = Payload::Whole(text.as_bytes().to_vec().into());
                 self.remove(id);
                 let id = id.into();
-                // `Cancelled` stops the handler, as for a unary call.
+                // `StreamReset` ends the stream, and `Cancelled` also stops its handler, as for a
+                // unary call.
                 events.push(Event::StreamReset { id, code, text });
                 events.push(Event::Cancelled { id });
             }
@@ -399,8 +403,8 @@ impl Connection {
         self.finished.push((method, status.code, started_at));
     }
 
-    /// Adds ended calls to the server's counters. Replies carry no timestamp, so their latency is
-    /// measured here, when the output is taken.
+    /// Adds ended calls to the server's per-method counters. A handler's reply comes without the
+    /// current time, so latency is measured up to `now`, when the output is collected.
     pub(crate) fn flush_counters(&mut self, now: Time) {
         if self.finished.is_empty() {
             return;

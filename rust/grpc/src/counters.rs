@@ -18,9 +18,9 @@ const OTHER: &str = "other";
 /// Counters for the finished calls of one method.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MethodCounters {
-    /// Calls by status code.
+    /// The number of finished calls, indexed by gRPC status code.
     pub statuses: [u64; STATUS_NAMES.len()],
-    /// Calls by latency bucket; not cumulative.
+    /// The number of finished calls in each bucket of the latency histogram; not cumulative.
     pub buckets: [u64; LATENCY_BOUNDS_MICROS.len() + 1],
     /// The sum of all latencies, in microseconds.
     pub micros: u64,

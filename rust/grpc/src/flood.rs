@@ -8,7 +8,8 @@ use crate::limits::{BYTES_PER_OVERHEAD_FRAME, OVERHEAD_FRAMES_PER_MESSAGE};
 
 impl Connection {
     /// Scans the last `count` input bytes, and fails the connection if the client floods it with
-    /// control frames. Beyond a fixed rate, such frames must be earned by served calls and bytes.
+    /// control frames. The client is allowed a fixed rate of them, plus more for each call, message
+    /// and byte of real traffic.
     pub(crate) fn check_flood(&mut self, count: usize) -> Result<(), Error> {
         let (sent, received) = (&self.statistics.sent, &self.statistics.received);
         let calls = sent.replies.messages + sent.faults.messages + self.guard.cancelled;

@@ -27,20 +27,22 @@ use ztransport_proto::limits::Limits;
 
 use crate::limits::WINDOW_BYTES_MAX;
 
-/// A message up to this size needs no reservation. Also the lower limit when the stream window
-/// shrinks.
+/// A message up to this size is received without reserving memory for it. This is also the smallest
+/// size to which the HTTP/2 stream window shrinks.
 pub(crate) const TINY_BYTES_MAX: u64 = 1024;
-/// Maximum size of a message in [`Class::Small`]. Also the lower limit of the stream window while
-/// little is buffered, and of the connection's free window.
+/// The maximum size of a message in [`Class::Small`], which gets memory first.
+///
+/// This is also the smallest HTTP/2 stream window while little is buffered, and the least credit
+/// that the connection window offers.
 pub(crate) const SMALL_BYTES_MAX: u64 = 64 * 1024;
 
-/// The priority of a reservation. Each class has its own FIFO queue, and earlier classes are served
-/// first.
+/// The priority with which a message gets memory reserved for it. Each class has its own FIFO
+/// queue, and earlier classes are served first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Class {
     /// A message of at most [`SMALL_BYTES_MAX`].
     Small,
-    /// A larger stream message that its handler is waiting to read.
+    /// A stream message larger than [`SMALL_BYTES_MAX`] that its handler is waiting to read.
     Awaited,
     /// The output buffer for decompressing a received message.
     Inflate,
@@ -58,7 +60,7 @@ pub(crate) struct Reservation {
     bytes: u64,
 }
 
-/// A queued request for a reservation: its class and sequence number.
+/// A place in the queue for a memory reservation: its priority class and sequence number.
 #[derive(Debug, PartialEq, Eq)]
 #[must_use]
 pub(crate) struct Ticket(Class, u64);
@@ -73,9 +75,10 @@ impl Ticket {
 #[derive(Debug)]
 pub(crate) struct Admission {
     budget: u64,
-    /// Reserved bytes by class.
+    /// The bytes of memory currently reserved, for each priority class.
     held: [u64; 4],
-    /// The queue of each class, from ticket number to stream id and requested bytes.
+    /// The waiting reservations of each priority class: a map from order of arrival to the call's
+    /// stream id and requested bytes.
     queues: [BTreeMap<u64, (u32, u64)>; 4],
     tickets: u64,
     /// Whether the decompression rate limit is exceeded, which pauses [`Class::Inflate`].
@@ -101,9 +104,9 @@ impl Admission {
         self.queues.iter().any(|queue| !queue.is_empty())
     }
 
-    /// Whether `bytes` can be reserved now. Large requests and decompression leave a quarter of the
-    /// budget to the other classes. A class without reservations may exceed the budget by one
-    /// message, so that none starves.
+    /// Whether `bytes` of memory can be reserved now for a message of this priority `class`. Large
+    /// requests and decompression leave a quarter of the budget to the other classes. A class
+    /// without reservations may exceed the budget by one message, so that none starves.
     fn fits(&self, class: Class, bytes: u64) -> bool {
         let ceiling = match class {
             Class::Small | Class::Awaited => self.budget,
@@ -120,13 +123,15 @@ impl Admission {
         Reservation { class, bytes }
     }
 
-    /// Reserves `bytes` at once, unless they do not fit or the class has a queue.
+    /// Reserves `bytes` of memory at once, unless they do not fit the budget or earlier messages of
+    /// the same priority `class` are waiting.
     pub(crate) fn try_reserve(&mut self, class: Class, bytes: u64) -> Option<Reservation> {
         let is_free = self.queues[class as usize].is_empty() && self.fits(class, bytes);
         is_free.then(|| self.reserve(class, bytes))
     }
 
-    /// Queues a reservation for call `id`, which [`grant`](Self::grant) later returns.
+    /// Queues call `id` for `bytes` of memory. [`grant`](Self::grant) returns the reservation once
+    /// it fits the budget.
     pub(crate) fn enqueue(&mut self, id: u32, class: Class, bytes: u64) -> Ticket {
         self.tickets += 1;
         self.queues[class as usize].insert(self.tickets, (id, bytes));
@@ -140,7 +145,7 @@ impl Admission {
         }
     }
 
-    /// The highest-priority class whose first queued reservation fits.
+    /// The highest priority class whose oldest waiting message fits the memory budget now, if any.
     pub(crate) fn grantable(&self) -> Option<Class> {
         CLASSES.into_iter().find(|class| {
             let first = self.queues[*class as usize].first_key_value();
@@ -148,7 +153,8 @@ impl Admission {
         })
     }
 
-    /// Dequeues the next reservation that fits, and returns it with its call's id.
+    /// Reserves memory for the next waiting message that fits the budget, and returns the stream id
+    /// of its call with the reservation.
     pub(crate) fn grant(&mut self) -> Option<(u32, Reservation)> {
         let class = self.grantable()?;
         let (_, (id, bytes)) = self.queues[class as usize].pop_first()?;
@@ -183,7 +189,8 @@ pub(crate) struct Windows {
     pub(crate) receiving: u64,
     /// The SETTINGS_INITIAL_WINDOW_SIZE advertised last.
     pub(crate) stream: u32,
-    /// The current target size of the connection window, including `buffered`.
+    /// The current target size of the HTTP/2 connection window. It includes the received bytes
+    /// whose credit is being withheld.
     pub(crate) connection: u32,
 }
 
@@ -207,18 +214,18 @@ impl Windows {
         self.budget.saturating_sub(self.buffered)
     }
 
-    /// Whether the budget is nearly full, so that unstarted calls must be refused to let the others
-    /// continue.
+    /// Whether the budget for buffered request bytes is nearly full, so that calls which have not
+    /// started must be refused to let the others continue.
     pub(crate) fn is_exhausted(&self) -> bool {
         self.free() < self.budget / 16
     }
 
-    /// The stream window to advertise. While less than a quarter of the budget is buffered, the
-    /// calls share all of it. Above that, all their windows together cover only half of the free
-    /// budget.
+    /// The HTTP/2 stream window to advertise.
     ///
-    /// The window shrinks at once but grows only in large steps, because each change updates every
-    /// stream.
+    /// While less than a quarter of the memory budget is in use, the receiving calls divide the
+    /// whole budget among their windows. Above that, their windows together cover only half of what
+    /// is free. The window shrinks at once but grows only in large steps, because each change
+    /// updates every stream.
     pub(crate) fn stream_target(&self) -> u32 {
         let calls = self.receiving.max(1);
         let share = match self.buffered < self.budget / 4 {
@@ -234,9 +241,9 @@ impl Windows {
         (if changes { target } else { current }) as u32
     }
 
-    /// The target for the connection window, which lets the client have a quarter of the free
-    /// budget in flight. A burst sent under the old stream window thus cannot fill the budget
-    /// before the new one applies.
+    /// The target size of the HTTP/2 connection window, which lets the client have a quarter of the
+    /// free memory budget in flight. When the stream window shrinks, a burst sent under its old
+    /// size thus cannot fill the budget before the new size applies.
     pub(crate) fn connection_target(&self) -> u32 {
         let credit = (self.free() / 4).max(SMALL_BYTES_MAX);
         (self.buffered + credit).min(WINDOW_BYTES_MAX) as u32
@@ -250,7 +257,7 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     #[test]
-    fn small_messages_are_admitted_ahead_of_queued_large_ones() {
+    fn a_small_message_gets_memory_ahead_of_large_ones_that_are_waiting_for_it() {
         let mut admission = Admission::new(&Limits::default());
         let mut running: Vec<_> = (0..3)
             .map(|_| admission.try_reserve(Class::Large, 4 * MIB))
@@ -266,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn class_without_reservations_may_exceed_the_budget_by_one_message() {
+    fn one_large_message_is_admitted_even_if_small_ones_fill_the_memory_budget() {
         let mut admission = Admission::new(&Limits::default());
         while admission.try_reserve(Class::Small, 65_536).is_some() {}
         assert_eq!(admission.held_bytes(), 16 * MIB);
@@ -275,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn stream_window_shrinks_as_calls_increase_and_grows_back() {
+    fn the_stream_window_shrinks_with_more_concurrent_calls_and_grows_back_with_fewer() {
         let mut windows = Windows::new(&Limits::default());
         let mut window = |receiving, buffered| {
             (windows.receiving, windows.buffered) = (receiving, buffered);

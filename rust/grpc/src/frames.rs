@@ -28,7 +28,8 @@ const PADDED: u8 = 0x08;
 const PRIORITY: u8 = 0x20;
 const PRIORITY_BYTES: usize = 5;
 const MAX_HEADER_LIST_SIZE: [u8; 2] = [0, 6];
-/// Maximum offset in a header block at which `:authority` is searched. Pseudo-headers come first.
+/// The maximum offset in a header block up to which `:authority` is searched for. Pseudo-headers
+/// come first in a block, so it is near the start.
 const PSEUDO_HEADER_BYTES_MAX: usize = 1_024;
 
 /// An incremental scanner for the frames in a client's byte stream.
@@ -44,7 +45,7 @@ pub(crate) struct FrameScanner {
     /// The header block or SETTINGS payload so far. `h2` ends the connection if it grows too long.
     block: Vec<u8>,
     paths: PathScanner,
-    /// The ids of streams whose `:path` contains a fragment.
+    /// The ids of streams whose `:path` contains a URI fragment (`#`).
     fragments: BTreeSet<u32>,
     pub(crate) header_list_bytes_max: Option<u32>,
 }
@@ -95,7 +96,8 @@ impl FrameScanner {
         }
     }
 
-    /// Replaces each `%` of `:authority` within `piece`, the latest bytes of the header block.
+    /// Replaces each `%` in the `:authority` header with `_`, because `h2` would refuse the
+    /// request. `piece` is the part of the header block that has just arrived.
     fn mask_authority(&self, piece: &mut [u8]) {
         let [_, _, _, kind, flags, ..] = self.head;
         let start = self.block.len() - piece.len();
@@ -139,7 +141,8 @@ impl FrameScanner {
         }
     }
 
-    /// Whether the path of stream `id` has a fragment. Must be called in ascending order of ids.
+    /// Whether the `:path` of stream `id` has a URI fragment (`#`). Must be called in ascending
+    /// order of ids, because lower ones are forgotten.
     pub(crate) fn take_fragment(&mut self, id: u32) -> bool {
         while self.fragments.first().is_some_and(|first| *first < id) {
             self.fragments.pop_first();
@@ -181,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn percent_signs_are_masked_only_in_the_authority() {
+    fn percent_signs_are_replaced_in_the_authority_header_but_not_in_other_headers() {
         for name in [&b"\x40\x0a:authority"[..], b"\x41", b"\x01"] {
             let wire = |authority: &[u8]| {
                 let block = [b"\x83\x44\x02/%", name, b"\x05", authority, b"\0\x01%\x01%"].concat();
@@ -199,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn path_fragment_is_found_across_padded_headers_and_continuation() {
+    fn a_hash_sign_in_the_path_is_found_across_padded_headers_and_continuation_frames() {
         let headers = [0, 0, 11, HEADERS, PADDED | PRIORITY, 0, 0, 0, 3];
         let continuation = [0, 0, 1, CONTINUATION, END_HEADERS, 0, 0, 0, 3];
         let first = b"\x02\0\0\0\0\x07\x04\x02/\0\0";

@@ -10,8 +10,9 @@ use crate::limits::{OVERHEAD_FRAMES_PER_MESSAGE, calls_max};
 #[derive(Debug)]
 pub(crate) struct Guard {
     pub(crate) overhead: Overhead,
-    /// Calls cancelled after the read that opened them. Like completed calls, they earn the client
-    /// control frames.
+    /// The number of calls that the client cancelled later than the socket read that opened them.
+    /// These are no rapid-reset attack, so like completed calls they raise the client's allowance
+    /// of control frames.
     pub(crate) cancelled: u64,
     /// The time of the client's last input.
     pub(crate) received_at: Time,

@@ -20,8 +20,11 @@ const CODES_BY_LENGTH: [u32; 31] = [
     29, 0, 4,
 ];
 
-/// Mirrors the HPACK dynamic table with one bit per entry in each field, the newest lowest. A table
-/// of 4,096 bytes has at most 128 entries, and eviction does not renumber them.
+/// Mirrors HPACK's dynamic table in two bit sets: whether each entry is a `:path`, and whether its
+/// value contains `#`.
+///
+/// The newest entry is the lowest bit. A table of 4,096 bytes has at most 128 entries, and eviction
+/// does not renumber the rest, so it can be ignored.
 #[derive(Debug, Default)]
 pub(crate) struct PathScanner {
     is_path: u128,
@@ -29,8 +32,8 @@ pub(crate) struct PathScanner {
 }
 
 impl PathScanner {
-    /// Whether the block's `:path` has a fragment. Must be called for every header block of the
-    /// connection, in order.
+    /// Whether the header block's `:path` has a URI fragment (`#`). Must be called for every header
+    /// block of the connection in order, to keep track of HPACK's dynamic table.
     pub(crate) fn has_fragment(&mut self, mut block: &[u8]) -> bool {
         let mut found = false;
         while let Some(has_fragment) = self.field(&mut block) {
@@ -43,7 +46,7 @@ impl PathScanner {
         let (index, is_inserted) = match block.first()? {
             0x80.. => return Some(dynamic_bit(self.has_fragment, integer(block, 7)?)),
             0x40.. => (integer(block, 6)?, true),
-            // A dynamic table size update.
+            // This entry changes the size of HPACK's dynamic table, and holds no header.
             0x20.. => return integer(block, 5).map(|_| false),
             _ => (integer(block, 4)?, false),
         };
@@ -119,13 +122,14 @@ fn string<'a>(block: &mut &'a [u8]) -> Option<(&'a [u8], bool)> {
 }
 
 fn huffman_has_hash(coded: &[u8]) -> bool {
-    // Fast path: the code of `#` begins with nine ones, which ordinary paths rarely contain.
+    // Fast path: the Huffman code of `#` begins with nine 1 bits, which ordinary paths rarely
+    // contain.
     let has_ones = |pair: &[u8]| pair[0].trailing_ones() + pair[1].leading_ones() >= 9;
     if !coded.windows(2).any(has_ones) {
         return false;
     }
-    // Canonical decoding: the current symbol's bits, their count, and the first code of that
-    // length.
+    // Decode the canonical Huffman code bit by bit. `code` holds the current symbol's bits,
+    // `length` their number, and `first` the lowest code of that length.
     let (mut code, mut length, mut first) = (0, 0, 0);
     for bit in (0..coded.len() * 8).map(|at| coded[at / 8] >> (7 - at % 8) & 1) {
         first = (first + CODES_BY_LENGTH[length]) << 1;
@@ -145,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn path_fragment_is_found_in_every_hpack_representation() {
+    fn a_hash_sign_in_the_path_is_found_in_every_hpack_representation() {
         let mut paths = PathScanner::default();
         for (block, expected) in [
             (&b"\x83\x04\x04/a/b"[..], false),
@@ -153,10 +157,11 @@ mod tests {
             (b"\x00\x05:path\x02/#", true),
             (b"\x10\x84\xb9\x58\xd3\x3f\x02/#", true),
             (b"\x40\x01x\x02/#", false),
-            // "/a#" and "/a>" in Huffman code.
+            // The paths "/a#" and "/a>", in HPACK's Huffman code.
             (b"\x44\x83\x60\x7f\xf5", true),
             (b"\x04\x83\x60\x7f\xf7", false),
-            // References to the two dynamic table entries, as whole fields and by name.
+            // These blocks refer to the two entries that earlier blocks added to HPACK's dynamic
+            // table, either as whole fields or by name only.
             (b"\xbe", true),
             (b"\x3f\xe1\x1f\xbf", false),
             (b"\x7e\x02/b\xbe", false),
@@ -169,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn huffman_code_lengths_fill_the_code_space() {
+    fn the_table_of_huffman_code_lengths_describes_a_complete_prefix_code() {
         let space = |(length, count): (usize, &u32)| u64::from(*count) << (30 - length);
         let used: u64 = CODES_BY_LENGTH.iter().enumerate().map(space).sum();
         assert_eq!(used, 1 << 30);

@@ -32,8 +32,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Starts the idle timer if no call is left. Replies carry no timestamp, so this runs when
-    /// their output is taken.
+    /// Starts the idle timer if the connection has no call left. A handler's reply comes without
+    /// the current time, so this runs when the output is collected.
     pub(crate) fn track_idle(&mut self, now: Time) {
         if self.calls.is_empty() {
             self.guard.idle_since.get_or_insert(now);

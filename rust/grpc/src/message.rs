@@ -145,8 +145,8 @@ impl Reader {
         Ok(())
     }
 
-    /// Takes the complete message, decompressed. If it decompresses to more than `max` bytes,
-    /// returns `None` and keeps it.
+    /// Takes the complete message out of the reader, decompressed. If it would exceed `max` bytes,
+    /// returns `None` and keeps the compressed form for another attempt.
     pub(crate) fn finish(&mut self, max: u64) -> Result<Option<Vec<u8>>, Status> {
         let message = match self.encoding.filter(|_| self.is_compressed()) {
             Some(encoding) => encoding.inflate(&self.message, max)?,
@@ -169,7 +169,7 @@ pub(crate) fn prefix(is_compressed: bool, length: usize) -> [u8; PREFIX_BYTES] {
     [is_compressed.into(), a, b, c, d]
 }
 
-/// Returns `message` with its prefix, uncompressed.
+/// Returns `message` uncompressed, preceded by gRPC's 5-byte length prefix.
 pub(crate) fn framed(message: &[u8]) -> Bytes {
     let mut framed = BytesMut::with_capacity(PREFIX_BYTES + message.len());
     framed.put_slice(&prefix(false, message.len()));
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn decompression_stops_at_the_limit() {
+    fn a_message_that_decompresses_beyond_the_size_limit_is_not_returned() {
         for encoding in [Encoding::Gzip, Encoding::Deflate] {
             let name = Some(encoding.name().as_bytes());
             let wire = encoding.compress(&[0; 1_000]).unwrap();
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_encoding_flag_or_length_fails_with_its_status() {
+    fn a_bad_encoding_compression_flag_or_length_fails_with_the_matching_grpc_status() {
         let code = |encoding, wire: &[u8]| read(encoding, wire, 1_000).unwrap_err().code;
         assert_eq!(code(Some(b"snappy"), &[]), UNIMPLEMENTED);
         assert_eq!(code(None, &[1, 0, 0, 0, 0]), INTERNAL);

@@ -45,8 +45,9 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
         .with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
-/// Encodes the non-reserved headers as a metadata block; `None` if there are none. The values of
-/// one name are adjacent and in order. `-bin` values are split at commas and decoded.
+/// Encodes the request headers that do not belong to HTTP or gRPC as a metadata block; `None` if
+/// there are none. The values of one name are adjacent and in order. `-bin` values are split at
+/// commas and decoded from base64.
 pub(crate) fn read(headers: &HeaderMap) -> Option<Metadata> {
     let mut block = Vec::new();
     for (name, value) in headers {
@@ -68,8 +69,9 @@ pub(crate) fn read(headers: &HeaderMap) -> Option<Metadata> {
     (!block.is_empty()).then(|| Metadata::from(&block[..]))
 }
 
-/// Merges repeated names in a metadata block into one pair each, as dictionaries and other nodes
-/// require. Values are joined with commas (RFC 9110 section 5.3), binary ones in base64.
+/// Merges repeated names in a metadata block into one pair each, for consumers that allow a name
+/// only once, such as dictionaries and other nodes. Values are joined with commas (RFC 9110 section
+/// 5.3), binary ones in base64.
 #[must_use]
 pub fn joined(block: &[u8]) -> Cow<'_, [u8]> {
     let keys = || metadata::pairs(block).map(|(key, _)| key);

@@ -1,17 +1,20 @@
-//! Maps method names to the subject numbers that the engine uses.
+//! Maps gRPC method names to the small numbers by which the engine's events and calls identify
+//! them.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use crate::limits::NAMES_MAX;
 
-/// A connection's table of method names. When it is full, a new name evicts the oldest, so a client
-/// that calls many unknown methods cannot lock out others behind the same proxy.
+/// A connection's table of gRPC method names. When it is full, a new name evicts the oldest, so a
+/// client that calls many unknown methods cannot lock out other clients that share the connection
+/// through a proxy.
 #[derive(Debug, Default)]
 pub(crate) struct Names {
     numbers: HashMap<Arc<str>, u16>,
     names: Vec<Arc<str>>,
-    /// The index of the slot for the next new name.
+    /// The index in `names` at which the next new name is stored, evicting the oldest if the table
+    /// is full.
     next: usize,
 }
 
@@ -54,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn full_table_reuses_the_number_of_the_oldest_name() {
+    fn a_full_method_table_gives_a_new_name_the_number_of_the_oldest() {
         let mut names = Names::default();
         for index in 0..NAMES_MAX {
             let expected = (index as u16 + 1, true);

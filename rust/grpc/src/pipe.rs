@@ -16,7 +16,8 @@ pub(crate) struct Buffers {
     /// Whether the socket has reached end of file after `input`.
     pub(crate) has_ended: bool,
     pub(crate) output: BytesMut,
-    /// Whether the last write of `h2` found `output` full.
+    /// Whether `h2`'s last attempt to write found the buffer `output` full, so that it has more to
+    /// write.
     pub(crate) is_blocked: bool,
 }
 
@@ -44,7 +45,7 @@ impl Woken {
         self.ids().push(id);
     }
 
-    /// A waker that adds `id` to this list.
+    /// Creates a waker that adds the stream `id` to this list of woken calls.
     pub(crate) fn waker(self: &Arc<Self>, id: u32) -> Waker {
         Arc::new(CallWaker(id, Arc::clone(self))).into()
     }

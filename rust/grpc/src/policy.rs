@@ -21,9 +21,9 @@ pub struct Policy {
 }
 
 impl Policy {
-    /// The header size limit for `h2`, which refuses without a gRPC status. It exceeds
-    /// `metadata_bytes_max`, so that most oversized requests get a proper status from
-    /// `check_metadata`.
+    /// The header size limit to give `h2`, which refuses larger requests without a gRPC status. It
+    /// is higher than `metadata_bytes_max`, so that most oversized requests reach `check_metadata`
+    /// and get a proper status.
     pub(crate) fn header_list_bytes_max(&self) -> u32 {
         HEADER_LIST_BYTES_MAX.saturating_add(self.metadata_bytes_max.unwrap_or(0))
     }
@@ -60,7 +60,7 @@ impl Policy {
         }
     }
 
-    /// The server's `grpc-accept-encoding`.
+    /// The value of the server's `grpc-accept-encoding` header: the compressions that are enabled.
     pub(crate) fn accept_encoding(&self) -> HeaderValue {
         match (self.refuses_deflate, self.refuses_gzip) {
             (false, false) => const { HeaderValue::from_static("identity,deflate,gzip") },

@@ -15,12 +15,13 @@ use crate::limits::{INFLATE_RATIO_MAX, UNREAD_MESSAGES_MAX};
 use crate::message::{Reader, too_long};
 use crate::status::{INTERNAL, Status};
 
-/// The receive memory accounting of one connection.
+/// Accounts for the memory that received messages use on one connection.
 #[derive(Debug)]
 pub(crate) struct Memory {
     pub(crate) admission: Admission,
     pub(crate) windows: Windows,
-    /// The level of a leaky bucket of bytes decompressed beyond [`INFLATE_RATIO_MAX`].
+    /// The rate limit against decompression bombs, as the level of a leaky bucket. It counts the
+    /// output bytes beyond [`INFLATE_RATIO_MAX`] times the compressed size.
     pub(crate) inflated: u64,
     inflated_max: u64,
     message_max: u32,
@@ -42,7 +43,8 @@ impl Memory {
         self.admission.is_throttled = bytes > self.inflated_max;
     }
 
-    /// Drains the decompression bucket for the elapsed time, at `connection_bytes_max` per second.
+    /// Drains the leaky bucket that rate-limits decompression, by `connection_bytes_max` for each
+    /// second in the elapsed `nanos`.
     pub(crate) fn elapse(&mut self, nanos: u64) {
         if self.inflated > 0 {
             let paid = u128::from(nanos) * u128::from(self.inflated_max) / 1_000_000_000;
@@ -67,26 +69,28 @@ pub(crate) enum ReceiveError {
 /// The resources held by a delivered message until the application consumes it.
 #[derive(Debug, Default)]
 struct Unread {
-    /// Bytes whose flow-control credit is withheld until then.
+    /// The message's bytes whose flow-control credit is withheld until the application consumes it.
     withheld: usize,
     reservation: Option<Reservation>,
 }
 
 #[derive(Debug)]
 pub(crate) struct Request {
-    /// `None` once the call is closed.
+    /// The `h2` stream on which the request's data arrives; `None` once the call is closed.
     body: Option<RecvStream>,
     has_ended: bool,
     /// Reassembles the current message. Bytes received after it wait in `following`.
     reader: Reader,
     following: BytesMut,
-    /// Whether the current message is admitted, so that its bytes are credited on arrival.
+    /// Whether the current message has its memory reserved, or is too small to need that.
+    /// Flow-control credit for its bytes is then returned as they arrive.
     is_admitted: bool,
-    /// The reservation for the current message. `inflation` is the one for its decompressed form.
+    /// The memory reserved for the current message as it arrives on the wire. `inflation` is the
+    /// memory reserved for its decompressed form.
     reservation: Option<Reservation>,
     inflation: Option<Reservation>,
     ticket: Option<Ticket>,
-    /// The reservation for a unary call's request, held until the handler ends.
+    /// The memory reserved for a unary call's request message, held until the handler ends.
     held: Option<Reservation>,
     unread: VecDeque<Unread>,
     unread_bytes: usize,
@@ -119,9 +123,9 @@ impl Request {
         }
     }
 
-    /// Drains all of this call's DATA from `h2`, even if the application is not ready. Left there,
-    /// each frame would keep a whole read buffer alive, and too many small frames would end the
-    /// connection.
+    /// Takes all of this call's DATA frames out of `h2`, even if the application is not ready for
+    /// them. Left in `h2`, each frame would keep a whole read buffer alive, and too many small
+    /// frames would make it end the connection.
     pub(crate) fn receive(
         &mut self,
         context: &mut Context<'_>,
@@ -174,8 +178,8 @@ impl Request {
         self.reader.partial_bytes() > 0
     }
 
-    /// Takes the single message of a unary call, once it is admitted and the client has
-    /// half-closed.
+    /// Takes the single request message of a unary call, once any memory that it needs is reserved
+    /// and the client has half-closed.
     pub(crate) fn only_message(
         &mut self,
         id: u32,
@@ -199,9 +203,9 @@ impl Request {
         }))
     }
 
-    /// Takes the next message of a stream. A message that fits the stream window is delivered ahead
-    /// of the handler. One that needs a reservation waits until the handler reads, so that unread
-    /// streams reserve nothing.
+    /// Takes the next message of a stream, if it is ready. A message that fits the HTTP/2 stream
+    /// window is delivered before the handler asks for it. A larger one gets its memory only when
+    /// the handler reads, so that unread streams reserve none.
     pub(crate) fn next_message(
         &mut self,
         id: u32,
@@ -238,8 +242,8 @@ impl Request {
         }
     }
 
-    /// Requests memory for the current message once its length is known. `class` applies if the
-    /// message is not small.
+    /// Requests memory for the current message once its length is known. `class` is the priority of
+    /// that request, unless the message is small enough for `Class::Small`.
     fn admit(&mut self, id: u32, class: Class, memory: &mut Memory) {
         let is_new = !self.is_admitted && self.ticket.is_none();
         let Some(length) = self.reader.length().filter(|_| is_new) else {
@@ -262,7 +266,8 @@ impl Request {
         }
     }
 
-    /// Stores a granted reservation. One for the wire form admits the current message.
+    /// Stores the memory reservation that this call was granted. Unless it is for decompression,
+    /// the rest of the current message may now arrive.
     pub(crate) fn grant(&mut self, reservation: Reservation) {
         self.ticket = None;
         if reservation.class == Class::Inflate {
@@ -273,7 +278,8 @@ impl Request {
         }
     }
 
-    /// Takes the complete message; `None` while it waits for memory to be decompressed.
+    /// Takes the completely received message, decompressed. Returns `None` while it waits for
+    /// memory to decompress into.
     fn take(&mut self, id: u32, memory: &mut Memory) -> Result<Option<(Vec<u8>, Unread)>, Status> {
         if self
             .ticket
@@ -282,7 +288,8 @@ impl Request {
         {
             return Ok(None);
         }
-        // The message may have arrived within the stream window while its reservation was queued.
+        // The whole message may have fitted the stream window, and arrived while it was still
+        // queued for memory. Cancel any such queue entry.
         memory.admission.cancel(self.ticket.take());
         let withheld = self.partial_withheld();
         let message = match self.reader.is_compressed() {
@@ -302,8 +309,9 @@ impl Request {
         }))
     }
 
-    /// Decompresses the current message. Its size is unknown, so this first tries a small limit,
-    /// and then reserves `message_bytes_max`. Returns `None` while that reservation is queued.
+    /// Decompresses the current message. The output size is unknown, so this first tries with a
+    /// small limit, and then reserves `message_bytes_max` of memory. Returns `None` while it waits
+    /// for that memory.
     fn inflate(&mut self, id: u32, memory: &mut Memory) -> Result<Option<Vec<u8>>, Status> {
         let max = memory.message_max;
         if self.inflation.is_none() {
@@ -328,8 +336,8 @@ impl Request {
         message.map(Some)
     }
 
-    /// Decompresses to at most `limit` bytes. On success `reservation` replaces the one for the
-    /// wire form; otherwise it is released.
+    /// Decompresses the current message to at most `limit` bytes. On success, the memory
+    /// `reservation` replaces that of the compressed form; otherwise it is released.
     fn inflate_within(
         &mut self,
         limit: u64,
@@ -363,13 +371,14 @@ impl Request {
         }
     }
 
-    /// Returns flow-control credit for admitted or consumed bytes. The result is whether there were
-    /// any.
+    /// Returns flow-control credit to the client for the bytes that have reserved memory or that
+    /// the application has consumed. The result is whether any credit was returned.
     pub(crate) fn credit(&mut self, memory: &mut Memory) -> bool {
         let kept = self.unread_bytes + self.partial_withheld() + self.following.len();
         let bytes = self.withheld - kept;
         if let Some(body) = self.body.as_mut().filter(|_| bytes > 0) {
-            // This fails only if the stream is gone, and then `h2` has released its credit.
+            // Releasing credit fails only if the stream is gone, in which case `h2` has already
+            // released it.
             let _ = body.flow_control().release_capacity(bytes);
         }
         self.withheld = kept;
@@ -377,7 +386,8 @@ impl Request {
         bytes > 0
     }
 
-    /// Releases all memory and credit. Data that arrives later is discarded.
+    /// Releases all of the call's reserved memory and withheld flow-control credit. Data that
+    /// arrives later is discarded.
     pub(crate) fn close(&mut self, memory: &mut Memory) {
         self.end(memory);
         self.consume(usize::MAX, memory);

@@ -39,7 +39,7 @@ pub(crate) fn check_http(head: &Parts) -> Result<(), StatusCode> {
     }
 }
 
-/// The subject of a request: its path without the leading slash. `None` if the path is not
+/// The method that a request calls: its path without the leading slash. `None` if the path is not
 /// canonical, or is under `zt/`, which is reserved for cluster nodes.
 pub(crate) fn method_of(head: &Parts) -> Option<&str> {
     let method = head.uri.path().strip_prefix('/')?;

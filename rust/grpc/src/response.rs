@@ -34,9 +34,11 @@ pub(crate) struct Response {
     waiting_bytes: usize,
     /// Whether the trailers hold the status and wait to be sent.
     is_finishing: bool,
-    /// For each [`Encoding`], whether the client accepts it and the policy allows it.
+    /// For each [`Encoding`], whether responses may use it: the client accepts it, and the server
+    /// has not disabled it.
     accepted: [bool; 2],
-    /// The server's `grpc-accept-encoding` header.
+    /// The value of the server's `grpc-accept-encoding` header, which lists the compressions that
+    /// it can decode.
     accept_encoding: HeaderValue,
     /// The `grpc-encoding` of the response. `compresses` selects whether the next message uses it.
     encoding: Option<Encoding>,
@@ -105,8 +107,9 @@ impl Response {
         self.compresses = encoding.is_some();
     }
 
-    /// Sends the headers if they have not been sent. They were validated, so an `h2` error means
-    /// that the client is gone, which [`poll_cancelled`](Self::poll_cancelled) reports.
+    /// Sends the response headers if they have not been sent. The headers were validated earlier,
+    /// so an `h2` error means that the client is gone, which
+    /// [`poll_cancelled`](Self::poll_cancelled) reports.
     pub(crate) fn send_headers(&mut self) {
         if self.stream.is_none() {
             let mut headers = std::mem::take(&mut self.headers);
@@ -118,8 +121,9 @@ impl Response {
         }
     }
 
-    /// Queues a message for [`poll_sent`](Self::poll_sent). A small unary reply (`is_only`) goes
-    /// straight to `h2` without waiting for credit, since the limit on calls bounds those.
+    /// Queues a response message for [`poll_sent`](Self::poll_sent). A small unary reply
+    /// (`is_only`) goes straight to `h2` without waiting for flow-control credit, since the limit
+    /// on concurrent calls bounds the memory of such replies.
     pub(crate) fn send(&mut self, body: &Body<'_>, is_only: bool) {
         self.send_headers();
         self.has_message = true;
@@ -153,7 +157,8 @@ impl Response {
             self.send_headers();
         }
         let message = self.fit_message(status);
-        // Check after `fit_message`, which may have truncated the rich details.
+        // Check the trailers' size only now, because `fit_message` may have shortened their
+        // `grpc-status-details-bin`.
         if list_bytes(&self.trailers) > self.trailer_bytes_max {
             self.trailers.clear();
             let text = "the trailers of the response exceed the client's limit on metadata";
@@ -173,9 +178,9 @@ impl Response {
         None
     }
 
-    /// Returns `grpc-message`, truncated to the space that the other trailers leave. Rich details
-    /// repeat the message, and grpcio refuses them if the two differ, so their copy is truncated
-    /// too.
+    /// Returns the value of `grpc-message`, truncated to the space that the other trailers leave.
+    /// `grpc-status-details-bin` repeats that message, and grpcio refuses it if the two differ, so
+    /// the copy in it is truncated too.
     fn fit_message(&mut self, status: &Status) -> Option<HeaderValue> {
         let used = list_bytes(&self.trailers);
         let details = self.trailers.get(GRPC_DETAILS);
@@ -196,7 +201,8 @@ impl Response {
                 status.message(left.max(STATUS_MESSAGE_BYTES_MIN))
             }
         };
-        // In a trailers-only response the headers would count against the client's limit too.
+        // If the trailers are large, send the headers separately first. In a trailers-only
+        // response, both would count against the client's size limit together.
         if list_bytes(&self.trailers) + message.as_ref().map_or(0, HeaderValue::len)
             > TRAILER_BYTES_MAX
         {
@@ -228,7 +234,8 @@ impl Response {
         let trailers = std::mem::take(&mut self.trailers);
         match &mut self.stream {
             Some(stream) => drop(stream.send_trailers(trailers)),
-            // A trailers-only response.
+            // No headers were sent, so send a trailers-only response: a single HEADERS frame with
+            // the status.
             None => {
                 let head = head(trailers, self.accept_encoding.clone());
                 drop(self.respond.send_response(head, true));

@@ -65,12 +65,13 @@ impl Server {
         *self.policy.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Sets the policy of later connections.
+    /// Sets the gRPC-specific settings for connections that are accepted from now on.
     pub fn set_policy(&self, policy: Policy) {
         *self.policy.lock().unwrap_or_else(PoisonError::into_inner) = policy;
     }
 
-    /// Adds or removes the route for a handler, according to `exists`.
+    /// Registers a handler of this `kind` for the methods that match `pattern`, or unregisters it
+    /// if `exists` is `false`.
     pub fn set_handler(&self, pattern: Pattern<'_>, kind: Kind, exists: bool) {
         let routes = &mut *self.routes();
         let (table, name) = match pattern {

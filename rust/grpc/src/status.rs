@@ -62,8 +62,10 @@ impl Status {
         }
     }
 
-    /// Maps a fault to a status. Clients retry UNAVAILABLE, so it is used only for calls that did
-    /// not start. An application selects a status itself by rejecting with a code from 1 to 16.
+    /// Maps a failed call's fault code to a gRPC status.
+    ///
+    /// Clients retry UNAVAILABLE, so it is used only for calls that did not start. An application
+    /// selects a status itself by rejecting the call with a code from 1 to 16.
     #[must_use]
     pub(crate) fn of_fault(code: FaultCode, retry: Retry, text: &str) -> Self {
         let number = match code {
@@ -115,9 +117,12 @@ impl Status {
         HeaderValue::try_from(escaped).ok().filter(|_| !is_empty)
     }
 
-    /// Truncates the message in both this status and `details`, its encoded `google.rpc.Status`,
-    /// until the two headers fit `max` bytes. Returns `None` if `details` does not begin with this
-    /// code and message, or if its other fields leave no space.
+    /// Truncates the status message so that `grpc-message` and `grpc-status-details-bin` together
+    /// fit `max` bytes.
+    ///
+    /// `details` is the encoded `google.rpc.Status`, which repeats the message and is truncated
+    /// too. Returns `None` if it does not begin with this code and message, or if its other fields
+    /// leave no space.
     pub(crate) fn fit_with(&self, details: &[u8], max: usize) -> Option<(Self, Vec<u8>)> {
         let rest = details.strip_prefix(&self.protobuf()[..])?;
         let whole = |status: &Self| [&status.protobuf()[..], rest].concat();
@@ -177,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn rejection_codes_1_to_16_map_to_the_same_grpc_status() {
+    fn a_handlers_rejection_codes_1_to_16_become_the_grpc_status_of_the_same_number() {
         let status = |code| {
             let code = FaultCode::from_wire(FaultCode::REJECTED_MIN + code);
             Status::of_fault(code, Retry::Failed, "x").code
@@ -190,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn rich_details_are_truncated_with_their_message() {
+    fn a_long_status_message_is_also_truncated_inside_the_google_rpc_status_details() {
         let (status, details) = (
             Status::new(3, "abcdé fghi"),
             b"\x08\x03\x12\x0babcd\xc3\xa9 fghi\x1a\0",

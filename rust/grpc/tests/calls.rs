@@ -181,9 +181,9 @@ fn oversized_response_is_refused_and_the_call_stays_open() {
 }
 
 #[test]
-fn stalled_uploads_are_aborted_and_a_queued_one_is_admitted() {
+fn stalled_uploads_are_aborted_and_their_memory_goes_to_a_waiting_upload() {
     let mut harness = Harness::new(false);
-    // The budget admits three of these messages at a time.
+    // The memory budget has space for three 4 MiB messages at a time, so the fourth must wait.
     for stream in [1, 3, 5, 7] {
         harness.upload(stream, 4 << 20, 1_000, 0);
     }
@@ -234,7 +234,7 @@ fn a_stream_reserves_memory_only_when_its_handler_reads() {
 }
 
 #[test]
-fn stream_beyond_streams_max_starts_when_another_ends() {
+fn a_stream_beyond_the_streams_max_limit_waits_and_starts_when_another_ends() {
     let mut harness = Harness::new(true);
     let last = 2 * Limits::default().streams_max + 1;
     for stream in (1..=last).step_by(2) {
@@ -265,7 +265,7 @@ fn unknown_method_waits_for_a_handler_only_during_the_startup_grace() {
 }
 
 #[test]
-fn cancelled_request_keeps_its_slot_until_its_handler_ends() {
+fn a_cancelled_request_counts_as_in_flight_until_its_handler_ends() {
     let mut harness = Harness::new(false);
     harness.upload(1, 0, 0, END_STREAM);
     harness.take_events();

@@ -14,7 +14,8 @@ pub(super) struct RefusalBackoff {
     pub(super) has_reached_limit: bool,
     /// The end of the current pause, during which no call starts.
     pub(super) paused_until: Option<Time>,
-    /// The length of the last pause; 0 if the server has processed a call since.
+    /// The length of the last pause after a refused call; 0 if the server has processed a call
+    /// since.
     pause_ms: u64,
 }
 

@@ -21,7 +21,7 @@ use crate::status::INTERNAL;
 #[derive(Debug)]
 pub(super) struct Call {
     id: u64,
-    /// The caller's token for a unary call; `None` for a stream.
+    /// The opaque value by which events identify a unary call to its caller; `None` for a stream.
     pub(super) token: Option<u64>,
     pub(super) deadline: Option<Time>,
     request: SendStream<Bytes>,
@@ -69,7 +69,8 @@ impl Call {
         }
     }
 
-    /// Registers the call's waker with `h2` by a first poll, which cannot yield a response yet.
+    /// Polls the response once, only so that `h2` registers the call's waker. The request has not
+    /// been sent yet, so no response can be lost here.
     pub(super) fn watch(&mut self) {
         let _ = (self.response).poll(&mut Context::from_waker(&self.waker), 0);
     }
@@ -94,8 +95,9 @@ impl Call {
         let _ = self.request.send_data(Bytes::new(), true);
     }
 
-    /// Whether another message may be queued. If not, an event follows when credit returns. The
-    /// first `REPLAY_BYTES_MAX` need no credit.
+    /// Whether another message may be queued on this call. If not, a `StreamCredit` event follows
+    /// when flow-control credit returns. The call's first `REPLAY_BYTES_MAX` bytes are queued
+    /// without waiting for credit.
     pub(super) fn check_writable(&mut self) -> bool {
         self.is_blocked = self.sent_bytes > REPLAY_BYTES_MAX && !self.has_credit();
         !self.is_blocked
@@ -111,7 +113,8 @@ impl Call {
                 return false;
             }
         }
-        // An idle call must not hold any of the connection's window.
+        // Give back the byte that was reserved to test for credit, so that an idle call holds none
+        // of the connection's flow-control window.
         self.request.reserve_capacity(0);
         true
     }
@@ -127,8 +130,8 @@ impl Call {
         self.unread = (messages.saturating_sub(count), held.saturating_sub(bytes));
     }
 
-    /// Returns flow-control credit to the server, unless too many messages are unconsumed. Returns
-    /// whether any was released.
+    /// Returns flow-control credit to the server, unless the application has too many messages
+    /// unconsumed. The result is whether any credit was returned.
     ///
     /// Messages are delivered as they arrive, so that none is lost with the connection. Only the
     /// credit withheld here limits how many pile up.
@@ -137,8 +140,9 @@ impl Call {
         messages < UNREAD_MESSAGES_MAX && bytes < window_bytes / 2 && self.response.credit()
     }
 
-    /// Whether reading must pause until the application consumes messages. Flow control keeps
-    /// uncompressed messages below this limit, but compressed ones can exceed it.
+    /// Whether reading this call's response must pause until the application consumes messages.
+    /// Flow control keeps uncompressed messages below the limit used here, but compressed ones can
+    /// expand beyond it.
     pub(super) fn is_paused(&self, window_bytes: usize, message_bytes_max: u32) -> bool {
         self.unread.1 > 2 * window_bytes + message_bytes_max as usize
     }
@@ -178,7 +182,8 @@ impl Call {
         false
     }
 
-    /// Handles one part of the response. Returns whether it was the last.
+    /// Handles one part of the response: its headers, a message or its status. Returns whether that
+    /// part ended the call.
     fn deliver(&mut self, part: Part, with: &mut ReceiveContext<'_>) -> Result<bool, Fault> {
         let id = self.id;
         match (part, self.token) {
@@ -214,7 +219,8 @@ impl Call {
         fault: Option<Fault>,
         with: &mut ReceiveContext<'_>,
     ) -> Result<(), Fault> {
-        // If the server replied early, the unsent rest of the request would keep the stream open.
+        // If the server ended the call before a large request was fully sent, the unsent rest would
+        // keep the HTTP/2 stream open, so reset the stream.
         if self.sent_bytes > SMALL_BYTES_MAX {
             self.reset();
         }

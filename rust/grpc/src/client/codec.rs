@@ -37,8 +37,8 @@ impl ExternalCodec for Connection {
         _: usize,
     ) -> Result<usize, Error> {
         if !input.is_empty() && self.http.is_some() {
-            // Write queued calls before acknowledging a PING: a server that is shutting down
-            // refuses the calls that follow the acknowledgement.
+            // Write queued calls before `h2` reads this input, which may hold a PING. A server that
+            // is shutting down refuses the calls that follow our acknowledgement of its PING.
             if self.is_dirty {
                 self.poll_http();
             }
@@ -293,7 +293,8 @@ impl Connection {
         }
         if self.liveness.probe_at(limits, self.requests > 0) <= now {
             self.liveness.probed_at = now;
-            // This fails while an earlier probe is unacknowledged, and that probe is enough.
+            // Sending SETTINGS as a keepalive probe fails while an earlier one is unacknowledged.
+            // That is harmless, because the earlier one serves as the probe.
             if let Some(http) = &mut self.http
                 && http.set_initial_window_size(self.window_bytes).is_ok()
             {

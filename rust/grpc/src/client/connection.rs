@@ -36,7 +36,7 @@ pub(super) struct Connection {
     pub(super) target: Target,
     pub(super) settings: Arc<Settings>,
     pub(super) hello: Hello,
-    /// `None` once HTTP/2 has ended. Output left in `pipe` may still be sent.
+    /// The `h2` connection; `None` once HTTP/2 has ended. Output left in `pipe` may still be sent.
     pub(super) http: Option<client::Connection<Pipe, Bytes>>,
     sender: SendRequest<Bytes>,
     pub(super) pipe: Pipe,
@@ -48,19 +48,19 @@ pub(super) struct Connection {
     pub(super) is_established: bool,
     /// Whether the server has sent GOAWAY, or the stream ids are used up.
     pub(super) is_going_away: bool,
-    /// The error that ended HTTP/2, kept until `drive` returns it.
+    /// The error that ended the HTTP/2 connection, kept until the method `drive` returns it.
     pub(super) error: Option<Error>,
     pub(super) calls: BTreeMap<u32, Box<Call>>,
     /// The number of unary calls in `calls`.
     pub(super) requests: usize,
-    /// The highest stream id that may have been written to the socket. Later calls are safe to
-    /// retry.
+    /// The highest stream id that may have been written to the socket. Calls with higher ids never
+    /// reached the server, so they are safe to retry.
     pub(super) last_written: u32,
     /// Whether a call was refused at a concurrency limit, so that its caller waits for an event.
     is_blocked: bool,
     pub(super) woken: Arc<Woken>,
     pub(super) deadlines: Deadlines,
-    /// Events raised outside `drive`, which delivers them.
+    /// Events that arose outside the method `drive`, whose next call delivers them.
     pub(super) pending_events: Vec<Event>,
     pub(super) names: Names,
     /// The request URI for each subject number, at index number - 1; `None` if the name is not a
@@ -81,11 +81,12 @@ impl Connection {
             .initial_window_size(window_bytes)
             .initial_connection_window_size(WINDOW_BYTES_MAX as u32)
             .max_header_list_size(RESPONSE_HEADER_LIST_BYTES_MAX)
-            // Flow control already limits DATA frames, and one slow reader must not end other
-            // calls.
+            // Turn off `h2`'s limit on buffered DATA frames, which would end the whole connection
+            // because of one slow reader. Flow control already bounds those frames.
             .data_frame_budget(usize::MAX / 2)
             .max_concurrent_reset_streams(CLIENT_CALLS_RESET_MAX)
-            // Responses that race with a cancellation count as errors, but are normal for a proxy.
+            // Turn off `h2`'s limit on stream errors. It counts each response that races with our
+            // cancellation as one, but such races are normal for a proxy.
             .max_local_error_reset_streams(None)
             .handshake(pipe.clone());
         let Poll::Ready(Ok((sender, http))) = pin!(handshake).poll(&mut noop_context()) else {
@@ -120,13 +121,14 @@ impl Connection {
         }
     }
 
-    /// Lets `h2` read and write. No waker is needed, because this is called for every input and
-    /// output.
+    /// Lets `h2` read its input and write its output. No waker is needed, because this method is
+    /// called again whenever there is new input or output.
     pub(super) fn poll_http(&mut self) {
         self.is_dirty = false;
         let Some(http) = &mut self.http else { return };
         let polled = Pin::new(http).poll(&mut noop_context());
-        // An error without a reason means that the stream ids are used up.
+        // Detect that no new call can start: the server has sent GOAWAY, or the stream ids are used
+        // up, which `h2` reports as an error without a reason code.
         if let Poll::Ready(Err(error)) = self.sender.poll_ready(&mut noop_context())
             && (error.is_remote() || error.reason().is_none() && !error.is_io())
             && !std::mem::replace(&mut self.is_going_away, true)
@@ -150,7 +152,8 @@ impl Connection {
             events.push(Event::HandshakeComplete);
         }
         events.append(&mut self.pending_events);
-        // Expire calls first, so that the server's reaction to a deadline cannot mask the timeout.
+        // Expire calls before reading their responses. Otherwise the server's own reaction to a
+        // passed deadline, such as a reset, could be reported instead of the timeout.
         while let Some(id) = self.deadlines.pop_due(now) {
             self.expire(id as u32, events);
         }
@@ -217,7 +220,8 @@ impl Connection {
         }
     }
 
-    /// Opens an HTTP/2 stream for a call and queues its headers. A unary call has a `token`.
+    /// Opens an HTTP/2 stream for a call and queues its headers. `token` identifies a unary call in
+    /// later events, and is `None` for a streaming call.
     pub(super) fn start(
         &mut self,
         now: Time,
@@ -234,8 +238,9 @@ impl Connection {
             return Err(SendError::WouldBlock);
         }
         let request = self.request_head(now, subject, deadline, metadata)?;
-        // A `SendRequest` blocks its next call while its previous one waits for a stream that was
-        // just reset. A clone does not, and `has_slot` already limits the calls.
+        // Send through a clone of `h2`'s `SendRequest`. The original would block this call while
+        // its previous one waits for the place of a stream that was just reset. The clone skips
+        // that check, and `has_slot` already limits concurrent calls.
         let started = self.sender.clone().send_request(request, false);
         self.is_dirty = true;
         let (response, request) = started.map_err(|_| SendError::GoingAway)?;
@@ -265,7 +270,8 @@ impl Connection {
         let uri = uri.cloned().flatten().ok_or(SendError::Unknown)?;
         let timeout = deadline.map(|deadline| deadline.saturating_since(now));
         let request = headers::request(uri, metadata, timeout)?;
-        // Some servers close the whole connection for headers beyond their limit.
+        // Refuse headers beyond the server's advertised limit here, because some servers would
+        // close the whole connection for them.
         match self.server.header_list_bytes_max {
             Some(max) if headers::request_bytes(&request) > max as usize => {
                 Err(SendError::Limit("SETTINGS_MAX_HEADER_LIST_SIZE"))
@@ -277,7 +283,8 @@ impl Connection {
     fn remove(&mut self, id: u32) -> Option<Box<Call>> {
         let call = self.calls.remove(&id)?;
         self.requests -= usize::from(call.token.is_some());
-        // `h2` may owe the server a RST_STREAM or credit, or be ready to close.
+        // Removing a call may give `h2` something to write, such as RST_STREAM or flow-control
+        // credit, or let it close the connection.
         self.is_dirty = true;
         Some(call)
     }
@@ -291,7 +298,8 @@ impl Connection {
         Some(call)
     }
 
-    /// Handles the server's close. Calls that were never written fail as safe to retry.
+    /// Handles the server's closing of the connection. Calls that were never written to the socket
+    /// fail as safe to retry.
     pub(super) fn close(&mut self, events: &mut Vec<Event>) {
         self.http = None;
         self.pipe.buffers().output.clear();

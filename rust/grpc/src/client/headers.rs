@@ -166,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_timeout_has_at_most_eight_digits_and_is_rounded_up() {
+    fn the_grpc_timeout_header_has_at_most_eight_digits_and_is_rounded_up() {
         for (nanos, text) in [
             (0, "1u"),
             (1_001, "2u"),
@@ -179,12 +179,12 @@ mod tests {
     }
 
     #[test]
-    fn a_status_message_is_decoded_leniently() {
+    fn invalid_percent_escapes_in_a_status_message_are_kept_literally() {
         assert_eq!(percent_decoded(b"caf%C3%a9 50% %zz %4"), "café 50% %zz %4");
     }
 
     #[test]
-    fn joined_binary_values_are_split() {
+    fn comma_joined_values_of_a_binary_header_are_decoded_separately() {
         let mut headers = HeaderMap::new();
         headers.insert("a-bin", HeaderValue::from_static("AAE=, Ag"));
         headers.insert("grpc-status", HeaderValue::from_static("0"));

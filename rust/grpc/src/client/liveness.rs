@@ -19,8 +19,8 @@ impl Liveness {
         }
     }
 
-    /// The time of the next probe. It comes sooner while a request `is_waiting`, so that its caller
-    /// can distinguish a slow handler from a frozen server.
+    /// The time of the next keepalive probe. It comes sooner while a request `is_waiting` for its
+    /// reply, so that the caller can distinguish a slow handler from a frozen server.
     pub(super) fn probe_at(&self, limits: &Limits, is_waiting: bool) -> Time {
         let interval = grpc_or_general(limits.grpc_ping_interval_ms, limits.ping_interval_ms);
         let interval = interval.min(timeout_ms(limits) / 2);
@@ -43,8 +43,10 @@ fn timeout_ms(limits: &Limits) -> u64 {
     grpc_or_general(limits.grpc_liveness_timeout_ms, limits.liveness_timeout_ms)
 }
 
-/// The gRPC-specific setting if it is set, or else the general one. The gRPC server's long defaults
-/// suit clients behind proxies, but would delay a client's failover.
+/// The gRPC-specific timeout or interval if it is set (nonzero), or else the general one.
+///
+/// Unlike our gRPC server, the client does not fall back to longer defaults: those suit a server
+/// whose clients are behind proxies, but would delay a client's failover.
 fn grpc_or_general(grpc: u32, general: u32) -> u64 {
     (if grpc > 0 { grpc } else { general }).into()
 }

@@ -23,17 +23,19 @@ impl Fault {
         Self { code, retry, text }
     }
 
-    /// A status sent by the server. Only these faults are [`Retry::Failed`].
+    /// Converts an error status that the server sent. Only such a status shows that the call
+    /// definitely ran and failed, so only these faults are [`Retry::Failed`].
     pub(super) fn of_status(status: Status) -> Self {
         Self::new(rejected(status.code), Retry::Failed, status.text)
     }
 
-    /// A status that the client generates itself, as gRPC's specification prescribes.
+    /// Creates a fault with a status code that the client generates itself, as gRPC's specification
+    /// prescribes. The server may or may not have processed the call.
     pub(super) fn local(code: u8, text: impl Into<String>) -> Self {
         Self::new(rejected(code), Retry::Unknown, text)
     }
 
-    /// A malformed or oversized response that the client rejects.
+    /// Creates the fault for a malformed or oversized response that the client rejects.
     pub(super) fn of_response(status: Status) -> Self {
         let Status { code, mut text } = status;
         text.insert_str(0, "the response was refused: ");
@@ -47,7 +49,8 @@ impl Fault {
     /// reports. If the response `has_begun`, the call is never treated as unprocessed.
     pub(super) fn of_error(error: &h2::Error, has_begun: bool) -> Option<Self> {
         let may_be_unprocessed = error.is_remote() && !has_begun;
-        // `h2` reports a server's GOAWAY only to calls above its last stream id (RFC 9113, 8.7).
+        // `h2` reports a server's GOAWAY only to the calls above the last stream id in that frame,
+        // which the server has not processed (RFC 9113 section 8.7).
         if error.is_go_away() && error.is_remote() {
             let text = "the server closed the connection to new calls";
             return Some(match may_be_unprocessed {

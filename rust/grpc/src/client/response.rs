@@ -20,7 +20,7 @@ pub(super) enum Part {
     /// The initial metadata. A trailers-only response has no such part.
     Headers(Option<Metadata>),
     Message(Vec<u8>),
-    /// The server's trailers, and its status unless that is OK.
+    /// The end of the response: the server's trailers, and a fault unless the status is OK.
     End(Option<Metadata>, Option<Fault>),
 }
 
@@ -72,7 +72,8 @@ impl Response {
         Poll::Ready(metadata.map(Part::Headers))
     }
 
-    /// Returns flow-control credit for all bytes read. The result is whether there were any.
+    /// Returns flow-control credit to the server for all bytes read so far. The result is whether
+    /// any credit was returned.
     pub(super) fn credit(&mut self) -> bool {
         let Self::Arriving(body) = self else {
             return false;

@@ -11,7 +11,7 @@ const MAX_HEADER_LIST_SIZE: u16 = 6;
 /// An incremental scanner for the SETTINGS frames in the server's byte stream.
 #[derive(Debug, Default)]
 pub(super) struct ServerSettings {
-    /// The part of a frame header, or of a setting, that has arrived.
+    /// The bytes received so far of an incomplete frame header or SETTINGS entry.
     partial: Vec<u8>,
     /// Bytes until the next frame header.
     rest: usize,
@@ -53,7 +53,7 @@ impl ServerSettings {
             return Ok(());
         };
         self.rest = u32::from_be_bytes([0, high, middle, low]) as usize;
-        // `h2` refuses SETTINGS of any other length.
+        // Parse only SETTINGS frames that hold a whole number of entries. `h2` refuses any others.
         self.is_in_settings = kind == SETTINGS && self.rest.is_multiple_of(SETTING_BYTES);
         if !self.has_begun && !self.is_in_settings {
             let detail = match &self.partial[..] {
@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn latest_header_list_limit_is_found_for_any_read_size() {
+    fn the_servers_latest_max_header_list_size_is_found_however_the_input_is_split() {
         let first = b"\0\0\x0c\x04\0\0\0\0\0\0\x03\0\0\0\x64\0\x06\0\0\x20\0";
         let data = b"\0\0\x06\0\0\0\0\0\x01\0\x06\0\0\0\x01";
         let second = b"\0\0\x06\x04\0\0\0\0\0\0\x06\0\0\x10\0";
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn non_http2_server_is_described_in_the_error() {
+    fn the_error_for_a_non_http2_server_says_whether_it_speaks_http1_or_something_else() {
         let detail = |wire| ServerSettings::default().scan(wire).unwrap_err().cause();
         assert!(detail(b"HTTP/1.1 400 Bad Request").contains("HTTP/1"));
         assert!(detail(b"SSH-2.0-OpenSSH").contains("another protocol"));
