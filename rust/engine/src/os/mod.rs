@@ -5,6 +5,7 @@
 
 mod idle;
 mod reactor;
+mod socket_file;
 mod system;
 
 use std::io;
@@ -20,7 +21,8 @@ use ztransport_proto::time::Time;
 use crate::error::Failure;
 pub(crate) use idle::Idle;
 pub(crate) use reactor::{Owner, Reactor};
-pub(crate) use system::{entropy, remove_socket_file, wall_clock_ms};
+pub(crate) use socket_file::SocketFile;
+pub(crate) use system::{entropy, wall_clock_ms};
 
 /// Identifies a descriptor that is registered with the poller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

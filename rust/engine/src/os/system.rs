@@ -5,7 +5,6 @@ use std::io;
 use std::mem::MaybeUninit;
 use std::net::{IpAddr, Shutdown, SocketAddr};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -383,14 +382,6 @@ pub(crate) fn entropy() -> Result<u64, Failure> {
             "no entropy for a member's id",
         )),
         Err(errno) => Err(Failure::os("no entropy for a member's id", &errno.into())),
-    }
-}
-
-/// Removes the file of a Unix listener that has closed.
-pub(crate) fn remove_socket_file(path: Option<&Path>) {
-    if let Some(path) = path {
-        // An error is ignored: the file may have been removed already.
-        let _ = std::fs::remove_file(path);
     }
 }
 

@@ -2,20 +2,20 @@
 
 use std::io;
 use std::net::ToSocketAddrs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use socket2::SockAddr;
 
 use crate::address::Address;
 use crate::error::{Failure, FailureKind};
-use crate::os::{Os, Socket, System, remove_socket_file};
+use crate::os::{Os, Socket, SocketFile, System};
 
 /// A listening socket that no node accepts connections from yet. Clients that connect meanwhile
 /// wait in the kernel's backlog.
 pub struct Listening<O: Os = System> {
     pub(super) socket: O::Socket,
     /// The file of a Unix socket.
-    pub(super) path: Option<PathBuf>,
+    pub(super) file: Option<SocketFile>,
     pub(super) address: String,
 }
 
@@ -39,19 +39,19 @@ impl Listening {
 impl<O: Os> Listening<O> {
     pub(super) fn on(os: &O, address: &str, reuse_port: bool) -> Result<Self, Failure> {
         let address = Address::parse(address)?;
-        let (socket, path) = match &address {
+        let (socket, file) = match &address {
             Address::Unix(_) if reuse_port => {
                 let text =
                     "reuse_port needs a TCP address: processes cannot share a Unix socket's path";
                 return Err(Failure::new(FailureKind::Configuration, text));
             }
-            Address::Unix(path) => (listen_unix(os, path)?, Some(path.clone())),
+            Address::Unix(path) => (listen_unix(os, path)?, SocketFile::at(path)),
             _ => (listen_ip(os, &address, reuse_port)?, None),
         };
         let ip = socket.local_ip().map(|ip| ip.to_string());
         Ok(Self {
             socket,
-            path,
+            file,
             address: ip.unwrap_or_else(|| address.to_string()),
         })
     }
@@ -63,7 +63,9 @@ impl<O: Os> Listening<O> {
 
     /// Closes the socket, and removes its file if it has one.
     pub fn close(self) {
-        remove_socket_file(self.path.as_deref());
+        if let Some(file) = &self.file {
+            file.remove();
+        }
     }
 }
 
@@ -85,16 +87,24 @@ fn listen_ip<O: Os>(os: &O, address: &Address, reuse_port: bool) -> Result<O::So
 }
 
 /// Listens on a Unix socket. A stale socket file without a listener, as a killed process leaves
-/// behind, is replaced.
+/// behind, is replaced. Any other file is left alone.
 fn listen_unix<O: Os>(os: &O, path: &Path) -> Result<O::Socket, Failure> {
     let failed = |error| Failure::listening(&format!("unix:{}", path.display()), &error);
     let address = SockAddr::unix(path).map_err(failed)?;
     match os.listen(&address) {
         Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
-            if os.connect(&address).is_ok() {
-                return Err(failed(error));
+            let file = SocketFile::at(path);
+            if file.is_none() && path.symlink_metadata().is_ok() {
+                let remedy = "a file that is not a socket has this path: choose another path";
+                return Err(failed(error).with_remedy(remedy));
             }
-            remove_socket_file(Some(path));
+            // Only a refusal shows that nothing listens. A connect also fails if a listener's
+            // backlog is full, or if this user may not use the socket.
+            let is_refused = |error: io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
+            match file {
+                Some(stale) if os.connect(&address).is_err_and(is_refused) => stale.remove(),
+                _ => return Err(failed(error)),
+            }
             os.listen(&address).map_err(failed)
         }
         result => result.map_err(failed),

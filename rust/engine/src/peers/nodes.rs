@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use slab::Slab;
@@ -23,7 +22,7 @@ use crate::error::{Failure, FailureKind};
 use crate::keys::{ConnectionKey, NodeKey, PeerKey};
 use crate::limits::ConnectionLimits;
 use crate::node::{Accept, NodeSettings, NodeStatistics};
-use crate::os::{Os, Reactor, Socket, Source, remove_socket_file};
+use crate::os::{Os, Reactor, Socket, SocketFile, Source};
 use crate::value::Value;
 
 /// A node that is open.
@@ -71,7 +70,7 @@ pub(super) struct Listener<O: Os> {
     pub(super) socket: O::Socket,
     pub(super) node: u32,
     /// The file to remove when a Unix listener closes.
-    path: Option<PathBuf>,
+    file: Option<SocketFile>,
     pub(super) paused: bool,
     /// An accepted socket and its remote IP address, kept here while the node is at its limit of
     /// pending handshakes.
@@ -241,11 +240,11 @@ impl<O: Os> Nodes<O> {
         listening: Listening<O>,
     ) -> Result<String, Failure> {
         self.check_can_listen(slot)?;
-        let (socket, path, bound) = (listening.socket, listening.path, listening.address);
+        let (socket, file, bound) = (listening.socket, listening.file, listening.address);
         let index = self.listeners.insert(Listener {
             socket,
             node: slot,
-            path,
+            file,
             paused: false,
             waiting: None,
         });
@@ -312,9 +311,9 @@ impl<O: Os> Nodes<O> {
 
     /// The IP address a node listens on.
     pub(crate) fn listening_ip(&self, slot: u32) -> Option<std::net::SocketAddr> {
-        let mut listeners = self.listeners.iter().map(|(_, listener)| listener);
-        let own = listeners.find(|listener| listener.node == slot && listener.path.is_none());
-        own?.socket.local_ip()
+        let listeners = self.listeners.iter().map(|(_, listener)| listener);
+        let mut own = listeners.filter(|listener| listener.node == slot);
+        own.find_map(|listener| listener.socket.local_ip())
     }
 
     pub(crate) fn close_listeners(&mut self, reactor: &Reactor<O>, node: u32) {
@@ -322,7 +321,9 @@ impl<O: Os> Nodes<O> {
             if listener.node == node {
                 reactor.os.remove(&listener.socket);
                 listener.socket.stop_listening();
-                remove_socket_file(listener.path.as_deref());
+                if let Some(file) = &listener.file {
+                    file.remove();
+                }
             }
             listener.node != node
         });

@@ -12,6 +12,7 @@ mod pair;
 mod reconnecting;
 mod replacing;
 mod rollout;
+mod socket_files;
 mod values;
 mod vectors;
 mod zeebe;
