@@ -1,4 +1,4 @@
-"""Name resolution. The event loop does it, so that the engine never blocks."""
+"""Name resolution. The event loop does it, so that the engine need not block."""
 
 from __future__ import annotations
 

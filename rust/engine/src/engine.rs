@@ -36,7 +36,8 @@ pub struct EngineSettings {
 /// The engine of one event loop: all sockets, the clock, and each peer's protocol state.
 ///
 /// Commands queue output; [`poll`](Engine::poll) reads and [`flush`](Engine::flush) writes. The
-/// engine never blocks and knows nothing of Python.
+/// engine knows nothing of Python. It blocks only to resolve a host name that a node listens on, or
+/// that a node advertises when it joins a cluster.
 pub struct Engine<O: Os = System> {
     turn: Turn<O>,
 }
