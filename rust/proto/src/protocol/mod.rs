@@ -367,10 +367,9 @@ impl Codec {
         per_protocol!(self,
             codec => codec.fault(id, code, retry, text),
             // A Zeebe caller takes the status NO_HANDLER to mean that the request never started and
-            // is safe to retry. If it is unknown whether the request ran, send a handler failure
-            // instead.
+            // is safe to retry. If the request ran or may have run, send a handler failure instead.
             match (code, retry) {
-                (FaultCode::NoHandler, Retry::Unknown) => {
+                (FaultCode::NoHandler, Retry::Unknown | Retry::Failed) => {
                     codec.fault(id, FaultCode::HandlerFailure, text)
                 }
                 _ => codec.fault(id, code, text),

@@ -315,10 +315,34 @@ fn w_75_fault_codes_map_to_zeebes_three_error_statuses() {
         let mut side = Side::acceptor(without_heartbeats());
         side.read(&request(9, b"", "s")).unwrap();
         let id = side.requests()[0];
-        side.codec.fault(id, code, Retry::Failed, text).unwrap();
+        side.codec.fault(id, code, Retry::NotStarted, text).unwrap();
         let out = side.write();
         assert_eq!((out[8], out[out.len() - 1]), (9, status), "{code}");
         assert_eq!(&out[10..out.len() - 1], expected.as_bytes());
+    }
+}
+
+#[test]
+fn w_75_a_no_handler_fault_is_retry_safe_for_the_caller_only_if_nothing_started() {
+    for (sent, expected) in [
+        (Retry::NotStarted, Retry::NotStarted),
+        (Retry::Unknown, Retry::Failed),
+        (Retry::Failed, Retry::Failed),
+    ] {
+        let (mut dialer, mut acceptor) = pair(Compression::None, without_heartbeats());
+        dialer.request(1, b"").unwrap();
+        exchange(&mut dialer, &mut acceptor);
+        let id = acceptor.requests()[0];
+        acceptor
+            .codec
+            .fault(id, FaultCode::NoHandler, sent, "")
+            .unwrap();
+        exchange(&mut dialer, &mut acceptor);
+        let (event, _) = dialer.events.last().unwrap();
+        assert!(
+            matches!(event, Event::Fault { retry, .. } if *retry == expected),
+            "{sent:?}: {event:?}"
+        );
     }
 }
 
