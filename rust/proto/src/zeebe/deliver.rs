@@ -155,6 +155,18 @@ impl Connection {
         Ok(())
     }
 
+    /// Matches and counts a reply whose payload is discarded as it arrives. Returns the token of
+    /// its caller, if one still waits.
+    pub(super) fn discard_reply(&mut self, id: u64) -> Result<Option<u64>, Error> {
+        match self.outgoing.complete(id) {
+            ReplyMatch::Waiting(token) => return Ok(Some(token)),
+            ReplyMatch::Late if self.barrier == Some(id) => self.barrier = None,
+            ReplyMatch::Late => self.statistics.late_answers += 1,
+            ReplyMatch::Unknown => self.drop_unknown_id()?,
+        }
+        Ok(None)
+    }
+
     #[inline]
     fn deliver_reply(
         &mut self,
@@ -198,7 +210,11 @@ impl Connection {
     /// Fails the call of a frame whose payload exceeds the size limit: a request gets an error
     /// reply, and a reply becomes a fault event. The payload is discarded as it arrives, and the
     /// connection stays open (W-76).
-    pub(super) fn refuse_oversize(&mut self, head: &Head, events: &mut Vec<Event>) {
+    pub(super) fn refuse_oversize(
+        &mut self,
+        head: &Head,
+        events: &mut Vec<Event>,
+    ) -> Result<(), Error> {
         let limit = self.settings.limits.zeebe_message_bytes_max;
         let text = format!(
             "{} bytes are more than the {limit} of zeebe_message_bytes_max",
@@ -212,7 +228,7 @@ impl Connection {
                 self.put_reply(id, head.id, &body, status::HANDLER_EXCEPTION);
             }
             _ => {
-                if let ReplyMatch::Waiting(token) = self.outgoing.complete(head.id) {
+                if let Some(token) = self.discard_reply(head.id)? {
                     let (code, retry) = (FaultCode::Limit, Retry::Failed);
                     let text = Payload::Whole(Vec::from(text).into());
                     events.push(Event::Fault {
@@ -224,6 +240,7 @@ impl Connection {
                 }
             }
         }
+        Ok(())
     }
 
     /// Writes the reply to an incoming request. `id` is our local id for the request, and `wire`

@@ -321,15 +321,23 @@ impl Connection {
         if !is_oversize && head.length <= ZEEBE_GATHER_BYTES {
             return Ok(0);
         }
-        self.begin_partial(head, is_oversize, events);
+        self.begin_partial(head, is_oversize, events)?;
         Ok(head.bytes)
     }
 
-    fn begin_partial(&mut self, head: Head, is_oversize: bool, events: &mut Vec<Event>) {
-        let is_wanted =
-            !is_oversize && (head.kind == Kind::Request || self.outgoing.is_waiting(head.id));
+    fn begin_partial(
+        &mut self,
+        head: Head,
+        is_oversize: bool,
+        events: &mut Vec<Event>,
+    ) -> Result<(), Error> {
+        let is_awaited =
+            self.outgoing.is_waiting(head.id) || self.heartbeat.is_outstanding(head.id);
+        let is_wanted = !is_oversize && (head.kind == Kind::Request || is_awaited);
         if is_oversize {
-            self.refuse_oversize(&head, events);
+            self.refuse_oversize(&head, events)?;
+        } else if !is_wanted {
+            self.discard_reply(head.id)?;
         }
         self.frames += 1;
         // Reserving the announced length up front is cheap: the system commits the pages only as
@@ -341,6 +349,7 @@ impl Connection {
             received_bytes: 0,
             is_wanted,
         });
+        Ok(())
     }
 
     /// Checks that only the dialer sends requests and only the listener replies. An empty request

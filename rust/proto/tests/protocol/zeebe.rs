@@ -491,6 +491,32 @@ fn w_78_a_deadline_expires_only_its_own_request_and_late_replies_are_dropped() {
 }
 
 #[test]
+fn w_77_large_discarded_replies_count_as_late_or_against_the_limit_on_unknown_ids() {
+    // A reply to id 1 with a payload of 32 KiB, which is oversize under the second limit.
+    let reply = [&b"\x02\x01\x80\x80\x02"[..], &vec![0; 32_768], b"\x00"].concat();
+    for zeebe_message_bytes_max in [65_536, 20_000] {
+        let limits = Limits {
+            zeebe_message_bytes_max,
+            unknown_ids_max: 1,
+            ..without_heartbeats()
+        };
+        let (mut dialer, _) = pair(Compression::None, limits);
+        let id = dialer.request(7, b"").unwrap();
+        assert_eq!(dialer.codec.cancel(dialer.now, id), Some(7));
+        dialer.read(&ADDRESS).unwrap();
+        for expected in [(1, 0), (1, 1)] {
+            for part in reply.chunks(10_000) {
+                dialer.read(part).unwrap();
+            }
+            let statistics = dialer.codec.statistics();
+            assert_eq!((statistics.late_answers, statistics.ignored_ids), expected);
+        }
+        let error = dialer.read(&reply[..10_000]).unwrap_err();
+        assert_eq!(error.reason(), "unknown_ids");
+    }
+}
+
+#[test]
 fn w_79_a_one_way_message_is_a_request_whose_reply_is_dropped() {
     let (mut dialer, mut acceptor) = pair(Compression::None, without_heartbeats());
     let subject = dialer.codec.subject("s").unwrap();
