@@ -81,7 +81,7 @@ impl Status {
                 Retry::NotStarted => UNAVAILABLE,
                 Retry::Unknown | Retry::Failed => ABORTED,
             },
-            FaultCode::Rejected(wire) => match wire - FaultCode::REJECTED_MIN {
+            FaultCode::Rejected(_) => match code.to_wire() - FaultCode::REJECTED_MIN {
                 own if CODES.contains(&own) => own as u8,
                 _ => UNKNOWN,
             },
@@ -192,6 +192,12 @@ mod tests {
             (status(16), status(17), status(900)),
             (16, UNKNOWN, UNKNOWN)
         );
+    }
+
+    #[test]
+    fn a_rejection_code_without_the_wire_offset_gets_the_same_status_as_with_it() {
+        let status = |code| status_code(FaultCode::Rejected(code), Retry::Failed);
+        assert_eq!((status(0), status(5), status(900)), (UNKNOWN, 5, UNKNOWN));
     }
 
     #[test]
