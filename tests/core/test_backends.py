@@ -123,6 +123,7 @@ def test_a_hanging_private_key_callback_does_not_prevent_process_exit(
         if calls == hanging_call:
             is_hanging.set()
             resume.wait(10)
+            is_hanging.clear()
         return leaf.key_pem
 
     async def use() -> None:
@@ -137,7 +138,7 @@ def test_a_hanging_private_key_callback_does_not_prevent_process_exit(
         await asyncio.wait([using])
 
     backend.run(main)
-    assert not resume.is_set()
+    assert is_hanging.is_set(), "the event loop waited for the callback"
     # The interpreter would wait for a non-daemon thread at exit.
     left = [thread for thread in threading.enumerate() if thread.name == "ztransport-tls"]
     assert [thread.daemon for thread in left] == [True]

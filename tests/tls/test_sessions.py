@@ -226,8 +226,8 @@ def test_each_handshake_failure_raises_its_own_exception_type(
         await assert_openssl_listener_refused(backend, early, trusting, zt.CertificateNotYetValid)
         await assert_refused(backend, misnamed, trusting, zt.NameMismatch)
         await assert_refused(backend, strict, trusting, zt.ClientCertificateRequired)
-        await assert_refused(backend, None, trusting, zt.TLSError)
-        await assert_refused(backend, good, None, zt.Error)
+        await assert_refused(backend, None, trusting, zt.PlaintextPeer)
+        await assert_refused(backend, good, None, zt.TLSPeer)
 
     backend.run(main)
 

@@ -151,11 +151,8 @@ fn field_names_and_list_element_classes_are_written_only_once() {
     assert_eq!(decode_list(&bytes), Ok(records.into()));
     assert_eq!(encode_list([].iter()), [0x26, 0x01]);
     assert_eq!(decode_list(&[0x26, 0x01]), Ok(vec![]));
-    assert_eq!(
-        decode_list(b"\x26\x84"),
-        decode_list(b"\x26\x85"),
-        "both lists are truncated"
-    );
+    let truncated = decode_list(&bytes[..2]).unwrap_err();
+    assert_eq!(truncated.0, "a list is too long or truncated");
 }
 
 #[test]

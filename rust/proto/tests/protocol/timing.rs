@@ -198,12 +198,8 @@ fn w_52_a_frame_below_the_minimum_rate_closes_the_connection() {
     let mut end = connected_with_subject(Limits::default());
     let bytes = frame(Kind::Send, LAST, 1, 0, &pattern(65_536));
     let mut closed = None;
-    for second in 1..30 {
-        end.read(
-            at(second * 1_000),
-            &bytes[second as usize..=second as usize],
-        )
-        .unwrap_or(());
+    for (second, byte) in (1..30).zip(bytes) {
+        end.read(at(second * 1_000), &[byte]).unwrap();
         if let Err(error) = run(&mut end, at(second * 1_000 + 999)) {
             closed = Some(error);
             break;
