@@ -324,6 +324,22 @@ async def test_a_job_poll_cancelled_during_a_broker_request_queries_no_further_b
     assert len(requested) == 1
 
 
+async def test_a_job_poll_that_expires_during_a_broker_request_queries_no_further_broker() -> None:
+    requested, poll_ms = [], 500
+
+    async def activate(message: zt.Message) -> bytes:
+        requested.append(message.subject)
+        await trio.sleep(poll_ms / 1000)  # The poll began earlier, so it expires first.
+        return b""
+
+    async with roles.broker() as one, roles.broker(node_id="broker-2") as other:
+        for broker in (one, other):
+            broker.node.handle(f"{zeebe.SERVICE}/ActivateJobs", activate)
+        async with edge(one.node.address, other.node.address) as (_, client):
+            assert await in_thread(jobs_of, client.polling(poll_ms)) == []
+    assert len(requested) == 1
+
+
 async def test_an_edge_shuts_down_cleanly_while_a_broker_is_unresponsive(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
