@@ -143,9 +143,7 @@ ILLEGAL_RECORDS: dict[str, Callable[[Target], Raw]] = {
     "heartbeat": _sealed(HEARTBEAT, b"\1\0\4ping" + bytes(16)),
     "sealed CCS": _sealed(CHANGE_CIPHER_SPEC, b"\1"),
     "unknown alert": _sealed(ALERT, b"\2\xfd"),
-    "alert in the unencrypted": _unencrypted(
-        established_first=True, data=unencrypted(ALERT, b"\2\x28")
-    ),
+    "unencrypted alert": _unencrypted(established_first=True, data=unencrypted(ALERT, b"\2\x28")),
     "CCS afterwards": _unencrypted(
         established_first=True, data=unencrypted(CHANGE_CIPHER_SPEC, b"\1")
     ),

@@ -11,7 +11,7 @@ use ztransport_engine::{
 use ztransport_proto::Limits;
 use ztransport_proto::event::{Body, Event};
 
-const SECOND: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn sides(tls: bool, address: &str) -> ([Side; 2], PeerKey) {
     let certificates = tls.then(certificates);
@@ -58,7 +58,7 @@ fn echo_everywhere(tls: bool, address: &str) {
         let body = Body::Owned(pattern(*bytes).into());
         sides[1]
             .engine
-            .request(peer, "echo", body, Some(SECOND), &[], token as u64)
+            .request(peer, "echo", body, Some(TIMEOUT), &[], token as u64)
             .unwrap();
     }
     drive(&mut sides, |sides| {
@@ -129,7 +129,7 @@ fn a_slow_consumer_blocks_only_its_own_subject() {
     });
     sides[1]
         .engine
-        .request(peer, "echo", Body::Borrowed(b"x"), Some(SECOND), &[], 1)
+        .request(peer, "echo", Body::Borrowed(b"x"), Some(TIMEOUT), &[], 1)
         .unwrap();
     sides[1]
         .engine
@@ -273,7 +273,7 @@ fn the_engine_relays_replies_to_forwarded_calls_without_involving_the_applicatio
                 peer,
                 "orders",
                 Body::Owned(body.into()),
-                Some(SECOND),
+                Some(TIMEOUT),
                 &[],
                 token,
             )
@@ -310,7 +310,7 @@ fn a_drain_finishes_running_calls_and_accepts_no_new_ones() {
     let (mut sides, peer) = sides(true, "127.0.0.1:0");
     sides[1]
         .engine
-        .request(peer, "echo", Body::Borrowed(b"x"), Some(SECOND), &[], 1)
+        .request(peer, "echo", Body::Borrowed(b"x"), Some(TIMEOUT), &[], 1)
         .unwrap();
     sides[1].engine.flush();
     drive(&mut sides, |sides| !sides[0].seen.is_empty());
@@ -324,7 +324,7 @@ fn a_drain_finishes_running_calls_and_accepts_no_new_ones() {
     });
     sides[1]
         .engine
-        .request(peer, "echo", Body::Borrowed(b"y"), Some(SECOND), &[], 2)
+        .request(peer, "echo", Body::Borrowed(b"y"), Some(TIMEOUT), &[], 2)
         .unwrap();
     drive(&mut sides, |sides| {
         sides[0]
@@ -364,7 +364,7 @@ fn a_request_is_served_in_the_same_loop_iteration_as_another_peers_bulk_traffic(
     all[1].engine.flush();
     all[2]
         .engine
-        .request(peer, "echo", Body::Borrowed(b"x"), Some(SECOND), &[], 1)
+        .request(peer, "echo", Body::Borrowed(b"x"), Some(TIMEOUT), &[], 1)
         .unwrap();
     all[2].engine.flush();
     [server, _, _] = all;
@@ -455,7 +455,7 @@ fn a_short_timeout_fires_although_a_longer_one_was_set_first() {
     let side = |name| Side::with(name, None, limits.clone(), ConnectionLimits::default());
     let (mut sides, peer) = connected(side("server"), side("client"), "127.0.0.1:0");
     let soon = Duration::from_millis(20);
-    for (token, timeout) in [(1, SECOND), (2, soon)] {
+    for (token, timeout) in [(1, TIMEOUT), (2, soon)] {
         let engine = &mut sides[1].engine;
         let request = engine.request(peer, "a", Body::Borrowed(b""), Some(timeout), &[], token);
         request.unwrap();

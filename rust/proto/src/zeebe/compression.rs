@@ -189,10 +189,10 @@ impl Decompressor {
 
 impl std::fmt::Debug for Decompressor {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let mut shown = f.debug_struct("Unpacker");
+        let mut shown = f.debug_struct("Decompressor");
         shown
-            .field("packed", &self.compressed)
-            .field("unpacked", &self.decompressed);
+            .field("compressed", &self.compressed)
+            .field("decompressed", &self.decompressed);
         shown.finish_non_exhaustive()
     }
 }
