@@ -1,4 +1,4 @@
-"""The figures in README.md and docs/benchmarks match the benchmark's result files.
+"""The figures in README.md and docs match the benchmark's result files.
 
 An HTML comment before each group of figures names its result file.
 """
@@ -11,10 +11,11 @@ from pathlib import Path
 
 import pytest
 
+from ztransport_bench.analysis import record as records
 from ztransport_bench.comparisons import update_docs
 
 ROOT = Path(__file__).parents[2]
-PAGES = (update_docs.README, update_docs.PAGE, update_docs.COMPARISONS)
+PAGES = [update_docs.README, *(page.relative_to(ROOT) for page in ROOT.glob("docs/**/*.md"))]
 TEXTS = {page: (ROOT / page).read_text(encoding="utf-8") for page in PAGES}
 MARK = re.compile(r"<!-- \w+: (\S+) -->")
 RECORDS = sorted({record for text in TEXTS.values() for record in MARK.findall(text)})
@@ -48,3 +49,20 @@ def test_the_chart_comparing_transports_shows_every_rate_in_the_comparison_table
     chart = (ROOT / update_docs.CONTENDERS_CHART).read_text(encoding="utf-8")
     assert rates
     assert [rate for rate in rates if f">{rate}<" not in chart] == []
+
+
+def test_a_table_stored_in_a_record_replaces_only_the_text_between_its_marks(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    tables = {"cost": "| a |\n|---|\n| 1 |\n\nOne run."}
+    records.write(Path("new.json"), records.create("stress", ["measure"], 0, {"tables": tables}))
+    with pytest.raises(SystemExit, match="no page in docs has the mark '<!-- cost: "):
+        update_docs.main(["new.json"])
+
+    (page := Path("docs", "guide", "page.md")).parent.mkdir(parents=True)
+    page.write_text("before\n<!-- cost: old.json -->\n| 2 |\n<!-- end of cost -->\nafter\n")
+    update_docs.main(["new.json"])
+    head, _, tail = page.read_text().partition(" Measured by `measure` at commit ")
+    assert head == f"before\n<!-- cost: new.json -->\n{tables['cost']}"
+    assert re.fullmatch(r".* with Python \S+ \(.*buil.*\)\.\n<!-- end of cost -->\nafter\n", tail)

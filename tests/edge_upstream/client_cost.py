@@ -14,6 +14,7 @@ import grpc
 
 import ztransport as zt
 from tests.edge_upstream.stage import Stage
+from tests.support.checks import Checks, markdown
 
 METHOD = "grpc.testing.TestService/UnaryCall"
 REQUEST = b"\x10\x40\x1a\x42\x12\x40" + bytes(64)
@@ -50,18 +51,17 @@ async def _measure(address: str) -> dict[str, list[float]]:
     return {name: micros[1:] for name, micros in windows.items()}
 
 
-def run(folder: Path) -> tuple[str, list[str]]:
-    """Measure the clients. Return a report, and a list of the limits that were missed."""
+def run(folder: Path, checks: Checks) -> None:
+    """Measure the clients, report their table, and check ours against `SHARE_MAX`."""
     with Stage(folder) as stage:
         windows = asyncio.run(_measure(stage.grpc_go()))
-    report, problems = [], []
+    rows = [["Client", "CPU µs per call", "÷ grpc.aio"]]
     for name, micros in windows.items():
         shares = [own / other for own, other in zip(micros, windows["grpc.aio"], strict=True)]
-        share = statistics.median(shares)
-        report.append(
-            f"{name}: {statistics.median(micros):.1f} µs a call, "
-            f"{share:.3f} [{min(shares):.3f} to {max(shares):.3f}] of grpc.aio's"
-        )
-        if name != "grpc.aio" and share > SHARE_MAX:
-            problems.append(f"{name} needs more than a quarter of grpc.aio's CPU time")
-    return "\n".join(report), problems
+        share, shown = statistics.median(shares), "1"
+        if name != "grpc.aio":
+            shown = f"{share:.2f} [{min(shares):.2f} – {max(shares):.2f}]"
+            checks.at_most(name, share, SHARE_MAX, "of grpc.aio's CPU time")
+        rows.append([f"`{name}`", f"{statistics.median(micros):.0f}", shown])
+    caption = f"Medians of {ROUNDS} rounds, with grpcio {grpc.__version__}."
+    checks.table("grpc_client", markdown(*rows), caption, micros_per_call=windows)

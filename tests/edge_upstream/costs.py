@@ -22,6 +22,7 @@ import trio
 import ztransport as zt
 from tests.edge_upstream.stage import Stage, wait_for_port
 from tests.support.addresses import free_port
+from tests.support.checks import Checks
 from tests.support.nginx import portable
 from tests.support.tools import ROOT, built
 from ztransport.edge import zeebe
@@ -115,8 +116,8 @@ def _contenders(stage: Stage) -> tuple[list[Contender], str]:
     for name, kind in ("grpc.aio", "aio"), ("a ztransport node", "node"):
         _, upstream = server(stage, kind)
         process, edge = stage.secured_edge(upstream, rules=RULES, audit=kind)
-        contenders.append(Contender(f"nginx before {name}", *_nginx(stage, upstream)))
-        contenders.append(Contender(f"edge before {name}", process.pid, edge["address"]))
+        contenders.append(Contender(f"nginx to {name}", *_nginx(stage, upstream)))
+        contenders.append(Contender(f"edge to {name}", process.pid, edge["address"]))
     contenders.append(Contender("the same, another service", process.pid, edge["address"], OTHER))
     return contenders, stage.authorization(edge["token_url"])
 
@@ -157,11 +158,12 @@ def harness_in(folder: Path) -> h2load.Harness:
     return h2load.Harness(folder, program=("env", libraries, str(home / "usr/bin/h2load")))
 
 
-def recorded(harness: h2load.Harness, part: str) -> str:
-    """Write the measurements to results/edge-PART.json, and return them as a table."""
+def report(harness: h2load.Harness, part: str, versions: str, checks: Checks) -> None:
+    """Report the table of the mark edge_PART, and write results/edge-PART.json for `--show`."""
     found = harness.record(["make", "edge", f"EDGE_ARGS={part}"])
-    record.write(path := ROOT / "results" / f"edge-{part}.json", found)
-    return f"{h2load.table(found)}\nThe record is {path}."
+    record.write(ROOT / "results" / f"edge-{part}.json", found)
+    caption = f"Medians of {harness.rounds} rounds, with {versions}."
+    checks.table(f"edge_{part}", h2load.table(found), caption, cells=found["cells"])
 
 
 @contextmanager
@@ -175,11 +177,11 @@ def _servers(folder: Path) -> Iterator[dict[h2load.Cell, h2load.Load]]:
         yield many | single
 
 
-def run(folder: Path) -> str:
-    """Measure every process with 64 calls in flight and with one, and return the table."""
+def run(folder: Path, checks: Checks) -> None:
+    """Measure every process with 64 calls in flight and with one, and report the table."""
     harness = harness_in(folder)
     harness.compare(lambda: _servers(folder))
-    return recorded(harness, "costs")
+    report(harness, "costs", f"{nginx.find().version} and grpcio {grpc.__version__}", checks)
 
 
 if __name__ == "__main__":

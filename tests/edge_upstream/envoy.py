@@ -20,6 +20,7 @@ from tests.edge_upstream import costs
 from tests.edge_upstream.costs import METHOD, RULES, Contender
 from tests.edge_upstream.stage import Stage, wait_for_port
 from tests.support.addresses import free_port
+from tests.support.checks import Checks
 from ztransport.edge.signed_log import VerifierKey, verify
 from ztransport_bench.comparisons import h2load
 from ztransport_bench.proxies import envoy
@@ -138,8 +139,8 @@ def _servers(folder: Path) -> Iterator[dict[h2load.Cell, h2load.Load]]:
         yield costs.loads(contenders, token, core)
 
 
-def run(folder: Path) -> str:
-    """Measure Envoy and the edge, the latter with and without its audit log; return the table."""
+def run(folder: Path, checks: Checks) -> None:
+    """Measure Envoy and the edge, the latter with and without its audit log; report the table."""
     harness = costs.harness_in(folder)
     harness.rounds = ROUNDS
     harness.compare(lambda: _servers(folder))
@@ -150,4 +151,4 @@ def run(folder: Path) -> str:
     signed = sum(verify(key.with_name("audit"), VerifierKey.load(key)).signed for key in keys)
     assert logged >= proxied
     assert signed >= 2 * audited
-    return costs.recorded(harness, "envoy")
+    costs.report(harness, "envoy", envoy.find().version, checks)

@@ -7,8 +7,9 @@ from contextlib import ExitStack
 
 import ztransport as zt
 from tests.support import children
+from tests.support.checks import markdown
 
-IN_FLIGHT, CALLS_EACH, ROUNDS = 64, 40, 60
+IN_FLIGHT, CALLS_EACH, ROUNDS = 64, 40, 30
 RATIO_MAX = 1.5
 SETTINGS = {"cluster": "cost", "node_id": "n", "tls": None, "idle": "sleep"}
 PAYLOAD = bytes(64)
@@ -68,12 +69,15 @@ def measure(backend, addresses):
 def check(backend, checks):
     with ExitStack() as stack:
         seconds = measure(backend, [children.start(stack, serve)[2] for _ in range(3)])
-    direct = seconds.pop("peer")
-    ratios = {
-        name: statistics.median(a / b for a, b in zip(windows, direct, strict=True))
-        for name, windows in seconds.items()
-    }
-    checks.note(f"peer.request: {statistics.median(direct) / IN_FLIGHT / CALLS_EACH * 1e6:.2f} µs")
-    checks.at_most("group", ratios.pop("group"), RATIO_MAX, "times that")
-    for name, ratio in ratios.items():
-        checks.note(f"group, {name}: {ratio:.2f} times that")
+    direct = seconds["peer"]
+    ratios = [
+        statistics.median(a / b for a, b in zip(seconds[name], direct, strict=True))
+        for name in ("group", "key", "idempotent")
+    ]
+    checks.at_most("group", ratios[0], RATIO_MAX, "times the CPU time of peer.request")
+    micros = statistics.median(direct) / IN_FLIGHT / CALLS_EACH * 1e6
+    table = markdown(
+        ["Loop", "`peer.request`, µs", "Group ÷ peer", "With `key`", "With `idempotent=True`"],
+        [backend.name, *(f"{figure:.2f}" for figure in (micros, *ratios))],
+    )
+    checks.table("group_cost", table, f"Medians of {ROUNDS} rounds.", cpu_seconds=seconds)

@@ -5,6 +5,7 @@ client makes 200 calls a second with a timeout of one second; every second call 
 """
 
 import asyncio
+import importlib.metadata
 import importlib.util
 import json
 import os
@@ -21,6 +22,7 @@ import grpc
 import ztransport as zt
 from tests.support import children
 from tests.support.addresses import free_port
+from tests.support.checks import markdown
 
 CALLS_PER_SECOND, TIMEOUT, WORK_SECONDS = 200, 1.0, 0.01
 STEADY_SECONDS, OUTAGE_SECONDS, RECOVERY_SECONDS = 3, 6, 3
@@ -207,15 +209,26 @@ def imbalance(counted):
     return max(abs(3 * share / sum(shares) - 1) for share in shares)
 
 
-def report(name, outcomes, journal, checks):
+def versions(has_nats):
+    found = f"grpcio {grpc.__version__}"
+    if not has_nats:
+        return found
+    server = subprocess.check_output(["nats-server", "--version"], text=True).split("v")[-1].strip()
+    return f"{found}, nats-py {importlib.metadata.version('nats-py')} and nats-server {server}"
+
+
+def report(name, outcomes, journal, caption, checks):
     calls = sum(counted.total() for (client, _), counted in outcomes.items() if client == name)
     phases = ("start", "steady", *FAULTS, "recovered")
     failed = {phase: outcomes[name, phase]["failed"] for phase in phases}
     twice = sum(count > 1 for line, count in journal.items() if line.split("/")[1] == name)
     uneven = max(imbalance(outcomes[name, phase]) for phase in ("steady", "recovered"))
     share = sum(failed.values()) / calls
-    checks.note(f"{name}: {calls} calls, {share:.2%} failed {failed}")
-    checks.note(f"{name}: {twice} ran twice, load within ±{uneven:.0%}")
+    row = {"Client": name, "Calls": f"{calls:,}"}
+    row |= {f"Failed: {fault}": failed[fault] for fault in FAULTS}
+    row |= {"Failed in all": f"{100 * share:.2f} %", "Ran twice": twice}
+    row |= {"Imbalance": f"{100 * uneven:.0f} %"}
+    checks.table("failover", markdown([*row], [*row.values()]), caption, failed=failed)
     if name.startswith("group"):
         checks.exactly(f"{name}: calls that ran twice", twice, 0)
         checks.exactly(f"{name}: calls that failed in the graceful restart", failed["restart"], 0)
@@ -231,5 +244,6 @@ def check(checks):
         replicas = [{"zt": free_address(), "grpc": free_address(), "nats": nats} for _ in range(3)]
         load = asyncio.run(disturb(stack, replicas, journal))
         lines = Counter(journal.read_text().splitlines())
+    caption = f"One run, with {versions(bool(nats))}."
     for name in load.clients:
-        report(name, load.outcomes, lines, checks)
+        report(name, load.outcomes, lines, caption, checks)

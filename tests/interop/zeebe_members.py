@@ -24,6 +24,7 @@ from tests.support import stress
 
 BUILT: Final = Path(__file__).parents[2] / "target" / "interop"
 CLUSTER: Final = "zeebe-cluster"
+JOINED: Final = "All members have joined"
 DEFAULTS: Final = zt.ClusterSettings()
 JAVA_OPTIONS: Final = (
     "-Xmx256m",
@@ -259,27 +260,29 @@ async def measure(
         opened = time.monotonic()
         for name, number in (("real 0", "1"), ("real 1", "0"), *((n, "2") for n in real)):
             at, _ = await all_logs[name].wait(began, event="MEMBER_ADDED", id=number)
-            report(f"member {number} joined", name, max(0.0, at - opened))
+            report(JOINED, name, max(0.0, at - opened))
         for number in ("0", "1"):
-            await seen(f"member {number} joined", opened, ["ours"], id=number, **added)
+            await seen(JOINED, opened, ["ours"], id=number, **added)
         await stage.ours.converged()
-        report("views agree", "ours", time.monotonic() - opened)
+        report("The views agree", "ours", time.monotonic() - opened)
 
         changed = {"real": "METADATA_CHANGED", "ours": "updated"}
         since = time.monotonic()
         stage.ours.update_properties({"from": "ours", "changed": "1"})
-        await seen("our property changed", since, real, id="2", **changed)
+        await seen("A ztransport member changes a property", since, real, id="2", **changed)
         since = time.monotonic()
         await first.say("broker", 2)
-        await seen("real 0 changed its term", since, ["real 1", "ours"], id="0", **changed)
+        await seen("A Zeebe member changes its term", since, ["real 1", "ours"], id="0", **changed)
 
         since = time.monotonic()
         second.kill()
-        await seen("real 1 killed: suspected", since, ["real 0", "ours"], id="1", **suspected)
-        await seen("real 1 killed: removed", since, ["real 0", "ours"], id="1", **removed)
+        await seen(
+            "A killed Zeebe member is suspected", since, ["real 0", "ours"], id="1", **suspected
+        )
+        await seen("A killed Zeebe member is removed", since, ["real 0", "ours"], id="1", **removed)
         await second.start(stage.nursery, DEFAULTS, files)
         since = second.log.seen[-1][0]
-        await seen("real 1 restarted", since, ["real 0", "ours"], id="1", **added)
+        await seen("A restarted Zeebe member is back", since, ["real 0", "ours"], id="1", **added)
         await second.log.wait(since, event="MEMBER_ADDED", id="2")
 
         victim = stage.start_victim()
@@ -289,15 +292,17 @@ async def measure(
             since = time.monotonic()
             victim.kill()
             by = [*real, "ours"]
-            await seen("ours killed: suspected", since, by, id="victim", **suspected)
-            await seen("ours killed: removed", since, by, id="victim", **removed)
+            await seen(
+                "A killed ztransport member is suspected", since, by, id="victim", **suspected
+            )
+            await seen("A killed ztransport member is removed", since, by, id="victim", **removed)
         finally:
             victim.kill()
             victim.wait()
         since = time.monotonic()
         await stage.ours.leave()
-        report("our leave returned", "ours", time.monotonic() - since)
-        await seen("our leave: removed", since, real, id="2", **removed)
+        report("`leave()` returns", "ours", time.monotonic() - since)
+        await seen("A ztransport member leaves gracefully", since, real, id="2", **removed)
 
 
 if __name__ == "__main__":

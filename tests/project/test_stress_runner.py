@@ -13,11 +13,16 @@ pytestmark = pytest.mark.slow
 EXAMPLE = """
 import pytest
 
+from tests.support.checks import markdown
+
 def test_quick(): pass
 
 @pytest.mark.stress
 @pytest.mark.part("met")
-def test_met(checks): checks.at_most("delay", 1, 1, "s")
+def test_met(checks):
+    checks.at_most("delay", 1, 1, "s")
+    for loop in ("trio", "uvloop"):
+        checks.table("delays", markdown(["Loop", "s"], [loop, 1]), "One run.")
 
 @pytest.mark.stress
 @pytest.mark.part("missed")
@@ -58,3 +63,9 @@ def test_the_only_option_selects_stress_tests_by_short_name_and_rejects_an_unkno
     assert run("-m", "stress", "--only=typo") == (pytest.ExitCode.USAGE_ERROR, {})
     status, tests = run("-m", "stress", "--only=met")
     assert (status, list(tests)) == (0, ["test_met"])
+
+
+def test_the_record_joins_the_rows_of_tables_that_name_the_same_mark(run, tmp_path):
+    run("-m", "stress", "--only=met")
+    table = "| Loop | s |\n|---|---:|\n| trio | 1 |\n| uvloop | 1 |\n\nOne run."
+    assert json.loads((tmp_path / "record.json").read_text())["tables"] == {"delays": table}

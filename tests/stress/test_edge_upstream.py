@@ -40,18 +40,16 @@ def test_graceful_restarts_of_upstream_servers_lose_no_call_or_etcd_watch_event(
 
 @pytest.mark.part("client")
 def test_our_grpc_client_needs_at_most_a_quarter_of_grpc_aios_cpu_time(tmp_path, checks):
-    report, problems = client_cost.run(tmp_path)
-    checks.note(report)
-    assert problems == []
+    client_cost.run(tmp_path, checks)
 
 
 @pytest.mark.part("costs")
 def test_no_call_fails_in_the_cpu_cost_comparison_of_the_edge_with_nginx(tmp_path, checks):
     """The CPU times are only reported, without a limit; `costs.run` raises if a call fails."""
-    checks.note(costs.run(tmp_path))
+    costs.run(tmp_path, checks)
 
 
 @pytest.mark.part("envoy")
 def test_the_edge_and_envoy_log_every_call_while_their_cpu_time_is_measured(tmp_path, checks):
     """The CPU times are only reported; `envoy.run` asserts that both call logs are complete."""
-    checks.note(envoy.run(tmp_path))
+    envoy.run(tmp_path, checks)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 
@@ -22,6 +23,12 @@ class Finding:
         return self.what + measured + bound
 
 
+def markdown(*rows: Sequence[object]) -> str:
+    """Format a Markdown table whose first row is the header. Figures are aligned right."""
+    header, *body = ("| " + " | ".join(map(str, row)) + " |" for row in rows)
+    return "\n".join([header, "|---|" + "---:|" * (len(rows[0]) - 1), *body])
+
+
 class Checks:
     """Collects and prints findings. A test with the fixture `checks` fails if one is not met."""
 
@@ -36,6 +43,13 @@ class Checks:
     def note(self, text: str) -> None:
         """Report a measurement that has no bound."""
         self.add(Finding(text))
+
+    def table(self, mark: str, table: str, caption: str, **raw: object) -> None:
+        """Report a Markdown table for `bench update-docs` to copy to the mark `<!-- MARK: … -->`.
+
+        `raw` holds the measurements behind the table. Tests that name the same mark add rows.
+        """
+        self.add(Finding(f"\n{table}", figures={"mark": mark, "caption": caption, **raw}))
 
     def check(self, text: str, met: object) -> None:
         self.add(Finding(text, met=bool(met)))

@@ -127,14 +127,27 @@ def pytest_runtest_makereport(item: pytest.Item) -> Iterator[None]:
     return report
 
 
+def _tables(results: list[Any]) -> dict[str, str]:
+    """Collect the tables of `Checks.table` by mark, each followed by its caption."""
+    lines, captions = {}, {}
+    for finding in (finding for result in results for finding in result["findings"]):
+        if mark := finding["figures"].get("mark"):
+            header, rule, *rows = finding["what"].strip().splitlines()
+            lines.setdefault(mark, [header, rule]).extend(rows)
+            captions[mark] = finding["figures"]["caption"]
+    return {mark: "\n".join([*lines[mark], "", captions[mark]]) for mark in lines}
+
+
 def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
     if results := config.stash.get(_RESULTS, None):
         # Imported late, since the library's own tests must run without the benchmark package.
         from ztransport_bench.analysis import record
 
         command, path = ["pytest", *config.invocation_params.args], config.getoption("record")
-        seed = config.getoption("seed") or 0
-        record.write(path, record.create("stress", command, seed, {"tests": results}))
+        if sys.orig_argv[1:2] == ["-m"]:  # the command as typed, without absolute paths
+            command = ["python", *sys.orig_argv[1:]]
+        body = {"tests": results} | ({"tables": tables} if (tables := _tables(results)) else {})
+        record.write(path, record.create("stress", command, config.getoption("seed") or 0, body))
         terminalreporter.write_line(f"The record is {path}.")
 
 

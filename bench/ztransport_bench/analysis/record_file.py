@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 import shlex
+import sys
+import sysconfig
 import time
 from pathlib import Path
 from typing import Any
@@ -30,9 +32,19 @@ def create(kind: str, command: list[str], seed: int, body: dict[str, object]) ->
         "command": shlex.join(command),
         "seed": seed,
         "finished_at": timestamp(),
-        "environment": environment.collect(),
+        "environment": environment.collect() | {"python_build": _python_build()},
         **body,
     }
+
+
+def _python_build() -> str:
+    """Say how the interpreter was built, since profile-guided optimisation changes the ratios."""
+    if "--enable-optimizations" in (sysconfig.get_config_var("CONFIG_ARGS") or ""):
+        return "built with `--enable-optimizations`"
+    # Debian optimises its build without that flag, so a missing flag says nothing about it.
+    if sys.base_prefix == "/usr":
+        return "the system's build"
+    return "built without `--enable-optimizations`"
 
 
 def write(path: Path, record: Record) -> None:

@@ -13,7 +13,8 @@ import importlib
 import importlib.util
 import sys
 import time
-from contextlib import ExitStack, closing
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -110,29 +111,41 @@ async def upload_round_trips(port: int) -> float:
 def compare(harness: h2load.Harness) -> None:
     """Measure each installed server under h2load, and the round trips that a 3 MB upload takes."""
     modules = [one for one in SERVERS if importlib.util.find_spec(one.partition(".")[0])]
-    with ExitStack() as stack:
-        servers = {
-            module: stack.enter_context(closing(Server(module, harness.folder, SERVER_CORE)))
-            for module in modules
-        }
-        harness.compare(
-            {
+    round_trips: dict[str, list[float]] = {module: [] for module in modules}
+
+    @contextmanager
+    def running() -> Iterator[dict[h2load.Cell, h2load.Load]]:
+        with ExitStack() as stack:
+            servers = {
+                module: stack.enter_context(closing(Server(module, harness.folder, SERVER_CORE)))
+                for module in modules
+            }
+            yield {
                 h2load.Cell(work, module): load(server.port, [server.pid], "Echo", shape)
                 for work, shape in LOADS.items()
                 for module, server in servers.items()
             }
-        )
-        for module, server in servers.items():
-            for sample in harness.samples[h2load.Cell("1 MiB", module)]:
-                sample.extra["round trips for 3 MB"] = asyncio.run(upload_round_trips(server.port))
+            for module, server in servers.items():
+                round_trips[module].append(asyncio.run(upload_round_trips(server.port)))
+
+    harness.compare(running)
+    for module, counts in round_trips.items():
+        samples = harness.samples[h2load.Cell("1 MiB", module)]
+        for sample, count in zip(samples, counts, strict=True):
+            sample.extra["round trips for 3 MB"] = count
 
 
 def scale(harness: h2load.Harness) -> None:
     """Measure a CPU-bound servicer in one process, and in two that share a port."""
+    harness.compare(lambda: _one_and_two_processes(harness.folder))
+
+
+@contextmanager
+def _one_and_two_processes(folder: Path) -> Iterator[dict[h2load.Cell, h2load.Load]]:
     with ExitStack() as stack:
 
         def start(core: int, port: int = 0) -> Server:
-            return stack.enter_context(closing(Server(OURS, harness.folder, core, port)))
+            return stack.enter_context(closing(Server(OURS, folder, core, port)))
 
         first, loads = start(SERVER_CORE), {}
         pair = [first, start(CLIENT_CORE, first.port)]
@@ -141,7 +154,7 @@ def scale(harness: h2load.Harness) -> None:
             calls = load(servers[0].port, pids, "Work", (16, WORK_CONNECTIONS, 1))
             cell = h2load.Cell("1 ms of CPU", name)
             loads[cell] = replace(calls, cores=(SERVER_CORE, CLIENT_CORE))
-        harness.compare(loads)
+        yield loads
 
 
 def _measure(harness: h2load.Harness) -> None:
@@ -158,7 +171,7 @@ def main() -> None:
     if given.serve:
         asyncio.run(serve(given.serve, given.port))
     else:
-        h2load.main(parser.prog, given, _measure)
+        h2load.main(parser.prog, given, _measure, "servicers")
 
 
 if __name__ == "__main__":

@@ -11,7 +11,7 @@ import importlib.util
 import pkgutil
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
@@ -24,6 +24,7 @@ from ztransport_bench.host.processes import Role
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
+    from pathlib import Path
 
 SERVERS = ("ztransport.grpc.sync_server", "grpc.server", "pygrpc_native.server")
 THREADS = 10
@@ -75,12 +76,17 @@ def serve(name: str) -> None:
 
 def compare(harness: h2load.Harness) -> None:
     """Measure each installed server under h2load, counting the CPU time of all its threads."""
+    harness.compare(lambda: _running(harness.folder))
+
+
+@contextmanager
+def _running(folder: Path) -> Iterator[dict[h2load.Cell, h2load.Load]]:
     names = [one for one in SERVERS if importlib.util.find_spec(one.partition(".")[0])]
     with ExitStack() as stack:
         servers = {}
         for name in names:
             command = [sys.executable, "-m", __spec__.name, "--serve", name]
-            server = Role(name, command, harness.folder / "errors", core=SERVER_CORE)
+            server = Role(name, command, folder / "errors", core=SERVER_CORE)
             stack.callback(server.close)
             servers[name] = server.pid, int(server.line())
         loads = {}
@@ -88,7 +94,7 @@ def compare(harness: h2load.Harness) -> None:
             for name, (pid, port) in servers.items():
                 calls = load(port, [pid], method, (MESSAGE_BYTES, connections, in_flight))
                 loads[h2load.Cell(work, name)] = replace(calls, responses=responses)
-        harness.compare(loads)
+        yield loads
 
 
 def main() -> None:
@@ -99,7 +105,7 @@ def main() -> None:
     if given.serve:
         serve(given.serve)
     else:
-        h2load.main(parser.prog, given, compare)
+        h2load.main(parser.prog, given, compare, "sync_servicers")
 
 
 if __name__ == "__main__":

@@ -17,6 +17,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, closing, nullcontext
 from dataclasses import dataclass, field
+from importlib import metadata
 from pathlib import Path
 
 from ztransport_bench import report
@@ -201,6 +202,15 @@ def table(found: record.Record) -> str:
     return report.table(headers[:width], [row[:width] for row in rows])
 
 
+def _caption(found: record.Record) -> str:
+    versions = ", ".join(
+        f"{name} {installed.version}"
+        for name in ("grpcio", "pygrpc-native")
+        for installed in list(metadata.distributions(name=name))[:1]
+    )
+    return f"Medians of {found['rounds']} rounds, with {versions}."
+
+
 def parser(program: str, description: str | None) -> argparse.ArgumentParser:
     """The options that all gRPC comparisons have."""
     made = argparse.ArgumentParser(prog=program, description=description)
@@ -208,10 +218,20 @@ def parser(program: str, description: str | None) -> argparse.ArgumentParser:
     return made
 
 
-def main(program: str, given: argparse.Namespace, measure: Callable[[Harness], None]) -> None:
-    """Measure, or load stored results, and print their table; exit with the reason on failure."""
+def main(
+    program: str,
+    given: argparse.Namespace,
+    measure: Callable[[Harness], None],
+    mark: str | None = None,
+) -> None:
+    """Measure, or load stored results, and print their table; exit with the reason on failure.
+
+    With `mark`, a new record also holds its table, for `bench update-docs` to copy to that mark.
+    """
     try:
         found = record.read(given.show) if given.show else _measured(program, given, measure)
+        if mark and not given.show:
+            found["tables"] = {mark: f"{table(found)}\n\n{_caption(found)}"}
         if given.record:
             record.write(given.record, found)
         sys.stdout.write(f"{table(found)}\n")

@@ -1,8 +1,8 @@
 """`ztransport bench update-docs RECORD`: write a record's figures into the documentation.
 
-The record is a run's folder, or the file of `contenders`, `zeebe` or `membership`. The text between
-two marks in README.md and docs/benchmarks is replaced, and the charts are redrawn. A test compares
-that text with the record that the first mark names.
+The record is a run's folder, or a comparison's JSON file. The text between two marks in README.md
+and docs is replaced, and the charts are redrawn. A test compares that text with the record that the
+first mark names.
 """
 
 from __future__ import annotations
@@ -141,6 +141,8 @@ def sections(record: Path) -> list[tuple[Path, str]]:
 
 
 def _sections_of_comparison(record: Path, found: records.Record) -> list[tuple[Path, str]]:
+    if "tables" in found:
+        return [_stored_table(record, found, name) for name in found["tables"]]
     origin = f"Measured {readme.machine(found)}."
     match found["kind"]:
         case "contenders":
@@ -163,6 +165,19 @@ def _sections_of_comparison(record: Path, found: records.Record) -> list[tuple[P
             lines = [membership_table.overview(found), "", origin]
             return [(COMPARISONS, _marked("membership", record, lines))]
     raise SystemExit(f"no page shows a record of the kind {found['kind']!r}")
+
+
+def _stored_table(record: Path, found: records.Record, name: str) -> tuple[Path, str]:
+    """Return the page with the mark `name`, and the record's table of that name with its origin.
+
+    A record's "tables" maps the names of marks to Markdown tables, each followed by a caption.
+    """
+    build = found["environment"]["python_build"]
+    origin = f"Measured by `{found['command']}` {readme.machine(found)} ({build})."
+    for page in sorted(Path("docs").rglob("*.md")):
+        if f"<!-- {name}: " in page.read_text(encoding="utf-8"):
+            return page, _marked(name, record, [f"{found['tables'][name]} {origin}"])
+    raise SystemExit(f"no page in docs has the mark '<!-- {name}: RECORD -->' to write behind")
 
 
 def _sections_of_run(record: Path, summary: Summary) -> list[tuple[Path, str]]:
@@ -204,9 +219,11 @@ def named_record(text: str, name: str) -> Path:
 def _write(page: Path, written: str) -> None:
     name = written.removeprefix("<!-- ").partition(":")[0]
     text = page.read_text(encoding="utf-8")
-    begin = re.escape(f"<!-- {name}: {named_record(text, name)} -->")
-    pattern = f"{begin}.*?<!-- end of {name} -->"
-    page.write_text(re.sub(pattern, lambda _: written, text, flags=re.DOTALL), encoding="utf-8")
+    pattern = f"<!-- {name}: .*?<!-- end of {name} -->"
+    text, count = re.subn(pattern, lambda _: written, text, flags=re.DOTALL)
+    if not count:
+        raise SystemExit(f"{page} has no mark '<!-- {name}: RECORD -->' to write behind")
+    page.write_text(text, encoding="utf-8")
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
