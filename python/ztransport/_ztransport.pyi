@@ -40,6 +40,7 @@ __all__ = [
     "Worker",
     "ZeebeMembers",
     "audit_fields",
+    "audit_line",
     "built_with",
     "decode_broker_info",
     "gossip_decode",
@@ -388,6 +389,15 @@ def audit_fields(
 
     They are the caller, the operation, its outcome, ``details`` and the peer's address. ``first``
     is the number of the call's first line, or 0.
+    """
+
+def audit_line(
+    tree: Tree, second: bytes, time_ns: int, sequence: int, body: bytes, suffix: bytes
+) -> bytes:
+    """Return an audit line with its line feed, and add it to ``tree`` without the line feed.
+
+    ``second`` is the time as text without its fraction, whose milliseconds are taken from
+    ``time_ns``. ``body`` and ``suffix`` are JSON object members, each after a comma.
     """
 
 @disjoint_base

@@ -90,10 +90,11 @@ class File:
         """The number of buffered lines, including a partly written one."""
         return self.waiting.count(b"\n")
 
-    def append(self, line: bytes) -> None:
-        """Write a line, or buffer it behind earlier ones. A failed write buffers it and raises."""
-        self.tree.append(line)
-        line += b"\n"
+    def write(self, line: bytes) -> None:
+        """Write a line that is already in `tree`, or buffer it behind earlier ones.
+
+        A failed write buffers the line and raises `OSError`.
+        """
         self.bytes_count += len(line)
         if self.waiting or self._is_closed:
             self.waiting += line

@@ -32,7 +32,7 @@ from ztransport import serving
 from ztransport._errors import ConfigurationError, Error, Rejected
 from ztransport._formats.files import check_path
 from ztransport._formats.updates import warn_if_readable
-from ztransport._ztransport import audit_fields
+from ztransport._ztransport import audit_fields, audit_line
 from ztransport.config import check_choice, check_range
 from ztransport.edge._audit_file import File
 from ztransport.edge._own_token import REFUSED
@@ -77,8 +77,6 @@ DENIED: Final = (Status.UNAUTHENTICATED, Status.PERMISSION_DENIED)
 
 UNCERTAIN: Final = (Status.CANCELLED, Status.DEADLINE_EXCEEDED, Status.ABORTED)
 """Statuses after which it is unknown whether a forwarded call took effect."""
-
-_LINE: Final = b'{"time":"%s","sequence":%d%s%s%s}'
 
 _SUMMARY: Final = {
     "actor": "",
@@ -146,9 +144,9 @@ class AuditLog:
         """The open files. Lines go to the last; earlier ones await their final checkpoint."""
         self._sequence = 0
         self._lost = 0
-        self._now = 0
-        """The time of the last line, in milliseconds since 1970."""
-        self._time = b""
+        self._second = 0
+        """The time of the last line, in whole seconds since 1970."""
+        self._second_text = b""
         self._failure: Exception | None = None
         self._warn_at = 0.0
         self._written = trio.Event()
@@ -202,6 +200,8 @@ class AuditLog:
         if not call.is_idle:
             self._append(audit_fields(call, "SUCCESS", "OK", first, call.details))
         return answer
+
+    _intercept = __call__
 
     @property
     def is_refusing(self) -> bool:
@@ -342,32 +342,30 @@ class AuditLog:
             self._lost += 1
             self._lost_total += 1
             return
-        now = time.time_ns() // 1_000_000
-        more = b"" if now == self._now else self._set_time(now, file.tree)
+        now, suffix = time.time_ns(), self._writer
+        if now // 1_000_000_000 != self._second:
+            suffix += self._begin_second(now // 1_000_000_000, file.tree)
         if self._lost:
-            more, self._lost = more + _fields(lost=self._lost), 0
+            suffix, self._lost = suffix + _fields(lost=self._lost), 0
         self._sequence += 1
         if self._is_saved:
             self._is_saved = False
             self._written.set()
-        line = _LINE % (self._time, self._sequence, body, self._writer, more)
+        line = audit_line(file.tree, self._second_text, now, self._sequence, body, suffix)
         try:
-            file.append(line)
+            file.write(line)
         except OSError as error:
             self._failed(error)
         if self._copy is not None:
-            self._copy(line + b"\n")
+            self._copy(line)
 
-    def _set_time(self, now: int, tree: Tree) -> bytes:
-        """Update the cached timestamp text. In a new second, also return a ``signature`` field.
+    def _begin_second(self, second: int, tree: Tree) -> bytes:
+        """Update the cached timestamp, and return the ``signature`` field of a second's first line.
 
         That field signs all earlier lines of the file, so verification can locate a change.
         """
-        is_same_second, self._now = now // 1_000 == self._now // 1_000, now
-        date = self._time[:-5] if is_same_second else _date(now // 1_000)
-        self._time = b"%s.%03dZ" % (date, now % 1_000)
-        if is_same_second:
-            return b""
+        self._second = second
+        self._second_text = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(second)).encode()
         return _fields(signature=base64.b64encode(self._key.sign(tree.root)).decode())
 
     def _failed(self, error: Exception) -> None:
@@ -400,10 +398,6 @@ def _status(call: Call, error: BaseException) -> Status:
         return Status.of(error)
     is_late = call.deadline is not None and trio.current_time() >= call.deadline
     return Status.DEADLINE_EXCEEDED if is_late else Status.CANCELLED
-
-
-def _date(second: int) -> bytes:
-    return time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(second)).encode()
 
 
 def _fields(**values: object) -> bytes:

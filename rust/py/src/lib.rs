@@ -43,6 +43,8 @@ mod _ztransport {
     #[pymodule_export]
     use crate::audit::fields::audit_fields;
     #[pymodule_export]
+    use crate::audit::line::audit_line;
+    #[pymodule_export]
     use crate::audit::tree::Tree;
     #[pymodule_export]
     use crate::built::built_with;

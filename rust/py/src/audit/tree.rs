@@ -27,13 +27,7 @@ impl Tree {
     /// Add a leaf.
     #[expect(clippy::needless_pass_by_value, reason = "PyO3 converts arguments")]
     fn append(&mut self, leaf: PyBackedBytes) {
-        let mut node = hash(&[&[0], &leaf[..]].concat());
-        let kept = self.subtrees.len() - self.size.trailing_ones() as usize;
-        for left in self.subtrees.drain(kept..).rev() {
-            node = parent(&left, &node);
-        }
-        self.subtrees.push(node);
-        self.size += 1;
+        self.add_leaf(&leaf);
     }
 
     /// The root hash, which covers all leaves.
@@ -42,6 +36,18 @@ impl Tree {
         let subtrees = self.subtrees.iter().rev().copied();
         let root = subtrees.reduce(|right, left| parent(&left, &right));
         PyBytes::new(py, &root.unwrap_or_else(|| hash(b"")))
+    }
+}
+
+impl Tree {
+    pub(super) fn add_leaf(&mut self, leaf: &[u8]) {
+        let mut node = hash(&[&[0], leaf].concat());
+        let kept = self.subtrees.len() - self.size.trailing_ones() as usize;
+        for left in self.subtrees.drain(kept..).rev() {
+            node = parent(&left, &node);
+        }
+        self.subtrees.push(node);
+        self.size += 1;
     }
 }
 
