@@ -65,7 +65,8 @@ class Call:
 
     def left(self) -> float:
         """Return the seconds until the deadline."""
-        return max(0.0, self.deadline - self.pool.now())
+        left = self.deadline - self.pool.now()
+        return left if left > 0.0 else 0.0  # `max` takes several times as long
 
     def renew(self, deadline: float) -> None:
         """Start the timeout again, but end no later than ``deadline``."""

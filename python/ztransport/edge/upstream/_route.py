@@ -57,6 +57,9 @@ ATTEMPTS_MAX: Final = 8
 _EDGE_HEADERS: Final = (AUTHORIZATION, "proxy-authorization", CALLER)
 """Headers that the edge sets itself, and so removes from the client's metadata."""
 
+_COMMA: Final = ord(",")
+"""A comma as a number, which ``in`` finds in bytes several times as fast as ``b","``."""
+
 _METHOD: Final = re.compile(r"\w[\w.-]*/\w[\w.-]*", re.ASCII)
 """Valid method paths. With any other, the access rules and the upstream could disagree on which
 method is meant.
@@ -154,7 +157,7 @@ class UpstreamRoute(Route[Attempts]):
         request = call.request
         assert request is not None
         pairs = [pair for pair in call.metadata.items() if pair[0] not in _EDGE_HEADERS]
-        if b"," in b"".join(call.metadata.values()):
+        if _COMMA in b"".join(call.metadata.values()):
             pairs = _with_repeats(pairs, request)
         if call.caller.name:
             pairs.append((CALLER, _header_value(call.caller.name)))

@@ -9,7 +9,7 @@ use pyo3::exceptions::PyTypeError;
 use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
-use pyo3::types::{PyBytes, PyDict, PyMapping, PyString, PyTuple};
+use pyo3::types::{PyBytes, PyDict, PyList, PyMapping, PyString, PyTuple};
 use ztransport_proto::event::{Body, DeferredBytes};
 use ztransport_proto::limits::SUBJECT_NAME_BYTES_MAX;
 use ztransport_proto::metadata;
@@ -98,10 +98,13 @@ fn metadata_of(mapping: &Bound<'_, PyAny>) -> PyResult<Vec<u8>> {
 
 /// Encodes gRPC headers as a metadata block. They are a mapping, or pairs that may repeat a name.
 pub(crate) fn header_block(pairs: &Bound<'_, PyAny>) -> PyResult<Vec<u8>> {
-    match pairs.cast::<PyMapping>() {
-        Ok(mapping) => block_of(mapping.items()?.as_any()),
-        Err(_) => block_of(pairs),
+    // Lists are recognised first, because the test for a mapping runs Python code.
+    if !pairs.is_exact_instance_of::<PyList>()
+        && let Ok(mapping) = pairs.cast::<PyMapping>()
+    {
+        return block_of(mapping.items()?.as_any());
     }
+    block_of(pairs)
 }
 
 fn block_of(pairs: &Bound<'_, PyAny>) -> PyResult<Vec<u8>> {
