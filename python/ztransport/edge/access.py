@@ -32,7 +32,7 @@ from ztransport.edge.watched import Watched
 from ztransport.grpc import Status
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Awaitable, Mapping, Sequence
 
     from ztransport.edge.calls import Call, Caller, Proceed
 
@@ -69,6 +69,9 @@ class Access:
 
     async def __call__(self, call: Call, proceed: Proceed) -> bytes:
         """Continue a call, or raise `Rejected`."""
+        return await self._intercept(call, proceed)
+
+    def _intercept(self, call: Call, proceed: Proceed) -> Awaitable[bytes]:
         # Copy the call's fields now. A stream's permission is checked again periodically, and later
         # interceptors may have changed the call by then.
         asked = (
@@ -81,12 +84,12 @@ class Access:
         )
         call.details.update(self._decide(*asked))
         if call.stream is None or self._file is None or not self._enforce:
-            return await proceed(call)
+            return proceed(call)
         check = partial(self.require, *asked)
         if call.is_guarded:
             call.checks += (check,)
-            return await proceed(call)
-        return await Guard(check).run(call, proceed)
+            return proceed(call)
+        return Guard(check).run(call, proceed)
 
     def expect_unknown_jobs(self) -> None:
         """Warn, now and at each reload, about rules that cannot match a job of unknown type."""

@@ -36,7 +36,7 @@ from ztransport.edge.revocation import Guard
 from ztransport.grpc import Status
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Awaitable, Iterable
 
     import ztransport as zt
     from ztransport.edge.calls import Call, Proceed
@@ -125,13 +125,19 @@ class Authentication:
 
     async def __call__(self, call: Call, proceed: Proceed) -> bytes:
         """Set the caller and continue the call, or raise `Rejected`."""
+        return await self._intercept(call, proceed)
+
+    def _intercept(self, call: Call, proceed: Proceed) -> Awaitable[bytes]:
         if (connection := self._connections.get(call.peer)) is None:
             connection = self._connections[call.peer] = self._connection(call.peer)
         if connection.proxy is not None or FORWARDED_FOR in call.metadata:
             _set_address(call, connection)
         if call.stream is None and (caller := self._recent(call, connection)) is not None:
             call.caller = caller
-            return await proceed(call)
+            return proceed(call)
+        return self._authenticate(call, connection, proceed)
+
+    async def _authenticate(self, call: Call, connection: _Connection, proceed: Proceed) -> bytes:
         shown, proven = self._read(call, connection)
         try:
             _check_expiry(connection.certificate, shown.certificate)

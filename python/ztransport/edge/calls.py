@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
-from inspect import getattr_static, isfunction
-from types import MethodType
 from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 
 from ztransport._errors import Rejected
@@ -154,8 +152,9 @@ def chained(interceptors: Iterable[Interceptor], last: Proceed) -> Proceed:
 
 
 def _before(interceptor: Interceptor, proceed: Proceed) -> Proceed:
-    # Bind `__call__` once, because the interpreter calls a bound method faster than a callable
-    # object.
-    method = getattr_static(type(interceptor), "__call__", None)
-    step: Interceptor = MethodType(method, interceptor) if isfunction(method) else interceptor
+    # A coroutine or a callable object for each step would add up to a tenth of the edge's CPU time.
+    # So this package's interceptors are called through their `_intercept` method, which for some is
+    # no coroutine. Subclasses are not, because they may override `__call__`.
+    is_own = type(interceptor).__module__.startswith("ztransport.edge.")
+    step: Interceptor = getattr(interceptor, "_intercept", interceptor) if is_own else interceptor
     return lambda call: step(call, proceed)
