@@ -14,6 +14,7 @@ import pytest
 import ztransport as zt
 from tests.support.edges import cluster, edge, in_thread
 from ztransport.edge import ANONYMOUS, Access, Call, Caller, Proceed, Rule, watched, zeebe
+from ztransport.edge.authentication import Authentication
 
 WORKER = Caller("worker", "client", "token")
 GATEWAY = zeebe.SERVICE
@@ -184,7 +185,8 @@ async def test_a_denial_names_the_caller_method_and_resource(
             ship = zeebe.CompleteJobRequest(jobKey=(1 << 51) + 10)
             code, text = client.refused("CompleteJob", ship, **named)
             assert text.startswith("worker may not call CompleteJob for 'ship': ")
-            # The rule allows this call; the example broker then fails on the unknown process.
+            # The rule allows this call. It then fails in the example broker, because this job
+            # names no deployed process.
             pay = zeebe.CompleteJobRequest(jobKey=(1 << 51) + 9)
             assert client.refused("CompleteJob", pay, **named)[0] is grpc.StatusCode.UNKNOWN
 
@@ -217,3 +219,21 @@ async def test_completing_a_job_while_its_broker_is_down_is_unavailable_and_not_
         job = zeebe.CompleteJobRequest(jobKey=(1 << 51) + 9)
         code, text = await in_thread(client.refused, "CompleteJob", job)
         assert code is grpc.StatusCode.UNAVAILABLE, text
+
+
+async def test_the_edge_calls_subclasses_of_access_and_authentication_through_their_override():
+    called = []
+
+    def overriding(base):
+        class Subclass(base):
+            async def __call__(self, call, proceed):
+                called.append(base)
+                return await super().__call__(call, proceed)
+
+        return Subclass
+
+    authentication = overriding(Authentication)([])
+    access = overriding(Access)([Rule(callers=("anonymous",), calls=("Topology",))])
+    async with cluster(authentication=authentication, access=access) as (_, _, client):
+        code, _ = await in_thread(client.refused, "DeployResource")
+    assert (code, called) == (grpc.StatusCode.UNAUTHENTICATED, [Authentication, Access])

@@ -152,9 +152,9 @@ def chained(interceptors: Iterable[Interceptor], last: Proceed) -> Proceed:
 
 
 def _before(interceptor: Interceptor, proceed: Proceed) -> Proceed:
-    # A coroutine or a callable object for each step would add up to a tenth of the edge's CPU time.
-    # So this package's interceptors are called through their `_intercept` method, which for some is
-    # no coroutine. Subclasses are not, because they may override `__call__`.
+    # This package's interceptors are called through `_intercept`. A bound method is faster to call
+    # than a callable object, and those that rarely wait need no coroutine of their own there.
+    # Subclasses are called as usual, because they may override `__call__`.
     is_own = type(interceptor).__module__.startswith("ztransport.edge.")
     step: Interceptor = getattr(interceptor, "_intercept", interceptor) if is_own else interceptor
     return lambda call: step(call, proceed)
