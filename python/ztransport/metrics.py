@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from ztransport.statistics import GrpcMethod, NodeStatistics
 
     Sample: TypeAlias = tuple[str, tuple[str, ...], float | GrpcMethod]
-    """A metric's name, its label values after that of the node, and its value."""
+    """A metric's name, its label values, and its value. The first label, the node, is left out."""
 
 SCRAPE_TIMEOUT_SECONDS: Final = 1.0
 """How long a scrape waits for busy loops before it serves their last values."""

@@ -39,7 +39,7 @@ def test_a_saved_h2load_record_reproduces_its_table_and_contains_no_auth_token(
     assert "secret" not in path.read_text()
 
 
-def test_servers_given_as_a_function_are_started_for_each_round(url: str, tmp_path: Path) -> None:
+def test_compare_calls_a_server_factory_once_for_each_round(url: str, tmp_path: Path) -> None:
     cell, starts = h2load.Cell("echo", "node"), []
 
     def servers() -> nullcontext:

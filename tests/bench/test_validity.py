@@ -71,7 +71,7 @@ def test_a_measurement_window_without_errors_or_excess_other_load_is_valid() -> 
         ),
     ],
 )
-def test_a_window_with_errors_no_completions_or_wrong_tls_is_invalid(
+def test_a_measurement_is_invalid_if_calls_fail_or_none_completes_or_tls_is_not_as_set(
     changed: dict[str, Any], reason: str
 ) -> None:
     found = faults_of(changed)

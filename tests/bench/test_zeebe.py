@@ -65,7 +65,9 @@ def test_being_ahead_of_zeebe_requires_both_a_higher_rate_and_a_lower_p99(
 
 
 @pytest.mark.parametrize("side", [0, 1], ids=["Zeebe", "ztransport"])
-def test_a_cell_is_not_ahead_of_zeebe_if_one_round_of_either_side_has_no_p99(side: int) -> None:
+def test_a_result_does_not_count_as_beating_zeebe_if_either_side_lacks_a_p99_in_one_round(
+    side: int,
+) -> None:
     found = made_up([(400, 10.0)] * 3, [(200, 20.0)] * 3)
     assert table.behind(found) == []
     found["cells"][side]["samples"][0]["p99_us"] = None

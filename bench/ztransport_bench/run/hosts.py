@@ -54,7 +54,11 @@ class Hosts:
             agent.share_machine(max(1, len(local)), local.index(agent) if agent in local else 0)
 
     def checked(self, profile: Profile) -> Profile:
-        """Try the user's code once, and return the profile with its hash, event loop and timing."""
+        """Try the user's payload function and handler once, before anything is measured.
+
+        The returned profile records a hash of that code, and the handler's event loop and running
+        time.
+        """
         work = profile.custom
         if work is None or profile.is_checked:
             return profile

@@ -80,7 +80,10 @@ async def raise_if_cancelled() -> None:
 
 
 def deferring_cancellation() -> contextlib.AbstractContextManager[None]:
-    """Suppress no cancellation: asyncio raises each only once, so a suppressed one is lost."""
+    """Return a context manager that does nothing, unlike Trio's version of this function.
+
+    Trio raises a suppressed cancellation again later. asyncio does not, so it must propagate.
+    """
     return contextlib.nullcontext()
 
 

@@ -21,7 +21,9 @@ if TYPE_CHECKING:
     from ztransport.edge._own_token import OwnToken
 
 CALLS_MAX: Final = 4_096
-"""Limit of the unary calls on one upstream connection, and also of its streams."""
+"""Limit of the concurrent unary calls on one upstream connection. Streams have a separate limit of
+the same size.
+"""
 
 WINDOW_BYTES: Final = 256 * 1024
 """The flow-control window per call: the most that is buffered for a client that does not read."""

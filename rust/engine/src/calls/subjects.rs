@@ -7,15 +7,15 @@ use std::sync::Arc;
 /// which bounds its running time. The next call continues with the remaining subjects.
 pub(super) const BLOCKED_SUBJECTS_MAX: usize = 256;
 
-/// The result of trying to send a queued entry.
+/// The result of trying to send a queue's entry, which is a call or a one-way message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Offered {
     /// The entry was sent, has failed or was stale, and leaves the queue.
     Consumed,
     /// The entry's subject has no credit; other subjects may have.
     SubjectBlocked,
-    /// The entry's caller has used up its share of the connection's request credit; other callers
-    /// may still send.
+    /// The entry's caller (the application, or a connection whose requests are forwarded) has used
+    /// up its share of the request credit. Other callers may still send.
     CallerBlocked,
     /// The connection accepts nothing at present.
     ConnectionBlocked,

@@ -1,4 +1,5 @@
-//! Flow control: the windows of requests and subjects, the send buffer's limit, and credit events.
+//! Flow control: the credit for requests and for each subject's one-way messages, the send buffer's
+//! limit, and the events that report new credit.
 
 use ztransport_proto::event::Caller;
 use ztransport_proto::frame::{Kind, LAST, credit_body};
