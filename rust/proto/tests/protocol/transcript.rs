@@ -206,7 +206,15 @@ impl Replay {
             }
             "cancel" => format!("{:?}", connection.cancel(self.now, id)),
             "reply" => done(connection.reply(id, body(2))),
-            "fault" => done(connection.fault(id, code(words[2]), Retry::Failed, words[3])),
+            "fault" => {
+                let code = code(words[2]);
+                // A request without a handler has not started; any other is taken to have run.
+                let retry = match code {
+                    FaultCode::NoHandler => Retry::NotStarted,
+                    _ => Retry::Failed,
+                };
+                done(connection.fault(id, code, retry, words[3]))
+            }
             "release" => {
                 connection.release_subject(id as u16, number(words[2]) as u32, number(words[3]));
                 connection.prepare_close();
