@@ -35,7 +35,7 @@ def test_published_figures_match_the_benchmark_result_file_that_their_page_cites
 def test_updating_the_docs_refuses_a_benchmark_result_that_lacks_a_figure_they_show(
     tmp_path: Path,
 ) -> None:
-    partial = json.loads(next((ROOT / "bench/records").glob("zeebe-*.json")).read_text())
+    partial = json.loads(next((ROOT / "bench/records").glob("zeebe-[0-9]*.json")).read_text())
     partial["cells"] = [cell for cell in partial["cells"] if cell["contender"] != "zeebe"]
     (record := tmp_path / "zeebe.json").write_text(json.dumps(partial))
     with pytest.raises(SystemExit, match="measure with the default choices"):

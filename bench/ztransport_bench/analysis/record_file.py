@@ -60,9 +60,9 @@ def kept_today(kind: str) -> Path:
 
 def newest(kind: str) -> Path:
     """Return the newest result file of a kind in bench/records; exit with advice if none exists."""
-    kept = sorted(KEPT.glob(f"{kind}-*.json"))
+    kept = sorted(KEPT.glob(f"{kind}-[0-9]*.json"))
     if not kept:
-        raise SystemExit(f"there is no {kind}-*.json in {KEPT}: run with --run first")
+        raise SystemExit(f"there is no {kind}-[0-9]*.json in {KEPT}: run with --run first")
     return kept[-1]
 
 
