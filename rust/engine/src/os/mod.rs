@@ -1,6 +1,6 @@
 //! The engine's interface to the system: sockets, a poller, a clock and a random seed.
 //!
-//! [`System`](crate::System) is the real implementation. The simulator provides another, and so
+//! [`System`] is the real implementation. The simulator provides another, and so
 //! runs the production engine.
 
 mod idle;
