@@ -132,9 +132,9 @@ class _TracedStream(Stream):
     __slots__ = ("_span",)
     _span: Span
 
-    async def __aenter__(self) -> Self:
+    async def _enter(self, *, may_yield: bool) -> Self:
         try:
-            return await super().__aenter__()
+            return await super()._enter(may_yield=may_yield)
         except BaseException as error:
             await self.__aexit__(type(error), error, None)
             raise

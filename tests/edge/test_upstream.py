@@ -238,10 +238,16 @@ async def test_upstreams_share_the_load_and_one_that_is_down_is_skipped(upstream
     assert f"upstream {other.address} is unreachable (connection refused): start it" in caplog.text
 
 
-async def test_an_upstreams_concurrent_stream_limit_blocks_no_call():
+async def use_up_time_slice(call, proceed):
+    time.sleep(0.01)  # noqa: ASYNC251
+    return await proceed(call)
+
+
+@pytest.mark.parametrize("interceptors", [[], [use_up_time_slice]], ids=["idle", "busy"])
+async def test_an_upstreams_concurrent_stream_limit_blocks_no_call(interceptors):
     with Upstream(max_concurrent_streams=2) as server:
         server.methods["Hang"] = server.hang
-        async with edge(server.address) as (_, client):
+        async with edge(server.address, interceptors=interceptors) as (_, client):
             waiting = [client.channel.unary_stream("/a.B/Hang")(b"") for _ in range(7)]
             await until(lambda: len(server.calls) == len(waiting))
             assert await in_thread(client.call, ECHO, b"x") == b"x"

@@ -1,6 +1,7 @@
 """Requests, one-way messages and streams through a group."""
 
 import gc
+import time
 import weakref
 from collections import Counter
 from contextlib import AsyncExitStack, suppress
@@ -373,6 +374,27 @@ def test_new_streams_go_to_the_peer_with_the_fewest_open_streams(backend):
             assert await responders(group) == {"a", "b", "c"}
 
     backend.run(main)
+
+
+async def test_streams_that_busy_tasks_open_at_once_are_spread_evenly():
+    async with replicas(TRIO) as (group, *nodes), AsyncExitStack() as stack:
+        chosen = Counter()
+
+        async def open_when_busy():
+            await group.send("note", b"")  # begins the time slice
+            time.sleep(0.01)  # noqa: ASYNC251
+            stream = await stack.enter_async_context(group.open_stream("feed"))
+            chosen[stream.peer.node_id] += 1
+
+        for node in nodes:
+            node.handle("note", lambda _: None)
+            node.handle_stream("feed", lambda stream: anext(stream, None))
+        key = await key_of(group, nodes[0])
+        await stack.enter_async_context(group.open_stream("feed", key=key))
+        async with trio.open_nursery() as nursery:
+            for _ in range(8):
+                nursery.start_soon(open_when_busy)
+        assert chosen == {"a": 2, "b": 3, "c": 3}
 
 
 @every_backend

@@ -87,8 +87,13 @@ class Stream(StreamCore):
 
     async def __aenter__(self) -> Self:
         """Open the stream at the peer, waiting for a connection if there is none."""
+        return await self._enter(may_yield=True)
+
+    async def _enter(self, *, may_yield: bool) -> Self:
+        """Open the stream. Without ``may_yield``, other tasks run only if it has to wait."""
         peer = self.peer
-        await pause_if_due(peer._engine)
+        if may_yield:
+            await pause_if_due(peer._engine)
         if peer._is_grpc_server:
             self._begin_call(self.payload is not NO_PAYLOAD, getattr(self, "_call_timeout", None))
         if not self._open():

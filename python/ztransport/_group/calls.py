@@ -220,6 +220,10 @@ async def open_stream(
 
     ``deadline`` is that of the whole gRPC call. If a gRPC server refuses the stream after it was
     opened, ``call`` chooses the peer at which it is opened again.
+
+    No other task runs between the choice of a peer and the opening. Otherwise several tasks could
+    count on a connection's last free stream, and all but one would queue behind calls that may
+    never end.
     """
     pool = call.pool
     pool.budget.calls += pool.is_grpc
@@ -243,7 +247,7 @@ async def open_stream(
             )
             if pool.is_grpc:
                 stream._call_timeout, stream._next_peer = deadline - pool.now(), next_peer
-            await stream
+            await stream._enter(may_yield=False)
         except Error as error:
             pool.report(replica, error)
             if not call.retries(replica, error):

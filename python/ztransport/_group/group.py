@@ -12,6 +12,7 @@ from ztransport._backends import base as _loop
 from ztransport._buffers import snapshot
 from ztransport._core.node import Node
 from ztransport._core.opening import Opening
+from ztransport._core.sending import pause_if_due
 from ztransport._core.stream import NO_PAYLOAD
 from ztransport._errors import ConfigurationError, DeadlineExceeded, Error
 from ztransport._group.broadcast import Broadcast, at_replica
@@ -321,6 +322,7 @@ class Group:
         body = payload if payload is NO_PAYLOAD else snapshot(payload)
 
         async def opened() -> Stream:
+            await pause_if_due(self._pool.node.engine)
             now = self._pool.now()
             call = StreamCall(self._pool, subject, _hashed(key), now, timeout)
             deadline = math.inf if call_timeout is None else now + call_timeout
