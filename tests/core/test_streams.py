@@ -491,6 +491,19 @@ def test_on_acknowledged_reports_each_new_count_while_its_block_is_open(
 
 
 @every_backend
+def test_a_stream_that_was_closed_before_it_opened_never_reaches_the_peer(backend):
+    async def main():
+        async with pair(backend) as (server, peer):
+            server.handle_stream("feed", discard)
+            (stream := peer.open_stream("feed")).close()
+            with pytest.raises(zt.Closed):
+                await stream
+            assert peer.statistics().streams_open == 0
+
+    backend.run(main)
+
+
+@every_backend
 def test_acknowledgements_iterator_starts_with_the_current_count(backend: Backend) -> None:
     async def main() -> None:
         resume = backend.Event()

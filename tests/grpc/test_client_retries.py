@@ -117,16 +117,26 @@ async def test_a_group_moves_a_refused_call_to_another_server(call):
 
 
 async def test_a_stream_whose_connection_ends_just_before_it_opens_is_opened_again(monkeypatch):
-    async def end_connections(_):
+    async def enter_after_the_end(stream, *, may_yield):
         monkeypatch.undo()
-        for peer in group.peers.values():
-            await peer.aclose()
+        await stream.peer.aclose()
+        return await stream._enter(may_yield=may_yield)
 
     with scripted(Request.echo) as (address, requests):
         async with opened("group", address) as group:
-            monkeypatch.setattr("ztransport._core.stream.pause_if_due", end_connections)
+            monkeypatch.setattr(zt.Stream, "_enter", enter_after_the_end)
             assert await as_stream(group) == b"ab"
     assert [each.connection for each in requests] == [2]
+
+
+async def test_waiting_for_headers_does_not_disturb_the_retry_of_a_refused_stream():
+    with scripted(first_then_echo(unprocessed_goaway)) as (address, requests):
+        async with opened("group", address) as group, group.open_stream(ECHO, b"x") as stream:
+            stream.finish()
+            await until(lambda: group.statistics()[address].retries)
+            assert await stream.wait_headers() == ()
+            assert [each async for each in stream] == [b"x"]
+    assert len(requests) == 2
 
 
 @every_caller

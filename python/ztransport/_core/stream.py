@@ -112,10 +112,10 @@ class Stream(StreamCore):
                 self._move_to(await self._next_peer(error))
             else:
                 self._count_refusal(error)
-            if not self._open():
+            if not self._open_again():
                 deadline = self.deadline
                 left = None if deadline is None else max(0.0, deadline - _loop.running().now())
-                await wait_in_queue(self._opening_ticket(), self._open, left)
+                await wait_in_queue(self._opening_ticket(), self._open_again, left)
         except Error as final:
             self._give_up(final)
 

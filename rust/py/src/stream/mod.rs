@@ -154,7 +154,7 @@ impl StreamCore {
         Ok(())
     }
 
-    /// Sets the peer at which `_open` retries a gRPC call that its server has refused.
+    /// Sets the peer at which `_open_again` retries a gRPC call that its server has refused.
     fn _move_to(&self, peer: Py<PeerHandle>) {
         let _former = self.with_outbound(|outbound| outbound.moved_to.replace(peer));
     }
@@ -221,49 +221,21 @@ impl StreamCore {
         })
     }
 
-    /// Opens the stream at the peer. Returns `False` if that must wait for credit or a connection.
+    /// Opens the stream at the peer, unless it was opened before. Returns `False` if that must wait
+    /// for credit or a connection.
     fn _open(slf: &Bound<'_, Self>) -> PyResult<bool> {
-        let (py, own) = (slf.py(), slf.get());
-        if !own.state.lock().needs_opening() {
-            return Ok(true);
+        let own = slf.get();
+        match own.state.with(|state| (state.key, state.failure.clone())) {
+            (Some(_), _) => Ok(true),
+            (None, Some(closed)) => Err(own.raised(slf.py(), &closed)),
+            (None, None) => Self::open(slf),
         }
-        let peer_handle = own.current_peer(py);
-        let peer_handle = peer_handle.get();
-        let payload = own.payload.bind(py);
-        let subject = own.subject.bind(py).to_str()?;
-        convert::check_subject(py, subject)?;
-        let body = convert::body_of_bytes(payload);
-        let peer = peer_handle.peer();
-        let flow = || Flow::Opening(peer, subject.into());
-        let opened = own.engine().with(py, |core| {
-            if core.senders.must_queue(flow) {
-                return Err(Refusal::WouldBlock);
-            }
-            let opened = match peer_handle.is_grpc_server() {
-                true => own.open_call(core, peer, subject),
-                false => core.engine.open_stream(peer, subject, body, &own.metadata),
-            };
-            if let Ok(key) = opened {
-                own.begin(key);
-                core.keep_stream(key, slf);
-            } else if let Err(Refusal::WouldBlock) = opened {
-                let blocked = core.engine.take_blocked(peer);
-                core.senders.block(flow(), blocked);
-            }
-            opened
-        })?;
-        match opened {
-            Ok(_) if peer_handle.is_grpc_server() => own.wake_senders(py).map(|()| true),
-            Ok(_) => Ok(true),
-            Err(Refusal::WouldBlock) => Ok(false),
-            Err(Refusal::Oversize { limit }) if !peer_handle.is_grpc_server() => {
-                let text = format!(
-                    "a stream opens with a payload of at most {limit} bytes: send the rest on it"
-                );
-                Err(own.annotate(py, errors::error(py, "LimitExceeded", &text, None)))
-            }
-            Err(refusal) => Err(peer_handle.refused_call(py, &refusal, "stream", subject)),
-        }
+    }
+
+    /// Like `_open`, for the retry of a gRPC call that its server has refused.
+    fn _open_again(slf: &Bound<'_, Self>) -> PyResult<bool> {
+        let awaits_retry = slf.get().state.lock().awaits_retry();
+        Ok(!awaits_retry || Self::open(slf)?)
     }
 
     /// Send a message without waiting. Without credit, it raises `WouldBlock` instead.
@@ -465,6 +437,47 @@ impl StreamCore {
 }
 
 impl StreamCore {
+    fn open(slf: &Bound<'_, Self>) -> PyResult<bool> {
+        let (py, own) = (slf.py(), slf.get());
+        let peer_handle = own.current_peer(py);
+        let peer_handle = peer_handle.get();
+        let payload = own.payload.bind(py);
+        let subject = own.subject.bind(py).to_str()?;
+        convert::check_subject(py, subject)?;
+        let body = convert::body_of_bytes(payload);
+        let peer = peer_handle.peer();
+        let flow = || Flow::Opening(peer, subject.into());
+        let opened = own.engine().with(py, |core| {
+            if core.senders.must_queue(flow) {
+                return Err(Refusal::WouldBlock);
+            }
+            let opened = match peer_handle.is_grpc_server() {
+                true => own.open_call(core, peer, subject),
+                false => core.engine.open_stream(peer, subject, body, &own.metadata),
+            };
+            if let Ok(key) = opened {
+                own.begin(key);
+                core.keep_stream(key, slf);
+            } else if let Err(Refusal::WouldBlock) = opened {
+                let blocked = core.engine.take_blocked(peer);
+                core.senders.block(flow(), blocked);
+            }
+            opened
+        })?;
+        match opened {
+            Ok(_) if peer_handle.is_grpc_server() => own.wake_senders(py).map(|()| true),
+            Ok(_) => Ok(true),
+            Err(Refusal::WouldBlock) => Ok(false),
+            Err(Refusal::Oversize { limit }) if !peer_handle.is_grpc_server() => {
+                let text = format!(
+                    "a stream opens with a payload of at most {limit} bytes: send the rest on it"
+                );
+                Err(own.annotate(py, errors::error(py, "LimitExceeded", &text, None)))
+            }
+            Err(refusal) => Err(peer_handle.refused_call(py, &refusal, "stream", subject)),
+        }
+    }
+
     fn metadata_block(&self) -> &[u8] {
         self.received_metadata
             .get()

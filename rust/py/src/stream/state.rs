@@ -135,10 +135,9 @@ impl State {
         Some(chunk)
     }
 
-    /// Whether the stream was never opened, or is a refused gRPC call that waits for its retry.
-    pub(crate) fn needs_opening(&self) -> bool {
-        let is_refused = self.outbound.as_ref().is_some_and(|it| it.is_refused);
-        self.key.is_none() || (is_refused && self.failure.is_none())
+    /// Whether the stream is a gRPC call that its server has refused, and that waits for its retry.
+    pub(crate) fn awaits_retry(&self) -> bool {
+        self.outbound.as_ref().is_some_and(|it| it.is_refused) && self.failure.is_none()
     }
 
     /// Returns the error for reading from an empty stream; `None` if more messages may arrive.
