@@ -241,6 +241,24 @@ def test_a_pooled_peer_stays_open_until_its_last_async_with_block_exits(backend:
     backend.run(main)
 
 
+@every_backend
+def test_a_pooled_peer_stays_open_for_the_tasks_that_waited_for_the_same_dial(backend):
+    async def main():
+        async def send_once():
+            async with await client.connect(server.address) as peer:
+                await peer.send("note", b"x")
+
+        async with open_node(backend) as server, open_node(backend, None) as client:
+            notes = server.subscribe("note")
+            async with backend.tasks() as tasks:
+                for _ in range(3):
+                    tasks.start(send_once)
+            assert [(await anext(notes)).payload for _ in range(3)] == [b"x"] * 3
+            assert not client.peers
+
+    backend.run(main)
+
+
 def test_a_cancellation_swallowed_by_one_handler_does_not_affect_the_next(
     caplog: pytest.LogCaptureFixture,
 ) -> None:

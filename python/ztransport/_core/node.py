@@ -469,16 +469,18 @@ class Node(Rotating):
     ) -> Peer:
         await pause_if_due(self.engine)
         peer = self._new_peer(_names.with_zone_index(address), pooled, protocol, server_name, pool)
+        # Count this user before the wait, or one that resumes first could close the shared peer.
+        peer._users = getattr(peer, "_users", 0) + 1
         try:
             if (waiter := peer._opening()) is not None:
                 await waiter
         except BaseException as error:
+            peer._users -= 1
             if isinstance(error, Error) and error.peer is None:
                 error.peer = address
             if not pooled:
                 peer._close()
             raise
-        peer._users = getattr(peer, "_users", 0) + 1
         return peer
 
     def _new_peer(

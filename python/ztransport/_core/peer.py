@@ -43,8 +43,8 @@ class Peer(Link):
     """
 
     _users: int
-    """The number of `Node.connect` calls that returned this peer, less the ``async with`` blocks on
-    it that have exited.
+    """The number of `Node.connect` calls that wait for this peer or have returned it, less the
+    ``async with`` blocks on it that have exited.
     """
 
     async def __aenter__(self) -> Self:
