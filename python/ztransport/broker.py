@@ -154,9 +154,21 @@ class Broker:
         self._refuse_when_draining()
         using = self.topics.using(stream.payload, stream.metadata)
         with using as partition, _one_of(self._publishers) as scope:
-            await _queue(stream, partition)
+            await self._queue(stream, partition)
         if scope.cancelled_caught:
             self._refuse_when_draining()
+
+    async def _queue(self, stream: zt.Stream, partition: Partition) -> None:
+        """Queue a stream's messages, and acknowledge exactly those that the queue has accepted."""
+        queued = 0
+        async for batch in stream.batches(hold=True):
+            # A drain cancels this task, but not before it gets a batch that has already woken it.
+            self._refuse_when_draining()
+            taken = partition.append(batch)
+            queued += taken
+            stream.acknowledge(queued)
+            if taken < len(batch):
+                raise zt.Overloaded(QUEUE_FULL)
 
     async def _subscribe(self, stream: zt.Stream) -> None:
         self._refuse_when_draining()
@@ -241,17 +253,6 @@ class Broker:
                 await partition.wait_delivered()
         for subscriber in self._subscribers:
             subscriber.cancel()
-
-
-async def _queue(stream: zt.Stream, partition: Partition) -> None:
-    """Queue a stream's messages, and acknowledge exactly those that the queue has accepted."""
-    queued = 0
-    async for batch in stream.batches(hold=True):
-        taken = partition.append(batch)
-        queued += taken
-        stream.acknowledge(queued)
-        if taken < len(batch):
-            raise zt.Overloaded(QUEUE_FULL)
 
 
 async def _until_finished(stream: zt.Stream, scope: trio.CancelScope) -> None:

@@ -9,6 +9,7 @@ from trio.testing import MockClock
 
 import ztransport as zt
 from tests.support import roles
+from ztransport._core.stream import Batches
 from ztransport.broker import OFFSET
 from ztransport.topics import Topics
 
@@ -242,6 +243,20 @@ async def test_a_draining_broker_refuses_publishes_and_subscriptions() -> None:
             async with peer.open_stream(subject, b"jobs") as stream:
                 with pytest.raises(zt.ShuttingDown):
                     await stream.__anext__()
+
+
+async def test_a_drain_refuses_the_message_that_has_already_woken_its_publishers_task(monkeypatch):
+    async def drain_before_returning(batches):
+        batch = await next_batch(batches)
+        await broker.drain(0)
+        return batch
+
+    next_batch = Batches.__anext__
+    monkeypatch.setattr(Batches, "__anext__", drain_before_returning)
+    async with roles.served() as (broker, peer):
+        with pytest.raises(zt.ShuttingDown):
+            await roles.publish(peer, b"jobs", [b"late"])
+        assert broker.topics.partition(b"jobs", {}).end == 0
 
 
 async def test_a_subscriber_that_stops_reading_is_cut_off_and_others_keep_receiving() -> None:
