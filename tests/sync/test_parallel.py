@@ -135,6 +135,24 @@ def test_every_call_ends_when_another_thread_closes_the_node():
             in_parallel(partial(close, node, running), *calls)
 
 
+def test_a_second_close_waits_for_the_drain_and_drops_no_queued_message():
+    handled, may_proceed = [], threading.Event()
+
+    def note(message):
+        may_proceed.wait(HANG_SECONDS)
+        handled.append(message.payload)
+
+    def close():
+        node.close()
+        assert len(handled) == 6
+
+    with connected(handler_threads=1) as (node, peer):
+        node.handle("note", note)
+        peer.send_many("note", [b"x"] * 6)
+        threading.Timer(0.2, may_proceed.set).start()
+        in_parallel(close, close)
+
+
 def test_an_unpooled_peer_closes_whichever_thread_drops_it_last():
     with connected() as (node, _peer):
         before = node.peer_count

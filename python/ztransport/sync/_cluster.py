@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import functools
-from contextlib import AsyncExitStack
 from typing import TYPE_CHECKING
 
 from ztransport import cluster as on_loop
 from ztransport.cluster import _base as membership
 from ztransport.cluster._base import LEAVE_TIMEOUT_SECONDS, MemberEvent
-from ztransport.sync._proxy import Handle, Iterating, Opened
+from ztransport.sync._proxy import Handle, Iterating, Opened, SharedExitStack
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
@@ -128,7 +127,7 @@ def open_cluster(
 async def _open(
     node: Node, opened: Callable[[], AbstractAsyncContextManager[membership.Cluster]]
 ) -> Cluster:
-    stack = AsyncExitStack()
+    stack = SharedExitStack()
     inner = await stack.enter_async_context(opened())
     node._stack.push_async_callback(stack.aclose)
     return Cluster(inner, node._loop, stack)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import AsyncExitStack
 from typing import TYPE_CHECKING, Any
 
 import ztransport as awaited
@@ -13,7 +12,7 @@ from ztransport.sync._cluster import Cluster
 from ztransport.sync._loop import own_timeout
 from ztransport.sync._node import Node
 from ztransport.sync._peer import Peer, Stream
-from ztransport.sync._proxy import Opened
+from ztransport.sync._proxy import Opened, SharedExitStack
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
@@ -175,7 +174,7 @@ def open_group(
 
 
 async def _open(node: Node, opening: Awaitable[awaited.Group]) -> Group:
-    stack = AsyncExitStack()
+    stack = SharedExitStack()
     inner = await stack.enter_async_context(await opening)
     node._stack.push_async_callback(stack.aclose)
     return Group(inner, node._loop, stack)

@@ -6,7 +6,7 @@ import functools
 import inspect
 import logging
 import threading
-from contextlib import AsyncExitStack, ExitStack
+from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any, Final, TypeVar, overload
 
 import ztransport as awaited
@@ -23,7 +23,7 @@ from ztransport.config import (
 )
 from ztransport.sync._loop import shared_loop
 from ztransport.sync._peer import Message, Peer, Stream, Subscription
-from ztransport.sync._proxy import Opened
+from ztransport.sync._proxy import Opened, SharedExitStack
 from ztransport.sync._threads import CallThreads, Threads
 
 if TYPE_CHECKING:
@@ -82,7 +82,7 @@ class Node(Opened[awaited.Node]):
         self,
         inner: awaited.Node,
         loop: BackgroundLoop,
-        stack: AsyncExitStack,
+        stack: SharedExitStack,
         threads: dict[type, Threads | CallThreads],
     ) -> None:
         super().__init__(inner, loop, stack)
@@ -422,7 +422,7 @@ async def _open(
     def busy(setting: str, count: int) -> Callable[[], None]:
         return lambda: inner._log.threads_busy(inner.node_id, setting, count)
 
-    async with AsyncExitStack() as stack:
+    async with SharedExitStack() as stack:
         opening = opened()
         # Cleanup runs in reverse order: first the node, whose drain waits for the handler threads,
         # then those threads, then the engine.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 from ztransport._errors import UsedAfterFork
@@ -12,7 +12,6 @@ from ztransport.sync._loop import acquire, expired, time_left
 if TYPE_CHECKING:
     import threading
     from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-    from contextlib import AsyncExitStack
     from types import TracebackType
     from typing import Self
 
@@ -69,12 +68,29 @@ class Block(Handle[Inner]):
         raise NotImplementedError
 
 
+class SharedExitStack(AsyncExitStack):
+    """An exit stack that several threads may close at once.
+
+    Concurrent calls of a plain stack's ``aclose`` would each run some of its callbacks, out of
+    order. Here the later calls wait for the first.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._closing = asyncio.Lock()
+
+    async def aclose(self) -> None:
+        """Run the callbacks, or wait until another task has run them."""
+        async with self._closing:
+            await super().aclose()
+
+
 class Opened(Block[Inner]):
     """An object that stays open until `close`, the end of its block, or interpreter exit."""
 
     __slots__ = ("_stack",)
 
-    def __init__(self, inner: Inner, loop: BackgroundLoop, stack: AsyncExitStack) -> None:
+    def __init__(self, inner: Inner, loop: BackgroundLoop, stack: SharedExitStack) -> None:
         super().__init__(inner, loop)
         self._stack = stack
 
