@@ -352,6 +352,22 @@ def test_a_peer_without_credit_does_not_block_sends_to_other_peers(backend):
     backend.run(main)
 
 
+async def test_a_busy_task_sends_to_all_peers_with_credit_before_it_waits_for_one_without():
+    async def send_when_busy():
+        await group.peers[b.address].send("other", b"")  # begins the time slice
+        time.sleep(0.01)  # noqa: ASYNC251
+        await group.send_all("note", bytes(50_000), timeout=None)
+
+    async with replicas(TRIO, "ab") as (group, a, b), trio.open_nursery() as nursery:
+        unread, notes = a.subscribe("note", buffer_bytes_max=0), b.subscribe("note")
+        with pytest.raises(zt.DeadlineExceeded):  # noqa: PT012
+            for _ in range(1_000):
+                await group.peers[a.address].send("note", bytes(50_000), timeout=0.05)
+        nursery.start_soon(send_when_busy)
+        assert len((await anext(notes)).payload) == 50_000
+        unread.close()
+
+
 @every_backend
 def test_new_streams_go_to_the_peer_with_the_fewest_open_streams(backend):
     async def main():

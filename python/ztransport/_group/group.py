@@ -272,14 +272,15 @@ class Group:
         without credit does not delay the message to those that have some.
         """
         call = self._call(subject, None, timeout)
+        await pause_if_due(self._pool.node.engine)
         await call.wait_for_connection()
         results: dict[str, Error | None] = {}
         replicas = list(self._pool.replicas.values())
         for replica in replicas:
             with suppress(Error):
-                if self._pool.usable(replica)._send(subject, payload, metadata):
-                    self._pool.queued(replica)
-                    results[replica.name] = None
+                self._pool.usable(replica).send_nowait(subject, payload, metadata)
+                self._pool.queued(replica)
+                results[replica.name] = None
 
         async def send(replica: Replica) -> None:
             await self._send(call, replica, payload, metadata, call.left())
