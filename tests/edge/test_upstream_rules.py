@@ -10,7 +10,7 @@ from tests.support.commands import run
 from tests.support.edges import failing, in_thread, jobs_of
 from tests.support.full_disk import full_disk
 from tests.support.upstreams import edge, until, upstream
-from ztransport.edge import Access, Caller, Rule, revocation, watched, zeebe
+from ztransport.edge import Access, Caller, Rule, known_jobs, revocation, watched, zeebe
 from ztransport.edge.authentication import Authentication, Proven
 
 __all__ = ["folder", "key", "upstream"]
@@ -59,6 +59,26 @@ async def test_the_edge_learns_the_types_of_jobs_from_the_polls_and_job_streams_
             await in_thread(failing, client.polling(0, job_type="ship")) == Code.PERMISSION_DENIED
         )
     assert upstream.names == ["ActivateJobs", "StreamActivatedJobs", *["CompleteJob"] * 3]
+
+
+async def test_a_job_that_is_activated_again_before_its_failure_is_confirmed_stays_known(
+    upstream, monkeypatch
+):
+    def fail(*_):
+        upstream.offer(1)
+        next(stream)
+        yield b""
+
+    monkeypatch.setattr(known_jobs, "ENDED_MAX", 0)
+    upstream.methods["FailJob"] = fail
+    may_fail = Rule(callers="worker", calls="FailJob", resources="pay")
+    async with guarded(upstream, TYPED, may_fail) as (_, client):
+        upstream.offer(1)
+        await in_thread(next, stream := client.streaming())
+        await in_thread(client.ask, "FailJob", zeebe.FailJobRequest(jobKey=1, retries=2))
+        await in_thread(client.ask, "CompleteJob", COMPLETE(jobKey=1))
+        stream.cancel()
+    assert upstream.names == ["StreamActivatedJobs", "FailJob", "CompleteJob"]
 
 
 async def test_a_rule_without_a_resources_field_allows_completing_a_job_of_any_type(

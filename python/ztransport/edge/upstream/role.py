@@ -70,13 +70,15 @@ class UpstreamEdge(Front):
         return proceed(call)
 
     async def _locate_job(self, call: Call, subject: zeebe.Subject, proceed: Proceed) -> bytes:
-        if (job := self._jobs.known.get(subject.job, call.physical_tenant)) is None:
+        known = self._jobs.known
+        if (job := known.get(subject.job, call.physical_tenant)) is None:
             call.denial = _unknown_job(call, subject.job)
         else:
             call.resource, call.tenants = job.type, job.tenants
         reply = await proceed(call)
-        if call.name in zeebe.JOB_ENDS:
-            self._jobs.known.end(subject.job)
+        # A failed job may be activated again before the reply arrives. It then stays active.
+        if call.name in zeebe.JOB_ENDS and known.get(subject.job, call.physical_tenant) is job:
+            known.end(subject.job)
         return reply
 
     def _forward(self, call: Call) -> Awaitable[bytes]:
