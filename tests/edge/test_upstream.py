@@ -19,6 +19,7 @@ from ztransport import certs
 from ztransport._group import health
 from ztransport.edge import Caller, open_upstream_edge, zeebe
 from ztransport.edge.authentication import Authentication, Proxy
+from ztransport.edge.upstream import _servers
 from ztransport_bench.host.tcp_relay import TcpRelay
 
 __all__ = ["upstream"]
@@ -253,6 +254,44 @@ async def test_an_upstreams_concurrent_stream_limit_blocks_no_call(interceptors)
             assert await in_thread(client.call, ECHO, b"x") == b"x"
             for call in waiting:
                 call.cancel()
+
+
+async def fill(client, *servers, count):
+    """Open ``count`` streams that never end, one after another, and return them."""
+    streams = []
+    for _ in range(count):
+        streams.append(client.channel.unary_stream("/a.B/Hang")(b""))
+        await until(lambda: sum(len(each.calls) for each in servers) == len(streams))
+    return streams
+
+
+async def test_a_call_goes_to_a_busier_upstream_if_the_least_busy_one_is_full(
+    upstream, monkeypatch
+):
+    monkeypatch.setattr(_servers, "CONNECTIONS_MAX", 1)
+    with Upstream(max_concurrent_streams=1) as small:
+        small.methods["Hang"] = upstream.methods["Hang"] = upstream.hang
+        upstream.methods["Topology"] = upstream.hang
+        async with edge(small.address, upstream.address) as (_, client):
+            calls = await fill(client, small, upstream, count=8)
+            calls.append(client.channel.unary_unary(f"/{zeebe.TOPOLOGY}").future(b""))
+            await until(lambda: "Topology" in upstream.names)
+            assert await in_thread(client.call, ECHO, b"x") == b"x"
+            for call in calls:
+                call.cancel()
+
+
+async def test_an_upstreams_health_is_checked_although_streams_fill_its_connection(monkeypatch):
+    monkeypatch.setattr(health, "REPLY_SECONDS", 0.5)
+    with Upstream(max_concurrent_streams=2) as server:
+        server.methods["Hang"], server.health = server.hang, NOT_SERVING
+        async with edge(server.address) as (opened, client):
+            await until(lambda: not opened.is_healthy)
+            streams = await fill(client, server, count=2)
+            server.health = SERVING
+            await until(lambda: opened.is_healthy)
+            for stream in streams:
+                stream.cancel()
 
 
 async def test_upstream_connections_that_reach_their_maximum_age_are_replaced_without_errors():

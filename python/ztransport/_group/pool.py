@@ -164,6 +164,8 @@ class Pool:
         """The log for outages and ejections; `None` if the pool's owner logs them itself."""
         self.failures: tuple[type[Error], ...] = PEER_FAILURES
         """The errors that count towards an ejection."""
+        self.connections_max = 1
+        """The most connections to one replica that `widen` opens, the first one included."""
         self.name: str = _unused(name, {pool.name for pool in pools_of(node)})
         self.is_real_time = node._driver.is_real_time()
         self.now = time.monotonic if self.is_real_time else node._driver.now
@@ -311,8 +313,11 @@ class Pool:
         return True
 
     async def _check(self, replica: Replica, seconds: float) -> health.Health | None:
-        peer = replica.connection()
-        return None if peer is None else await health.check(peer, seconds, self.check_metadata())
+        if (peer := replica.connection()) is None:
+            return None
+        if not peer._has_capacity:  # Long-lived streams would otherwise starve every check.
+            self.widen(replica)
+        return await health.check(peer, seconds, self.check_metadata())
 
     async def _follow_health(self, replica: Replica, peer: Peer) -> None:
         """Check a gRPC server's health periodically, for as long as ``peer`` is its connection."""
@@ -334,10 +339,10 @@ class Pool:
                 replica.note_error(error := ConnectFailed(f"its health check finds it {found}"))
                 self._log_ejection(replica, error.cause)
 
-    def widen(self, replica: Replica, connections_max: int) -> None:
+    def widen(self, replica: Replica) -> None:
         """Dial a further connection to a replica in the background; signal `changed` once up."""
         replica.spares = [each for each in replica.spares if each._takes_calls]
-        if not replica.is_widening and 1 + len(replica.spares) < connections_max:
+        if not replica.is_widening and 1 + len(replica.spares) < self.connections_max:
             replica.is_widening = True
             self.tasks.start(self._widen, replica)
 

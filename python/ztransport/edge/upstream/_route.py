@@ -41,11 +41,6 @@ REPEATABLE: Final = frozenset((zeebe.ACTIVATE, zeebe.STREAM, zeebe.TOPOLOGY))
 activated but not delivered time out and are offered again.
 """
 
-CONNECTIONS_MAX: Final = 64
-"""The most connections to one upstream address. A further one opens only when all others have
-reached their limit of concurrent calls.
-"""
-
 WAIT_SECONDS: Final = 5.0
 """How long a call waits for a connection that is being opened, or for a free stream."""
 
@@ -87,25 +82,27 @@ class Attempts(group.Call):
     def pick(self) -> Replica | None:
         """Choose an upstream with free capacity, without waiting; `None` if there is none."""
         pool = self.pool
-        replica = pool.balancer.pick(0.0, None, self.tried)
-        if replica is None and self.tried and not isinstance(self._error, Overloaded):
-            replica = pool.balancer.pick(0.0, None)
-        if replica is None or (replica.is_unhealthy and not self._is_last_resort(replica)):
-            return None
-        if not (peer := replica.connection()) or not peer._has_capacity:
-            pool.widen(replica, CONNECTIONS_MAX)
-            return None
+        full: tuple[Replica, ...] = ()
+        while True:
+            replica = pool.balancer.pick(0.0, None, self.tried + full)
+            if replica is None and self.tried and not isinstance(self._error, Overloaded):
+                replica = pool.balancer.pick(0.0, None, full)
+            if replica is None or (
+                replica.is_unhealthy and not self._is_last_resort(replica, full)
+            ):
+                return None
+            if (peer := replica.connection()) and peer._has_capacity:
+                break
+            pool.widen(replica)
+            full += (replica,)
         self._count += 1
         self._details["upstream"] = replica.name
         return replica
 
-    def _is_last_resort(self, replica: Replica) -> bool:
+    def _is_last_resort(self, replica: Replica, full: tuple[Replica, ...]) -> bool:
         """Whether to use an upstream that reports NOT_SERVING, for lack of a healthy one."""
-        return replica.health != "silent" and not self._is_healthy_one_expected()
-
-    def _is_healthy_one_expected(self) -> bool:
-        replicas = self.pool.replicas.values()
-        return any(each.is_pending and not each.is_unhealthy for each in replicas)
+        expected = [*full, *(each for each in self.pool.replicas.values() if each.is_pending)]
+        return replica.health != "silent" and all(each.is_unhealthy for each in expected)
 
     async def wait(self) -> Replica:
         """Wait for an upstream that is connecting or at its call limit. Raises `Rejected`."""

@@ -25,6 +25,11 @@ CALLS_MAX: Final = 4_096
 the same size.
 """
 
+CONNECTIONS_MAX: Final = 64
+"""The most connections to one upstream address. A further one opens only when all others have
+reached their limit of concurrent calls.
+"""
+
 WINDOW_BYTES: Final = 256 * 1024
 """The flow-control window per call: the most that is buffered for a client that does not read."""
 
@@ -141,6 +146,7 @@ async def open_upstreams(
         idle=idle,
     ) as node:
         pool = Pool(node, "upstreams", "grpc")
+        pool.connections_max = CONNECTIONS_MAX
         # Failed calls must not take an upstream out of service: clients choose the deadlines, so
         # any client could cause timeouts.
         pool.failures, pool.log = (), None
