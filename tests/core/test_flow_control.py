@@ -16,6 +16,7 @@ import trio
 import ztransport as zt
 from tests.support import roles
 from tests.support.backends import (
+    HANG_SECONDS,
     AsyncioBackend,
     Backend,
     TrioBackend,
@@ -369,3 +370,35 @@ def test_long_polls_on_one_subject_do_not_block_requests_on_another(backend: Bac
             assert jobs == [b"job"] * 3 * WINDOW
 
     backend.run(main)
+
+
+async def test_forwarding_from_a_subscription_passes_back_pressure_to_the_sender():
+    async def forward_all():
+        async for message in messages:
+            message.forward(hop)
+
+    async def send_until_blocked():
+        for count in range(1_000):
+            try:
+                await peer.send("news", bytes(65_536), timeout=0.2)
+            except zt.DeadlineExceeded:
+                return count
+        pytest.fail("the sender was never slowed")
+
+    backend = TrioBackend()
+    async with (
+        open_node(backend) as sink,
+        open_node(backend) as relay,
+        open_node(backend, None) as sender,
+        backend.tasks() as tasks,
+    ):
+        peer = await sender.connect(relay.address)
+        hop = await relay.connect(sink.address)
+        received = sink.subscribe("news", buffer_bytes_max=0)
+        messages = relay.subscribe("news")
+        stop = tasks.start(forward_all)
+        for _ in range(2):
+            for _ in range(await send_until_blocked()):
+                await anext(received)
+        assert await sender.drain(HANG_SECONDS)
+        stop()

@@ -588,7 +588,14 @@ impl<O: Os> Engine<O> {
     /// Returns flow-control credit to the sender for one-way messages that the application has
     /// consumed.
     pub fn release(&mut self, from: ConnectionKey, subject: u16, count: u32, bytes: u64) {
-        self.command_if_open(from, |codec| codec.release_subject(subject, count, bytes));
+        self.turn.connections.release(from, subject, count, bytes);
+    }
+
+    /// Takes back the credit of a one-way message that was released already, so that it can be
+    /// passed to [`forward_send`](Engine::forward_send). The sender gets that much less credit for
+    /// its next messages, until this one is released again.
+    pub fn withhold(&mut self, from: ConnectionKey, subject: u16, bytes: u64) {
+        self.turn.connections.withhold(from, subject, bytes);
     }
 
     /// Runs `act` on a connection's codec, or does nothing if the connection has ended.

@@ -52,7 +52,7 @@ impl Forwarded {
 
     /// Returns the message's flow-control credit to its sender.
     fn release<O: Os>(&self, connections: &mut Connections<O>) {
-        release(connections, self.from, self.number, self.bytes() as u64);
+        connections.release(self.from, self.number, 1, self.bytes() as u64);
     }
 }
 
@@ -119,7 +119,7 @@ impl Calls {
                 Err(Refusal::WouldBlock) => {}
                 Ok(()) => {
                     let bytes = body.as_slice().len() + metadata.len();
-                    release(connections, from, number, bytes as u64);
+                    connections.release(from, number, 1, bytes as u64);
                     return Ok(());
                 }
                 Err(refusal) => return Err(refusal),
@@ -278,14 +278,6 @@ pub(super) fn fault<O: Os>(
     text: &str,
 ) {
     let _ = connections.command(to, |codec, _| codec.fault(id, code, retry, text));
-}
-
-fn release<O: Os>(connections: &mut Connections<O>, from: ConnectionKey, number: u16, bytes: u64) {
-    // A sender that has disconnected needs no credit.
-    let _ = connections.command(from, |codec, _| {
-        codec.release_subject(number, 1, bytes);
-        Ok(())
-    });
 }
 
 fn report_undelivered<O: Os>(

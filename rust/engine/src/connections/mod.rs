@@ -4,13 +4,14 @@
 //! Events for the layers above wait in [`Connections::events`], which each loop iteration drains.
 
 mod connection;
+mod credit;
 mod ending;
 mod filter;
 mod handshakes;
 mod input;
 mod state;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use slab::Slab;
 use ztransport_proto::Codec;
@@ -98,6 +99,8 @@ pub(crate) struct Connections<O: Os> {
     pub(crate) last_traffic: Time,
     /// The read buffer for ciphertext, shared by all connections.
     cipher: Vec<u8>,
+    /// The count and bytes of credit to keep back from a sender, by connection and subject number.
+    withheld: BTreeMap<(ConnectionKey, u16), (u32, u64)>,
 }
 
 impl<O: Os> Connections<O> {
@@ -113,6 +116,7 @@ impl<O: Os> Connections<O> {
             events: VecDeque::new(),
             used: Used::default(),
             cipher: Vec::new(),
+            withheld: BTreeMap::new(),
         }
     }
 

@@ -56,7 +56,7 @@ impl<'py> Turn<'_, 'py> {
         };
         let payload = PyBytes::new(self.py, payload).unbind();
         let message = self.message(&peer_handle, route, envelope, payload)?;
-        if self.call(route, handler, &message)? && !message.get().is_forwarded() {
+        if self.call(route, handler, &message)? && message.get().take_credit() {
             self.consume(number, bytes)?;
         }
         Ok(())

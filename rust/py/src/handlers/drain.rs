@@ -65,7 +65,7 @@ fn end(py: Python<'_>, message: &Message, is_abandoned: bool) -> PyResult<()> {
     let (from, subject) = (message.envelope.from, message.envelope.number);
     let bytes = message.credit_bytes(py);
     message.engine().with(py, |core| {
-        if !message.is_forwarded() {
+        if message.take_credit() {
             core.engine.release(from, subject, 1, bytes);
         }
         core.update_drain(message.peer_handle.get().node, |node| {

@@ -299,6 +299,7 @@ impl Run {
             };
             let subject = inbox.get().subject(py);
             let message = Message::new(peer_handle.clone_ref(py), subject, payload, envelope);
+            message.take_credit();
             self.items.push(Py::new(py, message)?.into_any());
         }
         Ok(())

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyString};
-use ztransport_engine::{ConnectionKey, Forward};
+use ztransport_engine::{ConnectionKey, Forward, Refusal};
 use ztransport_proto::event::{Body, Metadata};
 use ztransport_proto::time::Time;
 
@@ -15,15 +15,13 @@ use crate::handlers::reply::{Reply, already_answered, fault, reply};
 use crate::handlers::response::Response;
 use crate::peer::handle::PeerHandle;
 use crate::runtime::Key;
-use crate::runtime::core::{Engine, Waiter};
+use crate::runtime::core::{Core, Engine, Waiter};
 use crate::runtime::waiters::Entry;
 
 /// The message has no reply yet, so the handler's result will be sent as the reply.
 const OPEN: u8 = 0;
 /// The message was replied to, deferred or forwarded, so the handler's result is ignored.
 const CLAIMED: u8 = 1;
-/// A one-way message that was forwarded. The engine, not the binding, returns its sender's credit.
-const FORWARDED: u8 = 2;
 
 /// The delivery details of a message: everything but its subject's name and its payload.
 #[derive(Clone)]
@@ -46,6 +44,8 @@ pub(crate) struct Message {
     payload: Py<PyBytes>,
     pub(crate) envelope: Envelope,
     state: AtomicU8,
+    /// Whether this one-way message still holds its sender's credit; see `take_credit`.
+    has_credit: AtomicBool,
     pub(crate) is_cancelled: AtomicBool,
 }
 
@@ -195,6 +195,7 @@ impl Message {
             payload,
             envelope,
             state: AtomicU8::new(OPEN),
+            has_credit: AtomicBool::new(true),
             is_cancelled: AtomicBool::new(false),
         }
     }
@@ -221,9 +222,14 @@ impl Message {
         (self.payload.bind(py).as_bytes().len() + self.metadata_block().len()) as u64
     }
 
-    /// Whether this is a forwarded one-way message, whose credit the engine returns.
-    pub(crate) fn is_forwarded(&self) -> bool {
-        self.state.load(Ordering::Relaxed) == FORWARDED
+    /// Makes the caller responsible for returning this one-way message's credit to its sender.
+    /// Returns `false` if a subscription, a finished handler or the engine has taken it before.
+    #[inline]
+    pub(crate) fn take_credit(&self) -> bool {
+        // A load and a store are cheaper than a swap, and only the engine's owner gets here.
+        let has_credit = self.has_credit.load(Ordering::Relaxed);
+        self.has_credit.store(false, Ordering::Relaxed);
+        has_credit
     }
 
     fn response<'py>(&self, py: Python<'py>) -> PyResult<Response<'_, 'py>> {
@@ -297,13 +303,29 @@ impl Message {
             metadata: block,
         };
         let result = self.engine().with(py, |core| match self.envelope.request {
-            None => {
-                let sent = core.engine.forward_send(forward, self.envelope.number);
-                sent.inspect(|()| self.state.store(FORWARDED, Ordering::Relaxed))
-            }
+            None => self.forward_one_way(py, core, forward),
             Some(id) => core.engine.forward(forward, id, self.envelope.deadline),
         })?;
         result.map_err(|refusal| to.refused_call(py, &refusal, "forward", subject))
+    }
+
+    /// Hands a one-way message and its credit to the engine. If the sender got that credit back
+    /// already, as much is withheld, so that a slow next hop still slows the sender.
+    fn forward_one_way(
+        &self,
+        py: Python<'_>,
+        core: &mut Core,
+        forward: Forward<'_>,
+    ) -> Result<(), Refusal> {
+        let (from, number) = (self.envelope.from, self.envelope.number);
+        if self.take_credit() {
+            let sent = core.engine.forward_send(forward, number);
+            return sent.inspect_err(|_| self.has_credit.store(true, Ordering::Relaxed));
+        }
+        let bytes = self.credit_bytes(py);
+        core.engine.withhold(from, number, bytes);
+        let sent = core.engine.forward_send(forward, number);
+        sent.inspect_err(|_| core.engine.release(from, number, 1, bytes))
     }
 
     /// Replies with a handler's return value, unless the request was deferred or forwarded. A value
