@@ -527,3 +527,25 @@ def test_acknowledgements_iterator_starts_with_the_current_count(backend: Backen
                 assert await counts.__anext__() == 2
 
     backend.run(main)
+
+
+@every_backend
+def test_acknowledgements_iterator_ends_when_both_sides_have_finished(backend):
+    async def main():
+        async def follow():
+            counts.extend([count async for count in stream.acknowledgements()])
+
+        counts = []
+        async with pair(backend) as (server, peer):
+            server.handle_stream("jobs", discard)
+            async with peer.open_stream("jobs") as stream, backend.tasks() as tasks:
+                tasks.start(follow)
+                await stream.send_many([b"x"] * 5)
+                await stream.acknowledged(5)
+                stream.finish()
+                await discard(stream)
+                with pytest.raises(zt.Closed):
+                    await stream.acknowledged(6)
+        assert counts[-1] == 5
+
+    backend.run(main)

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar, overload
 from ztransport._backends import base as _loop
 from ztransport._core import parts as _parts
 from ztransport._core.sending import pause_if_due, wait_in_queue
-from ztransport._errors import ConfigurationError, Error, NotSupported, Overloaded
+from ztransport._errors import Closed, ConfigurationError, Error, NotSupported, Overloaded
 from ztransport._ztransport import StreamCore
 from ztransport.config import check_seconds
 
@@ -271,7 +271,10 @@ class Stream(StreamCore):
             await waiter
 
     def acknowledgements(self) -> Acknowledgements:
-        """Iterate over the peer's acknowledged count each time it increases."""
+        """Iterate over the peer's acknowledged count each time it increases.
+
+        It ends when both sides have finished and every message is acknowledged.
+        """
         return Acknowledgements(self)
 
     @contextmanager
@@ -324,7 +327,12 @@ class Acknowledgements:
 
     async def __anext__(self) -> int:
         """Return the next count. A cancelled call consumes none."""
-        await self._stream.acknowledged(self._count + 1)
+        try:
+            await self._stream.acknowledged(self._count + 1)
+        except Closed:
+            if self._stream._is_broken_off:
+                raise
+            raise StopAsyncIteration from None
         self._count = self._stream.acknowledged_count
         return self._count
 

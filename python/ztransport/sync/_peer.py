@@ -362,7 +362,10 @@ class Stream(Block[awaited.Stream]):
         self._loop.run(self._inner.acknowledged, count)
 
     def acknowledgements(self) -> Iterator[int]:
-        """Iterate over the peer's acknowledged count each time it increases."""
+        """Iterate over the peer's acknowledged count each time it increases.
+
+        It ends when both sides have finished and every message is acknowledged.
+        """
         return Iterating(self._loop, self._inner.acknowledgements())
 
     def finish(self) -> None:

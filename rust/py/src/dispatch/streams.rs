@@ -118,6 +118,7 @@ pub(crate) fn handle(engine: &Bound<'_, Engine>, batch: &Batch, event: Event) ->
         Event::StreamClosed { id } => forget(engine, (connection, id))?.map_or(Ok(()), |stream| {
             let sent = stream.get().state.lock().sent;
             acknowledge(stream.bind(py), sent)?;
+            stream.get().wake_acknowledged(py, u64::MAX)?;
             stream.get().completed(py)
         }),
         _ => Ok(()),

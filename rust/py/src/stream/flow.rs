@@ -273,7 +273,7 @@ impl StreamCore {
     }
 
     /// Wakes the tasks that wait for the acknowledgement of at most `count` messages.
-    fn wake_acknowledged(&self, py: Python<'_>, count: u64) -> PyResult<()> {
+    pub(crate) fn wake_acknowledged(&self, py: Python<'_>, count: u64) -> PyResult<()> {
         self.engine().with(py, |core| {
             let waiting = &mut self.state.lock().acknowledgements;
             while waiting.first().is_some_and(|first| first.0 <= count) {

@@ -392,7 +392,7 @@ impl StreamCore {
         if self.state.lock().acknowledged >= count {
             return Ok(None);
         }
-        let failure = self.state.lock().report_failure();
+        let failure = self.state.lock().acknowledgement_error();
         match failure {
             Some(error) => Err(self.raised(py, &error)),
             None => self

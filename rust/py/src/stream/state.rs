@@ -158,6 +158,12 @@ impl State {
         }
     }
 
+    /// Returns the error for awaiting a further acknowledgement; `None` if one may still arrive.
+    pub(crate) fn acknowledgement_error(&mut self) -> Option<StreamError> {
+        let is_complete = self.finished && self.ended && self.acknowledged >= self.sent;
+        (self.report_failure()).or(is_complete.then_some(StreamError::Finished))
+    }
+
     /// Returns the stream's failure, if any, and records that the application has seen it.
     pub(crate) fn report_failure(&mut self) -> Option<StreamError> {
         self.is_failure_raised = self.failure.is_some();
