@@ -16,7 +16,7 @@ from weakref import WeakKeyDictionary
 import pytest
 
 import ztransport
-from tests.support.backends import Backend, every_backend, open_node
+from tests.support.backends import Backend, TrioBackend, every_backend, open_node
 from ztransport import _errors
 from ztransport.certs import Authority
 from ztransport.cluster import _base as membership
@@ -537,6 +537,14 @@ def test_awaiting_a_key_rotation_waits_for_it_to_start_and_then_to_finish(
             assert next(snapshots, None) is None
 
     backend.run(main)
+
+
+async def test_awaiting_a_finished_key_rotation_returns_although_the_next_has_begun():
+    async with member(TrioBackend(), "a") as a:
+        await (first := a.rotate_key(NEXT_KEY))
+        await a.rotate_key(bytes(range(2, 34)))
+        await first
+        assert first.progress.epoch == 2
 
 
 @every_backend

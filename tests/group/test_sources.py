@@ -212,3 +212,18 @@ async def test_an_invalid_group_source_is_rejected_with_its_remedy(source, optio
     async with open_node(TRIO, None) as client:
         with pytest.raises(zt.ConfigurationError, match=text):
             zt.open_group(client, source, **options)
+
+
+@pytest.mark.parametrize("settings", [{"sealing": "none"}, {"protocol": "zeebe"}])
+async def test_a_group_drops_its_own_member_when_that_stops_matching_the_filter(settings):
+    async with (
+        open_node(TRIO, node_id="0", protocols=("zt/1", "zeebe")) as node,
+        zt.open_cluster(node, properties={"role": "store"}, **settings) as own,
+        zt.open_group(
+            node, own, where=lambda member: member.properties["role"] == b"store"
+        ) as group,
+    ):
+        await own.converged()
+        await until(lambda: set(group.peers) == {"0"})
+        own.update_properties({"role": "web"})
+        await until(lambda: not group.statistics())

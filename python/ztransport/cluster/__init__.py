@@ -166,6 +166,8 @@ class NativeCluster(membership.Cluster):
         self._ended_signal = Bell(node.engine)
         # True once the engine has freed this membership, after which its statistics cannot be read.
         self._is_released = False
+        # The key epoch of the last rotation begun here. All earlier rotations have finished.
+        self._latest_epoch: int | None = None
         self._core = Membership(
             node, properties=dict(properties), changed=self._apply_changes, **settings
         )
@@ -209,7 +211,8 @@ class NativeCluster(membership.Cluster):
         once this member has left.
         """
         self._check_member()
-        return _Rotation(self, self._core.install_key(membership.key_bytes(key)))
+        self._latest_epoch = self._core.install_key(membership.key_bytes(key))
+        return _Rotation(self, self._latest_epoch)
 
     def statistics(self) -> ClusterStatistics:
         """Return counters since the cluster was opened.
@@ -314,4 +317,5 @@ class _Rotation(KeyRotation):
     def _is_finished(self) -> bool:
         # Read the progress only once: the gossip thread may install the key between two reads.
         progress = self.progress
-        return progress.epoch == self._epoch and not progress.is_running
+        is_superseded = self._cluster._latest_epoch != self._epoch
+        return is_superseded or (progress.epoch == self._epoch and not progress.is_running)

@@ -217,7 +217,9 @@ class ZeebeCluster(membership.Cluster):
         while (reported := machine.poll_event()) is not None:
             changed = True
             self._roster.put(_member(reported))
+        former = self.own
         self._roster.put(_member(machine.own))
+        changed |= self.own != former
         while (request := machine.poll_request()) is not None:
             self._background.start(self._request_in_background, request)
         while (datagram := machine.poll_transmit()) is not None:

@@ -239,18 +239,18 @@ impl GossipLoop {
         // Notify when the membership has just ended, for any reason: no later event would wake the
         // loop.
         should_notify |= to_loop.end.is_some() && !had_ended;
-        let has_changed = changed || converged != self.converged;
+        let mut has_changed = changed || converged != self.converged;
         to_loop.resolve |= resolve;
-        to_loop.has_changed |= has_changed;
-        should_notify |= has_changed;
         let dropped = to_loop.streams_dropped;
         drop(to_loop);
         self.converged = converged;
-        let has_rotated = self.publish(dropped, changed);
-        if has_rotated {
+        // Publish the status before flagging the change. Otherwise the loop could take the flag,
+        // read the old status, and never be woken for the new one.
+        has_changed |= self.publish(dropped, changed);
+        if has_changed {
             self.shared.to_loop().has_changed = true;
         }
-        if should_notify || has_rotated {
+        if should_notify || has_changed {
             self.shared.loop_notifier.notify();
         }
     }
