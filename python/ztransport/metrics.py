@@ -230,6 +230,8 @@ class _Reader:
 
     def samples(self, deadline: float) -> list[Sample]:
         """Return fresh samples, or the previous ones at the deadline. A closed node has none."""
+        if self._node._is_closed:  # Its loop may have stopped, and would never read.
+            return []
         self._is_fresh.wait(deadline - time.monotonic())
         if (latest := self._latest) is None:
             return []

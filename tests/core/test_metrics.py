@@ -6,6 +6,7 @@ import asyncio
 import urllib.request
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from typing import Any
 
 import trio
@@ -13,7 +14,14 @@ from prometheus_client import CollectorRegistry, generate_latest, start_http_ser
 from prometheus_client.parser import text_string_to_metric_families
 
 import ztransport.sync as zt
-from tests.support.backends import Backend, TrioBackend, every_backend, pair
+from tests.support.backends import (
+    AsyncioBackend,
+    Backend,
+    TrioBackend,
+    every_backend,
+    open_node,
+    pair,
+)
 from ztransport.metrics import Collector
 
 Samples = dict[tuple[str, ...], float]
@@ -86,3 +94,14 @@ def test_scraping_a_blocked_loop_returns_its_last_values_and_their_age(backend, 
             assert samples["ztransport_statistics_age_seconds", "server"] >= 0.05
 
     backend.run(main)
+
+
+def test_a_node_that_closed_before_its_loop_stopped_has_no_metrics():
+    async def collect_and_close():
+        async with open_node(AsyncioBackend()) as node:
+            return Collector(node)
+
+    with closing(asyncio.new_event_loop()) as loop, ThreadPoolExecutor() as threads:
+        collector = loop.run_until_complete(collect_and_close())
+        families = threads.submit(lambda: list(collector.collect())).result()
+    assert [sample for family in families for sample in family.samples] == []
