@@ -23,6 +23,7 @@ from tests.support.backends import (
     pair,
 )
 from tests.support.descriptors import leaked_descriptors
+from ztransport._backends.asyncio import Loader
 from ztransport.certs import Authority
 
 
@@ -191,3 +192,18 @@ def test_opening_a_node_outside_an_event_loop_names_the_supported_loops() -> Non
     opening = ztransport.open_node(None, cluster="c", node_id="a", tls=None)
     with pytest.raises(ztransport.NotSupported, match="a running loop of asyncio or Trio"):
         opening.__aenter__().send(None)
+
+
+def test_asyncios_loader_works_again_after_a_thread_could_not_start(monkeypatch):
+    def refuse(_):
+        monkeypatch.undo()
+        raise RuntimeError("can't start new thread")
+
+    async def main():
+        loader = Loader()
+        monkeypatch.setattr(threading.Thread, "start", refuse)
+        with pytest.raises(RuntimeError, match="new thread"):
+            await loader.run(int)
+        assert await loader.run(lambda: 7) == 7
+
+    AsyncioBackend().run(main)

@@ -11,7 +11,14 @@ import pytest
 import trio
 
 import ztransport as zt
-from tests.support.backends import AsyncioBackend, TrioBackend, UvloopBackend, every_backend, pair
+from tests.support.backends import (
+    HANG_SECONDS,
+    AsyncioBackend,
+    TrioBackend,
+    UvloopBackend,
+    every_backend,
+    pair,
+)
 from tests.support.threads import IS_FREE_THREADED
 from ztransport._backends import asyncio as on_asyncio
 from ztransport._backends import reuse
@@ -286,6 +293,23 @@ def test_a_task_factory_creates_a_task_for_each_call(backend, is_eager):
         backend, note, lambda: asyncio.get_running_loop().set_task_factory(factory)
     )
     assert len(set(seen)) == count
+
+
+@pytest.mark.skipif(not hasattr(asyncio, "eager_task_factory"), reason="needs Python 3.12")
+def test_a_handler_in_an_eager_task_can_drain_its_own_node():
+    async def main():
+        async def stop(_):
+            drained.set_result(await server.drain(HANG_SECONDS / 2))
+
+        loop = asyncio.get_running_loop()
+        loop.set_task_factory(asyncio.eager_task_factory)
+        drained = loop.create_future()
+        async with pair(backend) as (server, peer):
+            server.handle("stop", stop)
+            await peer.send("stop", b"")
+            assert await drained
+
+    (backend := AsyncioBackend()).run(main)
 
 
 def test_a_trio_instrument_sees_a_task_for_each_call():

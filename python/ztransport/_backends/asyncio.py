@@ -131,9 +131,13 @@ class Loader:
         await self._free.acquire()
         ended: asyncio.Future[Future[Loaded]] = self._loop.create_future()
         # A daemon thread, because the interpreter waits at exit for the threads of an executor.
-        threading.Thread(
-            target=self._load, args=(load, ended), name=self._name, daemon=True
-        ).start()
+        try:
+            threading.Thread(
+                target=self._load, args=(load, ended), name=self._name, daemon=True
+            ).start()
+        except RuntimeError:  # The process has reached its limit of threads.
+            self._free.release()
+            raise
         return (await ended).result()
 
     def _load(self, load: Callable[[], Loaded], ended: asyncio.Future[Future[Loaded]]) -> None:
@@ -358,6 +362,7 @@ class Loop:
         Cancelling a request cancels this task, and the pool creates another when it needs one.
         """
         task = _current_task()
+        self._tasks[task] = worker  # An eager task gets here before `_spawn` has recorded it.
         # From here on, the `finally` below cleans up. Removing the done callback saves running it
         # in a later loop iteration.
         task.remove_done_callback(self._forget)
