@@ -5,6 +5,7 @@ import signal
 import socket
 import subprocess
 import sys
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -80,7 +81,7 @@ def test_a_configuration_error_is_reported_once_not_by_every_worker():
 
 
 @pytest.mark.slow
-async def test_a_dead_worker_is_replaced_and_sigterm_lets_all_workers_finish_their_calls():
+async def test_a_dead_worker_is_replaced_and_sigterm_to_each_process_lets_all_calls_finish():
     running, release = [], trio.Event()
 
     async def slow(_):
@@ -113,6 +114,9 @@ async def test_a_dead_worker_is_replaced_and_sigterm_lets_all_workers_finish_the
                 await roles.until(lambda: len(running) == len(peers))
                 process.terminate()
                 await roles.until(lambda: not listens(startup["address"]))
+                for worker in children(process):
+                    with suppress(ProcessLookupError):
+                        os.kill(worker, signal.SIGTERM)
                 release.set()
             assert await process.wait() == 0
 

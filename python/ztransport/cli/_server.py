@@ -103,10 +103,22 @@ async def serve(settings: Settings, service: zt.Node | Service, **more: object) 
             from ztransport.cli._monitoring import monitoring
 
             line["metrics"] = stack.enter_context(monitoring(address, service))
+        if settings.worker is not None:
+            _outlast_signals()
         async with serving.tasks() as tasks:
             await tasks.start(_reload_at_sighup, service)
             await serving._ended(line, service.on_announced, with_stdin=settings["end_with_stdin"])
             tasks.cancel_scope.cancel()
+
+
+def _outlast_signals() -> None:
+    """Keep a worker's drain running if a signal arrives after the supervisor has stopped it.
+
+    Service managers signal each process in turn. A second signal to the supervisor kills the
+    workers.
+    """
+    for number in (signal.SIGTERM, signal.SIGINT):
+        signal.signal(number, lambda *_: None)
 
 
 async def _reload_at_sighup(service: Service, *, task_status: trio.TaskStatus[None]) -> None:

@@ -258,11 +258,7 @@ class _Supervisor:
         _logger.warning(text, worker.number, pid, how, worker.pause)
 
     def _stop(self, seconds: float) -> None:
-        """Stop the workers by closing their input, and kill them after ``seconds``.
-
-        They are not signalled. A signal to the whole process group may have reached them already,
-        and a second one would abort their drain.
-        """
+        """Stop the workers by closing their input, and kill them after ``seconds``."""
         self._is_stopping = True
         self._output.unlock()
         self._kill_at = min(self._kill_at, time.monotonic() + seconds)
