@@ -378,7 +378,7 @@ async def test_forwarding_from_a_subscription_passes_back_pressure_to_the_sender
             message.forward(hop)
 
     async def send_until_blocked():
-        for count in range(1_000):
+        for count in range(2_000):
             try:
                 await peer.send("news", bytes(65_536), timeout=0.2)
             except zt.DeadlineExceeded:
@@ -398,7 +398,9 @@ async def test_forwarding_from_a_subscription_passes_back_pressure_to_the_sender
         messages = relay.subscribe("news")
         stop = tasks.start(forward_all)
         for _ in range(2):
-            for _ in range(await send_until_blocked()):
+            for _ in range(1_000):  # a burst below 64 MiB is not slowed
+                await peer.send("news", bytes(65_536))
+            for _ in range(1_000 + await send_until_blocked()):
                 await anext(received)
         assert await sender.drain(HANG_SECONDS)
         stop()

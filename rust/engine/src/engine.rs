@@ -591,13 +591,6 @@ impl<O: Os> Engine<O> {
         self.turn.connections.release(from, subject, count, bytes);
     }
 
-    /// Takes back the credit of a one-way message that was released already, so that it can be
-    /// passed to [`forward_send`](Engine::forward_send). The sender gets that much less credit for
-    /// its next messages, until this one is released again.
-    pub fn withhold(&mut self, from: ConnectionKey, subject: u16, bytes: u64) {
-        self.turn.connections.withhold(from, subject, bytes);
-    }
-
     /// Runs `act` on a connection's codec, or does nothing if the connection has ended.
     fn command_if_open(&mut self, connection: ConnectionKey, act: impl FnOnce(&mut Codec)) {
         let result = (self.turn.connections).command(connection, |codec, _| {
@@ -634,7 +627,17 @@ impl<O: Os> Engine<O> {
     /// the credit.
     pub fn forward_send(&mut self, forward: Forward<'_>, number: u16) -> Result<(), Refusal> {
         let turn = &mut self.turn;
-        (turn.calls).forward_send(&mut turn.connections, &turn.peers, forward, number)
+        (turn.calls).forward_send(&mut turn.connections, &turn.peers, forward, number, true)
+    }
+
+    /// Like [`forward_send`](Engine::forward_send), for a message whose credit the application
+    /// releases itself. Back-pressure reaches the sender only when many such messages wait.
+    ///
+    /// # Errors
+    /// As for [`send`](Engine::send), except `WouldBlock`.
+    pub fn forward_released(&mut self, forward: Forward<'_>, number: u16) -> Result<(), Refusal> {
+        let turn = &mut self.turn;
+        (turn.calls).forward_send(&mut turn.connections, &turn.peers, forward, number, false)
     }
 
     // Opening, writing and acknowledging streams.

@@ -41,6 +41,8 @@ pub(super) struct Forwarded {
     from: ConnectionKey,
     /// The subject's number on the sender's connection.
     number: u16,
+    /// Whether the message still holds its sender's credit. If not, it counts as backlog.
+    has_credit: bool,
     body: Bytes,
     metadata: Box<[u8]>,
 }
@@ -52,7 +54,11 @@ impl Forwarded {
 
     /// Returns the message's flow-control credit to its sender.
     fn release<O: Os>(&self, connections: &mut Connections<O>) {
-        connections.release(self.from, self.number, 1, self.bytes() as u64);
+        let bytes = self.bytes() as u64;
+        match self.has_credit {
+            true => connections.release(self.from, self.number, 1, bytes),
+            false => connections.remove_from_backlog(self.from, self.number, bytes),
+        }
     }
 }
 
@@ -110,24 +116,31 @@ impl Calls {
         peers: &Peers,
         forward: Forward<'_>,
         number: u16,
+        has_credit: bool,
     ) -> Result<(), Refusal> {
         let (to, from, subject) = (forward.to, forward.from, forward.subject);
         let (body, metadata) = (forward.body, forward.metadata);
+        let bytes = (body.size() + metadata.len()) as u64;
         let queue = self.waiting.get(&to);
         if !queue.is_some_and(|queue| queue.messages.has(subject)) {
             match peers.send(connections, to, subject, body.clone(), metadata) {
                 Err(Refusal::WouldBlock) => {}
                 Ok(()) => {
-                    let bytes = body.as_slice().len() + metadata.len();
-                    connections.release(from, number, 1, bytes as u64);
+                    if has_credit {
+                        connections.release(from, number, 1, bytes);
+                    }
                     return Ok(());
                 }
                 Err(refusal) => return Err(refusal),
             }
         }
+        if !has_credit {
+            connections.add_to_backlog(from, number, bytes);
+        }
         let message = Forwarded {
             from,
             number,
+            has_credit,
             body: body.into_bytes(),
             metadata: metadata.into(),
         };

@@ -99,8 +99,8 @@ pub(crate) struct Connections<O: Os> {
     pub(crate) last_traffic: Time,
     /// The read buffer for ciphertext, shared by all connections.
     cipher: Vec<u8>,
-    /// The count and bytes of credit to keep back from a sender, by connection and subject number.
-    withheld: BTreeMap<(ConnectionKey, u16), (u32, u64)>,
+    /// The released messages that wait to be forwarded, by their sender and subject number.
+    backlogs: BTreeMap<(ConnectionKey, u16), credit::Backlog>,
 }
 
 impl<O: Os> Connections<O> {
@@ -116,7 +116,7 @@ impl<O: Os> Connections<O> {
             events: VecDeque::new(),
             used: Used::default(),
             cipher: Vec::new(),
-            withheld: BTreeMap::new(),
+            backlogs: BTreeMap::new(),
         }
     }
 

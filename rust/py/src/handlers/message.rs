@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyString};
-use ztransport_engine::{ConnectionKey, Forward, Refusal};
+use ztransport_engine::{ConnectionKey, Forward};
 use ztransport_proto::event::{Body, Metadata};
 use ztransport_proto::time::Time;
 
@@ -15,7 +15,7 @@ use crate::handlers::reply::{Reply, already_answered, fault, reply};
 use crate::handlers::response::Response;
 use crate::peer::handle::PeerHandle;
 use crate::runtime::Key;
-use crate::runtime::core::{Core, Engine, Waiter};
+use crate::runtime::core::{Engine, Waiter};
 use crate::runtime::waiters::Entry;
 
 /// The message has no reply yet, so the handler's result will be sent as the reply.
@@ -303,29 +303,14 @@ impl Message {
             metadata: block,
         };
         let result = self.engine().with(py, |core| match self.envelope.request {
-            None => self.forward_one_way(py, core, forward),
+            None if self.take_credit() => {
+                let sent = core.engine.forward_send(forward, self.envelope.number);
+                sent.inspect_err(|_| self.has_credit.store(true, Ordering::Relaxed))
+            }
+            None => core.engine.forward_released(forward, self.envelope.number),
             Some(id) => core.engine.forward(forward, id, self.envelope.deadline),
         })?;
         result.map_err(|refusal| to.refused_call(py, &refusal, "forward", subject))
-    }
-
-    /// Hands a one-way message and its credit to the engine. If the sender got that credit back
-    /// already, as much is withheld, so that a slow next hop still slows the sender.
-    fn forward_one_way(
-        &self,
-        py: Python<'_>,
-        core: &mut Core,
-        forward: Forward<'_>,
-    ) -> Result<(), Refusal> {
-        let (from, number) = (self.envelope.from, self.envelope.number);
-        if self.take_credit() {
-            let sent = core.engine.forward_send(forward, number);
-            return sent.inspect_err(|_| self.has_credit.store(true, Ordering::Relaxed));
-        }
-        let bytes = self.credit_bytes(py);
-        core.engine.withhold(from, number, bytes);
-        let sent = core.engine.forward_send(forward, number);
-        sent.inspect_err(|_| core.engine.release(from, number, 1, bytes))
     }
 
     /// Replies with a handler's return value, unless the request was deferred or forwarded. A value
