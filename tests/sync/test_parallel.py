@@ -2,6 +2,7 @@
 
 import gc
 import threading
+import time
 from collections import Counter
 from contextlib import suppress
 from functools import partial
@@ -151,6 +152,29 @@ def test_a_second_close_waits_for_the_drain_and_drops_no_queued_message():
         peer.send_many("note", [b"x"] * 6)
         threading.Timer(0.2, may_proceed.set).start()
         in_parallel(close, close)
+
+
+def test_a_handler_that_closes_its_node_during_another_close_still_replies():
+    has_begun = threading.Event()
+
+    def stop(_):
+        has_begun.set()
+        while not node._stack.is_closing:
+            time.sleep(0.01)
+        node.close()
+        return b"stopped"
+
+    def call():
+        assert peer.request("stop", b"", timeout=HANG_SECONDS) == b"stopped"
+
+    def close():
+        has_begun.wait(HANG_SECONDS)
+        node.close()
+
+    with connected() as (node, _), connected() as (client, _):
+        node.handle("stop", stop)
+        peer = client.connect(node.address)
+        in_parallel(call, close)
 
 
 def test_an_unpooled_peer_closes_whichever_thread_drops_it_last():

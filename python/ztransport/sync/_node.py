@@ -76,7 +76,7 @@ class Node(Opened[awaited.Node]):
     it first; calls that still wait then raise `Closed`.
     """
 
-    __slots__ = ("_seen", "_threads", "_warns_of_streams")
+    __slots__ = ("_pooled", "_seen", "_threads", "_warns_of_streams")
 
     def __init__(
         self,
@@ -88,6 +88,8 @@ class Node(Opened[awaited.Node]):
         super().__init__(inner, loop, stack)
         self._threads = threads
         self._seen = threading.local()
+        self._pooled = threading.local()
+        """Has the attribute ``is_handler`` in the threads that run this node's handlers."""
         self._warns_of_streams = False
 
     @property
@@ -294,7 +296,14 @@ class Node(Opened[awaited.Node]):
 
     def close(self) -> None:
         """Drain the node for up to its ``drain_timeout``, and close it."""
-        self._loop.do(self._excluding_caller(self._stack.aclose))
+        is_handler = hasattr(self._pooled, "is_handler")
+
+        async def close() -> None:
+            # A handler does not wait for another thread's close, whose drain waits for it.
+            if not (is_handler and self._stack.is_closing):
+                await self._stack.aclose()
+
+        self._loop.do(self._excluding_caller(close))
         self._loop.log.flush()
 
     def _excluding_caller(
@@ -338,9 +347,10 @@ class Node(Opened[awaited.Node]):
         if kind is Stream and self._warns_of_streams:
             self._warns_of_streams = False
             _logger.warning(STREAMS_NOT_LIMITED, self.node_id)
-        loop, threads = self._loop, self._threads[kind]
+        loop, threads, pooled = self._loop, self._threads[kind], self._pooled
 
         def call(inner: Any) -> Any:
+            pooled.is_handler = True
             return handler(kind(inner, loop))
 
         if isinstance(threads, CallThreads):

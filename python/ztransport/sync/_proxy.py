@@ -79,6 +79,11 @@ class SharedExitStack(AsyncExitStack):
         super().__init__()
         self._closing = asyncio.Lock()
 
+    @property
+    def is_closing(self) -> bool:
+        """Whether a task is running the callbacks."""
+        return self._closing.locked()
+
     async def aclose(self) -> None:
         """Run the callbacks, or wait until another task has run them."""
         async with self._closing:
