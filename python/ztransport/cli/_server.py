@@ -118,7 +118,7 @@ def _outlast_signals() -> None:
     workers.
     """
     for number in (signal.SIGTERM, signal.SIGINT):
-        signal.signal(number, lambda *_: None)
+        signal.signal(number, signal.SIG_IGN)
 
 
 async def _reload_at_sighup(service: Service, *, task_status: trio.TaskStatus[None]) -> None:
