@@ -24,6 +24,7 @@ from ztransport.edge import watched
 from ztransport.edge.authentication import Authentication, Proxy, Shown
 from ztransport.edge.passwords import Passwords
 from ztransport.edge.token_endpoint import Issuer, keys, open_token_endpoint, server
+from ztransport.edge.token_endpoint.http import address_of
 from ztransport.edge.tokens import Tokens
 from ztransport.grpc import Status
 
@@ -251,6 +252,25 @@ async def test_a_client_secret_can_be_rotated_with_both_secrets_valid_during_the
         assert [proven.is_revoked() for proven in proofs] == [True, True, False]
         assert not await token("old")
         assert await token("new")
+
+
+async def test_a_known_form_encoded_secret_works_after_a_reload_despite_wrong_guesses(
+    make_issuer, tmp_path
+):
+    encoded = basic("worker", quote_plus(SECRET))
+    async with serving(make_issuer()) as (_, request):
+        assert (await request(GRANT, authorization=encoded))[0] == 200
+        with (tmp_path / "users").open("a") as users:
+            users.write(f"other:{hashed('secret')}\n")
+        for guess in range(50):
+            if (await request(FORM | {"client_secret": str(guess)}))[0] == 429:
+                break
+        assert (await request(GRANT, authorization=encoded))[0] == 200
+
+
+def test_a_dual_stack_listener_reports_an_ipv4_client_by_its_ipv4_address():
+    assert address_of(("::ffff:192.0.2.1", 80)) == "192.0.2.1:80"
+    assert address_of(("::ffff:1", 80)) == "[::ffff:1]:80"
 
 
 async def test_workers_that_start_together_all_get_tokens(make_issuer):

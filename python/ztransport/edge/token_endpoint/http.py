@@ -86,8 +86,9 @@ async def listen(host: str, port: int, *, reuse_port: bool) -> trio.SocketListen
 
 
 def address_of(name: tuple[str, int]) -> str:
-    """Return a socket's address as ``HOST:PORT``."""
+    """Return a socket's address as ``HOST:PORT``; an IPv4-mapped one as IPv4."""
     host, port = name[:2]
+    host = host.removeprefix("::ffff:") if "." in host else host
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 

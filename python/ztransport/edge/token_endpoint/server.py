@@ -27,7 +27,7 @@ from ztransport.edge.token_endpoint.http import Request, Response, failure
 from ztransport.grpc import Status
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Mapping, Sequence
+    from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 
     import ztransport as zt
     from ztransport.edge.authentication import Proxy
@@ -179,18 +179,28 @@ class TokenEndpoint:
     async def _authenticate(self, call: Call, fields: Mapping[str, str]) -> Proven:
         shown = Shown(b"", None, host=_host(call))
         try:
-            for name, secret in _credentials(call.metadata.get("authorization", b""), fields):
-                shown.authorization = b"Basic " + base64.b64encode(f"{name}:{secret}".encode())
-                proven = await self._issuer.clients.authenticate(shown)
-                if proven is not None and proven.caller.name == name:
-                    return proven
-            raise refused("the client id or its secret is invalid")
+            candidates = _credentials(call.metadata.get("authorization", b""), fields)
+            return await self._prove(shown, candidates)
         except Rejected:
             call.caller = Caller("", "anonymous", "password")
             call.details["login"] = "FAILED"
             if shown.claimed:
                 call.details["claimed"] = shown.claimed
             raise
+
+    async def _prove(self, shown: Shown, candidates: Iterable[tuple[str, str]]) -> Proven:
+        refusal = refused("the client id or its secret is invalid")
+        for name, secret in candidates:
+            shown.authorization = b"Basic " + base64.b64encode(f"{name}:{secret}".encode())
+            try:
+                proven = await self._issuer.clients.authenticate(shown)
+            except Rejected as error:
+                if error.code != Status.RESOURCE_EXHAUSTED:
+                    raise
+                proven, refusal = None, error  # a later candidate may be a known secret
+            if proven is not None and proven.caller.name == name:
+                return proven
+        raise refusal
 
 
 def _method_not_allowed(method: str) -> Response:
