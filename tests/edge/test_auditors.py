@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 import ztransport as zt
 from tests.support.audit import call_of, connected_peer, folder, key, lines_of, opened, run, succeed
 from tests.support.edges import in_thread
-from tests.support.upstreams import edge, upstream
+from tests.support.upstreams import Upstream, edge, upstream
 from ztransport._ztransport import audit_fields
 from ztransport.edge import ANONYMOUS, Access, Rule, _refusals, zeebe
 from ztransport.edge.audit import TEXT_LENGTH_MAX, AuditLog
@@ -72,6 +72,15 @@ async def test_an_audit_line_has_the_matching_rule_or_the_denial_reason(upstream
     assert (started["rule"], started["rule_name"]) == (2, "open")
     assert [line["reason"] for line in refused] == [denied, unknown]
     assert "a-secret" not in str(refused)
+
+
+async def test_an_audit_line_says_why_the_upstream_could_not_take_a_call(folder):
+    with Upstream(max_metadata_size=1_000, absolute_max_metadata_size=2_000) as small:
+        async with opened(folder) as log, edge(small.address, audit=log) as (_, client):
+            header = [("long", "x" * 4_000)]
+            _, text = await in_thread(lambda: client.refused("Topology", metadata=header))
+    ended = lines_of(folder)[-1]
+    assert (ended["status"], ended["reason"]) == ("RESOURCE_EXHAUSTED", text)
 
 
 @pytest.mark.parametrize(

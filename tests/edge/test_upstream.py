@@ -281,8 +281,7 @@ async def test_a_call_goes_to_a_busier_upstream_if_the_least_busy_one_is_full(
                 call.cancel()
 
 
-async def test_an_upstreams_health_is_checked_although_streams_fill_its_connection(monkeypatch):
-    monkeypatch.setattr(health, "REPLY_SECONDS", 0.5)
+async def test_an_upstreams_health_is_checked_although_streams_fill_its_connection():
     with Upstream(max_concurrent_streams=2) as server:
         server.methods["Hang"], server.health = server.hang, NOT_SERVING
         async with edge(server.address) as (opened, client):

@@ -193,7 +193,8 @@ class UpstreamRoute(Route[Attempts]):
         is_late = call.deadline is not None and trio.current_time() >= call.deadline
         if is_late or isinstance(error, DeadlineExceeded):
             return Rejected(Status.DEADLINE_EXCEEDED, "the call's deadline has passed")
-        return Rejected(_code(call, error), f"upstream {call.details['upstream']}: {error.cause}")
+        reason = call.details["reason"] = f"upstream {call.details['upstream']}: {error.cause}"
+        return Rejected(_code(call, error), reason)
 
 
 def _code(call: Call, error: Error) -> int:
