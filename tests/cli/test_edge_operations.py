@@ -209,6 +209,15 @@ def test_every_risky_setting_logs_a_warning_at_startup(stage, upstream):
         assert words in log
 
 
+def test_an_edge_warns_of_public_client_cas_and_of_settings_that_upstreams_lack(stage, upstream):
+    options = ["--client-auth=required", "--trust=system", "--allowed-identity=**"]
+    options += [f"--upstream={upstream.address}", "--upstream-trust=system", "--group=X25519"]
+    stage.edge(f"--certificate-chain={stage.chain}", f"--private-key={stage.key}", *options)
+    log = (stage.folder / "edge.log").read_text()
+    assert "--client-auth required with --trust system admits everybody" in log
+    assert "--group applies to clients only: with --upstream-trust" in log
+
+
 def test_the_kubernetes_guides_arguments_start_an_edge_that_passes_its_probes(stage, upstream):
     page = (ROOT / "docs/guide/kubernetes.md").read_text()
     text = next(text for _, name, text in BLOCK.findall(page) if name == "edge.yaml")

@@ -215,15 +215,6 @@ def _warn(settings: Settings) -> None:
             if ipaddress.ip_network(peer).prefixlen < PREFIX_BITS_LOW:
                 text = "--proxy %s lets everybody there speak for any caller: name only the proxy"
                 _logger.warning(text, peer)
-    if (
-        settings["certificates"]
-        and "system" in settings["trust"]
-        and not settings["allowed_identity"]
-    ):
-        _logger.warning(
-            "--certificates with --trust system admits everybody who has a public certificate: "
-            "trust your own CA, or give --allowed-identity"
-        )
 
 
 def _tokens(settings: Settings) -> Authenticator:

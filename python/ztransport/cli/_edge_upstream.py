@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from typing import TYPE_CHECKING, Any, Final
 
 import ztransport as zt
@@ -20,6 +21,8 @@ _TLS: Final = (
     ),
     Setting("upstream_crl", FILE, "Certificate revocation list for upstreams.", many=True),
 )
+
+_logger = logging.getLogger("ztransport")
 
 UPSTREAM: Final = under(
     "Upstreams",
@@ -54,6 +57,7 @@ def _tls(settings: Settings, shared: zt.TLSConfig | None, dial: str) -> zt.TLSCo
         return None
     if not own:
         return shared
+    _warn_of_listener_settings(settings, own[0])
     return zt.TLSConfig(
         trust=settings["upstream_trust"] or settings.given.get("trust", ("system",)),
         client_certificate_chain_path=settings["upstream_certificate_chain"],
@@ -62,3 +66,14 @@ def _tls(settings: Settings, shared: zt.TLSConfig | None, dial: str) -> zt.TLSCo
         crl_paths=settings["upstream_crl"] or (),
         verify_hostname=settings["verify_hostname"],
     )
+
+
+def _warn_of_listener_settings(settings: Settings, cause: str) -> None:
+    """Warn about restrictions that no longer apply to upstreams, because of the flag ``cause``."""
+    names = ["profile", "cipher_suite", "group"]
+    if not (settings["upstream_trust"] or settings["upstream_crl"]):
+        names.append("crl")
+    for name in names:
+        if name in settings.given:
+            text = "%s applies to clients only: with %s, upstreams have TLS settings of their own"
+            _logger.warning(text, settings.table[name].flag, cause)

@@ -71,6 +71,19 @@ NEEDS: Final = {
 }
 
 
+def _warn_of_public_trust(settings: Settings) -> None:
+    """Warn if a client certificate from any public CA is enough."""
+    allowed = [one for one in settings["allowed_identity"] or () if not one.startswith("!")]
+    is_limited = allowed and all(one.strip("*") for one in allowed)
+    is_checked = settings["certificates"] or settings["client_auth"] == "required"
+    if is_checked and "system" in settings["trust"] and not is_limited:
+        _logger.warning(
+            "%s with --trust system admits everybody who has a public certificate: "
+            "trust your own CA, or give --allowed-identity",
+            "--certificates" if settings["certificates"] else "--client-auth required",
+        )
+
+
 def _check(settings: Settings) -> None:
     """Refuse settings that would have no effect."""
     given = {name for name, value in settings.given.items() if value is not False}
@@ -101,6 +114,7 @@ async def _edge(settings: Settings) -> None:
     arguments = server_arguments(settings)
     upstream = settings["upstream"] and upstream_arguments(settings, arguments["tls"], dial)
     authentication, issuer = authentication_of(settings)
+    _warn_of_public_trust(settings)
     await authentication.check()
     access = Access(settings["access"], enforce=not settings["only_log_refusals"])
     if settings["only_log_refusals"]:
