@@ -37,6 +37,7 @@ const SUITES: [SupportedCipherSuite; 3] = [
 
 /// The cipher suites of `SUITES` from the `ring` crate, whose AES is twice as fast as aws-lc's on
 /// processors with VAES but without AVX-512.
+#[cfg_attr(not(target_arch = "x86_64"), expect(dead_code))]
 const SUITES_OF_RING: [SupportedCipherSuite; 3] = [
     ring::cipher_suite::TLS13_AES_128_GCM_SHA256,
     ring::cipher_suite::TLS13_AES_256_GCM_SHA384,
