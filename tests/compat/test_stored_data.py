@@ -72,8 +72,9 @@ def test_a_stored_audit_log_verifies_until_it_is_modified(stored, expected):
 async def test_users_of_a_stored_users_file_can_log_in(stored, expected):
     (stored / "users").chmod(0o600)
     passwords = Passwords(stored / "users")
-    for name, password in expected["users"].items():
-        assert await passwords.find(name, password) is not None
+    for name, valid in expected["users"].items():
+        for password in valid if isinstance(valid, list) else [valid]:
+            assert await passwords.find(name, password) is not None
         assert await passwords.find(name, "wrong") is None
 
 
@@ -81,7 +82,7 @@ def test_stored_access_rules_decide_as_in_their_release(stored, expected):
     access = Access(stored / "rules.toml")
     for name, method, resource, allowed, *more in expected["rules"]:
         facts = {k: frozenset(v) if isinstance(v, list) else v for k, v in dict(*more).items()}
-        tenant = [facts.pop("tenant")] if "tenant" in facts else []
+        tenant = [facts.pop(key) for key in ("tenant", "physical_tenant") if key in facts]
         caller = Caller(name, *(("user", "password") if name else ("anonymous", "none")), **facts)
         assert access.allows(caller, method, resource, *tenant) == allowed, (name, method, more)
 
@@ -202,3 +203,14 @@ def test_a_stored_benchmark_record_loads_completely_and_produces_a_report(tmp_pa
     assert done.returncode == 0, done.stderr
     assert "TLS at nginx" in done.stdout
     assert "TLS at nginx" in (record / "page.html").read_text()
+
+
+@pytest.mark.parametrize("stored", [HERE / "stored-e7ae581"], indirect=True)
+def test_a_stored_benchmark_record_yields_the_same_measurements(stored, expected):
+    runs = load(stored / "record")
+    assert len(runs["throughput"]) == expected["record"]["windows"]
+    for variant, sums in expected["record"]["sums"].items():
+        windows = runs.where(variant=variant, load="closed")
+        assert {column: sum(windows[column]) for column in sums} == pytest.approx(sums, rel=1e-5)
+    done = ztransport("bench", "report", stored / "record")
+    assert done.returncode in (0, 3), done.stderr  # Status 3: too few windows for a verdict.

@@ -12,7 +12,7 @@ from tests.support.tree import ROOT
 
 pytestmark = pytest.mark.stress
 
-RELEASES = ("c871384", "4f754d6")
+RELEASES = ("c871384", "4f754d6", "e7ae581")
 NODE = ROOT / "tests/mixed_versions/node.py"
 ROLES = [("client", "server"), ("client", "gateway", "server")]
 
