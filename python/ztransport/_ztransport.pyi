@@ -194,6 +194,11 @@ class Engine:
         """Return an awaitable that yields to the event loop if the task's time slice is used up."""
     def renew_slice(self) -> None:
         """Start a new time slice for the current task, after it has yielded."""
+    def expire_slices(self, seed: int, one_in: int) -> None:
+        """For tests: end time slices at one in ``one_in`` messages, picked by ``seed``.
+
+        With 0, the clock ends them again.
+        """
     def park_flusher(self) -> Waiter:
         """Return a waiter that completes when there is output to flush."""
     def may_spin(self) -> bool:

@@ -161,6 +161,13 @@ impl Engine {
         Ok(())
     }
 
+    /// For tests: end time slices at one in ``one_in`` messages, picked by ``seed``.
+    ///
+    /// With 0, the clock ends them again.
+    fn expire_slices(&self, seed: u64, one_in: u64) {
+        self.slice.expire_by_seed(seed, one_in);
+    }
+
     /// Return a waiter that completes when there is output to flush.
     fn park_flusher(slf: &Bound<'_, Self>) -> PyResult<Py<Waiter>> {
         Engine::park(slf, |core, token| core.flusher = Some(token))

@@ -35,6 +35,10 @@ pub(crate) struct TimeSlice {
     is_over: AtomicBool,
     /// The id of the task that began the slice, or 0 if that is not known.
     owner: AtomicUsize,
+    /// For tests: unless 0, slices ignore the clock and run out at one in this many messages.
+    one_in: AtomicU64,
+    /// The state of the generator that picks those messages.
+    random: AtomicU64,
 }
 
 impl TimeSlice {
@@ -75,6 +79,9 @@ impl TimeSlice {
             self.messages_left.store(left - cost, Relaxed);
             return !self.is_over();
         }
+        if self.one_in.load(Relaxed) != 0 {
+            return self.admits_by_seed(left == 0);
+        }
         let now_ns = now(ClockId::Monotonic);
         if left == 0 {
             self.began_ns.store(now_ns, Relaxed);
@@ -84,6 +91,26 @@ impl TimeSlice {
         let is_over = now_ns - self.began_ns.load(Relaxed) >= slice_ns;
         self.is_over.store(is_over, Relaxed);
         !is_over
+    }
+
+    /// Makes slices run out at one in `one_in` messages, picked by `seed`, instead of by the clock.
+    pub(crate) fn expire_by_seed(&self, seed: u64, one_in: u64) {
+        self.random.store(seed, Relaxed);
+        self.one_in.store(one_in, Relaxed);
+        self.renew();
+    }
+
+    #[cold]
+    fn admits_by_seed(&self, is_first: bool) -> bool {
+        // Knuth's linear congruential generator, whose high bits are the random ones.
+        let random = (self.random.load(Relaxed))
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1_442_695_040_888_963_407);
+        self.random.store(random, Relaxed);
+        // With one message left, `admits` never takes its fast path.
+        self.messages_left.store(1, Relaxed);
+        let runs_out = !is_first && (random >> 33).is_multiple_of(self.one_in.load(Relaxed));
+        !(self.is_over.fetch_or(runs_out, Relaxed) || runs_out)
     }
 }
 
