@@ -195,13 +195,13 @@ def test_opening_a_node_outside_an_event_loop_names_the_supported_loops() -> Non
 
 
 def test_asyncios_loader_works_again_after_a_thread_could_not_start(monkeypatch):
-    def refuse(_):
+    def refuse(*_):
         monkeypatch.undo()
         raise RuntimeError("can't start new thread")
 
     async def main():
         loader = Loader()
-        monkeypatch.setattr(threading.Thread, "start", refuse)
+        monkeypatch.setattr("_thread.start_new_thread", refuse)
         with pytest.raises(RuntimeError, match="new thread"):
             await loader.run(int)
         assert await loader.run(lambda: 7) == 7

@@ -80,3 +80,18 @@ def test_a_long_wait_for_a_stream_thread_logs_the_stream_threads_setting():
         node.handle_stream("echo", echo)
         with peer.open_stream("echo"), peer.open_stream("echo"):
             assert "raise stream_threads" in lines.get(timeout=HANG_SECONDS)
+
+
+def test_a_finalizer_may_send_from_a_thread_that_is_starting(monkeypatch):
+    register = threading.Thread._set_native_id  # A new thread calls it before `start` returns.
+
+    def finalize_and_register(thread):
+        if thread.name == "ztransport-resolver":
+            peer.send("released", b"")
+        register(thread)
+
+    with connected() as (node, peer):
+        released = node.subscribe("released")
+        monkeypatch.setattr(threading.Thread, "_set_native_id", finalize_and_register)
+        node.connect(node.address.replace("127.0.0.1", "localhost"))
+        assert next(released).payload == b""

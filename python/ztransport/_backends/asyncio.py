@@ -7,7 +7,6 @@ import contextlib
 import functools
 import math
 import socket
-import threading
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any, TypeVar
 from weakref import WeakKeyDictionary
@@ -15,6 +14,7 @@ from weakref import WeakKeyDictionary
 from ztransport._backends import resolver as _names
 from ztransport._backends.reuse import NO_REUSE, AsyncioWatch, validated
 from ztransport._backends.safe_mode import is_safe_mode
+from ztransport._backends.threads import start_thread
 from ztransport._errors import ConfigurationError
 from ztransport._log import INTERVAL_SECONDS, Log
 from ztransport._ztransport import Engine, Host, Waiter
@@ -119,12 +119,12 @@ async def outlast(
 
 
 class Loader:
-    """Runs blocking calls in a thread, one at a time. A hung call does not block exit."""
+    """Runs blocking calls in threads, ``count_max`` at a time. A hung call does not block exit."""
 
-    def __init__(self, name: str = "ztransport-tls") -> None:
+    def __init__(self, name: str = "ztransport-tls", count_max: int = 1) -> None:
         self._name = name
         self._loop = asyncio.get_running_loop()
-        self._free = asyncio.Semaphore()
+        self._free = asyncio.Semaphore(count_max)
 
     async def run(self, load: Callable[[], Loaded]) -> Loaded:
         """Call ``load`` in a thread. If cancelled, it still runs, and the next call waits."""
@@ -132,9 +132,7 @@ class Loader:
         ended: asyncio.Future[Future[Loaded]] = self._loop.create_future()
         # A daemon thread, because the interpreter waits at exit for the threads of an executor.
         try:
-            threading.Thread(
-                target=self._load, args=(load, ended), name=self._name, daemon=True
-            ).start()
+            start_thread(functools.partial(self._load, load, ended), self._name)
         except RuntimeError:  # The process has reached its limit of threads.
             self._free.release()
             raise

@@ -1,16 +1,37 @@
-"""Brings the outcome and context variables of a handler's thread back to the calling task."""
+"""Starts threads, and brings their outcomes and context variables back to the calling task."""
 
 from __future__ import annotations
 
+import _thread
+import threading
 from typing import TYPE_CHECKING, TypeVar
 
 import sniffio
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from concurrent.futures import Future
     from contextvars import Context
 
 Result = TypeVar("Result")
+
+
+def start_thread(target: Callable[[], object], name: str) -> None:
+    """Start a daemon thread without waiting for it. Raises `RuntimeError` at the process's limit.
+
+    `threading.Thread.start` waits until the new thread runs. By then the garbage collector may run
+    a finalizer there, which needs a lock that the caller holds, such as the blocking API's loop. So
+    a bare thread, whose start nobody waits for, makes that call.
+    """
+    thread = threading.Thread(target=target, name=name, daemon=True)
+
+    def start() -> None:
+        try:
+            thread.start()
+        except RuntimeError:  # This was the last thread that the process may have.
+            target()
+
+    _thread.start_new_thread(start, ())
 
 
 def result_in(context: Context, outcome: Future[Result]) -> Result:

@@ -14,6 +14,8 @@ import threading
 import traceback
 from typing import TYPE_CHECKING, Final
 
+from ztransport._backends.threads import start_thread
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -33,7 +35,7 @@ class LogThread:
     def __init__(self, source: threading.Thread) -> None:
         self._source = source
         self._calls: queue.SimpleQueue[Callable[[], object]] = queue.SimpleQueue()
-        threading.Thread(target=self._work, name="ztransport-log", daemon=True).start()
+        start_thread(self._work, "ztransport-log")
         for name in LOGGERS:
             # Insert this filter first, so that the program's own filters see each record only once,
             # in the log thread.

@@ -9,11 +9,13 @@ import logging
 import os
 import queue
 import selectors
+import socket
 import threading
 import time
 from contextlib import AsyncExitStack, contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar, cast
 
+from ztransport._backends.asyncio import Loader
 from ztransport._buffers import is_buffer, snapshot
 from ztransport._errors import (
     Closed,
@@ -40,6 +42,8 @@ blocks it.
 """
 
 SIGNAL_INTERVAL_SECONDS: Final = 0.1
+
+RESOLVER_THREADS_MAX: Final = 32
 
 _logger = logging.getLogger("ztransport")
 
@@ -127,6 +131,14 @@ class _SharedLoop(asyncio.SelectorEventLoop):
         super().__init__(_Selector(lock))
         self.ztransport_lock = lock
 
+    @functools.cached_property
+    def _resolver(self) -> Loader:
+        return Loader("ztransport-resolver", RESOLVER_THREADS_MAX)
+
+    async def getaddrinfo(self, *arguments: Any, **hints: Any) -> Any:
+        """Resolve a name without an executor, which would start its threads under the lock."""
+        return await self._resolver.run(functools.partial(socket.getaddrinfo, *arguments, **hints))
+
 
 class BackgroundLoop:
     """An asyncio loop in a daemon thread, which any other thread may call.
@@ -142,6 +154,9 @@ class BackgroundLoop:
         self.open_things: set[AsyncExitStack] = set()
         self._thread = threading.Thread(target=self._serve, name="ztransport", daemon=True)
         self.log = LogThread(self._thread)
+
+    def start(self) -> None:
+        """Start the loop's thread. Calls that were made before wait for it."""
         self._thread.start()
 
     def run(
@@ -327,10 +342,16 @@ _loops: list[BackgroundLoop] = []
 def shared_loop() -> BackgroundLoop:
     """Return the one loop of this process; the first caller starts it."""
     with _start_lock:
-        if not _loops:
-            _loops.append(BackgroundLoop())
-            call_at_child_exit(_stop)
-        return _loops[0]
+        if _loops:
+            return _loops[0]
+        _loops.append(loop := BackgroundLoop())
+        call_at_child_exit(_stop)
+    try:
+        loop.start()
+    except RuntimeError:  # The process has reached its limit of threads.
+        _loops.clear()
+        raise
+    return loop
 
 
 def _reset_in_child() -> None:
