@@ -276,15 +276,18 @@ class Loop:
         # the engine's descriptors open.
         del self.engine
 
+    def block(self) -> contextlib.AbstractContextManager[None]:
+        """Wrap a node's ``async with`` block. Only Trio's backend has to interrupt it."""
+        return contextlib.nullcontext()
+
     @contextlib.contextmanager
-    def block(self, task: Callable[[], Coroutine[Any, Any, None]] | None) -> Iterator[None]:
-        """Wrap a node's ``async with`` block, and run ``task`` in the background during it."""
-        background = None if task is None else self._start(task())
+    def running(self, task: Callable[[], Coroutine[Any, Any, None]]) -> Iterator[None]:
+        """Run ``task`` in the background during a ``with`` block."""
+        background = self._start(task())
         try:
             yield
         finally:
-            if background is not None:
-                background.cancel()
+            background.cancel()
 
     def begin(self, task: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Start a background task, which is cancelled when the last node closes."""

@@ -34,10 +34,13 @@ class Loop(Protocol):
     def current_worker(self) -> Worker | None:
         """Return the current task's handle in the pool of handler tasks, if it is in that pool."""
 
-    def block(
-        self, task: Callable[[], Coroutine[Any, Any, None]] | None
+    def block(self) -> AbstractContextManager[None]:
+        """Wrap a node's ``async with`` block."""
+
+    def running(
+        self, task: Callable[[], Coroutine[Any, Any, None]]
     ) -> AbstractContextManager[None]:
-        """Wrap a node's ``async with`` block, and run ``task`` in the background during it."""
+        """Run ``task`` in the background during a ``with`` block."""
 
     def begin(self, task: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Start a background task, which is cancelled when the last node closes."""

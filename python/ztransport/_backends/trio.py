@@ -271,23 +271,28 @@ class Loop:
                 await self._stopped.wait()
 
     @contextmanager
-    def block(self, task: Callable[[], Awaitable[None]] | None) -> Iterator[None]:
-        """Wrap a node's ``async with`` block, and run ``task`` in the background during it.
+    def block(self) -> Iterator[None]:
+        """Wrap a node's ``async with`` block.
 
         An exception that escapes any task of this loop cancels the block, and is raised from it.
         """
-        background = trio.CancelScope()
-        if task is not None:
-            assert self._nursery is not None
-            self._nursery.start_soon(self._guard, _within, background, task)
         with trio.CancelScope() as scope:
             self._blocks.add(scope)
             try:
                 yield
             finally:
                 self._blocks.remove(scope)
-                background.cancel()
         self.raise_failure()
+
+    @contextmanager
+    def running(self, task: Callable[[], Awaitable[None]]) -> Iterator[None]:
+        """Run ``task`` in the background during a ``with`` block."""
+        background = trio.CancelScope()
+        self.begin(functools.partial(_within, background, task))
+        try:
+            yield
+        finally:
+            background.cancel()
 
     def raise_failure(self, *, again: bool = True) -> None:
         """Raise the exception that escaped a task of this loop, if any.

@@ -6,8 +6,7 @@ import atexit
 import functools
 import inspect
 import logging
-import random
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from typing import TYPE_CHECKING, Any, Final, TypeVar, get_args, overload
 from weakref import WeakSet
 
@@ -19,12 +18,12 @@ from ztransport._core import health, shutdown
 from ztransport._core.handlers import prepare_handler, wrap_stream_handler
 from ztransport._core.owner import Openable
 from ztransport._core.peer import Peer
+from ztransport._core.redial import Backoff
 from ztransport._core.sending import pause_if_due
 from ztransport._core.stream import Stream
 from ztransport._core.subscription import Subscription
 from ztransport._core.tls_reload import Rotating, begin
 from ztransport._errors import (
-    Closed,
     ConfigurationError,
     ConnectFailed,
     ConnectionLost,
@@ -33,7 +32,7 @@ from ztransport._errors import (
     NoHandler,
     ShuttingDown,
 )
-from ztransport._ztransport import Engine
+from ztransport._ztransport import Bell, Engine
 from ztransport.config import (
     COUNT_MAX,
     DRAIN_TIMEOUT_SECONDS,
@@ -76,10 +75,6 @@ NEXT_HANDLER_SECONDS: Final = 0.1
 handlers may follow.
 """
 
-REDIAL_SECONDS_MIN: Final = 0.05
-REDIAL_SECONDS_MAX: Final = 1.0
-"""The maximum backoff between the attempts of `Node.connect`."""
-
 MANY_PEERS: Final = 256
 GATHER_SECONDS_PER_PEER: Final = 2e-6
 """With at least `MANY_PEERS` peers, `Node.peers_changed` waits this long per peer, so that it
@@ -110,8 +105,10 @@ class Node(Rotating):
     _has_grpc = False
     _dials_tls = False
 
+    _limits: Limits
     _drain_timeout: float
     _is_closed = False
+    _closed: Bell
     _owner: Owner[Node] | None = None
     """The task that keeps the node open, if it was opened with ``await`` instead of a block."""
 
@@ -447,22 +444,24 @@ class Node(Rotating):
         """
         check_text("address", address, "127.0.0.1:9000")
         check_text("pool", pool, "uploads")
-        end = self._driver.now() + check_seconds("wait", wait)
-        pause = REDIAL_SECONDS_MIN
-        while True:
-            try:
-                return await self._connect(address, pooled, protocol, server_name, pool)
-            except UNREACHABLE as error:
-                left = end - self._driver.now()
-                if left <= 0 or isinstance(error, Closed):
-                    raise
-                reason = error.cause or error.text
-            # Jitter, so that the many clients of a restarting peer do not all redial at once.
-            next_try = min(left, random.uniform(pause / 2, pause))  # noqa: S311
-            next_ms = round(1_000 * next_try)
-            self._log.unreached(self.node_id, address, reason, next_ms, logging.INFO)
-            await self._driver.sleep(next_try)
-            pause = min(2 * pause, REDIAL_SECONDS_MAX)
+        check_seconds("wait", wait)
+
+        def failed(error: Error, pause: float) -> None:
+            if not isinstance(error, UNREACHABLE):
+                raise error
+            reason = error.cause or error.text
+            self._log.unreached(self.node_id, address, reason, round(1_000 * pause), logging.INFO)
+
+        dial = functools.partial(self._connect, address, pooled, protocol, server_name, pool)
+        return await self._backoff().retry(dial, failed, self._sleep, wait)
+
+    def _backoff(self) -> Backoff:
+        return Backoff(self._limits, self._driver.now)
+
+    async def _sleep(self, seconds: float) -> None:
+        """Sleep for ``seconds``, or until the node closes."""
+        if not self._is_closed:
+            await self._driver.wait_bounded(self._closed.wait(), seconds, shield=False)
 
     async def _connect(
         self, address: str, pooled: bool, protocol: Protocol, server_name: str | None, pool: str
@@ -544,6 +543,7 @@ class Node(Rotating):
         finally:
             self._is_closed = True
             self._close()
+            self._closed.ring()
             for membership in tuple(self._memberships):
                 membership._node_closed()
             # Run the engine once more, to fail the calls that still wait for this node's peers.
@@ -583,6 +583,7 @@ async def _opened(
     idle: IdleStrategy | None,
     drain_timeout: float,
     reuse_port: bool,
+    limits: Limits,
     settings: dict[str, Any],
 ) -> AsyncIterator[Node]:
     driver = _loop.running()
@@ -595,6 +596,7 @@ async def _opened(
             peer_class=_peer_class(driver),
             stream_class=Stream,
             material=material,
+            limits=limits.by_name(),
             **settings,
         )
         node._driver, node._loader, node._rotation = driver, loader, rotation
@@ -603,20 +605,22 @@ async def _opened(
         node._current_worker = loop.current_worker
         node._reuse_port, node._has_grpc = reuse_port, "grpc" in settings["protocols"]
         node._dials_tls = tls is not None and settings["dial"] != "plaintext"
-        node._drain_timeout = drain_timeout
+        node._limits, node._drain_timeout, node._closed = limits, drain_timeout, Bell(loop.engine)
         if node._has_grpc:
             health.serve(node, node._health)
         node._expect_handlers(FIRST_HANDLER_SECONDS)
         node._handle_early(node._handle_when_registered)
         node._keep_early(node._note_early_message)
-        try:
-            with loop.block(node._rotate if rotation and rotation.files else None):
-                if address is not None:
-                    await node.listen(address)
-                yield node
-        finally:
-            if not loop.is_broken:
-                await node._shut(drain_timeout)
+        # TLS files are watched during the drain too, so that it does not delay a revocation.
+        with loop.running(node._rotate) if rotation and rotation.files else nullcontext():
+            try:
+                with loop.block():
+                    if address is not None:
+                        await node.listen(address)
+                    yield node
+            finally:
+                if not loop.is_broken:
+                    await node._shut(drain_timeout)
 
 
 def open_node(
@@ -691,7 +695,6 @@ def open_node(
         "node_id": node_id,
         "advertise": advertise or "",
         "roles": list(roles),
-        "limits": (limits or Limits()).by_name(),
         "handler_budget_ms": handler_budget_ms,
         "expose_errors": expose_errors,
         "accept": accept or (tls and tls.accept),
@@ -700,5 +703,7 @@ def open_node(
         "zeebe_compression": zeebe_compression,
     }
     check_seconds("drain_timeout", drain_timeout)
-    block = _opened(address, tls, idle, drain_timeout, bool(reuse_port), settings)
+    block = _opened(
+        address, tls, idle, drain_timeout, bool(reuse_port), limits or Limits(), settings
+    )
     return Openable(block, Node._adopt)
