@@ -13,7 +13,7 @@ All exceptions of this package are subclasses of `Error`.
 import importlib as _importlib
 import typing as _typing
 
-from ztransport import _moved
+from ztransport import _log_filter, _moved
 from ztransport._core.node import Node, open_node
 from ztransport._core.peer import Peer
 from ztransport._core.stream import Stream
@@ -62,4 +62,5 @@ def __dir__() -> list[str]:
     return sorted({*globals(), *_LAZY_MODULES})
 
 
+_log_filter.install()
 _moved.install()

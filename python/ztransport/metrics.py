@@ -100,7 +100,8 @@ class Collector(PrometheusCollector):
     are served.
 
     Peers that are connected have metrics with the label ``peer``, the first 100 of each node by
-    name. The nodes' groups are included, with the labels ``group`` and ``peer``.
+    name; an edge's clients have none. The nodes' groups are included, with the labels ``group``
+    and ``peer``.
     """
 
     def __init__(self, *nodes: Node | BlockingNode) -> None:
@@ -240,7 +241,8 @@ class _Reader:
 
     def _read(self) -> None:
         try:
-            samples = [*_samples(self._node.statistics()), *_peer_samples(self._node.peers)]
+            peers = self._node.peers if self._node._has_peer_metrics else ()
+            samples = [*_samples(self._node.statistics()), *_peer_samples(peers)]
             self._latest = time.monotonic(), [*samples, *_group_samples(self._node)]
         except Error:  # The node is closed.
             self._latest = None

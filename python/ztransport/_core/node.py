@@ -104,6 +104,7 @@ class Node(Rotating):
     _reuse_port = False
     _has_grpc = False
     _dials_tls = False
+    _has_peer_metrics = True
 
     _limits: Limits
     _drain_timeout: float

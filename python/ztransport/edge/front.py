@@ -41,6 +41,7 @@ class Front(ABC):
     def __init__(self, node: zt.Node) -> None:
         self.node = node
         """The node that clients call."""
+        node._has_peer_metrics = False  # anybody can connect, and must not add time series
         self._tables: list[Access] = []
         self._steps: list[object] = []
         self._watched: list[_HasHealth] = []
