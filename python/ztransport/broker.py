@@ -22,8 +22,9 @@ delivered again. With the metadata ``with_epoch``, the epoch follows the offset 
 message: deduplicate by both. A subscriber that is behind and acknowledges nothing for
 ``credit_timeout`` gets `Overloaded`, because it would keep the queue full for all others.
 
-A subscriber that is lost or cut off keeps its place, by node id, for ``subscriber_grace``, unless
-publishers need the space. It has missed messages if it resumes above the offset that it expects.
+A subscriber that is lost, is cut off, or leaves through an exception or a cancellation keeps its
+place, by node id, for ``subscriber_grace``, unless publishers need the space. It has missed
+messages if it resumes above the offset that it expects.
 
 **Request** ``epoch`` replies with 8 bytes, which change whenever offsets restart at 0.
 """
@@ -218,10 +219,14 @@ class Broker:
                     await stream.wait_room()
 
     async def _watch(self, stream: zt.Stream, partition: Partition, place: Subscription) -> None:
-        """Cut off a subscriber that has credit, but keeps the queue full by not acknowledging."""
+        """Cut off a subscriber that has credit, but acknowledges nothing while the queue is full.
+
+        All that are behind are timed, not only the last: those that stall together would otherwise
+        keep the queue full one after another.
+        """
         while True:
             await partition.wait_full()
-            if place.offset == partition.begin < partition.end:
+            if place.offset < partition.end:
                 with self._expecting_progress(stream):
                     await stream.acknowledged(max(stream.acknowledged_count, 1) + 1)
 

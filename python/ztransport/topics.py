@@ -19,10 +19,12 @@ import logging
 import math
 import os
 import zlib
+from bisect import bisect_left, insort
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 from itertools import islice
+from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -46,6 +48,8 @@ PARTITIONS_MAX: Final = 4_096
 
 BAD_REQUEST: Final = 1
 """The rejection code for an invalid topic or partition."""
+
+_OFFSET: Final = attrgetter("offset")
 
 _logger = logging.getLogger("ztransport.broker")
 
@@ -109,6 +113,10 @@ class Partition:
         """The disconnected subscribers whose offsets are kept, longest absent first, each with the
         timer of its grace period.
         """
+        self._places: list[Subscription] = []
+        """The disconnected subscribers again, furthest behind first."""
+        self._named: dict[str | None, list[Subscription]] = {}
+        """The connected and disconnected subscribers that have a name, by that name."""
         self._needed = begin
         """The offset of the oldest message that would be kept if disconnected subscribers were
         ignored.
@@ -158,7 +166,7 @@ class Partition:
         """
         count, size = self._fitting(batch)
         while count < len(batch) and self.begin < self._needed and self._may_fit(batch[count]):
-            self._release_place(min(self._absent, key=lambda one: one.offset), "the queue is full")
+            self._release_place(self._places[0], "the queue is full")
             count, size = self._fitting(batch)
         self._messages += batch[:count]
         self._bytes += size
@@ -212,21 +220,41 @@ class Partition:
             raise zt.Overloaded(f"the partition has {self._subscriptions_max} subscribers")
         subscription = Subscription(self._take_place(name), name)
         self._subscriptions.add(subscription)
+        if name is not None:
+            self._named.setdefault(name, []).append(subscription)
+        self._holding_oldest += subscription.offset == self._needed
+        if subscription.offset < self._needed or not self._holding_oldest:
+            self._advance()
         self._release()
         if self.subscribers_count + len(self._absent) > self._subscriptions_max:
             self._release_place(next(iter(self._absent)), "there are too many subscribers")
         try:
             yield subscription
         finally:
-            self._subscriptions.remove(subscription)
-            if subscription.is_closed:
-                for place in self._places_of(name):
-                    self._remove_place(place)
-            elif name is not None and grace > 0:
-                self._keep_place(subscription, grace)
-            self._release()
+            self._unsubscribe(subscription, grace)
+
+    def _unsubscribe(self, subscription: Subscription, grace: float) -> None:
+        self._subscriptions.remove(subscription)
+        if subscription.is_closed:
+            for place in self._places_of(subscription.name):
+                self._remove_place(place)
+        if subscription.name is not None and grace > 0 and not subscription.is_closed:
+            self._keep_place(subscription, grace)
+        else:
+            self._forget_name(subscription)
+        self._holding_oldest -= subscription.offset == self._needed
+        if not self._holding_oldest:
+            self._advance()
+        self._release()
+
+    def _forget_name(self, subscription: Subscription) -> None:
+        if namesakes := self._named.get(subscription.name):
+            namesakes.remove(subscription)
+            if not namesakes:
+                del self._named[subscription.name]
 
     def _keep_place(self, place: Subscription, grace: float) -> None:
+        insort(self._places, place, key=_OFFSET)
         timer = self._absent[place] = trio.CancelScope()
         if grace < math.inf:
             timer.deadline = trio.current_time() + grace
@@ -235,7 +263,7 @@ class Partition:
             trio.lowlevel.spawn_system_task(self._expire, place, timer)
 
     def _places_of(self, name: str | None) -> list[Subscription]:
-        return [place for place in self._absent if place.name == name]
+        return [place for place in self._named.get(name, ()) if place in self._absent]
 
     def _take_place(self, name: str | None) -> int:
         """Return the offset at which a subscriber starts, and remove one kept under its name.
@@ -245,15 +273,17 @@ class Partition:
         which leaves the earlier ones for subscribers that return later.
         """
         places = self._places_of(name)
-        namesakes = [one for one in self._subscriptions if name is not None and one.name == name]
-        offsets = [one.offset for one in places + namesakes]
+        offsets = [one.offset for one in self._named.get(name, ())]
         if not places:
             return min([self._consumed, *offsets])
-        self._remove_place(max(places, key=lambda one: one.offset))
+        self._remove_place(max(places, key=_OFFSET))
         return min(offsets)
 
     def _remove_place(self, place: Subscription) -> None:
         self._absent.pop(place).cancel()
+        first = bisect_left(self._places, place.offset, key=_OFFSET)
+        del self._places[self._places.index(place, first)]
+        self._forget_name(place)
 
     def _release_place(self, place: Subscription, reason: str) -> None:
         """Stop keeping messages for a disconnected subscriber, and log how many it will miss."""
@@ -285,19 +315,22 @@ class Partition:
         self._holding_oldest += (offset == self._needed) - (subscription.offset == self._needed)
         subscription.offset = offset
         if not self._holding_oldest:
+            self._advance()
             self._release()
 
-    def _release(self) -> None:
-        """Drop the messages that all subscribers, including disconnected ones, have consumed.
+    def _advance(self) -> None:
+        """Find the oldest message that a connected subscriber needs.
 
         After the last subscriber has left, the unconsumed messages stay.
         """
         offsets = [one.offset for one in self._subscriptions]
-        self._needed = begin = min(offsets, default=self._consumed)
+        self._needed = min(offsets, default=self._consumed)
         self._consumed = max(self._consumed, self._needed)
         self._holding_oldest = offsets.count(self._needed)
-        if self._absent:
-            begin = min(begin, *(place.offset for place in self._absent))
+
+    def _release(self) -> None:
+        """Drop the messages that all subscribers, including disconnected ones, have consumed."""
+        begin = min(self._needed, self._places[0].offset) if self._places else self._needed
         if done := begin - self.begin:
             self._bytes -= sum(map(len, islice(self._messages, done)))
             del self._messages[:done]
@@ -311,6 +344,9 @@ class _Topic:
     def __init__(self, partitions: list[Partition]) -> None:
         self.partitions = partitions
         self.users = 0
+        self.evictable_size: int | None = None
+        """The number of its messages while it is listed as kept only for disconnected subscribers.
+        """
 
     def is_needed(self) -> bool:
         """Whether the topic is in use, or has messages not just for disconnected subscribers."""
@@ -349,6 +385,10 @@ class Topics:
         self._topics_max = topics_max
         self._bounds = (queue_messages_max, queue_bytes_max, subscriptions_max)
         self._topics: dict[str, _Topic] = {}
+        self._evictable: list[tuple[int, str]] = []
+        """The sizes and names of the topics that are kept only for disconnected subscribers,
+        smallest first.
+        """
         self._forgotten_end = 0
         """The highest end offset of any removed topic. New topics start here, so no offset is
         reused.
@@ -372,10 +412,22 @@ class Topics:
 
     def _remove_if_unused(self, name: str) -> None:
         topic = self._topics[name]
-        if not topic.is_needed() and not any(one.absent_count for one in topic.partitions):
+        self._unlist(name)
+        if topic.is_needed():
+            return
+        if any(one.absent_count for one in topic.partitions):
+            topic.evictable_size = sum(map(len, topic.partitions))
+            insort(self._evictable, (topic.evictable_size, name))
+        else:
             del self._topics[name]
             ends = (partition.end for partition in topic.partitions)
             self._forgotten_end = max(self._forgotten_end, *ends)
+
+    def _unlist(self, name: str) -> None:
+        topic = self._topics[name]
+        if topic.evictable_size is not None:
+            del self._evictable[bisect_left(self._evictable, (topic.evictable_size, name))]
+            topic.evictable_size = None
 
     def partition(self, topic: bytes, metadata: Mapping[str, bytes]) -> Partition:
         """Return the partition for a topic's name, in UTF-8, and metadata.
@@ -404,11 +456,11 @@ class Topics:
 
     def _evict_topic(self) -> None:
         """Remove a topic kept only for disconnected subscribers, or raise `LimitExceeded`."""
-        unneeded = [topic for topic in self._topics.values() if not topic.is_needed()]
-        if not unneeded:
+        while self._evictable and self._topics[name := self._evictable[0][1]].is_needed():
+            self._unlist(name)  # It is in use again.
+        if not self._evictable:
             raise zt.LimitExceeded(f"the broker has {self._topics_max} topics: topics_max")
-        smallest = min(unneeded, key=lambda topic: sum(map(len, topic.partitions)))
-        for partition in smallest.partitions:
+        for partition in self._topics[name].partitions:
             partition.release_places("the broker has too many topics")
 
     def __iter__(self) -> Iterator[Partition]:

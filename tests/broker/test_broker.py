@@ -297,6 +297,27 @@ async def test_a_subscriber_whose_unacknowledged_messages_fill_the_queue_is_cut_
             await anext(batches)
 
 
+def test_subscribers_that_stall_at_different_messages_are_cut_off_at_the_same_time() -> None:
+    clock = MockClock()
+
+    async def main() -> None:
+        async with roles.served(Topics(queue_messages_max=5)) as (broker, peer):
+            partition = broker.topics.partition(b"jobs", {})
+            streams = [await peer.open_stream("subscribe", b"jobs") for _ in range(3)]
+            await roles.until(lambda: partition.subscribers_count == 3)
+            partition.append([b"m"] * 5)
+            for count, stream in enumerate(streams, 2):
+                await roles.take(stream, count)
+            await peer.request("epoch", b"")  # The acknowledgements arrive before its reply.
+            await trio.testing.wait_all_tasks_blocked()
+            assert partition.append([b"m"]) == 0
+            await trio.testing.wait_all_tasks_blocked()
+            clock.jump(5.001)
+            await roles.until(lambda: partition.subscribers_count == 0)
+
+    trio.run(main, clock=clock)
+
+
 def test_a_slow_subscriber_is_cut_off_only_once_it_stalls_and_then_keeps_its_offset() -> None:
     clock = MockClock()
 
