@@ -32,7 +32,7 @@ from __future__ import annotations
 
 import dataclasses
 import logging
-from contextlib import asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -85,6 +85,8 @@ IDLE_SECONDS: Final = 1.0
 two of these periods without a stream.
 """
 
+STOPPING: Final = "the gateway is stopping: use another"
+
 
 class Gateway:
     """Routes the calls that a node receives to brokers. Create one with `open_gateway`."""
@@ -96,6 +98,7 @@ class Gateway:
         """The brokers to which calls are forwarded."""
         self._relays_max = relays_max
         self._relays: set[trio.CancelScope] = set()
+        self._is_stopping = False
         node.handle_prefix("", brokers.forward)
         node.handle_stream("publish", self._relay)
         node.handle_stream("subscribe", self._relay)
@@ -106,6 +109,8 @@ class Gateway:
         return len(self._relays)
 
     async def _relay(self, stream: zt.Stream) -> None:
+        if self._is_stopping:
+            raise zt.ShuttingDown(STOPPING)
         if self.relays_count >= self._relays_max:
             raise zt.Overloaded(f"the gateway relays {self._relays_max} streams: relays_max")
         with trio.CancelScope() as scope:
@@ -119,10 +124,11 @@ class Gateway:
             finally:
                 self._relays.remove(scope)
         if scope.cancelled_caught:
-            raise zt.ShuttingDown("the gateway is stopping: use another")
+            raise zt.ShuttingDown(STOPPING)
 
     def stop_relays(self) -> None:
-        """End all forwarded streams with `ShuttingDown`."""
+        """End all forwarded streams with `ShuttingDown`, and refuse new ones."""
+        self._is_stopping = True
         for relay in self._relays:
             relay.cancel()
 
@@ -174,6 +180,14 @@ async def _acknowledge(source: zt.Stream, sink: zt.Stream) -> None:
         source.acknowledge(count)
 
 
+async def _end_subscription(client: zt.Stream, broker: zt.Stream) -> None:
+    """Have the broker release a subscriber's place if it has left on purpose, or else keep it."""
+    if client.is_closed_by_peer:
+        await broker.__aexit__(None, None, None)  # `close` would see the exception, and abort.
+    else:
+        broker.reset(zt.ConnectionLost("the gateway has lost its client"))
+
+
 class _Upstream:
     """The connection to one broker for the streams of one client."""
 
@@ -181,6 +195,7 @@ class _Upstream:
         self._address = address
         self._dialled = trio.Event()
         self._streams_count = 0
+        self._ended = trio.lowlevel.ParkingLot()
         self._was_used = True
         self._peer: zt.Peer | None = None
 
@@ -188,18 +203,18 @@ class _Upstream:
     async def onward(self, stream: zt.Stream) -> AsyncIterator[zt.Stream]:
         self._streams_count += 1
         try:
-            async with await self._open(stream) as onward:
+            async with AsyncExitStack() as stack:
+                stack.push_async_exit(onward := await self._open(stream))
                 try:
                     yield onward
                 except BaseException:
-                    # Reset the stream instead of closing it, so that the broker treats the
-                    # subscriber as lost and keeps its offset for when it returns.
-                    if stream.subject == "subscribe" and not stream.is_closed_by_peer:
-                        onward.reset(zt.ConnectionLost("the gateway has lost its client"))
+                    if stream.subject == "subscribe":
+                        await _end_subscription(stream, onward)
                     raise
         finally:
             self._streams_count -= 1
             self._was_used = True
+            self._ended.unpark_all()
 
     async def _open(self, stream: zt.Stream) -> zt.Stream:
         with trio.move_on_after(OPEN_TIMEOUT_SECONDS):
@@ -209,14 +224,14 @@ class _Upstream:
             metadata = stream.metadata
             if stream.subject == "subscribe":
                 metadata = {**metadata, SUBSCRIBER_KEY: (stream.peer.node_id or "").encode()}
-            onward = self._peer.open_stream(stream.subject, stream.payload, metadata=metadata)
-            return await onward.__aenter__()
+            return await self._peer.open_stream(stream.subject, stream.payload, metadata=metadata)
         raise zt.Overloaded("the broker did not accept the stream in time")
 
     async def keep(self, node: zt.Node, client: zt.Peer) -> None:
         """Connect to the broker, and wait until the connection is no longer needed.
 
-        That is when dialling has failed, no stream has used it for a while, or the client is gone.
+        That is when dialling has failed, no stream has used it for a while, or the client is gone
+        and the end of each of its streams has been forwarded.
         """
         try:
             self._peer = await node.connect(
@@ -231,6 +246,8 @@ class _Upstream:
             with trio.move_on_after(IDLE_SECONDS):
                 await client.wait_closed()
             is_needed = self._peer is not None and (self._was_used or self._streams_count > 0)
+        while self._peer is not None and self._streams_count > 0:
+            await self._ended.park()
 
     async def aclose(self) -> None:
         if self._peer is not None:

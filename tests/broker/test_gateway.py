@@ -358,6 +358,18 @@ async def test_a_stopping_gateway_finishes_requests_and_ends_streams() -> None:
             resume.set()
 
 
+async def test_a_stream_that_arrives_as_the_gateway_stops_is_refused() -> None:
+    async with (
+        roles.broker() as broker,
+        roles.gateway(broker.node.address) as gateway,
+        roles.client(gateway.node.address) as peer,
+    ):
+        gateway.stop_relays()
+        async with peer.open_stream("subscribe", b"jobs") as stream:
+            with pytest.raises(zt.ShuttingDown, match="the gateway is stopping"):
+                await anext(stream)
+
+
 async def test_a_gateway_without_brokers_or_in_the_wrong_cluster_fails_to_open() -> None:
     with pytest.raises(zt.ConfigurationError, match="address of at least one broker"):
         async with roles.gateway():
