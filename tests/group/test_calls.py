@@ -209,6 +209,70 @@ def test_a_slow_first_attempt_can_still_win_and_cancels_the_hedged_second_attemp
     backend.run(main)
 
 
+@pytest.mark.skipif(not hasattr(trio.Cancelled, "source"), reason="needs Trio 0.31")
+@pytest.mark.parametrize(("is_deadline", "state"), [(True, "ejected"), (False, "healthy")])
+async def test_the_deadline_of_a_cancel_scope_is_a_timeout_and_another_cancellation_is_not(
+    is_deadline, state
+):
+    async with replicas(TRIO) as (group, a, _, _):
+        key, scope = await key_of(group, a), trio.CancelScope()
+
+        async def hang(_):
+            if is_deadline:
+                scope.deadline = trio.current_time()
+            else:
+                scope.cancel()
+            await trio.sleep_forever()
+
+        a.handle("who", hang)
+        with scope:
+            await group.request("who", b"", key=key)
+        counted = group.statistics()[a.address]
+        assert (counted.state, counted.timeouts) == (state, is_deadline)
+
+
+async def test_an_idempotent_request_gets_its_second_attempt_before_a_cancel_scope_expires():
+    async with replicas(TRIO, "ab") as (group, a, _):
+        key = await key_of(group, a)
+        a.handle("who", lambda _: TRIO.sleep_forever())
+        with trio.fail_after(3):
+            assert await responders(group, 1, key=key, idempotent=True, timeout=None) == {"b"}
+
+
+@every_backend
+def test_peer_for_returns_the_peer_that_a_key_selects_or_says_why_there_is_none(backend):
+    async def main():
+        async with replicas(backend) as (group, *nodes):
+            for key in map(str, range(10)):
+                assert {group.peer_for(key).node_id} == await responders(group, 1, key=key)
+            for node in nodes:
+                await node.aclose()
+            await until(lambda: not group.peers)
+            with pytest.raises(zt.ConnectFailed, match=nodes[0].address) as raised:
+                group.peer_for(b"key")
+            assert raised.value.retry_safe
+        with pytest.raises(zt.Closed):
+            group.peer_for(b"key")
+
+    backend.run(main)
+
+
+async def test_a_request_forwarded_to_a_groups_peer_survives_the_drain_of_that_peer():
+    async with replicas(TRIO, "a") as (_, a), open_node(TRIO) as front, TRIO.tasks() as tasks:
+
+        async def restart(_):
+            tasks.start(a.drain)
+            await until(lambda: group.statistics()[a.address].state == "disconnected")
+            await trio.testing.wait_all_tasks_blocked()
+            return b"done"
+
+        a.handle("work", restart)
+        front.handle("work", lambda message: message.forward(group.peer_for("key")))
+        async with zt.open_group(front, [a.address]) as group:
+            await until(lambda: group.peers)
+            assert await (await front.connect(front.address)).request("work", b"") == b"done"
+
+
 def test_group_timeouts_follow_a_mock_clock():
     clock = trio.testing.MockClock()
 
@@ -347,6 +411,27 @@ def test_a_peer_without_credit_does_not_block_sends_to_other_peers(backend):
             assert raised.value.retry_safe
             await until(lambda: 50_001 in got)
             assert len(got) > 150
+            unread.close()
+
+    backend.run(main)
+
+
+@every_backend
+def test_a_busy_sender_never_waits_at_a_peer_without_credit_while_another_has_some(
+    backend, monkeypatch
+):
+    monkeypatch.setattr("ztransport._group.sending.CREDIT_WAIT_SECONDS", 3_600)
+
+    async def main():
+        async with replicas(backend, "ab") as (group, a, b):
+            unread = a.subscribe("note", buffer_bytes_max=0)
+            b.handle("note", lambda _: None)
+            with suppress(zt.DeadlineExceeded):
+                for _ in range(1_000):
+                    await group.peers[a.address].send("note", bytes(5_000), timeout=0.05)
+            for _ in range(10):
+                time.sleep(0.005)  # noqa: ASYNC251
+                await group.send("note", bytes(5_000))
             unread.close()
 
     backend.run(main)

@@ -47,6 +47,38 @@ def test_keys_spread_evenly_and_only_those_of_a_lost_peer_move(count):
     assert owners(balancer) == before
 
 
+def test_new_groups_start_at_any_peer_even_in_a_program_that_seeds_random():
+    def first():
+        random.seed(0)
+        return connected("abc")[0].pick(0, None).name
+
+    assert {first() for _ in range(200)} == set("abc")
+
+
+@pytest.mark.parametrize("key", [None, *KEYS[:10]])
+def test_fallbacks_come_in_the_order_in_which_pick_would_choose_them(key):
+    balancer, *endpoints = connected("abcdefgh")
+    for load, endpoint in enumerate(endpoints):
+        endpoint.running = load
+    for endpoint in endpoints[:2]:
+        balancer.failed(endpoint, 0, is_timeout=True)
+    endpoints[0].is_responsive = True
+    tried = set()
+    for endpoint in balancer.fallbacks(lambda: 0, key, tried):
+        assert endpoint is balancer.pick(0, key, tried)
+        tried.add(endpoint)
+    assert tried == {endpoints[0], *endpoints[2:]}
+
+
+def test_asking_for_the_owner_of_a_key_uses_up_no_trial_call():
+    balancer, a, _, _ = connected("abc")
+    key = KEYS[owners(balancer).index("a")]
+    balancer.failed(a, 0, is_timeout=True)
+    a.is_responsive = True
+    assert balancer.owner(0, key) is balancer.pick(0, key) is not a
+    assert balancer.owner(1, key) is balancer.owner(1, key) is balancer.pick(1, key) is a
+
+
 def test_key_to_peer_assignment_is_stable_across_versions():
     assert "".join(owners(connected("abc")[0])[:24]) == "aaabaabaabbaccbbabcccbba"
 

@@ -127,6 +127,23 @@ def test_a_group_follows_the_cluster_members_that_match_its_where_filter(backend
     backend.run(main)
 
 
+async def test_a_node_at_the_address_of_a_crashed_member_is_not_taken_for_that_member():
+    async with (
+        open_node(TRIO, node_id="own") as own,
+        zt.open_cluster(own, sealing="none") as cluster,
+        zt.open_group(own, cluster, where=lambda member: member.name == "old") as group,
+        open_node(TRIO, node_id="old") as old,
+        zt.open_cluster(named(old), seeds=[own.address], sealing="none"),
+    ):
+        assert await responders(group, 1) == {"old"}
+        old.stop_listening()  # It goes on gossiping, so it stays a member.
+        async with open_node(TRIO, old.address, node_id="new") as new:
+            named(new)
+            await group.peers["old"].aclose()
+            await until(lambda: "belongs to 'new' now" in group.statistics()["old"].last_error)
+            assert group.peers == {}
+
+
 @every_backend
 def test_calls_without_a_usable_peer_wait_and_then_report_each_peers_error(backend):
     async def main():

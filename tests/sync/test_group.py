@@ -1,6 +1,8 @@
 """Groups, multipart messages and listener lifetimes in the blocking API."""
 
 import errno
+import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
@@ -50,6 +52,32 @@ def test_a_group_built_on_cluster_membership_closes_with_its_node(nodes):
     assert group.request("who", b"", key="k", idempotent=True) == b"a"
     nodes[0].close()
     assert group.peers == {}
+
+
+def test_a_blocking_gateway_forwards_to_the_peer_that_a_key_selects(nodes):
+    with open_node() as front, zt.open_group(front, [node.address for node in nodes]) as group:
+        front.handle("who", lambda message: message.forward(group.peer_for(message.payload)))
+        peer = nodes[0].connect(front.address)
+        for key in (b"%d" % number for number in range(10)):
+            assert peer.request("who", key) == group.request("who", b"", key=key)
+
+
+@pytest.mark.parametrize("closed", ["group", "node"])
+def test_a_running_call_outlasts_the_end_of_its_groups_block_or_of_its_nodes(nodes, closed):
+    began = threading.Event()
+
+    def slow(_):
+        began.set()
+        time.sleep(0.1)
+        return b"done"
+
+    nodes[0].handle("slow", slow)
+    with open_node(None) as client, ThreadPoolExecutor(1) as threads:
+        group = zt.open_group(client, [nodes[0].address])
+        with group if closed == "group" else client:
+            reply = threads.submit(group.request, "slow", b"")
+            began.wait()
+        assert reply.result() == b"done"
 
 
 def test_zt_timeout_bounds_a_groups_wait_for_a_reachable_peer():

@@ -10,13 +10,14 @@ from __future__ import annotations
 
 import hashlib
 import math
+import random
 from collections import deque
 from operator import attrgetter
 from typing import TYPE_CHECKING, Final, Generic, TypeVar
 from zlib import crc32
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable
+    from collections.abc import Callable, Collection, Iterable, Iterator
 
 FAILURES_MAX: Final = 5
 """Consecutive failures that eject an endpoint."""
@@ -31,6 +32,9 @@ HEALTHY_SHARE_MIN: Final = 1 / 3
 """The minimum share of the connected endpoints that ejection leaves in service."""
 
 _LOAD: Final = attrgetter("running")
+
+_RANDOM: Final = random.SystemRandom()
+"""Independent of `random.seed`, which would make all copies of a program start at the same peer."""
 
 
 class Endpoint:
@@ -69,17 +73,31 @@ class Balancer(Generic[Item]):
         """Make a newly connected peer eligible for calls.
 
         If it was ejected for failures, it stays so, but its handshake shows that it responds, so it
-        may get a trial call at once.
+        may get a trial call at once. Its place in the round robin is random, so that short-lived
+        clients do not all start at the same peer.
         """
         endpoint.is_connected = endpoint.is_responsive = True
         endpoint.trial_at = -math.inf
-        (self._ejected if endpoint.is_ejected else self.healthy).append(endpoint)
+        endpoints = self._ejected if endpoint.is_ejected else self.healthy
+        endpoints.insert(_RANDOM.randint(0, len(endpoints)), endpoint)
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether no peer is connected."""
+        return not self.healthy and not self._ejected
 
     def disconnected(self, endpoint: Item) -> None:
         """Stop choosing a peer whose connection has ended."""
         if endpoint.is_connected:
             endpoint.is_connected = False
             (self._ejected if endpoint.is_ejected else self.healthy).remove(endpoint)
+
+    def clear(self) -> None:
+        """Stop choosing any peer."""
+        for endpoint in (*self.healthy, *self._ejected):
+            endpoint.is_connected = False
+        self.healthy.clear()
+        self._ejected.clear()
 
     def pick(self, now: float, key: bytes | None, tried: Collection[Item] = ()) -> Item | None:
         """Choose the least busy peer, or the one that ``key`` hashes to. Ties go round robin."""
@@ -90,13 +108,40 @@ class Balancer(Generic[Item]):
             return _owner(healthy, key)
         healthy.rotate()
         best = healthy[0]
+        if not best.running:
+            return best
         for endpoint in healthy:  # For a few endpoints, this is twice as fast as `min` with a key.
             if endpoint.running < best.running:
                 best = endpoint
         return best
 
+    def owner(self, now: float, key: bytes) -> Item | None:
+        """Return the peer that `pick` would choose for ``key``, without starting a trial."""
+        candidates = self._candidates(now, key, ()) if self._ejected else self.healthy
+        return _owner(candidates, key) if candidates else None
+
+    def fallbacks(
+        self, now: Callable[[], float], key: bytes | None, tried: Collection[Item]
+    ) -> Iterator[Item]:
+        """Choose peers for the retries of one call, which adds each to ``tried``.
+
+        Unlike repeated calls of `pick`, it ranks the peers once, so a call that fails everywhere
+        costs no more than sorting them.
+        """
+        while candidates := self._candidates(now(), key, tried):
+            ranked = sorted(candidates, key=_LOAD if key is None else _descending_score(key))
+            for endpoint, was_ejected in [(each, each.is_ejected) for each in ranked]:
+                if endpoint.is_connected and endpoint.is_ejected == was_ejected:
+                    yield _chosen(endpoint, now())
+
     def _pick_degraded(self, now: float, key: bytes | None, tried: Collection[Item]) -> Item | None:
-        self.healthy.rotate()
+        if not (candidates := self._candidates(now, key, tried)):
+            return None
+        return _chosen(min(candidates, key=_LOAD) if key is None else _owner(candidates, key), now)
+
+    def _candidates(self, now: float, key: bytes | None, tried: Collection[Item]) -> list[Item]:
+        """Return the peers that are equally eligible for a call, in round-robin order."""
+        self.healthy.rotate(key is None)
         healthy = [each for each in self.healthy if each not in tried]
         ejected = [each for each in self._ejected if each not in tried]
         responsive = [each for each in ejected if each.is_responsive]
@@ -104,13 +149,7 @@ class Balancer(Generic[Item]):
         preferred = (due or healthy) if key is None else due + healthy
         # An ejected peer that has not replied to a probe may be frozen, so it is used only if no
         # other peer is connected.
-        candidates = preferred or responsive or ([] if self.healthy else ejected)
-        if not candidates:
-            return None
-        chosen = min(candidates, key=_LOAD) if key is None else _owner(candidates, key)
-        if chosen.is_ejected:
-            chosen.is_on_trial, chosen.trial_at = True, now + chosen.ejection_seconds
-        return chosen
+        return preferred or responsive or ([] if self.healthy else ejected)
 
     def succeeded(self, endpoint: Item) -> None:
         """Record that a peer has replied to a call.
@@ -168,6 +207,13 @@ class Balancer(Generic[Item]):
             self.healthy.append(endpoint)
 
 
+def _chosen(endpoint: Item, now: float) -> Item:
+    """Note that an endpoint gets a call. If it is ejected, that call is its trial."""
+    if endpoint.is_ejected:
+        endpoint.is_on_trial, endpoint.trial_at = True, now + endpoint.ejection_seconds
+    return endpoint
+
+
 def _begin_ejection(endpoint: Endpoint, now: float, seconds: float) -> None:
     endpoint.is_ejected = True
     endpoint.is_responsive = endpoint.is_on_trial = False
@@ -186,3 +232,9 @@ def _owner(endpoints: Iterable[Item], key: bytes) -> Item:
         if score > highest:
             best, highest = endpoint, score
     return best
+
+
+def _descending_score(key: bytes) -> Callable[[Endpoint], int]:
+    """Return a sort key that puts the `_owner` of ``key`` first, and its successors after it."""
+    hashed = crc32(key, 1)
+    return lambda endpoint: -(hashed * endpoint.multiplier & 0xFFFF_FFFF_FFFF_FFFF)

@@ -13,7 +13,8 @@ if TYPE_CHECKING:
 
     from ztransport._core.peer import Metadata
     from ztransport._group.calls import Call
-    from ztransport._group.pool import Replica, Tasks
+    from ztransport._group.pool import Tasks
+    from ztransport._group.replica import Replica
 
 Result = TypeVar("Result")
 
@@ -31,7 +32,7 @@ async def at_replica(
         while replica.is_pending and await pool.wait(pool.changed, call.left()):
             pass
         if not replica.is_connected:
-            return call.final(replica.unreachable())
+            return call.final(pool.unreachable(replica))
         try:
             return await attempt()
         except ConfigurationError:
@@ -55,14 +56,20 @@ class Broadcast:
 
     async def run(self, tasks: Tasks, quorum: int | None) -> dict[str, bytes | Error]:
         """Return the results once ``quorum`` replicas have replied, or all requests have ended."""
-        replicas = list(self._call.pool.replicas.values())
+        pool = self._call.pool
+        replicas = list(pool.replicas.values())
         for replica in replicas:
             tasks.start(self._request, replica)
         needed = quorum or len(replicas)
         while self._caller_error is None:
             if self._replies >= needed or len(self._results) == len(replicas):
                 return dict(self._results)
-            await self._progress.wait()
+            if pool.is_closed:
+                # The tasks may never report: they are cancelled when the loop's last node closes.
+                self._call.has_run = True
+                closed = {each.name: self._call.final(pool.closed_error()) for each in replicas}
+                return {**closed, **self._results}
+            await pool.wait(self._progress)
         raise self._caller_error
 
     async def _request(self, replica: Replica) -> None:

@@ -20,11 +20,13 @@ from ztransport._group.retries import retry_cost
 from ztransport.config import COUNT_MAX, check_seconds
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
+    from typing import Self
 
     from ztransport._core.peer import Metadata, Peer
     from ztransport._core.stream import Stream
-    from ztransport._group.pool import Pool, Replica
+    from ztransport._group.pool import Pool
+    from ztransport._group.replica import Replica
     from ztransport._group.retries import Cost
     from ztransport._ztransport import Waiter
 
@@ -40,7 +42,10 @@ TRANSIENT: Final = (ConnectionLost, DeadlineExceeded, Overloaded, ShuttingDown)
 
 
 class Call:
-    """The state of a call over all its attempts."""
+    """The state of a call over all its attempts.
+
+    In its ``with`` block the call counts as running, so the group's block waits for it.
+    """
 
     def __init__(
         self,
@@ -57,11 +62,23 @@ class Call:
         self.timeout = timeout
         self.deadline = math.inf if timeout is None else began + check_seconds("timeout", timeout)
         self.idempotent = idempotent
-        self.tried: tuple[Replica, ...] = ()
+        self.tried: set[Replica] = set()
         self.has_run = False
         """Whether an attempt that has not replied may have reached a handler."""
         self._attempts = 0
         self._error: Error | None = None
+        self._fallbacks: Iterator[Replica] | None = None
+
+    def __enter__(self) -> Self:
+        if self.pool.is_closing:
+            raise self.final(self.pool.closed_error())
+        self.pool.running += 1
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.pool.running -= 1
+        if self.pool.is_closing:
+            self.pool.changed.ring()
 
     def left(self) -> float:
         """Return the seconds until the deadline."""
@@ -76,7 +93,7 @@ class Call:
     async def next_replica(self) -> Replica:
         """Choose the replica for the next attempt, and wait for a connection if there is none."""
         pool = self.pool
-        while (replica := pool.balancer.pick(pool.now(), self.key, self.tried)) is None:
+        while (replica := self._pick()) is None:
             if not any(each.is_connected for each in self.tried):
                 await self.wait_for_connection()
             elif self._may_try_again():
@@ -84,8 +101,15 @@ class Call:
             else:
                 assert self._error is not None
                 raise self.final(copy.copy(self._error))
-            self.tried = ()
+            self.tried, self._fallbacks = set(), None
         return replica
+
+    def _pick(self) -> Replica | None:
+        pool = self.pool
+        if not self.tried:
+            return pool.balancer.pick(pool.now(), self.key)
+        self._fallbacks = self._fallbacks or pool.balancer.fallbacks(pool.now, self.key, self.tried)
+        return next(self._fallbacks, None)
 
     def _may_try_again(self) -> bool:
         is_transient = isinstance(self._error, TRANSIENT)
@@ -94,8 +118,8 @@ class Call:
     async def wait_for_connection(self) -> None:
         """Wait until a replica is connected. Raises `DeadlineExceeded` with the reasons."""
         pool = self.pool
-        while not any(each.is_connected for each in pool.replicas.values()):
-            if pool.is_closed:
+        while pool.balancer.is_empty:
+            if pool.is_closing:
                 raise self.final(pool.closed_error())
             if not await pool.wait(pool.changed, self.left()):
                 raise self.final(pool.no_peer())
@@ -120,7 +144,7 @@ class Call:
             return False
         replica.retries += 1
         if replica.is_connected:
-            self.tried += (replica,)
+            self.tried.add(replica)
             self._attempts += 1
             # Keep a copy of the error, which has no traceback. The original's would hold this call
             # and its payload in a reference cycle.
@@ -167,10 +191,9 @@ class StreamCall(Call):
     async def next_replica(self) -> Replica:
         """Choose the replica with the fewest streams."""
         chosen = await super().next_replica()
-        if self.key is not None or chosen.is_ejected:
+        if self.key is not None or self.tried or chosen.is_ejected:
             return chosen
-        others = [each for each in self.pool.balancer.healthy if each not in self.tried]
-        return min([chosen, *others], key=_streams)
+        return min([chosen, *self.pool.balancer.healthy], key=_streams)
 
 
 def _streams(replica: Replica) -> int:
@@ -205,12 +228,19 @@ async def _expire(pool: Pool, peer: Peer, waiter: Waiter, deadline: float) -> No
     peer._interrupt(waiter, DeadlineExceeded("no answer before the deadline"))
 
 
-def abandon(pool: Pool, replica: Replica, waiter: Waiter | None) -> None:
-    """End an attempt whose task was cancelled."""
+def abandon(pool: Pool, replica: Replica, waiter: Waiter | None, cause: BaseException) -> None:
+    """End an attempt at a request whose task was cancelled."""
     if waiter is not None:
         waiter.cancel()
+        report_deadline(pool, replica, cause)
         # Probe the peer: if callers only ever cancel, no timeout would reveal that it is frozen.
         pool.probe(replica)
+
+
+def report_deadline(pool: Pool, replica: Replica, cause: BaseException) -> None:
+    """Count a cancellation as a timeout at ``replica`` if a Trio cancel scope has expired."""
+    if getattr(cause, "source", None) == "deadline":  # `trio.Cancelled` has it since Trio 0.31.
+        pool.report(replica, DeadlineExceeded("no answer before the deadline of a cancel scope"))
 
 
 async def open_stream(
@@ -252,6 +282,9 @@ async def open_stream(
             pool.report(replica, error)
             if not call.retries(replica, error):
                 raise
+        except BaseException as cause:
+            report_deadline(pool, replica, cause)
+            raise
         else:
             pool.queued(replica)
             return stream
@@ -276,8 +309,8 @@ async def ask(
     except Error as error:
         call.report(replica, peer, error)
         raise
-    except BaseException:
-        abandon(pool, replica, waiter)
+    except BaseException as cause:
+        abandon(pool, replica, waiter, cause)
         raise
     finally:
         replica.running -= 1

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import functools
 import math
 from collections.abc import Sequence
 from contextlib import suppress
@@ -14,11 +13,12 @@ from ztransport._core.node import Node
 from ztransport._core.opening import Opening
 from ztransport._core.sending import pause_if_due
 from ztransport._core.stream import NO_PAYLOAD
-from ztransport._errors import ConfigurationError, DeadlineExceeded, Error
-from ztransport._group.broadcast import Broadcast, at_replica
+from ztransport._errors import ConfigurationError, Error
+from ztransport._group.broadcast import Broadcast
 from ztransport._group.calls import Call, StreamCall, abandon, begin, open_stream
 from ztransport._group.hedging import Hedger, Superseded
-from ztransport._group.pool import STOP_SECONDS, Pool, Replica, Tasks
+from ztransport._group.pool import STOP_SECONDS, Pool, Tasks
+from ztransport._group.sending import send_to_all, send_to_one
 from ztransport._group.sources import first_dials, source_of
 from ztransport.config import (
     COUNT_MAX,
@@ -42,11 +42,6 @@ if TYPE_CHECKING:
 
 FIRST_DIAL_SECONDS: Final = 1.0
 """How long `open_group` waits for its first connection attempts to end."""
-
-CREDIT_WAIT_SECONDS: Final = 0.1
-"""How long a one-way message without a routing key waits for flow-control credit at one peer before
-it tries the others again.
-"""
 
 
 class _ForOpening(float):
@@ -84,8 +79,16 @@ class Group:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        """Close the group."""
-        await self.aclose()
+        """Refuse new calls, let the running ones finish, and close the group.
+
+        Running calls and open streams get the node's ``drain_timeout``, even if this task is
+        cancelled.
+        """
+        stragglers_due = self._pool.now() + DRAIN_TIMEOUT_SECONDS
+        try:
+            await self._pool.drain()
+        finally:
+            await self._close(stragglers_due - self._pool.now())
 
     @property
     def peers(self) -> dict[str, Peer]:
@@ -96,11 +99,25 @@ class Group:
         peers = {name: replica.peer for name, replica in self._pool.replicas.items()}
         return {name: peer for name, peer in peers.items() if peer and peer._takes_calls}
 
+    def peer_for(self, key: bytes | str) -> Peer:
+        """Return the peer that ``key`` selects now, as in ``message.forward(group.peer_for(key))``.
+
+        Calls that go to it directly are not retried, and do not count towards its health. A peer
+        ends with its connection: look it up for each call.
+
+        Raises `ConnectFailed` if no peer is connected.
+        """
+        pool, hashed = self._pool, _key_bytes(key)
+        while not pool.is_closing and (replica := pool.balancer.owner(pool.now(), hashed)):
+            with suppress(Error):  # If its connection has just ended, the key moves on.
+                return pool.usable(replica)
+        raise pool.closed_error() if pool.is_closing else pool.disconnected_error()
+
     def statistics(self) -> dict[str, GroupPeerStatistics]:
         """Return the state and the counters of each peer, connected or not, by name."""
         return {name: replica.statistics() for name, replica in self._pool.replicas.items()}
 
-    async def request(  # noqa: C901 - the hot path, in one frame
+    async def request(  # noqa: C901, PLR0915 - the hot path, in one frame
         self,
         subject: str,
         payload: Payload,
@@ -117,7 +134,8 @@ class Group:
         A `retry_safe` error is retried at another peer. An ``idempotent`` request is also retried
         after a lost connection, and gets a second attempt if half of ``timeout`` passes without a
         reply. ``timeout`` covers all attempts. Retries that add load are limited to a fifth of the
-        calls; beyond that, the error is raised.
+        calls; beyond that, the error is raised. The deadline of a Trio cancel scope counts as a
+        timeout.
 
         Raises what `Peer.request` does. The error is `retry_safe` only if no attempt has run.
         """
@@ -125,47 +143,56 @@ class Group:
         # Copy a mutable payload, so that every retry sends the same bytes.
         payload = payload if type(payload) is bytes else snapshot(payload)
         key = key if key is None or type(key) is bytes else _key_bytes(key)
+        if pool.is_closing:
+            raise self._call(subject, key, None).final(pool.closed_error())
         pool.budget.calls += 1
         now = pool.now()
         replica = pool.balancer.pick(now, key)
-        while True:
-            if replica is None:
-                call = call or Call(pool, subject, key, now, timeout, idempotent)
-                replica = await call.next_replica()
-                now, timeout = pool.now(), call.left()
-            # This inlines `calls.ask`: another coroutine would add a fifth to the cost of a
-            # request.
-            peer, waiter = replica.peer, None
-            try:
-                waiter = begin(pool, replica, subject, payload, timeout, metadata)
-                if idempotent and timeout is not None:
-                    attempt = now, timeout, replica, peer, subject, key, payload, metadata
-                    self._hedger.watch(waiter, attempt)
-                await (waiter.future or waiter)  # asyncio awaits its own futures fastest.
-                reply: bytes = waiter.unwrap()
-            except Error as error:
-                call = call or Call(pool, subject, key, now, timeout, idempotent)
-                call.has_run |= self._hedger.has_backup(waiter)
-                call.report(replica, peer, error)
-                # The deadline of an enclosing Trio cancel scope is sent with the request. If that
-                # has expired, raise the cancellation instead of retrying.
-                await _loop.running().raise_if_cancelled()
-                if not call.retries(replica, error):
+        pool.running += 1
+        try:
+            while True:
+                if replica is None:
+                    call = call or Call(pool, subject, key, now, timeout, idempotent)
+                    replica = await call.next_replica()
+                    now, timeout = pool.now(), call.left()
+                # This inlines `calls.ask`: another coroutine would add a fifth to the cost of a
+                # request.
+                peer, waiter = replica.peer, None
+                try:
+                    waiter = begin(pool, replica, subject, payload, timeout, metadata)
+                    if idempotent:
+                        left = self._hedger.seconds_left(timeout)
+                        attempt = now, left, replica, peer, subject, key, payload, metadata
+                        self._hedger.watch(waiter, attempt)
+                    await (waiter.future or waiter)  # asyncio awaits its own futures fastest.
+                    reply: bytes = waiter.unwrap()
+                except Error as error:
+                    call = call or Call(pool, subject, key, now, timeout, idempotent)
+                    call.has_run |= self._hedger.has_backup(waiter)
+                    call.report(replica, peer, error)
+                    # The deadline of an enclosing Trio cancel scope is sent with the request. If
+                    # that has expired, raise the cancellation instead of retrying.
+                    await _loop.running().raise_if_cancelled()
+                    if not call.retries(replica, error):
+                        raise
+                except Superseded as superseded:
+                    return superseded.result()
+                except BaseException as cause:
+                    abandon(pool, replica, waiter, cause)
                     raise
-            except Superseded as superseded:
-                return superseded.result()
-            except BaseException:
-                abandon(pool, replica, waiter)
-                raise
-            else:
-                if replica.failures:
-                    pool.balancer.succeeded(replica)
-                return reply
-            finally:
-                replica.running -= 1
-                if idempotent:
-                    self._hedger.forget(waiter)
-            replica = None
+                else:
+                    if replica.failures:
+                        pool.balancer.succeeded(replica)
+                    return reply
+                finally:
+                    replica.running -= 1
+                    if idempotent:
+                        self._hedger.forget(waiter)
+                replica = None
+        finally:
+            pool.running -= 1
+            if pool.is_closing:
+                pool.changed.ring()
 
     async def request_all(
         self,
@@ -187,11 +214,11 @@ class Group:
         """
         if quorum is not None:
             check_range("quorum", quorum, 1, COUNT_MAX)
-        call = self._call(subject, None, timeout)
-        kept = list(metadata) if isinstance(metadata, Sequence) else metadata and {**metadata}
-        broadcast = Broadcast(call, snapshot(payload), kept)
-        await call.wait_for_connection()
-        return await broadcast.run(self._broadcasts, quorum)
+        with self._call(subject, None, timeout) as call:
+            kept = list(metadata) if isinstance(metadata, Sequence) else metadata and {**metadata}
+            broadcast = Broadcast(call, snapshot(payload), kept)
+            await call.wait_for_connection()
+            return await broadcast.run(self._broadcasts, quorum)
 
     async def send(
         self,
@@ -207,56 +234,8 @@ class Group:
         Returns when the message is queued. It is never sent again, so it is lost if that peer
         fails. After ``timeout`` seconds it raises `DeadlineExceeded` and has sent nothing.
         """
-        call = self._call(subject, key, timeout)
-        while True:
-            replica = await call.next_replica()
-            try:
-                if call.key is not None:
-                    return await self._send(call, replica, payload, metadata, call.left())
-                if self._send_to_any(replica, subject, payload, metadata):
-                    return None
-                seconds = min(call.left(), CREDIT_WAIT_SECONDS)
-                return await self._send(call, replica, payload, metadata, seconds)
-            except Error as error:
-                is_still_waiting = isinstance(error, DeadlineExceeded) and call.left() > 0
-                if not is_still_waiting and not call.retries(replica, error):
-                    raise
-
-    def _send_to_any(
-        self, first: Replica, subject: str, payload: Payload, metadata: Metadata | None
-    ) -> bool:
-        """Send to the first peer with flow-control credit; return whether there was one.
-
-        Errors are ignored here. The caller then waits at one peer, which reports them.
-        """
-        for replica in (first, *self._pool.balancer.healthy):
-            with suppress(Error):
-                if self._pool.usable(replica)._send(subject, payload, metadata):
-                    self._pool.queued(replica)
-                    return True
-        return False
-
-    async def _send(
-        self,
-        call: Call,
-        replica: Replica,
-        payload: Payload,
-        metadata: Metadata | None,
-        seconds: float,
-    ) -> None:
-        peer = self._pool.usable(replica)
-        replica.running += 1
-        try:
-            await peer.send(call.subject, payload, metadata=metadata, timeout=seconds)
-        except Error as error:
-            # A timeout of the short wait for flow-control credit is backpressure, and does not
-            # count against the peer.
-            if not isinstance(error, DeadlineExceeded) or call.key is not None:
-                self._pool.report(replica, error)
-            raise
-        finally:
-            replica.running -= 1
-        self._pool.queued(replica)
+        with self._call(subject, key, timeout) as call:
+            await send_to_one(call, payload, metadata)
 
     async def send_all(
         self,
@@ -271,25 +250,8 @@ class Group:
         Returns by name `None` where the message was queued, and otherwise the `Error`. A peer
         without credit does not delay the message to those that have some.
         """
-        call = self._call(subject, None, timeout)
-        await pause_if_due(self._pool.node.engine)
-        await call.wait_for_connection()
-        results: dict[str, Error | None] = {}
-        replicas = list(self._pool.replicas.values())
-        for replica in replicas:
-            with suppress(Error):
-                self._pool.usable(replica).send_nowait(subject, payload, metadata)
-                self._pool.queued(replica)
-                results[replica.name] = None
-
-        async def send(replica: Replica) -> None:
-            await self._send(call, replica, payload, metadata, call.left())
-
-        for replica in replicas:
-            if replica.name not in results:
-                attempt = functools.partial(send, replica)
-                results[replica.name] = await at_replica(call, replica, attempt)
-        return results
+        with self._call(subject, None, timeout) as call:
+            return await send_to_all(call, payload, metadata)
 
     def open_stream(
         self,
@@ -323,11 +285,11 @@ class Group:
         body = payload if payload is NO_PAYLOAD else snapshot(payload)
 
         async def opened() -> Stream:
-            await pause_if_due(self._pool.node.engine)
             now = self._pool.now()
-            call = StreamCall(self._pool, subject, _hashed(key), now, timeout)
-            deadline = math.inf if call_timeout is None else now + call_timeout
-            return await open_stream(call, body, metadata, deadline)
+            with StreamCall(self._pool, subject, _hashed(key), now, timeout) as call:
+                await pause_if_due(self._pool.node.engine)
+                deadline = math.inf if call_timeout is None else now + call_timeout
+                return await open_stream(call, body, metadata, deadline)
 
         return Opening(opened)
 
@@ -338,12 +300,16 @@ class Group:
         """Close the group and its connections, even if this task is cancelled.
 
         The slower requests of `request_all` first get up to five seconds. Other running calls and
-        streams fail with `Closed`; queued one-way messages are still delivered.
+        streams fail with `Closed`, whereas the end of the group's block lets them finish. Queued
+        one-way messages are still delivered.
         """
+        await self._close(DRAIN_TIMEOUT_SECONDS)
+
+    async def _close(self, stragglers_seconds: float) -> None:
         if self._pool.is_closed:
             return
         try:
-            await self._broadcasts.join(DRAIN_TIMEOUT_SECONDS)
+            await self._broadcasts.join(stragglers_seconds)
         finally:
             self._pool.close()
         await self._pool.tasks.join(STOP_SECONDS)

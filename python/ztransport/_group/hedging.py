@@ -19,7 +19,8 @@ if TYPE_CHECKING:
     from typing import TypeAlias
 
     from ztransport._core.peer import Metadata, Peer
-    from ztransport._group.pool import Pool, Replica
+    from ztransport._group.pool import Pool
+    from ztransport._group.replica import Replica
     from ztransport._ztransport import Waiter
 
     Attempt: TypeAlias = tuple[
@@ -68,10 +69,17 @@ class Hedger:
         """The requests that have been unanswered for half of their timeout, moved here from
         ``_attempts``.
         """
+        self._scope_deadline = pool.node._driver.scope_deadline
         self._scan_at = math.inf
         self._rescheduled = Bell(pool.node.engine)
-        pool.bells.append(self._rescheduled)
         pool.tasks.start(self._run)
+
+    def seconds_left(self, timeout: float | None) -> float:
+        """Return a request's timeout, or the time that Trio's cancel scopes leave it if less."""
+        left = math.inf if timeout is None else timeout
+        if (deadline := self._scope_deadline()) == math.inf:
+            return left
+        return min(left, max(deadline - self._pool.node._driver.now(), 0.0))
 
     def watch(self, waiter: Waiter, attempt: Attempt) -> None:
         """Schedule a duplicate of this request for when half of its timeout has passed."""
@@ -128,7 +136,7 @@ class _Race:
         """
         if now >= self._due:
             call, silent = self._call, self._silent
-            replica = call.pool.balancer.pick(now, call.key, [silent, *self.backups])
+            replica = call.pool.balancer.pick(now, call.key, {silent, *self.backups})
             if replica is not None and call.withdraw_retry(silent):
                 silent.retries += 1
                 self.backups.append(replica)

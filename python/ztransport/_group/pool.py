@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import copy
 import itertools
+import math
 import random
 import time
-from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakSet
 
 from ztransport._errors import (
@@ -22,16 +22,17 @@ from ztransport._errors import (
     ShuttingDown,
 )
 from ztransport._group import health
-from ztransport._group.balancer import Balancer, Endpoint
+from ztransport._group.balancer import Balancer
+from ztransport._group.replica import Replica, described
 from ztransport._group.retries import RetryBudget
-from ztransport._group.statistics import GroupPeerStatistics
 from ztransport._ztransport import Bell
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Mapping
+    from collections.abc import Awaitable, Callable, Iterator, Mapping
 
     from ztransport._core.node import Node
     from ztransport._core.peer import Metadata, Peer
+    from ztransport._group.replica import Target
     from ztransport._log import Log
     from ztransport.config import GroupProtocol
 
@@ -46,76 +47,15 @@ with `NoHandler`.
 
 PROBE_SECONDS: Final = 1.0
 
+POLL_SECONDS: Final = 0.02
+"""The interval of checks for the end of streams and forwarded calls, which no event reports."""
+
 STOP_SECONDS: Final = 1.0
 """How long closing waits for the pool's tasks, which normally end in the next loop iteration."""
 
 PEER_FAILURES: Final = (ConnectionLost, DeadlineExceeded, HandlerFailure, Overloaded, ShuttingDown)
 """Errors that count against a peer's health. Any other error is blamed on the call, not the peer.
 """
-
-
-class Target(NamedTuple):
-    """The address and identity of a replica. If any field changes, it counts as a new replica."""
-
-    address: str
-    server_name: str | None = None
-    generation: int = 0
-
-
-class Replica(Endpoint):
-    """One peer of a group, over all its connections."""
-
-    def __init__(self, name: str, target: Target) -> None:
-        super().__init__(name)
-        self.target = target
-        self.peer: Peer | None = None
-        """The connection in use, or the one being dialled."""
-        self.spares: list[Peer] = []
-        """More connections, for when `peer` is at a gRPC server's limit of concurrent calls."""
-        self.is_widening = False
-        self.health: health.Health = "serving"
-        self.is_pending = True
-        """Whether the replica's first dial, or its first since a lost connection, is still running.
-        """
-        self.is_removed = False
-        self.is_probed = False
-        self.last_error: Error | None = None
-        self.calls = self.errors = self.timeouts = self.ejections = 0
-        self.retries = self.retries_denied = 0
-
-    def connection(self) -> Peer | None:
-        """Return the connection for the next call."""
-        if self.spares and self.peer is not None and not self.peer._has_capacity:
-            usable = (each for each in self.spares if each._takes_calls and each._has_capacity)
-            return next(usable, self.peer)
-        return self.peer
-
-    def note_error(self, error: Error) -> None:
-        """Keep an error without its traceback, whose frames hold payloads and connections."""
-        self.last_error = copy.copy(error)
-
-    def unreachable(self) -> Error:
-        """Return the error of a call that was not sent because there is no connection."""
-        error = self.last_error
-        if error is None or not error.retry_safe or self.is_pending:
-            return ConnectFailed(f"{self.name} is not connected")
-        return copy.copy(error)
-
-    def statistics(self) -> GroupPeerStatistics:
-        """Return the state and the counters."""
-        return GroupPeerStatistics(
-            state=("ejected" if self.is_ejected else "healthy")
-            if self.is_connected
-            else "disconnected",
-            calls_in_flight=self.running,
-            calls=self.calls,
-            errors=self.errors,
-            timeouts=self.timeouts,
-            retries=self.retries,
-            retries_denied=self.retries_denied,
-            ejections=self.ejections,
-            last_error="" if self.last_error is None else _described(self.last_error),
-        )
 
 
 class Tasks:
@@ -127,11 +67,12 @@ class Tasks:
         self._ended = Bell(node.engine)
 
     def start(self, function: Callable[..., Awaitable[None]], *arguments: Any) -> None:
-        """Start a task, which must not raise."""
+        """Start a task, which must raise nothing but the `Closed` of a wait."""
 
         async def run() -> None:
             try:
-                await function(*arguments)
+                with suppress(Closed):
+                    await function(*arguments)
             finally:
                 self._count -= 1
                 if self._count == 0:
@@ -143,7 +84,7 @@ class Tasks:
     async def join(self, seconds: float) -> None:
         """Wait until all have ended, for at most ``seconds``, even if this task is cancelled."""
         if self._count:
-            await self._node._driver.wait_bounded(self._ended.wait(), seconds, shield=True)
+            await _outlast(self._node, self._ended, seconds)
 
 
 class Pool:
@@ -152,6 +93,8 @@ class Pool:
     It does not use the node's pooled connections, which hold calls back while they reconnect. An
     unpooled connection also closes with its last reference, so one that is dropped here first
     serves its running calls and streams to their end.
+
+    The pool owns every wait of its group: `close` ends them all, and `wait` then raises.
     """
 
     def __init__(self, node: Node, name: str, protocol: GroupProtocol = "zt/1") -> None:
@@ -178,13 +121,16 @@ class Pool:
         closes.
         """
         self.source_error = ""
+        self.running = 0
+        """The calls of the group that have not returned, in any attempt or between two."""
+        self.is_closing = False
+        """Whether new calls are refused. Running ones continue until `is_closed`."""
         self.is_closed = False
         self._closed = Bell(node.engine)
-        self.bells = [self.changed, self._closed]
-        """The notifiers that the pool's tasks wait on. Closing the pool wakes the waiters of all of
-        them.
-        """
+        self._waits: dict[object, Bell] = {}
         self._peers: WeakSet[Peer] = WeakSet()
+        self._checked: list[Peer] = []
+        """The connection of each probe or health check that is outstanding."""
         node._memberships.add(self)
 
     def update(self, targets: Mapping[str, Target]) -> None:
@@ -206,16 +152,52 @@ class Pool:
         if (peer := replica.peer) is not None:
             (peer._retire if peer.is_up else peer._close)()
 
+    async def drain(self) -> None:
+        """Refuse new calls, and wait for running calls and streams, even if this task is cancelled.
+
+        Calls that wait for a connection fail at once. The node's ``drain_timeout`` bounds the wait.
+        """
+        if self.is_closed:
+            return
+        self.is_closing = True
+        self.changed.ring()
+        idle = Bell(self.node.engine)
+
+        async def until_idle() -> None:
+            while self._is_busy():
+                await self.wait(self.changed, POLL_SECONDS)
+            idle.ring()
+
+        if self._is_busy():
+            self.tasks.start(until_idle)
+            await _outlast(self.node, idle, self.node._drain_timeout)
+
+    def _is_busy(self) -> bool:
+        if self.is_closed:
+            return False
+        # Under a mock clock, polling might never see the end of a stream.
+        return self.running > 0 or (self.is_real_time and any(map(self._is_used, self._peers)))
+
+    def _is_used(self, peer: Peer, *, with_streams: bool = True) -> bool:
+        """Whether a connection carries anything but the pool's own probe or health check."""
+        try:
+            counted = peer.statistics()
+        except Error:
+            return False
+        calls = counted.requests_in_flight + counted.pending_calls - self._checked.count(peer)
+        return calls > 0 or (with_streams and counted.streams_open > 0)
+
     def close(self) -> None:
         """Close all connections. Running calls fail, and queued one-way messages are delivered."""
         if self.is_closed:
             return
-        self.is_closed = True
+        self.is_closed = self.is_closing = True
         self.node._memberships.discard(self)
+        self.balancer.clear()
         self.update({})
         for peer in list(self._peers):
             peer._close()
-        for bell in self.bells:
+        for bell in set(self._waits.values()):
             bell.ring()
 
     _node_closed = close
@@ -224,9 +206,18 @@ class Pool:
         """Return the error of a call after `close`."""
         return Closed("this side closed the group or its node")
 
-    async def wait(self, bell: Bell, seconds: float) -> bool:
-        """Wait for at most ``seconds``, and return whether ``bell`` was notified."""
-        return await self.node._driver.wait_bounded(bell.wait(), seconds, shield=False)
+    async def wait(self, bell: Bell, seconds: float = math.inf) -> bool:
+        """Wait until ``bell`` is notified or the pool closes; return `False` after ``seconds``.
+
+        Raises `Closed` if the pool is closed already.
+        """
+        if self.is_closed:
+            raise self.closed_error()
+        self._waits[token := object()] = bell
+        try:
+            return await self.node._driver.wait_bounded(bell.wait(), seconds, shield=False)
+        finally:
+            del self._waits[token]
 
     async def sleep(self, seconds: float) -> None:
         """Sleep for ``seconds``, or until the pool closes."""
@@ -235,13 +226,23 @@ class Pool:
 
     def no_peer(self) -> Error:
         """Return the error of a call whose deadline passed while nothing was connected."""
+        text = f"no peer of the group {self.name} was reachable before the deadline"
+        return DeadlineExceeded(f"{text}:{self._reasons()}", "not_started")
+
+    def disconnected_error(self) -> Error:
+        """Return the error of a call that cannot wait for a connection."""
+        return ConnectFailed(f"no peer of the group {self.name} is connected:{self._reasons()}")
+
+    def _reasons(self) -> str:
         reasons = [self.source_error] if self.source_error else []
         for name, replica in self.replicas.items():
             error = replica.last_error
-            reasons.append(f"{name}: {'no handshake yet' if error is None else _described(error)}")
-        listed = "".join(f"\n  {reason}" for reason in reasons) or " it has no peers"
-        text = f"no peer of the group {self.name} was reachable before the deadline:{listed}"
-        return DeadlineExceeded(text, "not_started")
+            reasons.append(f"{name}: {'no handshake yet' if error is None else described(error)}")
+        return "".join(f"\n  {reason}" for reason in reasons) or " it has no peers"
+
+    def unreachable(self, replica: Replica) -> Error:
+        """Return the error of a call that was not sent because a replica has no connection."""
+        return self.closed_error() if self.is_closed else replica.unreachable()
 
     def usable(self, replica: Replica) -> Peer:
         """Return the replica's connection, or raise a retry-safe error if it has just ended."""
@@ -249,14 +250,13 @@ class Pool:
         if peer is not None and peer._takes_calls:
             return peer
         self._disconnected(replica)
-        raise replica.unreachable()
+        raise self.unreachable(replica)
 
     def report(self, replica: Replica, error: Error) -> None:
         """Update a replica's counters and health after a call to it has failed."""
         if isinstance(error, Rejected) and not error.retry_safe:
-            self.balancer.succeeded(
-                replica
-            )  # A rejection comes from the application, so the peer works.
+            # A rejection comes from the application, so the peer works.
+            self.balancer.succeeded(replica)
             return
         replica.errors += 1
         replica.timeouts += isinstance(error, DeadlineExceeded)
@@ -284,7 +284,7 @@ class Pool:
         if self.balancer.failed(replica, self.now(), is_timeout=is_timeout):
             replica.ejections += 1
             self.probe(replica)
-            self._log_ejection(replica, _described(error))
+            self._log_ejection(replica, described(error))
 
     def _log_ejection(self, replica: Replica, reason: str) -> None:
         if self.log is not None:
@@ -307,7 +307,8 @@ class Pool:
 
     async def _replies_to_probe(self, replica: Replica) -> bool:
         try:
-            await self.usable(replica)._request(PROBE_SUBJECT, b"", PROBE_SECONDS, None)
+            with self._checking(peer := self.usable(replica)):
+                await peer._request(PROBE_SUBJECT, b"", PROBE_SECONDS, None)
         except Error as error:
             return not isinstance(error, DeadlineExceeded)
         return True
@@ -317,7 +318,16 @@ class Pool:
             return None
         if not peer._has_capacity:  # Long-lived streams would otherwise starve every check.
             self.widen(replica)
-        return await health.check(peer, seconds, self.check_metadata())
+        with self._checking(peer):
+            return await health.check(peer, seconds, self.check_metadata())
+
+    @contextmanager
+    def _checking(self, peer: Peer) -> Iterator[None]:
+        self._checked.append(peer)
+        try:
+            yield
+        finally:
+            self._checked.remove(peer)
 
     async def _follow_health(self, replica: Replica, peer: Peer) -> None:
         """Check a gRPC server's health periodically, for as long as ``peer`` is its connection."""
@@ -361,7 +371,7 @@ class Pool:
     def _new_peer(self, replica: Replica) -> Peer:
         if replica.is_removed:
             raise self.closed_error()
-        address, server_name, _ = replica.target
+        address, server_name = replica.target.address, replica.target.server_name
         peer = self.node._new_peer(address, False, self.protocol, server_name, "")
         self._peers.add(peer)
         return peer
@@ -407,6 +417,7 @@ class Pool:
             peer = replica.peer = self._new_peer(replica)
             if (waiter := peer._opening()) is not None:
                 await waiter
+            replica.check_name(peer)
             if self.is_grpc:
                 first = await self._check(replica, health.FIRST_REPLY_SECONDS)
                 self._note_health(replica, first if first == "not serving" else "serving")
@@ -427,6 +438,7 @@ class Pool:
         try:
             while (waiter := replica.peer._retiring()) is not None:
                 await waiter
+            self.tasks.start(self._release, replica.peer)
         except Error as error:
             is_unexplained = isinstance(error, Closed)
             replica.note_error(ConnectionLost("the connection ended") if is_unexplained else error)
@@ -435,6 +447,17 @@ class Pool:
             self._disconnected(replica)
             replica.peer = None
         return True
+
+    async def _release(self, peer: Peer) -> None:
+        """Keep a retired connection open for its forwarded calls, which hold no reference to it."""
+        while peer.is_up and self._is_used(peer, with_streams=False):
+            await self.wait(self._closed, POLL_SECONDS)
+
+
+async def _outlast(node: Node, bell: Bell, seconds: float) -> None:
+    """Wait for ``bell`` for at most ``seconds``, even if this task is cancelled."""
+    with suppress(Closed):
+        await node._driver.wait_bounded(bell.wait(), max(seconds, 0.0), shield=True)
 
 
 def pools_of(node: Node) -> list[Pool]:
@@ -446,7 +469,3 @@ def _unused(name: str, taken: set[str]) -> str:
     """Make a group's name unique by appending a number, since it is a label of metrics."""
     numbered = (f"{name}#{number}" for number in itertools.count(2))
     return next(each for each in itertools.chain([name], numbered) if each not in taken)
-
-
-def _described(error: Error) -> str:
-    return f"{type(error).__name__}: {error.cause}"

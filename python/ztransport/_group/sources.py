@@ -7,11 +7,12 @@ import logging
 from collections import ChainMap
 from collections.abc import Iterable
 from contextlib import suppress
+from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
 from ztransport._backends import resolver
 from ztransport._errors import ConfigurationError
-from ztransport._group.pool import Target
+from ztransport._group.replica import Target
 from ztransport.cluster._base import Cluster
 
 if TYPE_CHECKING:
@@ -54,8 +55,10 @@ async def first_dials(pool: Pool, source: Source, seconds: float) -> None:
     source.start(pool)
     deadline = pool.now() + seconds
     while not source.is_known or any(each.is_pending for each in pool.replicas.values()):
-        if not await pool.wait(pool.changed, deadline - pool.now()):
-            return
+        if pool.is_closed or not await pool.wait(pool.changed, deadline - pool.now()):
+            break
+    if pool.is_closed:
+        raise pool.closed_error()
 
 
 def _checked(address: object) -> str:
@@ -144,6 +147,10 @@ class Names:
             pool.update(ChainMap(*self.targets.values()))
 
 
+def _target(member: Member, *, is_named: bool) -> Target:
+    return Target(member.address, None, member.generation, member.name if is_named else None)
+
+
 class Members:
     """The members of a cluster that ``where`` selects, this one included."""
 
@@ -161,19 +168,22 @@ class Members:
         If the membership ends first, the pool keeps its last peers.
         """
         self._update(pool, self._where)  # only here does an error in `where` reach the caller
-        pool.bells.append(self._cluster._bell)
         pool.tasks.start(self._follow, pool)
 
     async def _follow(self, pool: Pool) -> None:
         while not pool.is_closed and not self._cluster._ended:
             self._update(pool, self._selects)
-            await self._cluster._changed()
+            await pool.wait(self._cluster._bell)
 
     def _update(self, pool: Pool, where: Where) -> None:
         members = self._cluster.members
         self._failed &= {each.name for each in members}
-        selected = filter(where, members)
-        pool.update({each.name: Target(each.address, None, each.generation) for each in selected})
+        selected = list(filter(where, members))
+        if pool.is_grpc:
+            # A gRPC server gives no name. An address that two members claim is the newer one's.
+            owners = {each.address: each for each in sorted(members, key=attrgetter("generation"))}
+            selected = [each for each in selected if owners[each.address] is each]
+        pool.update({each.name: _target(each, is_named=not pool.is_grpc) for each in selected})
 
     def _selects(self, member: Member) -> bool:
         """Apply the user's ``where`` filter. If it raises, log that once and exclude the member."""

@@ -12,7 +12,7 @@ from ztransport.sync._cluster import Cluster
 from ztransport.sync._loop import own_timeout
 from ztransport.sync._node import Node
 from ztransport.sync._peer import Peer, Stream
-from ztransport.sync._proxy import Opened, SharedExitStack
+from ztransport.sync._proxy import Block
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
@@ -25,14 +25,27 @@ if TYPE_CHECKING:
     from ztransport.config import GroupProtocol
 
 
-class Group(Opened[awaited.Group]):
+class Group(Block[awaited.Group]):
     """Interchangeable peers, with load balancing and failover. Threads may share it.
 
-    It stays open until `close`, the end of its ``with`` block, or the end of its node. The methods
-    are those of `ztransport.Group`.
+    It stays open until `close`, the end of its ``with`` block, or the end of its node's drain. The
+    methods are those of `ztransport.Group`.
     """
 
     __slots__ = ()
+
+    def _leave(self, _error: BaseException | None, /) -> None:
+        self._loop.do(self._inner.__aexit__, None, None, None)
+        self._loop.log.flush()
+
+    def close(self) -> None:
+        """Close the group and its connections.
+
+        Running calls and streams fail with `Closed`, whereas the end of the group's ``with`` block
+        lets them finish. Queued one-way messages are still delivered.
+        """
+        self._loop.do(self._inner.aclose)
+        self._loop.log.flush()
 
     @property
     def peers(self) -> dict[str, Peer]:
@@ -42,6 +55,13 @@ class Group(Opened[awaited.Group]):
         """
         peers = self._loop.call(lambda: self._inner.peers)
         return {name: Peer(peer, self._loop) for name, peer in peers.items()}
+
+    def peer_for(self, key: bytes | str) -> Peer:
+        """Return the peer that ``key`` selects now, as in ``message.forward(group.peer_for(key))``.
+
+        Raises `ConnectFailed` if no peer is connected.
+        """
+        return Peer(self._loop.call(self._inner.peer_for, key), self._loop)
 
     def statistics(self) -> dict[str, GroupPeerStatistics]:
         """Return the state and the counters of each peer, connected or not, by name."""
@@ -174,7 +194,4 @@ def open_group(
 
 
 async def _open(node: Node, opening: Awaitable[awaited.Group]) -> Group:
-    stack = SharedExitStack()
-    inner = await stack.enter_async_context(await opening)
-    node._stack.push_async_callback(stack.aclose)
-    return Group(inner, node._loop, stack)
+    return Group(await opening, node._loop)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 from ztransport import _errors as errors
 
 if TYPE_CHECKING:
-    from ztransport._group.pool import Replica
+    from ztransport._group.replica import Replica
 
 _NOT_GRPC: Final = "give --upstream the gRPC port (Zeebe: 26500), or use --broker for a ZT/1 node"
 _NO_TLS: Final = "if it has no TLS, use --dial plaintext"

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
     import ztransport as zt
     from ztransport._core.peer import Metadata
-    from ztransport._group.pool import Replica
+    from ztransport._group.replica import Replica
     from ztransport.edge._own_token import OwnToken
     from ztransport.edge.calls import Call
     from ztransport.edge.upstream._servers import Upstreams
@@ -84,7 +84,7 @@ class Attempts(group.Call):
         pool = self.pool
         full: tuple[Replica, ...] = ()
         while True:
-            replica = pool.balancer.pick(0.0, None, self.tried + full)
+            replica = pool.balancer.pick(0.0, None, {*self.tried, *full})
             if replica is None and self.tried and not isinstance(self._error, Overloaded):
                 replica = pool.balancer.pick(0.0, None, full)
             if replica is None or (

@@ -1,0 +1,92 @@
+"""One peer of a group: its address, its connections and its counters."""
+
+from __future__ import annotations
+
+import copy
+from typing import TYPE_CHECKING, NamedTuple
+
+from ztransport._errors import ConnectFailed, Error
+from ztransport._group import health
+from ztransport._group.balancer import Endpoint
+from ztransport._group.statistics import GroupPeerStatistics
+
+if TYPE_CHECKING:
+    from ztransport._core.peer import Peer
+
+
+class Target(NamedTuple):
+    """The address and identity of a replica. If any field changes, it counts as a new replica."""
+
+    address: str
+    server_name: str | None = None
+    generation: int = 0
+    node_id: str | None = None
+    """The name that the node must give in its handshake, if the replica is a cluster member."""
+
+
+class Replica(Endpoint):
+    """One peer of a group, over all its connections."""
+
+    def __init__(self, name: str, target: Target) -> None:
+        super().__init__(name)
+        self.target = target
+        self.peer: Peer | None = None
+        """The connection in use, or the one being dialled."""
+        self.spares: list[Peer] = []
+        """More connections, for when `peer` is at a gRPC server's limit of concurrent calls."""
+        self.is_widening = False
+        self.health: health.Health = "serving"
+        self.is_pending = True
+        """Whether the replica's first dial, or its first since a lost connection, is still running.
+        """
+        self.is_removed = False
+        self.is_probed = False
+        self.last_error: Error | None = None
+        self.calls = self.errors = self.timeouts = self.ejections = 0
+        self.retries = self.retries_denied = 0
+
+    def connection(self) -> Peer | None:
+        """Return the connection for the next call."""
+        if self.spares and self.peer is not None and not self.peer._has_capacity:
+            usable = (each for each in self.spares if each._takes_calls and each._has_capacity)
+            return next(usable, self.peer)
+        return self.peer
+
+    def note_error(self, error: Error) -> None:
+        """Keep an error without its traceback, whose frames hold payloads and connections."""
+        self.last_error = copy.copy(error)
+
+    def check_name(self, peer: Peer) -> None:
+        """Close a new connection and raise if another node has taken over the member's address."""
+        if self.target.node_id not in {None, peer.node_id}:
+            peer._close()
+            address = self.target.address
+            raise ConnectFailed(f"{address} belongs to {peer.node_id!r} now, not to {self.name!r}")
+
+    def unreachable(self) -> Error:
+        """Return the error of a call that was not sent because there is no connection."""
+        error = self.last_error
+        if error is None or not error.retry_safe or self.is_pending:
+            return ConnectFailed(f"{self.name} is not connected")
+        return copy.copy(error)
+
+    def statistics(self) -> GroupPeerStatistics:
+        """Return the state and the counters."""
+        return GroupPeerStatistics(
+            state=("ejected" if self.is_ejected else "healthy")
+            if self.is_connected
+            else "disconnected",
+            calls_in_flight=self.running,
+            calls=self.calls,
+            errors=self.errors,
+            timeouts=self.timeouts,
+            retries=self.retries,
+            retries_denied=self.retries_denied,
+            ejections=self.ejections,
+            last_error="" if self.last_error is None else described(self.last_error),
+        )
+
+
+def described(error: Error) -> str:
+    """Return an error's class and cause, in one line."""
+    return f"{type(error).__name__}: {error.cause}"

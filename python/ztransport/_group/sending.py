@@ -1,0 +1,115 @@
+"""One-way messages through a group.
+
+A sender yields before it chooses a peer, and then sends without waiting. A refusal therefore always
+means that the peer has no credit, never that the task's time slice is over.
+"""
+
+from __future__ import annotations
+
+import functools
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from ztransport._core.sending import pause_if_due
+from ztransport._errors import DeadlineExceeded, Error, WouldBlock
+from ztransport._group.broadcast import at_replica
+from ztransport._group.calls import report_deadline
+
+if TYPE_CHECKING:
+    from ztransport._core.peer import Metadata
+    from ztransport._core.stream import Payload
+    from ztransport._group.calls import Call
+    from ztransport._group.replica import Replica
+
+CREDIT_WAIT_SECONDS: Final = 0.1
+"""How long a one-way message without a routing key waits for flow-control credit at one peer before
+it tries the others again.
+"""
+
+
+async def send_to_one(call: Call, payload: Payload, metadata: Metadata | None) -> None:
+    """Send to the peer of the call's key, or else to any healthy peer that has credit."""
+    while True:
+        if call.key is None:
+            await pause_if_due(call.pool.node.engine)
+        replica = await call.next_replica()
+        try:
+            if call.key is not None:
+                await _send(call, replica, payload, metadata, call.left())
+            elif not _send_to_any(call, replica, payload, metadata):
+                await _send(call, replica, payload, metadata, min(call.left(), CREDIT_WAIT_SECONDS))
+        except Error as error:
+            is_still_waiting = isinstance(error, DeadlineExceeded) and call.left() > 0
+            if not is_still_waiting and not call.retries(replica, error):
+                raise
+        else:
+            return
+
+
+async def send_to_all(
+    call: Call, payload: Payload, metadata: Metadata | None
+) -> dict[str, Error | None]:
+    """Send to the peers that have credit, and then wait for each of the others."""
+    await pause_if_due(call.pool.node.engine)
+    await call.wait_for_connection()
+    results: dict[str, Error | None] = {}
+    replicas = list(call.pool.replicas.values())
+    for replica in replicas:
+        with suppress(Error):
+            _send_nowait(call, replica, payload, metadata)
+            results[replica.name] = None
+
+    async def send(replica: Replica) -> None:
+        await _send(call, replica, payload, metadata, call.left())
+
+    for replica in replicas:
+        if replica.name not in results:
+            attempt = functools.partial(send, replica)
+            results[replica.name] = await at_replica(call, replica, attempt)
+    return results
+
+
+def _send_to_any(call: Call, first: Replica, payload: Payload, metadata: Metadata | None) -> bool:
+    """Send to ``first`` or, if it has no credit, to another peer; return whether one took it.
+
+    Errors are ignored here. The caller then waits at ``first``, which reports them.
+    """
+    try:
+        _send_nowait(call, first, payload, metadata)
+    except WouldBlock:
+        for replica in tuple(call.pool.balancer.healthy):
+            with suppress(Error):
+                _send_nowait(call, replica, payload, metadata)
+                return True
+        return False
+    except Error:
+        return False
+    return True
+
+
+def _send_nowait(call: Call, replica: Replica, payload: Payload, metadata: Metadata | None) -> None:
+    call.pool.usable(replica).send_nowait(call.subject, payload, metadata)
+    call.pool.queued(replica)
+
+
+async def _send(
+    call: Call, replica: Replica, payload: Payload, metadata: Metadata | None, seconds: float
+) -> None:
+    """Wait for credit at one replica. Only with a key does a timeout count against the replica."""
+    pool = call.pool
+    peer, began = pool.usable(replica), pool.now()
+    replica.running += 1
+    try:
+        await peer.send(call.subject, payload, metadata=metadata, timeout=seconds)
+    except Error as error:
+        if not isinstance(error, DeadlineExceeded) or call.key is not None:
+            pool.report(replica, error)
+        raise
+    except BaseException as cause:
+        # A busy sender is also cancelled where it only yields, which is no fault of the peer.
+        if call.key is not None and pool.now() - began >= CREDIT_WAIT_SECONDS:
+            report_deadline(pool, replica, cause)
+        raise
+    finally:
+        replica.running -= 1
+    pool.queued(replica)
