@@ -40,6 +40,7 @@ import trio
 
 import ztransport as zt
 from ztransport import serving
+from ztransport._core.redial import Backoff
 from ztransport.config import DRAIN_TIMEOUT_SECONDS
 from ztransport.topics import SUBSCRIBER_KEY, partition_of
 
@@ -59,8 +60,8 @@ UNREACHABLE: Final = (zt.ConnectFailed, zt.ConnectionLost, zt.HandshakeTimeout, 
 """The errors of a broker that is down, stalled or shutting down, and may come back."""
 
 REDIAL_SECONDS: Final = 0.5
-"""The time between attempts to connect to a broker that was never reached, or whose peer has closed
-for good.
+"""With the default redial limits, the longest pause between attempts to connect to a broker that
+was never reached, or whose peer has closed for good.
 """
 
 OPEN_TIMEOUT_SECONDS: Final = 5.0
@@ -320,29 +321,31 @@ class Brokers:
         On the first attempt, any error but an unreachable broker is a misconfiguration and is
         raised. Later errors are only logged, so that callers of other brokers are not affected.
         """
-        peer = await self._reach(number, UNREACHABLE)
-        task_status.started()
-        while True:
-            if peer is None:
-                await trio.sleep(REDIAL_SECONDS)
-            else:
-                await peer.wait_closed()
-            peer = await self._reach(number, zt.Error)
+        address, has_started = self._addresses[number], False
+        dial = partial(self._node.connect, address)
+        backoff = Backoff(self._node._limits, trio.current_time, REDIAL_SECONDS)  # noqa: SLF001
 
-    async def _reach(
-        self, number: int, expected: type[zt.Error] | tuple[type[zt.Error], ...]
-    ) -> zt.Peer | None:
-        address = self._addresses[number]
-        try:
-            peer = self.peers[number] = await self._node.connect(address)
-        except expected as error:
+        def tried() -> None:
+            nonlocal has_started
+            if not has_started:
+                has_started = True
+                task_status.started()
+
+        def failed(error: zt.Error, _pause: float) -> None:
+            if not has_started and not isinstance(error, UNREACHABLE):
+                raise error
             if str(error) != str(self.away.get(number)):
                 _logger.warning("cannot reach broker %s: %s; retrying", address, error)
             self.away[number] = error
-            return None
-        if self.away.pop(number, None) is not None:
-            _logger.warning("connected to broker %s", address)
-        return peer
+            tried()
+
+        while True:
+            peer = self.peers[number] = await backoff.retry(dial, failed, trio.sleep)
+            if self.away.pop(number, None) is not None:
+                _logger.warning("connected to broker %s", address)
+            tried()
+            await peer.wait_closed()
+            backoff.reset()
 
     def described(self) -> list[dict[str, object]]:
         """Return each broker's address, and its TLS parameters or why it is unreachable."""

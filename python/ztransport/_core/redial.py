@@ -1,4 +1,4 @@
-"""The redial loop of `Node.connect` and of groups. The engine redials pooled peers itself."""
+"""The redial loop of `Node.connect`, groups and gateways. The engine redials pooled peers."""
 
 from __future__ import annotations
 
@@ -23,10 +23,12 @@ nothing cuts it short when a call needs the connection.
 class Backoff:
     """The pauses between the dials of one address. They double up to a cap, with jitter."""
 
-    def __init__(self, limits: Limits, now: Callable[[], float]) -> None:
+    def __init__(
+        self, limits: Limits, now: Callable[[], float], default_cap: float = DEFAULT_CAP_SECONDS
+    ) -> None:
         base_ms, cap_ms = limits.redial_base_ms, limits.redial_cap_ms
         is_default = (base_ms, cap_ms) == (Limits.redial_base_ms, Limits.redial_cap_ms)
-        self._cap = DEFAULT_CAP_SECONDS if is_default else cap_ms / 1_000
+        self._cap = default_cap if is_default else cap_ms / 1_000
         self._bound = self._base = min(base_ms / 1_000, self._cap)
         self._now = now
 

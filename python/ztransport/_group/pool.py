@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import itertools
 import math
-import random
 import time
 from contextlib import contextmanager, suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakSet
 
@@ -36,9 +36,11 @@ if TYPE_CHECKING:
     from ztransport._log import Log
     from ztransport.config import GroupProtocol
 
-REDIAL_SECONDS_MIN: Final = 0.05
-REDIAL_SECONDS_MAX: Final = 1.0
-"""The range of the backoff between dials. A connection that outlives the maximum resets it."""
+LASTING_SECONDS: Final = 1.0
+"""A connection that lasts longer than this resets the backoff between dials."""
+
+WIDEN_PAUSE_SECONDS: Final = 1.0
+"""The pause after a failed dial of a further connection to a replica."""
 
 PROBE_SUBJECT: Final = "zt/probe"
 """The subject of a liveness probe. No node handles it, so any node whose event loop runs replies
@@ -364,7 +366,7 @@ class Pool:
             replica.spares.append(peer)
             self.changed.ring()
         except Error:
-            await self.sleep(REDIAL_SECONDS_MAX)
+            await self.sleep(WIDEN_PAUSE_SECONDS)
         finally:
             replica.is_widening = False
 
@@ -382,55 +384,60 @@ class Pool:
             replica.is_pending = True
 
     async def _keep_connected(self, replica: Replica) -> None:
-        backoff, place = REDIAL_SECONDS_MIN, replica.target.address
-        while not replica.is_removed:
-            if await self._dial(replica):
-                assert replica.peer is not None
-                who = "a gRPC server" if self.is_grpc else replica.peer.node_id
-                place, began = f"{who} at {replica.target.address}", self.now()
-                is_graceful = await self._serve(replica)
-                if self.now() - began > REDIAL_SECONDS_MAX:
-                    backoff = 0.0 if is_graceful else REDIAL_SECONDS_MIN
-                elif (
-                    is_graceful and self.is_grpc
-                ):  # A gRPC server may retire connections of any age.
-                    backoff = REDIAL_SECONDS_MIN
-            pause = random.uniform(backoff / 2, backoff)  # noqa: S311
-            self._log_failed_dial(replica, place, pause)
-            await self.sleep(pause)
-            backoff = min(max(2 * backoff, REDIAL_SECONDS_MIN), REDIAL_SECONDS_MAX)
+        """Dial a replica, and again whenever its connection ends, until it is removed."""
+        backoff, place = self.node._backoff(), replica.target.address
 
-    def _log_failed_dial(self, replica: Replica, place: str, pause: float) -> None:
+        def failed(error: Error, pause: float) -> None:
+            replica.note_error(error)
+            replica.peer, replica.is_pending = None, False
+            self.changed.ring()
+            self._log_failed_dial(replica, place, error, pause)
+
+        while not replica.is_removed:
+            await backoff.retry(partial(self._dial, replica), failed, self.sleep)
+            assert replica.peer is not None
+            who = "a gRPC server" if self.is_grpc else replica.peer.node_id
+            place, began, calls = f"{who} at {replica.target.address}", self.now(), replica.calls
+            is_graceful = await self._serve(replica)
+            has_lasted = self.now() - began > LASTING_SECONDS
+            # Keep backing off from a server that retires each connection at once, unused.
+            if has_lasted or (is_graceful and replica.calls > calls):
+                backoff.reset()
+            pause = 0.0 if has_lasted and is_graceful else backoff.next()
+            if pause > LASTING_SECONDS:  # Broadcasts do not wait that long for the next dial.
+                replica.is_pending = False
+                self.changed.ring()
+            await self.sleep(pause)
+
+    def _log_failed_dial(self, replica: Replica, place: str, error: Error, pause: float) -> None:
         """Log a failed dial.
 
         ``place`` must be the name under which the log reports this peer's reconnection, so that the
         outage is seen to end.
         """
-        is_down = not replica.is_pending and not replica.is_removed
-        if is_down and self.log is not None and replica.last_error is not None:
-            cause, pause_ms = replica.last_error.cause, round(1_000 * pause)
+        if not replica.is_removed and self.log is not None:
             with suppress(Exception):  # Log handlers are application code, and may raise.
-                self.log.unreached(self.node.node_id, place, cause, pause_ms)
+                self.log.unreached(self.node.node_id, place, error.cause, round(1_000 * pause))
 
-    async def _dial(self, replica: Replica) -> bool:
+    async def _dial(self, replica: Replica) -> None:
+        """Connect to a replica and put it in service. Raises `Closed` only if it was removed."""
         try:
             peer = replica.peer = self._new_peer(replica)
             if (waiter := peer._opening()) is not None:
                 await waiter
-            replica.check_name(peer)
-            if self.is_grpc:
-                first = await self._check(replica, health.FIRST_REPLY_SECONDS)
-                self._note_health(replica, first if first == "not serving" else "serving")
-                self.tasks.start(self._follow_health, replica, peer)
-            if not replica.is_removed:
-                self.balancer.connected(replica)
-        except Error as error:
-            replica.note_error(error)
-        if not replica.is_connected:
-            replica.peer = None
+        except Closed:
+            if replica.is_removed:
+                raise
+            raise ConnectionLost("the connection ended", "not_started") from None
+        replica.check_name(peer)
+        if self.is_grpc:
+            first = await self._check(replica, health.FIRST_REPLY_SECONDS)
+            self._note_health(replica, first if first == "not serving" else "serving")
+            self.tasks.start(self._follow_health, replica, peer)
+        if not replica.is_removed:
+            self.balancer.connected(replica)
         replica.is_pending = False
         self.changed.ring()
-        return replica.is_connected
 
     async def _serve(self, replica: Replica) -> bool:
         """Wait until the connection accepts no new calls. Returns whether it ended gracefully."""
