@@ -5,6 +5,8 @@ from __future__ import annotations
 import base64
 import contextlib
 import datetime
+import hashlib
+import hmac
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -231,3 +233,56 @@ def test_a_trailing_newline_in_a_password_variable_is_ignored(
         private_key=sealed,
         private_key_password="env:ZT_TEST_PASSWORD",
     ).load()
+
+
+def element(tag: int, content: bytes) -> bytes:
+    size = len(content)
+    return bytes([tag]) + (bytes([size]) if size < 128 else b"\x82" + size.to_bytes(2)) + content
+
+
+def store_with_checksum(own: Pair, folder: Path, algorithm: str, password: bytes) -> bytes:
+    """Return an unencrypted store whose SHA-256 checksum claims ``algorithm`` (RFC 7292, B.2)."""
+    bare = export(own, folder, "-nomac", "-keypbe", "NONE", "-certpbe", "NONE", "-passout", "pass:")
+    salt, covered = b"saltsalt", bare[30:]
+    key = hashlib.sha256(b"\3" * 64 + salt * 8 + (password * 64)[:64]).digest()
+    digest = element(0x30, element(6, bytes.fromhex(algorithm)) + b"\5\0")
+    digest += element(4, hmac.digest(key, covered, "sha256"))
+    return element(0x30, bare[4:] + element(0x30, element(0x30, digest) + element(4, salt)))
+
+
+def export(own: Pair, folder: Path, *options: str) -> bytes:
+    file = write(folder, own.pem() + own.chain)
+    return openssl("pkcs12", "-export", "-in", str(file), *options)
+
+
+SHA_256, PBMAC1 = "608648016503040201", "2a864886f70d01050e"
+
+
+@needs_openssl
+@pytest.mark.parametrize("given", [None, "", PASSWORD])
+@pytest.mark.parametrize("none", [b"", b"\0\0"], ids=["absent", "empty"])
+def test_a_store_without_a_password_loads_unless_it_is_damaged(p256, tmp_path, none, given):
+    store = store_with_checksum(p256, tmp_path, SHA_256, none)
+    load(p256, store, given)
+    assert "password" in refusal(p256, store.replace(b"saltsalt", b"saltsale"), given)
+
+
+@needs_openssl
+def test_a_store_with_a_password_needs_it_even_if_nothing_is_encrypted(p256, tmp_path):
+    store = store_with_checksum(p256, tmp_path, SHA_256, b"\0x\0\0")
+    load(p256, store, "x")
+    assert "give private_key_password" in refusal(p256, store)
+
+
+@needs_openssl
+def test_an_unsupported_algorithm_is_not_called_a_wrong_password(p256, tmp_path):
+    assert "PBMAC1" in refusal(p256, store_with_checksum(p256, tmp_path, PBMAC1, b""))
+    password = f"pass:{PASSWORD.decode()}"
+    file = str(write(tmp_path, p256.pem()))
+    old = ("-v2", "aes-256-cbc", "-v2prf", "hmacWithSHA1")
+    key = openssl("pkcs8", "-topk8", "-in", file, *old, "-passout", password)
+    assert "older than SHA-2" in refusal(p256, key, PASSWORD)
+    # OpenSSL cannot write such a store, so one without a checksum gets the OID of HMAC-SHA-1.
+    store = export(p256, tmp_path, "-nomac", "-keypbe", "aes-256-cbc", "-passout", password)
+    store = store.replace(bytes.fromhex("2a864886f70d0209"), bytes.fromhex("2a864886f70d0207"))
+    assert "older than SHA-2" in refusal(p256, store, PASSWORD)

@@ -5,8 +5,9 @@ use x509_cert::der::{Encode, Header, Reader, SliceReader};
 
 use crate::config::{Password, Source};
 use crate::error::Error;
+use crate::key_store::pkcs12_certificates;
 use crate::pem::{self, Section};
-use crate::private_key::{check_not_java_store, is_pkcs12, pkcs12_certificates};
+use crate::private_key::{check_not_java_store, is_pkcs12};
 use crate::source::Content;
 
 const CRL_LABEL: &str = "X509 CRL";

@@ -66,6 +66,7 @@ mod identity;
 
 mod profile;
 
+mod key_store;
 mod keys;
 
 mod anchors;

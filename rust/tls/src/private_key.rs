@@ -1,7 +1,5 @@
 //! Detects, decrypts and validates private keys in the formats that tools write.
 
-use p12_keystore::Pkcs12Archive;
-use p12_keystore::error::Error as StoreError;
 use pkcs8::PrivateKeyInfoRef;
 use pkcs8::der::asn1::{AnyRef, ObjectIdentifier, OctetStringRef};
 use pkcs8::der::{Decode, Reader, SliceReader, Tag, Tagged};
@@ -12,6 +10,7 @@ use zeroize::Zeroizing;
 
 use crate::config::Password;
 use crate::error::Error;
+use crate::key_store::{NO_PASSWORD, WRONG_PASSWORD, leaf_first, open_store};
 use crate::pem::{self, Section};
 use crate::source::Content;
 
@@ -28,14 +27,10 @@ const ID_RSASSA_PSS: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.11
 
 const NO_KEY: &str = "holds no private key: neither a PEM section of one nor DER nor PKCS#12";
 const NOT_DER: &str = "holds a private key that is not well-formed";
-const NO_PASSWORD: &str = "is encrypted; give private_key_password";
-const WRONG_PASSWORD: &str =
-    "cannot be opened with this private_key_password: it is wrong, or the file is damaged";
 const OLD_PASSWORD_FORMAT: &str = "is encrypted with a weak legacy scheme (PBES1 or DEK-Info); \
      convert it with openssl pkcs8 -topk8 -v2 aes-256-cbc";
-const OLD_STORE: &str = "is a PKCS#12 store with legacy encryption (RC2 or 3DES with SHA-1); \
-     convert it with openssl pkcs12 -export, or keytool of Java 17 and later; in cert-manager, \
-     set keystores.pkcs12.profile: Modern2023";
+const OLD_ALGORITHM: &str = "is encrypted with a cipher other than AES, or a digest older than \
+     SHA-2; convert it with openssl pkcs8 -topk8 -v2 aes-256-cbc";
 const JAVA_STORE: &str = "is a Java key store (JKS or JCEKS); convert it with keytool \
      -importkeystore -srckeystore FILE -destkeystore FILE.p12 -deststoretype PKCS12";
 const DSA: &str = "is a DSA key, which TLS 1.3 does not support; make an ECDSA, Ed25519 or RSA key";
@@ -98,39 +93,6 @@ pub(crate) fn check_not_java_store(bytes: &[u8]) -> Result<(), &'static str> {
 /// Whether `der` is a PKCS#12 store: a SEQUENCE that begins with version 3.
 pub(crate) fn is_pkcs12(der: &[u8]) -> bool {
     matches!(first_element(der), Some((Tag::Integer, [3])))
-}
-
-/// The certificates of a PKCS#12 store, leaf first.
-pub(crate) fn pkcs12_certificates(
-    der: &[u8],
-    password: Option<&Password>,
-) -> Result<Vec<CertificateDer<'static>>, &'static str> {
-    open_store(der, password).map(|store| leaf_first(&store))
-}
-
-/// Lists a PKCS#12 store's certificates, starting with the leaf, which has the same localKeyID
-/// attribute as the private key. Without that attribute, the store's order is kept.
-fn leaf_first(store: &Pkcs12Archive) -> Vec<CertificateDer<'static>> {
-    let key = store.keys.first();
-    let key_id = key
-        .and_then(|key| key.local_key_id.as_ref())
-        .map(|id| &id.0);
-    let mut bags: Vec<_> = store.certs.iter().collect();
-    bags.sort_by_key(|bag| key_id.is_none() || bag.local_key_id.as_ref() != key_id);
-    let to_der = |der: &[u8]| CertificateDer::from(der.to_vec());
-    bags.iter().map(|bag| to_der(bag.cert.as_der())).collect()
-}
-
-fn open_store(der: &[u8], password: Option<&Password>) -> Result<Pkcs12Archive, &'static str> {
-    let given = password.map_or(&[][..], Password::as_bytes);
-    let words = std::str::from_utf8(given).map_err(|_| "needs a password that is UTF-8")?;
-    Pkcs12Archive::from_pkcs12(der, words).map_err(|error| match error {
-        StoreError::UnsupportedEncryptionScheme => OLD_STORE,
-        StoreError::InvalidParameters => "asks for too many rounds to open it",
-        StoreError::MacError(_) | StoreError::Pkcs5Error(_) if password.is_none() => NO_PASSWORD,
-        StoreError::MacError(_) | StoreError::Pkcs5Error(_) => WRONG_PASSWORD,
-        _ => "is not a well-formed PKCS#12 store",
-    })
 }
 
 fn from_pem(text: &[u8], password: Option<&Password>) -> Result<PrivateKey, &'static str> {
@@ -222,15 +184,16 @@ fn decrypt(der: &[u8], password: Option<&Password>) -> Result<PrivateKey, &'stat
         Some(parameters) if algorithm.oid == PBES2_OID => parameters,
         _ => return Err(OLD_PASSWORD_FORMAT),
     };
-    let parameters: Parameters = parameters
-        .decode_as()
-        .map_err(|_| "is encrypted with a cipher other than AES, or a digest older than SHA-2")?;
+    let parameters: Parameters = parameters.decode_as().map_err(|_| OLD_ALGORITHM)?;
     check_kdf_cost(&parameters.kdf)?;
     let password = password.ok_or(NO_PASSWORD)?;
     let opened = parameters
         .decrypt(password.as_bytes(), sealed)
         .map(Zeroizing::new)
-        .map_err(|_| WRONG_PASSWORD)?;
+        .map_err(|error| match error {
+            pkcs8::pkcs5::Error::UnsupportedAlgorithm { .. } => OLD_ALGORITHM,
+            _ => WRONG_PASSWORD,
+        })?;
     // About one wrong password in 256 yields valid padding, so decryption succeeds and only parsing
     // the key fails. That is reported as a wrong password too.
     from_pkcs8(opened).map_err(|reason| match reason {
