@@ -17,7 +17,7 @@ from ztransport._ztransport import Material
 from ztransport.config import Accept, Dial, check_choice, check_several
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
     from os import PathLike
 
 ClientAuth = Literal["none", "optional", "required"]
@@ -34,6 +34,9 @@ Password: TypeAlias = "str | bytes | PathLike[str] | Callable[[], str | bytes]" 
 
 PASSWORD_BYTES_MAX: Final = 4096
 """The maximum length of a password in a file, in bytes."""
+
+_OWN: Final = ("certificate_chain", "private_key", "client_certificate_chain", "client_private_key")
+"""The settings of a node's own certificates and keys. Each has a twin that ends in ``_path``."""
 
 _logger = logging.getLogger("ztransport")
 
@@ -155,9 +158,8 @@ class TLSConfig:
 
     def __post_init__(self) -> None:
         """Validate the types and combinations of the settings."""
-        for name in ("certificate_chain", "private_key"):
-            for option in (name, f"client_{name}"):
-                _check_source(option, getattr(self, f"{option}_path"), getattr(self, option))
+        for name in _OWN:
+            _check_source(name, getattr(self, f"{name}_path"), getattr(self, name))
         kinds = {"client_auth": ClientAuth, "profile": Profile, "accept": Accept, "dial": Dial}
         for name, choices in kinds.items():
             check_choice(name, getattr(self, name), get_args(choices))
@@ -195,14 +197,18 @@ class TLSConfig:
         Raises `ConfigurationError` that names the file or option at fault. Exceptions from the
         caller's functions propagate.
         """
+        own = {name: self._own(name) for name in _OWN}
+        trust = [_source("trust", item) for item in self.trust]
+        # A function may return a path, which is known only now.
+        object.__setattr__(self, "_loaded_files", _files(own.values(), trust))
         material = Material(
-            certificate_chain=self._own("certificate_chain"),
-            private_key=self._own("private_key"),
+            certificate_chain=own["certificate_chain"],
+            private_key=own["private_key"],
             other_certificates=self._other_certificates(),
             private_key_password=read_password(self.private_key_password),
-            client_certificate_chain=self._own("client_certificate_chain"),
-            client_private_key=self._own("client_private_key"),
-            trust=[_source("trust", item) for item in self.trust],
+            client_certificate_chain=own["client_certificate_chain"],
+            client_private_key=own["client_private_key"],
+            trust=trust,
             profile=self.profile,
             allowed_identities=list(self.allowed_identities),
             node_identities=list(self.node_identities.items()),
@@ -222,19 +228,16 @@ class TLSConfig:
 
     def files(self) -> tuple[Path, ...]:
         """Return the configured files, whether or not they exist."""
-        trusted = [
-            item for item in self.trust if item not in ("chain", "system") and not is_pem(item)
-        ]
-        named = [
-            self.certificate_chain_path,
-            self.private_key_path,
-            _password_file(self.private_key_password),
-            self.client_certificate_chain_path,
-            self.client_private_key_path,
-            *trusted,
-            *self.crl_paths,
-        ]
-        return tuple(Path(one) for one in named if isinstance(one, str | os.PathLike))
+        own = [getattr(self, f"{name}_path") or getattr(self, name) for name in _OWN]
+        own.insert(2, _password_file(self.private_key_password))
+        named = [*_files(own, self.trust), *map(Path, self.crl_paths)]
+        return (*named, *(one for one in getattr(self, "_loaded_files", ()) if one not in named))
+
+
+def _files(own: Iterable[object], trust: Iterable[object]) -> list[Path]:
+    """Return those of the settings that name a file."""
+    named = [*own, *(item for item in trust if item not in ("chain", "system"))]
+    return [Path(one) for one in named if isinstance(one, str | os.PathLike) and not is_pem(one)]
 
 
 def _check_source(name: str, path: object, pem: object) -> None:

@@ -14,7 +14,7 @@ import ztransport
 from tests.rolling_updates.cluster import MEMBERS, Cluster
 from tests.rolling_updates.mount import Mount, revoke
 from tests.rolling_updates.mount import issue as issue_for_member
-from tests.support.backends import Backend, every_backend, open_node
+from tests.support.backends import Backend, TrioBackend, every_backend, open_node
 from ztransport._core.tls_reload import Rotation
 from ztransport.certs import Authority, Leaf, create_authority
 
@@ -324,3 +324,20 @@ def test_rolling_update_harness_stops_its_members_without_failing_a_call(tmp_pat
         cluster.kill()
     assert sum(one["sent"] for one in cluster.ended) > 0
     assert {one["name"]: one["failures"] for one in cluster.ended} == {name: {} for name in MEMBERS}
+
+
+@pytest.mark.parametrize("named", [Path, str, lambda path: lambda: str(path)])
+async def test_files_are_reloaded_however_they_were_named(authority, tmp_path, named):
+    backend = TrioBackend()
+    chain, key = issue(authority, 10).write(tmp_path, "node")
+    tls = ztransport.TLSConfig(certificate_chain=named(chain), private_key=named(key))
+    trusting = ztransport.TLSConfig(trust=(authority.certificate_pem,))
+    async with (
+        open_node(backend, tls=tls) as server,
+        open_node(backend, None, tls=trusting) as client,
+    ):
+        (renewed := tmp_path / "renewed").mkdir()
+        for file in issue(authority, 20).write(renewed, "node"):
+            file.replace(tmp_path / file.name)
+        while await served_certificate_days(client, server) != 20:
+            await until(backend, server, "tls_reloads", server.statistics().tls_reloads + 1)

@@ -51,12 +51,16 @@ class Rotation:
 
     def __init__(self, tls: TLSConfig) -> None:
         self._tls = tls
-        self.files = tls.files()
         # Record the files' metadata before the first load, so that the first check sees changes
         # made during that load.
         self._seen = self._stamps()
         self._retry_at = math.inf
         self._refused: str | None = None
+
+    @property
+    def files(self) -> tuple[Path, ...]:
+        """The watched files. Those whose paths functions return join them at each load."""
+        return self._tls.files()
 
     def load(self) -> Material:
         """Load and validate all TLS settings. This blocks, so call it in a worker thread.
