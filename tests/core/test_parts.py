@@ -1,5 +1,6 @@
 """``send_parts`` and ``receive_parts``: a list of buffers sent on a stream as one unit."""
 
+import itertools
 import random
 import struct
 import tracemalloc
@@ -229,3 +230,24 @@ async def test_the_allocate_callback_must_return_a_writable_buffer_of_the_exact_
         await sender.send_parts([b"abc"])
         with pytest.raises(zt.ConfigurationError, match="writable.* exactly 3 bytes"):
             await receiver.receive_parts(allocate=allocate)
+
+
+@pytest.mark.parametrize("announced", [header(1, LARGE, LARGE), header(PARTS_MAX, 0)])
+async def test_announced_parts_take_no_memory_before_they_arrive(announced):
+    async with stream_ends() as (sender, receiver):
+        await sender.send(announced)
+        await sender.finish()
+        tracemalloc.start()
+        try:
+            with pytest.raises(zt.ProtocolError, match="before the parts were complete"):
+                await receiver.receive_parts()
+            _, peak = tracemalloc.get_traced_memory()
+        finally:
+            tracemalloc.stop()
+    assert peak < 1 << 20
+
+
+async def test_an_endless_iterable_of_parts_is_refused():
+    async with stream_ends() as (sender, _):
+        with pytest.raises(zt.LimitExceeded, match="at most"):
+            await sender.send_parts(itertools.repeat(b""))

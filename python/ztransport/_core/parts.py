@@ -5,7 +5,7 @@ from __future__ import annotations
 import struct
 from collections import deque
 from contextlib import asynccontextmanager
-from itertools import chain
+from itertools import chain, islice
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from ztransport._buffers import contiguous_view, is_buffer
@@ -49,9 +49,12 @@ async def send(stream: Stream, parts: Iterable[Payload]) -> None:
     """Send buffers as one unit: a header, their sizes, and their concatenation in chunks."""
     if is_buffer(parts):
         raise TypeError("parts is a list of buffers: write send_parts([buffer])")
-    views = [contiguous_view(part, "parts are") for part in parts]
-    if len(views) > PARTS_MAX:
-        raise LimitExceeded(f"a unit has at most {PARTS_MAX} parts, not {len(views)}: split it")
+    counted = list(islice(parts, PARTS_MAX + 1))
+    if len(counted) > PARTS_MAX:
+        raise LimitExceeded(
+            f"a unit has at most {PARTS_MAX} parts, and this one has more: split it"
+        )
+    views = [contiguous_view(part, "parts are") for part in counted]
     sizes = [view.nbytes for view in views]
     header = HEAD.pack(MAGIC, len(sizes), sum(sizes)) + struct.pack(f"<{len(sizes)}Q", *sizes)
     chunks = _chunks([memoryview(header), *views])
@@ -137,10 +140,13 @@ async def receive(
     try:
         reader = _Reader(stream, first)
         sizes = await reader.sizes(bytes_max)
-        parts = []
+        parts: list[Any] = []
         for size in sizes:
-            parts.append(part := allocate(size))
-            await reader.fill(_target(part, size))
+            if allocate is bytearray:
+                parts.append(await reader.read(size))
+            else:
+                parts.append(part := allocate(size))
+                await reader.fill(_target(part, size))
         await reader.finish()
     except BaseException as error:
         if isinstance(error, LimitExceeded | ProtocolError):
@@ -176,22 +182,32 @@ class _Reader:
         if total > bytes_max or count > min(PARTS_MAX, max(FREE_PARTS_MAX, bytes_max)):
             text = f"{count} parts of {total} bytes exceed the receiver's bytes_max={bytes_max}"
             raise LimitExceeded(f"{text}: send less, or raise it in receive_parts", "unknown")
-        table = bytearray(8 * count)
-        await self.fill(memoryview(table))
-        sizes = struct.unpack(f"<{count}Q", table)
+        sizes = struct.unpack(f"<{count}Q", await self.read(8 * count))
         if sum(sizes) != total:
             raise ProtocolError("the sizes of the parts do not add up to their announced total")
         return sizes
 
+    async def read(self, size: int) -> bytearray:
+        """Return the next bytes. The buffer grows as they arrive, so an announcement costs none."""
+        buffer = bytearray()
+        while len(buffer) < size:
+            buffer += await self._piece(size - len(buffer))
+        return buffer
+
     async def fill(self, target: memoryview) -> None:
-        """Fill ``target`` with the next bytes, receiving further messages as needed."""
+        """Fill ``target`` with the next bytes."""
         start = 0
         while start < len(target):
-            if not self._rest:
-                self._rest, self._has_several = memoryview(await self._next()), True
-            piece = self._rest[: len(target) - start]
+            piece = await self._piece(len(target) - start)
             target[start : start + len(piece)] = piece
-            self._rest, start = self._rest[len(piece) :], start + len(piece)
+            start += len(piece)
+
+    async def _piece(self, size_max: int) -> memoryview:
+        """Take the next bytes of one message, which is received first if none are left."""
+        if not self._rest:
+            self._rest, self._has_several = memoryview(await self._next()), True
+        piece, self._rest = self._rest[:size_max], self._rest[size_max:]
+        return piece
 
     async def finish(self) -> None:
         """Check that nothing but the end marker follows the last buffer."""
