@@ -101,6 +101,11 @@ class Log:
         parts = f"%s: %d one-way messages {state}", node, count
         self._peers.write(logging.WARNING, parts, object())
 
+    def unconfirmed(self, node: str, count: int, reason: str) -> None:
+        """Log one-way messages whose connection has broken, or that a Zeebe listener has failed."""
+        parts = "%s: %d one-way messages may be lost: %s", node, count, reason
+        self._peers.write(logging.WARNING, parts, (node, "unconfirmed"))
+
     def came(self, node: str, peer: str | None, _: str | None) -> None:
         """Log that a peer has connected or reconnected."""
         self._outages.pop((node, peer), None)

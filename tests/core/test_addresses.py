@@ -12,7 +12,7 @@ import pytest
 import trio
 
 import ztransport as zt
-from tests.support.backends import Backend, every_backend, open_node
+from tests.support.backends import Backend, TrioBackend, every_backend, open_node
 from tests.support.ipv6 import needs_ipv6
 from tests.support.zeebe_cluster import member, until
 from ztransport import sync
@@ -216,3 +216,18 @@ def test_resolving_an_advertised_name_does_not_block_the_event_loop(
             await joined.wait()
 
     backend.run(main)
+
+
+async def test_a_dial_waits_while_the_backlog_of_a_unix_socket_is_full(tmp_path_factory):
+    path = str(tmp_path_factory.mktemp("s") / "s")
+    with trio.socket.socket(socket.AF_UNIX) as listener, socket.socket(socket.AF_UNIX) as first:
+        await listener.bind(path)
+        listener.listen(0)
+        first.connect(path)
+        async with open_node(TrioBackend(), None) as node, trio.open_nursery() as nursery:
+            nursery.start_soon(node.connect, f"unix:{path}")
+            await trio.sleep(0.05)
+            (await listener.accept())[0].close()
+            with (await listener.accept())[0] as dialled:
+                assert await dialled.recv(4) == b"ZT/1"
+                nursery.cancel_scope.cancel()

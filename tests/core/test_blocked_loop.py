@@ -1,12 +1,15 @@
-"""A node warns when its event loop was blocked long enough to risk liveness timeouts."""
+"""A node warns when its event loop was blocked for long, and never blames its peers for that."""
 
+import socket
 import time
 
 import pytest
 import trio
 
 import ztransport as zt
-from tests.support.backends import TrioBackend, every_backend, open_node
+import ztransport.sync
+from tests.abuse import wire
+from tests.support.backends import CLUSTER, TrioBackend, every_backend, open_node
 
 SHORT_LIVENESS = zt.Limits(liveness_timeout_ms=300, ping_interval_ms=100)
 
@@ -53,3 +56,30 @@ async def test_a_grpc_server_warns_of_a_blocked_loop_but_not_of_an_idle_one(capl
             for seconds in (b"3.1", b"0"):
                 await trio.to_thread.run_sync(predict, seconds)
     assert "grpc.keepalive_timeout_ms" in caplog.text
+
+
+@pytest.mark.slow
+async def test_a_peer_that_read_while_the_sender_was_blocked_is_no_slow_consumer():
+    limits = zt.Limits(write_stall_ms=1_500)
+    with ztransport.sync.open_node("127.0.0.1:0", cluster=CLUSTER, node_id="s", tls=None) as server:
+        server.handle("store", lambda _: b"stored")
+        async with open_node(TrioBackend(), None, limits=limits) as client:
+            peer = await client.connect(server.address, pooled=False)
+            sent = peer.request_many("store", [bytes(4 << 20)] * 2, timeout=30)
+            trio.lowlevel.current_trio_token().run_sync_soon(time.sleep, 1.8)
+            assert await sent == [b"stored"] * 2
+
+
+@pytest.mark.slow
+async def test_a_hello_that_arrived_while_the_listener_was_blocked_is_in_time():
+    limits = zt.Limits(hello_timeout_ms=500)
+    async with open_node(TrioBackend(), limits=limits) as server:
+        host, port = server.address.rsplit(":", 1)
+        with socket.create_connection((host, int(port))) as client:
+            while not server.statistics().accepted:
+                await trio.lowlevel.checkpoint()
+            client.sendall(wire.PREFACE + wire.hello(CLUSTER))
+            time.sleep(0.8)  # noqa: ASYNC251 the pause is under test
+            while not (server.peers or server.statistics().closed):
+                await trio.lowlevel.checkpoint()
+            assert not server.statistics().closed

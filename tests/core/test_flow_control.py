@@ -404,3 +404,38 @@ async def test_forwarding_from_a_subscription_passes_back_pressure_to_the_sender
                 await anext(received)
         assert await sender.drain(HANG_SECONDS)
         stop()
+
+
+@pytest.mark.slow
+async def test_the_backlog_of_a_next_hop_is_shared_by_all_senders():
+    async def forward_all():
+        async for message in messages:
+            message.forward(hop)
+
+    async def send_until_blocked(peer):
+        with suppress(zt.DeadlineExceeded):
+            for _ in range(64):
+                await peer.send("news", MIB, timeout=0.5)
+                sent.append(peer)
+
+    backend, sent = TrioBackend(), []
+    async with (
+        open_node(backend) as sink,
+        open_node(backend) as relay,
+        open_node(backend, None) as sender,
+        backend.tasks() as tasks,
+    ):
+        hop = await relay.connect(sink.address)
+        received = sink.subscribe("news", buffer_bytes_max=0)
+        messages = relay.subscribe("news")
+        stop = tasks.start(forward_all)
+        async with trio.open_nursery() as nursery:
+            for number in range(4):
+                peer = await sender.connect(relay.address, pool=str(number))
+                nursery.start_soon(send_until_blocked, peer)
+        assert len(sent) <= 64 + 5 * 8, "the backlog, and one window of each connection"
+        for _ in sent:
+            await anext(received)
+        await peer.send("news", MIB)
+        await anext(received)
+        stop()

@@ -662,3 +662,10 @@ def test_a_fork_after_nodes_have_closed_inherits_no_socket_and_reports_no_error(
     command = [sys.executable, "-W", "ignore", "-c", FORK_AFTER_A_NODE_HAS_CLOSED]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
     assert (done.returncode, done.stderr) == (0, "")
+
+
+@pytest.mark.parametrize("name", ["connect_timeout_ms", "handshake_timeout_ms"])
+async def test_a_timeout_that_would_fail_every_connection_is_refused(name):
+    with pytest.raises(ztransport.ConfigurationError, match=f"{name} is 0.*at least 1"):
+        async with open_node(TrioBackend(), limits=ztransport.Limits(**{name: 0})):
+            pass

@@ -308,3 +308,45 @@ async def test_a_missing_or_partial_zeebe_handshake_times_out(data: bytes) -> No
         statistics = node.statistics()
         assert statistics.closed == {"handshake_timeout": 1}
         assert statistics.handshaking == 0
+
+
+async def test_one_way_messages_that_a_zeebe_listener_fails_are_counted_and_logged(caplog):
+    backend = BACKENDS[0]
+    async with open_node(backend, protocols=BOTH) as server, open_node(backend, None) as client:
+        server.handle("event", lambda _: None)
+        server.handle("echo", lambda _: b"")
+        peer = await client.connect(server.address, protocol="zeebe")
+        await peer.send_many("event", [b""] * 5)
+        await peer.send_many("evnet", [b""] * 3)
+        while not caplog.records or client.statistics().unconfirmed != 3:
+            await peer.request("echo", b"")
+        assert "one-way messages may be lost" in caplog.text
+        assert "no handler for evnet" in caplog.text
+        assert not await client.drain()
+        assert client.statistics().unconfirmed == 3
+
+
+async def test_unread_one_way_messages_of_a_broken_zeebe_connection_are_counted(caplog):
+    listener = trio.socket.socket()
+    await listener.bind(("127.0.0.1", 0))
+    listener.listen()
+
+    async def reset_unread():
+        accepted, _ = await listener.accept()
+        with accepted:
+            await accepted.send(HANDSHAKE)
+            await has_sent.wait()
+
+    has_sent = trio.Event()
+    with listener:
+        async with open_node(BACKENDS[0], None) as client, trio.open_nursery() as nursery:
+            nursery.start_soon(reset_unread)
+            address = f"127.0.0.1:{listener.getsockname()[1]}"
+            peer = await client.connect(address, protocol="zeebe", pooled=False)
+            await peer.send_many("event", [b""] * 5)
+            while client.statistics().unconfirmed:
+                await trio.lowlevel.checkpoint()
+            has_sent.set()
+            while "5 one-way messages may be lost" not in caplog.text:
+                await trio.lowlevel.checkpoint()
+            assert client.statistics().unconfirmed == 5

@@ -107,6 +107,14 @@ pub enum PeerEvent {
         /// The cause of the loss.
         error: Failure,
     },
+    /// One-way messages that this node has sent may be lost: their connection has broken, or a
+    /// Zeebe listener has failed them.
+    Unconfirmed {
+        /// The number of messages.
+        count: u64,
+        /// The cause.
+        error: Failure,
+    },
     /// The event loop has not run for so long that the node's peers may have disconnected.
     LoopBlocked {
         /// A lower bound on the time for which the event loop did not run.

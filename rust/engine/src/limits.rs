@@ -120,6 +120,8 @@ pub const NEXT_ADDRESS_NANOS: u64 = 250_000_000;
 /// Time that a connected socket gets to send HELLO before the next address is dialled in parallel.
 /// The kernel accepts connections even for a stalled process.
 pub const NEXT_ADDRESS_CONNECTED_NANOS: u64 = 1_000_000_000;
+/// The interval between connects to a Unix socket whose backlog is full.
+pub const CONNECT_RETRY_NANOS: u64 = 10_000_000;
 /// Event loop stalls shorter than this are ignored, since they are below any liveness timeout.
 pub const STALL_NANOS_MIN: u64 = 50_000_000;
 /// gRPC clients are assumed to disconnect if the event loop is blocked for this long. The value is

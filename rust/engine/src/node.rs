@@ -130,6 +130,10 @@ pub struct PeerInfo {
     pub node_id: String,
     /// The address that the peer advertises; empty if it cannot be dialled.
     pub advertise: String,
+    /// The largest message that a connected ZT/1 peer accepts, in bytes.
+    pub message_bytes_max: Option<u32>,
+    /// The most metadata that a ZT/1 peer is known to accept, in bytes.
+    pub metadata_bytes_max: u32,
     /// The roles that the peer claims.
     pub roles: Vec<String>,
     /// The connection's protocol: `zt/1`, `zeebe` or `grpc`; empty while there is no connection.

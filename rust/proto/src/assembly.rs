@@ -59,6 +59,8 @@ pub(crate) struct Message {
     pub(crate) subject: u16,
     /// The request deadline that the message's first fragment carried, if any.
     pub(crate) deadline: Option<Time>,
+    /// The bytes that the connection had received before this message.
+    pub(crate) received_before: u64,
     total: usize,
     began: Time,
 }
@@ -74,6 +76,7 @@ impl Message {
             metadata: None,
             subject: 0,
             deadline: None,
+            received_before: 0,
             total,
             began: now,
         }
@@ -257,13 +260,16 @@ impl Assembly {
         self.next
     }
 
-    /// Fails if a partial message has fallen below the minimum rate.
-    pub(crate) fn check_rate(&mut self, now: Time) -> Result<(), Error> {
+    /// Fails if the connection, which has `received` bytes so far, has fallen below the minimum rate
+    /// since a partial message began. All its bytes count, because messages share the link.
+    pub(crate) fn check_rate(&mut self, now: Time, received: u64) -> Result<(), Error> {
         if self.next.is_none_or(|next| next > now) {
             return Ok(());
         }
-        let deadline =
-            |message: &Message| self.min_rate.deadline(message.began, message.bytes.len());
+        let deadline = |message: &Message| {
+            let bytes = (received - message.received_before) as usize;
+            self.min_rate.deadline(message.began, bytes)
+        };
         self.next = self.messages.values().map(deadline).min();
         if self.next.is_some_and(|next| next <= now) {
             return Err(Error::new(
@@ -365,14 +371,11 @@ mod tests {
     }
 
     #[test]
-    fn a_fragmented_message_that_arrives_below_the_minimum_rate_is_an_error() {
+    fn w_52_a_partial_message_needs_the_minimum_rate_of_its_whole_connection() {
         let mut assembly = Assembly::new(1 << 20, MIN_RATE);
         assembly.begin(Key::Send(1), message(100_000)).unwrap();
-        assembly.extend(Key::Send(1), &[0; 45_046], false).unwrap();
-        assert!(assembly.check_rate(Time::ZERO.after_millis(10_999)).is_ok());
-        let error = assembly
-            .check_rate(Time::ZERO.after_millis(11_000))
-            .unwrap_err();
-        assert_eq!(error.reason(), "slow_frame");
+        let mut check = |millis| assembly.check_rate(Time::ZERO.after_millis(millis), 45_056);
+        assert!(check(10_999).is_ok());
+        assert_eq!(check(11_000).unwrap_err().reason(), "slow_frame");
     }
 }

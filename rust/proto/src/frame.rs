@@ -90,6 +90,9 @@ impl Kind {
 /// is an error (W-7).
 pub const SKIPPABLE_MIN: u8 = 0x80;
 
+/// The skippable frame type that reports how many bytes its sender has received.
+pub const PROGRESS: u8 = 0xc0;
+
 /// The 16-byte header of every frame (W-4).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {

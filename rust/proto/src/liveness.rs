@@ -5,10 +5,13 @@
 //! a peer sees. Pings are due at common ticks, so that many connections share one wake-up. And an
 //! idle dialer lets its PONG stand in for its own PING, which halves the packets. The acceptor is
 //! the side that keeps pinging, because it has many connections and can batch its writes.
+//!
+//! On a slow link a PONG can wait behind minutes of data, so pings continue while one is
+//! outstanding.
 
 use crate::assembly::MinimumRate;
 use crate::error::{Error, Reason};
-use crate::limits::Limits;
+use crate::limits::{Limits, OVERHEAD_BURST_MIN};
 use crate::table::Role;
 use crate::time::Time;
 
@@ -21,6 +24,9 @@ const ACCEPTOR_LEAD_TICKS: u64 = 2;
 /// The number of consecutive keepalive pings that an idle dialer may skip because it has just sent
 /// a PONG. It then sends one anyway, to refresh its estimate of the round-trip time.
 const SKIPPED_PINGS_MAX: u8 = 11;
+/// The maximum number of pings that await their PONG. A peer that was stalled reads them all at
+/// once, which must not exhaust its overhead budget (W-50).
+const OUTSTANDING_PINGS_MAX: u64 = OVERHEAD_BURST_MIN as u64 / 2;
 
 /// A partially received frame.
 #[derive(Clone, Copy, Debug)]
@@ -37,6 +43,8 @@ pub(crate) struct Liveness {
     min_rate: MinimumRate,
     timeout_ms: u32,
     interval_ms: u32,
+    /// The longest gap between our pings: a third of the peer's liveness timeout.
+    gap_ms_max: u32,
     /// The deadline for the peer's HELLO; `None` once it has arrived.
     hello_by: Option<Time>,
     last_input_at: Time,
@@ -45,8 +53,12 @@ pub(crate) struct Liveness {
     leftover: usize,
     partial: Option<Partial>,
     ping_at: Time,
-    ping: Option<(u64, Time)>,
-    pings: u64,
+    /// The ping that measures the round-trip time, and when it was sent.
+    timed_ping: Option<(u64, Time)>,
+    /// The number of the last PING, and when it was sent.
+    last_ping: (u64, Time),
+    /// The number of the last PING that got its PONG.
+    last_pong: u64,
     /// The time at which we last sent a PONG, if that was after our own ping was last due.
     pong_sent_at: Option<Time>,
     /// The connection's total of sent and received messages when a ping was last due. If the total
@@ -68,13 +80,15 @@ impl Liveness {
             min_rate,
             timeout_ms: limits.liveness_timeout_ms,
             interval_ms: limits.ping_interval_ms,
+            gap_ms_max: limits.ping_interval_ms,
             hello_by: Some(now.after_millis(limits.hello_timeout_ms.into())),
             last_input_at: now,
             leftover: 0,
             partial: None,
             ping_at: now,
-            ping: None,
-            pings: 0,
+            timed_ping: None,
+            last_ping: (0, now),
+            last_pong: 0,
             pong_sent_at: None,
             messages: 0,
             skips_left: 0,
@@ -86,7 +100,8 @@ impl Liveness {
     /// Stops the HELLO timeout and schedules pings. They are sent at least three times within
     /// `timeout_ms`, the peer's liveness timeout.
     pub(crate) fn complete_handshake(&mut self, timeout_ms: u32, now: Time) {
-        self.interval_ms = self.interval_ms.min(timeout_ms / 3);
+        self.gap_ms_max = timeout_ms / 3;
+        self.interval_ms = self.interval_ms.min(self.gap_ms_max);
         self.hello_by = None;
         self.ping_at = self.tick_after(now, TICKS_PER_INTERVAL);
     }
@@ -113,6 +128,11 @@ impl Liveness {
         if bytes > self.leftover {
             self.last_input_at = now;
         }
+    }
+
+    /// The bytes that have arrived and are not parsed yet.
+    pub(crate) const fn leftover(&self) -> usize {
+        self.leftover
     }
 
     /// Tracks how fast an incomplete frame arrives, so that one below the minimum rate can time
@@ -222,26 +242,39 @@ impl Liveness {
     }
 
     /// Restarts the ping interval and returns the payload of the PING to send. Returns `None` if the
-    /// ping is skipped, or the previous one still awaits its PONG. `messages` counts all messages
-    /// that the connection has sent and received.
+    /// ping is skipped. `messages` counts all messages that the connection has sent and received.
     pub(crate) fn ping(&mut self, now: Time, messages: u64) -> Option<u64> {
         if self.skip_ping(now, messages) {
             return None;
         }
         self.ping_at = self.ping_time_after(now);
-        if self.ping.is_some() && !self.input_ended {
+        if self.can_await_pong() && !self.input_ended {
             return None;
         }
         self.skips_left = SKIPPED_PINGS_MAX;
-        self.pings += 1;
-        self.ping = Some((self.pings, now));
-        Some(self.pings)
+        self.last_ping = (self.last_ping.0 + 1, now);
+        self.timed_ping.get_or_insert(self.last_ping);
+        Some(self.last_ping.0)
+    }
+
+    /// Whether a PONG is outstanding, and the next PING can wait for it for another interval.
+    fn can_await_pong(&self) -> bool {
+        let (number, sent) = self.last_ping;
+        match number - self.last_pong {
+            0 => false,
+            OUTSTANDING_PINGS_MAX.. => true,
+            _ => self.ping_at <= sent.after_millis(self.gap_ms_max.into()),
+        }
     }
 
     /// Updates the round-trip time from a PONG. Returns `false` if it matches no outstanding PING.
     pub(crate) fn pong(&mut self, value: u64, now: Time) -> bool {
-        let Some((_, sent)) = self.ping.take_if(|(waiting, _)| *waiting == value) else {
+        if value <= self.last_pong || value > self.last_ping.0 {
             return false;
+        }
+        self.last_pong = value;
+        let Some((_, sent)) = self.timed_ping.take_if(|(timed, _)| *timed <= value) else {
+            return true;
         };
         let sample = now.saturating_since(sent).max(1);
         self.rtt_ns = match self.rtt_ns {

@@ -113,5 +113,15 @@ pub(crate) fn from_dict(given: &Bound<'_, PyDict>) -> PyResult<(Limits, Connecti
             return Err(errors::configuration(given.py(), &text));
         }
     }
+    for (name, value) in [
+        ("connect_timeout_ms", connection.connect_timeout_ms),
+        ("handshake_timeout_ms", connection.handshake_timeout_ms),
+    ] {
+        if value == 0 {
+            let text =
+                format!("{name} is 0, so every connection would time out: choose at least 1");
+            return Err(errors::configuration(given.py(), &text));
+        }
+    }
     Ok((protocol, connection))
 }

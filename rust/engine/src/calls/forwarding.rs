@@ -52,12 +52,12 @@ impl Forwarded {
         self.body.len() + self.metadata.len()
     }
 
-    /// Returns the message's flow-control credit to its sender.
-    fn release<O: Os>(&self, connections: &mut Connections<O>) {
+    /// Returns the flow-control credit of a message that has left the queue for `hop`.
+    fn release<O: Os>(&self, connections: &mut Connections<O>, hop: PeerKey) {
         let bytes = self.bytes() as u64;
         match self.has_credit {
             true => connections.release(self.from, self.number, 1, bytes),
-            false => connections.remove_from_backlog(self.from, self.number, bytes),
+            false => connections.remove_from_backlog(hop, bytes),
         }
     }
 }
@@ -135,7 +135,7 @@ impl Calls {
             }
         }
         if !has_credit {
-            connections.add_to_backlog(from, number, bytes);
+            connections.add_to_backlog(to, (from, number), bytes);
         }
         let message = Forwarded {
             from,
@@ -186,7 +186,7 @@ impl Calls {
             if matches!(sent, Err(Refusal::WouldBlock | Refusal::NoPeer)) {
                 return Offered::SubjectBlocked;
             }
-            message.release(connections);
+            message.release(connections, to);
             if let Err(refusal) = sent {
                 let text = format!("the next hop refused it: {refusal:?}");
                 let node = peers.get(to).map_or(u32::MAX, |peer| peer.node);
@@ -213,7 +213,7 @@ impl Calls {
             report_undelivered(nodes, node, to, &subject, queue.len() as u64, failure);
             queue
                 .iter()
-                .for_each(|message| message.release(connections));
+                .for_each(|message| message.release(connections, to));
         }
     }
 

@@ -83,6 +83,10 @@ pub(crate) struct Connection<O: Os> {
     /// The time at which the current phase (connecting, TLS handshake or lingering close), or a
     /// graceful shutdown, times out.
     pub(super) phase_deadline: Option<Time>,
+    /// The time of the next attempt to connect to a Unix socket whose backlog was full.
+    pub(super) connect_again_at: Option<Time>,
+    /// Whether the last timeout was put off, so that overlooked input could be read first.
+    pub(super) has_caught_up: bool,
     /// The earliest timer that is scheduled for this connection.
     pub(super) wake_at: Option<Time>,
     /// The time at which the connection reaches its maximum age and must be replaced.
@@ -145,6 +149,8 @@ impl<O: Os> Connection<O> {
             dirty: false,
             watched: Some((true, phase == Phase::Connecting)),
             phase_deadline: Some(now.after_millis(limit_ms)),
+            connect_again_at: None,
+            has_caught_up: false,
             wake_at: None,
             retire_at: None,
             expire_at: None,
@@ -174,10 +180,15 @@ impl<O: Os> Connection<O> {
         let limits = &self.protocol.limits;
         // The kernel drops a connection whose data stays unacknowledged for `TCP_USER_TIMEOUT`,
         // even if the peer is alive and merely not reading. For gRPC, that timeout must therefore
-        // be at least the time for which a peer may leave our output unread.
-        let dead_after = match self.is_grpc() {
-            true => (self.limits.grpc_write_stall()).max(limits.grpc_liveness_timeout().into()),
-            false => limits.liveness_timeout_ms.into(),
+        // be at least the time for which a peer may leave our output unread. Handshakes and ZT/1
+        // have better timeouts of their own, and need it only once the peer's pings have ended.
+        let dead_after = match &self.codec {
+            Some(Codec::External(_)) => {
+                (self.limits.grpc_write_stall()).max(limits.grpc_liveness_timeout().into())
+            }
+            Some(Codec::Zeebe(_)) => limits.liveness_timeout_ms.into(),
+            _ if self.read_half == ReadHalf::Closed => limits.liveness_timeout_ms.into(),
+            _ => 0,
         };
         let _ = self.socket.set_options(Duration::from_millis(dead_after));
     }
@@ -450,11 +461,13 @@ impl<O: Os> Connection<O> {
     }
 
     /// Returns the poller interest as (readable, writable). A broken socket that is not being read
-    /// gets `None`, because a level-triggered poller would report it continuously.
+    /// gets `None`, as does an unconnected one, because a level-triggered poller would report them
+    /// continuously.
     pub(super) fn interest(&self) -> Option<(bool, bool)> {
         let writes =
             self.phase == Phase::Connecting || matches!(self.write_half, WriteHalf::Blocked(_));
-        (!self.is_detached()).then_some((self.read_half == ReadHalf::Open, writes))
+        let is_watched = !self.is_detached() && self.connect_again_at.is_none();
+        is_watched.then_some((self.read_half == ReadHalf::Open, writes))
     }
 
     /// Returns the earliest time at which one of the connection's timeouts expires.
@@ -464,7 +477,9 @@ impl<O: Os> Connection<O> {
         }
         let codec = self.codec.as_ref().and_then(Codec::poll_timeout);
         let ends = [self.phase_deadline, self.retire_at, self.expire_at];
-        let deadlines = [codec, self.stall_at()].into_iter().chain(ends);
+        let deadlines = [codec, self.stall_at(), self.connect_again_at]
+            .into_iter()
+            .chain(ends);
         deadlines.flatten().min()
     }
 
@@ -473,6 +488,8 @@ impl<O: Os> Connection<O> {
         let WriteHalf::Blocked(since) = self.write_half else {
             return None;
         };
+        let reported = self.codec.as_ref().and_then(Codec::peer_progress_at);
+        let since = reported.map_or(since, |reported| reported.max(since));
         Some(since.after_millis(match self.is_grpc() {
             true => self.limits.grpc_write_stall(),
             false => self.limits.write_stall_ms,
@@ -536,7 +553,7 @@ impl<O: Os> Connection<O> {
     /// age so that connections opened together are not replaced together.
     pub(super) fn establish(&mut self, now: Time, earlier: impl FnOnce(u64) -> u64) {
         self.is_established = true;
-        if self.is_grpc() {
+        if matches!(self.codec, Some(Codec::External(_) | Codec::Zeebe(_))) {
             self.set_options();
         }
         let age_nanos = self.limits.connection_age_max_ms.saturating_mul(1_000_000);

@@ -70,6 +70,12 @@ impl<O: Os> Connections<O> {
         let (now, conn) = (self.reactor.now(), &mut self.connections[slot]);
         let is_graceful = matches!(how, Close::Finished(_) | Close::Cancelled);
         let lingers = conn.write_half != WriteHalf::Closed && !matches!(how, Close::Lost(_));
+        let is_broken = matches!(how, Close::Refused(_) | Close::Lost(_));
+        if let Some(codec) = &mut conn.codec
+            && (is_broken || conn.write_half == WriteHalf::Closed)
+        {
+            codec.note_broken();
+        }
         let failure = match how {
             Close::Unneeded => return self.remove_slot(slot),
             Close::Finished(failure) => conn.take_failure().or(failure),
@@ -83,6 +89,14 @@ impl<O: Os> Connections<O> {
             Close::Refused(failure) | Close::Lost(failure) => Some(failure),
         };
         let ended = conn.ended(failure, is_graceful);
+        if let Some(error) = ended
+            .failure
+            .clone()
+            .filter(|_| is_broken && ended.unconfirmed > 0)
+        {
+            let (node, count) = (ended.node, ended.unconfirmed);
+            self.push_event(ConnectionEvent::SendsFailed { node, count, error });
+        }
         self.push_event(ConnectionEvent::Ended(Box::new(ended)));
         match lingers {
             true => self.linger(slot),
@@ -259,6 +273,7 @@ impl<O: Os> Connection<O> {
         let outstanding = outstanding.unwrap_or_default();
         let is_lost = |failure: &Failure| *failure.kind() == FailureKind::ConnectionLost;
         let has_left = self.read_half == ReadHalf::Closed || failure.as_ref().is_some_and(is_lost);
+        let statistics = self.codec.as_ref().map(Codec::statistics);
         Ended {
             was_port_probe: self.bytes_received == 0 && has_left,
             connection: self.key,
@@ -278,8 +293,8 @@ impl<O: Os> Connection<O> {
                 true => maybe_started(outstanding),
                 false => outstanding,
             },
-            unconfirmed: self.unconfirmed(),
-            statistics: self.codec.as_ref().map(Codec::statistics),
+            unconfirmed: statistics.map_or(0, |counted| counted.unconfirmed),
+            statistics,
             bytes_received: self.bytes_received,
             bytes_sent: self.bytes_sent,
             value: std::mem::take(&mut self.value),

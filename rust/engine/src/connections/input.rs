@@ -1,4 +1,4 @@
-//! Reads, decrypts and parses input, one connection at a time, and handles connection timeouts.
+//! Reads, decrypts and parses input, one connection at a time.
 
 use slab::Slab;
 use ztransport_proto::buffer::append;
@@ -6,16 +6,15 @@ use ztransport_proto::error::{Error as ProtocolError, Reason};
 use ztransport_proto::limits::REQUEST_BATCH_MAX;
 use ztransport_proto::protocol::HalfClose;
 use ztransport_proto::table::Role;
-use ztransport_proto::time::Time;
 
 use super::connection::{Connection, ReadResult};
-use super::state::{Close, CloseReason, Phase, ReadHalf};
+use super::state::{Close, Phase, ReadHalf};
 use super::{ConnectionEvent, Connections, Verdict};
 use crate::batch::Batch;
 use crate::error::{Failure, FailureKind};
 use crate::keys::ConnectionKey;
 use crate::limits::BATCH_MESSAGES_MAX;
-use crate::os::{Os, Ready, Socket};
+use crate::os::{Os, Ready};
 
 impl<O: Os> Connections<O> {
     /// Handles a readiness event of a connection, and puts the resulting events into `batch`.
@@ -116,6 +115,7 @@ impl<O: Os> Connections<O> {
         batch.base = batch.parsed;
         let input = &batch.input[batch.base..];
         let parsed = codec.handle_input(now, input, &mut batch.events, BATCH_MESSAGES_MAX);
+        let failed_sends = codec.take_failed_sends();
         conn.read_half = match conn.read_half {
             ReadHalf::Closed => ReadHalf::Closed,
             _ if codec.is_full() => ReadHalf::Paused,
@@ -123,6 +123,9 @@ impl<O: Os> Connections<O> {
         };
         conn.note_progress(now);
         batch.parsed += *parsed.as_ref().unwrap_or(&input.len());
+        if let Some((count, reason)) = failed_sends {
+            self.report_failed_sends(slot, count, &reason);
+        }
         let is_full = batch.events.len() >= REQUEST_BATCH_MAX;
         if !is_full || parsed.is_err() {
             self.carry_unparsed(batch);
@@ -136,6 +139,15 @@ impl<O: Os> Connections<O> {
             return self.ended(slot, batch);
         }
         Verdict::Continue
+    }
+
+    #[cold]
+    fn report_failed_sends(&mut self, slot: usize, count: u64, reason: &str) {
+        let conn = &self.connections[slot];
+        let text = format!("the peer failed them: {reason}");
+        let error = Failure::new(FailureKind::Closed, text).at(|| conn.describe_peer());
+        let node = conn.node;
+        self.push_event(ConnectionEvent::SendsFailed { node, count, error });
     }
 
     /// Returns the batch's unparsed input to its connection, and schedules it for parsing in the
@@ -180,7 +192,10 @@ impl<O: Os> Connections<O> {
             codec.half_close() != HalfClose::Cancel && codec.statistics().requests_running > 0;
         match result {
             Err(error) => Verdict::Close(Close::Refused(Failure::protocol(&error))),
-            Ok(()) if is_awaited => Verdict::Continue,
+            Ok(()) if is_awaited => {
+                conn.set_options();
+                Verdict::Continue
+            }
             Ok(()) => Verdict::Close(Close::Finished(None)),
         }
     }
@@ -214,89 +229,6 @@ impl<O: Os> Connections<O> {
                 self.reconcile(slot);
             }
             Verdict::Close(how) => self.close_slot(slot, how),
-        }
-    }
-
-    /// Handles a connection's timer by checking each of its timeouts. The timer may be stale.
-    pub(crate) fn due(&mut self, key: ConnectionKey, batch: &mut Batch) -> Verdict {
-        let now = self.reactor.now();
-        let conn = self.connections.get_mut(key.slot as usize);
-        let Some(conn) = conn.filter(|conn| conn.key == key) else {
-            return Verdict::Continue;
-        };
-        conn.wake_at = None;
-        if conn.phase == Phase::Lingering {
-            return self.check_linger_deadline(key.slot as usize);
-        }
-        let has_passed = |at: Option<Time>| at.is_some_and(|at| at <= now);
-        if has_passed(conn.phase_deadline) {
-            return self.phase_timed_out(key.slot as usize);
-        }
-        if has_passed(conn.retire_at) || has_passed(conn.expire_at) {
-            conn.retire_at = None;
-            let is_expired = conn.expire_at.take_if(|end| *end <= now).is_some();
-            if conn.phase == Phase::Open && !conn.is_shutting_down() {
-                let connection = key;
-                self.push_event(ConnectionEvent::Aged {
-                    connection,
-                    is_expired,
-                });
-            }
-            return Verdict::Continue;
-        }
-        if has_passed(conn.stall_at()) {
-            let text =
-                "the peer did not read what was sent to it in time: it is overloaded or stuck";
-            conn.socket.reset_on_close();
-            let failure = Failure::new(FailureKind::SlowConsumer, text).with_remedy(
-                "raise Limits.write_stall_ms (gRPC: grpc_write_stall_ms) if it needs more time",
-            );
-            return Verdict::Close(Close::Lost(failure));
-        }
-        let codec = conn.codec.as_mut();
-        let Some(codec) = codec.filter(|codec| has_passed(codec.poll_timeout())) else {
-            return Verdict::Continue;
-        };
-        batch.base = 0;
-        match codec.handle_timeout(now, &mut batch.events) {
-            Ok(()) => Verdict::Continue,
-            Err(error) if error.kind() == Reason::Silent => {
-                conn.socket.reset_on_close();
-                Verdict::Close(Close::Lost(Failure::protocol(&error)))
-            }
-            Err(error) => Verdict::Close(Close::Refused(Failure::protocol(&error))),
-        }
-    }
-
-    /// Closes a connection that has exceeded the timeout for connecting, the TLS handshake or
-    /// shutdown.
-    fn phase_timed_out(&mut self, slot: usize) -> Verdict {
-        let conn = &mut self.connections[slot];
-        match conn.phase {
-            Phase::Connecting => {
-                let error = std::io::Error::from(std::io::ErrorKind::TimedOut);
-                Verdict::Close(Close::Lost(Failure::unreachable(&conn.address(), &error)))
-            }
-            Phase::Handshaking => {
-                let text = "the TLS handshake did not finish in time";
-                let remedy = "check whether the peer is stuck, or does not speak TLS at all";
-                let failure = Failure::new(FailureKind::HandshakeTimeout, text).with_remedy(remedy);
-                // A dialer cannot send an alert before the listener has responded.
-                if conn.role == Role::Dialer {
-                    return Verdict::Close(Close::Lost(failure));
-                }
-                conn.filter.give_up();
-                Verdict::Close(Close::Refused(failure))
-            }
-            Phase::Open if matches!(conn.close_reason, Some(CloseReason::Retired(_))) => {
-                let text = "the connection was replaced, and its running calls did not finish in time: raise retire_timeout_ms";
-                let failure = Failure::new(FailureKind::ConnectionLost, text);
-                conn.close_reason = Some(CloseReason::Failed(failure));
-                Verdict::Close(Close::Cancelled)
-            }
-            _ => Verdict::Close(Close::Lost(
-                conn.take_failure().unwrap_or_else(Failure::closed),
-            )),
         }
     }
 }

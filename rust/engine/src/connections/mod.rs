@@ -10,8 +10,9 @@ mod filter;
 mod handshakes;
 mod input;
 mod state;
+mod timeouts;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use slab::Slab;
 use ztransport_proto::Codec;
@@ -30,7 +31,7 @@ use state::{Phase, ReadHalf, WriteHalf};
 
 use crate::error::{Failure, Refusal};
 use crate::keys::{ConnectionKey, PeerKey};
-use crate::limits::{GRPC_REQUEST_AGE_NANOS_MAX, OUTPUT_AGE_NANOS_MAX};
+use crate::limits::{CONNECT_RETRY_NANOS, GRPC_REQUEST_AGE_NANOS_MAX, OUTPUT_AGE_NANOS_MAX};
 use crate::os::{Os, Owner, Reactor, Socket, Source};
 use crate::value::Value;
 
@@ -42,6 +43,12 @@ pub(crate) enum ConnectionEvent {
     Aged {
         connection: ConnectionKey,
         is_expired: bool,
+    },
+    /// This many one-way messages may be lost: the connection has broken, or the peer failed them.
+    SendsFailed {
+        node: u32,
+        count: u64,
+        error: Failure,
     },
     /// The connection has closed, and its key is no longer valid.
     Ended(Box<Ended>),
@@ -99,8 +106,8 @@ pub(crate) struct Connections<O: Os> {
     pub(crate) last_traffic: Time,
     /// The read buffer for ciphertext, shared by all connections.
     cipher: Vec<u8>,
-    /// The released messages that wait to be forwarded, by their sender and subject number.
-    backlogs: BTreeMap<(ConnectionKey, u16), credit::Backlog>,
+    /// The released messages that wait to be forwarded, and the credit withheld for them.
+    backlogs: credit::Backlogs,
 }
 
 impl<O: Os> Connections<O> {
@@ -116,7 +123,7 @@ impl<O: Os> Connections<O> {
             events: VecDeque::new(),
             used: Used::default(),
             cipher: Vec::new(),
-            backlogs: BTreeMap::new(),
+            backlogs: credit::Backlogs::default(),
         }
     }
 
@@ -289,8 +296,8 @@ impl<O: Os> Connections<O> {
             let source = Source::Connection(conn.key.slot, conn.key.serial);
             match (std::mem::replace(&mut conn.watched, interest), interest) {
                 (_, None) => os.remove(socket),
-                // A socket is only ever unregistered because it is broken, so a failure to register
-                // it again is ignored: the connection's deadline closes it.
+                // A socket is only ever unregistered while it is broken or unconnected, so a failure
+                // to register it again is ignored: the connection's deadline closes it.
                 (None, Some((_, writes))) => drop(os.add(socket, source, writes)),
                 (Some(_), Some((reads, writes))) => {
                     let watched = os.watch(socket, source, reads, writes);
@@ -357,6 +364,10 @@ impl<O: Os> Connections<O> {
                 self.push_event(ConnectionEvent::Connected(key));
                 self.note_output(slot);
                 self.reconcile(slot);
+            }
+            Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {
+                conn.connect_again_at = Some(self.reactor.now().after_nanos(CONNECT_RETRY_NANOS));
+                self.watch(slot);
             }
             Err(error) => {
                 let failure = Failure::unreachable(&conn.address(), &error);

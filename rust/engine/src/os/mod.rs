@@ -166,8 +166,8 @@ pub trait Socket: io::Write + Sized {
     /// `WouldBlock` if none is waiting, or the error of `accept`.
     fn accept(&self) -> io::Result<(Self, Option<IpAddr>)>;
 
-    /// Sets the options of a TCP connection, with `dead_after` as its `TCP_USER_TIMEOUT`. Does
-    /// nothing on a Unix socket.
+    /// Sets the options of a TCP connection, with `dead_after` as its `TCP_USER_TIMEOUT`, or zero
+    /// for none. Does nothing on a Unix socket.
     ///
     /// # Errors
     /// The error of `setsockopt`.
@@ -176,7 +176,7 @@ pub trait Socket: io::Write + Sized {
     /// Returns the result of a non-blocking connect.
     ///
     /// # Errors
-    /// The reason for which the connect failed.
+    /// `WouldBlock` if it must be called again later, or the reason for which the connect failed.
     fn connected(&self) -> io::Result<()>;
 
     /// Reserves `capacity` bytes in `into`, and reads into its spare capacity. Returns the number

@@ -177,9 +177,10 @@ fn flags(readable: bool, writable: bool) -> epoll::EventFlags {
     flags
 }
 
-/// A non-blocking TCP or Unix socket.
+/// A non-blocking TCP or Unix socket, and the address to connect to again if its backlog was full.
+/// The kernel does that itself only for TCP.
 #[derive(Debug)]
-pub struct SystemSocket(socket2::Socket);
+pub struct SystemSocket(socket2::Socket, Option<Box<SockAddr>>);
 
 impl SystemSocket {
     pub(crate) fn connect(address: &SockAddr) -> io::Result<SystemSocket> {
@@ -187,6 +188,9 @@ impl SystemSocket {
         match socket.0.connect(address) {
             Ok(()) => Ok(socket),
             Err(error) if in_progress(&error) => Ok(socket),
+            Err(error) if address.is_unix() && error.kind() == io::ErrorKind::WouldBlock => {
+                Ok(SystemSocket(socket.0, Some(Box::new(address.clone()))))
+            }
             Err(error) => Err(error),
         }
     }
@@ -210,11 +214,8 @@ impl SystemSocket {
     fn new(address: &SockAddr) -> io::Result<SystemSocket> {
         let kind = Type::STREAM.nonblocking().cloexec();
         let protocol = (address.domain() != Domain::UNIX).then_some(Protocol::TCP);
-        Ok(SystemSocket(socket2::Socket::new(
-            address.domain(),
-            kind,
-            protocol,
-        )?))
+        let socket = socket2::Socket::new(address.domain(), kind, protocol)?;
+        Ok(SystemSocket(socket, None))
     }
 }
 
@@ -223,7 +224,7 @@ impl Socket for SystemSocket {
         let (socket, from) = self.0.accept()?;
         socket.set_nonblocking(true)?;
         let ip = from.as_socket().map(|from| from.ip().to_canonical());
-        Ok((SystemSocket(socket), ip))
+        Ok((SystemSocket(socket, None), ip))
     }
 
     fn set_options(&self, dead_after: Duration) -> io::Result<()> {
@@ -236,6 +237,9 @@ impl Socket for SystemSocket {
     }
 
     fn connected(&self) -> io::Result<()> {
+        if let Some(address) = &self.1 {
+            return self.0.connect(address);
+        }
         match self.0.take_error()? {
             Some(error) => Err(error),
             None => Ok(()),

@@ -42,8 +42,9 @@ impl<O: Os> Nodes<O> {
                 let remedy = "raise the limit of open files, or lower connections_max";
                 let error = Failure::os("cannot accept connections", &error).with_remedy(remedy);
                 self.push_event(node, PeerKey::default(), PeerEvent::Refused { error });
-                if let Some(oldest) = self.get(node).and_then(|node| node.handshakes.oldest()) {
-                    evict(connections, oldest, "handshakes_max");
+                let handshakes = self.get(node).map(|node| &node.handshakes);
+                if let Some(stalled) = handshakes.and_then(|all| all.oldest_stalled(connections)) {
+                    evict(connections, stalled, "handshakes_max");
                 }
                 self.pause(&mut connections.reactor, listener, ACCEPT_PAUSE_NANOS);
                 false

@@ -82,13 +82,17 @@ impl Handshakes {
             _ if self.count() >= limits.handshakes_max.max(1) => (&self.all, "handshakes_max"),
             _ => return Admission::Admit,
         };
-        let stalled = pending.oldest_stalled(connections);
+        let stalled = pending.oldest_stalled(connections, pending.silent_nanos(connections));
         stalled.map_or(Admission::Wait, |key| Admission::Evict(key, limit))
     }
 
-    /// Returns the oldest pending handshake.
-    pub(super) fn oldest(&self) -> Option<ConnectionKey> {
-        self.all.connections.first().map(|(_, key)| *key)
+    /// Returns the oldest stalled handshake, whose descriptor could serve another client. Linux
+    /// reports a lack of descriptors even if no client is waiting, so silence gets its full time.
+    pub(super) fn oldest_stalled<O: Os>(
+        &self,
+        connections: &Connections<O>,
+    ) -> Option<ConnectionKey> {
+        self.all.oldest_stalled(connections, HANDSHAKE_STALL_NANOS)
     }
 }
 
@@ -105,17 +109,25 @@ impl Pending {
         self.progress_at = finished_at.or(self.progress_at);
     }
 
-    /// Returns the oldest handshake that is stalled on the peer's side. While no handshake
-    /// finishes, a peer that has not completed its first message gets less time, so that silent
-    /// sockets cannot hold up the backlog.
-    fn oldest_stalled<O: Os>(&self, connections: &Connections<O>) -> Option<ConnectionKey> {
+    /// Returns the time that a peer gets for its first message. It is shorter while no handshake
+    /// finishes, so that silent sockets cannot hold up the backlog.
+    fn silent_nanos<O: Os>(&self, connections: &Connections<O>) -> u64 {
         let now = connections.reactor.now();
         let is_recent = |at| now.saturating_since(at) < HANDSHAKE_PROGRESS_NANOS;
-        let is_progressing = self.progress_at.is_some_and(is_recent);
-        let silent_nanos = match is_progressing {
+        match self.progress_at.is_some_and(is_recent) {
             true => HANDSHAKE_STALL_NANOS,
             false => self.connections.len() as u64 * SILENT_NANOS_PER_HANDSHAKE,
-        };
+        }
+    }
+
+    /// Returns the oldest handshake that is stalled on the peer's side. A peer that has not
+    /// completed its first message is stalled after `silent_nanos`.
+    fn oldest_stalled<O: Os>(
+        &self,
+        connections: &Connections<O>,
+        silent_nanos: u64,
+    ) -> Option<ConnectionKey> {
+        let now = connections.reactor.now();
         let is_late = |conn: &&Connection<O>| {
             let waited = now.saturating_since(conn.waiting_since);
             let is_silent = conn.bytes_sent == 0 && !conn.has_output();

@@ -16,6 +16,7 @@ use slab::Slab;
 use ztransport_proto::Codec;
 use ztransport_proto::event::Body;
 use ztransport_proto::fault::Retry;
+use ztransport_proto::limits::METADATA_BYTES_INITIAL;
 
 pub(crate) use claims::{check_claim, displace_unauthenticated};
 pub use dial::{DialOptions, Protocol};
@@ -530,6 +531,11 @@ impl Peers {
             advertise: hello
                 .map(|hello| hello.advertise.clone())
                 .unwrap_or_default(),
+            message_bytes_max: hello
+                .filter(|_| conn.is_some_and(|conn| matches!(conn.codec, Some(Codec::Zt(_)))))
+                .map(|hello| hello.message_bytes_max),
+            metadata_bytes_max: hello
+                .map_or(METADATA_BYTES_INITIAL, |hello| hello.metadata_bytes_max),
             roles: hello.map(|hello| hello.roles.clone()).unwrap_or_default(),
             protocol: conn
                 .and_then(|conn| conn.codec.as_ref())

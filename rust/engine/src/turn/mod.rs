@@ -17,7 +17,7 @@ use crate::batch::{Batch, PeerEvent, Poll};
 use crate::calls::Calls;
 use crate::connections::{ConnectionEvent, Connections, HandshakeBudget, Used, Verdict};
 use crate::error::Failure;
-use crate::keys::{CallKey, ConnectionKey};
+use crate::keys::{CallKey, ConnectionKey, PeerKey};
 use crate::limits::{
     ACCEPTS_PER_TURN, READ_AHEAD_NANOS, READY_MAX, REDIALS_PER_POLL, TURN_BYTES_MAX,
     TURN_MESSAGES_MAX, TURN_NANOS_MAX, TURN_TASKS_MAX,
@@ -457,6 +457,10 @@ impl<O: Os> Turn<O> {
     fn handle_connection_event(&mut self, event: ConnectionEvent) {
         let (connections, nodes) = (&mut self.connections, &mut self.nodes);
         match event {
+            ConnectionEvent::SendsFailed { node, count, error } => {
+                let event = PeerEvent::Unconfirmed { count, error };
+                nodes.push_event(node, PeerKey::default(), event);
+            }
             ConnectionEvent::Connected(connection) => {
                 let conn = connections.get(connection);
                 let Some((peer, node)) = conn.and_then(|conn| Some((conn.peer?, conn.node))) else {

@@ -305,7 +305,7 @@ impl Connection {
         let verdict = self.check_header(&frame.header)?;
         match (verdict, Kind::from_wire(frame.header.kind)) {
             (Verdict::Skip, _) => {
-                self.statistics.skipped_frames += 1;
+                self.handle_skippable(frame);
                 self.charge_overhead()
             }
             (Verdict::Accept, Some(kind)) => self.dispatch(kind, frame, events),

@@ -92,6 +92,7 @@ impl Connection {
         let payload = &frame.body()[first.payload.clone()];
         let memory = self.assembly.buffer(first.total);
         let mut message = Message::new(first.total, memory, payload, self.now);
+        message.received_before = self.statistics.received.wire_bytes;
         message.subject = subject;
         message.deadline = first.deadline;
         message.metadata = block(frame, first);

@@ -35,6 +35,7 @@ mod drain;
 mod input;
 mod message;
 mod postpone;
+mod progress;
 mod request;
 mod stream;
 mod subject;
@@ -90,6 +91,7 @@ pub struct Connection {
     /// It applies to older peers, which count every reset as flooding (W-39).
     optional_resets: Overhead,
     liveness: Liveness,
+    progress: progress::Progress,
     blocking: Blocking,
     /// Events caused by the application's own calls rather than by input. The next `handle_*` or
     /// `poll_events` call returns them.
@@ -140,6 +142,7 @@ impl Connection {
             subjects: subjects::Outgoing::default(),
             peer_subjects: subjects::Incoming::default(),
             streams: Streams::new(role),
+            progress: progress::Progress::default(),
             assembly: Assembly::new(limits.shares().replies(), min_rate),
             held_by_peer: Held::default(),
             held_locally: Held::default(),

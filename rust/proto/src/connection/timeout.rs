@@ -43,7 +43,8 @@ impl Connection {
 
     fn check_peer(&mut self, now: Time) -> Result<(), Error> {
         self.liveness.check(now)?;
-        self.assembly.check_rate(now)
+        let received = self.statistics.received.wire_bytes;
+        self.assembly.check_rate(now, received)
     }
 
     fn fire_timers(&mut self, events: &mut Vec<Event>) {
@@ -58,6 +59,7 @@ impl Connection {
         if self.liveness.is_ping_due(self.now) {
             self.shrink();
             self.ping();
+            self.report_progress();
         }
         self.report_overdue();
         self.push_pending_events(events);
@@ -74,8 +76,8 @@ impl Connection {
         }
     }
 
-    /// Sends a keepalive PING, unless the last one still awaits its PONG, or a PONG that we sent
-    /// recently has already shown the peer that we are alive (W-48).
+    /// Sends a keepalive PING, unless a recent PING or PONG has already shown the peer that we are
+    /// alive (W-48).
     fn ping(&mut self) {
         let messages = self.statistics.sent.messages() + self.statistics.received.messages();
         if let Some(value) = self.liveness.ping(self.now, messages) {

@@ -223,6 +223,27 @@ impl Codec {
         any_protocol!(self, codec => codec.unconfirmed())
     }
 
+    /// Records that the connection has broken, so that messages which were sent may be lost.
+    pub fn note_broken(&mut self) {
+        if let Self::Zeebe(codec) = self {
+            codec.note_broken();
+        }
+    }
+
+    /// Takes the number of one-way messages that a Zeebe listener has failed since the last call,
+    /// and the reason for the last one.
+    #[inline]
+    pub fn take_failed_sends(&mut self) -> Option<(u64, String)> {
+        per_protocol!(self, _codec => None, _codec.take_failed_sends(), None)
+    }
+
+    /// The time at which the peer last reported that more of our output had arrived. Only ZT/1 has
+    /// such reports.
+    #[must_use]
+    pub fn peer_progress_at(&self) -> Option<Time> {
+        per_protocol!(self, _codec => _codec.peer_progress_at(), None, None)
+    }
+
     /// Whether the peer has received all our one-way messages, so that later ones can use another
     /// connection without overtaking them.
     #[must_use]

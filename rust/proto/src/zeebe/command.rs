@@ -131,7 +131,8 @@ impl Connection {
         }
         self.statistics.sent.sends.add(length);
         self.put_address();
-        let id = self.outgoing.next_unawaited_id();
+        let id = self.outgoing.next_one_way_id();
+        self.sends.note_queued(id);
         self.output.put_request(id, body, self.names.name(subject));
         Ok(())
     }
@@ -159,27 +160,28 @@ impl Connection {
         let was_draining = std::mem::replace(&mut self.draining, true);
         if !was_draining && self.refusal().is_none() && self.statistics.sent.sends.messages > 0 {
             let offer = heartbeat::setup_request(self.settings.limits.liveness_timeout_ms);
-            self.barrier = Some(self.put_internal_request(heartbeat::SETUP_SUBJECT, &offer));
+            self.barrier = Some(self.put_internal_request(heartbeat::SETUP_SUBJECT, &offer, true));
         }
     }
 
-    pub(super) fn put_heartbeat_request(&mut self, subject: &str, payload: &[u8]) {
-        let id = self.put_internal_request(subject, payload);
-        self.heartbeat.note_request(id);
-        self.heartbeat.write(self.now);
-    }
-
     /// Sends a request on behalf of the connection itself, such as a heartbeat, and returns its id.
-    fn put_internal_request(&mut self, subject: &str, payload: &[u8]) -> u64 {
+    pub(super) fn put_internal_request(
+        &mut self,
+        subject: &str,
+        payload: &[u8],
+        expects_reply: bool,
+    ) -> u64 {
         self.put_address();
-        let (id, body) = (self.outgoing.next_unawaited_id(), Body::Borrowed(payload));
-        self.output.put_request(id, &body, subject);
+        let id = self.outgoing.next_internal_id(expects_reply);
+        self.output
+            .put_request(id, &Body::Borrowed(payload), subject);
         id
     }
 
     pub(super) fn send_heartbeat(&mut self) {
         self.statistics.sent.pings += 1;
-        self.put_heartbeat_request(heartbeat::HEARTBEAT_SUBJECT, &[]);
+        let expects_reply = self.heartbeat.note_sent(self.now);
+        self.put_internal_request(heartbeat::HEARTBEAT_SUBJECT, &[], expects_reply);
     }
 
     /// Writes our advertised address, unless that was done already. Zeebe's protocol requires it
@@ -200,10 +202,12 @@ impl Connection {
     /// Marks the bytes last returned by [`poll_output`](Self::poll_output) as sent.
     pub fn consume_output(&mut self) {
         self.output.consume();
-        if self.output.bytes() == 0 {
-            self.sends_written = self.statistics.sent.sends.messages;
+        match self.output.bytes() {
+            0 => self.sends.note_written(),
+            // Heartbeats and their replies wait behind this backlog, so its progress stands in for
+            // them.
+            _ => self.liveness.note_progress(self.now),
         }
-        self.heartbeat.write(self.now);
         self.incoming.note_sent(self.output.sent());
         self.update_full();
     }

@@ -143,14 +143,16 @@ impl Connection {
                 "a reply has an unknown status",
             ));
         }
-        match self.outgoing.complete(head.id) {
+        match self.match_reply(head.id)? {
             ReplyMatch::Waiting(token) => self.deliver_reply(token, status, received, events),
-            ReplyMatch::Late if self.barrier == Some(head.id) => self.barrier = None,
-            ReplyMatch::Late if self.heartbeat.is_outstanding(head.id) => {
-                self.handle_heartbeat_reply(status, received.as_slice());
+            ReplyMatch::Internal if self.heartbeat.is_setup(head.id) => {
+                self.handle_setup_reply(status, received.as_slice());
             }
-            ReplyMatch::Late => self.statistics.late_answers += 1,
-            ReplyMatch::Unknown => return self.drop_unknown_id(),
+            ReplyMatch::OneWay => {
+                let failure = (status != status::OK).then(|| failure(status, received.as_slice()));
+                self.sends.note_reply(failure.map(|(_, _, text)| text));
+            }
+            _ => {}
         }
         Ok(())
     }
@@ -158,13 +160,27 @@ impl Connection {
     /// Matches and counts a reply whose payload is discarded as it arrives. Returns the token of
     /// its caller, if one still waits.
     pub(super) fn discard_reply(&mut self, id: u64) -> Result<Option<u64>, Error> {
-        match self.outgoing.complete(id) {
+        match self.match_reply(id)? {
             ReplyMatch::Waiting(token) => return Ok(Some(token)),
-            ReplyMatch::Late if self.barrier == Some(id) => self.barrier = None,
-            ReplyMatch::Late => self.statistics.late_answers += 1,
-            ReplyMatch::Unknown => self.drop_unknown_id()?,
+            // The status follows the payload, but only a success has so large a one.
+            ReplyMatch::OneWay => self.sends.note_reply(None),
+            _ => {}
         }
         Ok(None)
+    }
+
+    /// Matches a reply to its request, and counts it.
+    #[inline]
+    fn match_reply(&mut self, id: u64) -> Result<ReplyMatch, Error> {
+        let found = self.outgoing.complete(id);
+        match found {
+            ReplyMatch::Waiting(_) => {}
+            ReplyMatch::Internal => drop(self.barrier.take_if(|barrier| *barrier == id)),
+            ReplyMatch::Late | ReplyMatch::OneWay => self.statistics.late_answers += 1,
+            ReplyMatch::Unknown => return self.drop_unknown_id().map(|()| found),
+        }
+        self.sends.note_read_until(id);
+        Ok(found)
     }
 
     #[inline]
@@ -186,12 +202,12 @@ impl Connection {
         }
     }
 
-    fn handle_heartbeat_reply(&mut self, status: u8, payload: &[u8]) {
+    fn handle_setup_reply(&mut self, status: u8, payload: &[u8]) {
         let limits = &self.settings.limits;
         let (is_ok, timeout_ms) = (status == status::OK, limits.liveness_timeout_ms);
         let interval_ms = limits.zeebe_heartbeat_interval_ms.min(timeout_ms / 3);
         self.heartbeat
-            .handle_reply(is_ok, payload, interval_ms, timeout_ms);
+            .handle_setup_reply(is_ok, payload, interval_ms, timeout_ms);
     }
 
     /// Counts a dropped reply that matches no request. Fails after `unknown_ids_max` of them.
@@ -254,12 +270,24 @@ impl Connection {
     }
 }
 
-/// Converts a reply's error status to a fault event. For NO_HANDLER, the reply's payload is the
-/// subject.
+/// Converts a reply's error status to a fault event.
 #[cold]
 fn fault(token: u64, status: u8, detail: &[u8]) -> Event {
+    let (code, retry, text) = failure(status, detail);
+    let text = Payload::Whole(text.into_bytes().into());
+    Event::Fault {
+        token,
+        code,
+        retry,
+        text,
+    }
+}
+
+/// Interprets a reply's error status. For NO_HANDLER, the reply's payload is the subject.
+#[cold]
+fn failure(status: u8, detail: &[u8]) -> (FaultCode, Retry, String) {
     let detail = String::from_utf8_lossy(&detail[..detail.len().min(TEXT_BYTES_MAX)]);
-    let (code, retry, text) = match status {
+    match status {
         status::NO_HANDLER => {
             let text = format!("no handler for {detail}");
             (FaultCode::NoHandler, Retry::NotStarted, text)
@@ -270,12 +298,5 @@ fn fault(token: u64, status: u8, detail: &[u8]) -> Event {
             detail.into_owned(),
         ),
         _ => (FaultCode::Protocol, Retry::Unknown, detail.into_owned()),
-    };
-    let text = Payload::Whole(text.into_bytes().into());
-    Event::Fault {
-        token,
-        code,
-        retry,
-        text,
     }
 }

@@ -53,8 +53,8 @@ fn accepts(bytes: &[u8]) -> bool {
 /// The heartbeat state of one connection.
 #[derive(Debug, Default)]
 pub(super) struct Heartbeat {
-    /// On the dialing side, the id of the heartbeat or setup request that awaits a reply.
-    outstanding: Option<u64>,
+    /// On the dialing side, the id of the setup request.
+    setup: Option<u64>,
     /// On the dialing side, the interval between heartbeats, once they are enabled.
     interval_ms: Option<u32>,
     /// On the dialing side, whether the peer runs a Zeebe release that does not reply to
@@ -64,8 +64,8 @@ pub(super) struct Heartbeat {
     offered_ms: Option<u32>,
     /// The liveness timeout in force, if any.
     timeout_ms: Option<u32>,
-    /// The time of the last write, from which the heartbeat interval counts.
-    last_write: Option<Time>,
+    /// On the dialing side, the time of the last heartbeat or of the setup request.
+    sent_at: Option<Time>,
 }
 
 impl Heartbeat {
@@ -86,49 +86,46 @@ impl Heartbeat {
     /// On the dialing side, handles an unsolicited heartbeat from the listener. Such a listener
     /// expects heartbeats too, and neither side replies to them.
     pub(super) fn note_listener_heartbeat(&mut self, interval_ms: Option<u32>, timeout_ms: u32) {
-        (self.expects_no_reply, self.outstanding) = (true, None);
+        self.expects_no_reply = true;
         (self.interval_ms, self.timeout_ms) = (interval_ms, Some(timeout_ms));
     }
 
-    /// On the dialing side, records the id of a heartbeat or setup request that was just sent.
-    pub(super) fn note_request(&mut self, id: u64) {
-        self.outstanding = (!self.expects_no_reply).then_some(id);
+    /// On the dialing side, records the setup request that was just sent.
+    pub(super) fn note_setup(&mut self, id: u64, now: Time) {
+        (self.setup, self.sent_at) = (Some(id), Some(now));
     }
 
-    /// On the dialing side, whether `id` is that of the heartbeat or setup request that awaits a
-    /// reply.
+    /// On the dialing side, records a heartbeat. Returns whether the listener will reply to it.
+    pub(super) fn note_sent(&mut self, now: Time) -> bool {
+        self.sent_at = Some(now);
+        !self.expects_no_reply
+    }
+
+    /// On the dialing side, whether `id` is that of the setup request.
     #[inline]
-    pub(super) fn is_outstanding(&self, id: u64) -> bool {
-        self.outstanding == Some(id)
+    pub(super) fn is_setup(&self, id: u64) -> bool {
+        self.setup == Some(id)
     }
 
-    /// On the dialing side, handles the reply to a heartbeat or setup request. If the reply accepts
-    /// the setup request, `interval_ms` and `timeout_ms` take effect.
-    pub(super) fn handle_reply(
+    /// On the dialing side, handles the reply to the setup request. If it accepts, `interval_ms` and
+    /// `timeout_ms` take effect.
+    pub(super) fn handle_setup_reply(
         &mut self,
         ok: bool,
         reply: &[u8],
         interval_ms: u32,
         timeout_ms: u32,
     ) {
-        self.outstanding = None;
         if self.interval_ms.is_none() && ok && accepts(reply) {
             (self.interval_ms, self.timeout_ms) = (Some(interval_ms), Some(timeout_ms));
         }
     }
 
-    /// Records that output was sent, which postpones the next heartbeat.
-    #[inline]
-    pub(super) fn write(&mut self, now: Time) {
-        self.last_write = Some(now);
-    }
-
-    /// On the dialing side, the time of the next heartbeat. None is due while the last one awaits
-    /// its reply.
+    /// On the dialing side, the time of the next heartbeat. Other output does not postpone it,
+    /// because one-way messages get no reply that would show the listener to be alive. Nor does an
+    /// outstanding reply, which may wait behind a large one.
     pub(super) fn next_heartbeat(&self) -> Option<Time> {
-        let (interval_ms, last_write) = self.interval_ms.zip(self.last_write)?;
-        let due = last_write.after_millis(interval_ms.into());
-        self.outstanding.is_none().then_some(due)
+        Some(self.sent_at?.after_millis(self.interval_ms?.into()))
     }
 
     /// The liveness timeout in milliseconds, or `None` while heartbeats are not enabled.

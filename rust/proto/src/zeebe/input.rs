@@ -213,7 +213,8 @@ impl Connection {
         let limits = &self.settings.limits;
         if limits.zeebe_heartbeat_interval_ms > 0 {
             let payload = heartbeat::setup_request(limits.liveness_timeout_ms);
-            self.put_heartbeat_request(heartbeat::SETUP_SUBJECT, &payload);
+            let id = self.put_internal_request(heartbeat::SETUP_SUBJECT, &payload, true);
+            self.heartbeat.note_setup(id, self.now);
         }
     }
 
@@ -331,8 +332,7 @@ impl Connection {
         is_oversize: bool,
         events: &mut Vec<Event>,
     ) -> Result<(), Error> {
-        let is_awaited =
-            self.outgoing.is_waiting(head.id) || self.heartbeat.is_outstanding(head.id);
+        let is_awaited = self.outgoing.is_waiting(head.id) || self.heartbeat.is_setup(head.id);
         let is_wanted = !is_oversize && (head.kind == Kind::Request || is_awaited);
         if is_oversize {
             self.refuse_oversize(&head, events)?;

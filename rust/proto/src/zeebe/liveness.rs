@@ -60,6 +60,11 @@ impl Liveness {
         }
     }
 
+    /// Restarts the liveness timeout, because the peer has accepted more of a backlog of output.
+    pub(super) fn note_progress(&mut self, now: Time) {
+        self.last_input_at = now;
+    }
+
     /// Tracks how fast an incomplete frame arrives, so that one below the minimum rate can time
     /// out. Parsing has left `leftover` bytes, and `bytes` of the frame with sequence number
     /// `frame` have arrived.

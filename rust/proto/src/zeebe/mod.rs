@@ -24,6 +24,7 @@ mod liveness;
 mod names;
 mod outgoing;
 mod output;
+mod sends;
 mod timeout;
 mod wire;
 
@@ -38,6 +39,7 @@ use liveness::Liveness;
 use names::Names;
 use outgoing::Outgoing;
 use output::Output;
+use sends::Sends;
 
 /// The protocol stage of a Zeebe connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,9 +95,9 @@ pub struct Connection {
     /// Whether a request was refused because too many are outstanding.
     awaits_replies: bool,
     statistics: Statistics,
-    /// The number of one-way messages that had been queued when the send buffer was last empty, and
-    /// so are known to be sent.
-    sends_written: u64,
+    sends: Sends,
+    /// Whether the connection has ended other than by an orderly close.
+    is_broken: bool,
     /// During a graceful shutdown, the id of the request whose reply will prove that the peer has
     /// read all our one-way messages (W-79).
     barrier: Option<u64>,
@@ -135,7 +137,8 @@ impl Connection {
             blocked: BTreeSet::new(),
             awaits_replies: false,
             statistics: Statistics::default(),
-            sends_written: 0,
+            sends: Sends::default(),
+            is_broken: false,
             barrier: None,
             has_received_barrier: false,
             settings,
@@ -220,7 +223,19 @@ impl Connection {
     /// confirmations, so a message counts as confirmed once it is sent.
     #[must_use]
     pub const fn unconfirmed(&self) -> u64 {
-        self.statistics.sent.sends.messages - self.sends_written
+        self.sends.unwritten()
+    }
+
+    /// Records that the connection has broken, so that messages which were sent may be lost.
+    pub fn note_broken(&mut self) {
+        self.is_broken = true;
+    }
+
+    /// Takes the number of one-way messages that the peer has failed since the last call, and the
+    /// reason for the last one.
+    #[inline]
+    pub fn take_failed_sends(&mut self) -> Option<(u64, String)> {
+        self.sends.take_unreported()
     }
 
     /// Whether all one-way messages were sent and, during a graceful shutdown, are known to have
@@ -235,11 +250,14 @@ impl Connection {
     pub fn statistics(&self) -> Statistics {
         let mut statistics = self.statistics;
         statistics.sent.wire_bytes = self.output.wire_bytes();
-        statistics.unconfirmed = match self.barrier {
-            // A graceful shutdown has sent a final request, whose reply proves that the peer has
-            // read our one-way messages. Until that reply arrives, any of them may be unread.
-            Some(_) => statistics.sent.sends.messages,
-            None => self.unconfirmed(),
+        // A sent message is presumed read, except while a graceful shutdown awaits the proof, and
+        // after an end that may have discarded it. A listener that fails messages and then closes
+        // was shutting down.
+        let failed = self.sends.failed();
+        let is_cut = self.is_broken || self.input_ended && failed > 0;
+        statistics.unconfirmed = match is_cut || self.barrier.is_some() {
+            true => failed + self.sends.unread(),
+            false => failed + self.sends.unwritten(),
         };
         statistics.requests_in_flight = self.outgoing.len() as u64;
         statistics.requests_running = self.incoming.running() as u64;

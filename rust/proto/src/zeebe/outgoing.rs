@@ -1,9 +1,10 @@
 //! Outgoing requests that await a reply, by wire id.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 use crate::deadlines::Deadlines;
 use crate::fault::Retry;
+use crate::limits::ZEEBE_OUTSTANDING_COUNT_MAX;
 use crate::time::Time;
 
 #[derive(Clone, Copy, Debug)]
@@ -20,8 +21,12 @@ pub(super) enum ReplyMatch {
     /// The reply is for a request that is still awaited. The value is the token that identifies its
     /// caller.
     Waiting(u64),
-    /// The reply is for a one-way message, or for a request that was cancelled or has expired.
+    /// The reply is for a request that was cancelled or has expired.
     Late,
+    /// The reply is for a request of the connection itself, such as a heartbeat.
+    Internal,
+    /// The reply is for a one-way message.
+    OneWay,
     /// The reply matches no request.
     Unknown,
 }
@@ -31,9 +36,11 @@ pub(super) enum ReplyMatch {
 pub(super) struct Outgoing {
     waiting: HashMap<u64, Entry>,
     last: u64,
-    /// The number of one-way messages and cancelled or expired requests that may still get a reply.
-    /// That many replies without a waiting caller count as late rather than unknown.
-    abandoned: u64,
+    /// The requests without a caller that may still get a reply, and what such a reply counts as.
+    unawaited: BTreeMap<u64, ReplyMatch>,
+    /// The number of one-way messages that may still get a reply. Most never do, so their ids are
+    /// not kept: that many unmatched replies count as theirs.
+    one_way: u64,
     deadlines: Deadlines,
 }
 
@@ -52,11 +59,30 @@ impl Outgoing {
         self.last
     }
 
-    /// Allocates the id of a request whose reply no caller awaits, such as a one-way message.
-    pub(super) fn next_unawaited_id(&mut self) -> u64 {
+    /// Allocates the id of a one-way message.
+    pub(super) fn next_one_way_id(&mut self) -> u64 {
         self.last += 1;
-        self.abandoned += 1;
+        self.one_way += 1;
         self.last
+    }
+
+    /// Allocates the id of a request of the connection itself.
+    pub(super) fn next_internal_id(&mut self, expects_reply: bool) -> u64 {
+        self.last += 1;
+        if expects_reply {
+            self.remember(self.last, ReplyMatch::Internal);
+        }
+        self.last
+    }
+
+    /// Remembers a request without a caller. The peer may never reply, so the oldest one is
+    /// forgotten at a limit, and is then matched like a one-way message.
+    fn remember(&mut self, id: u64, kind: ReplyMatch) {
+        self.unawaited.insert(id, kind);
+        if self.unawaited.len() > ZEEBE_OUTSTANDING_COUNT_MAX {
+            self.unawaited.pop_first();
+            self.one_way += 1;
+        }
     }
 
     /// Whether a caller awaits the reply to request `id`.
@@ -71,17 +97,20 @@ impl Outgoing {
         if let Some(entry) = self.waiting.remove(&id) {
             return ReplyMatch::Waiting(entry.token);
         }
-        if id == 0 || id > self.last || self.abandoned == 0 {
+        if let Some(kind) = self.unawaited.remove(&id) {
+            return kind;
+        }
+        if id == 0 || id > self.last || self.one_way == 0 {
             return ReplyMatch::Unknown;
         }
-        self.abandoned -= 1;
-        ReplyMatch::Late
+        self.one_way -= 1;
+        ReplyMatch::OneWay
     }
 
     /// Marks a request as no longer awaited, and returns the token that identifies its caller.
     pub(super) fn abandon(&mut self, id: u64) -> Option<u64> {
         let entry = self.waiting.remove(&id)?;
-        self.abandoned += 1;
+        self.remember(id, ReplyMatch::Late);
         Some(entry.token)
     }
 
@@ -124,15 +153,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn w_77_replies_are_classified_as_awaited_late_or_unknown() {
+    fn w_77_replies_are_classified_as_awaited_late_one_way_or_unknown() {
         let mut outgoing = Outgoing::default();
         let (one, two) = (outgoing.insert(10, None, 0), outgoing.insert(20, None, 5));
-        let third = outgoing.next_unawaited_id();
+        let third = outgoing.next_one_way_id();
         assert_eq!((one, two, third), (1, 2, 3));
         assert_eq!(outgoing.complete(2), ReplyMatch::Waiting(20));
         assert_eq!(outgoing.complete(4), ReplyMatch::Unknown);
         assert_eq!(outgoing.complete(0), ReplyMatch::Unknown);
-        assert_eq!(outgoing.complete(3), ReplyMatch::Late);
+        assert_eq!(outgoing.complete(3), ReplyMatch::OneWay);
         assert_eq!(outgoing.complete(3), ReplyMatch::Unknown);
         assert_eq!((outgoing.abandon(1), outgoing.abandon(1)), (Some(10), None));
         assert_eq!(outgoing.complete(1), ReplyMatch::Late);

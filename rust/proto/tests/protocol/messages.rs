@@ -214,7 +214,7 @@ fn w_19_a_small_message_overtakes_a_large_one_on_another_subject() {
 fn w_8_frames_of_unknown_types_from_0x80_are_ignored_and_counted() {
     let mut end = connected_with_subject(Limits::default());
     for kind in 0x80..=0xff {
-        let skipped = crate::support::raw_frame(kind, 0xff, 9, 9, b"whatever");
+        let skipped = crate::support::raw_frame(kind, 0xff, 9, 9, b"anything goes");
         end.read(Time::ZERO, &skipped).unwrap();
     }
     assert!(end.take_events().is_empty());

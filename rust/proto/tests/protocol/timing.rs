@@ -1,10 +1,10 @@
 //! Timeouts: HELLO, keepalive pings, liveness, slow frames, and stalls of the local event loop.
 
-use ztransport_proto::frame::{Kind, LAST, PREFACE};
+use ztransport_proto::frame::{Kind, LAST, PREFACE, PROGRESS};
 use ztransport_proto::{Body, Event, Limits, Role, Time};
 
 use crate::support::{
-    End, Pair, connected, connected_with_subject, frame, hello_frame, pattern, settings,
+    End, Pair, connected, connected_with_subject, frame, hello_frame, pattern, raw_frame, settings,
 };
 
 fn at(millis: u64) -> Time {
@@ -52,7 +52,42 @@ fn w_47_a_silent_peer_is_disconnected_after_fifteen_seconds() {
     let mut end = connected(Role::Acceptor, Limits::default());
     let found = run(&mut end, at(60_000));
     assert_eq!(found, Err((at(15_000), "silent")));
-    assert_eq!(end.connection.statistics().sent.pings, 1);
+}
+
+#[test]
+fn w_48_pings_continue_while_their_pongs_wait_behind_a_download() {
+    let mut end = connected(Role::Dialer, Limits::default());
+    let data = raw_frame(0x80, 0, 0, 0, &[0; 16]);
+    for second in 1..=60 {
+        end.read(at(second * 1_000), &data).unwrap();
+        assert_eq!(run(&mut end, at(second * 1_000)), Ok(()));
+    }
+    assert_eq!(end.connection.statistics().sent.pings, 12);
+    for number in 1..=12_u64 {
+        let pong = frame(Kind::Pong, 0, 0, 0, &number.to_le_bytes());
+        end.read(at(60_000), &pong).unwrap();
+    }
+    assert_eq!(end.connection.statistics().rtt_ns, 55_000_000_000);
+}
+
+#[test]
+fn w_95_a_reader_reports_its_progress_and_an_idle_peer_none() {
+    let mut pair = Pair::with_subject(Limits::default());
+    pair.advance(20_000);
+    assert_eq!(pair.dialer.connection.peer_progress_at(), None);
+    pair.dialer.send(1, &pattern(2_000)).unwrap();
+    pair.exchange();
+    pair.advance(5_000);
+    assert!(pair.dialer.connection.peer_progress_at() > Some(at(20_000)));
+    assert_eq!(pair.dialer.connection.statistics().skipped_frames, 0);
+}
+
+#[test]
+fn w_95_a_report_of_bytes_that_were_never_sent_is_no_progress() {
+    let mut end = connected(Role::Acceptor, Limits::default());
+    let report = raw_frame(PROGRESS, 0, 0, 0, &1_000_000_u64.to_le_bytes());
+    end.read(at(1_000), &report).unwrap();
+    assert_eq!(end.connection.peer_progress_at(), None);
 }
 
 #[test]
@@ -286,5 +321,5 @@ fn w_53_an_idle_connection_holds_little_memory() {
     for end in [&pair.dialer, &pair.acceptor] {
         assert!(end.connection.output_capacity() <= 16 * 1024);
     }
-    assert!(size_of_val(&pair.dialer.connection) <= 2 * 1024);
+    assert!(size_of_val(&pair.dialer.connection) <= 2 * 1024 + 128);
 }

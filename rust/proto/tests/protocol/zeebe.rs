@@ -632,10 +632,28 @@ fn w_82_an_idle_connection_stays_open_until_its_heartbeats_stop() {
     assert_eq!(dialer.codec.statistics().sent.pings, 4);
     assert_eq!(acceptor.codec.statistics().received.pings, 4);
     assert_eq!((dialer.events.len(), acceptor.events.len()), (1, 1));
-    dialer.at(25_000).unwrap();
-    dialer.write();
+    for millis in [25_000, 30_000] {
+        dialer.at(millis).unwrap();
+        assert!(
+            !dialer.write().is_empty(),
+            "an outstanding reply stops no heartbeat"
+        );
+    }
     assert_eq!(dialer.at(35_000).unwrap_err().kind(), Reason::Silent);
     assert_eq!(acceptor.at(35_000).unwrap_err().kind(), Reason::Silent);
+}
+
+#[test]
+fn w_82_a_dialer_whose_messages_get_no_replies_stays_connected() {
+    let (mut dialer, mut acceptor) = pair(Compression::None, Limits::default());
+    let subject = dialer.codec.subject("log").unwrap();
+    for second in 1..=40 {
+        dialer.at(second * 1_000).unwrap();
+        acceptor.at(second * 1_000).unwrap();
+        let body = Body::Borrowed(b"line");
+        dialer.codec.send(subject, body, &[]).unwrap();
+        exchange(&mut dialer, &mut acceptor);
+    }
 }
 
 #[test]

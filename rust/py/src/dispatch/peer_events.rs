@@ -78,6 +78,11 @@ pub(crate) fn handle(
             let lost = errors::error(py, "ConnectionLost", &text, None).into_value(py);
             engine.get().backend().log(py, "failed", (subject, lost))
         }
+        PeerEvent::Unconfirmed { count, error } => {
+            let reason = error.to_string();
+            let arguments = (name_of(engine, node)?, count, reason);
+            engine.get().backend().log(py, "unconfirmed", arguments)
+        }
         PeerEvent::Members => cluster::changed(engine, node),
         PeerEvent::Refused { error } => {
             let raised = errors::failure(py, &error, Some(Retry::NotStarted));

@@ -251,6 +251,23 @@ impl PeerHandle {
         roles.map(|roles| PyTuple::new(py, roles)).transpose()
     }
 
+    #[getter]
+    fn _message_bytes_max(&self) -> Option<u32> {
+        self.info(|info| info.message_bytes_max).flatten()
+    }
+
+    #[getter]
+    fn _streams_open(&self, py: Python<'_>) -> PyResult<u64> {
+        let engine = self.engine.get();
+        let counted = engine.with(py, |core| core.engine.peer_statistics(self.peer()))?;
+        Ok(counted.map_or(0, |counted| counted.protocol.streams_open))
+    }
+
+    #[getter]
+    fn _metadata_bytes_max(&self) -> Option<u32> {
+        self.info(|info| info.metadata_bytes_max)
+    }
+
     /// The address at which the peer can be dialled, or `None`.
     #[getter]
     fn advertised_address(&self, py: Python<'_>) -> PyResult<Option<String>> {

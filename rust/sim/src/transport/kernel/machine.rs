@@ -11,7 +11,7 @@ use ztransport_engine::os::{Clock, Os, PeerIdentity, Ready, SockAddr, Socket, So
 use ztransport_proto::time::Time;
 
 use super::Kernel;
-use super::socket::{EAGAIN, SocketId};
+use super::socket::{EAGAIN, SocketId, SocketState};
 use crate::transport::identity::PresentedCertificate;
 
 /// One process's interface to the simulated kernel.
@@ -159,7 +159,8 @@ impl Socket for SocketHandle {
 
     fn peer_ip(&self) -> Option<SocketAddr> {
         let mut kernel = self.kernel.borrow_mut();
-        kernel.socket(self.id).map(|socket| socket.remote)
+        let socket = kernel.socket(self.id)?;
+        (socket.state != SocketState::Connecting).then_some(socket.remote)
     }
 
     fn peer_identity<'a>(&'a self, _tls: &'a dyn PeerIdentity) -> &'a dyn PeerIdentity {

@@ -1,0 +1,137 @@
+//! Handles the timeouts of a connection.
+
+use ztransport_proto::error::Reason;
+use ztransport_proto::limits::LOCAL_STALL_MS;
+use ztransport_proto::table::Role;
+use ztransport_proto::time::Time;
+
+use super::state::{Close, CloseReason, Phase, ReadHalf};
+use super::{Connection, ConnectionEvent, Connections, Verdict};
+use crate::batch::Batch;
+use crate::error::{Failure, FailureKind};
+use crate::keys::ConnectionKey;
+use crate::os::{Os, Ready, Socket, Source};
+
+impl<O: Os> Connections<O> {
+    /// Handles a connection's timer by checking each of its timeouts. The timer may be stale.
+    pub(crate) fn due(&mut self, key: ConnectionKey, batch: &mut Batch) -> Verdict {
+        let now = self.reactor.now();
+        let conn = self.connections.get_mut(key.slot as usize);
+        let Some(conn) = conn.filter(|conn| conn.key == key) else {
+            return Verdict::Continue;
+        };
+        conn.wake_at = None;
+        if conn.phase == Phase::Lingering {
+            return self.check_linger_deadline(key.slot as usize);
+        }
+        let has_passed = |at: Option<Time>| at.is_some_and(|at| at <= now);
+        conn.connect_again_at.take_if(|at| *at <= now);
+        if let Some(ready) = conn.overlooked(now) {
+            return self.serve(ready, key, batch);
+        }
+        if has_passed(conn.phase_deadline) {
+            return self.phase_timed_out(key.slot as usize);
+        }
+        if has_passed(conn.retire_at) || has_passed(conn.expire_at) {
+            conn.retire_at = None;
+            let is_expired = conn.expire_at.take_if(|end| *end <= now).is_some();
+            if conn.phase == Phase::Open && !conn.is_shutting_down() {
+                let connection = key;
+                self.push_event(ConnectionEvent::Aged {
+                    connection,
+                    is_expired,
+                });
+            }
+            return Verdict::Continue;
+        }
+        if has_passed(conn.stall_at()) {
+            let text =
+                "the peer did not read what was sent to it in time: it is overloaded or stuck";
+            conn.socket.reset_on_close();
+            let failure = Failure::new(FailureKind::SlowConsumer, text).with_remedy(
+                "raise Limits.write_stall_ms (gRPC: grpc_write_stall_ms) if it needs more time",
+            );
+            return Verdict::Close(Close::Lost(failure));
+        }
+        let codec = conn.codec.as_mut();
+        let Some(codec) = codec.filter(|codec| has_passed(codec.poll_timeout())) else {
+            return Verdict::Continue;
+        };
+        batch.base = 0;
+        match codec.handle_timeout(now, &mut batch.events) {
+            Ok(()) => Verdict::Continue,
+            Err(error) if error.kind() == Reason::Silent => {
+                conn.socket.reset_on_close();
+                Verdict::Close(Close::Lost(Failure::protocol(&error)))
+            }
+            Err(error) => Verdict::Close(Close::Refused(Failure::protocol(&error))),
+        }
+    }
+
+    /// Closes a connection that has exceeded the timeout for connecting, the TLS handshake or
+    /// shutdown.
+    fn phase_timed_out(&mut self, slot: usize) -> Verdict {
+        let conn = &mut self.connections[slot];
+        match conn.phase {
+            Phase::Connecting => {
+                let error = std::io::Error::from(std::io::ErrorKind::TimedOut);
+                Verdict::Close(Close::Lost(Failure::unreachable(&conn.address(), &error)))
+            }
+            Phase::Handshaking => {
+                let text = "the TLS handshake did not finish in time";
+                let remedy = "check whether the peer is stuck, or does not speak TLS at all";
+                let failure = Failure::new(FailureKind::HandshakeTimeout, text).with_remedy(remedy);
+                // A dialer cannot send an alert before the listener has responded.
+                if conn.role == Role::Dialer {
+                    return Verdict::Close(Close::Lost(failure));
+                }
+                conn.filter.give_up();
+                Verdict::Close(Close::Refused(failure))
+            }
+            Phase::Open if matches!(conn.close_reason, Some(CloseReason::Retired(_))) => {
+                let text = "the connection was replaced, and its running calls did not finish in time: raise retire_timeout_ms";
+                let failure = Failure::new(FailureKind::ConnectionLost, text);
+                conn.close_reason = Some(CloseReason::Failed(failure));
+                Verdict::Close(Close::Cancelled)
+            }
+            _ => Verdict::Close(Close::Lost(
+                conn.take_failure().unwrap_or_else(Failure::closed),
+            )),
+        }
+    }
+}
+
+impl<O: Os> Connection<O> {
+    /// Returns the socket's readiness if a timeout may be about to blame the peer for something that
+    /// it has done already (W-49). Timers run before sockets, so after a stall of the event loop
+    /// nobody has seen that it sent, read or accepted. The socket is then served first, and a TLS
+    /// handshake gets its time again.
+    ///
+    /// This happens at most for every second timeout, so that a busy peer cannot put them off.
+    fn overlooked(&mut self, now: Time) -> Option<Ready> {
+        // A deadline of zero only announces pending events.
+        let deadline = self.deadline().filter(|deadline| *deadline > Time::ZERO);
+        let deadline = deadline.or(self.stall_at()).filter(|at| *at <= now)?;
+        let is_late = deadline.after_millis(LOCAL_STALL_MS.into()) < now;
+        if std::mem::take(&mut self.has_caught_up) || !is_late {
+            return None;
+        }
+        let (readable, writable) = match self.phase {
+            Phase::Connecting => (false, self.socket.peer_ip().is_some()),
+            _ => (
+                self.read_half == ReadHalf::Open && self.has_unread_input(),
+                self.stall_at().is_some(),
+            ),
+        };
+        if readable && self.phase == Phase::Handshaking {
+            self.phase_deadline = Some(now.after_millis(self.limits.handshake_timeout_ms));
+        }
+        self.has_caught_up = readable || writable;
+        self.has_caught_up.then_some(Ready {
+            source: Source::Connection(self.key.slot, self.key.serial),
+            readable,
+            writable,
+            broken: false,
+        })
+    }
+}
