@@ -8,7 +8,8 @@ before handlers are set::
     tracing.instrument()
 
 The trace context travels in the metadata of each message, as ``traceparent``, ``tracestate`` and
-``baggage``, unless OpenTelemetry is set up with other propagators.
+``baggage``, unless OpenTelemetry is set up with other propagators. Fields that would exceed the
+receiver's limit on metadata are left out, the baggage first.
 """
 
 from __future__ import annotations
@@ -16,13 +17,15 @@ from __future__ import annotations
 import functools
 import inspect
 import threading
+from collections.abc import Mapping
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from opentelemetry import context, propagate, trace
 from opentelemetry.trace import SpanKind, StatusCode
 
 import ztransport
+from ztransport._buffers import is_buffer
 from ztransport._core.node import Node
 from ztransport._core.peer import Peer
 from ztransport._core.stream import NO_PAYLOAD, Stream
@@ -57,6 +60,14 @@ _GROUP_CALLS: Final = {
 """The traced methods of a group, and their span kinds. One span covers all attempts of a call."""
 
 SYSTEM: Final = {"rpc.system": "ztransport"}
+
+_METADATA_BYTES_MIN: Final = 1_024
+"""The metadata that every node accepts, whatever its limits."""
+
+_GRPC_METADATA_BYTES: Final = 7_168
+"""The metadata that fits, with a call's other headers, into a gRPC server's default of 8 KiB."""
+
+_ENTRY_OVERHEAD_BYTES: Final = 3
 
 _replaced: list[tuple[type, str, Any]] = []
 _replacing = threading.Lock()
@@ -115,15 +126,39 @@ def _begin(tracer: Tracer, peer: Peer | Group, subject: str, kind: SpanKind) -> 
 
 
 def _carried(peer: Peer | Group, metadata: Metadata | None) -> Metadata | None:
-    """Return the metadata with the trace context added, except for Zeebe, which has no metadata."""
+    """Return the metadata with as much of the trace context as the receiver accepts."""
     if isinstance(peer, Peer) and peer.protocol == "zeebe":
         return metadata
     carrier: dict[str, str] = {}
     propagate.inject(carrier)
     added = {key: value.encode() for key, value in carrier.items()}
-    if isinstance(metadata, list | tuple):  # Pairs, for a gRPC server.
-        return [*(pair for pair in metadata if pair[0] not in added), *added.items()]
-    return {**dict(metadata or {}), **added}
+    own = list(metadata.items() if isinstance(metadata, Mapping) else metadata or ())
+    while added:
+        pairs = [*(pair for pair in own if pair[0] not in added), *added.items()]
+        if _accepts(peer, sum(_size(*pair) for pair in pairs)):
+            # Pairs are for a gRPC server, and may repeat a key.
+            return pairs if isinstance(metadata, list | tuple) else dict(pairs)
+        # The longest field is the baggage, or else the trace state. The span's ids go last.
+        del added[max(added, key=lambda key: (key != "traceparent", len(added[key])))]
+    return metadata
+
+
+def _size(key: object, value: object) -> int:
+    """Return the encoded size of a metadata entry. The call itself reports one of a wrong type."""
+    size = memoryview(cast("bytes", value)).nbytes if is_buffer(value) else len(str(value))
+    return _ENTRY_OVERHEAD_BYTES + len(str(key).encode(errors="replace")) + size
+
+
+def _accepts(receiver: Peer | Group, size: int) -> bool:
+    """Whether a peer, or each connected peer of a group, accepts this much metadata."""
+    if size <= _METADATA_BYTES_MIN:
+        return True
+    if isinstance(receiver, Peer):
+        is_grpc = receiver._is_grpc_server
+        return size <= (_GRPC_METADATA_BYTES if is_grpc else receiver._metadata_bytes_max or 0)
+    peers = [replica.peer for replica in receiver._pool.replicas.values()]
+    answers = [_accepts(peer, size) for peer in peers if peer is not None and peer.is_up]
+    return bool(answers) and all(answers)
 
 
 class _TracedStream(Stream):

@@ -13,7 +13,7 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 from opentelemetry.trace import SpanKind, StatusCode
 
 import ztransport.sync as zt
-from tests.support.backends import Backend, every_backend, pair
+from tests.support.backends import Backend, TrioBackend, every_backend, open_node, pair
 from ztransport import tracing
 
 
@@ -142,3 +142,31 @@ def test_a_handler_sees_only_its_own_callers_baggage(backend, is_async, recorded
             assert await peer.request("tenant", b"") == b""
 
     backend.run(main)
+
+
+@pytest.mark.parametrize("grouped", [False, True])
+@pytest.mark.parametrize(
+    ("limit", "own", "carried", "expected"),
+    [
+        (4_096, 0, 2_000, {"traceparent", "baggage"}),
+        (4_096, 2_500, 2_000, {"traceparent"}),
+        (1_024, 0, 2_000, {"traceparent"}),
+        (4_096, 4_090, 10, set()),
+    ],
+)
+@pytest.mark.usefixtures("recorded")
+async def test_trace_context_that_exceeds_the_receivers_limit_is_left_out(
+    grouped, limit, own, carried, expected
+):
+    backend = TrioBackend()
+    async with (
+        open_node(backend, limits=zt.Limits(metadata_bytes_max=limit)) as server,
+        open_node(backend, None) as client,
+        backend.zt.open_group(client, [server.address]) as group,
+    ):
+        server.handle("keys", lambda message: " ".join(message.metadata).encode())
+        callee = group if grouped else await client.connect(server.address)
+        token = context.attach(baggage.set_baggage("cart", "x" * carried))
+        keys = await callee.request("keys", b"", metadata={"own": bytes(own)})
+        context.detach(token)
+    assert set(keys.decode().split()) == {"own", *expected}
