@@ -1,5 +1,5 @@
 //! Shares one engine between its event loop and other threads: the lock, and the wake-ups of both
-//! sides.
+//! sides. [`schedule`] decides in which order tasks and threads get handler calls.
 //!
 //! The event loop holds a [`Lock`] except while it sleeps. Any other thread, an *application
 //! thread*, acquires the lock to call the engine, and blocks on a [`Sleeper`] if it must wait for a
@@ -31,6 +31,7 @@
 
 mod linux;
 mod lock;
+pub mod schedule;
 mod sleep;
 
 use std::time::Duration;
