@@ -91,6 +91,11 @@ class Log:
         parts = "one-way messages on %r from %s are dropped: nothing handles them", subject, sender
         self._peers.write(logging.WARNING, parts, subject)
 
+    def abandoned(self, subject: str) -> None:
+        """Log that a one-way message is lost, because its handler's task ended before it did."""
+        parts = "a one-way message on %r is unfinished: its handler was cancelled", subject
+        self._handlers.write(logging.WARNING, parts, (subject, "abandoned"))
+
     def long_wait(self, subject: str, peer: str | None, milliseconds: int, limit: str) -> None:
         """Log that a message, a request or a stream has waited long for flow control."""
         parts = "%r with %s has waited %d ms for %s", subject, peer, milliseconds, limit

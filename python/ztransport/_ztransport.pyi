@@ -194,6 +194,7 @@ class Engine:
         """Return an awaitable that yields to the event loop if the task's time slice is used up."""
     def renew_slice(self) -> None:
         """Start a new time slice for the current task, after it has yielded."""
+    def _limit_tasks(self, count: int) -> None: ...
     def expire_slices(self, seed: int, one_in: int) -> None:
         """For tests: end time slices at one in ``one_in`` messages, picked by ``seed``.
 
@@ -240,20 +241,17 @@ class LoopLock:
 class CallQueue:
     """The queue of a node's calls that wait for a handler thread."""
 
-    def __new__(cls, engine: Engine, shortage: Bell) -> Self: ...
+    def __new__(cls, node: NodeCore, shortage: Bell) -> Self: ...
     def next(self) -> tuple[Callable[[Message], Any], Message] | None:
         """Block until there is a call, and return its handler and message; `None` once closed."""
     def finish(self, message: Message, result: Any) -> None:
         """Reply with a handler's return value. It is written when the thread next calls `next`."""
     def fail(self, message: Message, error: BaseException) -> None:
         """Reply with the fault for a handler's exception."""
-    @staticmethod
-    def is_one_way(message: Message) -> bool:
-        """Return whether a message is one-way, so that a graceful shutdown counts its handler."""
     def backlog(self) -> tuple[int, float]:
         """Return the number of queued calls, and the seconds that the oldest has waited."""
     def close(self) -> None:
-        """Drop the queued calls, and end the handler threads once they are idle."""
+        """Refuse the queued calls, and end the handler threads once they are idle."""
 
 @final
 class InThread:
@@ -379,8 +377,8 @@ class Worker:
         """Complete the task's current request or stream with its handler's exception."""
     def next(self) -> tuple[Any, Any, Context | None] | Waiter | None:
         """Return the next handler call, a waiter to await before `woken`, or `None` to end."""
-    def has_one_way(self, node: NodeCore) -> bool:
-        """Whether the task is handling a one-way message of this node."""
+    def call_of(self, node: NodeCore) -> Message | StreamCore | None:
+        """Return the message or stream of this node that the task is handling, or `None`."""
     def end(self) -> None:
         """Record that the task has ended.
 
@@ -634,6 +632,7 @@ class Message:
 
         It takes the same values, and raises the same errors, as `set_headers`.
         """
+    def _note_refused(self) -> None: ...
     def _relay_metadata(self, waiter: Waiter) -> None: ...
     def defer(self) -> Reply:
         """Return a `Reply` to send later. The handler's return value is then ignored.
@@ -886,6 +885,12 @@ class NodeCore:
     def _count_tls_failure(self) -> None: ...
     def _drain(self) -> None: ...
     def _count_handlers(self, change: int) -> None: ...
+    def _excuse(self, call: Message | StreamCore, is_excused: bool) -> None: ...
+    def _stop_handlers(self) -> None: ...
+    def _on_stop_handlers(self, callback: Callable[[], object]) -> None: ...
+    @staticmethod
+    def _refuse(call: Message | StreamCore) -> None: ...
+    def _running_handlers(self) -> int: ...
     def _unread(self) -> int: ...
     def _drained(self) -> Waiter | None: ...
     def _close(self) -> None: ...

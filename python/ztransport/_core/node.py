@@ -55,7 +55,7 @@ if TYPE_CHECKING:
     from ztransport._core.handlers import Handler, StreamHandler
     from ztransport._core.owner import Owner
     from ztransport._log import Log
-    from ztransport._ztransport import Message, Worker
+    from ztransport._ztransport import Message, StreamCore, Worker
     from ztransport.config import Accept, Dial, Protocol, ServedProtocol, ZeebeCompression
 
 
@@ -503,7 +503,7 @@ class Node(Rotating):
         If the call is cancelled, the node keeps draining.
         """
         check_seconds("timeout", timeout)
-        with shutdown.excluding_caller(self, is_handler=self._is_in_one_way_handler()):
+        with shutdown.excluding_caller(self, self._own_call()):
             ended = await shutdown.drain(self, timeout, shield=False)
             counted = self.statistics()
         is_complete = ended and counted.unconfirmed == counted.undelivered == 0
@@ -511,9 +511,10 @@ class Node(Rotating):
             self._leftovers.report(counted)
         return is_complete
 
-    def _is_in_one_way_handler(self) -> bool:
+    def _own_call(self) -> Message | StreamCore | None:
+        """Return the message or stream of this node that the current task is handling."""
         worker = self._current_worker()
-        return worker is not None and worker.has_one_way(self)
+        return None if worker is None else worker.call_of(self)
 
     async def aclose(self) -> None:
         """Close the node as the end of its block does: drain it for up to ``drain_timeout``.
@@ -535,7 +536,7 @@ class Node(Rotating):
             return
         self._keep_early(None)
         try:
-            with shutdown.excluding_caller(self, is_handler=self._is_in_one_way_handler()):
+            with shutdown.excluding_caller(self, self._own_call()):
                 try:
                     await shutdown.drain(self, timeout, shield=True)
                 finally:
@@ -543,7 +544,8 @@ class Node(Rotating):
                         self._leftovers.report(self.statistics(), self._unread())
         finally:
             self._is_closed = True
-            self._close()
+            with shutdown.excluding_caller(self, self._own_call()):
+                self._close()
             self._closed.ring()
             for membership in tuple(self._memberships):
                 membership._node_closed()

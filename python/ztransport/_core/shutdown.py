@@ -10,6 +10,7 @@ if TYPE_CHECKING:
 
     from ztransport._core.node import Node
     from ztransport._log import Log
+    from ztransport._ztransport import Message, StreamCore
     from ztransport.statistics import NodeStatistics
 
 UNCONFIRMED: Final = (
@@ -29,19 +30,19 @@ async def drain(node: Node, timeout: float, *, shield: bool) -> bool:
 
 
 @contextmanager
-def excluding_caller(node: Node, *, is_handler: bool) -> Iterator[None]:
-    """If the caller is a handler of a one-way message, leave it out of the drain's wait.
+def excluding_caller(node: Node, call: Message | StreamCore | None) -> Iterator[None]:
+    """Leave the handler of ``call`` out of the drain, and do not cancel it.
 
     Otherwise a handler that drains its own node would wait for itself.
     """
-    if not is_handler:
+    if call is None:
         yield
         return
-    node._count_handlers(-1)
+    node._excuse(call, True)
     try:
         yield
     finally:
-        node._count_handlers(1)
+        node._excuse(call, False)
 
 
 class Leftovers:

@@ -69,6 +69,12 @@ Handling = TypeVar("Handling", bound="Callable[[Message], Payload | None]")
 HandlingStreams = TypeVar("HandlingStreams", bound="Callable[[Stream], Payload | None]")
 
 
+class _Handling(threading.local):
+    """The message or stream that this thread is handling for a node."""
+
+    call: awaited.Message | awaited.Stream | None = None
+
+
 class Node(Opened[awaited.Node]):
     """An endpoint that listens, dials and handles calls.
 
@@ -76,7 +82,7 @@ class Node(Opened[awaited.Node]):
     it first; calls that still wait then raise `Closed`.
     """
 
-    __slots__ = ("_pooled", "_seen", "_threads", "_warns_of_streams")
+    __slots__ = ("_handling", "_seen", "_threads", "_warns_of_streams")
 
     def __init__(
         self,
@@ -88,8 +94,7 @@ class Node(Opened[awaited.Node]):
         super().__init__(inner, loop, stack)
         self._threads = threads
         self._seen = threading.local()
-        self._pooled = threading.local()
-        """Has the attribute ``is_handler`` in the threads that run this node's handlers."""
+        self._handling = _Handling()
         self._warns_of_streams = False
 
     @property
@@ -289,14 +294,14 @@ class Node(Opened[awaited.Node]):
     def drain(self, timeout: float = DRAIN_TIMEOUT_SECONDS) -> bool:
         """Shut down gracefully, giving running calls up to ``timeout`` seconds.
 
-        Returns `True` if all calls and the handlers of one-way messages finished, and every one-way
-        message that it sent was confirmed.
+        Returns `True` if all calls and handlers finished, and every one-way message that it sent
+        was confirmed.
         """
         return self._loop.run(self._excluding_caller(self._inner.drain), timeout)
 
     def close(self) -> None:
         """Drain the node for up to its ``drain_timeout``, and close it."""
-        is_handler = hasattr(self._pooled, "is_handler")
+        is_handler = self._handling.call is not None
 
         async def close() -> None:
             # A handler does not wait for another thread's close, whose drain waits for it.
@@ -310,11 +315,10 @@ class Node(Opened[awaited.Node]):
         self, drain: Callable[..., Awaitable[Result]]
     ) -> Callable[..., Awaitable[Result]]:
         """Wrap a drain so that it does not wait for the handler that calls it."""
-        threads = self._threads[Message]
-        is_handler = isinstance(threads, CallThreads) and threads.is_in_one_way_handler()
+        call = self._handling.call
 
         async def excluded(*arguments: object) -> Result:
-            with shutdown.excluding_caller(self._inner, is_handler=is_handler):
+            with shutdown.excluding_caller(self._inner, call):
                 return await drain(*arguments)
 
         return excluded
@@ -347,11 +351,14 @@ class Node(Opened[awaited.Node]):
         if kind is Stream and self._warns_of_streams:
             self._warns_of_streams = False
             _logger.warning(STREAMS_NOT_LIMITED, self.node_id)
-        loop, threads, pooled = self._loop, self._threads[kind], self._pooled
+        loop, threads, handling = self._loop, self._threads[kind], self._handling
 
         def call(inner: Any) -> Any:
-            pooled.is_handler = True
-            return handler(kind(inner, loop))
+            handling.call = inner
+            try:
+                return handler(kind(inner, loop))
+            finally:
+                handling.call = None
 
         if isinstance(threads, CallThreads):
             loop.call(register, subject, InThread(threads.queue, call))
@@ -439,12 +446,12 @@ async def _open(
         await stack.enter_async_context(serving(idle, "sleep"))
         pools = stack.enter_context(ExitStack())
         inner = await stack.enter_async_context(opening)
-        streams = Threads(stream_threads, busy("stream_threads", stream_threads))
+        streams = Threads(inner, stream_threads, busy("stream_threads", stream_threads))
         limit = (handler_threads, busy("handler_threads", handler_threads))
         # With gevent, the caller and the background loop are greenlets in one OS thread. Handlers
         # then must not block inside the engine, so they get an ordinary pool.
         is_green = caller == threading.get_native_id()
-        calls = Threads(*limit) if is_green else CallThreads(inner.engine, *limit)
+        calls = (Threads if is_green else CallThreads)(inner, *limit)
         pools.callback(streams.close)
         pools.callback(calls.close)
         threads: dict[type, Threads | CallThreads] = {Message: calls, Stream: streams}

@@ -7,18 +7,19 @@ import contextvars
 import functools
 import logging
 import queue
-import threading
 from concurrent.futures import Future
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from ztransport._backends.threads import result_in
+from ztransport._backends.threads import result_in, start_thread
 from ztransport._ztransport import Bell, CallQueue
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from ztransport._ztransport import Engine, Message
+    from ztransport._core.node import Node
+    from ztransport._core.stream import Stream
+    from ztransport._ztransport import Message
 
 LONG_WAIT_SECONDS: Final = 1.0
 """A handler that waits longer for a thread is logged."""
@@ -34,24 +35,18 @@ class CallThreads:
     An idle thread reads the sockets itself, so a call usually runs in the thread that received it.
     """
 
-    def __init__(self, engine: Engine, count_max: int, on_long_wait: Callable[[], None]) -> None:
-        self._shortage = Bell(engine)
-        self.queue = CallQueue(engine, self._shortage)
+    def __init__(self, node: Node, count_max: int, on_long_wait: Callable[[], None]) -> None:
+        self._shortage = Bell(node.engine)
+        self.queue = CallQueue(node, self._shortage)
         self._context = contextvars.copy_context()
-        self._running = threading.local()
         self._spare = count_max
         self._on_long_wait = on_long_wait
         self._task = asyncio.create_task(self._supervise())
 
     def close(self) -> None:
-        """Drop the waiting calls, and end the threads once their calls have ended."""
+        """Refuse the waiting calls, and end the threads once their calls have ended."""
         self._task.cancel()
         self.queue.close()
-
-    def is_in_one_way_handler(self) -> bool:
-        """Whether the calling thread is one of this pool's, and is handling a one-way message."""
-        message = getattr(self._running, "message", None)
-        return message is not None and self.queue.is_one_way(message)
 
     async def _supervise(self) -> None:
         """Start a thread for each call that finds no idle one; at the limit, log long waits."""
@@ -71,7 +66,7 @@ class CallThreads:
             if self._spare == 0:
                 return False
             try:
-                threading.Thread(target=self._work, name="ztransport-handler", daemon=True).start()
+                start_thread(self._work, "ztransport-handler")
             except RuntimeError:
                 _logger.exception("a handler thread could not be started")
                 return False
@@ -90,15 +85,12 @@ class CallThreads:
 
     def _call(self, handler: Callable[[Message], Any], message: Message) -> None:
         """Run a handler. Its failure is logged in this thread, with its context variables."""
-        self._running.message = message
         try:
             result = handler(message)
         except BaseException as error:
             self.queue.fail(message, _contained(error))
         else:
             self.queue.finish(message, result)
-        finally:
-            self._running.message = None
 
 
 def _contained(error: BaseException) -> Exception:
@@ -116,30 +108,39 @@ class Threads:
     Unlike an executor's threads, they do not keep the interpreter from exiting.
     """
 
-    def __init__(self, count_max: int, on_long_wait: Callable[[], None]) -> None:
+    def __init__(self, node: Node, count_max: int, on_long_wait: Callable[[], None]) -> None:
+        self._node = node
         self._on_long_wait = on_long_wait
         self._loop = asyncio.get_running_loop()
         self._free = asyncio.Semaphore(count_max)
         self._calls: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
         self._count = self._idle = 0
+        self._waiting: set[Message | Stream] = set()
+        self._has_task: dict[asyncio.Future[Any], bool] = {}
+        """For each running call, whether its task still waits for it."""
+        node._on_stop_handlers(self._refuse_waiting)
 
-    async def run(self, function: Callable[[Any], Result], argument: object) -> Result:
+    async def run(self, function: Callable[[Any], Result], call: Message | Stream) -> Result:
         """Call a function in a thread, in a copy of the caller's context.
 
         If cancelled before a thread is free, the function is not called; after that, it keeps
-        running.
+        running, and a drain waits for it.
         """
-        await self._acquire()
+        await self._acquire(call)
         ended: asyncio.Future[Future[Result]] = self._loop.create_future()
         if self._idle == 0:
             self._begin()
         self._idle -= 1
         context = contextvars.copy_context()
-        called = functools.partial(context.run, function, argument)
+        called = functools.partial(context.run, function, call)
         self._calls.put(functools.partial(self._call, called, ended))
+        self._has_task[ended] = True
         try:
             return result_in(context, await ended)
         finally:
+            if ended in self._has_task:
+                self._has_task[ended] = False
+                self._node._count_handlers(1)
             # Break a cycle: the exception's traceback holds this frame, and the future holds the
             # exception.
             del ended
@@ -149,19 +150,25 @@ class Threads:
         for _ in range(self._count):
             self._calls.put(None)
 
-    async def _acquire(self) -> None:
+    def _refuse_waiting(self) -> None:
+        for call in self._waiting:
+            self._node._refuse(call)
+
+    async def _acquire(self, call: Message | Stream) -> None:
         if not self._free.locked():
             await self._free.acquire()
             return
         timer = self._loop.call_later(LONG_WAIT_SECONDS, self._on_long_wait)
+        self._waiting.add(call)
         try:
             await self._free.acquire()
         finally:
+            self._waiting.remove(call)
             timer.cancel()
 
     def _begin(self) -> None:
         try:
-            threading.Thread(target=self._work, name="ztransport-handler", daemon=True).start()
+            start_thread(self._work, "ztransport-handler")
         except RuntimeError:
             self._free.release()
             raise
@@ -189,5 +196,7 @@ class Threads:
     def _settle(self, ended: asyncio.Future[Future[Result]], outcome: Future[Result]) -> None:
         self._idle += 1
         self._free.release()
+        if not self._has_task.pop(ended):
+            self._node._count_handlers(-1)
         if not ended.done():
             ended.set_result(outcome)

@@ -204,6 +204,13 @@ impl<O: Os> Engine<O> {
         (peers.value(peer)).or_else(|| nodes.value_of_ended_peer(peer))
     }
 
+    /// Returns the connections of a node.
+    #[must_use]
+    pub fn connections(&self, node: NodeKey) -> Vec<ConnectionKey> {
+        let slot = self.turn.nodes.slot_of(node);
+        slot.map_or_else(|_| Vec::new(), |slot| self.turn.connections.of_node(slot))
+    }
+
     /// Returns the user data of a connection; `None` once its `Ended` event has been delivered.
     #[inline]
     pub fn connection_value(&mut self, connection: ConnectionKey) -> Option<&mut Value> {

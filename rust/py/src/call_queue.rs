@@ -1,25 +1,32 @@
 //! The methods that a handler thread of `ztransport.sync` calls: wait for a call, and reply.
 
+use std::time::Instant;
+
 use pyo3::prelude::*;
 
 use crate::blocking::ThreadAccess;
-use crate::handlers::drain::release;
 use crate::handlers::message::Message;
 use crate::handlers::outcome::reply_with_error;
 use crate::handlers::threads::{Call, CallQueue};
 use crate::runtime::core::Engine;
 use crate::runtime::guarded::Guarded;
+use crate::runtime::node::NodeCore;
 use crate::runtime::notifier::Notifier;
 
 #[pymethods]
 impl CallQueue {
     #[new]
-    fn new(engine: Py<Engine>, shortage: Py<Notifier>) -> CallQueue {
-        CallQueue {
-            engine,
+    fn new(py: Python<'_>, node: &NodeCore, shortage: Py<Notifier>) -> PyResult<Py<CallQueue>> {
+        let queue = CallQueue {
+            engine: node.engine.clone_ref(py),
             shortage,
             state: Guarded::default(),
-        }
+        };
+        let queue = Py::new(py, queue)?;
+        let _former = node.engine.get().with_node(py, node.key, |node| {
+            node.call_queue.replace(queue.clone_ref(py).into_any())
+        })?;
+        Ok(queue)
     }
 
     /// Block until there is a call, and return its handler and message; `None` once closed.
@@ -51,8 +58,8 @@ impl CallQueue {
     fn finish(&self, message: &Message, result: &Bound<'_, PyAny>) -> PyResult<()> {
         let py = result.py();
         ThreadAccess::begin(self.engine.bind(py)).map_or(Ok(()), |_access| {
-            message.reply_with(result)?;
-            release(py, message)
+            let replied = message.reply_with(result);
+            self.end(py, message).and(replied)
         })
     }
 
@@ -60,56 +67,47 @@ impl CallQueue {
     fn fail(&self, message: &Message, error: Bound<'_, PyAny>) -> PyResult<()> {
         let py = error.py();
         ThreadAccess::begin(self.engine.bind(py)).map_or(Ok(()), |_access| {
-            reply_with_error(message, error)?;
-            release(py, message)
+            let replied = reply_with_error(message, error);
+            self.end(py, message).and(replied)
         })
-    }
-
-    /// Return whether a message is one-way, so that a graceful shutdown counts its handler.
-    #[staticmethod]
-    fn is_one_way(message: &Message) -> bool {
-        message.request_key().is_none()
     }
 
     /// Return the number of queued calls, and the seconds that the oldest has waited.
     fn backlog(&self, py: Python<'_>) -> PyResult<(usize, f64)> {
         self.engine.get().with(py, |core| {
             let state = self.state.lock();
-            let oldest = state.calls.iter().position(|call| call.is_wanted(core));
-            oldest.map_or((0, 0.0), |oldest| {
-                let waited = state.calls[oldest].since.elapsed();
-                (state.calls.len() - oldest, waited.as_secs_f64())
-            })
+            let wanted = state.calls.iter().filter(|call| call.is_wanted(core));
+            let (count, oldest) = wanted.fold((0, Instant::now()), |(count, oldest), call| {
+                (count + 1, oldest.min(call.since))
+            });
+            (count, oldest.elapsed().as_secs_f64())
         })
     }
 
-    /// Drop the queued calls, and end the handler threads once they are idle.
+    /// Refuse the queued calls, and end the handler threads once they are idle.
     fn close(&self, py: Python<'_>) -> PyResult<()> {
-        self.engine.get().with(py, |core| {
-            let mut state = self.state.lock();
-            state.is_closed = true;
-            core.wake(state.idle.iter().map(|thread| thread.get().token()));
-            for key in state.calls.iter().filter_map(Call::key) {
-                core.workers().for_threads.remove(&key);
-            }
-            let idle = std::mem::take(&mut state.idle);
-            (idle, std::mem::take(&mut state.calls))
-        })?;
-        Ok(())
+        self.stop(py)
     }
 }
 
 impl CallQueue {
-    /// Removes and returns the oldest queued call that has not been cancelled.
+    /// Removes and returns the next queued call that has not been cancelled. Peers take turns with
+    /// each call.
     fn take(&self, py: Python<'_>) -> PyResult<Option<Call>> {
-        while let Some(call) = self.state.with(|state| state.calls.pop_front()) {
+        while let Some(call) = self.state.with(|state| state.calls.pop()) {
             let is_wanted = self.engine.get().with(py, |core| {
                 (call.key()).is_none_or(|key| core.workers().for_threads.remove(&key))
             })?;
             if is_wanted {
+                self.state.lock().calls.rotate();
                 return Ok(Some(call));
             }
+            self.end(py, call.message.get())?;
         }
         Ok(None)
+    }
+
+    fn end(&self, py: Python<'_>, message: &Message) -> PyResult<()> {
+        (self.engine.get()).with(py, |core| core.end_message(py, message))
     }
 }

@@ -193,6 +193,11 @@ impl Engine {
         Ok(found)
     }
 
+    /// Shrinks the pool of handler tasks to `count`, for tests.
+    fn _limit_tasks(&self, py: Python<'_>, count: usize) -> PyResult<()> {
+        self.with(py, |core| core.workers().scheduler.set_tasks_max(count))
+    }
+
     /// Record a fork in the child process, so that inherited engines refuse to work.
     #[staticmethod]
     fn forked() {

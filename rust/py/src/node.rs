@@ -12,6 +12,9 @@ use ztransport_proto::zeebe::Compression;
 
 use crate::errors;
 use crate::handlers::inbox::Inbox;
+use crate::handlers::message::Message;
+use crate::handlers::stop::stop;
+use crate::handlers::workers::stopped_fault;
 use crate::limits;
 use crate::listener::Listener;
 use crate::material::Material;
@@ -24,6 +27,8 @@ use crate::routing::routes::Routes;
 use crate::runtime::core::{Engine, Waiter};
 use crate::runtime::node::NodeCore;
 use crate::statistics::{Counters, NodeStatistics};
+use crate::stream::state::StreamCore;
+use crate::stream::table;
 
 #[pymethods]
 impl NodeCore {
@@ -77,6 +82,10 @@ impl NodeCore {
             expose_errors,
             members_changed: None,
             drain_waiters: Vec::new(),
+            handlers: 0,
+            excused: Vec::new(),
+            on_stop: Vec::new(),
+            call_queue: None,
             early: None,
             on_early_message: None,
             handler_waiters: Vec::new(),
@@ -416,12 +425,43 @@ impl NodeCore {
         })
     }
 
-    /// Adjusts the count of running one-way handlers, which a graceful shutdown (drain) waits for.
-    /// A handler that drains its own node subtracts itself, or it would wait for its own end.
+    /// Adjusts the count of handlers that a drain waits for, for a thread that outlives its task.
     fn _count_handlers(&self, py: Python<'_>, change: i64) -> PyResult<()> {
         self.engine.get().with(py, |core| {
-            core.update_drain(self.key, |node| node.counters.handling += change);
+            core.update_drain(self.key, |node| node.handlers += change);
         })
+    }
+
+    /// Leaves the handler of a message or stream out of the drain, or includes it again.
+    fn _excuse(&self, call: &Bound<'_, PyAny>, is_excused: bool) -> PyResult<()> {
+        (self.engine.get()).with(call.py(), |core| core.excuse(self.key, call, is_excused))
+    }
+
+    /// Refuses queued and later calls as safe to retry, and cancels the tasks of handlers that are
+    /// not excused.
+    fn _stop_handlers(&self, py: Python<'_>) -> PyResult<()> {
+        stop(self.engine.bind(py), self.key)?;
+        table::refuse_queued(self.engine.bind(py), self.key)
+    }
+
+    /// Registers a function for `_stop_handlers` to call once, before it cancels any task.
+    fn _on_stop_handlers(&self, py: Python<'_>, callback: Py<PyAny>) -> PyResult<()> {
+        self.with(py, |node| node.on_stop.push(callback.clone_ref(py)))?;
+        Ok(())
+    }
+
+    /// Fails a request or stream as safe to retry, because the node stops before its work began.
+    #[staticmethod]
+    fn _refuse(call: &Bound<'_, PyAny>) -> PyResult<()> {
+        match call.cast::<Message>() {
+            Ok(message) => message.get().fault(call.py(), &stopped_fault()),
+            Err(_) => (call.cast::<StreamCore>()?.get()).reset(call.py(), &stopped_fault()),
+        }
+    }
+
+    /// Returns the number of handlers that are queued or running, and not excused.
+    fn _running_handlers(&self, py: Python<'_>) -> PyResult<i64> {
+        Ok(self.with(py, |node| node.awaited_handlers())?.unwrap_or(0))
     }
 
     /// Returns the number of unread messages in the node's subscriptions.
@@ -444,19 +484,19 @@ impl NodeCore {
 
     /// Closes the node immediately. Calls that still wait fail in the next loop iteration.
     fn _close(&self, py: Python<'_>) -> PyResult<()> {
+        self._stop_handlers(py)?;
         let closed = self.engine.get().with(py, |core| {
+            // The refusals must be written before the connections close.
+            core.flush();
             let mut entry = core.engine.close_node(self.key).take::<NodeEntry>()?;
             core.wake(entry.peer_waiters.drain(..));
-            Some((entry, core.workers().take_idle(self.key)))
+            Some(entry)
         })?;
-        let Some((entry, idle)) = closed else {
+        let Some(entry) = closed else {
             return Ok(());
         };
         for inbox in entry.routes.inboxes() {
             inbox.bind(py).cast::<Inbox>()?.get().end(py)?;
-        }
-        for (_, worker) in &idle {
-            worker.get().cancel(py)?;
         }
         self.engine.get().generation.fetch_add(1, Ordering::Relaxed);
         Ok(())

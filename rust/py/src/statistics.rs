@@ -23,10 +23,12 @@ pub(crate) struct Slow {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Counters {
     pub(crate) unroutable: u64,
-    /// One-way messages that are queued for a task or a thread, or running in one.
+    /// One-way messages whose handler is queued or running.
     pub(crate) handling: i64,
     /// One-way messages whose handler was cancelled or never started.
     pub(crate) abandoned: u64,
+    /// One-way messages whose handler failed after `forward` had refused them.
+    pub(crate) unforwarded: u64,
     pub(crate) long_waits: BTreeMap<&'static str, u64>,
     pub(crate) unanswered: u64,
     pub(crate) handler_failures: u64,
@@ -255,7 +257,7 @@ impl NodeStatistics {
             sent: counted.protocol.sent.into(),
             received: counted.protocol.received.into(),
             unconfirmed: counted.protocol.unconfirmed,
-            undelivered: counted.undelivered,
+            undelivered: counted.undelivered + own.unforwarded,
             unroutable: own.unroutable,
             unfinished: own.abandoned + u64::try_from(own.handling).unwrap_or(0),
             long_waits: own.long_waits.clone(),

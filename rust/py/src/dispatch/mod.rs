@@ -5,6 +5,7 @@
 //! budget. Then it flushes all output at once.
 
 mod application_thread;
+mod backlog;
 mod long_waits;
 mod oneway;
 mod peer_events;
@@ -12,25 +13,21 @@ mod streams;
 mod subjects;
 mod turn;
 
-use std::sync::Arc;
-use std::time::Instant;
-
 use pyo3::exceptions::PyRuntimeError;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
-use ztransport_engine::{Batch, NodeKey, Poll};
-use ztransport_proto::event::{Event, Payload};
-use ztransport_proto::fault::{FaultCode, Retry};
+use ztransport_engine::{Batch, Poll};
+use ztransport_proto::event::Event;
+use ztransport_proto::fault::FaultCode;
 
 use crate::convert;
 use crate::dispatch::streams::Opening;
 use crate::dispatch::turn::Turn;
 use crate::errors;
-use crate::faults::Fault;
 use crate::handlers::message::Envelope;
-use crate::handlers::{pool, reply};
+use crate::handlers::pool;
 use crate::peer::reply::ResponseMetadata;
-use crate::routing::routes::Handler;
+use crate::routing::routes::RESERVED_PREFIX;
 use crate::runtime::core::Engine;
 use crate::runtime::interpreter_exit::Busy;
 use crate::stream::table;
@@ -53,9 +50,10 @@ pub(crate) fn turn(engine: &Bound<'_, Engine>) -> PyResult<bool> {
         engine.get().clean_up_dropped(core);
         let senders = core.senders.release_backlog();
         let is_due = std::mem::take(&mut core.is_batch_due);
-        Some((batch, is_due, core.take_early(), senders))
+        core.retry_early();
+        Some((batch, is_due, !core.workers().backlog.is_empty(), senders))
     })?;
-    let Some((mut batch, is_batch_due, early, senders)) = begun else {
+    let Some((mut batch, is_batch_due, is_behind, senders)) = begun else {
         return Err(PyRuntimeError::new_err(
             "the engine is dispatching messages: a handler cannot re-enter it",
         ));
@@ -64,13 +62,16 @@ pub(crate) fn turn(engine: &Bound<'_, Engine>) -> PyResult<bool> {
     backend.forget_scopes();
     backend.set_in_turn(true);
     let mut turn = Turn::new(engine);
-    let delivered = early.map_or(Ok(()), |early| turn.deliver_early(early));
-    let more = delivered.and_then(|()| {
-        engine.get().with(py, |core| core.wake(senders))?;
+    turn.is_behind = is_behind;
+    let woken = engine.get().with(py, |core| core.wake(senders));
+    let more = woken.and_then(|()| {
         if is_batch_due {
             turn.work(&mut batch)?;
         }
         let more = turn.run(&mut batch)?;
+        if is_behind {
+            turn.catch_up()?;
+        }
         long_waits::report_due(engine)?;
         table::start_due(engine).map(|()| more)
     });
@@ -129,7 +130,7 @@ impl Turn<'_, '_> {
         }
         // `begin` looks up the peer's handle, so it must follow the peer events above, which may
         // have created that handle.
-        self.handler_began = Instant::now();
+        self.begin_slice();
         self.begin(batch)?;
         let mut events = std::mem::take(&mut batch.events);
         let result = events.iter_mut().try_for_each(|event| match event {
@@ -148,9 +149,7 @@ impl Turn<'_, '_> {
         });
         events.clear();
         batch.events = events;
-        result
-            .and_then(|()| self.end_run())
-            .and_then(|()| self.release_consumed())
+        result.and_then(|()| self.end_batch())
     }
 
     /// Prepares for the events of a batch: switches to its connection and peer, and records its new
@@ -162,6 +161,7 @@ impl Turn<'_, '_> {
         let (_former, peer_handle) = self.engine.get().with(self.py, |core| {
             let former = core.learn_subjects(self.py, batch);
             core.read_at = (core.engine.now(), self.handler_began);
+            self.is_draining = core.node(batch.node).is_some_and(|node| node.is_draining);
             let peer = core.peer(batch.peer);
             (
                 former,
@@ -186,7 +186,7 @@ impl Turn<'_, '_> {
                     deadline: None,
                     metadata,
                 };
-                self.send(batch, envelope, &payload)
+                self.send(envelope, batch.bytes(&payload))
             }
             Event::Reply { token, payload } => {
                 let message = PyBytes::new(self.py, batch.bytes(&payload));
@@ -196,7 +196,7 @@ impl Turn<'_, '_> {
                     }
                     _ => message.into_any(),
                 };
-                peer_events::complete(self.engine, token, Ok(value.unbind()))
+                self.complete(token, Ok(value.unbind()))
             }
             Event::ReplyMetadata {
                 headers, trailers, ..
@@ -218,7 +218,7 @@ impl Turn<'_, '_> {
                     deadline,
                     metadata,
                 };
-                self.request(batch, id, envelope, &payload)
+                self.request(id, envelope, batch.bytes(&payload))
             }
             other => self.handle_rare(batch, other),
         }
@@ -240,7 +240,7 @@ impl Turn<'_, '_> {
                     _ => errors::fault(self.py, code, retry, &convert::text(batch.bytes(&text))),
                 };
                 std::mem::take(&mut self.response).attach(error.value(self.py))?;
-                peer_events::complete(self.engine, token, Err(error))
+                self.complete(token, Err(error))
             }
             Event::Expired { token } => {
                 peer_events::complete(self.engine, token, Err(errors::expired(self.py)))
@@ -277,49 +277,20 @@ impl Turn<'_, '_> {
         }
     }
 
-    fn request(
-        &mut self,
-        batch: &Batch,
-        id: u64,
-        envelope: Envelope,
-        payload: &Payload,
-    ) -> PyResult<()> {
+    /// Serves a request, or puts it into the backlog.
+    fn request(&mut self, id: u64, mut envelope: Envelope, payload: &[u8]) -> PyResult<()> {
         self.end_run()?;
         let Some(route) = self.route(envelope.number)? else {
             return Ok(());
         };
-        let Some(peer_handle) = &self.peer_handle else {
-            return Ok(());
-        };
-        let Some(handler) = &route.handler else {
-            if route.inbox.is_some() && self.treat_as_one_way(id)? {
-                let envelope = Envelope {
-                    from: self.from,
-                    request: None,
-                    ..envelope
-                };
-                return self.send(batch, envelope, payload);
-            }
-            if let Some(early) = self.early_handler(peer_handle.get().node)? {
-                let payload = self.bytes(batch, payload);
-                let message = self.message(peer_handle, &route, envelope, payload)?;
-                return self.call(&route, &early, &message).map(drop);
-            }
-            let text = format!("no handler for {}", route.subject.bind(self.py));
-            let chosen = Fault::new(FaultCode::NoHandler, Retry::NotStarted, &text);
-            return reply::fault(self.py, peer_handle.get(), (self.from, id), &chosen);
-        };
-        let message = self.message(peer_handle, &route, envelope, self.bytes(batch, payload))?;
-        self.call(&route, handler, &message).map(drop)
-    }
-
-    /// Returns the fallback handler that makes calls wait while a new node is still registering its
-    /// handlers; `None` once that period is over.
-    fn early_handler(&self, node: NodeKey) -> PyResult<Option<Arc<Handler>>> {
-        let early = self
-            .engine
-            .get()
-            .with_node(self.py, node, |node| node.early.clone())?;
-        Ok(early.flatten())
+        if route.handler.is_none() && route.inbox.is_some() && self.treat_as_one_way(id)? {
+            envelope.request = None;
+            return self.send(envelope, payload);
+        }
+        // A group's probe must not wait behind its messages, or a busy replica would seem dead.
+        if self.is_behind && !route.subject.to_str(self.py)?.starts_with(RESERVED_PREFIX) {
+            return self.delay(&route, envelope, payload);
+        }
+        self.serve(&route, id, envelope, payload)
     }
 }

@@ -1,41 +1,36 @@
 //! Delivers one-way messages to subscriptions and handlers, and returns their credit.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
-use ztransport_engine::Batch;
-use ztransport_proto::event::Payload;
+use ztransport_engine::NodeKey;
 
 use crate::dispatch::turn::Turn;
-use crate::handlers::early::Early;
 use crate::handlers::message::Envelope;
-use crate::peer::handle::PeerHandle;
 use crate::routing::routes::Route;
 
-#[inline]
-fn credit_bytes(envelope: &Envelope, payload: &[u8]) -> u64 {
-    (payload.len() + envelope.metadata.as_ref().map_or(0, |block| block.len())) as u64
-}
-
 impl<'py> Turn<'_, 'py> {
-    /// Delivers a one-way message to its subject's subscription, or else to its handler. If the
-    /// subject has neither, the message is counted as `unroutable`.
-    pub(crate) fn send(
-        &mut self,
-        batch: &Batch,
-        envelope: Envelope,
-        payload: &Payload,
-    ) -> PyResult<()> {
+    /// Delivers a one-way message, or puts it into the backlog.
+    pub(crate) fn send(&mut self, envelope: Envelope, payload: &[u8]) -> PyResult<()> {
         match self.route(envelope.number)? {
-            Some(route) => self.deliver(&route, envelope, batch.bytes(payload)),
+            Some(route) if self.is_behind => self.delay(&route, envelope, payload),
+            Some(route) => self.deliver(&route, envelope, payload),
             None => Ok(()),
         }
     }
 
+    /// Delivers a one-way message to its subject's subscription, or else to its handler. If the
+    /// subject has neither, the message is counted as `unroutable`.
     #[inline]
-    fn deliver(&mut self, route: &Route, envelope: Envelope, payload: &[u8]) -> PyResult<()> {
-        let (number, bytes) = (envelope.number, credit_bytes(&envelope, payload));
+    pub(crate) fn deliver(
+        &mut self,
+        route: &Arc<Route>,
+        envelope: Envelope,
+        payload: &[u8],
+    ) -> PyResult<()> {
+        let (number, bytes) = (envelope.number, envelope.credit_bytes(payload));
         let Some(peer_handle) = &self.peer_handle else {
             return Ok(());
         };
@@ -52,7 +47,7 @@ impl<'py> Turn<'_, 'py> {
         let peer_handle = peer_handle.clone_ref(self.py);
         self.end_run()?;
         let Some(handler) = &route.handler else {
-            return self.keep_or_count(peer_handle, route, envelope, payload);
+            return self.keep_or_count(peer_handle.get().node, route, envelope, payload);
         };
         let payload = PyBytes::new(self.py, payload).unbind();
         let message = self.message(&peer_handle, route, envelope, payload)?;
@@ -67,47 +62,23 @@ impl<'py> Turn<'_, 'py> {
     #[cold]
     fn keep_or_count(
         &mut self,
-        peer_handle: Py<PeerHandle>,
-        route: &Route,
+        node: NodeKey,
+        route: &Arc<Route>,
         envelope: Envelope,
         payload: &[u8],
     ) -> PyResult<()> {
         let engine = self.engine.get();
-        let notify = engine.with_node(self.py, peer_handle.get().node, |node| {
+        let notify = engine.with_node(self.py, node, |node| {
             Some(node.on_early_message.as_ref()?.clone_ref(self.py))
         })?;
         let Some(notify) = notify.flatten() else {
             self.count_unroutable(route)?;
-            return self.consume(envelope.number, credit_bytes(&envelope, payload));
+            return self.consume(envelope.number, envelope.credit_bytes(payload));
         };
-        let early = Early {
-            peer_handle,
-            subject: route.subject.clone_ref(self.py),
-            envelope,
-            payload: payload.into(),
-        };
-        engine.with(self.py, |core| core.keep_early(early))?;
-        notify.call0(self.py).map(drop)
-    }
-
-    /// Retries delivering the one-way messages that arrived before their handlers were registered.
-    /// Their connections may have closed meanwhile.
-    pub(crate) fn deliver_early(&mut self, messages: Vec<Early>) -> PyResult<()> {
-        for early in messages {
-            let name = early.subject.bind(self.py).to_str()?;
-            let route =
-                self.engine
-                    .get()
-                    .with_node(self.py, early.peer_handle.get().node, |node| {
-                        node.routes.resolve(name, early.subject.clone_ref(self.py))
-                    })?;
-            let Some(route) = route else { continue };
-            (self.from, self.peer_handle) = (early.envelope.from, Some(early.peer_handle));
-            self.deliver(&route, early.envelope, &early.payload)?;
-            self.end_run()?;
-            self.release_consumed()?;
+        if let Some(early) = self.received(route, envelope, payload) {
+            engine.with(self.py, |core| core.keep_early(early))?;
         }
-        Ok(())
+        notify.call0(self.py).map(drop)
     }
 
     /// Asks the engine to treat request `id` as a one-way message, and returns whether it does.
@@ -156,13 +127,18 @@ impl<'py> Turn<'_, 'py> {
         Ok(())
     }
 
-    pub(crate) fn release_consumed(&mut self) -> PyResult<()> {
+    fn release_consumed(&mut self) -> PyResult<()> {
         if let Some((subject, count, bytes)) = self.consumed.take() {
             self.engine.get().with(self.py, |core| {
                 core.engine.release(self.from, subject, count, bytes);
             })?;
         }
         Ok(())
+    }
+
+    /// Completes the delivery of one connection's consecutive messages.
+    pub(crate) fn end_batch(&mut self) -> PyResult<()> {
+        self.end_run().and_then(|()| self.release_consumed())
     }
 
     /// Moves the consecutive messages collected for one subscription (`self.run`) into that

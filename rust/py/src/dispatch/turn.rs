@@ -10,14 +10,17 @@ use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use ztransport_engine::{Batch, ConnectionKey};
+use ztransport_handoff::schedule::HANDLER_SLICE_NANOS;
 use ztransport_proto::event::Payload;
+use ztransport_proto::fault::{FaultCode, Retry};
 
 use crate::convert;
 use crate::faults::Fault;
 use crate::handlers::inbox::Run;
-use crate::handlers::message::{Envelope, Message};
+use crate::handlers::message::{Envelope, Message, Received};
 use crate::handlers::threads::InThread;
-use crate::handlers::{outcome, pool};
+use crate::handlers::workers::stopped_fault;
+use crate::handlers::{drain, outcome, pool, reply};
 use crate::peer::handle::PeerHandle;
 use crate::peer::reply::ResponseMetadata;
 use crate::routing::routes::{Handler, Route};
@@ -45,6 +48,12 @@ pub(crate) struct Turn<'a, 'py> {
     pub(crate) consumed: Option<(u16, u32, u64)>,
     pub(crate) handler_began: Instant,
     pub(crate) overdue_checked: Instant,
+    /// When the time slice of the synchronous handlers ends.
+    pub(crate) slice_end: Instant,
+    /// Whether messages go to the backlog, because the slice is over or others wait there.
+    pub(crate) is_behind: bool,
+    /// Whether the node of the current batch is draining.
+    pub(crate) is_draining: bool,
     /// An exception from a handler, such as `KeyboardInterrupt`, that must be raised into the event
     /// loop once the remaining events are delivered.
     pub(crate) fatal: Option<PyErr>,
@@ -64,8 +73,17 @@ impl<'a, 'py> Turn<'a, 'py> {
             consumed: None,
             handler_began: now,
             overdue_checked: now,
+            slice_end: now,
+            is_behind: false,
+            is_draining: false,
             fatal: None,
         }
+    }
+
+    /// Begins a time slice for synchronous handlers.
+    pub(crate) fn begin_slice(&mut self) {
+        self.handler_began = Instant::now();
+        self.slice_end = self.handler_began + Duration::from_nanos(HANDLER_SLICE_NANOS);
     }
 
     pub(crate) fn bytes(&self, batch: &Batch, payload: &Payload) -> Py<PyBytes> {
@@ -100,6 +118,52 @@ impl<'a, 'py> Turn<'a, 'py> {
         )
     }
 
+    /// Copies a message of the current peer, to deliver it later.
+    pub(crate) fn received(
+        &self,
+        route: &Arc<Route>,
+        envelope: Envelope,
+        payload: &[u8],
+    ) -> Option<Received> {
+        Some(Received {
+            peer_handle: self.peer_handle.as_ref()?.clone_ref(self.py),
+            route: Arc::clone(route),
+            generation: self.engine.get().generation.load(Ordering::Relaxed),
+            envelope,
+            payload: payload.into(),
+        })
+    }
+
+    /// Passes a request to its handler, or replies that there is none.
+    #[inline]
+    pub(crate) fn serve(
+        &mut self,
+        route: &Route,
+        id: u64,
+        envelope: Envelope,
+        payload: &[u8],
+    ) -> PyResult<()> {
+        let Some(peer_handle) = &self.peer_handle else {
+            return Ok(());
+        };
+        let (py, engine, node) = (self.py, self.engine.get(), peer_handle.get().node);
+        // A node that is still registering its handlers has a fallback that makes calls wait.
+        let early = match route.handler {
+            Some(_) => None,
+            None => engine
+                .with_node(py, node, |node| node.early.clone())?
+                .flatten(),
+        };
+        let Some(handler) = route.handler.as_ref().or(early.as_ref()) else {
+            let text = format!("no handler for {}", route.subject.bind(py));
+            let chosen = Fault::new(FaultCode::NoHandler, Retry::NotStarted, &text);
+            return reply::fault(py, peer_handle.get(), (self.from, id), &chosen);
+        };
+        let payload = PyBytes::new(py, payload).unbind();
+        let message = self.message(peer_handle, route, envelope, payload)?;
+        self.call(route, handler, &message).map(drop)
+    }
+
     /// Passes a message to its handler. A synchronous handler runs now, and any other is queued.
     /// Returns whether the handler has finished.
     pub(crate) fn call(
@@ -115,6 +179,38 @@ impl<'a, 'py> Turn<'a, 'py> {
         if let Ok(handler) = handler.function.bind(self.py).cast_exact::<InThread>() {
             return handler.get().begin(message).map(|()| false);
         }
+        match self.is_draining || route.is_stopped {
+            true => self.call_in_shutdown(route, handler, message),
+            false => self.call_now(route, handler, message),
+        }
+    }
+
+    /// Runs a synchronous handler of a draining node, which may call other peers only while a
+    /// handler is counted. If the node has stopped, the message is refused.
+    #[cold]
+    fn call_in_shutdown(
+        &mut self,
+        route: &Route,
+        handler: &Arc<Handler>,
+        message: &Bound<'py, Message>,
+    ) -> PyResult<bool> {
+        let (py, engine, own) = (self.py, self.engine.get(), message.get());
+        if !engine.with(py, |core| core.count_handler(own.node(), own.is_one_way()))? {
+            own.fault(py, &stopped_fault())?;
+            return drain::abandon(py, own).map(|()| false);
+        }
+        let called = self.call_now(route, handler, message);
+        engine.with(py, |core| core.end_handler(own.node(), own.is_one_way()))?;
+        called
+    }
+
+    #[inline]
+    fn call_now(
+        &mut self,
+        route: &Route,
+        handler: &Arc<Handler>,
+        message: &Bound<'py, Message>,
+    ) -> PyResult<bool> {
         let context = handler.context.lend(self.py)?;
         match context.call_method1(intern!(self.py, "run"), (&handler.function, message)) {
             Ok(result) if convert::is_awaitable(&result)? => {
@@ -144,10 +240,12 @@ impl<'a, 'py> Turn<'a, 'py> {
         // The next handler starts about now, so this clock reading is both the end of this handler
         // and the start of the next.
         self.handler_began = now;
+        self.is_behind |= self.engine.get().slice.runs_out_by_seed();
         if now - self.overdue_checked < OVERDUE_CHECK {
             return Ok(());
         }
         self.overdue_checked = now;
+        self.is_behind |= now >= self.slice_end;
         let subject = route.subject.bind(self.py).to_str()?;
         let counted = self.engine.get().with(self.py, |core| {
             if core.engine.flush_overdue() {

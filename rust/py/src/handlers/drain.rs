@@ -1,8 +1,8 @@
-//! Makes a graceful shutdown (drain) wait for the handlers of one-way messages.
+//! Counts a node's handlers, so that a graceful shutdown (drain) waits for them.
 //!
-//! The engine sees a request end when its reply is sent. A one-way message has no reply, so the
-//! binding counts those that are queued for a handler or being handled, and holds the drain open
-//! until that count is 0.
+//! The engine sees only open requests and streams. It does not see the handler of a one-way
+//! message, nor one that outlives its caller. So the binding counts every handler that is queued or
+//! running, and holds the drain open until only those are left that wait for the drain themselves.
 
 use pyo3::prelude::*;
 use ztransport_engine::NodeKey;
@@ -12,22 +12,59 @@ use crate::routing::node::NodeEntry;
 use crate::runtime::core::Core;
 
 impl Core {
-    /// Counts a one-way message whose handler is queued for a task or a thread, so that a graceful
-    /// shutdown waits for it. Requests are ignored. [`release`] or [`abandon`] must follow.
+    /// Counts a handler that is queued. [`end_handler`](Core::end_handler) or
+    /// [`end_message`](Core::end_message) must follow. Returns whether the node still starts
+    /// handlers.
     #[inline]
-    pub(crate) fn count_queued(&mut self, message: &Message) {
-        if message.envelope.request.is_none() {
-            self.update_drain(message.peer_handle.get().node, |node| {
-                node.counters.handling += 1;
-            });
-        }
+    pub(crate) fn count_handler(&mut self, node: NodeKey, is_one_way: bool) -> bool {
+        let mut may_start = false;
+        self.update_drain(node, |node| {
+            node.handlers += 1;
+            node.counters.handling += i64::from(is_one_way);
+            may_start = !node.routes.is_stopped;
+        });
+        may_start
     }
 
-    /// Applies `change` to a node's state, and updates the node's graceful shutdown (drain) if one
-    /// is in progress.
+    /// Undoes [`count_handler`](Core::count_handler).
+    #[inline]
+    pub(crate) fn end_handler(&mut self, node: NodeKey, is_one_way: bool) {
+        self.update_drain(node, |node| {
+            node.handlers -= 1;
+            node.counters.handling -= i64::from(is_one_way);
+        });
+    }
+
+    /// Records that a message's handler has ended. The sender of a one-way message gets its credit
+    /// back.
+    #[inline]
+    pub(crate) fn end_message(&mut self, py: Python<'_>, message: &Message) {
+        if message.is_one_way() && message.take_credit() {
+            let (from, subject) = (message.envelope.from, message.envelope.number);
+            (self.engine).release(from, subject, 1, message.credit_bytes(py));
+        }
+        self.end_handler(message.node(), message.is_one_way());
+    }
+
+    /// Leaves the handler of `call`, a message or a stream, out of its node's drain, or includes it
+    /// again. A handler that drains its own node would otherwise wait for itself.
+    pub(crate) fn excuse(&mut self, node: NodeKey, call: &Bound<'_, PyAny>, is_excused: bool) {
+        let is_one_way = (call.cast::<Message>()).is_ok_and(|message| message.get().is_one_way());
+        self.update_drain(node, |node| {
+            if is_excused {
+                node.excused.push(call.clone().unbind());
+                node.counters.handling -= i64::from(is_one_way);
+            } else if let Some(position) = node.excused.iter().position(|one| one.is(call)) {
+                node.excused.swap_remove(position);
+                node.counters.handling += i64::from(is_one_way);
+            }
+        });
+    }
+
+    /// Applies `change` to a node's state, and updates the node's drain if one is in progress.
     ///
-    /// The drain keeps the connections open while handlers of one-way messages run, because these
-    /// may still send to other peers. Once it is complete, the tasks that wait for it are woken.
+    /// The drain keeps the connections open while handlers run, because these may still call other
+    /// peers. Once it is complete, the tasks that wait for it are woken.
     #[inline]
     pub(crate) fn update_drain(&mut self, key: NodeKey, change: impl FnOnce(&mut NodeEntry)) {
         let Some(node) = self.node(key) else { return };
@@ -35,7 +72,7 @@ impl Core {
         if !node.is_draining {
             return;
         }
-        let is_handling = node.counters.handling > 0;
+        let is_handling = node.awaited_handlers() > 0;
         if node.is_drained() {
             let drain_waiters = std::mem::take(&mut node.drain_waiters);
             self.wake(drain_waiters);
@@ -44,33 +81,19 @@ impl Core {
     }
 }
 
-/// Records that a message's handler has ended. The sender of a one-way message gets its credit
-/// back.
-#[inline]
-pub(crate) fn release(py: Python<'_>, message: &Message) -> PyResult<()> {
-    end(py, message, false)
-}
-
-/// Like [`release`], for a handler that was cancelled or never started. The node's statistics count
-/// the message as `unfinished`.
+/// Like [`Core::end_message`], for a handler that was cancelled or never started. A one-way message
+/// is then lost, and counted as `unfinished`.
 pub(crate) fn abandon(py: Python<'_>, message: &Message) -> PyResult<()> {
-    end(py, message, true)
-}
-
-#[inline]
-fn end(py: Python<'_>, message: &Message, is_abandoned: bool) -> PyResult<()> {
-    if message.envelope.request.is_some() {
-        return Ok(());
+    let engine = message.engine();
+    let is_unexpected = engine.with(py, |core| {
+        core.end_message(py, message);
+        let node = core.node(message.node())?;
+        node.counters.abandoned += u64::from(message.is_one_way());
+        // What a shutdown cuts is logged in one line, with its total.
+        Some(message.is_one_way() && !node.routes.is_stopped)
+    })?;
+    match is_unexpected {
+        Some(true) => engine.backend().log(py, "abandoned", (&message.subject,)),
+        _ => Ok(()),
     }
-    let (from, subject) = (message.envelope.from, message.envelope.number);
-    let bytes = message.credit_bytes(py);
-    message.engine().with(py, |core| {
-        if message.take_credit() {
-            core.engine.release(from, subject, 1, bytes);
-        }
-        core.update_drain(message.peer_handle.get().node, |node| {
-            node.counters.handling -= 1;
-            node.counters.abandoned += u64::from(is_abandoned);
-        });
-    })
 }

@@ -1,10 +1,11 @@
 //! The `Message` that handlers receive, and its ways to reply: by result, deferred or forwarded.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyString};
-use ztransport_engine::{ConnectionKey, Forward};
+use ztransport_engine::{ConnectionKey, Forward, NodeKey};
 use ztransport_proto::event::{Body, Metadata};
 use ztransport_proto::time::Time;
 
@@ -14,6 +15,7 @@ use crate::faults::{self, Fault};
 use crate::handlers::reply::{Reply, already_answered, fault, reply};
 use crate::handlers::response::Response;
 use crate::peer::handle::PeerHandle;
+use crate::routing::routes::Route;
 use crate::runtime::Key;
 use crate::runtime::core::{Engine, Waiter};
 use crate::runtime::waiters::Entry;
@@ -22,6 +24,8 @@ use crate::runtime::waiters::Entry;
 const OPEN: u8 = 0;
 /// The message was replied to, deferred or forwarded, so the handler's result is ignored.
 const CLAIMED: u8 = 1;
+/// Like `OPEN`, after an attempt to forward the message was refused.
+const REFUSED: u8 = 2;
 
 /// The delivery details of a message: everything but its subject's name and its payload.
 #[derive(Clone)]
@@ -34,6 +38,24 @@ pub(crate) struct Envelope {
     pub(crate) number: u16,
     pub(crate) deadline: Option<Time>,
     pub(crate) metadata: Option<Metadata>,
+}
+
+impl Envelope {
+    /// Returns the bytes that a message counts against its sender's credit: payload and metadata.
+    #[inline]
+    pub(crate) fn credit_bytes(&self, payload: &[u8]) -> u64 {
+        (payload.len() + self.metadata.as_ref().map_or(0, |block| block.len())) as u64
+    }
+}
+
+/// A message that waits to be delivered, and keeps its sender's credit meanwhile.
+pub(crate) struct Received {
+    pub(crate) peer_handle: Py<PeerHandle>,
+    /// The subject's route, which is valid while `generation` equals `Engine::generation`.
+    pub(crate) route: Arc<Route>,
+    pub(crate) generation: u64,
+    pub(crate) envelope: Envelope,
+    pub(crate) payload: Box<[u8]>,
 }
 
 /// A request or a one-way message, as a handler or a subscriber receives it.
@@ -168,9 +190,16 @@ impl Message {
             convert::body_of_bytes(payload),
         );
         if result.is_err() {
-            self.state.store(OPEN, Ordering::Relaxed);
+            self.state.store(REFUSED, Ordering::Relaxed);
         }
         result
+    }
+
+    /// Records that the message cannot be forwarded, as a refused `forward` does. If its handler
+    /// then raises, a one-way message counts as ``undelivered``.
+    fn _note_refused(&self) {
+        let order = Ordering::Relaxed;
+        let _ = self.state.compare_exchange(OPEN, REFUSED, order, order);
     }
 
     fn __repr__(&self, py: Python<'_>) -> String {
@@ -219,7 +248,15 @@ impl Message {
 
     /// Returns the bytes that the message counts against its sender's credit: payload and metadata.
     pub(crate) fn credit_bytes(&self, py: Python<'_>) -> u64 {
-        (self.payload.bind(py).as_bytes().len() + self.metadata_block().len()) as u64
+        self.envelope.credit_bytes(self.payload.as_bytes(py))
+    }
+
+    pub(crate) fn node(&self) -> NodeKey {
+        self.peer_handle.get().node
+    }
+
+    pub(crate) fn is_one_way(&self) -> bool {
+        self.envelope.request.is_none()
     }
 
     /// Makes the caller responsible for returning this one-way message's credit to its sender.
@@ -266,9 +303,7 @@ impl Message {
     }
 
     fn take_claim(&self) -> bool {
-        let (old, new) = (OPEN, CLAIMED);
-        let taken = (self.state).compare_exchange(old, new, Ordering::Relaxed, Ordering::Relaxed);
-        taken.is_ok()
+        self.state.swap(CLAIMED, Ordering::Relaxed) != CLAIMED
     }
 
     fn check_same_engine(&self, py: Python<'_>, peer: &Bound<'_, PeerHandle>) -> PyResult<()> {
@@ -337,6 +372,9 @@ impl Message {
     /// deliberate error reply such as `Rejected`.
     pub(crate) fn reply_with_error(&self, py: Python<'_>, error: PyErr) -> PyResult<()> {
         let value = error.value(py).as_any();
+        if self.is_one_way() && self.state.load(Ordering::Relaxed) == REFUSED {
+            (self.engine()).with_node(py, self.node(), |node| node.counters.unforwarded += 1)?;
+        }
         if let Some(key) = self.claim_request() {
             let chosen =
                 faults::to_handler_fault(value, self.peer_handle.get().exposes_errors(py)?)?;

@@ -1,6 +1,7 @@
 //! The consumers of incoming messages: handlers with their task pool and threads, and
 //! subscriptions.
 
+pub(crate) mod backlog;
 pub(crate) mod drain;
 pub(crate) mod early;
 pub(crate) mod inbox;
@@ -9,6 +10,7 @@ pub(crate) mod outcome;
 pub(crate) mod pool;
 pub(crate) mod reply;
 pub(crate) mod response;
+pub(crate) mod stop;
 mod task;
 pub(crate) mod threads;
 pub(crate) mod workers;

@@ -4,11 +4,9 @@
 use pyo3::prelude::*;
 use pyo3::{IntoPyObjectExt, intern};
 
-use crate::handlers::drain::release;
 use crate::handlers::outcome::{reply_with_error, sole_error};
-use crate::handlers::pool::{PendingJob, Taken};
-use crate::handlers::workers::{Job, Worker, cancelled_fault, closed_fault};
-use crate::runtime::core::Core;
+use crate::handlers::pool::Taken;
+use crate::handlers::workers::{Job, PendingJob, Worker, cancelled_fault, closed_fault};
 use crate::runtime::node::NodeCore;
 
 #[pymethods]
@@ -24,7 +22,7 @@ impl Worker {
     /// A call is a handler, its argument, and the context to run it in (`None` for the task's own).
     fn woken(slf: &Bound<'_, Self>) -> PyResult<Option<Py<PyAny>>> {
         let (py, own) = (slf.py(), slf.get());
-        match (own.engine.get()).with(py, |core| core.workers().take_assigned(slf))? {
+        match (own.engine.get()).with(py, |core| core.take_assigned(slf))? {
             Some(Taken::Wanted(pending, _replaced)) => own.accept(py, pending, None).map(Some),
             Some(Taken::Cancelled(pending)) => {
                 pending.job.refuse(py, &cancelled_fault()).map(|()| None)
@@ -36,10 +34,7 @@ impl Worker {
     /// Complete the task's current request or stream with its handler's return value.
     fn finish(&self, result: &Bound<'_, PyAny>) -> PyResult<()> {
         match self.take_job(result.py())? {
-            Some(Job::Message(message)) => {
-                let replied = message.get().reply_with(result);
-                release(result.py(), message.get()).and(replied)
-            }
+            Some(Job::Message(message)) => message.get().reply_with(result),
             Some(Job::Stream(stream)) => stream.finish(result.py()),
             None => Ok(()),
         }
@@ -48,10 +43,7 @@ impl Worker {
     /// Complete the task's current request or stream with its handler's exception.
     fn fail(&self, py: Python<'_>, error: Bound<'_, PyAny>) -> PyResult<()> {
         match self.take_job(py)? {
-            Some(Job::Message(message)) => {
-                let replied = reply_with_error(message.get(), error);
-                release(py, message.get()).and(replied)
-            }
+            Some(Job::Message(message)) => reply_with_error(message.get(), error),
             Some(Job::Stream(stream)) => stream.fail(&sole_error(error)?),
             None => Ok(()),
         }
@@ -74,16 +66,7 @@ impl Worker {
             false if engine.backend().has_futures() => return Ok(None),
             false => Some(own.context.fresh(py)?),
         };
-        let chain = |core: &mut Core| {
-            let chained = core.workers().chain(slf)?;
-            // Flush overdue replies, so that they do not wait while this task runs many more
-            // handlers back to back.
-            if core.engine.flush_overdue() {
-                core.flush();
-            }
-            Some(chained)
-        };
-        if let Some((pending, _replaced)) = engine.with(py, chain)? {
+        if let Some((pending, _replaced)) = engine.with(py, |core| core.chain(slf))? {
             return own.accept(py, pending, context).map(Some);
         }
         let sleeper = engine.backend().sleeper(py)?;
@@ -95,10 +78,9 @@ impl Worker {
         Ok(waiter.map(Py::into_any))
     }
 
-    /// Whether the task is handling a one-way message of this node.
-    fn has_one_way(&self, node: &NodeCore) -> bool {
-        let is_one_way = |job: &Job| matches!(job, Job::Message(_)) && job.key().is_none();
-        self.node == node.key && self.state.lock().job.as_ref().is_some_and(is_one_way)
+    /// Return the message or stream of this node that the task is handling, or `None`.
+    fn call_of<'py>(&self, py: Python<'py>, node: &NodeCore) -> Option<Bound<'py, PyAny>> {
+        self.call(py).filter(|_| self.node == node.key)
     }
 
     /// Record that the task has ended.
@@ -108,19 +90,20 @@ impl Worker {
         if std::mem::replace(&mut self.state.lock().has_ended, true) {
             return Ok(());
         }
-        let job = self.take_job(py)?;
-        let cancelled_job = self.state.lock().cancelled_job;
-        self.engine.get().with(py, |core| {
-            core.end_task(self);
+        let (job, cancelled_job) =
+            (self.state).with(|state| (state.job.take(), state.cancelled_job));
+        let key = job.as_ref().map(Job::key);
+        let _references = self.engine.get().with(py, |core| {
             if let Some(key) = cancelled_job {
                 core.reply_cancelled(key);
             }
+            (key.map(|key| core.end_job(key)), core.end_task(self))
         })?;
         // Drop the stored `cancel` callback to break a reference cycle: it refers to the task,
         // whose last exception may refer to this `Worker`.
         let (cancelled, _) = self
             .state
-            .with(|state| (state.cancelled, state.cancel.take()));
+            .with(|state| (state.cancelled && !state.is_stopped, state.cancel.take()));
         let chosen = if cancelled {
             cancelled_fault()
         } else {
@@ -147,11 +130,17 @@ impl Worker {
         job
     }
 
+    /// Takes the call whose handler has returned or raised, and frees its place in the pool.
+    #[inline]
     fn take_job(&self, py: Python<'_>) -> PyResult<Option<Job>> {
-        let job = self.state.lock().job.take();
-        if let Some(key) = job.as_ref().and_then(Job::key) {
-            (self.engine.get()).with(py, |core| core.workers().running.remove(&key))?;
-        }
-        Ok(job)
+        let Some(job) = self.state.lock().job.take() else {
+            return Ok(None);
+        };
+        let key = job.key();
+        let _reference = self.engine.get().with(py, |core| {
+            job.end(py, core);
+            core.end_job(key)
+        })?;
+        Ok(Some(job))
     }
 }

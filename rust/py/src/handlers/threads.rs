@@ -1,16 +1,21 @@
 //! The queue between the engine and the handler threads of `ztransport.sync`.
 
-use std::collections::VecDeque;
 use std::time::Instant;
 
 use pyo3::prelude::*;
+use ztransport_engine::ConnectionKey;
+use ztransport_handoff::schedule::{FairQueue, Queued};
 
+use crate::handlers::drain::abandon;
 use crate::handlers::message::Message;
-use crate::handlers::workers::JobKey;
+use crate::handlers::workers::{JobKey, sender_of, stopped_fault};
 use crate::runtime::application_threads::Sleeper;
 use crate::runtime::core::{Core, Engine, Waiter};
 use crate::runtime::guarded::Guarded;
 use crate::runtime::notifier::Notifier;
+
+/// The queue is not searched for cancelled calls while it is shorter than this.
+const SWEEP_LENGTH_MIN: usize = 16;
 
 pub(crate) struct Call {
     pub(crate) function: Py<PyAny>,
@@ -29,12 +34,36 @@ impl Call {
         self.key()
             .is_none_or(|key| core.workers().for_threads.contains(&key))
     }
+
+    /// Ends a call that will never start, because its node has stopped.
+    fn refuse(&self, py: Python<'_>) -> PyResult<()> {
+        self.message.get().fault(py, &stopped_fault())?;
+        abandon(py, self.message.get())
+    }
+}
+
+impl Queued for Call {
+    type Connection = ConnectionKey;
+
+    fn connection(&self) -> ConnectionKey {
+        self.message.get().envelope.from
+    }
+
+    fn is_one_way(&self) -> bool {
+        self.message.get().is_one_way()
+    }
+
+    fn sender(&self) -> u64 {
+        sender_of(self.message.get().peer_handle.get())
+    }
 }
 
 #[derive(Default)]
 pub(crate) struct State {
-    /// The queued calls in order of arrival. Cancelled ones are removed lazily.
-    pub(crate) calls: VecDeque<Call>,
+    /// The queued calls. Cancelled ones are removed lazily.
+    pub(crate) calls: FairQueue<Call>,
+    /// The length of the queue after cancelled calls were last removed.
+    swept_length: usize,
     pub(crate) idle: Vec<Py<Waiter>>,
     pub(crate) is_closed: bool,
 }
@@ -46,6 +75,26 @@ pub(crate) struct CallQueue {
     /// Notified when a call finds no idle thread, so that Python can start another.
     pub(crate) shortage: Py<Notifier>,
     pub(crate) state: Guarded<State>,
+}
+
+impl CallQueue {
+    /// Refuses the queued calls and all later ones, and ends the handler threads once they are
+    /// idle.
+    pub(crate) fn stop(&self, py: Python<'_>) -> PyResult<()> {
+        let (_idle, calls) = self.engine.get().with(py, |core| {
+            let mut state = self.state.lock();
+            state.is_closed = true;
+            core.wake(state.idle.iter().map(|thread| thread.get().token()));
+            for key in state.calls.iter().filter_map(Call::key) {
+                core.workers().for_threads.remove(&key);
+            }
+            (
+                std::mem::take(&mut state.idle),
+                state.calls.extract(|_| true),
+            )
+        })?;
+        calls.iter().try_for_each(|call| call.refuse(py))
+    }
 }
 
 /// Wraps a handler so that its calls are queued for a handler thread.
@@ -82,12 +131,14 @@ impl InThread {
             message: message.clone().unbind(),
             since: Instant::now(),
         };
-        let (thread, _cancelled) = queue.engine.get().with(py, |core| {
+        let queued = queue.engine.get().with(py, |core| {
             let mut state = queue.state.lock();
+            if !core.count_handler(message.get().node(), call.is_one_way()) || state.is_closed {
+                return Err(call);
+            }
             let cancelled = state.sweep(core);
             core.workers().for_threads.extend(call.key());
-            core.count_queued(message.get());
-            state.calls.push_back(call);
+            state.calls.push(call);
             let is_own =
                 |idle: &Py<Waiter>| idle.get().thread_sleeper(py).is_some_and(Sleeper::is_own);
             let thread = match state.idle.iter().rposition(is_own) {
@@ -95,25 +146,33 @@ impl InThread {
                 None => state.idle.pop(),
             };
             core.wake(thread.iter().map(|thread| thread.get().token()));
-            (thread, cancelled)
+            Ok((thread, cancelled))
         })?;
-        match thread {
-            Some(_) => Ok(()),
-            None => queue.shortage.get().ring(py),
+        match queued {
+            Ok((Some(_thread), _cancelled)) => Ok(()),
+            Ok((None, _cancelled)) => queue.shortage.get().ring(py),
+            Err(call) => call.refuse(py),
         }
     }
 }
 
 impl State {
-    /// Removes cancelled calls when the queue is about to reallocate. Returns them for the caller
-    /// to drop after unlocking the engine, since that can run Python code.
-    fn sweep(&mut self, core: &mut Core) -> VecDeque<Call> {
-        if self.calls.len() < self.calls.capacity() {
-            return VecDeque::new();
+    /// Removes cancelled calls each time the queue has doubled. Returns them for the caller to drop
+    /// after unlocking the engine, since that can run Python code.
+    fn sweep(&mut self, core: &mut Core) -> Vec<Call> {
+        self.swept_length = self.swept_length.min(self.calls.len());
+        if self.calls.len() < SWEEP_LENGTH_MIN.max(2 * self.swept_length) {
+            return Vec::new();
         }
-        let (wanted, cancelled) = self.calls.drain(..).partition(|call| call.is_wanted(core));
-        self.calls = wanted;
-        self.calls.reserve(self.calls.len());
+        let are_all_wanted = self.calls.iter().all(|call| call.is_wanted(core));
+        let cancelled = match are_all_wanted {
+            true => Vec::new(),
+            false => self.calls.extract(|call| !call.is_wanted(core)),
+        };
+        for call in &cancelled {
+            core.end_handler(call.message.get().node(), false);
+        }
+        self.swept_length = self.calls.len();
         cancelled
     }
 }

@@ -1,19 +1,23 @@
 //! The state of a pooled handler task, and the handler calls (jobs) that it runs. Its Python
 //! methods are in the module `task`.
 
+use std::hash::BuildHasher;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use pyo3::prelude::*;
-use ztransport_engine::NodeKey;
+use ztransport_engine::{ConnectionKey, NodeKey};
+use ztransport_handoff::schedule::Queued;
 use ztransport_proto::fault::{FaultCode, Retry};
 
 use crate::faults::Fault;
 use crate::handlers::drain::abandon;
 use crate::handlers::message::Message;
+use crate::peer::handle::PeerHandle;
 use crate::routing::context::Context;
+use crate::routing::routes::Handler;
 use crate::runtime::Key;
-use crate::runtime::core::Engine;
+use crate::runtime::core::{Core, Engine};
 use crate::runtime::guarded::Guarded;
 
 /// Identifies a handler call by its request or stream, so that it can be cancelled. Requests and
@@ -30,6 +34,7 @@ pub(crate) enum JobKey {
 pub(crate) trait StreamJob: Send + Sync {
     fn key(&self) -> Option<JobKey>;
     fn node(&self) -> NodeKey;
+    fn engine(&self) -> &Engine;
     /// Returns the stream object that is passed to the handler.
     fn argument<'py>(&self, py: Python<'py>) -> Bound<'py, PyAny>;
     /// Whether the stream has failed, for example by a reset or a lost connection.
@@ -66,7 +71,7 @@ impl Job {
     /// Returns the node that the job's handler belongs to.
     pub(crate) fn node(&self) -> NodeKey {
         match self {
-            Job::Message(message) => message.get().peer_handle.get().node,
+            Job::Message(message) => message.get().node(),
             Job::Stream(stream) => stream.node(),
         }
     }
@@ -78,21 +83,127 @@ impl Job {
         }
     }
 
-    /// Ends the call's request or stream with a fault, because its handler will not run or did not
-    /// finish.
+    /// Whether both calls are messages on the same subject.
+    pub(crate) fn has_subject_of(&self, py: Python<'_>, other: &Job) -> bool {
+        let (Job::Message(own), Job::Message(other)) = (self, other) else {
+            return false;
+        };
+        own.get().subject.to_str(py).ok() == other.get().subject.to_str(py).ok()
+    }
+
+    /// Records that the call's handler has returned or raised.
+    #[inline]
+    pub(crate) fn end(&self, py: Python<'_>, core: &mut Core) {
+        match self {
+            Job::Message(message) => core.end_message(py, message.get()),
+            Job::Stream(stream) => core.end_handler(stream.node(), false),
+        }
+    }
+
+    /// Ends the call with a fault, because its handler will not run or did not finish.
     pub(crate) fn refuse(&self, py: Python<'_>, chosen: &Fault) -> PyResult<()> {
         match self {
             Job::Message(message) => {
-                message.get().fault(py, chosen)?;
-                abandon(py, message.get())
+                let replied = message.get().fault(py, chosen);
+                abandon(py, message.get()).and(replied)
             }
-            Job::Stream(stream) => stream.refuse(py, chosen),
+            Job::Stream(stream) => {
+                stream.engine().with(py, |core| self.end(py, core))?;
+                stream.refuse(py, chosen)
+            }
         }
     }
 }
 
-/// Marks a task that was woken or created to run a handler, and has not yet taken a call from
-/// `Workers::assigned`.
+/// A handler call that waits for a task: the handler, and its message or stream.
+pub(crate) struct PendingJob {
+    pub(crate) handler: Arc<Handler>,
+    pub(crate) job: Job,
+    /// The result of `job.key()`, cached to avoid a deadlock: a stream locks its state to compute
+    /// the key, and the caller of `Workers::lose_peer` already holds that lock.
+    pub(crate) key: Option<JobKey>,
+}
+
+impl PendingJob {
+    pub(crate) fn new(handler: &Arc<Handler>, job: Job) -> PendingJob {
+        let (handler, key) = (Arc::clone(handler), job.key());
+        PendingJob { handler, job, key }
+    }
+
+    /// Whether the call may share a task with others. A stream's handler is sure to suspend.
+    pub(crate) fn can_chain(&self) -> bool {
+        matches!(self.job, Job::Message(_))
+    }
+
+    /// Returns the `contextvars` context that this call's task must be created with, if the call
+    /// needs a specific one. That applies only to asyncio, whose tasks cannot change their context.
+    fn task_context(&self, engine: &Engine) -> Option<&Py<PyAny>> {
+        (self.handler.call_context.as_ref()).filter(|_| engine.backend().has_futures())
+    }
+
+    /// Returns the mark for a task that is woken or created for this call.
+    pub(crate) fn expected(&self, engine: &Bound<'_, Engine>) -> Expected {
+        let context = self.task_context(engine.get());
+        Expected {
+            context: context.map(|context| context.clone_ref(engine.py())),
+        }
+    }
+
+    /// Whether a task can run this handler call: it must belong to the same node, and have the
+    /// `contextvars` context that the call requires. `created_with` is the specific context that
+    /// the task was created with, if any.
+    pub(crate) fn fits(&self, worker: &Worker, created_with: Option<&Py<PyAny>>) -> bool {
+        let needed = self.task_context(worker.engine.get());
+        self.job.node() == worker.node && needed.map(Py::as_ptr) == created_with.map(Py::as_ptr)
+    }
+
+    /// Ends the call with a fault, because no task will run it. A retry is not safe if the call
+    /// began in a synchronous handler.
+    pub(crate) fn refuse(&self, py: Python<'_>, mut fault: Fault) -> PyResult<()> {
+        if self.handler.is_continuation && fault.retry == Retry::NotStarted {
+            fault.retry = Retry::Unknown;
+        }
+        self.job.refuse(py, &fault)
+    }
+}
+
+impl Queued for PendingJob {
+    type Connection = ConnectionKey;
+
+    #[inline]
+    fn connection(&self) -> ConnectionKey {
+        match (&self.job, self.key) {
+            (Job::Message(message), _) => message.get().envelope.from,
+            (_, Some(JobKey::Call(key) | JobKey::Stream(key))) => key.0,
+            (_, None) => ConnectionKey::default(),
+        }
+    }
+
+    #[inline]
+    fn is_one_way(&self) -> bool {
+        self.key.is_none()
+    }
+
+    fn sender(&self) -> u64 {
+        match &self.job {
+            Job::Message(message) => sender_of(message.get().peer_handle.get()),
+            Job::Stream(_) => 0,
+        }
+    }
+}
+
+/// Identifies the node behind a peer across its connections, by the name that it has sent. Two
+/// senders that get the same number merely share their turns in a queue.
+pub(crate) fn sender_of(peer_handle: &PeerHandle) -> u64 {
+    let hasher = foldhash::fast::FixedState::default();
+    let hash = peer_handle.info(|info| match info.node_id.is_empty() {
+        true => hasher.hash_one(peer_handle.peer()),
+        false => hasher.hash_one((peer_handle.node, &info.node_id, &info.advertise)),
+    });
+    hash.unwrap_or_default()
+}
+
+/// Marks a task that was woken or created to run a handler, and has not yet taken its call.
 pub(crate) struct Expected {
     /// The `contextvars` context that the task was created with, if its handler call requires a
     /// specific one.
@@ -107,6 +218,8 @@ pub(crate) struct State {
     /// The Python callable that cancels the task.
     pub(crate) cancel: Option<Py<PyAny>>,
     pub(crate) cancelled: bool,
+    /// Whether the task was cancelled because its node has stopped.
+    pub(crate) is_stopped: bool,
     /// The request or stream whose cancellation has cancelled this task.
     pub(crate) cancelled_job: Option<JobKey>,
 }
@@ -118,15 +231,23 @@ pub(crate) struct Worker {
     pub(crate) node: NodeKey,
     /// The node's `contextvars` context. The task starts with a copy of it.
     pub(crate) context: Arc<Context>,
+    /// The task's index in the pool.
+    pub(crate) slot: usize,
     pub(crate) state: Guarded<State>,
 }
 
 impl Worker {
-    pub(crate) fn new(engine: &Bound<'_, Engine>, node: NodeKey, context: &Arc<Context>) -> Worker {
+    pub(crate) fn new(
+        engine: &Bound<'_, Engine>,
+        node: NodeKey,
+        context: &Arc<Context>,
+        slot: usize,
+    ) -> Worker {
         Worker {
             engine: engine.clone().unbind(),
             node,
             context: Arc::clone(context),
+            slot,
             state: Guarded::default(),
         }
     }
@@ -146,7 +267,26 @@ impl Worker {
         matches!(&self.state.lock().job, Some(Job::Stream(stream)) if stream.outlives_peer())
     }
 
-    pub(crate) fn cancel(&self, py: Python<'_>) -> PyResult<()> {
+    /// Returns the message or stream whose handler the task runs.
+    pub(crate) fn call<'py>(&self, py: Python<'py>) -> Option<Bound<'py, PyAny>> {
+        self.state.lock().job.as_ref().map(|job| job.argument(py))
+    }
+
+    /// Cancels the task because its node has stopped. A task that is already cancelled is left to
+    /// finish its cleanup.
+    pub(crate) fn stop(&self, py: Python<'_>) -> PyResult<()> {
+        let was_cancelled = self.state.with(|state| {
+            state.is_stopped |= !state.cancelled;
+            state.cancelled
+        });
+        if was_cancelled {
+            Ok(())
+        } else {
+            self.cancel(py)
+        }
+    }
+
+    fn cancel(&self, py: Python<'_>) -> PyResult<()> {
         let cancel = self.state.with(|state| {
             state.cancelled = true;
             if let Some(Job::Message(message)) = &state.job {
@@ -164,4 +304,14 @@ pub(crate) fn cancelled_fault() -> Fault {
 
 pub(crate) fn closed_fault() -> Fault {
     Fault::new(FaultCode::ShuttingDown, Retry::Unknown, "the node closed")
+}
+
+pub(crate) fn stopped_fault() -> Fault {
+    let text = "the node shut down before the handler started";
+    Fault::new(FaultCode::ShuttingDown, Retry::NotStarted, text)
+}
+
+pub(crate) fn overloaded_fault() -> Fault {
+    let text = "too many handlers are running";
+    Fault::new(FaultCode::Overloaded, Retry::NotStarted, text)
 }

@@ -27,6 +27,15 @@ pub(crate) struct NodeEntry {
     pub(crate) members_changed: Option<Py<PyAny>>,
     /// Tokens of the tasks that wait for the node's graceful shutdown (drain) to end.
     pub(crate) drain_waiters: Vec<u64>,
+    /// The number of handlers that are queued or running, in a task or a thread.
+    pub(crate) handlers: i64,
+    /// The messages and streams of the handlers that wait for the node's drain themselves.
+    pub(crate) excused: Vec<Py<PyAny>>,
+    /// The callbacks that refuse calls which wait outside the binding, when the handlers stop.
+    pub(crate) on_stop: Vec<Py<PyAny>>,
+    /// The `CallQueue` of the node's handler threads. It is stored untyped because it belongs to a
+    /// higher layer.
+    pub(crate) call_queue: Option<Py<PyAny>>,
     /// The fallback handler that makes calls wait while a new node is still registering its
     /// handlers.
     pub(crate) early: Option<Arc<Handler>>,
@@ -48,10 +57,14 @@ pub(crate) struct NodeEntry {
 }
 
 impl NodeEntry {
-    /// Whether the drain is complete: all connections have ended, and no one-way handler is
-    /// pending.
+    /// Returns the number of handlers that a drain waits for.
+    pub(crate) fn awaited_handlers(&self) -> i64 {
+        self.handlers - self.excused.len() as i64
+    }
+
+    /// Whether the drain is complete: all connections have ended, and no handler is pending.
     pub(crate) fn is_drained(&self) -> bool {
-        self.drained && self.counters.handling <= 0
+        self.drained && self.awaited_handlers() <= 0
     }
 
     /// Returns the binding's state for a node. It borrows only the engine, so that the caller can

@@ -11,7 +11,7 @@ use pyo3::types::PyString;
 use crate::routing::context::Context;
 
 /// The prefix of the subjects that ztransport reserves for itself.
-const RESERVED_PREFIX: &str = "zt/";
+pub(crate) const RESERVED_PREFIX: &str = "zt/";
 const HEALTH_PREFIX: &str = "grpc.health.v1.Health/";
 
 type Prefixes = BTreeMap<Vec<u8>, Arc<Handler>>;
@@ -26,6 +26,8 @@ pub(crate) struct Handler {
     /// Set only on the one-off handler that awaits what a synchronous handler has returned: the
     /// `contextvars` context in which that call began, if it must continue in the same one.
     pub(crate) call_context: Option<Py<PyAny>>,
+    /// Whether this is such a one-off handler, whose call has therefore begun.
+    pub(crate) is_continuation: bool,
 }
 
 impl Handler {
@@ -42,6 +44,7 @@ impl Handler {
             function,
             is_async: true,
             call_context: self.context.unless_interchangeable(begun_in)?,
+            is_continuation: true,
             context: Arc::clone(&self.context),
         }))
     }
@@ -89,6 +92,8 @@ pub(crate) struct Route {
     pub(crate) stream: Option<Arc<Handler>>,
     /// Whether a one-way message without a receiver has been logged for this route.
     pub(crate) is_unroutable_logged: AtomicBool,
+    /// A copy of `Routes::is_stopped`.
+    pub(crate) is_stopped: bool,
 }
 
 /// A node's handlers and subscriptions, by subject and by prefix.
@@ -99,6 +104,8 @@ pub(crate) struct Routes {
     stream_prefixes: Prefixes,
     streams: HashMap<String, Arc<Handler>>,
     inboxes: HashMap<String, Arc<Py<PyAny>>>,
+    /// Whether the node starts no more handlers, because its drain has timed out or it is closing.
+    pub(crate) is_stopped: bool,
 }
 
 impl Routes {
@@ -111,6 +118,7 @@ impl Routes {
             stream_prefixes: BTreeMap::new(),
             streams: HashMap::new(),
             inboxes: HashMap::new(),
+            is_stopped: false,
         }
     }
 
@@ -120,6 +128,7 @@ impl Routes {
             is_async,
             context: Arc::clone(&self.context),
             call_context: None,
+            is_continuation: false,
         })
     }
 
@@ -135,6 +144,7 @@ impl Routes {
             inbox: self.inboxes.get(name).cloned(),
             stream: self.stream_of(name).cloned(),
             is_unroutable_logged: AtomicBool::new(false),
+            is_stopped: self.is_stopped,
         }
     }
 

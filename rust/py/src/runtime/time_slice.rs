@@ -100,16 +100,26 @@ impl TimeSlice {
         self.renew();
     }
 
-    #[cold]
-    fn admits_by_seed(&self, is_first: bool) -> bool {
+    /// Whether a test's seed ends the slice at this message or handler.
+    #[inline]
+    pub(crate) fn runs_out_by_seed(&self) -> bool {
+        let one_in = self.one_in.load(Relaxed);
+        if one_in == 0 {
+            return false;
+        }
         // Knuth's linear congruential generator, whose high bits are the random ones.
         let random = (self.random.load(Relaxed))
             .wrapping_mul(6_364_136_223_846_793_005)
             .wrapping_add(1_442_695_040_888_963_407);
         self.random.store(random, Relaxed);
+        (random >> 33).is_multiple_of(one_in)
+    }
+
+    #[cold]
+    fn admits_by_seed(&self, is_first: bool) -> bool {
         // With one message left, `admits` never takes its fast path.
         self.messages_left.store(1, Relaxed);
-        let runs_out = !is_first && (random >> 33).is_multiple_of(self.one_in.load(Relaxed));
+        let runs_out = self.runs_out_by_seed() && !is_first;
         !(self.is_over.fetch_or(runs_out, Relaxed) || runs_out)
     }
 }

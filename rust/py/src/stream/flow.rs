@@ -292,6 +292,10 @@ impl StreamJob for Py<StreamCore> {
         self.get().peer_handle().node
     }
 
+    fn engine(&self) -> &Engine {
+        self.get().engine()
+    }
+
     fn argument<'py>(&self, py: Python<'py>) -> Bound<'py, PyAny> {
         self.bind(py).clone().into_any()
     }

@@ -9,7 +9,7 @@ use ztransport_engine::{ConnectionKey, NodeKey};
 use ztransport_proto::flow_control::{HandlerQueue, Progress};
 
 use crate::handlers::pool;
-use crate::handlers::workers::{Job, StreamJob};
+use crate::handlers::workers::{Job, PendingJob, StreamJob};
 use crate::routing::routes::{Handler, Route};
 use crate::runtime::Key;
 use crate::runtime::core::{Core, Engine};
@@ -43,7 +43,8 @@ impl QueuedHandler {
         engine
             .get()
             .with(engine.py(), |core| core.waits.end(self.ticket))?;
-        pool::begin(engine, &self.handler, Job::Stream(self.stream))
+        let pending = PendingJob::new(&self.handler, Job::Stream(self.stream));
+        pool::begin_stream(engine, pending)
     }
 }
 
@@ -68,6 +69,18 @@ pub(crate) fn start_due(engine: &Bound<'_, Engine>) -> PyResult<()> {
         .with(engine.py(), |core| std::mem::take(&mut core.handlers_due))?;
     due.into_iter()
         .try_for_each(|connection| start_handlers(engine, connection))
+}
+
+/// Passes all queued stream handlers of a node that has stopped to the pool, which refuses them.
+pub(crate) fn refuse_queued(engine: &Bound<'_, Engine>, node: NodeKey) -> PyResult<()> {
+    let (py, own) = (engine.py(), engine.get());
+    for connection in own.with(py, |core| core.engine.connections(node))? {
+        let next = |core: &mut Core| core.connection(connection)?.handlers.pop(u64::MAX);
+        while let Some(handler) = own.with(py, next)? {
+            handler.start(engine)?;
+        }
+    }
+    Ok(())
 }
 
 /// Removes a stream that has ended, and returns it. If its handler has not started yet, it starts

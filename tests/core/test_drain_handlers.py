@@ -1,0 +1,212 @@
+"""A drain waits for every handler except its caller, and none starts after the node has closed."""
+
+import asyncio
+import queue
+import threading
+import time
+
+import pytest
+
+import ztransport as zt
+import ztransport.sync
+from tests.support.backends import (
+    CLUSTER,
+    HANG_SECONDS,
+    AsyncioBackend,
+    every_backend,
+    open_node,
+    pair,
+)
+
+
+def open_blocking(address="127.0.0.1:0", **settings):
+    return ztransport.sync.open_node(address, cluster=CLUSTER, node_id="n", tls=None, **settings)
+
+
+@every_backend
+def test_a_drain_waits_for_a_stream_handler_whose_client_has_left(backend):
+    async def main():
+        began, may_store, stored = backend.Event(), backend.Event(), []
+
+        async def store(stream):
+            rows = [row async for row in stream]
+            began.set()
+            await may_store.wait()
+            for _ in range(100):
+                await backend.checkpoint()
+            stored.extend(rows)
+
+        async with pair(backend) as (server, peer):
+            server.handle_stream("store", store)
+            async with peer.open_stream("store") as stream:
+                await stream.send(b"row")
+                stream.finish()
+                await began.wait()
+            await peer.aclose()
+            may_store.set()
+            assert await server.drain(HANG_SECONDS)
+            assert stored == [b"row"]
+
+    backend.run(main)
+
+
+@pytest.mark.parametrize("is_stream", [False, True])
+def test_a_drain_waits_for_a_thread_whose_caller_has_left(is_stream):
+    began, has_left, steps = threading.Event(), threading.Event(), []
+
+    def transfer(_):
+        began.set()
+        has_left.wait(HANG_SECONDS)
+        time.sleep(0.1)
+        steps.append("credited")
+
+    async def call_and_leave():
+        async with open_node(AsyncioBackend(), None, drain_timeout=0) as client:
+            peer = await client.connect(server.address)
+            opening = peer.open_stream if is_stream else peer.request
+            call = asyncio.ensure_future(opening("transfer", b""))
+            await asyncio.to_thread(began.wait, HANG_SECONDS)
+            call.cancel()
+
+    with open_blocking() as server:
+        server.handle("transfer", transfer)
+        server.handle_stream("transfer", transfer)
+        asyncio.run(call_and_leave())
+        has_left.set()
+        assert server.drain(HANG_SECONDS)
+        assert steps == ["credited"]
+
+
+@every_backend
+@pytest.mark.parametrize("is_async", [False, True])
+def test_no_handler_starts_after_its_node_has_closed_and_the_rest_is_safe_to_retry(
+    backend, is_async
+):
+    began, results = [], []
+
+    def work(message):
+        began.append(message.payload)
+        time.sleep(0.011)
+
+    async def in_a_task(message):
+        work(message)
+
+    async def main():
+        async with open_node(backend, None) as client, backend.tasks() as tasks:
+            async with open_node(backend, drain_timeout=0) as server:
+                server.handle("work", in_a_task if is_async else work)
+                peer = await client.connect(server.address)
+
+                async def call():
+                    results.extend(await peer.request_many("work", [b"request"] * 30))
+
+                tasks.start(call)
+                while not began or server.peers[0].statistics().received.requests.messages < 30:
+                    await backend.checkpoint()
+            count = len(began)
+            for _ in range(20):
+                await backend.checkpoint()
+        assert len(began) == count < 30
+        assert [(type(error), error.retry_safe) for error in results[count:]] == [
+            (zt.ShuttingDown, True)
+        ] * (30 - count)
+
+    backend.run(main)
+
+
+@every_backend
+def test_closing_a_node_cancels_its_handlers_and_no_others(backend):
+    async def main():
+        began, cancelled, may_end = backend.Event(), backend.Event(), backend.Event()
+
+        async def hang(_):
+            try:
+                began.set()
+                await backend.sleep_forever()
+            finally:
+                cancelled.set()
+
+        async def wait(_):
+            await may_end.wait()
+
+        async with pair(backend) as (other, to_other):
+            other.handle("wait", wait)
+            await to_other.send("wait", b"")
+            async with pair(backend, drain_timeout=0) as (server, peer):
+                server.handle("hang", hang)
+                await peer.send("hang", b"")
+                await began.wait()
+            await cancelled.wait()
+            may_end.set()
+            assert await other.drain(HANG_SECONDS)
+            assert other.statistics().unfinished == 0
+
+    backend.run(main)
+
+
+@pytest.mark.parametrize("is_stream", [False, True])
+def test_a_call_that_waits_for_a_thread_at_the_close_is_safe_to_retry(is_stream):
+    began, may_end = queue.SimpleQueue(), threading.Event()
+
+    def work(call):
+        began.put(call.payload)
+        may_end.wait(HANG_SECONDS)
+
+    async def call(peer, payload):
+        if not is_stream:
+            return await peer.request("work", payload)
+        async with peer.open_stream("work", payload) as stream:
+            return await anext(stream)
+
+    async def main():
+        async with open_node(AsyncioBackend(), None) as client:
+            peer = await client.connect(server.address)
+            calls = asyncio.gather(call(peer, b"1"), call(peer, b"2"), return_exceptions=True)
+            await asyncio.to_thread(began.get, timeout=HANG_SECONDS)
+            with pytest.raises(zt.NoHandler):
+                await peer.request("zt/probe", b"")
+            await asyncio.to_thread(server.close)
+            return await calls
+
+    with open_blocking(handler_threads=1, stream_threads=1, drain_timeout=0.05) as server:
+        server.handle("work", work)
+        server.handle_stream("work", work)
+        running, waiting = asyncio.run(main())
+    may_end.set()
+    assert not running.retry_safe
+    assert (type(waiting), waiting.retry_safe) == (zt.ShuttingDown, not is_stream)
+    assert began.empty()
+
+
+@every_backend
+def test_a_handler_that_closes_its_node_is_not_cancelled(backend):
+    async def main():
+        ended = backend.Event()
+
+        async def stop(_):
+            await server.aclose()
+            await backend.checkpoint()
+            ended.set()
+
+        async with pair(backend, drain_timeout=2 * HANG_SECONDS) as (server, peer):
+            server.handle("stop", stop)
+            await peer.send("stop", b"")
+            await ended.wait()
+
+    backend.run(main)
+
+
+def test_a_one_way_message_whose_handler_is_cancelled_is_counted_and_logged_at_once(caplog):
+    async def main():
+        async def cancel(_):
+            asyncio.current_task().cancel()
+            await backend.sleep_forever()
+
+        async with pair(backend) as (server, peer):
+            server.handle("event", cancel)
+            await peer.send("event", b"")
+            while "a one-way message on 'event' is unfinished" not in caplog.text:
+                await backend.checkpoint()
+            assert server.statistics().unfinished == 1
+
+    (backend := AsyncioBackend()).run(main)
