@@ -203,3 +203,25 @@ def test_the_client_can_read_a_status_with_details_whatever_its_message_length(l
             status = rpc_status.from_call(call)
             assert (status.code, [each.value for each in status.details]) == (3, [detail.value])
             assert status.message == sent.message or (length > 3_400 < len(status.message))
+
+
+@pytest.mark.parametrize("kind", ["grpc.server", *OURS])
+def test_an_interceptor_may_serve_a_unary_method_with_a_streaming_handler(kind):
+    def repeat(requests, _):
+        for request in requests:
+            yield from [b"relayed"] * int(request)
+
+    async def repeat_async(requests, _):
+        async for request in requests:
+            for _ in range(int(request)):
+                yield b"relayed"
+
+    class Relay(grpc.ServerInterceptor):
+        def intercept_service(self, continuation, details):
+            behavior = repeat if kind in SYNC_SERVERS else repeat_async
+            return grpc.stream_stream_rpc_method_handler(behavior)
+
+    with offering(kind, lambda *_: b"own", interceptors=[Relay()]) as channel:
+        assert unary(channel, b"1").result() == b"relayed"
+        if kind in OURS:
+            assert [unary(channel, count).code() for count in (b"0", b"2")] == [Code.INTERNAL] * 2

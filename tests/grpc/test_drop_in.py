@@ -13,7 +13,7 @@ import ztransport as zt
 from tests.support.grpc_client import TIMEOUT_S
 from tests.support.servicers import service, serving
 from tests.support.tls import LOOPBACK, config
-from ztransport.grpc import _ports
+from ztransport.grpc import _options, _ports
 
 Code = grpc.StatusCode
 
@@ -47,6 +47,25 @@ def test_an_unsupported_option_warns_at_the_callers_line():
 def test_an_invalid_value_or_unsupported_security_option_is_rejected_by_name(option):
     with pytest.raises(zt.ConfigurationError, match=option[0]):
         zt.grpc.server(options=[option])
+
+
+@pytest.mark.parametrize("make", [grpc.aio.server, zt.grpc.server])
+def test_the_first_value_of_a_repeated_option_counts(make):
+    async def main():
+        options = [("grpc.max_receive_message_length", size) for size in (10, 1_000)]
+        async with started(make=make, options=options) as (_, call):
+            assert await call(bytes(100)).code() == Code.RESOURCE_EXHAUSTED
+
+    asyncio.run(main())
+
+
+def test_a_maximum_connection_age_has_an_unlimited_grace_unless_one_is_given():
+    age, grace = ("grpc.max_connection_age_ms", 1_000), ("grpc.max_connection_age_grace_ms", 5)
+    limits = _options.parse([age], None).limits
+    assert (limits.connection_age_max_ms, limits.retire_timeout_ms) == (1_100, 2**31 - 1)
+    assert _options.parse([age, grace], None).limits.retire_timeout_ms == 5
+    assert _options.parse([age], zt.Limits(retire_timeout_ms=7)).limits.retire_timeout_ms == 7
+    assert _options.parse([], None).limits.retire_timeout_ms == zt.Limits().retire_timeout_ms
 
 
 def test_the_legacy_max_message_length_option_sets_the_receive_limit():

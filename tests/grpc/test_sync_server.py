@@ -6,7 +6,7 @@ import subprocess
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 
 import grpc
 import pytest
@@ -165,6 +165,17 @@ def abort_with_ok(_, context):
     context.abort(Code.OK, "fine")
 
 
+def abort_with_a_number(_, context):
+    context.abort(3, "three")
+
+
+def extend_trailers(_, context):
+    context.set_trailing_metadata([("a", "1")])
+    context.set_trailing_metadata(context.trailing_metadata() + [("b", "2")])  # noqa: RUF005
+    context.trailing_metadata().append(("c", "3"))
+    context.abort(Code.NOT_FOUND, "gone")
+
+
 def describe(_, context):
     facts = context.details(), context.trailing_metadata(), context.code(), context._state.client
     context.set_code(Code.NOT_FOUND)
@@ -184,6 +195,8 @@ def bug_while_iterating(*_):
         (details_then_bug, (Code.UNKNOWN, "my own text", ())),
         (abort_twice, (Code.DATA_LOSS, "second", (("exception", "first"),))),
         (abort_with_ok, (Code.UNKNOWN, "", ())),
+        (abort_with_a_number, (Code.UNKNOWN, "three", ())),
+        (extend_trailers, (Code.NOT_FOUND, "gone", (("a", "1"), ("b", "2"), ("c", "3")))),
         (describe, (Code.NOT_FOUND, "(None, None, None, False, 'NOT_FOUND')", ())),
         (lambda *_: None, (Code.INTERNAL, "Failed to serialize response!", ())),
         (
@@ -198,6 +211,48 @@ def test_aborts_and_servicer_errors_give_the_same_status_as_in_grpcios_server(
     with offering(kind, method) as channel:
         call = unary(channel)
         assert (call.code(), call.details(), call.trailing_metadata()) == expected
+
+
+@on_both
+def test_responses_may_come_from_an_object_that_has_only_next(kind):
+    rows = iter([b"a", b"b"])
+
+    class Cursor:
+        def __next__(self):
+            return next(rows)
+
+    with offering(kind, grpc.unary_stream_rpc_method_handler(lambda *_: Cursor())) as channel:
+        assert list(channel.unary_stream("/t.T/M")(b"", timeout=TIMEOUT_S)) == [b"a", b"b"]
+
+
+@on_both
+@pytest.mark.parametrize("is_shared", [False, True])
+def test_a_generator_ends_with_its_client_unless_other_calls_share_it(kind, is_shared):
+    ended = []
+
+    def camera():
+        try:
+            while True:
+                yield bytes(10_000)
+        finally:
+            ended.append(True)
+
+    shared = camera()
+    method = grpc.unary_stream_rpc_method_handler(lambda *_: shared if is_shared else camera())
+    with offering(kind, method, threads=1) as channel:
+        for earlier in range(2):
+            call = channel.unary_stream("/t.T/M")(b"", timeout=TIMEOUT_S)
+            assert next(call)
+            assert len(ended) == (0 if is_shared else earlier)
+            call.cancel()
+
+
+def test_stop_may_be_repeated_if_asyncio_run_leaves_the_loop_open(monkeypatch):
+    loop = asyncio.new_event_loop()
+    monkeypatch.setattr(asyncio, "run", loop.run_until_complete)  # as nest_asyncio does
+    with closing(loop), started("sync_server", echo) as (server, _):
+        assert server.stop(None).is_set()
+        assert server.stop(0).is_set()
 
 
 @on_both

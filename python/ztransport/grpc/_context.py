@@ -38,6 +38,7 @@ ENCODINGS: Final = {
     grpc.Compression.Gzip: "gzip",
 }
 UNPARSABLE: Final = "Exception deserializing request!"
+ONE_REPLY: Final = "a unary method needs exactly one response"
 WITHHELD: Final = "the handler failed"
 
 _logger = logging.getLogger("ztransport")
@@ -79,6 +80,8 @@ class BaseContext:
     _abort: Exception | None = None
     """The exception of `abort` or `cancel`. Once it is set, the status cannot change."""
     _unparsable: Exception | None = None
+    _reply: bytes | None = None
+    """The response of a streaming handler that an interceptor has chosen for a unary method."""
     _has_sent_headers = False
     _skips_compression = False
     _is_done = False
@@ -182,6 +185,11 @@ class BaseContext:
                 self._in_order(self._call.set_compression, None)
         self._skips_compression = False
 
+    def _keep_reply(self, payload: bytes) -> None:
+        if self._reply is not None:
+            raise Rejected(INTERNAL, ONE_REPLY)
+        self._reply = payload
+
     def _set_abort(self, code: grpc.StatusCode, details: str, trailers: Pairs | None) -> Exception:
         if self._abort is not None:
             raise grpc.aio.UsageError("the call was aborted already")
@@ -230,7 +238,11 @@ class BaseContext:
             finally:
                 del status  # breaks the reference cycle through the error's traceback
         call = self._call
-        if response is None or not isinstance(call, Stream) or call.peer.protocol != "grpc":
+        if not isinstance(call, Stream):
+            if self._method.response_streaming and (response := self._reply) is None:
+                raise Rejected(INTERNAL, ONE_REPLY)
+            return response
+        if response is None or call.peer.protocol != "grpc":
             return response
         # Send the response here. Returning it would send it too, but perhaps only after the call's
         # done callbacks have run.
@@ -276,13 +288,17 @@ class BaseContext:
 class Context(BaseContext):
     """The implementation of ``grpc.aio.ServicerContext`` for async servicers."""
 
+    _unread: bytes | None = None
+    """The request of a unary method, until its streaming handler reads it."""
+
     async def read(self) -> Any:
         """Return the next request, or ``grpc.aio.EOF``."""
         if self._is_cancelled and self._shared.portal.current_worker() is None:
             return EOF
         self._check_active()
         if not isinstance(self._call, Stream):
-            return EOF
+            unread, self._unread = self._unread, None
+            return EOF if unread is None else self._parse(unread)
         try:
             payload = await self._call.__anext__()
         except StopAsyncIteration:
@@ -299,10 +315,13 @@ class Context(BaseContext):
     async def write(self, message: Any) -> None:
         """Send a response, waiting for the client's flow-control credit."""
         self._check_active()
-        if not isinstance(self._call, Stream):
+        if not (isinstance(self._call, Stream) or self._method.response_streaming):
             raise grpc.aio.UsageError("a unary method returns its response")
         payload = self._method.serialize(message)
         self._prepare_message()
+        if not isinstance(self._call, Stream):
+            self._keep_reply(payload)
+            return
         try:
             await self._call.send(payload)
         except LimitExceeded:

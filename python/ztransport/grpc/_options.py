@@ -31,7 +31,6 @@ LIMITS: Final = {
     "grpc.max_send_message_length": ("grpc_response_bytes_max", 1, MESSAGE_BYTES_MAX),
     "grpc.max_concurrent_streams": ("grpc_calls_max", 1, 1 << 16),
     "grpc.http2.lookahead_bytes": ("grpc_stream_window_bytes", 1 << 10, MESSAGE_BYTES_MAX),
-    "grpc.max_connection_age_ms": ("connection_age_max_ms", 1, COUNT_MAX),
     "grpc.max_connection_age_grace_ms": ("retire_timeout_ms", 0, MILLISECONDS_MAX),
     "grpc.server_handshake_timeout_ms": ("handshake_timeout_ms", 1, DAY_MS),
     "grpc.max_allowed_incoming_connections": ("connections_max", 1, 1 << 20),
@@ -75,13 +74,16 @@ class Options:
 def parse(options: Iterable[tuple[Any, Any]], limits: Limits | None) -> Options:
     """Translate gRPC options, and warn about those without effect. Raises `ConfigurationError`."""
     check_type("limits", limits, Limits)
-    given = {key.decode() if isinstance(key, bytes) else key: value for key, value in options}
+    given: dict[str, Any] = {}
+    for key, value in options:  # As in grpcio, the first of a repeated option counts.
+        given.setdefault(key.decode() if isinstance(key, bytes) else key, value)
     for option in given.keys() & MISSING_PROTECTIONS:
         text = f"ztransport cannot give the protection of the option {option}"
         raise ConfigurationError(f"{text}: remove it, and {MISSING_PROTECTIONS[option]}")
     limits = limits or Limits()
     # As in grpcio, responses have no limit unless one is set.
     fields = {"grpc_response_bytes_max": limits.grpc_response_bytes_max or MESSAGE_BYTES_MAX}
+    fields |= _age(given, limits)
     for option, (field, least, most) in LIMITS.items():
         if (value := _take(given, option, least, most)) is not None:
             fields[field] = value
@@ -121,6 +123,17 @@ def _policy(given: dict[str, Any]) -> dict[str, Any]:
         "refuses_deflate": enabled is not None and not enabled & 1 << grpc.Compression.Deflate,
         "refuses_gzip": enabled is not None and not enabled & 1 << grpc.Compression.Gzip,
     }
+
+
+def _age(given: dict[str, Any], limits: Limits) -> dict[str, int]:
+    """Translate the maximum connection age as gRFC A9 defines it."""
+    if (age := _take(given, "grpc.max_connection_age_ms", 1, COUNT_MAX)) is None:
+        return {}
+    # gRPC's jitter is 10 % either way, whereas a node's only shortens the age.
+    fields = {"connection_age_max_ms": min(age + age // 10, COUNT_MAX)}
+    if limits.retire_timeout_ms == Limits.retire_timeout_ms:
+        fields["retire_timeout_ms"] = MILLISECONDS_MAX  # gRPC's default grace is unlimited.
+    return fields
 
 
 def _keepalive(given: dict[str, Any]) -> dict[str, int]:

@@ -204,13 +204,13 @@ class Services:
         thread is done.
         """
         call, method = context._call, context._method
-        if method.request_streaming:
-            payload = None
-        elif isinstance(call, Stream):
-            if (payload := await anext(call, None)) is None:
-                raise Rejected(Status.INTERNAL, ONE_MESSAGE)
-        else:
+        payload: bytes | None
+        if not isinstance(call, Stream):
             payload = call.payload
+        elif method.request_streaming:
+            payload = None
+        elif (payload := await anext(call, None)) is None:
+            raise Rejected(Status.INTERNAL, ONE_MESSAGE)
         if not self._free_slots:
             raise _exhausted()
         job = functools.partial(variables.run, _sync_call.run, context, payload, self._release)
@@ -249,6 +249,8 @@ def _copy_variables() -> contextvars.Context:
 async def _run_async(context: Context) -> Any:
     """Call a servicer of any kind, and return its only response if it has one."""
     method, requests = context._method, Requests(context)
+    if not isinstance(context._call, Stream):
+        context._unread = context._call.payload
     request = requests if method.request_streaming else await anext(requests, requests)
     if request is requests and not method.request_streaming:
         raise Rejected(Status.INTERNAL, ONE_MESSAGE)

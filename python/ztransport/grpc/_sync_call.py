@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import functools
-import inspect
 import threading
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, cast
 
 from ztransport._backends.threads import adopt
@@ -43,6 +43,8 @@ def _call(context: SyncContext, payload: bytes | None) -> bytes | None:
     method = context._method
     if payload is None:
         request = SyncRequests(context, cast("Stream", context._call))
+    elif method.request_streaming:
+        request = iter([context._parse(payload)])
     else:
         request = context._parse(payload)
     if method.is_non_blocking:
@@ -53,15 +55,16 @@ def _call(context: SyncContext, payload: bytes | None) -> bytes | None:
         return None if context._number() else context._serialize(result)
     context._is_iterating = True
     try:
-        for response in result:
-            if response is None:
-                break
+        if isinstance(result, Iterable) or not hasattr(result, "__next__"):
+            result = iter(result)
+        while (response := next(result, None)) is not None:
             context._write(response)
             if not context._is_active:
                 break
     finally:
-        if inspect.isgenerator(result):
-            result.close()
+        # Release the iterator instead of closing it, because several calls may share a generator.
+        # If this was the last reference, its cleanup runs now, in this thread.
+        del result
     return None
 
 

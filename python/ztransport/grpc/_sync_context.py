@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 import grpc
 
+from ztransport._core.stream import Stream
 from ztransport._errors import Error
 from ztransport.grpc._context import INTERNAL, UNPARSABLE, BaseContext, ServicerFailure
 from ztransport.grpc._outbox import End, Outbox
@@ -19,7 +20,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import Self
 
-    from ztransport._core.stream import Stream
     from ztransport._ztransport import Message
     from ztransport.grpc._context import Shared
     from ztransport.grpc._metadata import Pairs
@@ -95,7 +95,8 @@ class SyncContext(BaseContext):
 
     def _write(self, response: Any) -> None:
         if self._is_active:
-            self._outbox.write(self._serialize(response))
+            write = self._outbox.write if isinstance(self._call, Stream) else self._keep_reply
+            write(self._serialize(response))
 
     def _end(self, response: bytes | None, status: Error | None) -> None:
         """From any thread: end the call. If it has ended already, a failure is only logged."""

@@ -71,6 +71,12 @@ class ServerContext(SyncContext):
         """Return the status message that was set, as bytes."""
         return self._details.encode() if isinstance(self._details, str) else self._details
 
+    def set_trailing_metadata(self, trailing_metadata: Pairs) -> None:
+        """Set the metadata that is sent with the status. A list is kept, and may still grow."""
+        super().set_trailing_metadata(trailing_metadata)
+        if self._abort is None and isinstance(trailing_metadata, list):
+            self._trailers = trailing_metadata
+
     def time_remaining(self) -> float:
         """Return the seconds until the client's deadline, or a very large number."""
         left = super().time_remaining()
@@ -96,9 +102,10 @@ class ServerContext(SyncContext):
         interceptors, which may change it. From any other thread it is sent at once.
         """
         if self._abort is None:
-            is_valid = bool(_context.CODES.get(code))
+            # grpc.server knows no code by its number, and drops the text only with OK.
+            is_valid = type(code) is not int and _context.CODES.get(code)
             self.set_code(code if is_valid else grpc.StatusCode.UNKNOWN)
-            self._details, self._is_aborted = details if is_valid else "", True
+            self._details, self._is_aborted = "" if code is grpc.StatusCode.OK else details, True
             self._trailers = pairs(trailing_metadata) or self._trailers
         if self._abort is None and threading.get_ident() != self._thread:
             self._abort = Exception()
@@ -269,7 +276,8 @@ class SyncServer(grpc.Server):
 
         with suppress(RuntimeError):  # The loop has ended.
             self._loop.call_soon_threadsafe(call)
-        while not (outcome.done() or self._loop.is_closed()):
+        # Do not test whether the loop is closed: under nest_asyncio it stays open after its run.
+        while not (outcome.done() or self._stopped.is_set()):
             with suppress(TimeoutError):
                 outcome.exception(SIGNAL_INTERVAL_SECONDS)
         if outcome.done():
