@@ -38,6 +38,16 @@ def test_a_path_with_a_query_fragment_or_extra_slash_reaches_no_handler(node, cl
         assert client.call("a.B/C", metadata=[("page", "/a#b")]) == b"reached"
 
 
+@pytest.mark.parametrize("authority", ["a:1,b:1", "/run/a.sock", "services%2Forders", "[" * 200])
+def test_any_authority_is_served_also_after_it_has_left_the_hpack_table(node, authority):
+    node.handle("a.B/C", lambda message: message.metadata["k"])
+    with grpc.insecure_channel(node.address, [("grpc.default_authority", authority)]) as channel:
+        for count in range(100):
+            value = str(count) * 40
+            reply = channel.unary_unary("/a.B/C")(b"", metadata=[("k", value)], timeout=TIMEOUT_S)
+            assert reply == value.encode()
+
+
 def test_a_stream_to_an_unknown_method_fails_as_unimplemented_before_its_first_message(
     node, client
 ):

@@ -54,8 +54,8 @@ pub(crate) struct Call {
     /// Whether the handler's last send was refused because its previous message still waits for
     /// flow-control credit.
     pub(crate) is_blocked: bool,
-    /// Whether a server shutdown ends this call with the retryable UNAVAILABLE even after it has
-    /// started.
+    /// Whether a server shutdown ends this call with the retryable UNAVAILABLE once it has sent a
+    /// response message.
     pub(crate) is_resumable: bool,
     /// This call's response bytes that wait for flow-control credit, as last added to the
     /// connection's total.

@@ -66,8 +66,7 @@ impl ExternalCodec for Connection {
         if !input.is_empty() {
             self.guard.received_at = now;
             self.statistics.received.wire_bytes += input.len() as u64;
-            self.pipe.buffers().input.extend_from_slice(input);
-            self.check_flood(input.len())?;
+            self.feed(input)?;
         }
         self.drive(events, events_max)?;
         if let Http::Closed = self.http {
@@ -223,8 +222,8 @@ impl ExternalCodec for Connection {
     }
 
     /// Fails all calls because the connection is about to close. Clients retry UNAVAILABLE, so only
-    /// calls that have not started or are marked as resumable get that status; the others get
-    /// ABORTED.
+    /// calls that have not started get that status, and resumable ones whose client knows from a
+    /// response that they have. The others get ABORTED.
     fn end_all(&mut self) {
         let aborted = Status::new(ABORTED, "the server closed during the call");
         let unavailable = Status::new(UNAVAILABLE, "the server closed before the call started");
@@ -232,7 +231,7 @@ impl ExternalCodec for Connection {
         for id in self.calls.keys().copied().collect::<Vec<_>>() {
             let status = match &self.calls[&id] {
                 call if call.is_unstarted() => &unavailable,
-                call if call.is_resumable => &resume,
+                call if call.is_resumable && call.response.has_sent_message => &resume,
                 _ => &aborted,
             };
             self.abort(id, status, &mut Vec::new());

@@ -7,21 +7,17 @@ use crate::connection::Connection;
 use crate::limits::{BYTES_PER_OVERHEAD_FRAME, OVERHEAD_FRAMES_PER_MESSAGE};
 
 impl Connection {
-    /// Scans the last `count` input bytes, and fails the connection if the client floods it with
-    /// control frames. The client is allowed a fixed rate of them, plus more for each call, message
-    /// and byte of real traffic.
-    pub(crate) fn check_flood(&mut self, count: usize) -> Result<(), Error> {
+    /// Passes `input` to `h2`, and fails the connection if the client floods it with control frames.
+    /// The client is allowed a fixed rate of them, plus more for each call, message and byte of
+    /// real traffic.
+    pub(crate) fn feed(&mut self, input: &[u8]) -> Result<(), Error> {
         let (sent, received) = (&self.statistics.sent, &self.statistics.received);
         let calls = sent.replies.messages + sent.faults.messages + self.guard.cancelled;
         let messages = calls + sent.streams.messages + received.streams.messages;
         let bytes = sent.wire_bytes + received.requests.bytes + received.streams.bytes;
         let earned =
             messages * u64::from(OVERHEAD_FRAMES_PER_MESSAGE) + bytes / BYTES_PER_OVERHEAD_FRAME;
-        let control = {
-            let input = &mut self.pipe.buffers().input;
-            let start = input.len() - count;
-            self.frames.scan(&mut input[start..])
-        };
+        let control = self.frames.scan(input, &mut self.pipe.buffers().input);
         for _ in 0..control {
             if !self.guard.overhead.spend(self.now, earned) {
                 self.end_abruptly(Http2Reason::ENHANCE_YOUR_CALM);

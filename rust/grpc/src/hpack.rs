@@ -9,8 +9,12 @@ use std::ops::Range;
 
 const STATIC_ENTRIES: usize = 61;
 const AUTHORITY_INDEX: usize = 1;
+const AUTHORITY_HUFFMAN: &[u8] = &[0xb8, 0x3b, 0x53, 0x39, 0xec, 0x32, 0x7d, 0x7f];
 const PATH_INDICES: [usize; 2] = [4, 5];
 const PATH_HUFFMAN: &[u8] = &[0xb9, 0x58, 0xd3, 0x3f];
+/// The number of fields among which `:authority` is searched for. A block starts with at most two
+/// changes of the table's size, and five pseudo-headers.
+const LEADING_FIELDS: usize = 7;
 /// The Huffman code of `#`, and its length in bits.
 const HASH: (u32, usize) = (0xffa, 12);
 /// The number of symbols of each bit length in HPACK's canonical Huffman code (RFC 7541 appendix
@@ -20,75 +24,120 @@ const CODES_BY_LENGTH: [u32; 31] = [
     29, 0, 4,
 ];
 
-/// Mirrors HPACK's dynamic table in two bit sets: whether each entry is a `:path`, and whether its
-/// value contains `#`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Name {
+    Authority,
+    Path,
+    Other,
+}
+
+/// The part of a field that precedes its value (RFC 7541 section 6).
+enum Field {
+    /// The whole field is the table's entry with this index.
+    Indexed(usize),
+    /// A string follows as the value.
+    Literal { name: Name, is_inserted: bool },
+    /// A change of the dynamic table's size, which holds no header.
+    SizeUpdate,
+}
+
+/// Mirrors HPACK's dynamic table in bit sets: whether each entry is an `:authority` or a `:path`,
+/// and whether that path contains `#`.
 ///
 /// The newest entry is the lowest bit. A table of 4,096 bytes has at most 128 entries, and eviction
 /// does not renumber the rest, so it can be ignored.
-#[derive(Debug, Default)]
-pub(crate) struct PathScanner {
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Table {
+    is_authority: u128,
     is_path: u128,
     has_fragment: u128,
 }
 
-impl PathScanner {
+impl Table {
     /// Whether the header block's `:path` has a URI fragment (`#`). Must be called for every header
     /// block of the connection in order, to keep track of HPACK's dynamic table.
     pub(crate) fn has_fragment(&mut self, mut block: &[u8]) -> bool {
         let mut found = false;
-        while let Some(has_fragment) = self.field(&mut block) {
+        while let Some(has_fragment) = self.next_has_fragment(&mut block) {
             found |= has_fragment;
         }
         found
     }
 
-    fn field(&mut self, block: &mut &[u8]) -> Option<bool> {
-        let (index, is_inserted) = match block.first()? {
-            0x80.. => return Some(dynamic_bit(self.has_fragment, integer(block, 7)?)),
-            0x40.. => (integer(block, 6)?, true),
-            // This entry changes the size of HPACK's dynamic table, and holds no header.
-            0x20.. => return integer(block, 5).map(|_| false),
-            _ => (integer(block, 4)?, false),
-        };
-        let is_path = match index {
-            0 => matches!(string(block)?, (b":path", false) | (PATH_HUFFMAN, true)),
-            _ => PATH_INDICES.contains(&index) || dynamic_bit(self.is_path, index),
+    fn next_has_fragment(&mut self, block: &mut &[u8]) -> Option<bool> {
+        let (name, is_inserted) = match self.field(block)? {
+            Field::Indexed(index) => return Some(dynamic_bit(self.has_fragment, index)),
+            Field::Literal { name, is_inserted } => (name, is_inserted),
+            Field::SizeUpdate => return Some(false),
         };
         let has_fragment = match string(block)? {
-            (value, true) => is_path && huffman_has_hash(value),
-            (value, false) => is_path && value.contains(&b'#'),
+            (value, true) => name == Name::Path && huffman_has_hash(value),
+            (value, false) => name == Name::Path && value.contains(&b'#'),
         };
         if is_inserted {
-            self.is_path = self.is_path << 1 | u128::from(is_path);
-            self.has_fragment = self.has_fragment << 1 | u128::from(has_fragment);
+            self.insert(name, has_fragment);
         }
         Some(has_fragment)
     }
-}
 
-/// The byte range of the `:authority` value, which may extend past an incomplete block. `None` if
-/// it is indexed or Huffman-coded.
-pub(crate) fn authority(whole: &[u8]) -> Option<Range<usize>> {
-    let block = &mut &whole[..];
-    loop {
-        let (index, has_value) = match block.first()? {
-            0x80.. => (integer(block, 7)?, false),
+    /// The bytes of the next block, which may be incomplete, that hold its authority, and the bytes
+    /// that make it `x` instead. `None` if it is not there, or comes from the dynamic table.
+    ///
+    /// A shorter value does no harm to that table. `h2` then evicts old entries later than the
+    /// client does, and entries are numbered from the newest.
+    pub(crate) fn authority(mut self, whole: &[u8]) -> Option<(Range<usize>, &'static [u8])> {
+        let block = &mut &whole[..];
+        for _ in 0..LEADING_FIELDS {
+            let field = self.field(block)?;
+            let at = whole.len() - block.len();
+            match field {
+                Field::Indexed(AUTHORITY_INDEX) => return Some((at - 1..at, b"\x01\x01x")),
+                Field::Indexed(_) | Field::SizeUpdate => {}
+                Field::Literal {
+                    name: Name::Authority,
+                    ..
+                } => {
+                    let length = integer(block, 7).unwrap_or(block.len());
+                    let end = whole.len() - block.len().saturating_sub(length);
+                    return (at < end).then_some((at..end, b"\x01x"));
+                }
+                Field::Literal { name, is_inserted } => {
+                    string(block)?;
+                    if is_inserted {
+                        self.insert(name, false);
+                    }
+                }
+            }
+        }
+        None
+    }
+
+    fn field(&self, block: &mut &[u8]) -> Option<Field> {
+        let (index, is_inserted) = match block.first()? {
+            0x80.. => return integer(block, 7).map(Field::Indexed),
             0x40.. => (integer(block, 6)?, true),
-            0x20.. => (integer(block, 5)?, false),
-            _ => (integer(block, 4)?, true),
+            0x20.. => return integer(block, 5).map(|_| Field::SizeUpdate),
+            _ => (integer(block, 4)?, false),
         };
-        if !has_value {
-            continue;
-        }
-        if index == AUTHORITY_INDEX
-            || index == 0 && matches!(string(block)?, (b":authority", false))
-        {
-            let is_huffman = *block.first()? >= 0x80;
-            let length = integer(block, 7)?;
-            let start = whole.len() - block.len();
-            return (!is_huffman).then_some(start..start + length);
-        }
-        string(block)?;
+        let name = match index {
+            0 => match string(block)? {
+                (b":authority", false) | (AUTHORITY_HUFFMAN, true) => Name::Authority,
+                (b":path", false) | (PATH_HUFFMAN, true) => Name::Path,
+                _ => Name::Other,
+            },
+            _ if index == AUTHORITY_INDEX || dynamic_bit(self.is_authority, index) => {
+                Name::Authority
+            }
+            _ if PATH_INDICES.contains(&index) || dynamic_bit(self.is_path, index) => Name::Path,
+            _ => Name::Other,
+        };
+        Some(Field::Literal { name, is_inserted })
+    }
+
+    fn insert(&mut self, name: Name, has_fragment: bool) {
+        self.is_authority = self.is_authority << 1 | u128::from(name == Name::Authority);
+        self.is_path = self.is_path << 1 | u128::from(name == Name::Path);
+        self.has_fragment = self.has_fragment << 1 | u128::from(has_fragment);
     }
 }
 
@@ -150,7 +199,7 @@ mod tests {
 
     #[test]
     fn a_hash_sign_in_the_path_is_found_in_every_hpack_representation() {
-        let mut paths = PathScanner::default();
+        let mut paths = Table::default();
         for (block, expected) in [
             (&b"\x83\x04\x04/a/b"[..], false),
             (b"\x83\x04\x04/a#b", true),

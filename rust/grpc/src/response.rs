@@ -29,6 +29,8 @@ pub(crate) struct Response {
     /// The body stream; `None` until the headers are sent.
     stream: Option<SendStream<Bytes>>,
     has_message: bool,
+    /// Whether a whole message has had flow-control credit, so that it precedes any status.
+    pub(crate) has_sent_message: bool,
     /// Message bytes that wait for flow-control credit.
     waiting: VecDeque<Bytes>,
     waiting_bytes: usize,
@@ -64,6 +66,7 @@ impl Response {
             respond,
             stream: None,
             has_message: false,
+            has_sent_message: false,
             waiting: VecDeque::new(),
             waiting_bytes: 0,
             is_finishing: false,
@@ -227,6 +230,7 @@ impl Response {
                 ready!(poll_sent(stream, message, &mut self.waiting_bytes, context));
                 self.waiting.pop_front();
             }
+            self.has_sent_message = self.has_message;
         }
         if !std::mem::take(&mut self.is_finishing) {
             return Poll::Pending;

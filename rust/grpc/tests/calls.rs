@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use ztransport_grpc::{Kind, Pattern, Policy, Server};
+use ztransport_grpc::{Kind, Pattern, Policy, STATUS_NAMES, Server};
 use ztransport_proto::event::SendError;
+use ztransport_proto::external::CallOption;
 use ztransport_proto::{
     Body, CodecFactory, Event, ExternalCodec, FaultCode, Limits, Settings, State, Time,
 };
@@ -319,4 +320,28 @@ fn rst_stream_cancels_the_stream_handler_at_once() {
         panic!("{events:?}");
     };
     assert!(harness.codec.stream_send(1, Body::Borrowed(b"x")).is_err());
+}
+
+#[test]
+fn a_resumable_stream_is_aborted_at_close_unless_a_whole_message_precedes_its_status() {
+    for (message_bytes, expected) in [
+        (None, "ABORTED"),
+        (Some(100_000), "ABORTED"),
+        (Some(9), "UNAVAILABLE"),
+    ] {
+        let mut harness = Harness::new(true);
+        harness.frame(HEADERS, END_HEADERS, 1, CALL);
+        (harness.codec.set_call_option(1, CallOption::Resumable)).unwrap();
+        if let Some(bytes) = message_bytes {
+            (harness
+                .codec
+                .stream_send(1, Body::Borrowed(&vec![0; bytes])))
+            .unwrap();
+        }
+        harness.codec.end_all();
+        harness.frames();
+        let counted = harness.server.statistics()["a/b"].statuses;
+        let status = counted.iter().position(|count| *count == 1).unwrap();
+        assert_eq!(STATUS_NAMES[status], expected);
+    }
 }
