@@ -116,8 +116,21 @@ class Log:
         self._outages.pop((node, peer), None)
         self._connections.write(logging.INFO, ("%s: connected with %s", node, peer), object())
 
-    def lost(self, node: str, peer: str | None, reason: str | None, next_ms: int | None) -> None:
-        """Log a lost connection that is redialled: now, or after ``next_ms``."""
+    def lost(
+        self,
+        node: str,
+        peer: str | None,
+        reason: str | None,
+        next_ms: int | None,
+        is_planned: bool = False,
+    ) -> None:
+        """Log a lost connection that is redialled: now, or after ``next_ms``.
+
+        An end that a gRPC server has planned is routine, and no warning.
+        """
+        if is_planned:
+            self.left(node, peer, reason)
+            return
         when = "now" if next_ms is None else f"in {next_ms} ms"
         parts = "%s: lost %s and redials %s: %s", node, peer, when, reason or CLOSED
         self._connections.write(logging.WARNING, parts, object())

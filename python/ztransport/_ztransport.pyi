@@ -16,6 +16,7 @@ from ztransport.statistics import NodeStatistics, PeerStatistics
 _Headers: TypeAlias = Mapping[str, bytes] | Iterable[tuple[str, bytes]]
 
 __all__ = [
+    "GRPC_RETRIES_MAX",
     "Bell",
     "CallQueue",
     "Engine",
@@ -51,6 +52,8 @@ __all__ = [
     "limit_defaults",
     "sole_error",
 ]
+
+GRPC_RETRIES_MAX: int
 
 def limit_defaults() -> dict[str, int]:
     """Return the default of every limit of a node, by name."""

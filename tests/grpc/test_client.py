@@ -11,7 +11,7 @@ import trio.testing
 import ztransport as zt
 import ztransport.sync
 from tests.support.backends import TrioBackend, every_backend, open_node
-from tests.support.scripted_http2 import Request, scripted
+from tests.support.scripted_http2 import DATA, END_STREAM, Last, Request, frame, headers, scripted
 from tests.support.tls import LOOPBACK
 from tests.support.upstreams import Upstream, until, upstream
 from ztransport.grpc import Status
@@ -234,6 +234,79 @@ async def test_an_oversized_status_fails_only_its_own_call(size):
     assert (message.code, message.text) == (Status.FAILED_PRECONDITION, "A" * 65_536)
     assert (type(details), details.retry_safe, other) == (zt.LimitExceeded, False, b"other")
     assert {each.connection for each in requests} == {1}
+
+
+GRPC_HEAD = {b":status": b"200", b"content-type": b"application/grpc"}
+
+
+async def test_an_ok_status_in_the_first_headers_counts_only_if_they_end_the_stream():
+    def respond(request):
+        is_only = request.body.endswith(b"only")
+        head = headers(request.stream, GRPC_HEAD | {b"grpc-status": b"0"}, END_STREAM * is_only)
+        if is_only:
+            return head + request.reset(0)
+        end = headers(request.stream, {b"grpc-status": b"15"}, END_STREAM)
+        return head + frame(DATA, request.stream, request.body) + end
+
+    with scripted(respond) as (address, _):
+        async with client(address) as peer:
+            async with peer.open_stream(ECHO, b"only") as stream:
+                stream.finish()
+                assert [each async for each in stream] == []
+            async with peer.open_stream(ECHO, b"row") as stream:
+                stream.finish()
+                assert await anext(stream) == b"row"
+                with pytest.raises(zt.Rejected) as raised:
+                    await anext(stream)
+    assert raised.value.code == Status.DATA_LOSS
+
+
+async def test_an_http_status_becomes_the_code_that_grpc_specifies():
+    def respond(request):
+        return headers(request.stream, {b":status": request.body[5:]}, END_STREAM)
+
+    expected = {b"400": 13, b"401": 16, b"403": 7, b"404": 12, b"429": 14, b"500": 2}
+    with scripted(respond) as (address, _):
+        async with client(address) as peer:
+            errors = await peer.request_many(ECHO, list(expected))
+    assert [error.code for error in errors] == list(expected.values())
+
+
+@pytest.mark.parametrize("is_stream", [False, True])
+@pytest.mark.parametrize(
+    ("code", "kind", "name"),
+    [(11, zt.ConnectionLost, "ENHANCE_YOUR_CALM"), (0, zt.ShuttingDown, "NO_ERROR")],
+)
+async def test_a_call_that_a_goaway_ends_has_its_code_and_reason(is_stream, code, kind, name):
+    async def call():
+        if not is_stream:
+            await peer.request(ECHO, b"x")
+        async with peer.open_stream(ECHO, b"x") as stream:
+            stream.finish()
+            await anext(stream)
+
+    def respond(request):
+        return Last(request.goaway(is_processed=True, code=code, text=b"my_reason"))
+
+    with scripted(respond) as (address, _):
+        async with client(address) as peer:
+            with pytest.raises(kind, match=f"GOAWAY {name}: my_reason") as raised:
+                await call()
+    assert not raised.value.retry_safe
+
+
+async def test_a_server_that_retires_idle_connections_is_dialled_only_for_calls(caplog):
+    limits = zt.Limits(redial_cap_ms=600_000)
+    with Upstream(max_connection_age_ms=100) as server:
+        async with client(server.address, limits=limits) as peer:
+            await until(lambda: not peer.statistics().bytes_received)
+            await trio.sleep(0.3)
+            assert peer.statistics().redials == 0
+            assert await peer.request(ECHO, b"x", timeout=30) == b"x"
+            await until(lambda: not peer.statistics().bytes_received)
+            async with peer.open_stream(ECHO, b"y", timeout=30) as stream:
+                assert await anext(stream) == b"y"
+    assert not [each for each in caplog.records if each.levelname == "WARNING"]
 
 
 async def test_an_oversized_message_fails_only_its_own_call(upstream):

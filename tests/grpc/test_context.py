@@ -217,7 +217,7 @@ def test_an_interceptor_may_serve_a_unary_method_with_a_streaming_handler(kind):
                 yield b"relayed"
 
     class Relay(grpc.ServerInterceptor):
-        def intercept_service(self, continuation, details):
+        def intercept_service(self, *_):
             behavior = repeat if kind in SYNC_SERVERS else repeat_async
             return grpc.stream_stream_rpc_method_handler(behavior)
 

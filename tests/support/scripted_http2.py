@@ -60,9 +60,13 @@ class Request:
     def reset(self, reason: int = REFUSED_STREAM) -> bytes:
         return frame(RST_STREAM, self.stream, reason.to_bytes(4))
 
-    def goaway(self, *, is_processed: bool) -> bytes:
+    def goaway(self, *, is_processed: bool, code: int = 0, text: bytes = b"") -> bytes:
         last = self.stream if is_processed else max(0, self.stream - 2)
-        return frame(GOAWAY, 0, last.to_bytes(4) + bytes(4))
+        return frame(GOAWAY, 0, last.to_bytes(4) + code.to_bytes(4) + text)
+
+
+class Last(bytes):
+    """Response frames after which the server disconnects."""
 
 
 Answer = Callable[[Request], bytes | None]
@@ -106,6 +110,8 @@ def scripted(answer: Answer, settings: bytes = b"") -> Iterator[tuple[str, list[
                     if (frames := answer(request)) is None:
                         return
                     self.wfile.write(frames)
+                    if isinstance(frames, Last):
+                        return
 
     with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Handler) as server:
         server.daemon_threads = True

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar, overload
 from ztransport._backends import base as _loop
 from ztransport._core import parts as _parts
 from ztransport._core.sending import pause_if_due, wait_in_queue
-from ztransport._errors import Closed, ConfigurationError, Error, NotSupported, Overloaded
+from ztransport._errors import Closed, ConfigurationError, Error, NotSupported
 from ztransport._ztransport import StreamCore
 from ztransport.config import check_seconds
 
@@ -28,9 +28,6 @@ if TYPE_CHECKING:
     Payload: TypeAlias = Buffer
 
 Part = TypeVar("Part")
-
-REOPENINGS_MAX: Final = 8
-"""The maximum number of retries of a streaming call that a gRPC server has not processed."""
 
 
 class _NoPayload(bytes):
@@ -71,7 +68,6 @@ class Stream(StreamCore):
         "_on_acknowledged",
         "_open_timeout",
         "_part_senders",
-        "_refusals",
     )
 
     _part_senders: deque[Bell]
@@ -103,31 +99,19 @@ class Stream(StreamCore):
         return self
 
     def _on_refused(self, error: Error) -> None:
-        """Schedule a retry. The extension calls this if a gRPC server has refused the call."""
+        """Schedule a retry. The extension calls this if a refused gRPC call may have one."""
         self.peer._begin(functools.partial(self._reopen, error))
 
     async def _reopen(self, error: Error) -> None:
         try:
             if hasattr(self, "_next_peer"):
                 self._move_to(await self._next_peer(error))
-            else:
-                self._count_refusal(error)
             if not self._open_again():
                 deadline = self.deadline
                 left = None if deadline is None else max(0.0, deadline - _loop.running().now())
                 await wait_in_queue(self._opening_ticket(), self._open_again, left)
         except Error as final:
             self._give_up(final)
-
-    def _count_refusal(self, error: Error) -> None:
-        """Count a gRPC server's refusal of this stream, and raise ``error`` if no retry is left.
-
-        `Overloaded` is retried only once.
-        """
-        earlier: tuple[type[Error], ...] = getattr(self, "_refusals", ())
-        if len(earlier) >= REOPENINGS_MAX or (type(error) is Overloaded and Overloaded in earlier):
-            raise error
-        self._refusals = (*earlier, type(error))
 
     async def wait_headers(self) -> tuple[tuple[str, bytes], ...]:
         """Wait for a gRPC server's `headers`, and return them. Call it in the task that reads.

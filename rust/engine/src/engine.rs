@@ -684,6 +684,7 @@ impl<O: Os> Engine<O> {
             return Err(Refusal::Draining);
         }
         turn.connections.reactor.refresh_clock();
+        turn.peers.wake(&mut turn.connections, peer);
         let connection = turn.peers.open_connection(&turn.connections, peer)?;
         let opened = turn.connections.command(connection, |codec, now| {
             let subject = codec.subject(subject)?;

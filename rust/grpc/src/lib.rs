@@ -79,7 +79,7 @@ mod response;
 mod server;
 mod status;
 
-pub use client::Target;
+pub use client::{RETRIES_MAX, Replay, Retries, Target};
 pub use counters::{LATENCY_BOUNDS_MICROS, MethodCounters};
 pub use metadata::joined;
 pub use policy::Policy;

@@ -74,9 +74,14 @@ pub(crate) const UNARY_WINDOW_BYTES: u64 = 64 << 20;
 pub(crate) const CLIENT_WINDOW_BYTES_MIN: u32 = 16 * 1024;
 /// Maximum cancelled calls that a client remembers in order to ignore their late frames.
 pub(crate) const CLIENT_CALLS_RESET_MAX: usize = 4_096;
-/// The time without input from the server after which a client with an outstanding request sends a
-/// keepalive probe.
+/// The time without input from the server after which a client with an outstanding request sends its
+/// first keepalive probe.
 pub(crate) const WAITING_PROBE_INTERVAL_MS: u64 = 1_000;
+/// The limit of a client's backoff between keepalive probes. It is the interval that gRPC servers
+/// permit by default (gRFC A8).
+pub(crate) const PROBE_INTERVAL_MS_MAX: u64 = 300_000;
+/// The bytes of a server's GOAWAY that are kept for error messages.
+pub(crate) const GOAWAY_BYTES_MAX: usize = 256;
 /// Size of a gRPC message's prefix: the compressed flag and the length.
 pub(crate) const PREFIX_BYTES: usize = 5;
 

@@ -12,12 +12,6 @@ use crate::statistics::Statistics;
 use crate::table::State;
 use crate::time::Time;
 
-/// The bytes that a gRPC client's stream accepts before it first waits for flow-control credit.
-///
-/// This many bytes of messages can be kept for a retry: if the server refuses the call, they can be
-/// resent on a new stream without blocking.
-pub const REPLAY_BYTES_MAX: usize = 256 * 1024;
-
 const SERVER_ONLY: SendError =
     SendError::Unsupported("a client of this protocol cannot be called: it only receives replies");
 
@@ -41,6 +35,15 @@ pub enum CallOption<'a> {
     /// Marks the call as safe to restart: if this side closes the connection during the call, the
     /// client gets a retryable status.
     Resumable,
+}
+
+/// A GOAWAY that a server has sent.
+#[derive(Clone, Debug, Default)]
+pub struct GoAway {
+    /// Whether it announces a graceful end, and not an error.
+    pub is_planned: bool,
+    /// A description with its code and text, for the errors of the calls that it ends.
+    pub cause: String,
 }
 
 /// Creates the connections of one external codec. All listeners of a node share it.
@@ -190,6 +193,11 @@ pub trait ExternalCodec: fmt::Debug + Send {
     /// Whether the peer has sent GOAWAY.
     fn has_received_goaway(&self) -> bool {
         false
+    }
+
+    /// The peer's latest GOAWAY.
+    fn received_goaway(&self) -> Option<GoAway> {
+        None
     }
 
     /// Whether both a new request and a new stream are within the limits on concurrent calls, so

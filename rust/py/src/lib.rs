@@ -108,4 +108,7 @@ mod _ztransport {
     use crate::runtime::wakeup::Wakeup;
     #[pymodule_export]
     use crate::stream::state::StreamCore;
+
+    #[pymodule_export]
+    const GRPC_RETRIES_MAX: u8 = ztransport_grpc::RETRIES_MAX;
 }

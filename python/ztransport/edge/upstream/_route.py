@@ -18,6 +18,7 @@ from ztransport._errors import (
     Rejected,
 )
 from ztransport._group import calls as group
+from ztransport._ztransport import GRPC_RETRIES_MAX
 from ztransport.edge import zeebe
 from ztransport.edge._forwarding import Route
 from ztransport.edge._own_token import AUTHORIZATION
@@ -46,8 +47,6 @@ WAIT_SECONDS: Final = 5.0
 
 POLL_SECONDS: Final = 0.05
 """Interval at which a waiting call checks whether a connection has capacity again."""
-
-ATTEMPTS_MAX: Final = 8
 
 _EDGE_HEADERS: Final = (AUTHORIZATION, "proxy-authorization", CALLER)
 """Headers that the edge sets itself, and so removes from the client's metadata."""
@@ -126,7 +125,7 @@ class Attempts(group.Call):
 
     def retries(self, replica: Replica, error: Error) -> bool:
         """Whether to retry a failed call: only if it was not processed, and attempts remain."""
-        return self._count < ATTEMPTS_MAX and super().retries(replica, error)
+        return self._count <= GRPC_RETRIES_MAX and super().retries(replica, error)
 
 
 class UpstreamRoute(Route[Attempts]):

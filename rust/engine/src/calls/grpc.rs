@@ -1,26 +1,22 @@
 //! Features specific to requests to gRPC servers: transparent retries, and response metadata.
 //!
-//! A request that the server has provably not processed is queued again, as gRPC's retry design
-//! (gRFC A6) specifies. It then waits like any other queued request, and fails as retry-safe if the
-//! peer gets no new connection.
+//! A request for which [`Retries`] allows a retry is queued again. It then waits like any other
+//! queued request, and fails as retry-safe if the peer gets no new connection.
 
+use ztransport_grpc::Retries;
 use ztransport_proto::event::Event;
 use ztransport_proto::external::CallOption;
+use ztransport_proto::fault::{FaultCode, Retry};
 
 use super::{Caller, Calls, Location, Unsent};
 use crate::connections::Connections;
 use crate::keys::{CallKey, ConnectionKey};
 use crate::os::Os;
 
-/// The maximum number of transparent retries of a call. Each waits for a new connection or a free
-/// HTTP/2 stream.
-const RETRIES_MAX: u8 = 8;
-
 pub(super) struct GrpcCall {
     /// A copy of the request, in case it must be sent again.
     unsent: Unsent,
-    retries_left: u8,
-    was_refused: bool,
+    retries: Retries,
     /// The inbound request (connection and id) to which the response's metadata is relayed, instead
     /// of being delivered to the application.
     relay: Option<(ConnectionKey, u64)>,
@@ -31,8 +27,7 @@ impl GrpcCall {
     pub(super) fn new(unsent: Unsent) -> Box<GrpcCall> {
         Box::new(GrpcCall {
             unsent,
-            retries_left: RETRIES_MAX,
-            was_refused: false,
+            retries: Retries::default(),
             relay: None,
             has_relayed_headers: false,
         })
@@ -90,13 +85,14 @@ impl Calls {
         false
     }
 
-    /// Requeues a call that the server has not processed, and returns whether it did. A call that
-    /// an overloaded server has refused (`is_refused`) is retried only once.
+    /// Requeues a gRPC call that has failed with this fault if it may be retried, and returns whether
+    /// it did.
     pub(super) fn retry_unprocessed<O: Os>(
         &mut self,
         connections: &mut Connections<O>,
         key: CallKey,
-        is_refused: bool,
+        code: FaultCode,
+        retry: Retry,
     ) -> bool {
         let call = self.calls.get_mut(key.slot as usize);
         let Some(call) = call.filter(|call| call.serial == key.serial) else {
@@ -105,11 +101,9 @@ impl Calls {
         let (Location::Sent(..), Some(kept)) = (&call.location, &mut call.grpc) else {
             return false;
         };
-        if kept.retries_left == 0 || (is_refused && kept.was_refused) {
+        if !kept.retries.allow(code, retry) {
             return false;
         }
-        kept.retries_left -= 1;
-        kept.was_refused |= is_refused;
         let (mut unsent, caller_id) = (kept.unsent.clone(), call.caller.id());
         let queue = self.waiting.entry(call.peer).or_default();
         queue.push(

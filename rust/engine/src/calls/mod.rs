@@ -339,7 +339,7 @@ impl Calls {
     ) {
         for (token, retry) in outstanding {
             let key = CallKey::of_token(*token);
-            if *retry != Retry::NotStarted || !self.retry_unprocessed(connections, key, false) {
+            if !self.retry_unprocessed(connections, key, FaultCode::Unavailable, *retry) {
                 self.fail(connections, nodes, key, *retry, error);
             }
         }
@@ -387,16 +387,8 @@ impl Calls {
                 self.take_metadata(connections, event)
             }
             Event::Fault {
-                token,
-                code,
-                retry: Retry::NotStarted,
-                ..
-            } if self.retry_unprocessed(
-                connections,
-                CallKey::of_token(*token),
-                *code == FaultCode::Overloaded,
-            ) =>
-            {
+                token, code, retry, ..
+            } if self.retry_unprocessed(connections, CallKey::of_token(*token), *code, *retry) => {
                 false
             }
             Event::Reply { token, .. } | Event::Fault { token, .. } | Event::Expired { token } => {

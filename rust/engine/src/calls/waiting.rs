@@ -50,6 +50,7 @@ impl Calls {
         let deadline = request.deadline;
         let mut unsent = Unsent::of(request);
         queue.push(connections, peer, key, caller_id, deadline, &mut unsent);
+        peers.wake(connections, peer);
         let grpc = (entry.is_grpc_server()).then(|| GrpcCall::new(unsent.clone()));
         self.calls.insert(Call {
             serial: key.serial,
@@ -99,6 +100,9 @@ impl Calls {
         if (peers.get(peer)).is_ok_and(|entry| entry.is_going_away(connections)) {
             let failure = Failure::new(FailureKind::ShuttingDown, "the peer is shutting down");
             return self.fail_waiting(connections, nodes, peer, &failure);
+        }
+        if self.has_waiting(peer) {
+            peers.wake(connections, peer);
         }
         if let Some(queue) = self.waiting.get_mut(&peer) {
             queue.calls.start_round();

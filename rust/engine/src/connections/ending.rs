@@ -266,9 +266,29 @@ impl<O: Os> Connection<O> {
         }
     }
 
+    /// Replaces the symptom of a connection's end, such as a reset, with the GOAWAY in which a gRPC
+    /// server has given its reason.
+    fn explained(&self, failure: Failure) -> Failure {
+        let is_symptom = self.shutdown <= Shutdown::ByPeer
+            && matches!(
+                failure.kind(),
+                FailureKind::ShuttingDown | FailureKind::ConnectionLost
+            );
+        let goaway = match &self.codec {
+            Some(Codec::External(codec)) if is_symptom && self.is_established => {
+                codec.received_goaway()
+            }
+            _ => None,
+        };
+        goaway.map_or(failure, |goaway| match goaway.is_planned {
+            true => Failure::new(FailureKind::ShuttingDown, goaway.cause),
+            false => Failure::new(FailureKind::ConnectionLost, goaway.cause),
+        })
+    }
+
     /// Extracts the final state of a closing connection for `ConnectionEvent::Ended`.
     fn ended(&mut self, failure: Option<Failure>, is_graceful: bool) -> Ended {
-        let failure = failure.map(|failure| failure.at(|| self.describe_peer()));
+        let failure = failure.map(|failure| self.explained(failure).at(|| self.describe_peer()));
         let outstanding = self.codec.as_mut().map(Codec::take_outstanding);
         let outstanding = outstanding.unwrap_or_default();
         let is_lost = |failure: &Failure| *failure.kind() == FailureKind::ConnectionLost;

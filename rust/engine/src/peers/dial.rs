@@ -92,6 +92,8 @@ pub(super) enum Attempt {
     Racing(Race),
     /// The next attempt starts at this time.
     BackingOff(Time),
+    /// A gRPC server has retired an unused connection. The next attempt starts at the peer's timer.
+    Resting,
 }
 
 /// A race among the addresses of one name, with staggered starts (RFC 8305, section 5). The first
@@ -391,6 +393,50 @@ impl Peers {
         }
     }
 
+    /// Postpones the replacement of a connection that a gRPC server has retired before it served a
+    /// call, and returns whether it did. Some servers do that to every idle connection, so the next
+    /// one is dialled only for a call, or `redial_cap_ms` after the last.
+    pub(crate) fn rest<O: Os>(
+        &mut self,
+        connections: &mut Connections<O>,
+        nodes: &Nodes<O>,
+        key: PeerKey,
+    ) -> bool {
+        let will_redial = self.will_redial(nodes, key);
+        let Some(peer) = self
+            .get_mut(key)
+            .filter(|peer| will_redial && peer.is_grpc_server())
+        else {
+            return false;
+        };
+        let conn = peer.current.and_then(|current| connections.get(current));
+        let received = conn.and_then(|conn| Some(conn.codec.as_ref()?.statistics().received));
+        let is_unused = received.is_some_and(|got| {
+            got.replies.messages + got.faults.messages + got.streams.messages == 0
+        });
+        let (Some(dial), Some(node)) = (&mut peer.dial, nodes.get(peer.node)) else {
+            return false;
+        };
+        let until = dial.began_at.after_millis(node.limits.redial_cap_ms);
+        let rests =
+            is_unused && matches!(dial.attempt, Attempt::Idle) && until > connections.reactor.now();
+        if rests {
+            dial.attempt = Attempt::Resting;
+            connections.reactor.schedule(until, Owner::Peer(key));
+        }
+        rests
+    }
+
+    /// Ends a peer's [rest](Self::rest) early, because a call needs a connection.
+    pub(crate) fn wake<O: Os>(&self, connections: &mut Connections<O>, key: PeerKey) {
+        if let Some(dial) = self.get(key).ok().and_then(|peer| peer.dial.as_ref())
+            && matches!(dial.attempt, Attempt::Resting)
+        {
+            let earliest = dial.began_at.after_nanos(EARLY_REDIAL_NANOS_MIN);
+            connections.reactor.schedule(earliest, Owner::Peer(key));
+        }
+    }
+
     /// Returns the milliseconds until the next redial, if the peer is backing off.
     pub(super) fn next_attempt_ms<O: Os>(
         &self,
@@ -419,6 +465,7 @@ impl Peers {
             Some(Attempt::BackingOff(until)) if *until <= now => {
                 self.redials_due.push_back(key);
             }
+            Some(Attempt::Resting) => self.begin(connections, nodes, key),
             Some(Attempt::Racing(race)) if race.next_at <= now && !race.candidates.is_empty() => {
                 self.try_next(connections, nodes, key, Failure::closed());
             }

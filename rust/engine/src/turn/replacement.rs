@@ -68,7 +68,9 @@ impl<O: Os> Turn<O> {
         }
         if self.connections.note_goaway(connection) {
             let (connections, nodes) = (&mut self.connections, &mut self.nodes);
-            self.peers.replace(connections, nodes, batch.peer);
+            if !self.peers.rest(connections, nodes, batch.peer) {
+                self.peers.replace(connections, nodes, batch.peer);
+            }
         }
     }
 }

@@ -6,14 +6,14 @@ use bytes::Bytes;
 use h2::client::ResponseFuture;
 use h2::{Reason, SendStream};
 use ztransport_proto::event::{Body, Event, Metadata, Payload};
-use ztransport_proto::external::REPLAY_BYTES_MAX;
 use ztransport_proto::fault::FaultCode;
 use ztransport_proto::statistics::Traffic;
 use ztransport_proto::time::Time;
 
-use super::backoff::RefusalBackoff;
+use super::frames::ServerFrames;
 use super::outcome::Fault;
 use super::response::{Part, Response};
+use super::retry::{REPLAY_BYTES_MAX, RefusalBackoff};
 use crate::limits::{PREFIX_BYTES, SMALL_BYTES_MAX, UNREAD_MESSAGES_MAX};
 use crate::message::{framed, prefix};
 use crate::status::INTERNAL;
@@ -45,6 +45,7 @@ pub(super) struct ReceiveContext<'a> {
     pub(super) message_bytes_max: u32,
     pub(super) window_bytes: usize,
     pub(super) now: Time,
+    pub(super) server: &'a ServerFrames,
     pub(super) backoff: &'a mut RefusalBackoff,
     pub(super) events: &'a mut Vec<Event>,
     pub(super) traffic: &'a mut Traffic,
@@ -165,6 +166,11 @@ impl Call {
                     with.backoff.record_call_end(with.now, is_refused);
                     if is_refused && with.backoff.has_reached_limit {
                         fault.code = FaultCode::Unavailable;
+                    }
+                    if fault.code == FaultCode::ShuttingDown
+                        && let Some(goaway) = with.server.goaway()
+                    {
+                        fault.text = goaway.cause;
                     }
                     self.reset();
                     self.fail(None, fault, with.events);

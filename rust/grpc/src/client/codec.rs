@@ -4,7 +4,7 @@ use std::fmt;
 
 use ztransport_proto::error::{Error, Reason};
 use ztransport_proto::event::{Body, Event, SendError};
-use ztransport_proto::external::ExternalCodec;
+use ztransport_proto::external::{ExternalCodec, GoAway};
 use ztransport_proto::fault::{FaultCode, Retry};
 use ztransport_proto::hello::Hello;
 use ztransport_proto::limits::LOCAL_STALL_MS;
@@ -42,7 +42,7 @@ impl ExternalCodec for Connection {
             if self.is_dirty {
                 self.poll_http();
             }
-            self.liveness.received_at = now;
+            self.statistics.received.pings += u64::from(self.liveness.received(now));
             self.statistics.received.wire_bytes += input.len() as u64;
             self.server.scan(input)?;
             self.pipe.buffers().input.extend_from_slice(input);
@@ -65,8 +65,7 @@ impl ExternalCodec for Connection {
     fn handle_timeout(&mut self, now: Time, events: &mut Vec<Event>) -> Result<(), Error> {
         let late = now.saturating_since(self.next_deadline());
         if late > u64::from(LOCAL_STALL_MS) * 1_000_000 {
-            // The event loop was stalled, so that time does not count as the server's silence.
-            self.liveness.received_at = self.liveness.received_at.after_nanos(late).min(now);
+            self.liveness.stalled(now, late);
         }
         self.check_liveness(now)?;
         self.drive(now, events)
@@ -126,6 +125,10 @@ impl ExternalCodec for Connection {
 
     fn has_received_goaway(&self) -> bool {
         self.is_going_away
+    }
+
+    fn received_goaway(&self) -> Option<GoAway> {
+        self.server.goaway()
     }
 
     fn peer(&self) -> Option<&Hello> {
@@ -284,32 +287,36 @@ impl Connection {
     /// The probe is a SETTINGS frame with an unchanged value, which must be acknowledged. PING is
     /// unsuitable: gRPC servers disconnect clients that send it more often than every few minutes.
     fn check_liveness(&mut self, now: Time) -> Result<(), Error> {
-        let limits = &self.settings.limits;
-        if self.liveness.dead_at(limits, self.is_established) <= now {
-            return Err(match self.is_established {
-                true => Error::new(Reason::Silent, "the server does not respond"),
-                false => Error::new(Reason::NoHello, "it does not answer the HTTP/2 preface"),
-            });
+        if now < self.liveness_due_at() {
+            return Ok(());
         }
-        if self.liveness.probe_at(limits, self.requests > 0) <= now {
-            self.liveness.probed_at = now;
-            // Sending SETTINGS as a keepalive probe fails while an earlier one is unacknowledged.
-            // That is harmless, because the earlier one serves as the probe.
-            if let Some(http) = &mut self.http
-                && http.set_initial_window_size(self.window_bytes).is_ok()
-            {
-                self.statistics.sent.pings += 1;
-                self.is_dirty = true;
-            }
+        if !self.is_established {
+            let detail = "it does not answer the HTTP/2 preface";
+            return Err(Error::new(Reason::NoHello, detail));
+        }
+        if self.liveness.is_probing() {
+            return Err(Error::new(Reason::Silent, "the server does not respond"));
+        }
+        self.liveness.probed(now);
+        self.statistics.sent.pings += 1;
+        // Sending SETTINGS fails while an earlier one is unacknowledged. That is harmless, because
+        // the earlier one serves as the probe.
+        if let Some(http) = &mut self.http {
+            self.is_dirty |= http.set_initial_window_size(self.window_bytes).is_ok();
         }
         Ok(())
     }
 
-    fn next_deadline(&self) -> Time {
+    fn liveness_due_at(&self) -> Time {
         let limits = &self.settings.limits;
-        let probe = self.liveness.probe_at(limits, self.requests > 0);
-        let next = probe.min(self.liveness.dead_at(limits, self.is_established));
+        match self.is_established {
+            true => self.liveness.due_at(limits, self.requests > 0),
+            false => self.liveness.handshake_due_at(limits),
+        }
+    }
+
+    fn next_deadline(&self) -> Time {
         let others = [self.deadlines.next(), self.backoff.paused_until];
-        others.into_iter().flatten().fold(next, Time::min)
+        (others.into_iter().flatten()).fold(self.liveness_due_at(), Time::min)
     }
 }

@@ -17,12 +17,12 @@ use ztransport_proto::limits::Limits;
 use ztransport_proto::statistics::Statistics;
 use ztransport_proto::time::Time;
 
-use super::backoff::RefusalBackoff;
 use super::call::{Call, ReceiveContext};
+use super::frames::ServerFrames;
 use super::headers;
 use super::liveness::Liveness;
 use super::outcome::Fault;
-use super::settings::ServerSettings;
+use super::retry::RefusalBackoff;
 use super::target::Target;
 use crate::limits::{
     CLIENT_CALLS_RESET_MAX, CLIENT_WINDOW_BYTES_MIN, RESPONSE_HEADER_LIST_BYTES_MAX,
@@ -44,7 +44,7 @@ pub(super) struct Connection {
     pub(super) pending_output: BytesMut,
     /// Whether `h2` may have something new to write.
     pub(super) is_dirty: bool,
-    pub(super) server: ServerSettings,
+    pub(super) server: ServerFrames,
     pub(super) is_established: bool,
     /// Whether the server has sent GOAWAY, or the stream ids are used up.
     pub(super) is_going_away: bool,
@@ -100,7 +100,7 @@ impl Connection {
             pipe,
             pending_output: BytesMut::new(),
             is_dirty: true,
-            server: ServerSettings::default(),
+            server: ServerFrames::default(),
             is_established: false,
             is_going_away: false,
             error: None,
@@ -137,8 +137,15 @@ impl Connection {
             self.pending_events.push(Event::GoAway { code, text });
         }
         if let Poll::Ready(result) = polled {
-            self.error = result.err().map(|error| connection_error(&error));
+            self.error = result.err().map(|error| self.connection_error(&error));
             self.http = None;
+        }
+    }
+
+    fn connection_error(&self, error: &h2::Error) -> Error {
+        match self.server.goaway().filter(|_| error.is_remote()) {
+            Some(goaway) => Error::new(Reason::PeerFault, goaway.cause),
+            None => Error::new(Reason::NotGrpc, format!("HTTP/2 ended: {error}")),
         }
     }
 
@@ -146,7 +153,9 @@ impl Connection {
     pub(super) fn drive(&mut self, now: Time, events: &mut Vec<Event>) -> Result<(), Error> {
         if !self.is_established && self.server.has_arrived && self.error.is_none() {
             if self.is_going_away {
-                return Err(Error::new(Reason::ShuttingDown, "it accepts no calls"));
+                let cause = self.server.goaway().unwrap_or_default().cause;
+                let detail = format!("it accepts no calls: {cause}");
+                return Err(Error::new(Reason::ShuttingDown, detail));
             }
             self.is_established = true;
             events.push(Event::HandshakeComplete);
@@ -175,6 +184,7 @@ impl Connection {
             message_bytes_max: self.settings.limits.message_bytes_max,
             window_bytes,
             now,
+            server: &self.server,
             backoff: &mut self.backoff,
             events,
             traffic: &mut self.statistics.received,
@@ -251,6 +261,7 @@ impl Connection {
         self.backoff.has_reached_limit |=
             self.calls.len() + 1 >= self.sender.current_max_send_streams();
         self.requests += usize::from(token.is_some());
+        self.liveness.called(now);
         if let Some(deadline) = deadline {
             let calls = &self.calls;
             let is_live = |id| calls.contains_key(&(id as u32));
@@ -319,14 +330,6 @@ fn window_bytes(limits: &Limits) -> u32 {
     (share as u32)
         .max(CLIENT_WINDOW_BYTES_MIN)
         .min(limits.grpc_stream_window_bytes)
-}
-
-fn connection_error(error: &h2::Error) -> Error {
-    let reason = match error.is_remote() {
-        true => Reason::PeerFault,
-        false => Reason::NotGrpc,
-    };
-    Error::new(reason, format!("HTTP/2 ended: {error}"))
 }
 
 fn noop_context() -> Context<'static> {

@@ -1,17 +1,17 @@
 //! The client side of a gRPC connection. The engine's requests map to unary calls, and its streams
 //! to all other kinds.
 
-// Import order: target, settings, liveness, backoff, outcome, headers, response, call, connection,
+// Import order: target, frames, liveness, retry, outcome, headers, response, call, connection,
 // codec. A module may import only those before it.
-mod backoff;
 mod call;
 mod codec;
 mod connection;
+mod frames;
 mod headers;
 mod liveness;
 mod outcome;
 mod response;
-mod settings;
+mod retry;
 mod target;
 
 use std::sync::Arc;
@@ -20,6 +20,7 @@ use ztransport_proto::external::{ClientFactory, ExternalCodec};
 use ztransport_proto::hello::Settings;
 use ztransport_proto::time::Time;
 
+pub use retry::{RETRIES_MAX, Replay, Retries};
 pub use target::Target;
 
 impl ClientFactory for Target {

@@ -6,7 +6,7 @@ use ztransport_proto::fault::{FaultCode, Retry};
 
 use crate::status::{
     CANCELLED, INTERNAL, PERMISSION_DENIED, RESOURCE_EXHAUSTED, Status, UNAUTHENTICATED,
-    UNIMPLEMENTED, UNKNOWN,
+    UNAVAILABLE, UNIMPLEMENTED, UNKNOWN,
 };
 
 /// The failure of a call.
@@ -76,6 +76,7 @@ impl Fault {
     pub(super) fn of_http(status: StatusCode) -> Self {
         let remedy = match status {
             StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE => "send less metadata",
+            StatusCode::TOO_MANY_REQUESTS => "call less often",
             _ => "check that a gRPC server is running at this address",
         };
         let text = format!("the server answered HTTP {status}, not gRPC: {remedy}");
@@ -84,7 +85,8 @@ impl Fault {
             401 => UNAUTHENTICATED,
             403 => PERMISSION_DENIED,
             404 => UNIMPLEMENTED,
-            429 | 431 => RESOURCE_EXHAUSTED,
+            429 => UNAVAILABLE,
+            431 => RESOURCE_EXHAUSTED,
             502..=504 => return Self::new(FaultCode::Unavailable, Retry::Unknown, text),
             _ => UNKNOWN,
         };

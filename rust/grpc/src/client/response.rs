@@ -53,7 +53,10 @@ impl Response {
             Ok(response) => response.into_parts(),
             Err(error) => return failed(&error, false),
         };
-        if let Some(status) = headers::status(&head.headers) {
+        // Only a Trailers-Only response has its status in the first headers. An OK in others says
+        // nothing about the messages and the status that follow.
+        let is_final = |status: &Status| status.code != OK || stream.is_end_stream();
+        if let Some(status) = headers::status(&head.headers).filter(is_final) {
             return Poll::Ready(end(status, &head.headers));
         }
         let content = head.headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes);

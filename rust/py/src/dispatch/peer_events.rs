@@ -3,7 +3,9 @@
 use std::mem::take;
 
 use pyo3::prelude::*;
-use ztransport_engine::{ConnectionKey, Failure, NodeKey, PeerEvent, PeerInfo, PeerKey, Value};
+use ztransport_engine::{
+    ConnectionKey, Failure, FailureKind, NodeKey, PeerEvent, PeerInfo, PeerKey, Value,
+};
 use ztransport_proto::fault::Retry;
 
 use crate::cluster;
@@ -228,7 +230,15 @@ fn lost(
     }
     engine.get().with(py, |core| core.count_peer(peer, false))?;
     if let Some((node_id, description)) = wake_peer_waiters(engine, node, peer_handle.as_ref())? {
-        let arguments = (node_id, description, error.map(Failure::cause), next_ms);
+        let is_planned = error.is_some_and(|error| *error.kind() == FailureKind::ShuttingDown)
+            && peer_handle.is_some_and(|handle| handle.get().is_grpc_server());
+        let arguments = (
+            node_id,
+            description,
+            error.map(Failure::cause),
+            next_ms,
+            is_planned,
+        );
         engine.get().backend().log(py, "lost", arguments)?;
     }
     wake_senders(engine, peer)

@@ -156,7 +156,10 @@ impl StreamCore {
 
     /// Sets the peer at which `_open_again` retries a gRPC call that its server has refused.
     fn _move_to(&self, peer: Py<PeerHandle>) {
-        let _former = self.with_outbound(|outbound| outbound.moved_to.replace(peer));
+        let _former = self.with_outbound(|outbound| {
+            outbound.retries = ztransport_grpc::Retries::default();
+            outbound.moved_to.replace(peer)
+        });
     }
 
     /// Fails a refused gRPC call with `error`, because it cannot be retried.

@@ -1,47 +1,25 @@
 //! Streams to gRPC servers: response metadata, and transparent retries (gRFC A6).
 //!
-//! A stream keeps the messages that it has sent until the server's headers show that the call was
-//! accepted. If the server refuses the call instead, Python chooses a peer and opens the same
-//! stream object again, which replays them. Its reader and senders just keep waiting.
+//! If the rules of `ztransport_grpc` allow a retry, Python opens the same stream object again, which
+//! replays its messages. Its reader and senders just keep waiting.
 
 use pyo3::intern;
 use pyo3::prelude::*;
 use ztransport_engine::{PeerKey, Refusal};
 use ztransport_proto::event::{Body, Metadata};
-use ztransport_proto::external::REPLAY_BYTES_MAX;
 use ztransport_proto::fault::{FaultCode, Retry};
 
 use crate::runtime::Key;
 use crate::runtime::core::Core;
 use crate::stream::state::{Outbound, State, StreamCore, StreamError};
 
-/// The bytes that each message kept for replay counts against `REPLAY_BYTES_MAX`, in addition to
-/// its size.
-const MESSAGE_OVERHEAD_BYTES: usize = 64;
-
 impl Outbound {
     pub(crate) fn new(first: Option<Body<'_>>) -> Outbound {
-        let mut outbound = Outbound {
-            replay: Some(Vec::new()),
-            ..Outbound::default()
-        };
+        let mut outbound = Outbound::default();
         if let Some(first) = first {
-            outbound.keep(first);
+            outbound.replay.keep(first);
         }
         outbound
-    }
-
-    /// Keeps a sent message, to send it again if the call is retried. `REPLAY_BYTES_MAX` is checked
-    /// before the message is added, so the one that exceeds it is still kept. A further message
-    /// discards them all, and the call can no longer be retried.
-    fn keep(&mut self, message: Body<'_>) {
-        if self.replay_bytes > REPLAY_BYTES_MAX {
-            self.replay = None;
-        }
-        if let Some(replay) = &mut self.replay {
-            self.replay_bytes += message.size() + MESSAGE_OVERHEAD_BYTES;
-            replay.push(message.into_bytes());
-        }
     }
 }
 
@@ -57,7 +35,7 @@ impl State {
     ) -> Result<(), Refusal> {
         let is_open = self.failure.is_none() && !self.finished;
         match (sent, self.outbound.as_mut().zip(kept)) {
-            (Ok(()), Some((outbound, message))) => outbound.keep(message),
+            (Ok(()), Some((outbound, message))) => outbound.replay.keep(message),
             (Err(Refusal::Unknown), Some(_)) if is_open => return Err(Refusal::WouldBlock),
             _ => sent?,
         }
@@ -80,7 +58,7 @@ impl StreamCore {
         let none = Body::Borrowed(&[]);
         let (connection, id) =
             engine.open_stream_until(peer, subject, none, deadline, &self.metadata)?;
-        let kept = outbound.replay.as_deref().unwrap_or_default();
+        let kept = outbound.replay.messages().unwrap_or_default();
         for message in kept {
             // Errors other than `Oversize` are ignored: they mean that the connection has ended,
             // which a later event reports.
@@ -103,7 +81,8 @@ impl StreamCore {
         metadata: Option<Metadata>,
     ) -> PyResult<()> {
         self.with_outbound(|outbound| {
-            (outbound.replay, outbound.has_headers) = (None, true);
+            outbound.replay.commit();
+            outbound.has_headers = true;
             outbound.response.headers = metadata;
         });
         self.wake_reader(py)
@@ -124,13 +103,12 @@ impl StreamCore {
     }
 }
 
-/// Handles the failure of a gRPC call. If the server has not processed it and its messages can be
-/// replayed, Python's `_on_refused` may retry it.
+/// Handles the failure of a gRPC call. If it may be retried, Python's `_on_refused` does that.
 pub(crate) fn failed(stream: &Bound<'_, StreamCore>, why: StreamError) -> PyResult<()> {
     let (py, own) = (stream.py(), stream.get());
-    let is_unprocessed = matches!(why, StreamError::Failed(_, Retry::NotStarted, _));
     let is_repeatable = own.with_outbound(|outbound| {
-        outbound.is_refused = is_unprocessed && outbound.replay.is_some();
+        outbound.is_refused = outbound.replay.messages().is_some()
+            && matches!(why, StreamError::Failed(code, retry, _) if outbound.retries.allow(code, retry));
         outbound.is_refused
     });
     if is_repeatable != Some(true) {

@@ -3,11 +3,11 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::OnceLock;
 
-use bytes::Bytes;
 use pyo3::exceptions::PyStopAsyncIteration;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyString};
 use ztransport_engine::Failure;
+use ztransport_grpc::{Replay, Retries};
 use ztransport_proto::event::Metadata;
 use ztransport_proto::fault::{FaultCode, Retry};
 use ztransport_proto::flow_control::StreamLedger;
@@ -48,9 +48,8 @@ pub(crate) struct State {
 /// The additional state of a stream that this side opens at a gRPC server.
 #[derive(Default)]
 pub(crate) struct Outbound {
-    /// All messages sent so far, for a retry; `None` once the call can no longer be retried.
-    pub(crate) replay: Option<Vec<Bytes>>,
-    pub(crate) replay_bytes: usize,
+    pub(crate) replay: Replay,
+    pub(crate) retries: Retries,
     /// Whether the server has refused the call, and it has not been opened again yet.
     pub(crate) is_refused: bool,
     /// The peer that the call has moved to for a retry, if any.

@@ -1,28 +1,35 @@
-//! Reads the server's SETTINGS before `h2` gets them, because `h2` does not report their arrival or
-//! the limit on headers.
+//! Reads the server's SETTINGS and GOAWAY frames before `h2` gets them. It does not report the
+//! arrival of SETTINGS, the limit on headers, or the reason of a GOAWAY to the calls that precede it.
 
 use ztransport_proto::error::{Error, Reason};
+use ztransport_proto::external::GoAway;
+
+use crate::limits::GOAWAY_BYTES_MAX;
 
 const HEAD_BYTES: usize = 9;
 const SETTING_BYTES: usize = 6;
 const SETTINGS: u8 = 4;
+const GOAWAY: u8 = 7;
 const MAX_HEADER_LIST_SIZE: u16 = 6;
 
-/// An incremental scanner for the SETTINGS frames in the server's byte stream.
+/// An incremental scanner for the server's byte stream.
 #[derive(Debug, Default)]
-pub(super) struct ServerSettings {
+pub(super) struct ServerFrames {
     /// The bytes received so far of an incomplete frame header or SETTINGS entry.
     partial: Vec<u8>,
     /// Bytes until the next frame header.
     rest: usize,
     is_in_settings: bool,
+    is_in_goaway: bool,
+    /// The start of the latest GOAWAY's payload.
+    goaway: Vec<u8>,
     has_begun: bool,
     /// Whether the first SETTINGS frame, which is the server's preface, is complete.
     pub(super) has_arrived: bool,
     pub(super) header_list_bytes_max: Option<u32>,
 }
 
-impl ServerSettings {
+impl ServerFrames {
     /// Scans input. Fails if the server does not begin with SETTINGS.
     pub(super) fn scan(&mut self, mut input: &[u8]) -> Result<(), Error> {
         while !input.is_empty() {
@@ -34,11 +41,32 @@ impl ServerSettings {
                 self.read_setting();
             } else {
                 let skipped = self.rest.min(input.len());
+                if self.is_in_goaway {
+                    let kept = skipped.min(GOAWAY_BYTES_MAX - self.goaway.len());
+                    self.goaway.extend_from_slice(&input[..kept]);
+                }
                 (self.rest, input) = (self.rest - skipped, &input[skipped..]);
             }
             self.has_arrived |= self.has_begun && self.rest == 0;
         }
         Ok(())
+    }
+
+    /// The server's latest GOAWAY, if it has sent one.
+    pub(super) fn goaway(&self) -> Option<GoAway> {
+        let (&[_, _, _, _, code @ ..], text) = self.goaway.split_first_chunk::<8>()?;
+        let (code, text) = (
+            h2::Reason::from(u32::from_be_bytes(code)),
+            String::from_utf8_lossy(text),
+        );
+        let is_planned = code == h2::Reason::NO_ERROR;
+        let what = match is_planned {
+            true => "the server is shutting down the connection",
+            false => "the server has ended the connection",
+        };
+        let separator = if text.is_empty() { "" } else { ": " };
+        let cause = format!("{what} (GOAWAY {code:?}{separator}{text})");
+        Some(GoAway { is_planned, cause })
     }
 
     fn gather(&mut self, input: &mut &[u8], size: usize) -> usize {
@@ -61,6 +89,10 @@ impl ServerSettings {
                 _ => "it speaks another protocol, not gRPC",
             };
             return Err(Error::new(Reason::NotGrpc, detail));
+        }
+        self.is_in_goaway = kind == GOAWAY;
+        if self.is_in_goaway {
+            self.goaway.clear();
         }
         self.has_begun = true;
         self.partial.clear();
@@ -87,7 +119,7 @@ mod tests {
         let data = b"\0\0\x06\0\0\0\0\0\x01\0\x06\0\0\0\x01";
         let second = b"\0\0\x06\x04\0\0\0\0\0\0\x06\0\0\x10\0";
         for size in 1..first.len() {
-            let mut settings = ServerSettings::default();
+            let mut settings = ServerFrames::default();
             for (wire, limit) in [(&first[..], 8_192), (data, 8_192), (second, 4_096)] {
                 (wire.chunks(size)).for_each(|piece| settings.scan(piece).unwrap());
                 assert!(settings.has_arrived);
@@ -97,8 +129,25 @@ mod tests {
     }
 
     #[test]
+    fn the_code_and_text_of_the_latest_goaway_are_found_however_the_input_is_split() {
+        let planned = b"\0\0\0\x04\0\0\0\0\0\0\0\x08\x07\0\0\0\0\0\0\0\0\x01\0\0\0\0";
+        let calm = b"\0\0\x0d\x07\0\0\0\0\0\0\0\0\x01\0\0\0\x0bpings";
+        for size in 1..planned.len() {
+            let mut frames = ServerFrames::default();
+            for (wire, is_planned, end) in [
+                (&planned[..], true, "(GOAWAY NO_ERROR)"),
+                (calm, false, "(GOAWAY ENHANCE_YOUR_CALM: pings)"),
+            ] {
+                (wire.chunks(size)).for_each(|piece| frames.scan(piece).unwrap());
+                let goaway = frames.goaway().unwrap();
+                assert!(goaway.is_planned == is_planned && goaway.cause.ends_with(end));
+            }
+        }
+    }
+
+    #[test]
     fn the_error_for_a_non_http2_server_says_whether_it_speaks_http1_or_something_else() {
-        let detail = |wire| ServerSettings::default().scan(wire).unwrap_err().cause();
+        let detail = |wire| ServerFrames::default().scan(wire).unwrap_err().cause();
         assert!(detail(b"HTTP/1.1 400 Bad Request").contains("HTTP/1"));
         assert!(detail(b"SSH-2.0-OpenSSH").contains("another protocol"));
     }
