@@ -1,5 +1,6 @@
 """Peers and groups retry only calls that a gRPC server has not processed (gRFC A6)."""
 
+import threading
 from contextlib import asynccontextmanager
 
 import pytest
@@ -9,6 +10,7 @@ import ztransport as zt
 from tests.support.backends import TrioBackend, open_node
 from tests.support.scripted_http2 import Request, scripted
 from tests.support.upstreams import Upstream, until
+from ztransport._group import health
 
 ECHO = "a.B/Echo"
 
@@ -174,3 +176,28 @@ async def test_a_group_calls_a_server_that_is_not_serving_if_it_has_no_other():
         async with opened("group", server.address) as group:
             assert await as_request(group) == b"ab"
             assert group.statistics()[server.address].state == "ejected"
+
+
+async def test_a_busy_server_has_one_health_check_outstanding_and_stays_healthy(monkeypatch):
+    monkeypatch.setattr(health, "CHECK_SECONDS", 0.01)
+    monkeypatch.setattr(health, "FIRST_REPLY_SECONDS", 0.01)
+    monkeypatch.setattr(health, "REPLY_SECONDS", 0.01)
+    checks, free = [], threading.Event()
+
+    def check(*_):
+        checks.append(None)
+        free.wait(60)
+        return b"\x08\x02"
+
+    with Upstream(max_connection_age_ms=100) as server:
+        server.health, server._check = "slow", check
+        async with opened("group", server.address) as group:
+            try:
+                await until(lambda: checks)
+                for _ in range(10):
+                    assert await as_request(group) == b"ab"
+                    await trio.sleep(0.03)
+                assert (len(checks), group.statistics()[server.address].ejections) == (1, 0)
+            finally:
+                free.set()
+            await until(lambda: group.statistics()[server.address].ejections)

@@ -5,10 +5,13 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, Literal
 
 from ztransport._core.health import CHECK, NOT_SERVING
-from ztransport._errors import DeadlineExceeded, Error
+from ztransport._errors import Closed, Error
+from ztransport._ztransport import Bell
 
 if TYPE_CHECKING:
+    from ztransport._core.node import Node
     from ztransport._core.peer import Metadata, Peer
+    from ztransport._ztransport import Waiter
 
 Health = Literal["serving", "not serving", "silent"]
 
@@ -16,29 +19,70 @@ CHECK_SECONDS: Final = 1.0
 """The time between two checks."""
 
 REPLY_SECONDS: Final = 3.0
-"""The timeout of a health check. Meanwhile the engine sends an HTTP/2 frame that must be
-acknowledged, so a live server sends bytes even if its handlers are busy.
+"""How long to wait for a check's reply before judging the server by the engine's probes, which a
+live server acknowledges even if its handlers are busy.
 """
 
 FIRST_REPLY_SECONDS: Final = 0.5
 """The longest time that a new connection stays unused while its first health check runs."""
 
 
-async def check(peer: Peer, seconds: float, metadata: Metadata | None) -> Health | None:
-    """Check a gRPC server's health. `None` means that the result is inconclusive.
+class Check:
+    """One health check. It has no deadline.
 
-    Only ``NOT_SERVING`` and silence count against a server. A server counts as serving if it lacks
-    the health service, refuses the check, or only has busy handlers.
+    A busy server keeps a call in its queue even after the caller has given up. Checks that timed
+    out and were repeated would thus take the places of real calls.
     """
-    try:
-        received = peer.statistics().bytes_received
+
+    def __init__(self, node: Node, peer: Peer) -> None:
+        self.peer = peer
+        self.is_outstanding = True
+        self._node = node
+        self._ended = Bell(node.engine)
+        self._waiter: Waiter | None = None
+        self._found: Health | None = None
+
+    async def run(self, metadata: Metadata | None) -> None:
+        """Make the call. A server that lacks the health service or refuses the check is serving."""
         try:
-            await (waiter := peer._request(CHECK, b"", seconds, metadata))
-            reply: bytes = waiter.unwrap()
-        except DeadlineExceeded as error:
-            if error.retry_safe:
-                return None
-            return "silent" if peer.statistics().bytes_received == received else "serving"
-    except Error:
-        return "serving" if peer._takes_calls else None
-    return "not serving" if reply.startswith(NOT_SERVING) else "serving"
+            if self.is_outstanding:
+                self._waiter = waiter = self.peer._request(CHECK, b"", None, metadata)
+                await waiter
+                self._found = (
+                    "not serving" if waiter.unwrap().startswith(NOT_SERVING) else "serving"
+                )
+        except Error:
+            self._found = "serving" if self.is_outstanding and self.peer._takes_calls else None
+        finally:
+            self.is_outstanding, self._waiter = False, None
+            self._ended.ring()
+
+    def cancel(self) -> None:
+        """Give up on the reply."""
+        self.is_outstanding = False
+        if self._waiter is not None:
+            self.peer._interrupt(self._waiter, Closed("the health check was cancelled"))
+
+    async def result(self, peer: Peer, seconds: float) -> Health | None:
+        """Wait up to ``seconds``, and judge the server at ``peer``; `None` is inconclusive.
+
+        Without a reply it is silent if a probe stays unanswered, and otherwise only busy.
+        """
+        probes = []
+        try:
+            for _ in range(2):
+                if self.is_outstanding:
+                    wait = self._node._driver.wait_bounded
+                    await wait(self._ended.wait(), seconds / 2, shield=False)
+                if not self.is_outstanding:
+                    return self._found if peer is self.peer else None
+                probes.append(_unanswered_probe(peer))
+        except Error:
+            return None
+        return "silent" if probes[0] and probes[0] == probes[1] else "serving"
+
+
+def _unanswered_probe(peer: Peer) -> int:
+    """Return the number of the probe that awaits the server's acknowledgement, or 0."""
+    counted = peer.statistics()
+    return counted.sent.pings if counted.sent.pings > counted.received.pings else 0

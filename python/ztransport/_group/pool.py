@@ -151,6 +151,8 @@ class Pool:
         self.balancer.disconnected(replica)
         replica.is_removed, replica.is_pending = True, False
         replica.spares.clear()
+        if replica.check is not None:
+            replica.check.cancel()
         if (peer := replica.peer) is not None:
             (peer._retire if peer.is_up else peer._close)()
 
@@ -320,8 +322,17 @@ class Pool:
             return None
         if not peer._has_capacity:  # Long-lived streams would otherwise starve every check.
             self.widen(replica)
-        with self._checking(peer):
-            return await health.check(peer, seconds, self.check_metadata())
+        elif replica.check is None:
+            replica.check = health.Check(self.node, peer)
+            self.tasks.start(self._run_check, replica, replica.check, self.check_metadata())
+        return None if replica.check is None else await replica.check.result(peer, seconds)
+
+    async def _run_check(
+        self, replica: Replica, check: health.Check, metadata: Metadata | None
+    ) -> None:
+        with self._checking(check.peer):
+            await check.run(metadata)
+        replica.check = None
 
     @contextmanager
     def _checking(self, peer: Peer) -> Iterator[None]:

@@ -36,6 +36,8 @@ class Replica(Endpoint):
         """More connections, for when `peer` is at a gRPC server's limit of concurrent calls."""
         self.is_widening = False
         self.health: health.Health = "serving"
+        self.check: health.Check | None = None
+        """The health check that is outstanding, on any of the replica's connections."""
         self.is_pending = True
         """Whether the replica's first dial, or its first since a lost connection, is still running.
         """
