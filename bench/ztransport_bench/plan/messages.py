@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import difflib
+import json
 import re
 from dataclasses import replace
 from pathlib import Path
@@ -19,6 +20,8 @@ METHOD = re.compile(r"/?([\w.-]+)[/.]([\w-]+)", re.ASCII)
 SET_BYTES_MAX = 64 << 20
 REMEDY = "make it with protoc --include_imports --descriptor_set_out=FILE"
 CAUSE_CHARACTERS_MAX = 300
+BASE64 = re.compile(r"(?:[\w+/-]{4})*(?:[\w+/-]{2}(?:==)?|[\w+/-]{3}=?)?", re.ASCII)
+"""What protobuf's JSON allows in a `bytes` field: either alphabet, with or without padding."""
 
 
 def method(given: str) -> str:
@@ -40,10 +43,7 @@ def encoded(
     kind = message_factory.GetMessageClass(_request_of(descriptor_set, name))
     if not isinstance(payload, Bodies):
         return _message(kind, b"{}" if payload is None else payload, source)
-    files = (
-        _message(kind, one, f"file {number} of {source}")
-        for number, one in enumerate(payload.files, 1)
-    )
+    files = (_message(kind, *one) for one in zip(payload.files, payload.names, strict=True))
     return replace(payload, files=tuple(files))
 
 
@@ -56,12 +56,45 @@ def _message(kind: Any, text: bytes, source: str) -> bytes:
         if not text.lstrip().startswith(b"{") and descriptor.file.package != "google.protobuf":
             raise json_format.ParseError("it is not a JSON object")
         message = json_format.Parse(text, kind(), descriptor_pool=descriptor.file.pool)
+        _check_base64(descriptor, json.loads(text), "")
         if not message.IsInitialized():
             raise ValueError(f"it lacks {message.FindInitializationErrors()[0]}")  # noqa: TRY301
     except (json_format.Error, ValueError, TypeError, RecursionError) as error:
         cause = " ".join(str(error).split())[:CAUSE_CHARACTERS_MAX].rstrip(".")
         raise BenchError(f"{source} does not fit {descriptor.full_name}: {cause}") from None
     return bytes(message.SerializeToString(deterministic=True))
+
+
+def _check_base64(descriptor: Any, value: Any, path: str) -> None:
+    """Raise ValueError if a `bytes` field anywhere in a message's valid JSON is not base64.
+
+    protobuf's parser skips every other character, and so would send different bytes.
+    """
+    if descriptor.full_name == "google.protobuf.BytesValue":
+        _check_field(descriptor.fields[0], value, path or "value")
+    elif descriptor.full_name == "google.protobuf.Any" and value:
+        packed = descriptor.file.pool.FindMessageTypeByName(value["@type"].rpartition("/")[2])
+        is_wrapped = packed.full_name in ("google.protobuf.Any", "google.protobuf.BytesValue")
+        _check_base64(packed, value["value"] if is_wrapped else value, path)
+    elif isinstance(value, dict) and descriptor.file.name != "google/protobuf/struct.proto":
+        extensions = descriptor.file.pool.FindAllExtensions(descriptor)
+        fields = {f"[{one.full_name}]": one for one in extensions}
+        fields |= {name: one for one in descriptor.fields for name in (one.name, one.json_name)}
+        for name in filter(fields.__contains__, value):
+            _check_field(fields[name], value[name], f"{path}.{name}" if path else name)
+
+
+def _check_field(field: Any, value: Any, path: str) -> None:
+    if value is None:
+        return
+    items = value if isinstance(value, list) else [value]
+    if field.message_type and field.message_type.GetOptions().map_entry:
+        field, items = field.message_type.fields_by_name["value"], list(value.values())
+    for item in items:
+        if field.message_type:
+            _check_base64(field.message_type, item, path)
+        elif field.type == field.TYPE_BYTES and not BASE64.fullmatch(item):
+            raise ValueError(f"{path} is a bytes field: write its value in base64")
 
 
 def _request_of(path: Path, name: str) -> Any:

@@ -45,6 +45,8 @@ class Bodies:
 
     files: tuple[bytes, ...] = field(default=(), repr=False)
     function: Handler | None = None
+    names: tuple[str, ...] = field(default=(), repr=False, compare=False)
+    """The path of each of the `files`, for error messages."""
 
     @property
     def digest(self) -> str:
@@ -77,7 +79,7 @@ def payload(given: Path | str | bytes | Callable[[int], Any] | None) -> bytes | 
     path = Path(str(given)).expanduser()
     try:
         if path.is_dir():
-            return Bodies(files=_folder(path))
+            return _folder(path)
         if FUNCTION.fullmatch(path.name) and not path.exists():
             return Bodies(function=handlers.named(path.name, path.parent, None, "--payload"))
     except OSError as error:
@@ -93,7 +95,7 @@ def _read(path: Path) -> bytes:
         raise BenchError(str(error)) from None
 
 
-def _folder(path: Path) -> tuple[bytes, ...]:
+def _folder(path: Path) -> Bodies:
     """The files of a folder and its subfolders by name, without hidden ones."""
     visible = (one for one in path.rglob("*") if "/." not in f"/{one.relative_to(path)}")
     files = sorted(one for one in visible if not one.is_dir())
@@ -101,7 +103,7 @@ def _folder(path: Path) -> tuple[bytes, ...]:
         raise BenchError(f"--payload {path}: the folder is empty; put one message in each file")
     if sum(one.stat().st_size for one in files) > BYTES_MAX:
         raise BenchError(f"--payload {path}: the files exceed {BYTES_MAX >> 20} MiB; keep fewer")
-    return tuple(map(_read, files))
+    return Bodies(files=tuple(map(_read, files)), names=tuple(map(str, files)))
 
 
 def metadata(given: Mapping[str, object] | Iterable[object]) -> Metadata:

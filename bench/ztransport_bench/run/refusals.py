@@ -12,14 +12,15 @@ __all__ = ["of_call", "of_connection", "without"]
 CAUSE_CHARACTERS_MAX = 300
 CREDENTIALS = "check the token and the client certificate"
 REQUEST = "check the request; JSON needs --descriptor-set"
+UNREADABLE = re.compile(r"deserializ|unmarshal|pars(e|ing)|DecodeError|protobuf", re.IGNORECASE)
+"""Matches what gRPC servers reply, with INTERNAL or UNKNOWN, to a request they cannot decode."""
 CALL_REMEDIES = {
     "UNIMPLEMENTED": "it has no such unary method; check --method",
     "NoHandler": "it has no handler for this subject; name one with --method",
     "UNAUTHENTICATED": CREDENTIALS,
     "PERMISSION_DENIED": CREDENTIALS,
     "NotAuthorized": CREDENTIALS,
-    "INTERNAL": REQUEST,
-    "UNKNOWN": REQUEST,
+    "UNKNOWN": "the servicer raised an exception",
     "DEADLINE_EXCEEDED": "a call may take 5 s",
     "DeadlineExceeded": "a call may take 5 s",
 }
@@ -32,7 +33,9 @@ COPY = re.compile(r"/\S*/target-[\w.-]+\.(ca|cert|key)\b")
 def of_call(method: str, name: str, text: str) -> str:
     """Explain a failed call, given its gRPC status or exception name and its message."""
     cause = f"{name} ({_line(text)})" if text.strip() else name
-    return f"{method} ended with {cause}: {CALL_REMEDIES.get(name, 'see the log of the server')}"
+    is_unreadable = name in ("INTERNAL", "UNKNOWN") and UNREADABLE.search(text)
+    remedy = REQUEST if is_unreadable else CALL_REMEDIES.get(name, "see the log of the server")
+    return f"{method} ended with {cause}: {remedy}"
 
 
 def of_connection(refusal: str, *, is_encrypted: bool) -> str:
