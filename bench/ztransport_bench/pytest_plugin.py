@@ -33,9 +33,9 @@ DEFAULT_PROFILE = "quick"
 PYTEST_BENCHMARK = ("benchmark", "pytest_benchmark.plugin")  # its names when autoloaded and with -p
 MARKER = "ztransport_benchmark"
 SKIPPED = "measures for minutes: give --benchmark or --benchmark=PROFILE"
-WITH_LATENCY = "request-128-x64"
-"""A workload that pytest measures in open loop even if the profile asks only for its throughput,
-because tests written for earlier releases read its latency.
+WITH_LATENCY = ("request-128", "request-128-x64")
+"""Workloads that pytest measures in open loop even if the profile asks only for their throughput,
+because tests written for earlier releases read their latency.
 """
 BASELINES = ("plain", "plain-twin-1")
 # The environment keys that identify the machine and do not change between runs.
@@ -274,7 +274,7 @@ def _job(config: pytest.Config, own: dict[str, Any]) -> Job:
     named = [one for one in workloads.load_workloads() if one in config.getoption("keyword")]
     if job.profile.custom is None:
         every = tuple(dict.fromkeys([*job.profile.workloads, *named]))
-        closed = tuple(one for one in job.profile.throughput_only if one != WITH_LATENCY)
+        closed = tuple(one for one in job.profile.throughput_only if one not in WITH_LATENCY)
         job.profile = dataclasses.replace(job.profile, workloads=every, throughput_only=closed)
     return job
 

@@ -2,15 +2,19 @@
 
 import random
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
 from ztransport_bench.plan import workloads
 from ztransport_bench.plan.handler import Handler
+from ztransport_bench.plan.settings import Settings, profile_of
 from ztransport_bench.run import calibration, capacity
-from ztransport_bench.run.calibration import Calibration
+from ztransport_bench.run.calibration import Calibration, Calibrator
 
-QUICK, WORK = workloads.profile("quick"), workloads.workload("request-128")
+DEFAULT = workloads.profile("quick")
+WORK = profile_of(Settings(size=128)).custom
+QUICK = replace(DEFAULT.focused(), workloads=(WORK.name,), custom=WORK)
 
 
 def server(peak, latency_s):
@@ -47,6 +51,33 @@ def test_the_search_does_not_raise_concurrency_for_small_gains_once_messages_que
 
 def test_the_search_keeps_the_lower_concurrency_if_a_step_loses_throughput():
     assert search({"plain": lambda count: 1e6 / count**0.2}).in_flight == {"plain": 64}
+
+
+def test_the_search_takes_no_step_that_gains_for_some_variants_only_by_noise():
+    servers = {"plain": {1_024: 100, 4_096: 87}.get, "tls": {1_024: 80, 4_096: 84}.get}
+    assert search(servers, start=1_024).in_flight == {"plain": 1_024, "tls": 1_024}
+
+
+def test_a_variant_stays_at_its_peak_while_another_still_grows():
+    servers = {"plain": {64: 100, 256: 86}.get, "proxy": {64: 30, 256: 50, 1_024: 51}.get}
+    assert search(servers, latency_s=9, most=256).in_flight == {"plain": 64, "proxy": 256}
+
+
+@pytest.mark.parametrize(
+    ("slowest", "rate"), [(50_000, 5_000), (5_200, 5_000), (4_000, 2_000), (900, 500), (0, 5_000)]
+)
+def test_the_default_rate_is_lowered_only_for_a_variant_that_works_but_falls_behind(slowest, rate):
+    def measure(asked):
+        most, count = slowest if asked.variant.name == "mtls" else 1e6, asked.rate * asked.seconds
+        if not most:
+            return SimpleNamespace(measured=None)
+        said = {"completed": count, "seconds": max(asked.seconds, count / most), "errors": {}}
+        return SimpleNamespace(measured=SimpleNamespace(said=said))
+
+    profile = DEFAULT.resolved({})
+    work = profile.work(profile.workloads[0])
+    calibrator = Calibrator(SimpleNamespace(measure=measure), profile, work)
+    assert calibrator.rates(Calibration(1e-4, {}, False, 0), 1e5) == [rate]
 
 
 def test_a_variant_that_fails_or_builds_a_backlog_keeps_a_lower_concurrency():

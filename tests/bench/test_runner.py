@@ -30,7 +30,7 @@ from ztransport_bench.host import processes, tls_settings
 from ztransport_bench.host.processes import BenchError
 from ztransport_bench.plan import options, variants, workloads
 from ztransport_bench.plan.workloads import Profile
-from ztransport_bench.run import blocks, runner, session
+from ztransport_bench.run import blocks, calibration, runner, session
 from ztransport_bench.run import manifest as manifests
 from ztransport_bench.run.calibration import Calibration
 from ztransport_bench.run.hosts import Hosts
@@ -43,10 +43,9 @@ TINY = Profile(
     variants=VARIANTS,
     workloads=("request-128-x64", "gateway-128-x64"),
     blocks=2,
-    open_s=0.03,
-    closed_s=0.03,
+    open_s=calibration.SHORT_WINDOW_S,
+    closed_s=calibration.SHORT_WINDOW_S,
     warm_up_s=0.01,
-    blocks_per_generation=1,
 )
 SEED = 7
 

@@ -115,8 +115,21 @@ def test_only_variants_that_are_compared_with_each_other_share_a_seed_for_arriva
     assert len(set.union(*seeds.values())) == len(seeds) == 2 * 3
 
 
-def test_the_default_run_ends_within_five_minutes():
-    assert QUICK.seconds_max <= 290
+def test_the_default_run_ends_within_four_minutes():
+    assert QUICK.seconds_max <= 230
+
+
+def test_the_default_run_leads_with_64_clients_and_searches_no_concurrency():
+    works = list(map(QUICK.work, QUICK.workloads))
+    assert (works[0].connections, works[0].window) == (64, 1)
+    assert all(one.window_is_fixed for one in works)
+    assert QUICK.work("request-128").in_flight == 1_024
+
+
+def test_an_own_workload_keeps_its_search_and_its_longer_windows():
+    profile = profile_of(Settings(rate=10))
+    assert not profile.custom.window_is_fixed
+    assert (profile.blocks, profile.open_s, profile.closed_s) == (12, 0.5, 0.3)
 
 
 def test_overrides_replace_a_profiles_workloads_blocks_and_seconds():
@@ -149,12 +162,12 @@ def test_the_auto_proxy_choice_is_the_first_system_proxy_or_else_the_built_in_re
     ],
 )
 def test_the_offered_rates_include_those_that_the_user_chose(rates, peak, expected):
-    profile = replace(QUICK, rates=rates, sweep=(0.1, 1, 5), single_rate=False)
+    profile = replace(QUICK.focused(), rates=rates, sweep=(0.1, 1, 5))
     work = replace(workloads.workload("request-128-x64"), rate_share=0.1)
     assert calibration.sweep(profile, work, peak) == expected
 
 
 def test_only_the_default_run_measures_a_single_rate_instead_of_a_sweep_of_three():
-    assert calibration.sweep(QUICK, workloads.workload("request-128"), 1e6) == [180_000]
+    assert (QUICK.latency_rate, QUICK.steps) == (5_000, ())
     for given in ({"rate": 1_000}, {"workload": "request-128"}, {"profile": "standard"}):
         assert len(profile_of(Settings(**given)).steps) == 3

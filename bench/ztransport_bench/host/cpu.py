@@ -149,11 +149,12 @@ def pooled(recent: Sequence[Spent]) -> Spent:
     A short measurement has too few clock ticks for a reliable estimate. Its own shares are kept
     only if they are worse than the average even after their error is subtracted.
     """
-    last, used = recent[-1], list[Spent]()
+    last, used, ticks = recent[-1], list[Spent](), 0
     for one in reversed(recent):
-        if sum(window.ticks for window in used) < POOLED_TICKS:
-            used.append(one)
-    ticks = sum(one.ticks for one in used)
+        if ticks >= POOLED_TICKS:
+            break
+        used.append(one)
+        ticks += one.ticks
     steal = sum(one.steal_share * one.ticks for one in used) / max(ticks, POOLED_TICKS)
     foreign = sum(one.foreign_share * one.ticks for one in used) / ticks
     own = last.foreign_share, last.foreign_error

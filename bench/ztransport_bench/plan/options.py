@@ -33,6 +33,7 @@ def changed(
     """
     _check_range("--blocks", blocks, 1, BLOCKS_MAX)
     _check_range("--seconds", seconds, SECONDS_MIN, SECONDS_MAX)
+    profile = profile.focused() if works else profile
     names = tuple(dict.fromkeys(only or profile.variants))
     variants.resolved(names, {}, [one for one in without if one != "relay"])
     longer = 1.0 if seconds is None else seconds / (profile.open_s + profile.closed_s)
@@ -41,9 +42,6 @@ def changed(
         variants=names,
         without=tuple(without),
         workloads=_each_once(works or profile.workloads),
-        throughput_only=() if works else profile.throughput_only,
-        sparse=() if works else profile.sparse,
-        single_rate=profile.single_rate and not works,
         closed_factors=profile.closed_factors if seconds is None else (1.0, 1.0),
         blocks=blocks or profile.blocks,
         open_s=profile.open_s * longer,

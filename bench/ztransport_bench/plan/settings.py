@@ -156,6 +156,8 @@ def read(path: Path) -> Settings:
 def profile_of(settings: Settings) -> Profile:
     """Validate the settings and build the `Profile`, the plan of the run. Raises BenchError."""
     profile, endpoints = workloads.profile(str(settings.profile)), _targets(settings)
+    if custom := _workload(settings, endpoints):
+        profile = profile.focused()
     if endpoints and not settings.capacity and settings.in_flight is None:
         # An external target may be in production, so a closed loop saturates it only on explicit
         # request.
@@ -171,10 +173,8 @@ def profile_of(settings: Settings) -> Profile:
         if settings.seconds is None
         else quantities.seconds("--seconds", settings.seconds),
     )
-    if custom := _workload(settings, endpoints):
-        profile = dataclasses.replace(
-            profile, workloads=(CUSTOM,), custom=custom, single_rate=False
-        )
+    if custom:
+        profile = dataclasses.replace(profile, workloads=(CUSTOM,), custom=custom)
     if endpoints:
         names = tuple(variants.of_target(one).name for one in endpoints)
         profile = dataclasses.replace(profile, targets=endpoints, variants=names)

@@ -104,15 +104,15 @@ class Profile:
     open_s: float
     closed_s: float
     warm_up_s: float
-    blocks_per_generation: int
     spare_s: float = 60.0
     variants: tuple[str, ...] = tuple(variants.VARIANTS)
     sweep: tuple[float, ...] = (1.0,)
-    single_rate: bool = False
+    latency_rate: float | None = None
     closed_factors: tuple[float, float] = (1.0, 1.0)
     throughput_only: tuple[str, ...] = ()
     sparse: tuple[str, ...] = ()
     """Workloads that are measured in only `SPARSE_BLOCKS` of the repetitions, to save time."""
+    focus: Table = field(default_factory=dict)
     targets: tuple[Target, ...] = ()
     """External endpoints to measure instead of starting servers. `variants` holds their names."""
     without: tuple[str, ...] = ()
@@ -132,6 +132,11 @@ class Profile:
     label: str | None = None
     p99_s: float | None = None
     """The p99 latency in seconds that a variant must meet to be recommended."""
+
+    def focused(self) -> Profile:
+        """Return the plan for workloads that the user names or describes, instead of the suite."""
+        whole = replace(self, latency_rate=None, throughput_only=(), sparse=(), focus={})
+        return replace(whole, **_frozen(self.focus))
 
     def work(self, name: str) -> Workload:
         """Look up a workload by name: the user's own, or a preset."""
@@ -182,13 +187,17 @@ class Profile:
 
     def blocks_of(self, name: str) -> range:
         """The numbers of the blocks (repetitions) in which the named workload is measured."""
-        step = max(1, self.blocks // SPARSE_BLOCKS) if name in self.sparse else 1
-        return range(0, self.blocks, step)
+        if name not in self.sparse:
+            return range(self.blocks)
+        return range(0, self.blocks, max(1, self.blocks // SPARSE_BLOCKS))[:SPARSE_BLOCKS]
 
     @property
     def steps(self) -> tuple[float, ...]:
-        """The offered rates, as multiples of a workload's `rate_share` of its capacity."""
-        return (self.sweep[len(self.sweep) // 2],) if self.single_rate else self.sweep
+        """The offered rates, as multiples of a workload's `rate_share` of its capacity.
+
+        There are none if the profile has a `latency_rate`.
+        """
+        return () if self.latency_rate else self.sweep
 
     def closed_s_of(self, name: str) -> float:
         """The seconds of closed-loop measurement per variant and repetition, for this workload."""
@@ -201,7 +210,7 @@ class Profile:
 
     def _seconds_expected_of(self, protocol: str) -> float:
         own = [name for name in self.workloads if self.work(name).protocol == protocol]
-        rates = len(self.rates) if len(self.rates) > 1 or self.targets else len(self.steps)
+        rates = len(self.rates) if len(self.rates) > 1 or self.targets else len(self.steps) or 1
         seconds = max(len(self.blocks_of(name)) for name in own) * self.start_s
         for name in own:
             open_s = rates * self.open_s * (name not in self.throughput_only)
@@ -211,8 +220,8 @@ class Profile:
 
     @property
     def start_s(self) -> float:
-        """The time spent on starting one variant's processes, averaged per repetition."""
-        return 0.0 if self.targets else START_S / self.blocks_per_generation
+        """The time spent on starting one variant's processes in each repetition."""
+        return 0.0 if self.targets else START_S
 
     @property
     def seconds_max(self) -> float:
@@ -247,12 +256,14 @@ def parsed(kind: type[T], name: str, table: Table) -> T:
     known = {one.name for one in fields(kind)}  # type: ignore[arg-type]
     if unknown := set(table) - known:
         raise ValueError(f"{name}: there is no {', '.join(sorted(unknown))}")
-    members = {"name": name, **table}
-    frozen = {key: tuple(v) if isinstance(v, list) else v for key, v in members.items()}
     try:
-        return kind(**frozen)
+        return kind(**_frozen({"name": name, **table}))
     except TypeError as error:
         raise ValueError(f"{name}: {error}") from None
+
+
+def _frozen(table: Table) -> dict[str, Any]:
+    return {key: tuple(one) if isinstance(one, list) else one for key, one in table.items()}
 
 
 def _named(what: str, known: Mapping[str, T], name: str) -> T:

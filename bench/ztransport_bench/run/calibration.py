@@ -7,7 +7,7 @@ import time
 from dataclasses import dataclass, replace
 from statistics import geometric_mean
 
-from ztransport_bench.analysis import statuses
+from ztransport_bench.analysis import metrics, statuses, validity
 from ztransport_bench.host import environment
 from ztransport_bench.host.errors import BenchError
 from ztransport_bench.plan import variants
@@ -24,6 +24,7 @@ __all__ = [
     "Calibrator",
     "closed_windows",
     "in_flight_max",
+    "lower_rate",
     "open_window_s",
     "start_of_search",
     "sweep",
@@ -35,10 +36,10 @@ WINDOW_S = 0.03
 so short measurements compare better; much shorter ones would spend too much time on ramp-up and
 draining.
 """
-HANDLER_WINDOW_S = 0.015
-"""The length of one closed-loop measurement with the user's handler. Few messages are in flight
-then, so the load ramps up and drains quickly. Halving the length gives twice as many paired
-measurements, closer together in time.
+SHORT_WINDOW_S, FEW_IN_FLIGHT = 0.015, 1_024
+"""The length of one closed-loop measurement with the user's handler, or with a concurrency that is
+fixed at `FEW_IN_FLIGHT` or less. The load then ramps up and drains quickly. Halving the length
+gives twice as many paired measurements, closer together in time.
 """
 ROUNDS_MAX = 60
 LATENCIES, LATENCIES_MIN, GROWN_S_MAX = 20, 5, 4.0
@@ -51,6 +52,10 @@ SEARCH_S, SEARCH_ROUNDS_MAX = 0.15, 4
 measurements that this time is divided into.
 """
 PEAK_S = 1.0
+PROBE_S, PROBES = 0.1, 3
+"""A variant cannot carry a rate if it falls behind in each of `PROBES` windows of `PROBE_S`."""
+CARRIED_SHARE = 0.7
+"""The most that a lowered rate takes of what the slowest variant achieved."""
 START_BYTES, START_S = 256 << 10, 0.01
 """The search for peak throughput starts with at most this many bytes, and seconds of handler work,
 in flight.
@@ -133,6 +138,41 @@ class Calibrator:
             raise self._cannot_carry()
         return float(f"{geometric_mean(rates):.4g}")
 
+    def rates(self, found: Calibration, peak: float) -> list[float]:
+        """Choose the offered rates: a sweep below `peak`, or the profile's `latency_rate`.
+
+        That one is lowered if a variant cannot carry it.
+        """
+        if (rate := self._profile.latency_rate) is None:
+            return sweep(self._profile, self._work, peak)
+        for name in reversed(self._names):  # the longest path first
+            if (achieved := self._falls_behind(name, rate, found, peak)) is not None:
+                rate = lower_rate(achieved)
+        return [rate] if rate * self._profile.open_s >= SENDS_MIN else []
+
+    def _falls_behind(
+        self, name: str, rate: float, found: Calibration, peak: float
+    ) -> float | None:
+        """Return the most that an overloaded variant achieves; None if it carries the rate.
+
+        A variant that fails for another reason lowers no rate: its windows report the failure.
+        """
+        seconds = max(PROBE_S, LATENCIES_MIN * found.latency_s)
+        most = in_flight_max(self._work, rate, peak, found.latency_s)
+        asked = Asked(
+            self._variants[name], self._work, rate, seconds, self._profile.warm_up_s, 0, most
+        )
+        achieved = []
+        for _ in range(PROBES):
+            measured = self._session.measure(asked).measured
+            if measured is None or not (result := measured.said)["completed"]:
+                return None
+            is_late = result["seconds"] - found.latency_s > (1 + metrics.LAG_SHARE_MAX) * seconds
+            if not is_late and not validity.OVERLOAD_ERRORS & result["errors"].keys():
+                return None
+            achieved.append(result["completed"] / result["seconds"] / self._work.deliveries)
+        return float(max(achieved))
+
     def _search(self, latency_s: float) -> Capacity:
         work, (first, *others) = self._work, self._names
         together = [first, *(name for name in others if name not in variants.TWINS)]
@@ -214,9 +254,9 @@ def closed_windows(profile: Profile, name: str, found: Calibration) -> tuple[flo
     """Return a closed-loop measurement's seconds, and how many a variant gets per repetition."""
     total_s, latency_s = profile.closed_s_of(name), found.latency_s
     grown_s = min(LATENCIES * latency_s, max(GROWN_S_MAX, LATENCIES_MIN * latency_s))
-    short_s = max(
-        HANDLER_WINDOW_S if profile.work(name).handler else WINDOW_S, 2 * found.overhead_s
-    )
+    work = profile.work(name)
+    has_few = work.handler or (work.window_is_fixed and work.in_flight <= FEW_IN_FLIGHT)
+    short_s = max(SHORT_WINDOW_S if has_few else WINDOW_S, 2 * found.overhead_s)
     seconds = max(min(short_s, total_s), total_s / ROUNDS_MAX, grown_s)
     return seconds, max(1, round(total_s / seconds))
 
@@ -238,6 +278,16 @@ def sweep(profile: Profile, work: Workload, peak: float) -> list[float]:
         rates.remove(min(rates, key=lambda rate: abs(math.log(rate / own))))
         rates.add(own)
     return sorted(rate for rate in rates if rate * profile.open_s >= SENDS_MIN)
+
+
+def lower_rate(achieved: float) -> float:
+    """Return a round rate (1, 2 or 5 times a power of ten) well below `achieved`.
+
+    Coarse steps let two runs on one machine choose the same rate.
+    """
+    most = CARRIED_SHARE * achieved
+    unit = 10.0 ** math.floor(math.log10(most))
+    return max(digit * unit for digit in (1, 2, 5) if digit == 1 or digit * unit <= most)
 
 
 def in_flight_max(work: Workload, rate: float, peak: float, latency_s: float) -> int:

@@ -16,8 +16,12 @@ in throughput stands out from the noise of a few measurements.
 """
 GROWTH_MIN, OWN_GROWTH_MIN, DECLINE = 1.1, 1.3, 0.95
 """Thresholds for the throughput ratio after raising the concurrency by one step: a real gain for
-all variants together, a real gain for a single variant, and a real loss.
+all variants together, a real gain for a single variant, and a real loss for a single variant.
+A single variant must reach its threshold in every round.
+A single variant must reach its threshold in every round.
 """
+GAIN_MIN = 1.05
+"""The least gain, for all variants together, that makes a last step the peak."""
 QUEUEING = 20
 BACKLOG_S = 0.5
 """The longest queueing delay that raising the concurrency may cause at a server. More would end in
@@ -44,7 +48,8 @@ def search(
     """Raise the concurrency of all variants together, while that gains throughput.
 
     They get the same concurrency, so that they do the same work. A variant keeps a lower one only
-    if it fails, or has stopped growing and would build up a backlog. Each step is decided by
+    if it fails, has passed its peak, or has stopped growing and would build up a backlog. A step
+    without a clear gain is not taken, because noise could hide a loss. Each step is decided by
     `rounds` pairs of measurements, one at the old and one at the new concurrency; with a single
     pair, the old one is not measured again. `levels` has the bounds, and `latency_s` is the latency
     of a single message.
@@ -63,12 +68,13 @@ def search(
         # If messages mostly wait in queues, require a larger gain: a small one is noise, and a
         # longer queue slows every later measurement.
         is_queueing = min(waits_s.values()) > QUEUEING * latency_s
-        keep, proceed = (GROWTH_MIN, OWN_GROWTH_MIN) if is_queueing else (DECLINE, GROWTH_MIN)
+        rising = [name for name, own in gains.items() if max(own) >= DECLINE]
+        keep, proceed = (GROWTH_MIN, OWN_GROWTH_MIN) if is_queueing else (GAIN_MIN, GROWTH_MIN)
         if growing or together >= keep:
-            chosen |= dict.fromkeys(gains, higher)
+            chosen |= dict.fromkeys(rising, higher)
         if not growing and together < proceed:
             return Capacity(chosen, is_plateau=True)
-        climbing = [name for name in pairs if name in growing or STEP * waits_s[name] <= BACKLOG_S]
+        climbing = [name for name in rising if name in growing or STEP * waits_s[name] <= BACKLOG_S]
         level = higher
     return Capacity(chosen, is_plateau=not climbing)
 

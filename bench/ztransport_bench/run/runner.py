@@ -120,7 +120,7 @@ class _Run:
         needed = time.monotonic() + sum(planned_s[:BLOCKS_MIN])
         self._end = max(self._started + profile.seconds_expected, needed) + profile.spare_s
         for number, places in enumerate(blocks):
-            generation = self._generation + number // profile.blocks_per_generation
+            generation = self._generation + number
             if number and time.monotonic() > self._end:
                 return
             if generation != self._session.generation:
@@ -210,7 +210,7 @@ class _Run:
             facts["sweeps"] = list(profile.rates)
         elif name not in profile.throughput_only:
             facts["peaks"] = calibrator.peak(found)
-            facts["sweeps"] = rates = calibration.sweep(profile, work, facts["peaks"])
+            facts["sweeps"] = rates = calibrator.rates(found, facts["peaks"])
             facts |= {"rates": rates[-1]} if rates else {}
         known = {kind: {**self._scenario[kind], name: fact} for kind, fact in facts.items()}
         self._record.update(scenario={**self._scenario, **known})

@@ -141,13 +141,12 @@ class Session:
     def _start_all(self, protocol: str) -> None:
         self._running.add(protocol)
         own = [one for one in self.variants if one.protocol == protocol and one.target is None]
-        if protocol != GRPC or not self.hosts.is_local or (self._work and self._work.handler):
+        if not self.hosts.is_local or (self._work and self._work.handler):
             self._start_each(own)
             return
-        # Python's imports take half of the run time of the gRPC workload, so half of the servers
-        # start up in parallel on the load generator's core, which is idle. That half is chosen at
-        # random to avoid bias, because a process keeps the memory that it allocated on its first
-        # core.
+        # Python's imports take much of a repetition's time, so half of the servers start up in
+        # parallel on the load generator's core, which is idle. That half is chosen at random to
+        # avoid bias, because a process keeps the memory that it allocated on its first core.
         random.Random(self.generation).shuffle(own)
         for variant in own[::2]:
             self.hosts.broker.boot_aside(variant)
