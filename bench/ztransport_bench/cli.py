@@ -212,7 +212,9 @@ def run_command(
     blocks: Annotated[
         Text,
         _rare(
-            "COUNT", "Repetitions with new processes; a verdict needs 6 (default: 12).", MEASUREMENT
+            "COUNT",
+            "Repetitions with new processes; a verdict needs 6 (default: 12 for your workload).",
+            MEASUREMENT,
         ),
     ] = None,
     seconds: Annotated[
@@ -220,7 +222,7 @@ def run_command(
         _rare(
             "SECONDS",
             "Time per variant and block: one open-loop window plus all closed-loop ones (default: "
-            "1.4 for the first workload, less for the others).",
+            "1.4 for your workload, less for the presets).",
             MEASUREMENT,
         ),
     ] = None,
@@ -356,7 +358,7 @@ def compare_command(
 ) -> None:
     """Show two runs side by side, also of different machines, and fail on a regression.
 
-    It also fails, with 3, if a variant of A is missing or broken in B.
+    It also fails, with 3, if a variant of A is missing or broken in B, or loses messages.
     """
     found = compare.of(record.open_run(before), record.open_run(after), threshold, metric or ())
     typer.echo(found)

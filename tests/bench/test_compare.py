@@ -72,12 +72,40 @@ def run_of(speed=1.0, cost=1.0, *, computes=True, build="a", seed=0):
 
 @pytest.mark.parametrize("computes", [True, False])
 @pytest.mark.parametrize("speed", [0.7, 1.0, 1.4])
-@pytest.mark.parametrize(("cost", "regressions"), [(1.0, 0), (1.15, 1)])
-def test_a_slower_handler_is_a_regression_and_a_slower_machine_is_not(
-    computes, speed, cost, regressions
+def test_a_change_in_the_machines_speed_is_no_regression(computes, speed):
+    found = compare.of(run_of(computes=computes), run_of(speed, computes=computes, seed=1))
+    assert (found.regressions, found.doubts, found.faults) == ([], [], [])
+
+
+@pytest.mark.parametrize(
+    ("computes", "speed"), [(True, 0.7), (True, 1), (False, 0.7), (False, 1.4)]
+)
+def test_a_slower_handler_is_a_regression(computes, speed):
+    found = compare.of(run_of(computes=computes), run_of(speed, 1.15, computes=computes))
+    assert len(found.regressions) == 1
+
+
+def test_a_loss_that_only_the_correction_for_drift_shows_asks_to_measure_again():
+    found = compare.of(run_of(), run_of(1.4, 1.4, seed=1))
+    assert (found.regressions, found.faults) == ([], [])
+    assert found.verdict.endswith("only after the correction for drift: measure again.")
+
+
+@pytest.mark.parametrize(
+    ("is_plateau", "handler", "cost", "regressions"),
+    [(False, True, 9, 0), (True, False, 1.2, 0), (True, False, 2, 1), (True, True, 1.2, 1)],
+)
+def test_a_loss_that_another_concurrency_can_explain_is_no_regression(
+    is_plateau, handler, cost, regressions
 ):
-    found = compare.of(run_of(computes=computes), run_of(speed, cost, computes=computes, seed=1))
-    assert (len(found.regressions), found.faults) == (regressions, [])
+    runs = run_of(0.5), run_of(0.5, cost)
+    for run, in_flight in zip(runs, (64, 256), strict=True):
+        run.windows[:] = [one | {"in_flight": in_flight} for one in run.windows]
+        run.manifest["scenario"]["calibration"] = {WORKLOADS[0]: {"is_plateau": is_plateau}}
+        run.manifest["scenario"]["custom"] = {"handler": handler and {"name": "shop:handle"}}
+    found = compare.of(*runs)
+    assert len(found.regressions) == regressions
+    assert regressions or "different concurrencies" in found.verdict
 
 
 def test_a_slower_build_of_the_library_is_a_regression_and_not_attributed_to_machine_drift():
@@ -102,13 +130,26 @@ BROKEN = {"count": 0, "valid": False, "reasons": ["errors: ConnectionLost 1"]}
         (lambda one: one | BROKEN, "is broken (0 of 6 blocks count)"),
         (lambda one: None if one["block"] else one, "has too few blocks (1)"),
         (lambda one: one | {"rejected": one["count"]}, "rejects 100 % of the messages"),
+        (lambda one: one | {"errors": {"UNAVAILABLE": 10}}, "has 60 failed messages"),
     ],
 )
 def test_compare_fails_if_a_variant_is_missing_or_broken_in_the_new_run(record, change, fault):
     before = open_run(record)
     windows = (change(one) if one["variant"] == "tls" else one for one in before.windows)
-    (found,) = compare.of(before, replace(before, windows=list(filter(None, windows)))).faults
-    assert found.startswith(f"TLS in the process {fault}")
+    found = compare.of(before, replace(before, windows=list(filter(None, windows)))).faults
+    assert found
+    assert all(one.startswith(f"TLS in the process {fault}") for one in found)
+
+
+def test_compare_fails_on_unfinished_messages_unless_the_variant_was_overloaded_before(record):
+    before = open_run(record)
+    windows = [
+        one | {"errors": {"Unanswered": 5}} if one["rate_asked"] == 110_000 else one
+        for one in before.windows
+    ]
+    faults = " ".join(compare.of(before, replace(before, windows=windows)).faults)
+    assert "TLS in the process has 30 unfinished messages" in faults
+    assert "nginx" not in faults
 
 
 def test_compare_fails_if_the_new_run_has_no_windows(record):

@@ -106,6 +106,7 @@ def _fastest_s(window: Record) -> float:
 def outcomes(windows: Sequence[Record]) -> dict[str, Any]:
     """Count offered, rejected, failed and unfinished messages, in invalid measurements too."""
     errors = sum((Counter(one.get("errors", {})) for one in windows), Counter[str]())
+    errors["not measured"] = sum(map(_planned, filter(_was_not_measured, windows)))
     unfinished = sum(errors[name] for name in validity.UNFINISHED)
     refused = errors["Overloaded"]  # shed by a queue or limit, so it has no latency sample
     statuses = sum((Counter(one.get("statuses", {})) for one in windows), Counter[str]())
@@ -116,6 +117,18 @@ def outcomes(windows: Sequence[Record]) -> dict[str, Any]:
         "failed": errors.total() - unfinished - refused,
         "unfinished": unfinished,
     }
+
+
+def _was_not_measured(window: Record) -> bool:
+    """Whether a window has no result at all, as when the load generator could not connect."""
+    return not (window["count"] or window["seconds"] or window.get("errors"))
+
+
+def _planned(window: Record) -> int:
+    """The messages that a window was to send; in closed loop, only the first ones are known."""
+    if window["load"] == "closed":
+        return int(window.get("in_flight") or 1)
+    return math.ceil(float(window["rate_asked"] * window.get("seconds_asked", 0))) or 1
 
 
 def utilisation(used: Sequence[Record], manifest: Record) -> dict[str, Any]:

@@ -3,6 +3,7 @@
 Separate runs cannot be paired, and a machine's speed drifts by more than a usual threshold. So each
 run also measures a reference, a plaintext echo without the user's code, and the reference's change
 is divided out. That needs the same reference load and the same build of ztransport in both runs.
+Not every workload follows the reference, so a regression must also show in the measured figures.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ from __future__ import annotations
 import html
 import math
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from statistics import fmean, geometric_mean
 
 from ztransport_bench.analysis import coverage, intervals, metrics
@@ -27,6 +28,12 @@ __all__ = ["Change", "RunComparison", "of"]
 
 METRICS = (st.THROUGHPUT, st.P50, st.P99, st.CPU)
 SAME_BUILD = ("library_sha256", "python")
+MEASURED_SHARE_MIN = 0.5
+"""The part of the threshold by which the figure without the correction must be worse too."""
+PLATEAU_SHARE, HANDLER_S_MIN = 0.25, 20e-6
+"""Two searches for capacity may end at different concurrencies, which can explain a change of
+`PLATEAU_SHARE`. It explains none if the user's handler makes a message take `HANDLER_S_MIN`.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,6 +49,8 @@ class Change:
     a: float
     b: float
     ratio: Estimate
+    allowance: float = 0.0
+    """The loss that a difference in concurrency can explain, as a fraction."""
 
     @property
     def is_tie(self) -> bool:
@@ -50,8 +59,16 @@ class Change:
 
     def is_worse_than(self, threshold: float) -> bool:
         """Whether B is significantly worse than A, by more than the fraction `threshold`."""
-        worse = 1 - self.ratio.median if self.metric == st.THROUGHPUT else self.ratio.median - 1
-        return self.ratio.excludes_one and worse > threshold
+        return (
+            self.ratio.excludes_one and self._loss(self.ratio.median) > threshold + self.allowance
+        )
+
+    def is_measured_worse(self, threshold: float) -> bool:
+        """Whether the figures as measured, without the correction for drift, show a loss too."""
+        return self._loss(self.b / self.a) > MEASURED_SHARE_MIN * threshold
+
+    def _loss(self, ratio: float) -> float:
+        return 1 - ratio if self.metric == st.THROUGHPUT else ratio - 1
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,6 +83,8 @@ class RunComparison:
     faults: list[str]
     """Variants of A that are missing or broken in B. Any of them fails the comparison."""
     method: str
+    doubts: list[Change] = field(default_factory=list)
+    """The changes that are worse only after the correction for drift. They fail nothing."""
 
     @property
     def headings(self) -> list[str]:
@@ -91,7 +110,18 @@ class RunComparison:
         """A sentence that states whether B passes, and why not."""
         count, limit = len(self.regressions), f"the threshold of {100 * self.threshold:g} %"
         found = f"{count or 'No'} regression{'s' * (count > 1)} beyond {limit}"
-        return f"{found}, but B fails: {'; '.join(self.faults)}." if self.faults else f"{found}."
+        parts = [f"{found}, but B fails: {'; '.join(self.faults)}." if self.faults else f"{found}."]
+        if self.doubts:
+            parts.append(
+                f"{len(self.doubts)} of the figures got worse only after the correction for drift: "
+                "measure again."
+            )
+        if any(one.allowance for one in self.changes):
+            parts.append(
+                "Some throughputs were measured at different concurrencies, which is no change in "
+                "the code: give both runs the same --in-flight."
+            )
+        return " ".join(parts)
 
     def _row(self, one: Change) -> list[str]:
         show = words.count if one.metric == st.THROUGHPUT else words.duration
@@ -103,8 +133,11 @@ class RunComparison:
             words.found(
                 one.ratio, intervals.DIFFERENCE if is_worse else intervals.finding(one.ratio)
             ),
-            "REGRESSION" * is_worse,
+            "REGRESSION" if is_worse else self._remark(one),
         ]
+
+    def _remark(self, one: Change) -> str:
+        return "measure again" if one in self.doubts else "other concurrency" * bool(one.allowance)
 
     def __str__(self) -> str:
         lines = [line for one in self.headings for line in words.wrapped(one, 2)]
@@ -129,6 +162,17 @@ class _Side:
         """The throughput, by round, of the plaintext echo that tracks the machine's speed."""
         windows = self.closed.windows(self.run, REFERENCE.name) if self.closed else []
         return metrics.by_round(windows, st.THROUGHPUT)
+
+    @property
+    def is_capacity(self) -> bool:
+        """Whether the run searched the concurrency, and found the peak."""
+        found = self.run.manifest["scenario"].get("calibration", {}).get(self.scene.workload, {})
+        return bool(found.get("is_plateau"))
+
+    def is_handler_bound(self, rate: float) -> bool:
+        """Whether, at this throughput, the user's handler takes most of a message's time."""
+        custom = self.run.manifest["scenario"].get("custom") or {}
+        return bool(custom.get("handler")) and rate * HANDLER_S_MIN <= 1
 
     def cpu_share(self, variant: str) -> float:
         """The CPU-bound fraction of a variant's time, which follows the machine's speed."""
@@ -179,7 +223,9 @@ def of(a: Run, b: Run, threshold: str | float = 10, metrics: Sequence[str] = ())
     worse = [one for one in changes if one.metric in gated and one.is_worse_than(share)]
     method = obstacle or _drift(pairs)
     names, faults = (_name(a), _name(b)), list(dict.fromkeys(faults))
-    return RunComparison(summaries, names, changes, worse, share, faults, method)
+    regressions = [one for one in worse if one.is_measured_worse(share)]
+    doubts = [one for one in worse if one not in regressions]
+    return RunComparison(summaries, names, changes, regressions, share, faults, method, doubts)
 
 
 def _share(threshold: str | float) -> float:
@@ -256,7 +302,18 @@ def _changes(sides: Sequence[_Side], *, has_reference: bool) -> Iterator[Change]
                 ratio = intervals.quotient(b, a)
                 if has_reference:
                     ratio = _without_drift(sides, before.variant, metric, ratio)
-                yield Change(title, before.variant, metric, a.median, b.median, ratio)
+                allowance = _allowance(sides, before, after)
+                yield Change(title, before.variant, metric, a.median, b.median, ratio, allowance)
+
+
+def _allowance(sides: Sequence[_Side], before: Costs, after: Costs) -> float:
+    """Return the loss of throughput that the two runs' concurrencies can explain."""
+    if before.in_flight == after.in_flight or None in (before.in_flight, after.in_flight):
+        return 0.0
+    if not all(side.is_capacity for side in sides):
+        return math.inf
+    is_handler_bound = before.throughput and sides[0].is_handler_bound(before.throughput.median)
+    return 0.0 if is_handler_bound else PLATEAU_SHARE
 
 
 def _without_drift(sides: Sequence[_Side], variant: str, metric: str, raw: Estimate) -> Estimate:
@@ -297,5 +354,18 @@ def _fault(before: Costs, after: Costs | None, gated: set[str], threshold: float
     was, now = (one.rejected / max(1, one.offered) for one in (before, after))
     if now > was + max(threshold, intervals.TIE_SHARE):
         return f"rejects {words.percent(now)} of the messages, up from {words.percent(was)}"
+    if loss := _lost_messages(before, after, threshold):
+        return loss
     lost = sorted(one for one in gated if _figure(before, one) and not _figure(after, one))
     return f"has no {lost[0]}" if lost else None
+
+
+def _lost_messages(before: Costs, after: Costs, threshold: float) -> str | None:
+    """Describe failed or unfinished messages that A did not have, or had far fewer of."""
+    # The number that an overloaded variant gives up follows the machine's speed.
+    for name in ("failed",) if before.is_overloaded else ("failed", "unfinished"):
+        was, now = (getattr(one, name) / max(1, one.offered) for one in (before, after))
+        if now > was + min(was, max(threshold, intervals.TIE_SHARE)):
+            count = f"{getattr(after, name):,} {name} messages ({words.percent(now)})"
+            return f"has {count}, up from {getattr(before, name):,}"
+    return None
