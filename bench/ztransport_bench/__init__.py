@@ -1,7 +1,7 @@
 """The benchmark of ztransport: what plaintext, TLS in the process and TLS at a proxy cost.
 
-`measure` runs it, `load` reads a stored run, and `answer` summarises either. The package uses these
-terms:
+`measure` runs it, `load` reads a stored run, `answer` summarises either, and `results` lists its
+figures. The package uses these terms:
 
 - variant: one path from the load generator to the server, such as plaintext or TLS at nginx.
 - window: one timed measurement of one variant under one load.
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from ztransport_bench.analysis.columns import Runs
     from ztransport_bench.report.answer import Answer
 
-__all__ = ["answer", "latest", "load", "measure"]
+__all__ = ["answer", "latest", "load", "measure", "results"]
 
 # The alias finder must precede Python's path finder, which would load a second copy of each module
 # in a moved package.
@@ -87,3 +87,13 @@ def answer(runs: Runs) -> Answer:
     from ztransport_bench.report.answer import of
 
     return of(runs.summary())
+
+
+def results(runs: Runs) -> list[dict[str, Any]]:
+    """Return a run's results as rows for `pandas.DataFrame`, with the columns of `--csv`.
+
+    There is one row for each workload, load and variant. `runs` itself holds the raw windows.
+    """
+    from ztransport_bench.report import export
+
+    return export.rows(runs.summary())

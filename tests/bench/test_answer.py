@@ -1,18 +1,20 @@
 """The one-screen summary, the recommendation and the CSV, on synthetic runs with known costs."""
 
 import csv
-import re
+import itertools
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
-from tests.support.bench_runs import SWEPT, WORKLOADS, encoded, manifest, swept, window, write_run
-from ztransport_bench import load
+from tests.support.bench_runs import SWEPT, WORKLOADS, encoded, manifest, swept, window
+from ztransport_bench import load, results
 from ztransport_bench.analysis import statistics
+from ztransport_bench.analysis.intervals import Estimate
 from ztransport_bench.analysis.record import Run, open_run
 from ztransport_bench.comparisons import update_docs
+from ztransport_bench.host.cpu import unmeasured
 from ztransport_bench.plan import variants, workloads
 from ztransport_bench.report import answer, budget, export, words
 
@@ -48,12 +50,12 @@ def test_the_summary_shows_throughput_and_the_highest_rate_that_all_variants_sus
     found = answer.of(summary)
     closed, change = rows_of(found.table), "vs plaintext (95 %)"
     assert found.at_rate.headers[0] == "at 20,000 messages/s"
-    assert found.at_rate.rows[0][1:] == ["20,000", "80 µs", "80 µs (80 to 80)", "0.08", "0.08"]
+    assert found.at_rate.rows[0][1:] == ["20,000", "80 µs", "80 µs", "0.08"]
     assert closed["plaintext (control)"][change].startswith("tie (")
     assert closed["TLS at nginx"][change].startswith("-60 % (")
     tls = closed["TLS in the process"]
     assert int(tls["messages/s"].replace(",", "")) == pytest.approx(200_000, rel=0.01)
-    assert (tls["limited by"], float(tls["server µs"])) == ("server", pytest.approx(5, rel=0.01))
+    assert (tls["limited by"], tls["server CPU"]) == ("server", "5.0 µs")
     plain, proxy = found.sentences
     assert plain.startswith("Against plaintext, TLS in the process carries 20 % fewer messages/s (")
     assert proxy.startswith(
@@ -74,10 +76,9 @@ def test_the_requested_rate_is_reported_even_if_it_overloads_a_variant(tmp_path)
     found = answer.of(load(swept(tmp_path / "run", asked=[110_000])).summary())
     rows = rows_of(found.at_rate)
     assert found.at_rate.headers[0] == "at 110,000 messages/s"
-    assert rows["TLS at nginx"]["achieved/s"].endswith("!")
+    assert rows["TLS at nginx"]["state"] == "overloaded"
     assert rows["TLS in the process"]["achieved/s"] == "110,000"
-    assert found.legend == "tie = within ±5 %; ! = overloaded; * = server's core saturated"
-    assert found.recommendation.endswith("Not met by TLS at nginx (overloaded).")
+    assert found.recommendation.endswith("Ruled out: TLS at nginx (overloaded).")
     assert "quiet machine" in found.conditions
 
 
@@ -86,7 +87,7 @@ def test_a_measurement_window_that_an_older_record_marks_invalid_for_overload_is
     windows = [window(name, block) for block in range(6) for name in ("plain", "tls")]
     windows += [window("proxy-tls:nginx", block) | behind for block in range(6)]
     found = of_windows(windows)
-    assert found.at_rate.rows[-1][1].endswith("!")
+    assert found.at_rate.rows[-1][-1] == "overloaded"
     assert (found.notes, "quiet machine" in found.conditions) == ([], True)
 
 
@@ -148,15 +149,111 @@ def test_two_variants_are_compared_even_if_plaintext_was_not_measured():
     assert "uses 57 % less CPU (-58 to -57 %)" in of_windows(windows).sentences[0]
 
 
-def test_secondary_workloads_show_their_relative_change_confidence_interval_and_bottleneck(
-    tmp_path,
-):
-    found = answer.of(load(write_run(tmp_path / "run", blocks=6)).summary())
-    assert found.others.headers[1:] == ["plaintext", "TLS", "mutual TLS", "proxy"]
-    ((title, _, tls, _, _),) = found.others.rows
-    assert title == WORKLOADS[0]
-    assert re.fullmatch(r"-1[2-4] % ±\d+ f", tls)
-    assert found.legend.endswith("limited by s = server, p = proxy, f = in flight")
+ADDED_US = {"plain": 0, "plain-twin-1": 0, "tls": 1, "mtls": 0.98, "proxy-tls:nginx": 10}
+PLAIN_AND_STEP_US = {
+    "connections-64-x1": (12, 3),
+    "request-128-x64": (2, 0.4),
+    "request-128": (1, 0.2),
+    "request-64k-x4": (50, 64),
+    "connect-128": (100, 250),
+    "grpc-128": (20, 1),
+}
+
+
+def default_run(change=lambda one: one, **facts):
+    """Summarise a default run in which each variant adds a known multiple of a known CPU time."""
+    windows = []
+    for block, (work, (plain, step)), (name, added) in itertools.product(
+        range(6), PLAIN_AND_STEP_US.items(), ADDED_US.items()
+    ):
+        us = (plain + added * step) * (1.002 if block % 2 and name != "plain" else 1)
+        proxy = us / 2 if "proxy" in name else None
+        costs = {"broker": us - (proxy or 0), "server_proxy": proxy, "generator": 0.1}
+        if (work, name) == ("connect-128", "plain"):
+            costs["generator"] = 1.05 * us
+        count = round(1e6 / max(us, costs["generator"]))
+        own = [window(name, block, costs=costs, workload=work, load="closed", count=count)]
+        if work == "connections-64-x1":
+            times = [round(us * 1e4)] * 200
+            one = window(name, block, costs=costs, workload=work, count=5_000, latencies_ns=times)
+            own.append(one | {"rate_asked": 5_000})
+        windows += [change(one | {"generation": block}) for one in own]
+    scenario = manifest(ADDED_US, PLAIN_AND_STEP_US, blocks=6)["scenario"]
+    scenario["titles"] = {name: workloads.workload(name).title for name in PLAIN_AND_STEP_US}
+    return of_windows(windows, scenario=scenario, **facts)
+
+
+def test_a_default_run_answers_first_and_then_shows_throughput_added_cpu_and_latency():
+    found = default_run()
+    assert found.recommendation == (
+        "Use TLS in the process, with or without client certificates. With 64 clients it serves "
+        "2.8 times as many requests as TLS at nginx on the same core, and 20 % fewer requests than "
+        "plaintext. A load of 5,000 requests a second takes about 8 % of its capacity."
+    )
+    assert str(found).splitlines()[2].startswith("Use TLS in the process")
+    throughput, cpu, latency = (one.grid.rows for one in found.sections)
+    assert throughput[0][1:] == ["83,300", "-20 % ±1", "-20 % ±1", "-71 % ±1"]
+    assert [(row[1], row[3]) for row in cpu] == [
+        ("3.0 µs", "30 µs"),
+        ("0.50 µs", "5.0 µs"),
+        ("250 µs", "2,500 µs"),
+    ]
+    assert latency[0] == ["median", "120 µs", "150 µs", "150 µs", "420 µs"]
+    assert found.sections[0].remark == (
+        'The load generator, not the server, limited "new connection, 128 B, 16 at a time" for '
+        "plaintext."
+    )
+
+
+@pytest.mark.parametrize(
+    ("low", "value", "high", "shown"),
+    [
+        (87_300, 87_412, 87_500, "87,400"),
+        (81_000, 87_412, 94_000, "87,000"),
+        (40_000, 53_400, 71_000, "50,000"),
+        (10, 640, 41_000, "600"),
+        (0.46, 0.512, 0.57, "0.51"),
+    ],
+)
+def test_a_figure_has_only_the_digits_that_its_interval_supports(low, value, high, shown):
+    assert words.supported(Estimate(value, low, high, 6, 6)) == shown
+
+
+def test_a_variant_that_saturates_its_core_at_the_rate_is_not_recommended():
+    def saturated(one):
+        return one | {"server_busy_share": 0.97} if one["variant"] in ("tls", "mtls") else one
+
+    text = default_run(saturated).recommendation
+    assert text.startswith("Use TLS at nginx.")
+    assert "Ruled out: TLS in the process (saturated); mutual" in text
+
+
+@pytest.mark.parametrize(
+    ("workload", "load", "lost"),
+    [("connections-64-x1", "open", "2,500"), ("connect-128", "closed", "16")],
+)
+def test_the_messages_of_a_window_that_could_not_connect_have_failed(workload, load, lost):
+    def down(one):
+        if (one["variant"], one["block"], one["workload"], one["load"]) != (
+            "tls",
+            0,
+            workload,
+            load,
+        ):
+            return one
+        refused = {"valid": False, "reasons": ["ConnectFailed: refused"]}
+        return one | unmeasured() | refused | {"seconds_asked": 0.5, "in_flight": 16}
+
+    found = default_run(down)
+    assert found.caption.startswith(f"Failed: {lost} with TLS in the process.")
+    assert "Ruled out: TLS in the process (messages failed)" in found.recommendation
+
+
+def test_variants_that_the_paired_comparison_cannot_tell_apart_are_named_together(tmp_path):
+    run = load(swept(tmp_path / "run", {"tls": 5.0, "proxy-tls:nginx": 5.0}, rates=[10_000]))
+    assert budget.recommendation(run.summary()).startswith(
+        "Use TLS in the process or TLS at nginx: this run shows no difference"
+    )
 
 
 def test_the_conditions_line_names_cores_cpu_quota_processor_and_cipher():
@@ -182,32 +279,18 @@ def test_the_summary_fits_30_lines_of_100_columns_for_any_number_of_variants(cou
     lines = str(of_windows(windows, label="long " * 40, skipped=skipped)).splitlines()
     assert len(lines) < 30
     assert max(map(len, lines)) <= 100
-    assert any(line.startswith("Recommendation") for line in lines[-5:])
+    assert "encrypted variant" in lines[1] + lines[2]
 
 
 @pytest.mark.parametrize("notes", [0, 1, 2])
-def test_a_summary_shortened_to_fit_the_screen_keeps_the_grpc_row(notes):
-    quick = workloads.profile("quick").resolved({})
-    windows = [
-        window(one.name, 0, costs={"broker": 19.9}, workload=work, load=kind)
-        for work in quick.workloads
-        for one in quick.variants_of(work)
-        for kind in ("open", "closed")
-    ]
-    scenario = manifest(quick.variants)["scenario"] | {"titles": {"grpc-128": "gRPC 128 B"}}
-    skipped = {f"proxy-tls:{number}": f"{number} long " * 40 for number in range(notes)}
-    assert re.search(
-        r"\ngRPC 128 B .* edge ", str(of_windows(windows, scenario=scenario, skipped=skipped))
-    )
-
-
-@pytest.mark.parametrize("cell", ["-4 % ±23? s", "-14 % ±23? sp"])
-def test_wide_grpc_cells_do_not_truncate_the_default_workloads_names(cell):
-    titles = [workloads.workload(name).title for name in workloads.profile("quick").workloads]
-    rows = [[title, "653,000 f", cell, cell, "-82 % ±5 sp", "edge -93 % ±2 p"] for title in titles]
-    lines = words.aligned(words.Grid(["workload", "plaintext", *"abcd"], rows))
-    assert [line[: len(title)] for line, title in zip(lines[1:], titles, strict=True)] == titles
+def test_notes_do_not_push_a_default_runs_rows_off_the_screen(notes):
+    skipped = {f"proxy-tls:{number}": f"{number} long " * 20 for number in range(notes)}
+    found = default_run(skipped=skipped)
+    lines = str(found).splitlines()
+    assert len(lines) < 30
     assert max(map(len, lines)) <= 100
+    for name, *_ in (row for one in found.sections for row in one.grid.rows):
+        assert any(line.startswith(name) for line in lines)
 
 
 def test_a_report_prints_on_an_ascii_only_terminal(record):
@@ -215,16 +298,20 @@ def test_a_report_prints_on_an_ascii_only_terminal(record):
     assert (done.returncode, b"TLS at nginx" in done.stdout) == (0, True)
 
 
-def test_the_recommendation_interpolates_between_rates_names_ties_and_never_extrapolates(summary):
+def test_the_recommendation_interpolates_latency_between_the_offered_rates(summary):
     tls = next(one for one in budget.at_rate(summary, 15_000) if one.variant == "tls")
     assert (tls.p99_us, tls.cores) == pytest.approx((75, 0.075), rel=0.01)
-    assert budget.recommendation(summary, 14_000, 0.0001).endswith(
-        "TLS in the process (0.07 server cores) or mutual TLS in the process (0.07); no encrypted "
-        "variant is measurably cheaper. Server cores of others that meet it: plaintext (0.06). "
-        "Not met by TLS at nginx (p99 140 µs); TLS at HAProxy (p99 112 µs)."
-    )
-    assert "no encrypted variant is shown to meet it" in budget.recommendation(summary, 15e3, 7e-5)
-    assert budget.advice(summary, 200_000, 1).endswith("Measure again with --rate 200000.")
+    text = budget.recommendation(summary, 14_000, 0.0001)
+    assert text.startswith("Use TLS in the process, with or without client certificates.")
+    assert text.endswith("Ruled out: TLS at nginx (p99 140 µs); TLS at HAProxy (p99 112 µs).")
+    assert "No encrypted variant is shown to carry" in budget.recommendation(summary, 15e3, 7e-5)
+
+
+def test_a_rate_that_was_not_offered_is_judged_by_throughput_and_gets_no_latency(summary):
+    text = " ".join(budget.advice(summary, 150_000, 1).split())
+    assert "150,000 messages a second takes about 75 % of its capacity." in text
+    assert "Ruled out: TLS at nginx (reached 100,000/s)" in text
+    assert "For latency, measure with --rate 150000." in text
 
 
 def test_a_p99_whose_confidence_interval_spans_the_latency_budget_is_inconclusive():
@@ -234,19 +321,22 @@ def test_a_p99_whose_confidence_interval_spans_the_latency_budget_is_inconclusiv
         for name, cost, ms in (("tls", 4, 1 if block else 4), ("proxy-tls:nginx", 8, 2))
     ]
     sentence = of_windows(windows, p99_budget_s=0.005).recommendation
-    assert "p99 within 5.0 ms: TLS at nginx (0.40 server cores), the only encrypted" in sentence
+    assert sentence.startswith("Use TLS at nginx.")
+    assert "Its p99 stays within 5.0 ms." in sentence
     assert "Inconclusive for TLS in the process (p99 up to " in sentence
 
 
 def test_a_rate_above_every_variants_capacity_recommends_a_number_of_servers(tmp_path):
     path = swept(tmp_path / "run", {"tls": 5.0}, rates=[500_000])
     assert budget.recommendation(load(path).summary()).endswith(
-        "so plan for 3 or more. Not met by TLS in the process (overloaded)."
+        "so plan for 3 or more. Ruled out: TLS in the process (overloaded)."
     )
 
 
 def test_report_p99_applies_a_latency_budget_to_a_stored_run(record):
-    assert "p99 within 90 µs" in bench("report", record, "--p99", "90us", text=True).stdout
+    assert "within 90 µs" in " ".join(
+        bench("report", record, "--p99", "90us", text=True).stdout.split()
+    )
 
 
 def test_the_csv_has_a_row_per_variant_and_load_and_escapes_spreadsheet_formulas(summary, tmp_path):
@@ -257,6 +347,13 @@ def test_the_csv_has_a_row_per_variant_and_load_and_escapes_spreadsheet_formulas
     assert {row["label"][:5] for row in rows} == {"'=cmd"}
     tls = next(row for row in rows if (row["variant"], row["load"]) == ("tls", "closed"))
     assert float(tls["throughput_ratio"]) == pytest.approx(0.8, rel=0.02)
+
+
+def test_results_are_the_rows_of_the_csv_with_numbers_and_text_unchanged(record):
+    rows = results(load(record))
+    assert [tuple(row) for row in rows] == [export.COLUMNS] * 4 * len(SWEPT)
+    tls = next(row for row in rows if (row["variant"], row["load"]) == ("tls", "closed"))
+    assert (tls["label"][:4], tls["throughput_ratio"]) == ("=cmd", pytest.approx(0.8, rel=0.02))
 
 
 def test_figures_of_an_emulated_processor_are_not_published(tmp_path):

@@ -112,8 +112,8 @@ def test_every_messaging_pattern_runs_the_users_handler_on_the_users_payload(
 def test_a_rate_beyond_capacity_is_reported_as_overload_with_its_latency():
     runs = ztransport_bench.measure(handler="mine:slow", rate=5_000, **SHORT)
     found = ztransport_bench.answer(runs)
-    ((_, achieved, p50, *_),) = found.at_rate.rows
-    assert "!" in achieved
+    ((_, _, p50, *_),) = found.at_rate.rows
+    assert "overloaded" in found.at_rate.rows[0]
     assert found.table.rows[0][3] == "server"
     assert p50.endswith(("ms", " s"))
 

@@ -24,7 +24,6 @@ from ztransport_bench.host.processes import BenchError
 from ztransport_bench.plan import variants, workloads
 from ztransport_bench.plan.settings import Settings, profile_of
 from ztransport_bench.proxies import Tool, nginx
-from ztransport_bench.report import answer
 from ztransport_bench.run import calibration
 from ztransport_bench.run.calibration import Calibration
 from ztransport_bench.run.driver import Asked
@@ -162,12 +161,20 @@ def test_a_payload_folder_of_json_files_supplies_a_different_request_per_file():
         assert one.statuses["NOT_FOUND"] == pytest.approx(one.offered / 2, abs=4)
 
 
+def test_a_bad_file_of_a_payload_folder_is_named():
+    Path("mixed").mkdir()
+    for name, text in {"100.json": "{}", "17.json": '{"itme": 1}'}.items():
+        Path("mixed", name).write_text(text)
+    with pytest.raises(BenchError, match=r"mixed/17\.json does not fit"):
+        profile_of(Settings(servicer="service:register", **{**ORDER, "payload": "mixed"}))
+
+
 @pytest.mark.parametrize(
     ("settings", "message"),
     [
         ({"method": "shop.Orders/Nope", "descriptor_set": None}, "register: .*Nope.*UNIMPLEMENTED"),
         ({"descriptor_set": None}, "register: .*JSON needs --descriptor-set"),
-        ({"servicer": "mine:broken"}, "mine:broken: .*UNKNOWN .*boom"),
+        ({"servicer": "mine:broken"}, "mine:broken: .*UNKNOWN .*boom.*raised an exception$"),
         ({"servicer": "nowhere:register"}, "there is no module nowhere"),
         ({"method": "shop.Orders/Plaice"}, "no method .*did you mean shop.Orders/Place"),
         ({"method": "shop.Orders/Follow"}, "is a streaming method"),
@@ -241,4 +248,3 @@ def test_the_results_page_states_the_cpu_of_a_proxy_as_a_multiple_of_in_process_
     assert "at nginx 6.0 times as much (6.0 to 6.0), at the edge 10.0 times as much (" in section
     assert re.search(r"\| TLS at the edge .* -92 % ", section)
     assert "TLS at the edge: " in update_docs.grpc_chart(summary)
-    assert answer.of(summary).others.rows[0][-1].startswith("edge -92 %")

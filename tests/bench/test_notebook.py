@@ -1,6 +1,5 @@
 """The notebook opens the latest run, draws its charts, and recommends a variant for a budget."""
 
-import re
 import shutil
 from pathlib import Path
 
@@ -32,11 +31,21 @@ def test_the_notebook_summarises_the_latest_run_and_recommends_a_variant_for_a_l
     assert str(answer(load(latest))) in text
     assert "B: ../results/old" in text
     assert "at 15,000 messages/s" in text
-    assert re.search(r"300 µs: TLS in the process .* or mutual TLS in the", text.replace("\n", " "))
+    assert "Its p99 stays within 300 µs." in " ".join(text.split())
     assert sum("image/svg+xml" in one.get("data", {}) for one in outputs) == 3
 
 
-@pytest.mark.parametrize(("kind", "charts"), [("grpc", 4), ("target", 1)])
+def test_the_notebook_answers_for_the_published_default_run_without_edits(tmp_path):
+    (tmp_path / "bench").symlink_to(NOTEBOOK.parents[1] / "bench")
+    (tmp_path / "notebooks").mkdir()
+    notebook = nbformat.read(NOTEBOOK, as_version=4)
+    place = {"metadata": {"path": str(tmp_path / "notebooks")}}
+    NotebookClient(notebook, kernel_name="python3", timeout=300, resources=place).execute()
+    (advice,) = (cell for cell in notebook.cells if "budget.advice" in cell.source)
+    assert advice.outputs[0]["text"].startswith("Use TLS in the process")
+
+
+@pytest.mark.parametrize(("kind", "charts"), [("grpc", 3), ("target", 1)])
 def test_the_notebook_draws_the_applicable_charts_for_grpc_and_external_server_runs(
     kind, charts, tmp_path
 ):

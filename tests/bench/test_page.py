@@ -23,16 +23,19 @@ from ztransport_bench.analysis import statistics
 from ztransport_bench.analysis.record import Run, open_run
 from ztransport_bench.analysis.statistics import Scene, Summary
 from ztransport_bench.host.processes import BenchError
-from ztransport_bench.report import answer, figures, page
+from ztransport_bench.report import answer, charts, figures, page
 
 BLOCKS = 6
 CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser")
 LOOK = """() => {
+    document.querySelectorAll("details").forEach(one => one.open = true);
     const labels = [...document.querySelectorAll("svg text")];
     const ink = getComputedStyle(labels[0]);
     return {
         width: document.documentElement.scrollWidth,
-        table: document.querySelector("table").getBoundingClientRect().toJSON(),
+        chart: document.querySelector("svg").getBoundingClientRect().top,
+        cut: [...document.querySelectorAll(".table")]
+            .filter(one => one.scrollWidth > one.clientWidth).length,
         recommendation: document.querySelector(".recommendation").getBoundingClientRect().bottom,
         label_px: Math.min(...labels.map(one => parseFloat(getComputedStyle(one).fontSize)
             * Math.hypot(one.getScreenCTM().a, one.getScreenCTM().b))),
@@ -105,8 +108,8 @@ def test_the_page_has_its_charts_and_every_cell_of_the_verbose_tables(
     text: str, summary: Summary
 ) -> None:
     found = Reader(text)
-    assert found.tags["svg"] == 4
-    cells = set(re.findall(r"<td>(.*?)</td>", text))
+    assert found.tags["svg"] == 2
+    cells = set(re.findall(r"<td[^>]*>(.*?)</td>", text))
     for scene in summary.scenes:
         for grid in (report.cost_grid(scene), report.part_grid(scene)):
             assert {cell for row in grid.rows for cell in row} <= cells
@@ -258,17 +261,31 @@ def test_each_role_and_cost_part_has_a_distinct_colour_and_hatch() -> None:
         assert len({(colours[name], hatches[name]) for name in colours}) == len(colours)
 
 
-def test_the_page_opens_with_the_recommendation_and_the_terminals_table(text, summary):
+def test_the_page_has_the_recommendation_then_the_charts_then_the_tables(text, summary):
     body = text[text.index("<body>") :]
-    first = body[: body.index("</table>")]
-    assert re.search(r"</h1>\s*<p[^>]*>(.*?)</p>", first)[1] == answer.of(summary).recommendation
-    assert re.findall(r"<td>(.*?)</td>", first) == [
-        cell for row in answer.of(summary).table.rows for cell in row
-    ]
-    assert re.findall(r"<figcaption>(.*?)<", body)[:2] == [
-        "Throughput in closed loop",
-        "p99 latency",
-    ]
+    assert re.search(r"</h1>\s*<p[^>]*>(.*?)</p>", body)[1] == answer.of(summary).recommendation
+    captions = re.findall(r"<figcaption>(\w+)", body[: body.index("<table")])
+    assert captions == ["Throughput", "Latency"]
+
+
+def test_the_first_chart_shows_the_paired_interval_of_each_workload_and_main_variant(tmp_path):
+    summary = statistics.summarise(open_run(write_run(tmp_path / "run", blocks=BLOCKS)))
+    lines = panel_of(charts.overview(summary)).lines
+    assert {tuple(one.get_xdata()) for one in lines} - {(1, 1)} == {
+        (one.ratio.low, one.ratio.high)
+        for scene in summary.scenes
+        for name in ("tls", "mtls", "proxy-tls:haproxy")
+        if (one := scene.between(name, "plain", statistics.THROUGHPUT))
+    }
+
+
+def test_one_outlier_does_not_flatten_the_latency_chart():
+    slowest = {"plain": 200_000, "tls": 300_000, "mtls": 400_000_000}
+    windows = [window(name, latencies_ns=[10**5] * 980 + [ns] * 20) for name, ns in slowest.items()]
+    summary = statistics.summarise(Run(Path("made"), manifest(), windows))
+    panel = panel_of(charts.percentiles(answer.main_sweep(summary)))
+    assert panel.get_ylim()[1] < 5_000
+    assert "mutual TLS in the process reaches 400 ms" in panel.get_title("left")
 
 
 def test_a_label_and_a_title_are_escaped_and_never_parsed_as_markup(run):
@@ -283,19 +300,19 @@ def test_a_label_and_a_title_are_escaped_and_never_parsed_as_markup(run):
 
 
 @pytest.mark.skipif(CHROMIUM is None, reason="no chromium on PATH")
-@pytest.mark.parametrize(("scheme", "is_dark"), [("light", False), ("dark", True)])
-def test_the_page_can_be_read_on_a_phone(text, scheme, is_dark):
+@pytest.mark.parametrize(("width", "scheme"), [(390, "light"), (390, "dark"), (820, "light")])
+def test_the_page_is_legible_and_no_table_is_cut_off(text, width, scheme):
     flags = ["--disable-background-networking", "--disable-component-update"]
     with (
         sync_playwright() as driver,
         driver.chromium.launch(executable_path=CHROMIUM, args=flags) as browser,
     ):
-        tab = browser.new_page(viewport={"width": 390, "height": 844}, color_scheme=scheme)
+        tab = browser.new_page(viewport={"width": width, "height": 844}, color_scheme=scheme)
         tab.set_content(text)
         seen = tab.evaluate(LOOK)
-    assert seen["width"] <= 390
-    assert seen["table"]["right"] <= 390
-    assert seen["recommendation"] <= seen["table"]["top"] <= 844
+    assert seen["width"] <= width
+    assert seen["cut"] == 0
+    assert seen["recommendation"] <= seen["chart"] <= 844
     assert seen["label_px"] >= 9
     paper, ink = (int(re.search(r"\d+", seen[name])[0]) for name in ("paper", "ink"))
-    assert (paper < 64 and ink > 192) if is_dark else (paper > 192 and ink < 64)
+    assert (paper < 64 and ink > 192) if scheme == "dark" else (paper > 192 and ink < 64)

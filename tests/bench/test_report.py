@@ -43,6 +43,7 @@ TWINS = {"plain": 4.0, "plain-twin-1": 4.01, "plain-twin-2": 4.0}
 
 
 BEGIN = "Against plaintext, TLS in the process "
+ADVICE = "\nUse TLS in the process"
 
 
 def test_a_run_without_a_valid_pair_of_tls_and_plaintext_measurements_reports_no_comparison() -> (
@@ -169,7 +170,7 @@ def test_the_command_rebuilds_the_page_and_prints_the_tables(tmp_path: Path) -> 
     path = write_run(tmp_path / "run", blocks=6, workloads=WORKLOADS[:1])
     done = ztransport(path)
     assert (done.returncode, done.stderr) == (0, "")
-    assert BEGIN in done.stdout
+    assert ADVICE in done.stdout
     assert done.stdout.endswith(f"Page: {path / 'page.html'}\n")
     assert (path / "page.html").is_file()
 
@@ -194,7 +195,7 @@ def test_the_summary_is_printed_even_if_the_page_cannot_be_written(tmp_path: Pat
     done = ztransport(path)
     assert (done.returncode, len(done.stderr.splitlines())) == (2, 1)
     assert "page.html: Is a directory; the record is whole" in done.stderr
-    assert BEGIN in done.stdout
+    assert ADVICE in done.stdout
 
 
 @pytest.mark.slow

@@ -91,7 +91,7 @@ def test_external_servers_get_only_the_requested_rate_and_no_auth_token_is_recor
     )
     assert done.returncode == 0, done.stderr
     assert re.search(r"p50 vs direct +CPU\ndirect .* unknown\ntls .* unknown\n", done.stdout)
-    assert "Recommendation for 100 messages/s: met by direct (p50 " in done.stdout
+    assert "Use direct (p50 " in done.stdout
     runs = ztransport_bench.load("run")
     assert set(zip(runs["load"], runs["rate_asked"], strict=True)) == {("open", 100)}
     assert len(server.calls) <= 2 * 3 + 1.5 * 100 * 0.55 * runs.rows

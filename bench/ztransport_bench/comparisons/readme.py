@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from ztransport_bench import report
+from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis.record import Record
 from ztransport_bench.analysis.statistics import Summary
 from ztransport_bench.comparisons.contenders import protocol as works
@@ -12,8 +13,8 @@ from ztransport_bench.comparisons.contenders import rounds, tables
 from ztransport_bench.comparisons.contenders.plan import PEERS, TRIO, UVLOOP
 from ztransport_bench.comparisons.contenders.processes import SLEEP, TLS, Cell
 from ztransport_bench.comparisons.zeebe import plan as zeebe
-from ztransport_bench.report import claims
-from ztransport_bench.report.sweep import main_sweep
+from ztransport_bench.report import claims, words
+from ztransport_bench.report.sweep import MANY_CLIENTS, main_sweep, paired
 
 
 def request_rates(record: Record) -> str:
@@ -47,7 +48,16 @@ def rates_without_polling(record: Record) -> str:
 
 def proxy_cost(summary: Summary) -> str:
     """Return a sentence comparing in-process TLS with TLS at a proxy, or else with plaintext."""
-    return claims.sentences(main_sweep(summary), ())[:2][-1]
+    sweep = main_sweep(summary)
+    proxy = sweep.proxies[0]
+    found = paired(sweep.closed, st.TLS, proxy, st.THROUGHPUT) if proxy else None
+    if proxy is None or found is None or not found.is_resolved:
+        return claims.sentences(sweep, ())[:2][-1]
+    return (
+        f"With {'64 clients' if sweep.workload == MANY_CLIENTS else sweep.title}, TLS in the "
+        f"process serves {words.supported(found.ratio, 2)} times as many requests as "
+        f"{words.way(proxy)}{' on the same core' * sweep.proxy_shares_core}."
+    )
 
 
 def zeebe_rates(record: Record) -> str:

@@ -42,7 +42,7 @@ COMPARISONS = Path("docs/benchmarks/comparisons.md")
 GRPC_CHART = PAGE.with_name("grpc.svg")
 COSTS_CHART = PAGE.with_name("costs.svg")
 CONTENDERS_CHART = PAGE.with_name("contenders.svg")
-COSTS_TITLE = "Messages a second in plaintext, with TLS in the process and with TLS at a proxy"
+COSTS_TITLE = "Throughput with TLS in the process and at a proxy, compared with plaintext"
 CONTENDERS_TITLE = "Rates of ztransport and other Python transports in four workloads"
 
 
@@ -59,7 +59,6 @@ def section(record: Path, summary: Summary) -> str:
     lines = [
         *(f"![{COSTS_TITLE}]({COSTS_CHART.name})", ""),
         *("```text", str(found), "```", ""),
-        *(" ".join(found.sentences), ""),
         f"{_origin(summary)} The proxy is {', '.join(tools)}.",
         f"`ztransport bench report {record} --verbose` prints every table.",
     ]
@@ -70,7 +69,7 @@ def costs(record: Path, summary: Summary) -> str:
     """Build the README's throughput chart and caption, between their HTML marker comments."""
     found = answer.of(summary)
     lines = [f"![{COSTS_TITLE}]({COSTS_CHART})", ""]
-    caption = f"Workload: {main_sweep(summary).title}. {found.sentences[0]} {found.conditions}"
+    caption = f"{found.recommendation} {found.conditions}"
     return _marked("costs", record, [*lines, caption])
 
 
@@ -194,7 +193,8 @@ def _sections_of_run(record: Path, summary: Summary) -> list[tuple[Path, str]]:
 def _draw_run(summary: Summary) -> None:
     from ztransport_bench.report import charts
 
-    drawn = charts.svg(charts.throughput(main_sweep(summary)), "costs", COSTS_TITLE)
+    figure = charts.overview(summary) or charts.throughput(main_sweep(summary))
+    drawn = charts.svg(figure, "costs", COSTS_TITLE)
     COSTS_CHART.write_text(drawn.replace("currentColor", charts.INK), encoding="utf-8")
     if chart := grpc_chart(summary):
         GRPC_CHART.write_text(chart, encoding="utf-8")

@@ -6,12 +6,12 @@ import html
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from typing import NamedTuple
 
-from ztransport_bench.analysis import intervals
 from ztransport_bench.analysis import statistics as st
-from ztransport_bench.analysis.statistics import Summary
+from ztransport_bench.analysis.statistics import Scene, Summary
 from ztransport_bench.plan.variants import TWINS
-from ztransport_bench.report import budget, conditions, grids, words
+from ztransport_bench.report import budget, conditions, grids, overview, words
 from ztransport_bench.report.claims import sentences
 from ztransport_bench.report.sweep import Sweep, main_sweep, sweep_of
 from ztransport_bench.report.words import Grid
@@ -21,85 +21,76 @@ __all__ = ["Answer", "Sweep", "main_sweep", "of", "sentences", "sweep_of"]
 LINES_MAX = 29
 """The summary's height in lines. The command adds one with the HTML report's path, for 30 in all.
 """
-NOTES_MAX, RECOMMENDATION_LINES_MAX, ROWS_MIN = 4, 5, 6
+NOTES_MAX, PARAGRAPH_LINES_MAX, REMARK_LINES_MAX = 4, 5, 2
+TITLE = "What encryption costs on this machine"
 MORE = "More variants or workloads: see --verbose."
+OUTCOMES = ("failed", "unfinished", "rejected")
+
+
+class Section(NamedTuple):
+    """A table of the summary, and the sentence below it, if any."""
+
+    grid: Grid
+    remark: str = ""
 
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """A run's summary: tables of the main and the other workloads, and a recommendation."""
+    """A run's summary: the recommendation, then the tables that support it."""
 
     title: str
+    recommendation: str
+    sections: list[Section]
+    """The tables to show: a row for each workload if there are several, else for each variant."""
     table: Grid
+    """The main workload's throughput, with a row for each variant."""
     at_rate: Grid
+    """The main workload's latency, with a row for each variant."""
     others: Grid
+    """The throughput of all workloads; empty if there is only one."""
     sentences: list[str]
-    brief_sentences: list[str]
-    """A shorter form of `sentences` without the open-loop figures, which the table `at_rate`
-    already shows.
-    """
     caption: str
-    """Notes under the tables: the generator's share of the latency, and failed or rejected
-    messages.
-    """
+    """Notes under the tables: lost messages, and how far the figures can be trusted."""
     conditions: str
     notes: list[str]
-    recommendation: str
-
-    @property
-    def legend(self) -> str:
-        """The legend for the symbols in the tables, such as "!" for overloaded."""
-        return _legend(self.table, self.at_rate, self.others)
 
     def table_text(self) -> str:
-        """The tables of the main workload, with its title."""
-        return "\n".join(self._tables([self.table, self.at_rate]))
+        """The title and the tables."""
+        return "\n".join([words.shortened(self.title), *self._tables()]).rstrip()
 
     def __str__(self) -> str:
         """Format within `LINES_MAX` lines of `WIDTH` columns, leaving the rest to --verbose."""
-        layouts = list(self._layouts())
-        return "\n".join(next((one for one in layouts if len(one) <= LINES_MAX), layouts[-1]))
+        head = self._head(PARAGRAPH_LINES_MAX)
+        notes = [words.shortened(one, 2 * words.WIDTH) for one in self.notes[:NOTES_MAX]]
+        foot = [
+            *words.wrapped(self.caption, PARAGRAPH_LINES_MAX),
+            *words.wrapped(" ".join([self.conditions, *notes]), PARAGRAPH_LINES_MAX),
+        ]
+        lines = [*head, *self._tables(), *foot]
+        if len(lines) > LINES_MAX:
+            lines = list(filter(None, lines))
+        if (excess := len(lines) - LINES_MAX) > 0:
+            lines = list(filter(None, [*head, *self._tables(excess + 1), MORE, *foot]))
+        return "\n".join(lines)
 
     def _unabridged(self) -> str:
         """Format the whole summary, for a log that need not fit a screen."""
-        return "\n".join(next(self._layouts()))
+        foot = (self.caption, " ".join(self.sentences), " ".join([self.conditions, *self.notes]))
+        lines = [line for text in foot for line in words.wrapped(text)]
+        return "\n".join([*self._head(), *self._tables(), *lines])
 
-    def _layouts(self) -> Iterator[list[str]]:
-        """Yield candidate layouts as lists of lines, from the most complete to the shortest."""
-        main, brief = [self.table, self.at_rate], self.brief_sentences
-        short = [Grid(one.headers, one.rows[:ROWS_MIN]) for one in main]
-        grpc = Grid(self.others.headers, [one for one in self.others.rows if "gRPC" in one[0]])
-        with_others = [[*main, self.others], [*short, self.others], [*short, grpc]]
-        for tables in (*(one for one in with_others if one[-1].rows), main, short, short[:1]):
-            left_out = sum(len(one.rows) for one in (*main, self.others)) > sum(
-                len(one.rows) for one in tables
-            )
-            shorter = [self.sentences, brief, brief[:2], brief[1:2] or brief]
-            # The sentences only repeat the main table, so drop them entirely if that makes room for
-            # the table of other workloads.
-            for claims in (*shorter, *[[]] * (len(tables) > len(main))):
-                lines = [*self._tables(tables), *self._end(claims, [MORE] * left_out)]
-                yield lines
-                yield [line for line in lines if line]
+    def _head(self, lines_max: int | None = None) -> list[str]:
+        return [words.shortened(self.title), "", *words.wrapped(self.recommendation, lines_max), ""]
 
-    def _tables(self, tables: Sequence[Grid]) -> list[str]:
-        lines = [words.shortened(self.title)]
-        for table in (one for one in tables if one.rows):
-            lines += [*words.aligned(words.narrowed(table, grids.OPTIONAL)), ""]
-        return [*lines[: max(1, len(lines) - 1)], *words.wrapped(_legend(*tables))]
-
-    def _end(self, claims: Sequence[str], more: Sequence[str]) -> list[str]:
-        notes = self.notes[:NOTES_MAX]
-        width = words.WIDTH * (1 + (len(notes) < 3))
-        remarks = [self.conditions, *more, *(words.shortened(one, width) for one in notes)]
-        return [
-            *words.wrapped(self.caption),
-            "",
-            *words.wrapped(" ".join(claims)),
-            *words.wrapped(" ".join(remarks)),
-            "",
-            *words.wrapped(self.recommendation, RECOMMENDATION_LINES_MAX),
-        ]
+    def _tables(self, fewer: int = 0) -> Iterator[str]:
+        """Yield the tables' lines, with `fewer` rows taken from the ends of the longest ones."""
+        kept = [len(one.grid.rows) for one in self.sections]
+        for _ in range(fewer):
+            kept[kept.index(max(kept))] -= 1
+        for ((headers, rows), remark), count in zip(self.sections, kept, strict=True):
+            yield from words.aligned(words.narrowed(Grid(headers, rows[:count]), grids.OPTIONAL))
+            yield from words.wrapped(remark, REMARK_LINES_MAX)
+            yield ""
 
     def _repr_html_(self) -> str:
         return f"<pre>{html.escape(str(self))}</pre>"
@@ -110,46 +101,65 @@ def of(summary: Summary) -> Answer:
     sweep, label = main_sweep(summary), summary.manifest.get("label")
     # The most important variants come first, because a long table is truncated.
     variants = list(dict.fromkeys([*sweep.leading, *sweep.variants]))
-    title = f"{sweep.title}: capacity" if sweep.is_capacity else sweep.title
     without_controls = [one for one in variants if one not in TWINS or sweep.closed is None]
+    table = grids.throughput(sweep.closed, variants)
+    at_rate = grids.at_rate(sweep.stated, without_controls or variants)
+    scenes, claims = overview.closed_scenes(summary, sweep), sentences(sweep)
+    caption = list(_outcomes(summary, [*scenes, *filter(None, [sweep.stated])]))
+    if len(scenes) > 1:
+        title, others = TITLE, overview.throughput(scenes, sweep)
+        sections = [
+            Section(others, overview.generator_limits(scenes, sweep)),
+            Section(overview.added_cpu(scenes, sweep)),
+            Section(overview.latency(sweep)),
+        ]
+        caption += _precision(scenes[0])
+    else:
+        title, others = sweep.title + ": capacity" * sweep.is_capacity, Grid([], [])
+        sections = [Section(table), Section(at_rate)]
+        caption += [*_generator_delay(sweep), *(claims if sweep.has_targets else ())]
     return Answer(
         title=f"{label}: {title}" if label else title,
-        table=grids.throughput(sweep.closed, variants),
-        at_rate=grids.at_rate(sweep.stated, without_controls or variants),
-        others=grids.others(summary, sweep),
-        sentences=sentences(sweep),
-        brief_sentences=sentences(sweep, () if sweep.closed else (st.CPU,)),
-        caption=" ".join(_caption(sweep)),
+        recommendation=budget.recommendation(summary),
+        sections=[one for one in sections if one.grid.rows],
+        table=table,
+        at_rate=at_rate,
+        others=others,
+        sentences=claims,
+        caption=" ".join(caption),
         conditions=conditions.line(summary),
         notes=conditions.notes(summary),
-        recommendation=budget.recommendation(summary),
     )
 
 
-def _caption(sweep: Sweep) -> Iterator[str]:
-    first = sweep.stated.costs[0] if sweep.stated else None
-    if first and (delay := first.send_delay_us.get(0.5)) and (p50 := first.response_us[0.5]):
-        yield f"The load generator's own delay is {words.percent(delay / p50)} of the first p50."
-    rows = [one for scene in (sweep.closed, sweep.stated) if scene for one in scene.costs]
+def _outcomes(summary: Summary, shown: Sequence[Scene]) -> Iterator[str]:
+    """Count the lost and rejected messages of the `shown` results, and the failed ones of all."""
+    rows = [one for scene in shown for one in scene.costs]
     if counts := sum((Counter(one.statuses) for one in rows), Counter[str]()):
-        shown = words.statuses(dict(counts.most_common()), sum(one.offered for one in rows))
-        yield f"Statuses other than OK: {shown}."
-    if rows and not any(one.rejected or one.failed or one.unfinished for one in rows):
+        named = words.statuses(dict(counts.most_common()), sum(one.offered for one in rows))
+        yield f"Statuses other than OK: {named}."
+    lost = {name: Counter[str]() for name in OUTCOMES}
+    for scene in summary.scenes:
+        for name in OUTCOMES if any(scene is one for one in shown) else OUTCOMES[:1]:
+            lost[name] += Counter(
+                {words.way(one.variant): getattr(one, name) for one in scene.costs}
+            )
+    for name, own in lost.items():
+        if own:
+            named = "; ".join(f"{count:,} with {way}" for way, count in own.items())
+            yield f"{name.capitalize()}: {named}."
+    if rows and not any(lost.values()):
         yield "None rejected, failed or unfinished."
 
 
-def _legend(*tables: Grid) -> str:
-    cells = [cell for table in tables for row in table.rows for cell in row[1:]]
-    meanings = {
-        "tie": f"within ±{100 * intervals.TIE_SHARE:.0f} %",
-        "?": intervals.INCONCLUSIVE,
-        **words.MARKS,
-    }
-    parts = [f"{mark} = {text}" for mark, text in meanings.items() if mark in "".join(cells)]
-    others = (cell for table in tables[2:] for row in table.rows for cell in row[1:])
-    endings = "".join(cell.rpartition(" ")[2] for cell in others)
-    if limits := [
-        f"{letter} = {name}" for name, letter in words.LIMITS.items() if letter in endings
-    ]:
-        parts.append(f"limited by {', '.join(limits)}")
-    return "; ".join(parts)
+def _precision(scene: Scene) -> Iterator[str]:
+    if any(one.ratio.has_verdict for one in scene.comparisons):
+        yield "Changes are from plaintext, ± their 95 % interval."
+    if control := scene.between(st.TWIN_1, st.PLAIN, st.THROUGHPUT):
+        yield f"Two identical servers differed by {words.percent(control.ratio.median - 1)}."
+
+
+def _generator_delay(sweep: Sweep) -> Iterator[str]:
+    first = sweep.stated.costs[0] if sweep.stated else None
+    if first and (delay := first.send_delay_us.get(0.5)) and (p50 := first.response_us[0.5]):
+        yield f"The load generator's own delay is {words.percent(delay / p50)} of the first p50."

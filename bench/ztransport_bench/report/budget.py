@@ -1,7 +1,8 @@
-"""The recommendation: which variants sustain a rate within a latency budget, most cheaply.
+"""The recommendation: which encrypted variant carries a rate within a latency budget, and why.
 
-Decisions use confidence intervals, never point estimates. A variant meets the budget if its p99's
-whole interval does, and is cheapest only if its server cores' interval overlaps no other.
+A variant that fails, is overloaded or saturates its core is never offered. It meets a budget only
+if the whole interval of its p99 does. Among the rest, the paired comparison of the server side's
+CPU time decides. TLS and mutual TLS in the process are one answer.
 """
 
 from __future__ import annotations
@@ -12,16 +13,21 @@ from dataclasses import dataclass
 
 import numpy as np
 
+from ztransport_bench.analysis import intervals, metrics, validity
 from ztransport_bench.analysis import statistics as st
-from ztransport_bench.analysis.statistics import Costs, Scene, Summary
-from ztransport_bench.plan.variants import TWINS, VARIANTS
+from ztransport_bench.analysis.statistics import Comparison, Costs, Summary
+from ztransport_bench.plan.variants import EDGE, TWINS, VARIANTS
 from ztransport_bench.report import words
-from ztransport_bench.report.sweep import Sweep, main_sweep
+from ztransport_bench.report.sweep import MANY_CLIENTS, Sweep, main_sweep, paired
 from ztransport_bench.report.words import Grid
 
 __all__ = ["Point", "advice", "at_rate", "recommendation"]
 
 MEETS, UNSURE, MISSES = "within", "inconclusive", "over"
+FAILED, OVERLOADED, SATURATED = "messages failed", "overloaded", "saturated"
+IN_PROCESS = (st.TLS, st.MTLS)
+TIMES_MIN = 1.5
+"""From this ratio on, a sentence says "times as many" instead of a percentage."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,16 +38,13 @@ class Point:
     """
 
     variant: str
-    marks: str
     fault: str | None
-    p50_us: float
-    p99_us: float
-    p99_low_us: float
-    p99_high_us: float
-    cores: float
-    server_cores: float
-    server_low: float
-    server_high: float
+    p50_us: float = math.nan
+    p99_us: float = math.nan
+    p99_low_us: float = math.nan
+    p99_high_us: float = math.nan
+    cores: float = math.nan
+    server_cores: float = math.nan
 
     @property
     def is_encrypted(self) -> bool:
@@ -68,116 +71,207 @@ def at_rate(summary: Summary, rate: float) -> list[Point]:
     for variant in (one for one in sweep.variants if one not in TWINS):
         low, high = (scene.of(variant) for scene in ends)
         if low and high:
-            columns = zip(_figures(ends[0], low), _figures(ends[1], high), strict=True)
+            columns = zip(_figures(low), _figures(high), strict=True)
             rates = [one.rate or 0 for one in ends]
             figures = (float(np.interp(rate, rates, two)) for two in columns)
-            points.append(Point(variant, words.marks(high), _fault(sweep, high, rate), *figures))
+            has_failed = _has_failed(summary, variant, rates[-1])
+            points.append(
+                Point(variant, FAILED if has_failed else _fault(sweep, high, rate), *figures)
+            )
     return points
 
 
-def _figures(scene: Scene, costs: Costs) -> list[float]:
+def _figures(costs: Costs) -> list[float]:
     """Return the numeric fields of a `Point`, in order, for one measured rate."""
-    p99, server = costs.p99_us, costs.server_cores
-    # For the uncertainty of CPU use, take the interval of the paired ratio to plaintext. The
-    # interval of the variant's absolute CPU time also includes the drift of the machine's speed.
-    paired = scene.between(costs.variant, st.PLAIN, st.SERVER_CPU)
-    cpu = paired.ratio if paired else costs.server_cpu_us
+    p99 = costs.p99_us
     figures = [
         *(costs.response_us[0.5], costs.response_us[0.99]),
         *((p99.low, p99.high) if p99 and p99.has_verdict else (None, None)),
-        *(costs.cores, server),
-        *(
-            (server * cpu.low / cpu.median, server * cpu.high / cpu.median)
-            if server and cpu and cpu.has_verdict
-            else (None, None)
-        ),
+        *(costs.cores, costs.server_cores),
     ]
     return [math.nan if one is None else one for one in figures]
 
 
+def _has_failed(summary: Summary, variant: str, rate: float) -> bool:
+    """Whether a variant lost messages in any workload, other than at rates above `rate`."""
+    return any(
+        costs.failed or not costs.completed or (costs.unfinished and scene.rate is None)
+        for scene in summary.scenes
+        if (scene.rate or 0) <= rate and (costs := scene.of(variant))
+    )
+
+
 def _fault(sweep: Sweep, costs: Costs, rate: float) -> str | None:
-    if costs.failed or not costs.completed:
-        return "messages failed"
     # Also compare with the closed-loop capacity: a rate just above it builds a backlog too slowly
     # to show in one short measurement.
     capacity = sweep.throughput(costs.variant) if sweep.is_capacity else None
     if costs.is_overloaded or costs.unfinished or (capacity and rate > capacity):
-        return "overloaded"
-    return None
+        return OVERLOADED
+    return SATURATED if costs.server_is_saturated else None
+
+
+def _by_throughput(summary: Summary, rate: float) -> list[Point]:
+    """Judge the variants at a rate that was not offered, by their throughput alone."""
+    sweep, points = main_sweep(summary), []
+    for variant in (one for one in sweep.variants if one not in TWINS):
+        if _has_failed(summary, variant, rate):
+            points.append(Point(variant, FAILED))
+        elif most := sweep.throughput(variant):
+            is_full = rate >= validity.SATURATED_SHARE * most
+            points.append(Point(variant, f"reached {words.count(most)}/s" if is_full else None))
+    return points
 
 
 def recommendation(summary: Summary, rate: float | None = None, p99_s: float | None = None) -> str:
     """Recommend a variant for a rate and p99 budget; by default those of the run."""
     sweep = main_sweep(summary)
     p99_s = p99_s or summary.manifest.get("p99_budget_s")
-    rate = rate or (sweep.stated.rate if sweep.stated else None)
-    if rate is None or not (points := at_rate(summary, rate)):
-        return "Recommendation: none, as no rate was offered. Measure with --rate."
-    within = f" with p99 within {words.duration(1e6 * p99_s)}" if p99_s else ""
-    opening = f"Recommendation for {rate:,.0f} messages/s{within}:"
+    rate = rate or (sweep.stated.rate if sweep.stated else None) or 0.0
+    unmeasured = []
+    if not (points := at_rate(summary, rate)):
+        points = _by_throughput(summary, rate)
+        option = f"--rate {rate:.0f}" if rate else "--rate"
+        unmeasured, p99_s = [f"For latency, measure with {option}."], None
+    if not points:
+        return " ".join(["No recommendation: too little was measured.", *unmeasured])
+    load = f"{rate:,.0f} {sweep.noun} a second" if rate else "the load"
+    load += f" with p99 within {words.duration(1e6 * p99_s)}" if p99_s else ""
+    offered = [one for one in points if one.is_encrypted or sweep.has_targets]
+    able = [one for one in offered if one.judged(p99_s) == MEETS]
     if sweep.has_targets:
-        return " ".join([opening, *_of_targets(points, p99_s), *_rejections(sweep)])
-    cheapest = _cheapest([one for one in points if one.is_encrypted and one.judged(p99_s) == MEETS])
-    others = [one for one in points if one not in cheapest]
-    choice = _choice(cheapest, points, p99_s) if cheapest else _no_choice(sweep, points, rate)
-    return " ".join([opening, choice, *_others(others, p99_s), *_rejections(sweep)])
+        choice = [_of_targets(sweep, able, rate, load)]
+    elif able:
+        choice = list(_choice(sweep, [one.variant for one in able], rate, p99_s))
+    else:
+        choice = [_no_choice(sweep, offered, rate, load)]
+    return " ".join([*choice, *_others(offered, p99_s), *_rejections(sweep), *unmeasured])
 
 
-def _of_targets(points: Sequence[Point], p99_s: float | None) -> Iterator[str]:
-    """Name the external endpoints that meet the p99 budget.
-
-    None is called cheapest, because their CPU use is unknown.
-    """
-    met = [one for one in points if one.judged(p99_s) == MEETS]
-    named = [f"{words.way(one.variant)} (p50 {words.duration(one.p50_us)})" for one in met]
-    yield f"met by {'; '.join(named)}." if met else "no target is shown to meet it."
-    yield from _others([one for one in points if one not in met], p99_s)
-
-
-def _cheapest(points: Sequence[Point]) -> list[Point]:
-    """Return the variant that needs the fewest server cores, and any not measurably costlier."""
-    best = min(points, key=lambda one: one.server_cores, default=None)
-    return [one for one in points if best and not one.server_low > best.server_high]
+def _of_targets(sweep: Sweep, able: Sequence[Point], rate: float, load: str) -> str:
+    """Name the external endpoints that meet the budget. Their CPU use is unknown."""
+    named = []
+    for one in able:
+        p50 = None if math.isnan(one.p50_us) else f"p50 {words.duration(one.p50_us)}"
+        facts = ", ".join(filter(None, (p50, _share(sweep, one.variant, rate))))
+        named.append(words.way(one.variant) + f" ({facts})" * bool(facts))
+    if not named:
+        return f"No target is shown to carry {load}."
+    return f"Use {' or '.join(named)}: {'each' if named[1:] else 'it'} carries {load}."
 
 
-def _choice(cheapest: Sequence[Point], points: Sequence[Point], p99_s: float | None) -> str:
-    first, *others = cheapest
-    named = [f"{words.way(first.variant)} ({first.server_cores:.2f} server cores)"]
-    named += [f"{words.way(one.variant)} ({one.server_cores:.2f})" for one in others]
-    if others:
-        return f"{' or '.join(named)}; no encrypted variant is measurably cheaper."
-    rivals = sum(one.is_encrypted and one.judged(p99_s) == MEETS for one in points) > 1
-    return f"{named[0]}, the {'cheapest' if rivals else 'only'} encrypted variant that meets it."
+def _choice(sweep: Sweep, able: list[str], rate: float, p99_s: float | None) -> Iterator[str]:
+    """Name the cheapest of the `able` variants and those as cheap, then the reasons."""
+    has_both = set(IN_PROCESS) <= set(able)
+    answers = [one for one in able if not (has_both and one == st.MTLS)]
+    cheapest = [one for one in answers if not any(_costs_more(sweep, one, own) for own in answers)]
+    first, *equals = cheapest or answers
+    names = " or ".join(map(words.way, (first, *equals)))
+    if equals and not _has_verdicts(sweep):
+        yield f"Too few repetitions to choose between {names}."
+        return
+    if equals:
+        yield f"Use {names}: this run shows no difference in their server CPU time."
+    elif has_both and first == st.TLS:
+        yield f"Use {names}, with or without client certificates."
+    else:
+        yield f"Use {names}."
+    yield from _reasons(sweep, first, words.way(first) if equals else "it")
+    if share := _share(sweep, first, rate):
+        yield f"A load of {rate:,.0f} {sweep.noun} a second takes {share}."
+    elif rate:
+        yield f"It carries {rate:,.0f} {sweep.noun} a second."
+    if p99_s:
+        yield f"Its p99 stays within {words.duration(1e6 * p99_s)}."
 
 
-def _no_choice(sweep: Sweep, points: Sequence[Point], rate: float) -> str:
-    if not (encrypted := [one for one in points if one.is_encrypted]):
-        return "no encrypted variant was measured."
+def _has_verdicts(sweep: Sweep) -> bool:
+    scenes = filter(None, (sweep.closed, sweep.stated))
+    return any(one.ratio.has_verdict for scene in scenes for one in scene.comparisons)
+
+
+def _costs_more(sweep: Sweep, own: str, other: str) -> bool:
+    """Whether the paired comparison shows that `own` needs more CPU on the server's side."""
+    found = _difference(sweep, own, other) if own != other else None
+    return found is not None and found.ratio.median > 1
+
+
+def _difference(sweep: Sweep, own: str, other: str) -> Comparison | None:
+    """Return a significant ratio of server CPU time: at the stated rate, or else in closed loop."""
+    found = (paired(one, own, other, st.SERVER_CPU) for one in (sweep.stated, sweep.closed))
+    return next((one for one in found if one and one.finding == intervals.DIFFERENCE), None)
+
+
+def _reasons(sweep: Sweep, chosen: str, subject: str) -> Iterator[str]:
+    """Compare the chosen variant with its main alternative and with plaintext."""
+    proxy = sweep.proxies[0] or sweep.proxies[1]
+    rival = (proxy or sweep.best(EDGE)) if chosen in IN_PROCESS else sweep.best(st.TLS)
+    phrases = [
+        one for other in (rival, st.PLAIN) if other and (one := _against(sweep, chosen, other))
+    ]
+    if phrases[1:] and phrases[0].split()[0] == phrases[1].split()[0]:
+        phrases[1] = phrases[1].partition(" ")[2]  # the same verb
+    if phrases:
+        text = f"{subject} {', and '.join(phrases)}."
+        has_clients = sweep.workload == MANY_CLIENTS
+        yield f"With 64 clients {text}" if has_clients else text[0].upper() + text[1:]
+
+
+def _against(sweep: Sweep, own: str, other: str) -> str | None:
+    """Phrase a significant difference in throughput, or else in CPU time."""
+    is_shared = other not in (st.PLAIN, *IN_PROCESS) and sweep.proxy_shares_core
+    name = words.way(other) + " on the same core" * is_shared
+    found = paired(sweep.closed, own, other, st.THROUGHPUT)
+    is_cheaper = other != st.PLAIN and _costs_more(sweep, other, own)
+    # A proxy on a core of its own may carry more and yet cost more, which is then the reason.
+    if (
+        found
+        and found.finding == intervals.DIFFERENCE
+        and not (is_cheaper and found.ratio.median < 1)
+    ):
+        ratio = found.ratio.median
+        if ratio >= TIMES_MIN:
+            return f"serves {words.supported(found.ratio, 2)} times as many {sweep.noun} as {name}"
+        change = words.signed(ratio)[1:]
+        return f"serves {change} {'more' if ratio > 1 else 'fewer'} {sweep.noun} than {name}"
+    if cpu := _difference(sweep, own, other):
+        change = words.signed(cpu.ratio.median)[1:]
+        return f"needs {change} {'more' if cpu.ratio.median > 1 else 'less'} server CPU than {name}"
+    return None
+
+
+def _share(sweep: Sweep, variant: str, rate: float) -> str | None:
+    """Phrase the share of a variant's capacity that a rate takes; None if that is unknown."""
+    costs, most = sweep.in_closed_loop(variant), sweep.throughput(variant)
+    if not costs or not most or not 0 < rate <= most:
+        return None
+    # Unless the server's side was the bottleneck, its capacity exceeds the measured throughput.
+    is_bound = any(one in str(costs.limited_by) for one in (metrics.GENERATOR, metrics.IN_FLIGHT))
+    if (percent := 100 * rate / most) < 1:
+        return "under 1 % of its capacity"
+    return f"{'at most' if is_bound else 'about'} {percent:.0f} % of its capacity"
+
+
+def _no_choice(sweep: Sweep, encrypted: Sequence[Point], rate: float, load: str) -> str:
+    if not encrypted:
+        return "No recommendation: no encrypted variant was measured."
     best = max(encrypted, key=lambda one: sweep.throughput(one.variant) or 0)
     capacity = sweep.throughput(best.variant)
     if not capacity or capacity >= rate or not all(one.fault for one in encrypted):
-        return "no encrypted variant is shown to meet it."
+        return f"No encrypted variant is shown to carry {load}."
     return (
-        f"no encrypted variant carries it. One server with {words.way(best.variant)} reached "
+        f"No encrypted variant carries {load}. One server with {words.way(best.variant)} reached "
         f"{words.count(capacity)}/s, so plan for {math.ceil(rate / capacity):,} or more."
     )
 
 
 def _others(points: Sequence[Point], p99_s: float | None) -> Iterator[str]:
-    openings = {
-        MEETS: "Server cores of others that meet it:",
-        UNSURE: "Inconclusive for",
-        MISSES: "Not met by",
-    }
-    for status, opening in openings.items():
+    for status, opening in ((UNSURE, "Inconclusive for"), (MISSES, "Ruled out:")):
         own = [one for one in points if one.judged(p99_s) == status]
         if named := [f"{words.way(one.variant)} ({_why(one, status)})" for one in own]:
             yield f"{opening} {'; '.join(named)}."
 
 
 def _why(point: Point, status: str) -> str:
-    if status == MEETS:
-        return f"{point.server_cores:.2f}"
     if point.fault or math.isnan(point.p99_high_us):
         return point.fault or "too few samples for p99"
     if status == MISSES:
@@ -192,22 +286,19 @@ def _rejections(sweep: Sweep) -> Iterator[str]:
 
 
 def advice(summary: Summary, rate: float, p99_ms: float) -> str:
-    """Format all variants' figures at a rate as a table, followed by the recommendation."""
-    if not (points := at_rate(summary, rate)):
-        rates = ", ".join(words.count(one.rate) for one in main_sweep(summary).rates)
-        return (
-            f"There is no p99 at {rate:,.0f} messages/s; the measured rates are {rates or 'none'}. "
-            f"Measure again with --rate {rate:.0f}."
-        )
+    """Format the recommendation for a rate, followed by all variants' figures at that rate."""
+    sweep = main_sweep(summary)
     rows = [
         [
             words.way(one.variant),
+            (_share(sweep, one.variant, rate) or words.UNKNOWN).removesuffix(" of its capacity"),
             *map(words.duration, (one.p50_us, one.p99_us, one.p99_high_us)),
-            ("unknown" if math.isnan(one.server_cores) else f"{one.server_cores:.2f}") + one.marks,
+            "unknown" if math.isnan(one.server_cores) else f"{one.server_cores:.2f}",
             one.fault or one.judged(p99_ms / 1e3),
         ]
-        for one in points
+        for one in at_rate(summary, rate) or _by_throughput(summary, rate)
     ]
-    headers = [f"at {rate:,.0f} messages/s", "p50", "p99", "up to", "server cores", "budget"]
+    headers = [f"at {rate:,.0f} messages/s", "of capacity", "p50", "p99", "up to", "server cores"]
+    table = words.narrowed(Grid([*headers, "budget"], rows), ["server cores"])
     chosen = words.wrapped(recommendation(summary, rate, p99_ms / 1e3))
-    return "\n".join([*words.aligned(Grid(headers, rows)), "", *chosen])
+    return "\n".join([*chosen, "", *words.aligned(table)])

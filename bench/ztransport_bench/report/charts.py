@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from statistics import median_low
 from typing import Any
 
 import matplotlib as mpl
@@ -12,13 +13,19 @@ from matplotlib.ticker import EngFormatter, FixedLocator, FuncFormatter, LogLoca
 
 from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis.intervals import Estimate
-from ztransport_bench.analysis.statistics import Costs, Scene
+from ztransport_bench.analysis.statistics import Comparison, Costs, Scene, Summary
+from ztransport_bench.plan.variants import TWINS
 from ztransport_bench.report import style, words
-from ztransport_bench.report.sweep import Sweep
+from ztransport_bench.report.overview import closed_scenes, is_generator_bound
+from ztransport_bench.report.sweep import Sweep, main_sweep
 
-__all__ = ["cores", "cpu_per_call", "latency", "svg", "throughput"]
+__all__ = ["cores", "cpu_per_call", "latency", "overview", "percentiles", "svg", "throughput"]
 
 WIDTH_INCHES, ROW_INCHES, PLOT_INCHES = 4.6, 0.42, 2.7
+BAR_INCHES, HEADING_BARS, HEADING_CHARACTERS_MAX = 0.19, 2.1, 54
+SHARES = (0.5, 0.9, 0.99, 0.999)
+OUTLIER_FACTOR = 10
+"""A latency axis ends at this multiple of the variants' typical worst value."""
 INK, GRID = "#777777", "#88888840"
 """Greys that are legible on both light and dark backgrounds, as in notebooks."""
 STYLE = {
@@ -30,6 +37,103 @@ STYLE = {
     **dict.fromkeys(("text.color", "axes.labelcolor", "axes.edgecolor"), INK),
     **dict.fromkeys(("xtick.color", "ytick.color"), INK),
 }
+
+Curves = Mapping[str, Sequence[tuple[float, float, str]]]
+"""Each variant's points: x, y, and its overload or saturation there, if any."""
+
+
+def overview(summary: Summary) -> Figure | None:
+    """Plot every workload's throughput as a share of the baseline's, with the paired intervals.
+
+    Returns None if no variant can be compared with the baseline.
+    """
+    sweep = main_sweep(summary)
+    scenes = closed_scenes(summary, sweep)
+    variants = sweep.columns if len(scenes) > 1 else sweep.variants
+    groups = [
+        (scene, own)
+        for scene in scenes
+        if (
+            own := [
+                one
+                for name in variants
+                if (one := scene.between(name, scene.baseline, st.THROUGHPUT))
+            ]
+        )
+    ]
+    if not groups:
+        return None
+    bars = sum(HEADING_BARS + len(own) + 0.5 for _, own in groups)
+    with mpl.rc_context(STYLE):
+        figure = Figure((WIDTH_INCHES, 0.55 + BAR_INCHES * bars), layout="constrained")
+        panel, place = figure.subplots(), 0.0
+        for scene, own in groups:
+            _draw_workload(panel, place, scene, own)
+            place += HEADING_BARS + len(own) + 0.5
+        ratios = [one.ratio for _, own in groups for one in own]
+        most = max(1.0, *(one.high if one.has_verdict else one.median for one in ratios))
+        panel.set(xlim=(-0.85 * most, 1.45 * most), ylim=(place, -0.2), yticks=[])
+        panel.set_xticks([0, 0.5, 1] if most < 1.5 else [0, 1])
+        panel.xaxis.set_major_formatter(FuncFormatter(lambda share, _: f"{100 * share:.0f} %"))
+        panel.spines["left"].set_visible(False)
+        panel.spines["bottom"].set_bounds(0, most)
+        baseline = words.shortened(words.way(groups[0][0].baseline), 16)
+        panel.set_xlabel(f"share of {baseline}'s throughput, with 95 % intervals", fontsize=9)
+    return figure
+
+
+def _draw_workload(panel: Axes, top: float, scene: Scene, changes: Sequence[Comparison]) -> None:
+    """Draw a workload's title at `top`, and below it a bar for each change from the baseline."""
+    edges, base = panel.get_yaxis_transform(), scene.of(scene.baseline)
+    rate = f"{words.way(scene.baseline)}: {words.supported(base and base.throughput)} a second"
+    rate += ", limited by the load generator" * is_generator_bound(scene, scene.baseline)
+    text: dict[str, Any] = {"va": "center", "fontsize": 9, "in_layout": False}
+    title = words.shortened(scene.title, HEADING_CHARACTERS_MAX)
+    panel.text(0, top + 0.3, title, transform=edges, weight="bold", **text)
+    panel.text(0, top + 1.2, words.shortened(rate, 64), transform=edges, **text)
+    first = top + HEADING_BARS + 0.2
+    panel.plot([1, 1], [first - 0.5, first + len(changes) - 0.5], ":", color=INK, linewidth=1)
+    for number, one in enumerate(changes):
+        place, ratio = first + number, one.ratio
+        panel.barh(place, ratio.median, 0.7, color=_colour(one.over))
+        if ratio.has_verdict:
+            panel.plot([ratio.low, ratio.high], [place] * 2, color=INK, linewidth=1.5)
+        name = words.shortened(words.brief_way(one.over), 24)
+        panel.text(-0.03, place, name, ha="right", **text)
+        panel.text(1, place, words.brief_change(one), transform=edges, ha="right", **text)
+
+
+def percentiles(sweep: Sweep) -> Figure:
+    """Plot each variant's latency by percentile, at the rate that the summary states."""
+    rows = [one for one in (sweep.stated.costs if sweep.stated else ()) if one.variant not in TWINS]
+    curves = {
+        one.variant: [
+            (place, us, "") for place, share in enumerate(SHARES) if (us := one.response_us[share])
+        ]
+        for one in rows
+    }
+    with mpl.rc_context(STYLE):
+        figure, panel = _curves(curves)
+        panel.set_xticks(range(len(SHARES)), [f"p{100 * one:g}" for one in SHARES])
+        _latency_axis(panel, curves, "latency")
+    return figure
+
+
+def _latency_axis(panel: Axes, curves: Curves, label: str) -> None:
+    """Make the y axis logarithmic, and end it below outliers, which get a label at its top."""
+    panel.set_ylabel(label)
+    if not (times := [[us for _, us, _ in own] for own in curves.values() if own]):
+        return
+    low, worst = min(map(min, times)), sorted(map(max, times))
+    high = min(worst[-1], OUTLIER_FACTOR * median_low(worst))
+    panel.set_yscale("log")
+    panel.set_ylim(low / 1.3, high * 1.3)
+    panel.yaxis.set_major_locator(LogLocator(subs=(1,) if high > 300 * low else (1, 2, 5)))
+    panel.yaxis.set_minor_locator(NullLocator())
+    panel.yaxis.set_major_formatter(FuncFormatter(lambda us, _: words.duration(us)))
+    beyond = [(name, own[-1]) for name, own in curves.items() if own and own[-1][1] > high * 1.3]
+    notes = (f"{words.way(name)} reaches {words.duration(us)}" for name, (_, us, _) in beyond)
+    panel.set_title("\n".join(notes), fontsize=9)
 
 
 def throughput(sweep: Sweep, most: float | None = None) -> Figure:
@@ -89,32 +193,26 @@ def latency(sweep: Sweep, share: float = 0.99) -> Figure:
             label,
         )
     with mpl.rc_context(STYLE):
-        figure, panel = _against_rate(sweep, lambda costs: costs.response_us[share])
-        if panel.lines:
-            panel.set_yscale("log")
-            low, high = panel.get_ylim()
-            panel.set_ylim(low / 1.3, high * 1.3)
-            panel.yaxis.set_major_locator(LogLocator(subs=(1,) if high > 300 * low else (1, 2, 5)))
-            panel.yaxis.set_minor_locator(NullLocator())
-            panel.yaxis.set_major_formatter(FuncFormatter(lambda us, _: words.duration(us)))
-        panel.set_ylabel(f"p{100 * share:g} latency")
+        curves = _by_rate(sweep, lambda costs: costs.response_us[share])
+        figure, panel = _against_rate(sweep, curves)
+        _latency_axis(panel, curves, f"p{100 * share:g} latency")
     return figure
 
 
 def cores(sweep: Sweep) -> Figure:
-    """The cores that all processes use, against the offered rate; at a single rate as bars."""
+    """The cores that the server's side uses, against the offered rate; at a single rate as bars."""
     if len(sweep.rates) == 1:
-        label = f"cores at {sweep.rates[0].rate:,.0f} messages/s"
+        label = f"server cores at {sweep.rates[0].rate:,.0f} messages/s"
         return _bars(sweep.rates[0], _cores, "{:.2f}".format, label)
     with mpl.rc_context(STYLE):
-        figure, panel = _against_rate(sweep, lambda costs: costs.cores)
-        panel.set(ylabel="cores", ylim=(0, None))
+        figure, panel = _against_rate(sweep, _by_rate(sweep, lambda costs: costs.server_cores))
+        panel.set(ylabel="server cores", ylim=(0, None))
     return figure
 
 
 def _cores(costs: Costs) -> Estimate | None:
-    cpu = costs.cpu_us
-    return cpu.scaled(costs.cores / cpu.median) if cpu and costs.cores else None
+    cpu, used = costs.server_cpu_us, costs.server_cores
+    return cpu.scaled(used / cpu.median) if cpu and used else None
 
 
 def svg(figure: Figure, name: str, described: str) -> str:
@@ -123,19 +221,35 @@ def svg(figure: Figure, name: str, described: str) -> str:
         return style.svg(figure, name, described).replace(INK, "currentColor")
 
 
-def _against_rate(sweep: Sweep, value: Callable[[Costs], float | None]) -> tuple[Figure, Axes]:
-    variants = [one for one in sweep.variants if one not in (st.TWIN_1, st.TWIN_2)]
-    height = PLOT_INCHES + 0.11 * len(variants)
-    figure = Figure((WIDTH_INCHES, height), layout="constrained")
-    panel = figure.subplots()
-    for variant in variants:
-        rows = [(scene.rate or 0, costs) for scene in sweep.rates if (costs := scene.of(variant))]
-        _line(panel, variant, [(x, y, words.marks(one)) for x, one in rows if (y := value(one))])
+def _by_rate(sweep: Sweep, value: Callable[[Costs], float | None]) -> Curves:
+    return {
+        variant: [
+            (scene.rate or 0, y, words.state(costs))
+            for scene in sweep.rates
+            if (costs := scene.of(variant)) and (y := value(costs))
+        ]
+        for variant in sweep.variants
+        if variant not in TWINS
+    }
+
+
+def _against_rate(sweep: Sweep, curves: Curves) -> tuple[Figure, Axes]:
+    figure, panel = _curves(curves)
     if panel.lines:
         panel.set_xscale("log")
         panel.xaxis.set_major_locator(FixedLocator([scene.rate or 0 for scene in sweep.rates]))
         panel.xaxis.set_minor_locator(NullLocator())
         panel.xaxis.set_major_formatter(EngFormatter(sep=""))
+    panel.set_xlabel("offered messages/s")
+    return figure, panel
+
+
+def _curves(curves: Curves) -> tuple[Figure, Axes]:
+    figure = Figure((WIDTH_INCHES, PLOT_INCHES + 0.11 * len(curves)), layout="constrained")
+    panel = figure.subplots()
+    for variant, points in curves.items():
+        _line(panel, variant, points)
+    if panel.lines:
         figure.legend(
             loc="outside lower center",
             ncols=2,
@@ -145,7 +259,6 @@ def _against_rate(sweep: Sweep, value: Callable[[Costs], float | None]) -> tuple
             handlelength=1.6,
         )
     panel.grid(visible=True, color=GRID)
-    panel.set_xlabel("offered messages/s")
     return figure, panel
 
 

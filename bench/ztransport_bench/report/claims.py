@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import replace
 
 from ztransport_bench.analysis import intervals
 from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis.statistics import Comparison, Scene, Summary
 from ztransport_bench.plan.variants import EDGE
 from ztransport_bench.report import words
-from ztransport_bench.report.sweep import Sweep, main_sweep
+from ztransport_bench.report.sweep import Sweep, main_sweep, paired
 
 __all__ = ["of_grpc", "sentence", "sentences"]
 
@@ -103,7 +102,7 @@ def _proxy(sweep: Sweep, variant: str) -> str:
 
 
 def _findings(sweep: Sweep, own: str, other: str, metrics: Sequence[str]) -> Iterator[str]:
-    if sweep.closed and (one := _between(sweep.closed, own, other, st.THROUGHPUT)):
+    if sweep.closed and (one := paired(sweep.closed, own, other, st.THROUGHPUT)):
         yield _phrase(one)
     if (scene := sweep.stated) is None:
         return
@@ -111,18 +110,11 @@ def _findings(sweep: Sweep, own: str, other: str, metrics: Sequence[str]) -> Ite
     # compared.
     is_full = any(costs and costs.server_is_saturated for costs in map(scene.of, (own, other)))
     usable = (metric for metric in metrics if not (is_full and metric == st.CPU))
-    phrases = [_phrase(one) for metric in usable if (one := _between(scene, own, other, metric))]
+    phrases = [_phrase(one) for metric in usable if (one := paired(scene, own, other, metric))]
     if is_full and metrics and not phrases:
         phrases = ["cannot be compared in CPU, as the server's core is saturated"]
     if phrases:
         yield f"at {scene.rate:,.0f}/s {'it ' if sweep.closed else ''}{' and '.join(phrases)}"
-
-
-def _between(scene: Scene, own: str, other: str, metric: str) -> Comparison | None:
-    """Return the ratio own/other, inverting the stored comparison if it is other/own."""
-    if (found := scene.between(other, own, metric)) is None:
-        return scene.between(own, other, metric)
-    return replace(found, over=own, base=other, ratio=found.ratio.raised(-1))
 
 
 def _phrase(one: Comparison) -> str:

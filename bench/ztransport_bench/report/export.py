@@ -1,4 +1,4 @@
-"""A run's figures as CSV: one row for each workload, load and variant."""
+"""A run's figures as a table, and as CSV: one row for each workload, load and variant."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis.statistics import Costs, Scene, Summary
 from ztransport_bench.host.errors import BenchError
 
-__all__ = ["writable", "write_csv"]
+__all__ = ["rows", "writable", "write_csv"]
 
 COLUMNS = (
     *("label", "workload", "title", "variant", "load", "offered_rate", "messages_per_second"),
@@ -32,16 +32,23 @@ def writable(path: Path) -> Path:
     return path
 
 
+def rows(summary: Summary) -> list[dict[str, object]]:
+    """Return the table's rows, each with the keys `COLUMNS`. An unknown figure is None."""
+    label = summary.manifest.get("label") or ""
+    return [
+        dict(zip(COLUMNS, (label, *_values(scene, costs)), strict=True))
+        for scene in summary.scenes
+        for costs in scene.costs
+    ]
+
+
 def write_csv(path: Path, summary: Summary) -> None:
     """Write the file in UTF-8. Raises BenchError."""
-    label = summary.manifest.get("label") or ""
     try:
         with path.open("w", encoding="utf-8", errors="replace", newline="") as file:
             writer = csv.writer(file)
             writer.writerow(COLUMNS)
-            for scene in summary.scenes:
-                for costs in scene.costs:
-                    writer.writerow(map(_cell, (label, *_values(scene, costs))))
+            writer.writerows(map(_cell, row.values()) for row in rows(summary))
     except OSError as error:
         raise BenchError(f"{path}: {error.strerror}; name another file with --csv") from None
 

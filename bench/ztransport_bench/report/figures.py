@@ -1,6 +1,7 @@
 """Detailed matplotlib figures of a run, for notebooks and scripts.
 
-The page uses `charts` instead. These functions are released API, as `ztransport_bench.figures`.
+Deprecated: plot `ztransport_bench.results`, or use the page's `charts`. These functions stay
+because they are released API, as `ztransport_bench.figures`.
 """
 
 from __future__ import annotations

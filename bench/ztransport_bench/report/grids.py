@@ -4,15 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from ztransport_bench.analysis import metrics
 from ztransport_bench.analysis import statistics as st
-from ztransport_bench.analysis.statistics import Costs, Scene, Summary
-from ztransport_bench.plan.variants import EDGE
+from ztransport_bench.analysis.statistics import Costs, Scene
 from ztransport_bench.report import words
-from ztransport_bench.report.sweep import Sweep
 from ztransport_bench.report.words import UNKNOWN, Grid
 
-__all__ = ["OPTIONAL", "ROLE_TITLES", "at_rate", "costs", "grpc", "others", "parts", "throughput"]
+__all__ = ["OPTIONAL", "ROLE_TITLES", "at_rate", "costs", "grpc", "parts", "throughput"]
 
 ROLE_TITLES = {role: role.replace("_", " ") for role in st.ROLES}
 PART_TITLES = {
@@ -23,7 +20,7 @@ PART_TITLES = {
 }
 METRIC_TITLES = {st.THROUGHPUT: "messages/s", st.CPU: "CPU", st.SERVER_CPU: "server CPU"}
 OUTCOMES = ("rejected", "failed", "unfinished")
-OPTIONAL = ("cores", "MB/s", "server cores", "server µs", "p50")
+OPTIONAL = ("MB/s", "server cores", "server CPU", "achieved/s", "p50")
 """The columns that the terminal drops, in this order, until a table fits its width."""
 
 Column = tuple[str, Callable[[Costs], str]]
@@ -31,11 +28,14 @@ NO_CPU: Column = "CPU", lambda _: "unknown"
 
 
 def throughput(scene: Scene | None, variants: Sequence[str]) -> Grid:
-    """Tabulate the variants' closed-loop throughput, bottleneck and server CPU time."""
+    """Tabulate the variants' closed-loop throughput, bottleneck, and CPU time with the proxy's."""
     if scene is None:
         return Grid([], [])
-    server = NO_CPU if scene.has_targets else _role("broker", "server µs")
-    return _grid(_kind(scene), scene, variants, [*_closed(scene), server, *_outcomes(scene)])
+    _, change, limit, size = _closed(scene)
+    rate: Column = "messages/s", lambda one: words.supported(one.throughput)
+    cpu: Column = "server CPU", lambda one: words.supported_duration(one.server_cpu_us)
+    columns = [rate, change, limit, size, NO_CPU if scene.has_targets else cpu, *_outcomes(scene)]
+    return _grid(_kind(scene), scene, variants, columns)
 
 
 def grpc(scene: Scene) -> Grid:
@@ -51,8 +51,13 @@ def at_rate(scene: Scene | None, variants: Sequence[str]) -> Grid:
     """Achieved rate, latency and cores of some variants in open loop."""
     if scene is None:
         return Grid([], [])
-    more = [_change(scene, st.P50, is_brief=True), NO_CPU] if scene.has_targets else _cores()
-    columns = [*_open(), *more, *_outcomes(scene)]
+    more = [_change(scene, st.P50, is_brief=True), NO_CPU] if scene.has_targets else _cores()[1:]
+    columns: list[Column] = [
+        ("achieved/s", _rate),
+        ("p50", lambda one: words.supported_duration(one.p50_us)),
+        ("p99", lambda one: words.supported_duration(one.p99_us)),
+    ]
+    columns += [*more, *_state(scene), *_outcomes(scene)]
     return _grid(f"at {scene.rate or 0:,.0f} messages/s", scene, variants, columns)
 
 
@@ -66,6 +71,7 @@ def costs(scene: Scene) -> Grid:
         present = {role for one in scene.costs for role in one.role_cpu_us}
         columns += [_change(scene, st.CPU), *(_role(one) for one in st.ROLES if one in present)]
         columns += _cores()
+    columns += _state(scene)
     columns += map(_outcome, OUTCOMES)
     if any(one.statuses for one in scene.costs):
         columns.append(("statuses", lambda one: words.statuses(one.statuses, one.offered)))
@@ -87,40 +93,8 @@ def parts(scene: Scene) -> Grid:
     return Grid(["part", *(METRIC_TITLES.get(one, one) for one in names)], rows)
 
 
-def others(summary: Summary, main: Sweep) -> Grid:
-    """Tabulate the secondary workloads: plaintext's throughput, and each variant's change."""
-    single, pair = main.proxies
-    short = {st.TLS: "TLS", st.MTLS: "mutual TLS", single: "proxy", pair: "proxy pair"}
-    shown = [st.PLAIN, *(one for one in short if one and one in main.variants)]
-    rows = [
-        [scene.title, *(_cell(scene, variant, pair) for variant in shown)]
-        for scene in summary.scenes
-        if scene.load == "closed" and scene is not main.closed
-    ]
-    titles = (short.get(one, "plaintext") for one in shown)
-    return Grid(["messages/s of other workloads", *titles], rows)
-
-
-def _cell(scene: Scene, variant: str, pair: str | None) -> str:
-    """Format a variant's throughput as a table cell.
-
-    gRPC has no variant with two proxies, so the edge's result takes that column.
-    """
-    if variant == pair and scene.of(EDGE):
-        return f"edge {_brief(scene, EDGE)}"
-    return _brief(scene, variant)
-
-
 def _kind(scene: Scene) -> str:
     return "target" if scene.has_targets else "variant"
-
-
-def _brief(scene: Scene, variant: str) -> str:
-    if (own := scene.of(variant)) is None or own.limited_by is None:
-        return UNKNOWN
-    change = scene.between(variant, st.PLAIN, st.THROUGHPUT)
-    figure = words.brief_change(change) if change else _rate(own)
-    return f"{figure} {''.join(words.LIMITS[part] for part in own.limited_by.split('+'))}"
 
 
 def _grid(title: str, scene: Scene, variants: Sequence[str], columns: Sequence[Column]) -> Grid:
@@ -132,15 +106,13 @@ def _grid(title: str, scene: Scene, variants: Sequence[str], columns: Sequence[C
 
 
 def _closed(scene: Scene) -> list[Column]:
-    def limit(one: Costs) -> str:
-        return (one.limited_by or UNKNOWN).replace(metrics.GENERATOR, "generator")
-
-    return [("messages/s", _rate), _change(scene, st.THROUGHPUT), ("limited by", limit), _bytes()]
+    limit: Column = "limited by", lambda one: one.limited_by or UNKNOWN
+    return [("messages/s", _rate), _change(scene, st.THROUGHPUT), limit, _bytes()]
 
 
 def _open() -> list[Column]:
     return [
-        ("achieved/s", lambda one: _rate(one) + "!" * one.is_overloaded),
+        ("achieved/s", _rate),
         ("p50", lambda one: words.duration(one.response_us[0.5])),
         ("p99 (95 % interval)", lambda one: words.durations(one.p99_us)),
     ]
@@ -155,9 +127,14 @@ def _tails() -> list[Column]:
 
 def _cores() -> list[Column]:
     return [
-        ("cores", lambda one: _figure(one.cores) + "^" * one.generator_is_saturated),
-        ("server cores", lambda one: _figure(one.server_cores) + "*" * one.server_is_saturated),
+        ("cores with the client's", lambda one: _figure(one.cores)),
+        ("server cores", lambda one: _figure(one.server_cores)),
     ]
+
+
+def _state(scene: Scene) -> list[Column]:
+    is_notable = scene.load == "open" and any(map(words.state, scene.costs))
+    return [("state", words.state)] if is_notable else []
 
 
 def _outcomes(scene: Scene) -> list[Column]:

@@ -19,6 +19,8 @@ from ztransport_bench.report.words import Grid
 __all__ = ["PAGE", "build", "build_comparison", "render"]
 
 PAGE = "page.html"
+COLUMNS_MAX = 7
+"""The most columns of figures that fit the page. A wider table is split."""
 
 
 class Chart(NamedTuple):
@@ -50,7 +52,10 @@ def render(run: Run, summary: Summary) -> str:
         title=found.title,
         answer=found,
         notes=[*filter(None, [run.cut]), *found.notes],
-        charts=list(_charts(answer.main_sweep(summary))),
+        charts=list(_charts(summary)),
+        tables=[
+            answer.Section(part, text) for grid, text in found.sections for part in _split(grid)
+        ],
         has_rings=len(answer.main_sweep(summary).rates) > 1,
         grpc=_grpc(summary),
         sections=list(map(_section, summary.scenes)),
@@ -93,14 +98,17 @@ def _write(path: Path, text: str, remedy: str) -> Path:
     return path
 
 
-def _charts(sweep: answer.Sweep) -> Iterator[Chart]:
-    drawn = {"Throughput in closed loop": charts.throughput(sweep)} if sweep.closed else {}
-    if sweep.rates:
-        axis = " against offered rate" * (len(sweep.rates) > 1)
-        drawn[f"p99 latency{axis}"] = charts.latency(sweep, 0.99)
-        drawn[f"p50 latency{axis}"] = charts.latency(sweep, 0.5)
+def _charts(summary: Summary) -> Iterator[Chart]:
+    """Draw the throughput of all workloads, then the main workload's latency."""
+    sweep = answer.main_sweep(summary)
+    overview = charts.overview(summary) or (sweep.closed and charts.throughput(sweep))
+    drawn = {"Throughput": overview} if overview else {}
+    if sweep.stated:
+        drawn[f"Latency: {words.title(sweep.stated)}"] = charts.percentiles(sweep)
+    if len(sweep.rates) > 1:
+        drawn["p99 latency against offered rate"] = charts.latency(sweep, 0.99)
         if not sweep.has_targets:
-            drawn[f"Cores used{axis}"] = charts.cores(sweep)
+            drawn["Server cores against offered rate"] = charts.cores(sweep)
     for number, (caption, figure) in enumerate(drawn.items()):
         yield Chart(charts.svg(figure, f"chart{number}", caption), caption)
 
@@ -118,8 +126,17 @@ def _grpc(summary: Summary) -> dict[str, object] | None:
 
 
 def _section(scene: Scene) -> Section:
-    tables = [grids.costs(scene), grids.parts(scene)]
+    tables = [*_split(grids.costs(scene)), grids.parts(scene)]
     return Section(words.marked(words.title(scene), scene), tables, verbose.reasons(scene))
+
+
+def _split(grid: Grid) -> Iterator[Grid]:
+    """Divide a table into ones of at most `COLUMNS_MAX` figures, each with the first column."""
+    for start in range(1, len(grid.headers), COLUMNS_MAX):
+        headers, *rows = (
+            [one[0], *one[start:][:COLUMNS_MAX]] for one in (grid.headers, *grid.rows)
+        )
+        yield Grid(headers, rows)
 
 
 def _facts(summary: Summary) -> Grid:

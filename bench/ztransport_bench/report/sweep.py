@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
+from ztransport_bench.analysis import intervals
 from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis.record import Record
-from ztransport_bench.analysis.statistics import Costs, Scene, Summary
-from ztransport_bench.plan.variants import EDGE
+from ztransport_bench.analysis.statistics import Comparison, Costs, Scene, Summary
+from ztransport_bench.plan.variants import EDGE, TWINS
 
-__all__ = ["Sweep", "grpc_scene", "main_sweep", "sweep_of"]
+__all__ = ["MANY_CLIENTS", "Sweep", "grpc_scene", "main_sweep", "paired", "sweep_of"]
 
+MANY_CLIENTS = "connections-64-x1"
+"""The workload that the default run leads with."""
 MAIN_WORKLOADS = ("request-128", "request-128-x64")
+COLUMNS_MAX = 4
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,6 +36,12 @@ class Sweep:
     """Whether the server's proxy ran on the server's core."""
     has_targets: bool = False
     """Whether the variants are external endpoints, whose CPU time is unknown."""
+    workload: str = ""
+
+    @property
+    def noun(self) -> str:
+        """What the reports call the things that were sent."""
+        return "requests" if self.workload == MANY_CLIENTS else "messages"
 
     @property
     def variants(self) -> list[str]:
@@ -49,6 +59,15 @@ class Sweep:
         """The most important variants, which are kept when a table must be shortened."""
         wanted = (st.PLAIN, st.TWIN_1, st.TLS, st.MTLS, *self.proxies, EDGE)
         return [one for one in self.variants if one in wanted]
+
+    @property
+    def columns(self) -> list[str]:
+        """The few variants that a table or chart of several workloads has room for."""
+        proxy = self.proxies[0] or self.proxies[1]
+        wanted = (st.PLAIN, st.TLS, st.MTLS, proxy)
+        others = [one for one in self.variants if one not in (*wanted, *TWINS)]
+        own = [one for one in self.variants if one in wanted]
+        return [*own, *others][:COLUMNS_MAX] or self.variants
 
     def in_closed_loop(self, variant: str) -> Costs | None:
         """Return a variant's closed-loop results, or None if it has none."""
@@ -77,19 +96,20 @@ class Sweep:
 def main_sweep(summary: Summary) -> Sweep:
     """Return the workload that the summary leads with: small requests, or else the first."""
     names = [scene.workload for scene in summary.scenes]
-    return sweep_of(summary, next((one for one in (*MAIN_WORKLOADS, *names) if one in names), ""))
+    preferred = () if names[:1] == [MANY_CLIENTS] else MAIN_WORKLOADS
+    return sweep_of(summary, next((one for one in (*preferred, *names) if one in names), ""))
 
 
 def sweep_of(summary: Summary, workload: str) -> Sweep:
     """Collect a workload's results under all loads, and choose the rate that the summary shows.
 
-    That is the highest rate at which no variant was overloaded, among the user's rates if given.
+    That is the highest rate that all variants carry, among the user's rates if given.
     """
     scenario = summary.manifest["scenario"]
     scenes = [scene for scene in summary.scenes if scene.workload == workload]
     rates = [scene for scene in scenes if scene.load == "open"]
     wanted = [scene for scene in rates if scene.rate in scenario.get("rates_asked", ())] or rates
-    carried = [scene for scene in wanted if not any(one.is_overloaded for one in scene.costs)]
+    carried = list(filter(_is_carried, wanted))
     return Sweep(
         title=scenes[0].title if scenes else "Nothing is measured yet",
         closed=next((scene for scene in scenes if scene.load == "closed"), None),
@@ -98,7 +118,36 @@ def sweep_of(summary: Summary, workload: str) -> Sweep:
         is_capacity=scenario.get("calibration", {}).get(workload, {}).get("is_plateau", False),
         proxy_shares_core=_proxy_shares_core(summary.manifest),
         has_targets=bool(scenario.get("targets")),
+        workload=workload,
     )
+
+
+def _is_carried(scene: Scene) -> bool:
+    """Whether no variant is overloaded, and saturation leaves an encrypted one to recommend."""
+    encrypted = [one for one in scene.costs if one.variant not in (st.PLAIN, *TWINS)]
+    is_full = bool(encrypted) and all(one.server_is_saturated for one in encrypted)
+    return not is_full and not any(one.is_overloaded for one in scene.costs)
+
+
+def paired(scene: Scene | None, own: str, other: str, metric: str) -> Comparison | None:
+    """Return the ratio own/other of one metric; None unless both variants were measured.
+
+    A pair that the summary lacks is derived from both variants' ratios to a third, which widens the
+    interval.
+    """
+    if scene is None:
+        return None
+    if found := scene.between(own, other, metric):
+        return found
+    if found := scene.between(other, own, metric):
+        return replace(found, over=own, base=other, ratio=found.ratio.raised(-1))
+    for third in (scene.baseline, st.TLS):
+        over, base = (scene.between(one, third, metric) for one in (own, other))
+        if over and base:
+            ratio = intervals.quotient(over.ratio, base.ratio)
+            labels = intervals.verdict(ratio), intervals.finding(ratio)
+            return Comparison(over.kind, metric, own, other, ratio, *labels)
+    return None
 
 
 def grpc_scene(summary: Summary) -> Scene | None:

@@ -1,7 +1,7 @@
 """A run's result as sentences, and the variants that fit a CPU budget.
 
-These functions are released API, as `ztransport_bench.verdict`. The reports themselves use `answer`
-and `budget`.
+Deprecated: use `ztransport_bench.answer` and `ztransport_bench.results`. These functions stay
+because they are released API, as `ztransport_bench.verdict`.
 """
 
 from __future__ import annotations

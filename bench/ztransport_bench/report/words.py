@@ -8,35 +8,37 @@ from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from ztransport.cli._terminal import printable
-from ztransport_bench.analysis import coverage, intervals, metrics
+from ztransport_bench.analysis import coverage, intervals
 from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis.intervals import Estimate
 from ztransport_bench.analysis.statistics import Comparison, Costs, Scene
 from ztransport_bench.plan.variants import EDGE, TARGET
 
 __all__ = [
-    "LIMITS",
-    "MARKS",
     "WIDTH",
     "Grid",
     "aligned",
     "bounds",
     "brief_change",
+    "brief_way",
     "change",
     "count",
     "duration",
     "durations",
     "estimate",
     "found",
+    "listed",
     "marked",
-    "marks",
     "narrowed",
     "noise",
     "percent",
     "proxy",
     "shortened",
     "signed",
+    "state",
     "statuses",
+    "supported",
+    "supported_duration",
     "title",
     "way",
     "wrapped",
@@ -44,9 +46,10 @@ __all__ = [
 
 WIDTH = 100
 UNKNOWN = "-"
-LIMITS = {metrics.SERVER: "s", metrics.PROXY: "p", metrics.GENERATOR: "g", metrics.IN_FLIGHT: "f"}
+UNCLEAR = "unclear"
+RANGE_FACTOR = 2.0
+"""A time whose interval spans more than this factor is shown as that range."""
 PROXY_TITLES = {"haproxy": "HAProxy", "envoy": "Envoy", "relay": "the built-in relay"}
-MARKS = {"!": "overloaded", "*": "server's core saturated", "^": "load generator saturated"}
 
 
 class Grid(NamedTuple):
@@ -125,6 +128,11 @@ def way(variant: str) -> str:
     return words.get(variant.partition(":")[0], variant.removeprefix(TARGET))
 
 
+def brief_way(variant: str) -> str:
+    """Return a variant's display name for a place beside that of TLS in the process."""
+    return "mutual TLS" if variant == st.MTLS else way(variant)
+
+
 def proxy(variant: str) -> str:
     """Return the display name of a variant's proxy; empty if it has none."""
     name = variant.partition(":")[2]
@@ -143,10 +151,18 @@ def marked(text: str, *scenes: Scene) -> str:
     return f"{text}, {coverage.ROUGH}" if any(scene.rough for scene in scenes) else text
 
 
-def marks(costs: Costs) -> str:
-    """Return the symbols of `MARKS` for a variant's overload and saturation."""
-    flags = costs.is_overloaded, costs.server_is_saturated, costs.generator_is_saturated
-    return "".join(mark for mark, flag in zip(MARKS, flags, strict=True) if flag)
+def state(costs: Costs) -> str:
+    """Name a variant's overload or saturation at an offered rate; empty if there is none."""
+    if costs.is_overloaded:
+        return "overloaded"
+    if costs.server_is_saturated:
+        return "saturated"
+    return "load generator saturated" * costs.generator_is_saturated
+
+
+def listed(names: Sequence[str]) -> str:
+    """Join names as in a sentence: "a, b and c"."""
+    return " and ".join(filter(None, (", ".join(names[:-1]), *names[-1:])))
 
 
 def noise(scene: Scene, metric: str) -> str:
@@ -196,11 +212,41 @@ def change(one: Comparison | None) -> str:
 
 def brief_change(one: Comparison) -> str:
     """Format a comparison compactly, with the longer side of its interval: "-51 % ±4"."""
-    ratio, is_tie = one.ratio, one.finding == intervals.TIE
-    middle = 1 if is_tie else ratio.median
-    reach = math.ceil(round(100 * max(ratio.high - middle, middle - ratio.low), 6))
-    text = ("tie" if is_tie else signed(middle)) + (f" ±{reach:,}" if ratio.has_verdict else "")
-    return f"{text}?" if one.finding == intervals.INCONCLUSIVE else text
+    ratio = one.ratio
+    if not ratio.has_verdict:
+        return f"about {signed(ratio.median)}"
+    if one.finding == intervals.INCONCLUSIVE:
+        return UNCLEAR
+    return f"{signed(ratio.median)} ±{math.ceil(round(100 * _reach(ratio), 6)):,}"
+
+
+def _reach(one: Estimate) -> float:
+    return max(one.high - one.median, one.median - one.low)
+
+
+def supported(one: Estimate | None, digits_max: int = 3) -> str:
+    """Format an estimate down to the leading digit of its uncertainty: 87,400 ±6,000 is "87,000".
+
+    That is at least one significant digit, and two if there is no interval to rely on.
+    """
+    if one is None:
+        return UNKNOWN
+    first = math.floor(math.log10(abs(one.median) or 1))
+    last = math.floor(math.log10(_reach(one) or 1e-9)) if one.has_verdict else first - 1
+    decimals = -min(first, max(last, first + 1 - digits_max))
+    return f"{round(one.median, decimals):,.{max(0, decimals)}f}"
+
+
+def supported_duration(us: Estimate | None) -> str:
+    """Format microseconds with the digits that their interval supports, or else as a range."""
+    if us is None:
+        return UNKNOWN
+    if us.has_verdict and us.high > RANGE_FACTOR * us.low > 0:
+        scale, unit = _unit(us.high)
+        low, high = (f"{float(f'{end / scale:.1g}'):,g}" for end in (us.low, us.high))
+        return f"{low} to {high} {unit}"
+    scale, unit = _unit(abs(us.median))
+    return f"{supported(us.scaled(1 / scale), 2)} {unit}"
 
 
 def estimate(one: Estimate | None, digits: int = 2) -> str:
