@@ -297,7 +297,8 @@ def _run(job: Job, *, verbose: bool) -> None:
     try:
         with Progress() as progress:
             done = job.run(progress, lambda begun: progress.show(_provisional(begun)))
-        report_command(done.path, csv=job.csv, verbose=verbose)
+        # Reading the record back would validate each window again, which takes seconds.
+        _report(record.Run(done.path, done.manifest, done.windows), job.csv, verbose=verbose)
     except (KeyboardInterrupt, HostLost) as error:
         # The report raises BenchError for an unfinished run, or for one without a record yet.
         with suppress(BenchError):
@@ -321,11 +322,15 @@ def report_command(
     p99: P99 = None,
 ) -> None:
     """Print the result of a run, and rebuild its page."""
-    from ztransport_bench.report import page  # it loads matplotlib
-
     run = record.open_run(directory)
     if p99 is not None:
         run.manifest["p99_budget_s"] = budget(p99)
+    _report(run, csv, as_json=as_json, verbose=verbose)
+
+
+def _report(run: record.Run, csv: Path | None, *, verbose: bool, as_json: bool = False) -> None:
+    from ztransport_bench.report import page  # it loads matplotlib
+
     summary = statistics.summarise(run)
     if csv is not None:
         export.write_csv(csv, summary)

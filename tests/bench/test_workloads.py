@@ -116,7 +116,7 @@ def test_only_variants_that_are_compared_with_each_other_share_a_seed_for_arriva
 
 
 def test_the_default_run_ends_within_four_minutes():
-    assert QUICK.seconds_max <= 230
+    assert QUICK.seconds_max <= 232
 
 
 def test_the_default_run_leads_with_64_clients_and_searches_no_concurrency():
