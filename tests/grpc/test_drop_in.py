@@ -68,6 +68,30 @@ def test_a_maximum_connection_age_has_an_unlimited_grace_unless_one_is_given():
     assert _options.parse([], None).limits.retire_timeout_ms == zt.Limits().retire_timeout_ms
 
 
+def test_a_call_that_waits_in_an_interceptor_at_a_stop_is_unavailable_and_never_runs():
+    ran, reached = [], asyncio.Event()
+
+    class Stubborn(grpc.aio.ServerInterceptor):
+        async def intercept_service(self, continuation, details):
+            reached.set()
+            with suppress(asyncio.CancelledError):
+                await asyncio.Event().wait()
+            return await continuation(details)
+
+    async def work(request, _):
+        ran.append(request)
+
+    async def main():
+        async with started(work, interceptors=[Stubborn()]) as (server, call):
+            waiting = call(b"")
+            await reached.wait()
+            await server.stop(None)
+            assert await waiting.code() == Code.UNAVAILABLE
+
+    asyncio.run(main())
+    assert not ran
+
+
 def test_the_legacy_max_message_length_option_sets_the_receive_limit():
     async def main():
         async with started(options=[("grpc.max_message_length", 5 << 20)]) as (_, call):

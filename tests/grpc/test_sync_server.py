@@ -5,6 +5,7 @@ import contextvars
 import subprocess
 import sys
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 
@@ -27,9 +28,9 @@ def echo(request, _):
 
 
 @contextmanager
-def started(kind, method, pool=None):
+def started(kind, method, pool=None, interceptors=()):
     with pool or ThreadPoolExecutor(2) as threads:
-        server = SYNC_SERVERS[kind](threads, [service(M=method)])
+        server = SYNC_SERVERS[kind](threads, [service(M=method)], interceptors)
         port = server.add_insecure_port("127.0.0.1:0")
         server.start()
         try:
@@ -76,6 +77,71 @@ def test_stop_without_grace_aborts_and_does_not_wait_for_threads():
         assert server.stop(None).is_set()
         assert (running.code(), called_back.wait(TIMEOUT_S)) == (Code.ABORTED, True)
         release.set()
+
+
+@pytest.mark.parametrize("has_interceptor", [False, True])
+@pytest.mark.parametrize("is_stream", [False, True])
+def test_calls_that_wait_for_a_thread_at_a_stop_are_unavailable_and_never_run(
+    is_stream, has_interceptor
+):
+    ran, begun, release = [], threading.Event(), threading.Event()
+
+    def work(request, *_):
+        ran.append(request)
+        begun.set()
+        release.wait(2 * TIMEOUT_S)
+        return iter([b""]) if is_stream else b""
+
+    class Slow(grpc.ServerInterceptor):
+        def intercept_service(self, continuation, details):
+            if begun.is_set():
+                work(b"intercepted")
+            return continuation(details)
+
+    method = grpc.unary_stream_rpc_method_handler(work) if is_stream else work
+    interceptors = [Slow()] * has_interceptor
+    with started("sync_server", method, ThreadPoolExecutor(1), interceptors) as (server, channel):
+        running = unary(channel, b"first")
+        assert begun.wait(TIMEOUT_S)
+        waiting = [unary(channel) for _ in range(5)]
+        while open_calls(server) < 6 or len(ran) < 1 + has_interceptor:
+            time.sleep(0.01)
+        server.stop(None)
+        release.set()
+        assert running.code() == Code.ABORTED
+        assert [call.code() for call in waiting] == [Code.UNAVAILABLE] * 5
+    assert ran == [b"first", b"intercepted"][: 1 + has_interceptor]
+
+
+def open_calls(server):
+    async def count():
+        counted = [peer.statistics() for peer in server.nodes[0].peers]
+        return sum(each.requests_running + each.streams_open for each in counted)
+
+    return asyncio.run_coroutine_threadsafe(count(), server._loop).result()
+
+
+@pytest.mark.parametrize("is_caller", [False, True])
+def test_stop_waits_for_the_thread_of_a_cancelled_call_unless_that_thread_calls_it(is_caller):
+    begun, cancelled, release = threading.Event(), threading.Event(), threading.Event()
+
+    def wait(request, context):
+        context.add_callback(cancelled.set)
+        begun.set()
+        cancelled.wait(TIMEOUT_S)
+        (server.stop(600) if is_caller else release).wait(2 * TIMEOUT_S)
+        return request
+
+    with started("sync_server", wait) as (server, channel):
+        running = unary(channel)
+        assert begun.wait(TIMEOUT_S)
+        running.cancel()
+        assert cancelled.wait(TIMEOUT_S)
+        channel.close()
+        if not is_caller:
+            assert not server.stop(600).wait(0.3)
+            release.set()
+        assert not server.wait_for_termination(TIMEOUT_S)
 
 
 @on_both

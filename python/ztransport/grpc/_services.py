@@ -28,6 +28,7 @@ from ztransport.grpc._context import (
 )
 from ztransport.grpc._metadata import CallDetails, received
 from ztransport.grpc._method import Method
+from ztransport.grpc._shutdown import Orphans, Unstarted
 from ztransport.grpc._sync_context import SyncContext
 from ztransport.grpc._threads import Dispatcher, Portal, shared_pool
 
@@ -37,6 +38,7 @@ if TYPE_CHECKING:
 
     from ztransport._ztransport import Message
     from ztransport.grpc._metadata import Metadatum
+    from ztransport.grpc._threads import Job
 
 _TABLE: Final = type(grpc.method_handlers_generic_handler("", {}))
 """The class of the generic handlers that protoc-generated code creates. Their methods are a fixed
@@ -74,6 +76,7 @@ class Services:
         self._methods: dict[str, Method] = {}
         self._generic: list[grpc.GenericRpcHandler] = []
         self._nodes: list[Node] = []
+        self._unstarted, self._orphans = Unstarted(), Orphans()
 
     def add_registered_method_handlers(
         self, service_name: str, method_handlers: Mapping[str, Any]
@@ -105,6 +108,7 @@ class Services:
         if not self._nodes:
             self._shared = Shared(Portal(node), self._encoding, self._expose_errors)
         self._nodes.append(node)
+        node._on_stop_handlers(self._unstarted.refuse_all)
         for path in self._methods:
             self._route(node, path)
 
@@ -116,10 +120,10 @@ class Services:
     def _route(self, node: Node, path: str) -> None:
         method = self._methods[path]
         register = node.handle if method.is_unary else node.handle_stream
-        register(path[1:], functools.partial(self._serve, method))
+        register(path[1:], functools.partial(self._serve, node, method))
 
     def _route_others(self, node: Node) -> None:
-        node.handle_stream_prefix("", functools.partial(self._serve, None))
+        node.handle_stream_prefix("", functools.partial(self._serve, node, None))
 
     def _look_up(self, details: Any) -> Any:
         if (method := self._methods.get(details.method)) is not None:
@@ -143,15 +147,18 @@ class Services:
                 raise
             raise unexpected(error, 0, self._shared) from None
 
-    async def _serve(self, method: Method | None, call: Message | Stream) -> bytes | None:
+    async def _serve(
+        self, node: Node, method: Method | None, call: Message | Stream
+    ) -> bytes | None:
         """Handle one call. An async unary call without interceptors awaits only its servicer."""
         metadata = None
         if method is None or self._intercept:
             metadata = received(call)
-            method = await self._find(method, CallDetails(f"/{call.subject}", metadata))
+            details = CallDetails(f"/{call.subject}", metadata)
+            method = await self._unstarted.wait(call, self._find(method, details))
         if not method.is_async:
             return await self._serve_sync(
-                self._sync_context(method, call, metadata), _copy_variables()
+                node, self._sync_context(method, call, metadata), _copy_variables()
             )
         if not self._free_slots:
             raise _exhausted()
@@ -162,7 +169,7 @@ class Services:
             if method.is_unary and not isinstance(call, Stream):
                 response = await method.behavior(context._parse(call.payload), context)
             else:
-                response = await _run_async(context)
+                response = await _run_async(context, self._unstarted)
             if context._encoding is not None:
                 context._prepare_message()
             status = context._status() if context._has_status else None
@@ -196,12 +203,12 @@ class Services:
         return context
 
     async def _serve_sync(
-        self, context: SyncContext, variables: contextvars.Context
+        self, node: Node, context: SyncContext, variables: contextvars.Context
     ) -> bytes | None:
         """Run a synchronous servicer in a thread.
 
-        Even if the call is cancelled, it counts towards ``maximum_concurrent_rpcs`` until the
-        thread is done.
+        Even if the call is cancelled, it counts towards ``maximum_concurrent_rpcs``, and holds a
+        drain, until the thread is done.
         """
         call, method = context._call, context._method
         payload: bytes | None
@@ -209,20 +216,29 @@ class Services:
             payload = call.payload
         elif method.request_streaming:
             payload = None
-        elif (payload := await anext(call, None)) is None:
+        elif (payload := await self._unstarted.wait(call, anext(call, None))) is None:
             raise Rejected(Status.INTERNAL, ONE_MESSAGE)
         if not self._free_slots:
             raise _exhausted()
-        job = functools.partial(variables.run, _sync_call.run, context, payload, self._release)
+        arguments = context, payload, self._unstarted, functools.partial(self._release, context)
+        self._unstarted.add(call)
+        try:
+            self._submit(method, functools.partial(variables.run, _sync_call.run, *arguments))
+            return await _sync_call.respond(context, variables)
+        finally:
+            if not self._unstarted.claim(call) and (thread := context._thread) is not None:
+                self._orphans.add(context, node, thread)
+
+    def _submit(self, method: Method, job: Job) -> None:
         try:
             self._dispatcher(method).submit(job)
         except RuntimeError as error:
             raise ServicerFailure(Status.UNAVAILABLE, "no thread can run the call", error) from None
         self._free_slots -= 1
-        return await _sync_call.respond(context, variables)
 
-    def _release(self) -> None:
+    def _release(self, context: SyncContext) -> None:
         self._free_slots += 1
+        self._orphans.discard(context)
 
     def _dispatcher(self, method: Method) -> Dispatcher:
         if (known := self._dispatchers.get(method.pool)) is None:
@@ -246,14 +262,16 @@ def _copy_variables() -> contextvars.Context:
     return variables
 
 
-async def _run_async(context: Context) -> Any:
+async def _run_async(context: Context, unstarted: Unstarted) -> Any:
     """Call a servicer of any kind, and return its only response if it has one."""
     method, requests = context._method, Requests(context)
     if not isinstance(context._call, Stream):
         context._unread = context._call.payload
-    request = requests if method.request_streaming else await anext(requests, requests)
-    if request is requests and not method.request_streaming:
-        raise Rejected(Status.INTERNAL, ONE_MESSAGE)
+    request: Any = requests
+    if not method.request_streaming:
+        request = await unstarted.wait(context._call, anext(requests, requests))
+        if request is requests:
+            raise Rejected(Status.INTERNAL, ONE_MESSAGE)
     result = method.behavior(request, context)
     if not inspect.isasyncgen(result):
         return await result

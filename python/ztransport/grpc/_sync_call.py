@@ -16,18 +16,19 @@ if TYPE_CHECKING:
     import contextvars
 
     from ztransport._core.stream import Stream
+    from ztransport.grpc._shutdown import Unstarted
     from ztransport.grpc._sync_context import SyncContext
     from ztransport.grpc._threads import Job
 
 
-def run(context: SyncContext, payload: bytes | None, release: Job) -> None:
+def run(context: SyncContext, payload: bytes | None, unstarted: Unstarted, release: Job) -> None:
     """In a thread: run the servicer, unless its call has ended while it was queued.
 
     ``release`` frees the call's slot of ``maximum_concurrent_rpcs`` before its status is sent.
     """
     context._thread, response, has_ended = threading.get_ident(), None, False
     try:
-        if context._is_active:
+        if unstarted.claim(context._call) and context._is_active:
             response, has_ended = _call(context, payload), not context._method.is_non_blocking
         status = context._status() if context._has_status else None
     except BaseException as error:

@@ -148,15 +148,18 @@ class ThreadedServer(Server):
         self._has_interceptors = bool(interceptors)
         self.serial = SerialThread("ztransport-grpc-interceptors")
 
-    async def _serve(self, method: Method | None, call: Message | Stream) -> bytes | None:
+    async def _serve(
+        self, node: Node, method: Method | None, call: Message | Stream
+    ) -> bytes | None:
         variables, metadata = contextvars.Context(), None
         if method is None or self._has_interceptors:
             metadata = received(call)
             details = CallDetails(f"/{call.subject}", metadata)
-            method = self._method_of(await self._find_in_thread(call, details, variables), method)
+            found = self._find_in_thread(call, details, variables)
+            method = self._method_of(await self._unstarted.wait(call, found), method)
         context = ServerContext(call, method, self._shared)
         context._metadata, context._callback_runner = metadata, self.serial.submit
-        return await self._serve_sync(context, variables)
+        return await self._serve_sync(node, context, variables)
 
     async def _find_in_thread(
         self, call: Message | Stream, details: CallDetails, variables: contextvars.Context
@@ -165,7 +168,8 @@ class ThreadedServer(Server):
 
         def find() -> None:
             try:
-                found.append(variables.run(self._find_handler, details))
+                is_wanted = call in self._unstarted
+                found.append(variables.run(self._find_handler, details) if is_wanted else None)
             except Rejected as error:
                 found.append(error)
             except BaseException as error:
@@ -239,7 +243,7 @@ class SyncServer(grpc.Server):
         if self._loop is None:
             (never_started := threading.Event()).set()
             return never_started
-        self._call(self._begin_stop, seconds)
+        self._call(self._begin_stop, seconds, threading.get_ident())
         if grace is None:
             _wait(self._stopped, None)
         elif not self._stopped.is_set():
@@ -252,8 +256,9 @@ class SyncServer(grpc.Server):
         """Wait until the server has stopped. Return `True` if ``timeout`` passed first."""
         return not _wait(self._terminated, timeout)
 
-    def _begin_stop(self, seconds: float) -> None:
+    def _begin_stop(self, seconds: float, caller: int) -> None:
         if not self._server._terminated.is_set():
+            self._server._orphans.excuse(caller)
             self._server._begin_stop(seconds)
             for node in self._server.nodes:
                 node._drain()
