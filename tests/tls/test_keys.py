@@ -156,6 +156,7 @@ def test_pem_keys_load_despite_crlf_bom_and_surrounding_text(p256: Pair) -> None
     key = p256.pem()
     for dressed in (
         key.replace(b"\n", b"\r\n"),
+        key.replace(b"\n", b"\r"),
         b"\xef\xbb\xbf" + key,
         b"Bag Attributes: none\n" + key + b"trailing junk\n",
         p256.chain + key,

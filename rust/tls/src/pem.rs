@@ -29,7 +29,7 @@ pub(crate) fn is_pem(bytes: &[u8]) -> bool {
 
 /// Parses all sections, in order. Text between them is ignored.
 pub(crate) fn sections(bytes: &[u8]) -> Result<Vec<Section>, &'static str> {
-    let mut lines = bytes.split(|byte| *byte == b'\n');
+    let mut lines = bytes.split(|byte| matches!(byte, b'\n' | b'\r'));
     let mut sections = Vec::new();
     while let Some(line) = lines.next() {
         if let Some(label) = begin_label(line)? {
