@@ -472,6 +472,9 @@ class Material:
     def verify_chain(self, chain: list[bytes]) -> None:
         """Verify a chain of DER certificates, and raise the error that a handshake would."""
     @property
+    def expiries(self) -> tuple[int | None, int | None]:
+        """When the server certificate and a separate client certificate expire, in Unix time."""
+    @property
     def warnings(self) -> list[str]:
         """Problems in the settings that do not prevent their use, one sentence each."""
 
@@ -847,6 +850,7 @@ class NodeCore:
     def _stop_listening(self) -> None: ...
     def _listen(self, address: str, reuse_port: bool) -> str: ...
     def _accept_from(self, listener: Listener) -> str: ...
+    def _allow_grpc_label(self, method: str) -> None: ...
     def _set_grpc_policy(
         self,
         *,

@@ -53,6 +53,8 @@ class Caller:
     """The roles listed in the token."""
     scopes: frozenset[str] = field(default=frozenset(), compare=False)
     """The OAuth scopes of the token."""
+    issuer: str = field(default="", compare=False)
+    """The identity provider that issued the token; empty for all other credentials."""
 
     @property
     def header(self) -> dict[str, bytes]:

@@ -1,6 +1,6 @@
 //! Call counts by method and status, and latency histograms.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::limits::COUNTED_METHODS_MAX;
 use crate::status::{PERMISSION_DENIED, STATUS_NAMES, UNAUTHENTICATED, UNIMPLEMENTED};
@@ -35,20 +35,37 @@ pub(crate) struct Method {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Counters(pub(crate) BTreeMap<Box<str>, MethodCounters>);
+pub(crate) struct Counters {
+    pub(crate) methods: BTreeMap<Box<str>, MethodCounters>,
+    /// The unregistered methods that may get counters of their own; `None` allows all.
+    allowed: Option<BTreeSet<Box<str>>>,
+}
 
 impl Counters {
+    pub(crate) fn allow(&mut self, method: &str) {
+        let allowed = self.allowed.get_or_insert_default();
+        if !self.methods.contains_key(method) {
+            // Unimplemented methods never get counters, and must not crowd out real ones here.
+            if allowed.len() >= COUNTED_METHODS_MAX {
+                allowed.clear();
+            }
+            allowed.insert(method.into());
+        }
+    }
+
     pub(crate) fn record(&mut self, method: Method, code: u8, micros: u64) {
-        if let Some(counters) = self.0.get_mut(&method.name) {
+        if let Some(counters) = self.methods.get_mut(&method.name) {
             return counters.record(code, micros);
         }
         let was_served = !matches!(code, UNIMPLEMENTED | UNAUTHENTICATED | PERMISSION_DENIED);
-        let is_named = method.is_registered || was_served && self.0.len() < COUNTED_METHODS_MAX;
+        let is_allowed = (self.allowed.as_ref()).is_none_or(|all| all.contains(&method.name));
+        let has_capacity = self.methods.len() < COUNTED_METHODS_MAX;
+        let is_named = method.is_registered || was_served && is_allowed && has_capacity;
         let name = match is_named && !method.name.is_empty() {
             true => method.name,
             false => OTHER.into(),
         };
-        self.0.entry(name).or_default().record(code, micros);
+        self.methods.entry(name).or_default().record(code, micros);
     }
 }
 
@@ -78,8 +95,11 @@ mod tests {
         record("a/missing".into(), false, UNIMPLEMENTED);
         (0..2_000).for_each(|index| record(format!("a/{index}"), false, 0));
         record("a/own".into(), true, UNIMPLEMENTED);
-        assert_eq!(counters.0.len(), COUNTED_METHODS_MAX + 1);
-        assert_eq!(counters.0[OTHER].statuses[usize::from(UNIMPLEMENTED)], 1);
-        assert_eq!(counters.0["a/own"].buckets[..3], [0, 1, 0]);
+        assert_eq!(counters.methods.len(), COUNTED_METHODS_MAX + 1);
+        assert_eq!(
+            counters.methods[OTHER].statuses[usize::from(UNIMPLEMENTED)],
+            1
+        );
+        assert_eq!(counters.methods["a/own"].buckets[..3], [0, 1, 0]);
     }
 }

@@ -98,7 +98,13 @@ impl Server {
     /// A snapshot of the call counters, by method.
     #[must_use]
     pub fn statistics(&self) -> BTreeMap<Box<str>, MethodCounters> {
-        self.counters().0.clone()
+        self.counters().methods.clone()
+    }
+
+    /// Lets `method` have counters of its own. After the first call, a method that matches only a
+    /// prefix handler needs this, so that a proxy counts by name only what it has authorized.
+    pub fn allow_label(&self, method: &str) {
+        self.counters().allow(method);
     }
 
     /// Looks up `method`. An exact name takes precedence over prefixes, a longer prefix over a

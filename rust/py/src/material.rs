@@ -99,6 +99,12 @@ impl Material {
         verified.map_err(|error| errors::tls(py, &error))
     }
 
+    /// When the server certificate and a separate client certificate expire, in Unix time.
+    #[getter]
+    fn expiries(&self) -> (Option<u64>, Option<u64>) {
+        self.inner.expiries().into()
+    }
+
     /// Problems in the settings that do not prevent their use, one sentence each.
     #[getter]
     fn warnings(&self) -> Vec<String> {

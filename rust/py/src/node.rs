@@ -162,6 +162,12 @@ impl NodeCore {
         bound.map_err(|failure| errors::failure(py, &failure, None))
     }
 
+    /// Lets a gRPC method have counters of its own. After the first call, a method that matches
+    /// only a prefix handler needs this.
+    fn _allow_grpc_label(&self, method: &str) {
+        self.grpc.allow_label(method);
+    }
+
     /// Applies the server options that mirror grpcio's to the gRPC connections accepted from now
     /// on.
     #[pyo3(signature = (*, idle_timeout_ms, metadata_bytes_max, refuses_gzip, refuses_deflate))]

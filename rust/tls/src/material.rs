@@ -61,6 +61,8 @@ pub struct Material {
     verifier: Arc<PeerVerifier>,
     /// The default server certificate.
     server_certificate: Option<Arc<CertifiedKey>>,
+    /// The client certificate, if it is not the server certificate.
+    client_certificate: Option<Arc<CertifiedKey>>,
     pub(crate) by_name: Arc<ByServerName>,
     /// The error that ztransport peers will raise for this node's chain, if it uses an extension
     /// that webpki does not support.
@@ -99,12 +101,8 @@ impl Material {
             .is_some()
             .then(|| server(options, &provider, &verifier, by_name.clone()))
             .transpose()?;
-        let client = client(
-            options,
-            &provider,
-            &verifier,
-            presented_chain(Purpose::Client),
-        )?;
+        let dialling = presented_chain(Purpose::Client);
+        let client = client(options, &provider, &verifier, dialling.clone())?;
         let mut client_without_alpn = ClientConfig::clone(&client);
         client_without_alpn.alpn_protocols = Vec::new();
         Ok(Arc::new(Self {
@@ -119,6 +117,8 @@ impl Material {
             close_at_expiry: options.close_at_expiry,
             clock: options.clock.clone(),
             verifier,
+            client_certificate: dialling
+                .filter(|one| !listening.iter().any(|other| Arc::ptr_eq(one, other))),
             server_certificate: listening,
             by_name,
             unsupported: own.into_iter().find_map(|own| own.unsupported),
@@ -129,6 +129,14 @@ impl Material {
     /// Non-fatal defects found while loading, one sentence each, naming the file or option.
     pub fn warnings(&self) -> &[String] {
         &self.warnings
+    }
+
+    /// When the server certificate and a separate client certificate expire, in seconds since 1970.
+    pub fn expiries(&self) -> [Option<u64>; 2] {
+        [&self.server_certificate, &self.client_certificate].map(|own| {
+            let leaf = Certificate::parse(own.as_ref()?.cert.first()?)?;
+            Some(leaf.not_after().as_secs())
+        })
     }
 
     /// Whether peers without a certificate are allowed. They are not if `allowed_identities`,

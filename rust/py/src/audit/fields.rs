@@ -122,7 +122,11 @@ impl Members {
         if source.is_truthy()? {
             self.name("source").capitals(&source)?;
         }
-        for name in [intern!(py, "subject"), intern!(py, "client")] {
+        for name in [
+            intern!(py, "issuer"),
+            intern!(py, "subject"),
+            intern!(py, "client"),
+        ] {
             let value = caller.getattr(name)?;
             if value.is_truthy()? {
                 self.name(name.to_str()?).value(&value, 0)?;
