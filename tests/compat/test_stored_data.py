@@ -18,8 +18,10 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from joserfc.jwk import ECKey
 
 import ztransport.sync as zt
+from tests.support.audit import lines_of, write
 from ztransport.edge import Access, Caller
 from ztransport.edge.passwords import Passwords
+from ztransport.edge.signed_log import SigningKey, VerifierKey, verify
 from ztransport_bench import load
 
 pytestmark = pytest.mark.slow
@@ -67,6 +69,24 @@ def test_a_stored_audit_log_verifies_until_it_is_modified(stored, expected):
     first = stored / "audit/000001.jsonl"
     first.write_bytes(first.read_bytes().replace(b"DENIED", b"FAILED"))
     assert ztransport(*verify).returncode != 0
+
+
+async def test_a_stored_audit_log_is_continued(stored):
+    """The private keys are not stored, so a new key first signs the same checkpoints again."""
+    folder, old = stored / "audit", VerifierKey.load(stored / "audit.pub")
+    before, lines = verify(folder, old), lines_of(folder)
+    (key := SigningKey(old.name, Ed25519PrivateKey.generate())).write(stored / "audit.key")
+    digests = {b"": b""}
+    for path in sorted(folder.glob("*.checkpoint")):
+        checkpoint, state, digest = old.read_note(path)
+        note = key.note(checkpoint, state and state._replace(previous=digests[state.previous]))
+        path.write_bytes(note.encode())
+        digests[digest] = hashlib.sha256(note.encode()).digest()
+    kept = shutil.copy(path, stored / "newest.checkpoint")
+    await write(folder, 4)
+    assert verify(folder, key.verifier, kept).signed == before.signed + 4
+    assert lines_of(folder)[:-4] == lines
+    assert lines_of(folder)[-1]["sequence"] == lines[-1]["sequence"] + 4
 
 
 async def test_users_of_a_stored_users_file_can_log_in(stored, expected):

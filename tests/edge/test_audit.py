@@ -30,6 +30,7 @@ from tests.support.audit import key as key
 from tests.support.full_disk import full_disk
 from tests.support.grpc_client import Client
 from tests.support.tools import built
+from tests.support.upstreams import until
 from ztransport.edge import Access, Call, Proceed, Rule, audit, open_edge
 from ztransport.edge.audit import AuditLog
 from ztransport.edge.signed_log import LogChanged, SigningKey, Tree, VerifierKey, verify
@@ -461,6 +462,25 @@ async def test_deleting_the_open_log_file_refuses_further_calls(
         with pytest.raises(zt.Rejected):
             await log(call_of(peer), succeed)
     assert "it was deleted while the edge wrote it: restart the edge" in caplog.text
+
+
+@pytest.mark.parametrize("change", ["renamed", "truncated", "deleted"])
+async def test_an_idle_log_notices_what_logrotate_does_to_its_file(
+    folder: Path, change: str, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(audit, "CHECKPOINT_SECONDS", 0.01)
+    file = folder / "000001.jsonl"
+    async with connected_peer() as peer, opened(folder, on_failure="continue") as log:
+        await log(call_of(peer), succeed)
+        await until(lambda: log._is_idle() and not log._saving.locked())
+        if change == "renamed":
+            file.rename(folder / "old")
+        elif change == "deleted":
+            file.unlink()
+        file.write_bytes(b"")
+        await until(lambda: f"it was {change} while the edge wrote it" in caplog.text)
+        await log(call_of(peer), succeed)
+    assert ("the last 1 lines are lost" in caplog.text) == (change == "deleted")
 
 
 def test_audit_key_command_creates_a_key_once_and_then_reuses_it(tmp_path: Path) -> None:

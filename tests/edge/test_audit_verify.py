@@ -3,6 +3,7 @@
 import json
 import random
 import shutil
+from functools import partial
 
 import pytest
 import trio
@@ -132,3 +133,21 @@ def test_a_public_key_can_verify_an_audit_log_but_cannot_sign_one(folder, key):
         with pytest.raises(zt.ConfigurationError, match="cannot sign"):
             SigningKey.load(public)
     assert run("verify", folder, "--key", public).startswith("unchanged: 2 lines")
+
+
+@pytest.mark.parametrize("changed", [".", "worker-1", "worker-2", "archive/2030"])
+def test_audit_verify_checks_every_log_in_and_below_its_folder(folder, key, changed):
+    trio.run(write, folder, 2)
+    for name, worker in ("worker-1", 1), ("worker-2", 2), ("archive/2030", None):
+        trio.run(partial(write, folder.parent / "next", 2, worker=worker))
+        shutil.move(folder.parent / "next", folder / name)
+    command = ("verify", folder, "--key", key.verifier)
+    assert run(*command).count("unchanged: 2 lines") == 4
+    file = folder / changed / "000001.jsonl"
+    file.write_bytes(file.read_bytes().replace(b"SUCCESS", b"FAILURE"))
+    with pytest.raises(LogChanged):
+        run(*command)
+    if changed != "archive/2030":
+        file.unlink()
+        with pytest.raises(zt.ConfigurationError, match="holds no audit log"):
+            run(*command)

@@ -71,23 +71,25 @@ def audit_verify(
 ) -> None:
     """Verify that LOG, an audit log's folder or one of its files, is unmodified.
 
-    The exit code is 2 if it is not. If LOG has the folders of --workers, each is verified.
+    The exit code is 2 if it is not. The logs in its subfolders, as of --workers, are verified too.
     """
-    from ztransport.edge.signed_log import VerifierKey, files_of, verify, worker_of
+    from ztransport.edge.signed_log import VerifierKey, logs_in, verify
 
     verifier = VerifierKey.load(key) if os.path.lexists(key) else VerifierKey(key)
-    folders = {worker_of(path.name): path for path in log.glob("worker-*/")}
-    folders.pop(0, None)
-    if files_of(log) or not folders:
-        typer.echo(
-            _describe(verify(log, verifier, checkpoint, first_file=first_file, worker=worker))
-        )
-        return
-    if checkpoint or worker:
+    folders = logs_in(log) or [log]
+    if (checkpoint or worker) and log not in folders:
         raise ConfigurationError(f"{log} has the logs of several workers: name the folder of one")
-    for number in range(1, max(folders) + 1):
-        found = verify(log / f"worker-{number}", verifier, first_file=first_file)
-        typer.echo(f"worker-{number}: {_describe(found)}")
+    for folder in folders:
+        if folder == log:
+            name, found = (
+                "",
+                verify(log, verifier, checkpoint, first_file=first_file, worker=worker),
+            )
+        else:
+            name = f"{printable(str(folder.relative_to(log)))}: "
+            found = verify(folder, verifier, first_file=first_file)
+        found.others = [one for one in found.others if folder / one not in folders]
+        typer.echo(name + _describe(found))
 
 
 def _describe(found: Summary) -> str:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import errno
 import logging
 import os
 from hashlib import sha256
@@ -12,6 +11,7 @@ import trio
 
 from ztransport.edge.signed_log import (
     Checkpoint,
+    LogChanged,
     State,
     Tree,
     check_worker,
@@ -66,6 +66,8 @@ class File:
         """Whether the checkpoint on disk marks the file as closed. New lines are then buffered
         until `save` has replaced that checkpoint with an open one.
         """
+        self._is_deleted = False
+        """Whether the file was deleted. Lines are then buffered, and so counted as lost."""
         if unsigned := log.tree.size - log.signed:
             _logger.warning("%s: the last %d lines are signed only now", path, unsigned)
 
@@ -96,7 +98,7 @@ class File:
         A failed write buffers the line and raises `OSError`.
         """
         self.bytes_count += len(line)
-        if self.waiting or self._is_closed:
+        if self.waiting or self._is_closed or self._is_deleted:
             self.waiting += line
             return
         try:
@@ -113,6 +115,21 @@ class File:
         while self.waiting:
             del self.waiting[: os.write(self._descriptor, self.waiting)]
 
+    def outside_change(self) -> str:
+        """Return what another program, such as logrotate, has done to the file; else ``""``."""
+        opened = os.fstat(self._descriptor)
+        self._is_deleted = not opened.st_nlink
+        if self._is_deleted:
+            return "deleted"
+        try:
+            is_in_place = os.path.samestat(opened, self.path.stat())
+        except FileNotFoundError:
+            is_in_place = False
+        if not is_in_place:
+            return "renamed"
+        excess = opened.st_size - (self.bytes_count - len(self.waiting))
+        return "truncated" if excess < 0 else "appended to" if excess else ""
+
     def _checkpoint(self) -> Checkpoint:
         return Checkpoint(self._origin, self.tree.size, self.tree.root)
 
@@ -125,7 +142,12 @@ class File:
         return sha256(note.encode()).digest()
 
     async def save(self, *, closing: bool) -> None:
-        """Write the buffered lines and sign a checkpoint. Raises `OSError`."""
+        """Write the buffered lines and sign a checkpoint. Raises `OSError` or `LogChanged`."""
+        if change := self.outside_change():
+            raise LogChanged(
+                f"{self.path}: it was {change} while the edge wrote it: restart the edge with a "
+                "new folder, and keep logrotate away from it"
+            )
         if self._is_closed and (self.waiting or not closing):
             await trio.to_thread.run_sync(self._sign, self._signed, State(False, self.previous))
             # Make the new checkpoint durable before writing lines. Otherwise a power failure could
@@ -142,9 +164,6 @@ class File:
 
     def _sign(self, checkpoint: Checkpoint, state: State) -> None:
         """Flush the lines to disk, then replace the checkpoint. Blocks, and raises `OSError`."""
-        if not os.fstat(self._descriptor).st_nlink:
-            reason = "it was deleted while the edge wrote it: restart the edge"
-            raise FileNotFoundError(errno.ENOENT, reason, str(self.path))
         os.fdatasync(self._descriptor)
         target = checkpoint_path(self.path)
         new = target.with_suffix(".new")

@@ -233,7 +233,7 @@ class AuditLog:
                 await self._files[0].save(closing=closing)
                 if not closing:
                     await self._begin_next_file()
-            except (OSError, LogChanged) as error:  # LogChanged: the next file is not ours
+            except (OSError, LogChanged) as error:
                 self._failed(error)
             else:
                 self._works_again()
@@ -307,12 +307,22 @@ class AuditLog:
 
     async def _keep_saving(self) -> None:
         while True:
-            if self._failure is None and not self._refusals.omitted:
-                await self._written.wait()
+            while self._is_idle():
+                with trio.move_on_after(CHECKPOINT_SECONDS):
+                    await self._written.wait()
             self._written, self._is_saved = trio.Event(), True
             next_time = trio.current_time() + CHECKPOINT_SECONDS
             await self.save()
             await trio.sleep_until(next_time)
+
+    def _is_idle(self) -> bool:
+        """Whether `save` has nothing to write, and nothing to report."""
+        if self._written.is_set() or self._failure is not None or self._refusals.omitted:
+            return False
+        try:
+            return not self._files[-1].outside_change()
+        except OSError:
+            return False
 
     def _record_failure(self, call: Call, error: BaseException, first: int) -> None:
         status, details = _status(call, error), call.details
@@ -375,7 +385,7 @@ class AuditLog:
             return
         self._warn_at = now + WARNING_SECONDS
         _logger.error(
-            "the audit log in %s cannot be written: %s. %s. %d lines wait, %d are lost",
+            "the audit log in %s cannot be written: %s. %s. %d lines wait, %d more were dropped",
             self._folder,
             error,
             "New calls are refused" if self._refuses else "Calls go on without it",

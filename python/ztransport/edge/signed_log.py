@@ -141,6 +141,17 @@ def files_of(folder: Path) -> dict[int, Path]:
     return dict(sorted((int(path.stem), path) for path in found if path.stem.isdecimal()))
 
 
+def logs_in(folder: Path) -> list[Path]:
+    """Return the folders of all logs in and below an edge's folder, even if files are missing."""
+    last = max((worker_of(path.name) for path in folder.glob("worker-*/")), default=0)
+    workers = [folder / f"worker-{number}" for number in range(1, last + 1)]
+    has_own = bool(files_of(folder)) or any(map(_is_numbered, folder.glob("*.checkpoint")))
+    if not (has_own or workers):
+        return []
+    found = {path.parent for path in folder.rglob("*.jsonl") if _is_numbered(path)}
+    return [folder] * has_own + workers + sorted(found - {folder, *workers})
+
+
 def _is_numbered(path: Path) -> bool:
     return path.stem.isdecimal() and path.stem == f"{int(path.stem):06}"
 
