@@ -8,9 +8,11 @@ the lines of callers who have logged in. Calls above a budget are only counted.
 from __future__ import annotations
 
 import os
-from collections import Counter, OrderedDict
+from collections import Counter
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
+
+from ztransport.edge._buckets import Buckets
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -52,27 +54,21 @@ class Refusals:
         self.omitted_total = 0
         self.is_disk_low = False
         self._sources: Counter[tuple[str, str]] = Counter()
-        self._own: OrderedDict[tuple[str, str], float] = OrderedDict()
-        """For each client address and caller name, the time at which its token bucket is full
-        again.
-        """
-        self._together = {False: 0.0, True: 0.0}
+        self._own = Buckets(SOURCE.burst_bytes, 1 / SOURCE.bytes_per_second, SOURCES_MAX)
+        self._together = Buckets(TOGETHER.burst_bytes, 1 / TOGETHER.bytes_per_second, 2)
 
     def admit(self, address: str, actor: str, size: int, now: float) -> bool:
         """Whether a refused call may get an audit line of ``size`` bytes; if not, count it."""
         source, is_named = (address, actor), bool(actor)
-        own = _spend(SOURCE, self._own.get(source, now), size, now)
-        together = _spend(TOGETHER, self._together[is_named], size, now)
-        if own is None or together is None or self.is_disk_low:
+        fits = self._own.has(source, size, now) and self._together.has(is_named, size, now)
+        if not fits or self.is_disk_low:
             self.omitted += 1
             self.omitted_total += 1
             if source in self._sources or len(self._sources) < SOURCES_MAX:
                 self._sources[source] += 1
             return False
-        self._own[source], self._together[is_named] = own, together
-        self._own.move_to_end(source)
-        if len(self._own) > SOURCES_MAX:
-            self._own.popitem(last=False)
+        self._own.take(source, size, now)
+        self._together.take(is_named, size, now)
         return True
 
     def summary(self) -> dict[str, object]:
@@ -91,12 +87,3 @@ class Refusals:
             disk = os.statvfs(folder)
             reserve = min(RESERVE_BYTES, disk.f_blocks * disk.f_frsize // 10)
             self.is_disk_low = disk.f_bavail * disk.f_frsize < reserve
-
-
-def _spend(budget: Budget, full_at: float, size: int, now: float) -> float | None:
-    """Spend ``size`` bytes from a token bucket that would be full at the time ``full_at``.
-
-    Returns the new time at which it is full, or `None` if it holds too little.
-    """
-    full_at = max(full_at, now) + size / budget.bytes_per_second
-    return full_at if (full_at - now) * budget.bytes_per_second <= budget.burst_bytes else None
