@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import logging
+import ssl
 from typing import TYPE_CHECKING, Any, Final
 
 import ztransport as zt
+from ztransport._ztransport import Material
 from ztransport.cli._settings import Setting, under
 from ztransport.cli._values import ADDRESS, FILE, FLAG, NAME, PASSWORD
+from ztransport.security import read_password
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from ztransport.cli._settings import Settings
 
 _TLS: Final = (
@@ -21,6 +26,9 @@ _TLS: Final = (
     ),
     Setting("upstream_crl", FILE, "Certificate revocation list for upstreams.", many=True),
 )
+
+_RESTRICTIONS: Final = ("profile", "allowed_identities", "crl_paths", "cipher_suites", "groups")
+"""The listener's settings that go with its trust, if upstreams have none of their own."""
 
 _logger = logging.getLogger("ztransport")
 
@@ -57,23 +65,43 @@ def _tls(settings: Settings, shared: zt.TLSConfig | None, dial: str) -> zt.TLSCo
         return None
     if not own:
         return shared
-    _warn_of_listener_settings(settings, own[0])
+    chosen = _trust(settings, shared, own[0])
+    if settings["upstream_crl"]:
+        chosen["crl_paths"] = settings["upstream_crl"]
     return zt.TLSConfig(
-        trust=settings["upstream_trust"] or settings.given.get("trust", ("system",)),
         client_certificate_chain_path=settings["upstream_certificate_chain"],
         client_private_key_path=settings["upstream_private_key"],
         private_key_password=settings["upstream_private_key_password"],
-        crl_paths=settings["upstream_crl"] or (),
         verify_hostname=settings["verify_hostname"],
+        **chosen,
     )
 
 
-def _warn_of_listener_settings(settings: Settings, cause: str) -> None:
-    """Warn about restrictions that no longer apply to upstreams, because of the flag ``cause``."""
-    names = ["profile", "cipher_suite", "group"]
-    if not (settings["upstream_trust"] or settings["upstream_crl"]):
-        names.append("crl")
-    for name in names:
-        if name in settings.given:
-            text = "%s applies to clients only: with %s, upstreams have TLS settings of their own"
-            _logger.warning(text, settings.table[name].flag, cause)
+def _trust(settings: Settings, shared: zt.TLSConfig | None, cause: str) -> dict[str, Any]:
+    """Return the settings that verify upstreams: only ``--upstream-trust`` changes them."""
+    if settings["upstream_trust"]:
+        for name in ("profile", "cipher_suite", "group"):
+            if name in settings.given:
+                text = (
+                    "%s applies to clients only: with %s, upstreams have TLS settings of their own"
+                )
+                _logger.warning(text, settings.table[name].flag, cause)
+        return {"trust": settings["upstream_trust"]}
+    if shared is None:
+        raise zt.ConfigurationError(
+            f"{cause} with --plaintext needs --upstream-trust: give the upstreams' CA, or system"
+        )
+    trust: list[object] = [one for one in shared.trust if one != "chain"]
+    if "chain" in shared.trust:  # which would now mean the chain for upstreams
+        trust += _own_chains(shared)
+    return {"trust": trust} | {name: getattr(shared, name) for name in _RESTRICTIONS}
+
+
+def _own_chains(tls: zt.TLSConfig) -> Iterator[object]:
+    """Yield the listener's certificate chains as items of ``trust``."""
+    for prefix in ("", "client_"):
+        if chain := tls._own(f"{prefix}certificate_chain"):
+            yield chain
+        elif store := tls._own(f"{prefix}private_key"):  # PKCS#12, with the listener's password
+            found = Material.read_certificates(store, read_password(tls.private_key_password))
+            yield "".join(map(ssl.DER_cert_to_PEM_cert, found)).encode()

@@ -1,0 +1,61 @@
+"""Only ``--upstream-trust`` changes which upstreams an edge trusts."""
+
+import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.serialization import pkcs12
+
+import ztransport as zt
+from ztransport import certs
+from ztransport.cli._edge_upstream import UPSTREAM, upstream_arguments
+from ztransport.cli._node import node_arguments, node_table
+from ztransport.cli._settings import Settings
+
+
+def upstream_tls(**options):
+    settings = Settings([*UPSTREAM, *node_table("edge")], options)
+    return upstream_arguments(settings, node_arguments(settings)["tls"], "tls")["upstream_tls"]
+
+
+def is_trusted(tls, leaf):
+    chain = x509.load_pem_x509_certificates(leaf.chain_pem)
+    try:
+        tls.load().verify_chain([one.public_bytes(serialization.Encoding.DER) for one in chain])
+    except zt.TLSError:
+        return False
+    return True
+
+
+@pytest.mark.parametrize("listener", ["default", "chain", "file", "pkcs12"])
+def test_a_client_certificate_for_upstreams_changes_neither_trust_nor_revocation(
+    listener, authority, tmp_path, monkeypatch
+):
+    other = certs.create_authority("other")
+    (tmp_path / "system.pem").write_bytes(other.certificate_pem)
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "system.pem"))
+    own, good, revoked = (authority.issue([name]) for name in ("edge", "good", "revoked"))
+    (tmp_path / "crl.pem").write_bytes(authority.revoke([revoked]))
+    chain, key = map(str, own.write(tmp_path, "own"))
+    options = {"certificate_chain": chain, "private_key": key}
+    if listener == "pkcs12":
+        leaf, *issuers = x509.load_pem_x509_certificates(own.chain_pem)
+        private = serialization.load_pem_private_key(own.key_pem, None)
+        encryption = serialization.BestAvailableEncryption(b"secret")
+        store = pkcs12.serialize_key_and_certificates(b"edge", private, leaf, issuers, encryption)
+        (tmp_path / "own.key.pem").write_bytes(store)
+        monkeypatch.setenv("STORE_PASSWORD", "secret")
+        options = {"private_key": key, "private_key_password": "env:STORE_PASSWORD"}
+    elif listener != "default":
+        options["trust"] = ["chain" if listener == "chain" else chain]
+    chain, key = map(str, other.issue(["edge"]).write(tmp_path, "client"))
+    options |= {"upstream_certificate_chain": chain, "upstream_private_key": key}
+
+    tls = upstream_tls(**options)
+    assert (is_trusted(tls, good), is_trusted(tls, other.issue(["stranger"]))) == (True, False)
+    tls = upstream_tls(**options, crl=[str(tmp_path / "crl.pem")])
+    assert (is_trusted(tls, good), is_trusted(tls, revoked)) == (True, False)
+
+
+def test_a_plaintext_edge_has_no_trust_for_upstreams_to_inherit():
+    with pytest.raises(zt.ConfigurationError, match="needs --upstream-trust"):
+        upstream_tls(plaintext=True, upstream_certificate_chain="a", upstream_private_key="b")
