@@ -127,7 +127,9 @@ class Forwarder(Generic[Choice]):
                 raise self._route.status(call, error) from None
             if messages is None:
                 return client.set_trailers(onward.trailers)
-            note_reply(call, client)
+            # The sole reply of a finished call may be a unary one, which must not be repeated.
+            if len(messages) > 1 or not onward.is_peer_finished:
+                note_reply(call, client)
             await deliver(messages)
 
 
