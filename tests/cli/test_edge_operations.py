@@ -100,7 +100,11 @@ def test_readiness_and_metrics_report_a_stopped_upstream_and_a_failing_audit_log
     assert found["upstream_up", upstream.address] == found["token_requests_total", "200"] == 1
     assert found["key_fetches_total", "done", "https://a.example"] == 1
     assert found["certificate_expiry_timestamp_seconds", "server"] > time.time()
-    assert found["audit_failures_total",] == 0
+    assert found["audit_failures_total",] == found["file_reload_failing", "users"] == 0
+    assert ("certificate_expiry_timestamp_seconds", "client") not in found
+    (stage.folder / "access.toml").write_text("a mistake")
+    until(lambda: metrics(edge["metrics"])["file_reload_failing", "access.toml"])
+    assert metrics(edge["metrics"])["file_reloads_total", "access.toml", "failed"] >= 1
 
     upstream.stop()
     (stage.folder / "audit/000001.jsonl").unlink()
@@ -191,7 +195,12 @@ def test_every_risky_setting_logs_a_warning_at_startup(stage, upstream):
     options = [f"--upstream={upstream.address}", "--dial=plaintext", "--config=edge.toml"]
     options += ["--users=users", "--token-endpoint=127.0.0.1:0", "--leeway=3000"]
     options += ["--client-auth=none", "--client-auth=required", "--accept=permissive"]
-    options += ["--proxy=0.0.0.0/0", "--no-only-log-refusals", "--only-log-refusals"]
+    options += [
+        "--proxy=unix",
+        "--proxy=0.0.0.0/0",
+        "--no-only-log-refusals",
+        "--only-log-refusals",
+    ]
     stage.edge(*stage.tls, *AUDIT, *options, "--audit-failure=continue")
     log = (stage.folder / "edge.log").read_text()
     for words in (
@@ -201,6 +210,7 @@ def test_every_risky_setting_logs_a_warning_at_startup(stage, upstream):
         "--accept permissive admits everybody",
         "--only-log-refusals admits everybody",
         "--proxy 0.0.0.0/0 lets everybody",
+        "--proxy unix can never match",
         "--leeway admits tokens for 3000 s",
         "rule 1: it admits everybody",
         "audit.key is world-readable",
@@ -209,13 +219,16 @@ def test_every_risky_setting_logs_a_warning_at_startup(stage, upstream):
         assert words in log
 
 
-def test_an_edge_warns_of_public_client_cas_and_of_settings_that_upstreams_lack(stage, upstream):
+def test_an_edge_warns_of_public_client_cas_new_token_keys_and_unused_settings(stage, upstream):
     options = ["--client-auth=required", "--trust=system", "--allowed-identity=**"]
     options += [f"--upstream={upstream.address}", "--upstream-trust=system", "--group=X25519"]
+    stage.run("users", "set", "users", "ada", stdin="secret\n")
+    options += ["--users=users", "--token-endpoint=127.0.0.1:0", "--token-keys=mistyped"]
     stage.edge(f"--certificate-chain={stage.chain}", f"--private-key={stage.key}", *options)
     log = (stage.folder / "edge.log").read_text()
     assert "--client-auth required with --trust system admits everybody" in log
     assert "--group applies to clients only: with --upstream-trust" in log
+    assert "--token-keys mistyped does not exist" in log
 
 
 def test_the_kubernetes_guides_arguments_start_an_edge_that_passes_its_probes(stage, upstream):

@@ -32,9 +32,10 @@ from ztransport.edge import (
     watched,
     zeebe,
 )
-from ztransport.edge.authentication import Authentication, Certificates, Shown
+from ztransport.edge.authentication import Authentication, Certificates, Proxy, Shown
 from ztransport.edge.jobs import ACTIVATE, FAIL, JOB_TYPE, JOBS_AVAILABLE, STREAM
 from ztransport.edge.passwords import Passwords
+from ztransport.edge.token_endpoint import Issuer, keys
 from ztransport.grpc import Status
 
 __all__ = ["folder", "idp", "key", "shared_idp", "slapd"]
@@ -258,6 +259,64 @@ def test_a_failed_reload_of_a_watched_file_is_retried(users):
     failures.append(OSError("too many open files"))
     users.write_text("new")
     assert ([file.look() for _ in range(3)], file.content) == ([False, True, False], "new")
+
+
+async def test_a_quiet_edge_loads_each_version_of_its_files(users, tmp_path, monkeypatch):
+    monkeypatch.setattr(watched, "TIMER_SECONDS", 0.01)
+    (rules := tmp_path / "rules").write_text('[[allow]]\ncallers = "*"\ncalls = "*"')
+    issuer, access = Issuer(Passwords(users), tmp_path / "keys"), Access(rules)
+    files = watched.files_of([issuer, access])
+    async with cluster(authentication=Authentication([issuer]), access=access):
+        users.write_text(f"ada:{hashed('own')}\n")
+        rules.write_text("")
+        keys.rotate(tmp_path / "keys", 0.0, revoke=True)
+        await roles.until(lambda: all(file.reloads["done"] for file in files))
+        contents = [file.content for file in files]
+        for file in files:
+            file.path.write_text("a mistake")
+        await roles.until(lambda: all(file.is_failing for file in files))
+    assert len(files) == 3
+    assert not issuer.clients.has_user("bob")
+    assert [file.content for file in files] == contents
+
+
+async def test_guesses_behind_a_proxy_limit_only_the_address_that_it_reports(users):
+    login = Passwords(users)
+    login._attempts = attempts.Attempts(1, 3600.0)
+    proxy = Proxy(peers=("127.0.0.1",), address_header="x-forwarded-for")
+    async with edge_identities.edge(Authentication([login], proxies=[proxy])) as dial:
+        client = dial()
+        for guess, code in ("a", "UNAUTHENTICATED"), ("b", "RESOURCE_EXHAUSTED"):
+            assert (await client.refusal(basic("ada", guess), x_forwarded_for="192.0.2.1"))[
+                0
+            ] == code
+        assert await client.caller(basic("ada", "own"), x_forwarded_for="192.0.2.2")
+
+
+async def test_a_login_counts_as_a_guess_only_if_its_password_was_checked(users, monkeypatch):
+    users.write_text(f"ada:{hashed('old')} {hashed('new')}\n")
+    login = Passwords(users)
+    login._attempts, is_right = attempts.Attempts(1, 3600.0), login._is_right
+
+    async def log_in(password):
+        return await login.authenticate(Shown(basic("ada", password).encode(), None))
+
+    login._checks.total_tokens = 1
+    async with login._checks, trio.open_nursery() as waiting:
+        waiting.start_soon(log_in, "new")
+        await roles.until(lambda: login._checks.statistics().tasks_waiting)
+        waiting.cancel_scope.cancel()
+    assert await log_in("new")
+
+    with trio.CancelScope() as scope:
+        monkeypatch.setattr(
+            login,
+            "_is_right",
+            lambda *both: trio.from_thread.run_sync(scope.cancel) or is_right(*both),
+        )
+        await log_in("guess")
+    with pytest.raises(zt.Rejected, match="too many wrong passwords"):
+        await log_in("another guess")
 
 
 async def test_password_guesses_from_many_connections_do_not_starve_valid_logins(

@@ -109,10 +109,13 @@ def test_an_access_rule_that_can_never_match_logs_a_warning(caplog, fields, warn
 
 def test_access_check_command_names_the_matching_rule(tmp_path):
     second = {"callers": "a*", "calls": "*Job", "resources": "pay", "sources": "file"}
-    file = write(tmp_path / "r", {"callers": "anonymous", "calls": "Topology"}, second)
+    third = {"callers": "bob", "calls": "Topology", "issuers": "https://a"}
+    file = write(tmp_path / "r", {"callers": "anonymous", "calls": "Topology"}, second, third)
     for words, code, expected_text in (
         ("anonymous Topology", 0, "allowed by rule 1: "),
         ("ada FailJob pay --source file", 0, "allowed by rule 2: "),
+        ("bob Topology --issuer https://a", 0, "allowed by rule 3: "),
+        ("bob Topology --issuer https://b", 1, "denied: no rule matches\n"),
         ("ada FailJob pay", 1, "one does with --source file"),
         ("ada FailJob ship --source file", 1, "denied: no rule matches\n"),
     ):

@@ -21,6 +21,7 @@ from tests.support.full_disk import full_disk
 from tests.support.tls import LOOPBACK, config
 from ztransport import cli
 from ztransport.edge import watched
+from ztransport.edge.attempts import Attempts
 from ztransport.edge.authentication import Authentication, Proxy, Shown
 from ztransport.edge.passwords import Passwords
 from ztransport.edge.token_endpoint import Issuer, keys, open_token_endpoint, server
@@ -221,13 +222,32 @@ async def test_key_rotation_publishes_a_key_before_using_it_and_the_revoke_flag_
 
 
 @pytest.mark.parametrize(
-    "text", ["", "[]", '{"keys": []}', '{"keys": [{"kty": "EC"}]}', '{"keys": [1]}']
+    ("text", "cause"),
+    [
+        ("", "it is empty"),
+        ("[]", "not an object"),
+        ('{"keys":\n[],}', "line 2, column"),
+        ('{"keys": []}', 'no list "keys"'),
+        ('{"keys": [{"kty": "EC"}]}', "key 1: lacks crv, x, y, d, kid, nbf"),
+        ('{"keys": [1]}', "key 1: is not an object"),
+    ],
 )
-def test_a_token_key_file_without_usable_keys_is_refused(make_issuer, tmp_path, text):
+def test_a_refused_token_key_file_names_the_cause(make_issuer, tmp_path, text, cause):
     (tmp_path / "keys").touch(0o600)
     (tmp_path / "keys").write_text(text)
-    with pytest.raises(zt.ConfigurationError, match="no usable private keys"):
+    with pytest.raises(zt.ConfigurationError, match=cause):
         make_issuer()
+
+
+async def test_guesses_behind_a_proxy_keep_no_other_client_from_its_token(make_issuer):
+    proxies = [Proxy(peers=("127.0.0.1",), address_header="x-real-ip")]
+    (issuer := make_issuer()).clients._attempts = Attempts(1, 3600.0)
+    async with serving(issuer, proxies=proxies) as (_, request):
+        for guess, status in ("a", 401), ("b", 429):
+            assert (await request(FORM | {"client_secret": guess}, x_real_ip="192.0.2.1"))[
+                0
+            ] == status
+        assert (await request(FORM, x_real_ip="192.0.2.2"))[0] == 200
 
 
 async def test_a_client_secret_can_be_rotated_with_both_secrets_valid_during_the_change(tmp_path):

@@ -104,6 +104,7 @@ class Node(Rotating):
     _reuse_port = False
     _has_grpc = False
     _dials_tls = False
+    _accepts_plaintext = True
     _has_peer_metrics = True
 
     _limits: Limits
@@ -608,6 +609,7 @@ async def _opened(
         node._current_worker = loop.current_worker
         node._reuse_port, node._has_grpc = reuse_port, "grpc" in settings["protocols"]
         node._dials_tls = tls is not None and settings["dial"] != "plaintext"
+        node._accepts_plaintext = settings["accept"] != "tls"
         node._limits, node._drain_timeout, node._closed = limits, drain_timeout, Bell(loop.engine)
         if node._has_grpc:
             health.serve(node, node._health)

@@ -16,7 +16,7 @@ from ztransport._errors import ConfigurationError
 from ztransport._ztransport import NodeCore
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Awaitable, Callable
     from pathlib import Path
 
     from ztransport._backends.base import Driver, Loader
@@ -43,11 +43,15 @@ async def begin(tls: TLSConfig | None, loader: Loader) -> tuple[Rotation | None,
     if tls is None:
         return None, None
     rotation = Rotation(tls)
-    return rotation, await loader.run(rotation.load)
+    rotation.material = await loader.run(rotation.load)
+    return rotation, rotation.material
 
 
 class Rotation:
     """The sources of a node's certificates, key, trust and CRLs, and whether they changed."""
+
+    material: Material
+    """The settings that are in use."""
 
     def __init__(self, tls: TLSConfig) -> None:
         self._tls = tls
@@ -77,29 +81,43 @@ class Rotation:
         self._seen, self._retry_at = stamps, math.inf
         return self.load()
 
-    def publish(self, node: NodeCore, material: Material) -> None:
-        """Make a node use newly loaded TLS settings. Call it in the event loop's thread.
+    async def reload(
+        self, load: Callable[[], Material | None], loader: Loader, node: NodeCore | None
+    ) -> None:
+        """Run `load` or `look`, and use the result; an edge's token endpoint has no ``node``.
 
-        Raises `ConfigurationError` if the node cannot use them.
+        A failure is counted, retried later, logged unless it is a repeat, and raised.
         """
-        ended = node._publish_tls(material)
-        self._refused = None
+        owner = "the token endpoint" if node is None else f"node {node.node_id!r}"
+        try:
+            if (material := await loader.run(load)) is None:
+                return
+            ended = 0 if node is None else node._publish_tls(material)
+        except Exception as error:
+            if node is not None:
+                node._count_tls_failure()
+            self._retry_at = time.monotonic() + RETRY_INTERVAL_SECONDS
+            if (reason := f"{type(error).__name__}: {error}") != self._refused:
+                self._refused = reason
+                _logger.warning("%s keeps its certificates, key and trust: %s", owner, reason)
+            raise
+        self.material, self._refused = material, None
         _logger.info(
-            "node %r: certificates, key and trust were loaded again; %d connections of revoked "
+            "%s: certificates, key and trust were loaded again; %d connections of revoked "
             "certificates were closed",
-            node.node_id,
+            owner,
             ended,
         )
 
-    def refuse(self, node: NodeCore, error: Exception) -> None:
-        """Count a failed reload, schedule a retry, and log the reason unless it is a repeat."""
-        node._count_tls_failure()
-        self._retry_at = time.monotonic() + RETRY_INTERVAL_SECONDS
-        if (reason := f"{type(error).__name__}: {error}") != self._refused:
-            self._refused = reason
-            _logger.warning(
-                "node %r keeps its certificates, key and trust: %s", node.node_id, reason
-            )
+    async def keep_current(
+        self, sleep: Callable[[float], Awaitable[None]], loader: Loader, node: NodeCore | None
+    ) -> None:
+        """Check the TLS files periodically and reload them, until cancelled."""
+        while True:
+            await sleep(CHECK_INTERVAL_SECONDS)
+            # `reload` has logged and counted any failure, and the old settings stay in use.
+            with contextlib.suppress(Exception):
+                await self.reload(self.look, loader, node)
 
     def _stamps(self) -> list[Stamp | None]:
         return [stamp(file) for file in self.files]
@@ -145,23 +163,8 @@ class Rotating(NodeCore):
         """
         if self._rotation is None:
             raise ConfigurationError("the node was opened without TLS: there is nothing to reload")
-        await self._reload(self._rotation.load)
-
-    async def _reload(self, load: Callable[[], Material | None]) -> None:
-        rotation = self._rotation
-        assert rotation is not None
-        try:
-            if (material := await self._loader.run(load)) is not None:
-                rotation.publish(self, material)
-        except Exception as error:
-            rotation.refuse(self, error)
-            raise
+        await self._rotation.reload(self._rotation.load, self._loader, self)
 
     async def _rotate(self) -> None:
-        """Check the TLS files periodically and reload them, for as long as the node is open."""
         assert self._rotation is not None
-        while True:
-            await self._driver.sleep(CHECK_INTERVAL_SECONDS)
-            # `_reload` has logged and counted any failure, and the node keeps its old settings.
-            with contextlib.suppress(Exception):
-                await self._reload(self._rotation.look)
+        await self._rotation.keep_current(self._driver.sleep, self._loader, self)

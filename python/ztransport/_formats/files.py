@@ -6,6 +6,7 @@ Every function raises `ConfigurationError` that names the file and never quotes 
 from __future__ import annotations
 
 import codecs
+import json
 import os
 import re
 import tomllib
@@ -98,6 +99,24 @@ def is_comment(line: str) -> bool:
 def value_of(text: str) -> str:
     """Return the single value in a text, such as a key, without comments or extra whitespace."""
     return " ".join(re.sub(r"(?<!\S)#.*", "", text).split())
+
+
+def parse_json(place: AnyPath, content: bytes, remedy: str) -> dict[str, Any]:
+    """Parse a JSON object. ``place`` names the content in errors."""
+    text = decode(place, content)
+    try:
+        document = json.loads(text)
+    except json.JSONDecodeError as error:
+        cause = f"{error.msg}: line {error.lineno}, column {error.colno}"
+        cause = cause if text.strip() else "it is empty"
+        raise ConfigurationError(f"{place} is not valid JSON ({cause}); {remedy}") from None
+    except RecursionError:
+        raise too_deep(place) from None
+    except ValueError:  # `int` refuses a number with thousands of digits
+        raise ConfigurationError(f"{place} has a number that is too long; {remedy}") from None
+    if not isinstance(document, dict):
+        raise ConfigurationError(f"{place} is JSON, but not an object in {{ }}; {remedy}")
+    return document
 
 
 def read_toml(path: AnyPath, remedy: str, bytes_max: int = SETTINGS_BYTES_MAX) -> dict[str, Any]:

@@ -187,6 +187,9 @@ def authentication_of(settings: Settings) -> tuple[Authentication, Issuer | None
         from ztransport.edge.token_endpoint import Issuer
 
         keys = settings["token_keys"] or Path(settings["users"][-1]).with_name(KEYS_FILE)
+        if settings["token_keys"] and not Path(keys).exists():
+            text = "--token-keys %s does not exist: new keys are created, which other edges lack"
+            _logger.warning(text, keys)
         chosen = _renamed(settings, audience="token_audience", lifetime="token_lifetime")
         found.append(issuer := Issuer(passwords, keys, leeway=settings["leeway"], **chosen))
     if settings["issuer"]:

@@ -1,12 +1,13 @@
 """Assigns the options on the command line to each of several ``--issuer`` providers.
 
 Options before the first ``--issuer``, variables and files apply to all. Each provider's own options
-follow its ``--issuer``.
+follow its ``--issuer``. An issuer that is given twice has two separate sets of options.
 """
 
 from __future__ import annotations
 
 import copy
+import logging
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from ztransport._errors import ConfigurationError
@@ -20,41 +21,57 @@ AUDIENCES: Final = ("audience", "without_audience")
 
 _FORM: Final = "write --issuer A --audience a --issuer B --audience b"
 
+_logger = logging.getLogger("ztransport")
+
 
 def each_issuer(settings: Settings) -> list[Settings]:
     """Return the settings of each provider. Raises `ConfigurationError` if that is ambiguous."""
-    if len(settings.values_of("issuer")) < 2:
+    shared, groups = _split(settings)
+    if len(groups) < 2:
+        if len(settings.values_of("issuer")) > 1:
+            settings.warn_of_repeats([*shared, *groups[0]])
         return [settings]
-    shared: Options = []
-    groups: dict[object, Options] = {}
-    current = shared
+    _check(settings, shared, groups)
+    for options in (shared, *groups):
+        settings.warn_of_repeats(options)
+    return [_for_one(settings, shared, own) for own in groups]
+
+
+def _split(settings: Settings) -> tuple[Options, list[Options]]:
+    """Return the options for all providers, and those of each, which begin with its issuer."""
+    parts: list[Options] = [[]]
     for name, value in settings.order:
         if name == "issuer":
-            current = groups.setdefault(value, [])
-        elif settings.table[name].leader == "issuer":
-            current.append((name, value))
-    _check(settings, shared, groups, current)
-    for options in (shared, *groups.values()):
-        settings.warn_of_repeats(options)
-    return [_for_one(settings, shared, [("issuer", url), *own]) for url, own in groups.items()]
+            parts.append([])
+        if settings.table[name].leader == "issuer":
+            parts[-1].append((name, value))
+    groups = [own for own in parts[1:] if len(own) > 1]
+    # The mere repetition of an issuer, without options, adds nothing.
+    bare = dict.fromkeys(own[0] for own in parts[1:] if all(own[0] != one[0] for one in groups))
+    return parts[0], groups + [[issuer] for issuer in bare]
 
 
-def _check(
-    settings: Settings, shared: Options, groups: dict[object, Options], last: Options
-) -> None:
+def _check(settings: Settings, shared: Options, groups: list[Options]) -> None:
     if any(name in AUDIENCES for name, _ in shared) or settings.without_options.keys() & AUDIENCES:
         raise ConfigurationError(f"with several issuers, no audience is for all of them: {_FORM}")
-    for options in groups.values():
-        if not any(name in AUDIENCES and value for name, value in options):
+    for own in groups:
+        if not any(name in AUDIENCES and value for name, value in own):
             raise ConfigurationError(f"each of several issuers needs its own audience: {_FORM}")
-    end = max(place for place, (name, _) in enumerate(last) if name in AUDIENCES)
-    for name, _ in last[end + 1 :]:
-        # An option after the last issuer's --audience could be meant for that issuer or for all. It
-        # is unambiguous only if every issuer has its own value of it.
-        if not all(name in dict(options) for options in groups.values()):
-            raise ConfigurationError(
-                f"{settings.table[name].flag} at the end could be for the last issuer or for all: "
-                "put it before that issuer's --audience, or before the first --issuer"
+    for own in groups:
+        end = max(place for place, (name, _) in enumerate(own) if name in AUDIENCES)
+        for name in dict(own[end + 1 :]):
+            # An option after an issuer's --audience could be meant for that issuer, for the next or
+            # for all. It is unambiguous only if every issuer has its own value of it.
+            if all(name in dict(options) for options in groups):
+                continue
+            flag = settings.table[name].flag
+            remedy = "put it before that issuer's --audience, or before the first --issuer"
+            if own is groups[-1]:
+                raise ConfigurationError(
+                    f"{flag} at the end could be for the last issuer or for all: {remedy}"
+                )
+            _logger.warning(
+                "%s between two issuers applies only to %s: %s", flag, own[0][1], remedy
             )
 
 

@@ -174,8 +174,8 @@ class Settings:
         self.warn_of_repeats([one for one in order if one[0] not in self._grouped | leaders])
 
     def values_of(self, name: str) -> list[object]:
-        """Return the distinct values that the command line gives a setting."""
-        return list(dict.fromkeys(value for one, value in self.order if one == name))
+        """Return the values that the command line gives a setting, with repeats."""
+        return [value for one, value in self.order if one == name]
 
     def warn_of_repeats(self, options: Sequence[tuple[str, object]]) -> None:
         """Warn about each single-valued security option that is repeated, and name the winner."""

@@ -29,6 +29,9 @@ def check(
             rich_help_panel="Caller",
         ),
     ] = None,
+    issuer: Annotated[
+        str, typer.Option(help="The issuer of the caller's token.", rich_help_panel="Caller")
+    ] = "",
     tenant: Annotated[
         str | None,
         typer.Option(
@@ -68,11 +71,12 @@ def check(
     groups, roles, scopes = (frozenset(given or ()) for given in (group, role, scope))
     if source is not None:
         check_choice("--source", source, get_args(calls.Source))
+    source = source or ("token" if issuer else None)
     table = Table(read(file))
     physical_tenant = "" if physical_tenant == zeebe.DEFAULT_PHYSICAL_TENANT else physical_tenant
 
     def first_rule(source: Any) -> int:
-        named = Caller(caller, "user", "none", source, groups=groups, roles=roles, scopes=scopes)
+        named = Caller(caller, "user", "none", source, "", "", groups, roles, scopes, issuer)
         who = ANONYMOUS if caller == ANYBODY else named
         return table.find(who, method, resource, tenant, physical_tenant)
 

@@ -20,6 +20,7 @@ from ztransport.cli._settings import Setting, Settings, under
 from ztransport.cli._values import FILE, FLAG, Kind, choice
 from ztransport.cli._workers import WORKERS
 from ztransport.edge import Access, Edge, UpstreamEdge, open_edge, open_upstream_edge
+from ztransport.edge._proxy import _network
 from ztransport.edge.audit import AuditLog, OnFailure
 from ztransport.edge.front import STREAMS_MAX
 
@@ -84,6 +85,28 @@ def _warn_of_public_trust(settings: Settings) -> None:
         )
 
 
+def _warn_of_unmatched_proxies(settings: Settings, tls: zt.TLSConfig | None) -> None:
+    """Warn about each ``--proxy`` that no connection can match."""
+    is_unix = settings["listen"].startswith("unix:")
+    has_names = tls is not None and bool(
+        tls.client_auth != "none"
+        or tls.allowed_identities
+        or tls.node_identities
+        or tls.role_identities
+    )
+    for peer in settings["proxy"] or ():
+        if peer == "unix":
+            reason = "" if is_unix else "--listen is no Unix socket"
+        elif is_unix:
+            reason = "" if settings["token_endpoint"] else "on a Unix socket, write --proxy unix"
+        elif _network(peer) is None and not has_names:
+            reason = "it is a name in a client certificate: give --client-auth, or an IP address"
+        else:
+            continue
+        if reason:
+            _logger.warning("--proxy %s can never match: %s", peer, reason)
+
+
 def _check(settings: Settings) -> None:
     """Refuse settings that would have no effect."""
     given = {name for name, value in settings.given.items() if value is not False}
@@ -115,6 +138,7 @@ async def _edge(settings: Settings) -> None:
     upstream = settings["upstream"] and upstream_arguments(settings, arguments["tls"], dial)
     authentication, issuer = authentication_of(settings)
     _warn_of_public_trust(settings)
+    _warn_of_unmatched_proxies(settings, arguments["tls"])
     await authentication.check()
     access = Access(settings["access"], enforce=not settings["only_log_refusals"])
     if settings["only_log_refusals"]:
@@ -134,8 +158,7 @@ async def _edge(settings: Settings) -> None:
             startup_line = {"brokers": edge.brokers.described()}
         if endpoint is not None:
             startup_line |= {"token_endpoint": endpoint.address, "token_url": endpoint.token_url}
-        tls = {"own": arguments["tls"], "upstream": upstream and upstream["upstream_tls"]}
-        await serve(settings, EdgeService(edge, tls, endpoint, copy), **startup_line)
+        await serve(settings, EdgeService(edge, endpoint, copy), **startup_line)
 
 
 async def _audit(

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final, Generic, NamedTuple, TypeVar
 
 import trio
 
-from ztransport._errors import Rejected
+from ztransport._errors import ConfigurationError, Rejected
 from ztransport.edge.calls import Caller
 from ztransport.grpc import Status
 from ztransport.security import Identity
@@ -51,7 +51,7 @@ class Shown:
     turn: trio.Lock = field(default_factory=trio.Lock, repr=False)
     """A lock per connection, which lets only one of its calls at a time run expensive checks."""
     host: str = ""
-    """The client's IP address, without the port."""
+    """The client's IP address without the port; behind a trusted proxy, the one that it reports."""
     claimed: str = ""
     """The user name of the login, set by an authenticator if that user exists; for the audit log.
     """
@@ -71,6 +71,21 @@ class Proven(NamedTuple):
     """Identifies which of the user's passwords matched, because a user may have two during a
     change.
     """
+
+
+class NoKeys(ConfigurationError):
+    """A provider's reply has no usable key: a wrong URL, a firewall, or maintenance."""
+
+
+class Logins(NamedTuple):
+    """The ways in which the callers of an edge can authenticate."""
+
+    sources: frozenset[str]
+    issuers: frozenset[str]
+
+    def __str__(self) -> str:
+        tokens = (f"tokens of {issuer}" for issuer in self.issuers)
+        return ", ".join(sorted([*self.sources - {"token"}, *tokens])) or "none"
 
 
 def thumbprint_of(der: bytes) -> str:

@@ -115,7 +115,15 @@ class Table:
 def _who(caller: Caller) -> tuple[object, ...]:
     # Return the cache key for a caller. `Caller` itself will not do, because its equality ignores
     # fields that rules match, such as the groups.
-    return caller.name, caller.kind, caller.source, caller.groups, caller.roles, caller.scopes
+    return (
+        caller.name,
+        caller.kind,
+        caller.source,
+        caller.issuer,
+        caller.groups,
+        caller.roles,
+        caller.scopes,
+    )
 
 
 def _keys(rule: Rule) -> set[tuple[str, str]]:

@@ -56,8 +56,8 @@ class Proxy:
     address_header: str = ""
     """The header whose last entry is the client's address; by default ``x-forwarded-for``.
 
-    The address goes into the audit log. For a proxy that reports addresses but no caller
-    identities, set only this header.
+    The address goes into the audit log, and wrong passwords are limited by it. For a proxy that
+    reports addresses but no caller identities, set only this header.
     """
 
     def __post_init__(self) -> None:

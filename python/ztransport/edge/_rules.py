@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
     from pathlib import Path
 
+    from ztransport.edge._credentials import Logins
     from ztransport.edge.calls import Caller
 
 _logger = logging.getLogger("ztransport.edge")
@@ -29,7 +30,7 @@ ANYBODY: Final = "anonymous"
 MEMBERSHIPS: Final = ("groups", "roles", "scopes")
 
 _REQUIRED: Final = ("calls", "resources", "sources", "tenants")
-_PATTERNS: Final = ("callers", *_REQUIRED, *MEMBERSHIPS, "physical_tenants")
+_PATTERNS: Final = ("callers", *_REQUIRED, *MEMBERSHIPS, "physical_tenants", "issuers")
 
 _JOB_METHODS: Final = frozenset(f"{zeebe.SERVICE}/{name}" for name in zeebe.JOB_CALLS)
 
@@ -62,6 +63,8 @@ class Rule:
     If this is not set, a caller whose rules restrict it to certain ``tenants`` may use only
     ``default``, and any other caller may use all.
     """
+    issuers: Sequence[str] | None = None
+    """Patterns for the identity provider's URL; the caller must have a token of one of them."""
     unknown_jobs: bool = False
     """Also allow calls on jobs whose type or tenant the edge does not know."""
     name: str | None = None
@@ -131,6 +134,9 @@ class Rule:
     def _is_for(self, caller: Caller) -> bool:
         if "*" not in self.sources and caller.source not in self.sources:
             return False
+        issuer = caller.issuer
+        if self.issuers is not None and not (issuer and _matches_any(issuer, self.issuers)):
+            return False
         for name in MEMBERSHIPS:
             patterns, own = getattr(self, name), getattr(caller, name)
             if patterns is not None and not any(_matches_any(one, patterns) for one in own):
@@ -152,6 +158,10 @@ def _rule_warnings(rule: Rule) -> Iterator[str]:
                 yield f"{name}: {one!r} is compared literally: check it for spaces and commas"
     if ANYBODY in (rule.callers or ()) and "*" not in rule.sources:
         yield "anonymous callers have no source and can never match: use a rule without sources"
+    if rule.issuers and ANYBODY in (rule.callers or ()):
+        yield "anonymous callers have no issuer and can never match: use a rule without issuers"
+    if rule.issuers and {"*", "token"}.isdisjoint(rule.sources):
+        yield "only tokens have an issuer, so the rule can never match: add token to its sources"
     if rule.unknown_jobs and not zeebe_calls(*rule.calls) & zeebe.JOB_CALLS:
         yield "unknown_jobs has no effect: it is for calls on a job, such as CompleteJob"
     for call in rule.calls:
@@ -186,6 +196,24 @@ def warn_of_unknown_jobs(place: object, rules: tuple[Rule, ...]) -> None:
                 "restart or through another edge process: add unknown_jobs = true",
                 *(place, number, ", ".join(sorted(calls))),
             )
+
+
+def warn_of_missing_logins(place: object, rules: tuple[Rule, ...], logins: Logins) -> None:
+    """Warn about the parts of rules that no caller of this edge can match."""
+    for number, rule in enumerate(rules, 1):
+        for name, pattern in _unmatched(rule, logins):
+            text = "%s, rule %d: %s: %r can never match, as this edge has only these logins: %s"
+            _logger.warning(text, place, number, name, pattern, logins)
+
+
+def _unmatched(rule: Rule, logins: Logins) -> Iterator[tuple[str, str]]:
+    for one in rule.issuers or ():
+        if not any(_matches(issuer, one) for issuer in logins.issuers):
+            yield "issuers", one
+    yield from (("sources", one) for one in rule.sources if one not in (*logins.sources, "*"))
+    for name in MEMBERSHIPS:
+        if not logins.issuers and not (name == "groups" and "directory" in logins.sources):
+            yield from ((name, one) for one in getattr(rule, name) or ())
 
 
 def warn(place: object, rules: tuple[Rule, ...]) -> None:
@@ -243,7 +271,7 @@ def _rule(file: Path, number: int, given: dict[str, Any]) -> Rule:
         return Rule(**given)
     except TypeError:
         text = "a rule has callers (or groups, roles or scopes), calls, and perhaps resources, "
-        text += "tenants, physical_tenants, sources, unknown_jobs and name; "
+        text += "tenants, physical_tenants, sources, issuers, unknown_jobs and name; "
         text += f"this one has {', '.join(given)}"
     except zt.ConfigurationError as error:
         text = error.text

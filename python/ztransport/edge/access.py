@@ -9,7 +9,7 @@ A file of rules is TOML:
 
 Each field is a pattern or a list of patterns, in which ``*`` matches anything. A rule allows a call
 if all its fields match. It names ``calls``, and ``callers``, ``groups``, ``roles`` or ``scopes``;
-``resources``, ``tenants``, ``physical_tenants`` and ``sources`` narrow it.
+``resources``, ``tenants``, ``physical_tenants``, ``sources`` and ``issuers`` narrow it.
 """
 
 from __future__ import annotations
@@ -26,14 +26,22 @@ from ztransport._checks import check_flag
 from ztransport._formats.files import check_path
 from ztransport.edge import zeebe
 from ztransport.edge._grants import RESOURCE_LENGTH_MAX, Table
-from ztransport.edge._rules import ANYBODY, Rule, read, warn, warn_of_unknown_jobs
+from ztransport.edge._rules import (
+    ANYBODY,
+    Rule,
+    read,
+    warn,
+    warn_of_missing_logins,
+    warn_of_unknown_jobs,
+)
 from ztransport.edge.revocation import Guard
 from ztransport.edge.watched import Watched
 from ztransport.grpc import Status
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Mapping, Sequence
+    from collections.abc import Awaitable, Callable, Mapping, Sequence
 
+    from ztransport.edge._credentials import Logins
     from ztransport.edge.calls import Call, Caller, Proceed
 
 __all__ = ["ANYBODY", "Access", "Rule", "read"]
@@ -59,13 +67,15 @@ class Access:
         self._enforce = enforce
         self._file: Watched[tuple[Rule, ...]] | None = None
         self._place: object = "Access"
-        self._expects_unknown_jobs = False
+        self._warnings: dict[str, Callable[[object, tuple[Rule, ...]], None]] = {}
+        """The warnings that depend on the edge, which each new version of the rules gets too."""
         if isinstance(rules, str | os.PathLike):
             check_path("rules", rules)
-            self._file, self._place = Watched(Path(rules), read), rules
+            self._file, self._place = Watched(Path(rules), self._read), rules
             self._table = Table(self._file.content)
         else:
             self._table = Table(_given(rules))
+        self._watched = [self._file] if self._file else []
 
     async def __call__(self, call: Call, proceed: Proceed) -> bytes:
         """Continue a call, or raise `Rejected`."""
@@ -93,8 +103,20 @@ class Access:
 
     def expect_unknown_jobs(self) -> None:
         """Warn, now and at each reload, about rules that cannot match a job of unknown type."""
-        self._expects_unknown_jobs = True
-        warn_of_unknown_jobs(self._place, self._table.rules)
+        self._add_warning("jobs", warn_of_unknown_jobs)
+
+    def _expect_logins(self, logins: Logins) -> None:
+        self._add_warning("logins", partial(warn_of_missing_logins, logins=logins))
+
+    def _add_warning(self, name: str, check: Callable[[object, tuple[Rule, ...]], None]) -> None:
+        self._warnings[name] = check
+        check(self._place, self._table.rules)
+
+    def _read(self, file: Path) -> tuple[Rule, ...]:
+        rules = read(file)
+        for check in self._warnings.values():
+            check(self._place, rules)
+        return rules
 
     def require(
         self,
@@ -162,8 +184,6 @@ class Access:
             self._file.look()
             if self._file.content is not self._table.rules:
                 self._table = Table(self._file.content)
-                if self._expects_unknown_jobs:
-                    warn_of_unknown_jobs(self._place, self._table.rules)
         return self._table
 
 

@@ -11,18 +11,23 @@ the caller. A call without any stays anonymous, and a later interceptor decides 
 
 from __future__ import annotations
 
+import logging
 import math
 import time
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, runtime_checkable
+from collections import Counter
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, cast, runtime_checkable
 from weakref import WeakKeyDictionary
 
 import trio
 
 from ztransport._errors import Rejected
 from ztransport.config import check_several
+from ztransport.edge import watched
 from ztransport.edge._credentials import (
     REMEMBERED_MAX,
     ClientCertificate,
+    Logins,
+    NoKeys,
     Proven,
     Remembered,
     Shown,
@@ -40,6 +45,7 @@ if TYPE_CHECKING:
 
     import ztransport as zt
     from ztransport.edge.calls import Call, Proceed
+    from ztransport.edge.provider import Provider
 
 __all__ = [
     "FORWARDED_FOR",
@@ -60,6 +66,8 @@ __all__ = [
 
 RECENT_MAX: Final = 16
 """Limit of the accepted ``authorization`` headers that are cached per connection."""
+
+_logger = logging.getLogger("ztransport.edge")
 
 
 @runtime_checkable
@@ -117,11 +125,49 @@ class Authentication:
         # revocation.
         self._may_reuse = all("_is_reusable" in vars(type(one)) for one in self._authenticators)
         self._connections: WeakKeyDictionary[zt.Peer, _Connection] = WeakKeyDictionary()
+        self._watched = watched.files_of(self._authenticators)
+        # Find providers by attribute: importing `Tokens` would slow the start of other edges.
+        found = [one for one in self._authenticators if hasattr(one, "_provider")]
+        self._providers: list[Provider] = [one._provider for one in found]
+        counts = Counter(provider.issuer for provider in self._providers)
+        self._alternatives = [one for one in found if counts[one._provider.issuer] > 1]
+        """The `Tokens` that share their issuer with another, which may accept what one refuses."""
+
+    @property
+    def problem(self) -> str:
+        """The reason why nobody can log in; empty unless only providers' first keys are missing."""
+        missing = [one.issuer for one in self._providers if not one.has_had_keys]
+        has_other = len(missing) < len(self._authenticators) or self._has_naming_proxy()
+        if has_other or not missing:
+            return ""
+        return f"nobody can log in: there are no keys of {', '.join(dict.fromkeys(missing))} yet"
+
+    def _has_naming_proxy(self) -> bool:
+        return any(proxy.identity_header for proxy in self._proxies)
+
+    def _logins(self) -> Logins | None:
+        """Return the ways to log in; `None` if a program's own authenticator may add any."""
+        if not self._may_reuse:
+            return None
+        sources = {cast("Any", one).source for one in self._authenticators}
+        sources |= {"proxy"} if self._has_naming_proxy() else set()
+        return Logins(frozenset(sources), frozenset(one.issuer for one in self._providers))
 
     async def check(self) -> None:
-        """Check every authenticator; see `Authenticator.check`."""
+        """Check every authenticator; see `Authenticator.check`.
+
+        A provider that replies without keys is only a warning if there is another way to log in.
+        """
+        errors = []
         for authenticator in self._authenticators:
-            await authenticator.check()
+            try:
+                await authenticator.check()
+            except NoKeys as error:
+                errors.append(error)
+        if errors and self.problem:
+            raise errors[0]
+        for one in errors:
+            _logger.warning("%s. Its tokens are refused until it serves its keys", one)
 
     async def __call__(self, call: Call, proceed: Proceed) -> bytes:
         """Set the caller and continue the call, or raise `Rejected`."""
@@ -198,18 +244,20 @@ class Authentication:
         return is_foreign and any(file.has_user(caller.name) for file in self._files)
 
     async def _prove(self, shown: Shown) -> Proven:
-        throttled = None
+        refusals = []
         for authenticator in self._authenticators:
             try:
                 proven = await authenticator.authenticate(shown)
             except Rejected as error:
-                if error.code != Status.RESOURCE_EXHAUSTED:
+                is_throttled = error.code == Status.RESOURCE_EXHAUSTED
+                if not is_throttled and authenticator not in self._alternatives:
                     raise
-                proven, throttled = None, error  # a later authenticator may accept it
+                refusals.append(error)  # a later authenticator may accept it
+                continue
             if proven is not None and not self._is_shadowed(proven.caller):
                 return proven
-        if throttled is not None:
-            raise throttled
+        if refusals:
+            raise _combined(refusals)
         if shown.authorization:
             accepted = ", ".join(one.accepts for one in self._authenticators) or "none"
             raise refused(
@@ -231,6 +279,9 @@ class Authentication:
         # Behind a proxy, the connection's certificate identifies the proxy itself, so use the
         # client certificate that it forwards.
         shown.certificate = proxy.certificate(forwarded)
+        if address := call.details.get("client_address"):
+            # The clients of a proxy must share neither its limit of guesses nor its queue.
+            shown.host, shown.turn = str(address), trio.Lock()
         return shown, proxy.caller(forwarded)
 
     def _connection(self, peer: zt.Peer) -> _Connection:
@@ -245,7 +296,7 @@ class Authentication:
 
 
 def _set_address(call: Call, connection: _Connection) -> None:
-    """Record the client's address for the audit log if a trusted proxy reports it.
+    """Record the client's address if a trusted proxy reports it.
 
     An ``x-forwarded-for`` header is replaced by the address that the edge knows, since clients can
     forge it.
@@ -262,6 +313,12 @@ def _check_expiry(*certificates: ClientCertificate | None) -> None:
     for certificate in certificates:
         if certificate is not None and certificate.not_after < int(time.time()):
             raise refused("the client certificate has expired: connect again with a new one")
+
+
+def _combined(refusals: list[Rejected]) -> Rejected:
+    """Return one error for several: a temporary one if there is any, since a retry may succeed."""
+    temporary = (one for one in refusals if one.code != Status.UNAUTHENTICATED)
+    return next(temporary, refused("; or ".join(dict.fromkeys(one.text for one in refusals))))
 
 
 def _attempted(shown: Shown) -> Proof:
@@ -291,6 +348,7 @@ class Certificates:
     """
 
     accepts = "client certificates without an authorization header"
+    source = "certificate"
     _is_reusable = True
 
     async def authenticate(self, shown: Shown) -> Proven | None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from abc import ABC, abstractmethod
 from contextlib import asynccontextmanager
 from functools import partial
@@ -11,8 +12,9 @@ import trio
 
 import ztransport as zt
 from ztransport import serving
-from ztransport.edge import _replies, zeebe
+from ztransport.edge import _replies, watched, zeebe
 from ztransport.edge.access import Access
+from ztransport.edge.authentication import Authentication
 from ztransport.edge.calls import Call, chained
 from ztransport.grpc import Status
 
@@ -20,6 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Sequence
 
     from ztransport.edge.calls import Interceptor, Proceed
+    from ztransport.edge.provider import Provider
 
 STREAMS_MAX: Final = 16_384
 """Streams that one client connection may have open by default."""
@@ -41,20 +44,31 @@ class Front(ABC):
     def __init__(self, node: zt.Node) -> None:
         self.node = node
         """The node that clients call."""
-        node._has_peer_metrics = False  # anybody can connect, and must not add time series
+        # Anybody can connect and call, and must not add time series that way.
+        node._has_peer_metrics = False
+        node._allow_grpc_label("")  # no method so far
         self._tables: list[Access] = []
         self._steps: list[object] = []
-        self._watched: list[_HasHealth] = []
+        self._with_health: list[_HasHealth] = []
+        self._providers: list[Provider] = []
 
     @property
     def is_healthy(self) -> bool:
-        """Whether calls can succeed now: a server is up, and the audit log and own token work."""
+        """Whether calls can succeed now: a server is up, and logins, audit log and TLS work."""
         return not self._problems()
 
     def _problems(self) -> list[str]:
         """Return the reasons why the edge is unhealthy, for the readiness probe."""
-        found = [problem for step in self._watched if (problem := step.problem)]
+        found = [problem for step in self._with_health if (problem := step.problem)]
+        if self._has_expired_certificate():
+            found.append("the server certificate has expired")
         return found if self._can_forward() else ["no upstream or broker is available", *found]
+
+    def _has_expired_certificate(self) -> bool:
+        rotation = self.node._rotation
+        if rotation is None or self.node._accepts_plaintext:
+            return False
+        return (end := rotation.material.expiries[0]) is not None and end < time.time()
 
     def _nodes(self) -> tuple[zt.Node, ...]:
         """Return the nodes whose metrics are served, and whose certificates SIGHUP reloads."""
@@ -64,8 +78,10 @@ class Front(ABC):
         """Register the call handlers. Every call passes through ``interceptors`` in order."""
         self._tables = [step for step in interceptors if isinstance(step, Access)]
         self._steps = list(interceptors)
-        self._watched = [step for step in self._steps if isinstance(step, _HasHealth)]
-        self._proceed = chained(interceptors, self._forward)
+        self._with_health = [step for step in self._steps if isinstance(step, _HasHealth)]
+        found = [step for step in interceptors if isinstance(step, Authentication)]
+        self._providers = [provider for step in found for provider in step._providers]
+        self._proceed = chained(interceptors, self._forward_allowed)
         self._add_handlers()
         for method in (zeebe.ACTIVATE, zeebe.STREAM):
             self.node.handle_stream(method, self._job_stream)
@@ -83,7 +99,13 @@ class Front(ABC):
             raise zt.ConfigurationError('access is an interceptor, such as Access("access.toml")')
         first = [step for step in (audit, authentication) if step is not None]
         self.serve([*first, self.find_resource, *rest])
+        if type(authentication) is Authentication and (logins := authentication._logins()):
+            for table in self._tables:
+                table._expect_logins(logins)
         async with serving.tasks() as tasks:
+            tasks.start_soon(watched.keep_current, watched.files_of(self._steps))
+            for provider in self._providers:
+                tasks.start_soon(provider.keep_current)
             await tasks.start(self._report_health)
             await self.node.listen(address)
             yield
@@ -125,6 +147,10 @@ class Front(ABC):
     def _may_try(self, call: Call) -> bool:
         asked = call.caller, call.method, call.physical_tenant
         return all(table.may_try(*asked) for table in self._tables)
+
+    def _forward_allowed(self, call: Call) -> Awaitable[bytes]:
+        self.node._allow_grpc_label(call.method)
+        return self._forward(call)
 
     async def _report_health(self, *, task_status: trio.TaskStatus[None]) -> None:
         self.node.set_health(reported := self.is_healthy)

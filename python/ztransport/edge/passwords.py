@@ -108,7 +108,7 @@ class Basic(ABC):
         self._attempts.take(shown.host, name)
         try:
             proven = await self._verify(shown, name, password)
-        except Rejected:
+        except BaseException:  # also a cancellation: the password was not found to be wrong
             self._attempts.refund(shown.host, name)
             raise
         if proven is not None:
@@ -178,7 +178,7 @@ class Passwords(Basic):
         self._is_hashing_decoy = False
         self._hasher = users.hasher()
         self._paths = list(dict.fromkeys(map(Path, (path, *more))))
-        self._files = [Watched(one, users._read_all) for one in self._paths]
+        self._watched = [Watched(one, users._read_all) for one in self._paths]
         self._merge()
 
     async def check(self) -> None:
@@ -202,7 +202,7 @@ class Passwords(Basic):
         return version in map(_digest, self._current().get(name, ()))
 
     def _current(self) -> dict[str, tuple[str, ...]]:
-        for number, file in enumerate(self._files):
+        for number, file in enumerate(self._watched):
             file.look()
             if file.content is not self._contents[number]:
                 self._merge()
@@ -210,7 +210,7 @@ class Passwords(Basic):
 
     def _merge(self) -> None:
         self._wrong = Remembered()
-        self._contents = [file.content for file in self._files]
+        self._contents = [file.content for file in self._watched]
         self._hashes: dict[str, tuple[str, ...]] = {}
         for path, content in zip(self._paths, self._contents, strict=True):
             for name, hashes in content.items():
@@ -230,7 +230,8 @@ class Passwords(Basic):
         if self.has_user(name):
             return await super()._find_queued(shown, name, password)
         if self._is_hashing_decoy:
-            await trio.sleep(self._hash_seconds)
+            with trio.CancelScope(shield=True):  # as a hash is, in `find`
+                await trio.sleep(self._hash_seconds)
             return None
         self._is_hashing_decoy = True
         try:
@@ -243,9 +244,13 @@ class Passwords(Basic):
         # An unknown name is checked as well, so that it takes as long as a known one.
         hashes = self._hashes.get(name)
         decoy = next(iter(self._hashes.values()), (_DECOY_HASH,))
+        await trio.lowlevel.checkpoint_if_cancelled()
         for hashed in reversed(hashes or decoy[-1:]):
             start = trio.current_time()
-            is_right = await trio.to_thread.run_sync(self._is_right, hashed, password)
+            # A check that has begun must end. A cancelled one does not count as a guess, so
+            # cancelling between a user's two hashes would test the first without a limit.
+            with trio.CancelScope(shield=True):
+                is_right = await trio.to_thread.run_sync(self._is_right, hashed, password)
             self._hash_seconds = trio.current_time() - start
             if is_right and hashes:
                 found = _Match((name, math.inf))

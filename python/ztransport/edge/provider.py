@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import base64
 import http.client
-import json
 import logging
 import math
 import ssl
@@ -22,8 +21,8 @@ from joserfc.jwk import import_key
 
 from ztransport._checks import check_given
 from ztransport._errors import ConfigurationError, ConnectFailed, Error, Rejected
-from ztransport._formats.files import check_path, read_bytes
-from ztransport.edge.authentication import refused
+from ztransport._formats.files import check_path, parse_json, read_bytes
+from ztransport.edge._credentials import NoKeys, refused
 from ztransport.edge.trust import client_context
 from ztransport.grpc import Status
 
@@ -31,6 +30,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
     from os import PathLike
 
+    from joserfc.jwa import JWSAlgModel
     from joserfc.jwk import Key
 
 KEYS_SECONDS: Final = 300.0
@@ -38,6 +38,12 @@ KEYS_SECONDS: Final = 300.0
 
 FAILED_SECONDS: Final = 30.0
 """Time after a failed fetch of the provider's keys until the next regular fetch."""
+
+FIRST_KEYS_SECONDS: Final = 2.0
+"""Interval between fetches while an edge has never had the provider's keys."""
+
+TIMER_SECONDS: Final = 0.5
+"""Interval at which `Provider.keep_current` checks whether a fetch is due."""
 
 RETRY_SECONDS: Final = 10.0
 """Minimum interval between fetches, so that unknown key ids cannot flood the provider."""
@@ -74,6 +80,11 @@ class _KeyCache(NamedTuple):
     at: float
     problem: Error | None
     thumbprints: frozenset[str] = frozenset()
+    is_timed: bool = False
+    """Whether the timer made that fetch, which then does not count against `RETRY_SECONDS`."""
+
+    def may_refetch(self, now: float) -> bool:
+        return self.is_timed or now - self.at >= RETRY_SECONDS
 
 
 class Provider:
@@ -87,15 +98,18 @@ class Provider:
         *,
         leeway: float,
         clock: Callable[[], float],
+        algorithms: Sequence[JWSAlgModel],
         allow_http: bool = False,
         timeout: float = ANSWER_SECONDS,
     ) -> None:
+        self.issuer = issuer
+        self.has_had_keys = False
         self.fetches: Counter[str] = Counter(done=0, failed=0)
-        self._timeout = timeout
-        self._weak: frozenset[str] = frozenset()
-        """The ids of the provider's RSA keys that are refused as too short."""
+        self._timeout, self._algorithms = timeout, algorithms
+        self._defects: Mapping[str, str] = {}
+        """Why each of the provider's unusable signing keys is unusable, by key id."""
         self._allow_http = allow_http
-        self._issuer, self._jwks_url, self._trust = issuer, jwks_url, trust
+        self._jwks_url, self._trust = jwks_url, trust
         self._leeway, self._clock = leeway, clock
         self._known = _KeyCache({}, -math.inf, None)
         self._fetching = trio.CapacityLimiter(1)
@@ -122,10 +136,21 @@ class Provider:
         await self._refresh(self._known)
         if isinstance(problem := self._known.problem, ConfigurationError):
             raise problem
-        if problem is None and not self._known.keys and self._weak:
-            raise ConfigurationError(f"each key of {self._issuer} {_WEAK}")
+        if problem is None and not self._known.keys and self._defects:
+            name, defect = min(self._defects.items())
+            raise NoKeys(f"{self.issuer} has no usable key: {name!r} {defect}")
         if problem is None and not self._known.keys:
-            raise ConfigurationError(f"{self._issuer} has no key for signatures: check jwks_url")
+            raise NoKeys(f"{self.issuer} has no key for signatures: check jwks_url")
+
+    async def keep_current(self) -> None:
+        """Fetch the keys until cancelled, just before they are due, so that no call has to wait."""
+        while True:
+            due_at = self.due_at - 2 * TIMER_SECONDS
+            if not self.has_had_keys:
+                due_at = self._known.at + FIRST_KEYS_SECONDS
+            if trio.current_time() >= due_at:
+                await self._refresh(self._known, is_timed=True)
+            await trio.sleep(TIMER_SECONDS)
 
     async def reload(self) -> None:
         """Fetch the provider's keys now, ignoring the rate limit."""
@@ -134,13 +159,9 @@ class Provider:
     async def refreshed(self) -> bool:
         """Fetch the keys unless the rate limit forbids it. Return whether they have changed."""
         before = self._known
-        if trio.current_time() - before.at >= RETRY_SECONDS:
+        if before.may_refetch(trio.current_time()):
             await self._refresh(before)
         return self._known.thumbprints != before.thumbprints
-
-    async def key(self, name: str, token_age: float) -> Key:
-        """Return the first key that `keys` finds for this key id."""
-        return (await self.keys(name, token_age))[0]
 
     async def keys(self, name: str, token_age: float) -> Sequence[Key]:
         """Return the keys whose id (``kid``) is ``name``; keys of different types may share an id.
@@ -149,80 +170,78 @@ class Provider:
         if the provider may have a newer key than the cached ones, and else ``UNAUTHENTICATED``.
         """
         before, arrived = self._known, trio.current_time()
-        age = arrived - before.at
         # If the key is cached, refresh only when no other call is fetching already, so that this
         # call does not wait behind that one.
         if name in before.keys:
             is_due = arrived >= self.due_at and not self._fetching.borrowed_tokens
         else:
-            is_due = age >= RETRY_SECONDS
+            is_due = before.may_refetch(arrived)
         if is_due:
             await self._refresh(before)
         if (keys := self._known.keys.get(name)) is not None:
             return keys
-        if name in self._weak:
-            raise refused(f"the token's key {_WEAK}")
+        if name in self._defects:
+            raise refused(f"the token's key {self._defects[name]}")
         fetched = self._known.at
         may_be_new = fetched < arrived and token_age <= arrived - fetched + self._leeway
         if self._known.problem is not None or may_be_new:
             raise Rejected(
                 Status.UNAVAILABLE,
-                f"the token's key cannot be fetched from {self._issuer} now: call again later",
+                f"the token's key cannot be fetched from {self.issuer} now: call again later",
             )
-        raise refused(f"the token's key is none of {self._issuer}: get a new token")
+        raise refused(f"the token's key is none of {self.issuer}: get a new token")
 
-    async def _refresh(self, before: _KeyCache) -> None:
+    async def _refresh(self, before: _KeyCache, *, is_timed: bool = False) -> None:
         """Fetch the keys, unless another call has done so since ``before``.
 
         The worker thread stores the result itself, so it is not lost if this call is cancelled.
         """
-        now = trio.current_time()
         seconds = FETCH_SECONDS * max(1, self._timeout / ANSWER_SECONDS)
+        attempt = before._replace(at=trio.current_time(), is_timed=is_timed)
         with trio.move_on_after(seconds) as waiting:
             await trio.to_thread.run_sync(
-                self._fetch, before, now, abandon_on_cancel=True, limiter=self._fetching
+                self._fetch, before, attempt, abandon_on_cancel=True, limiter=self._fetching
             )
         if waiting.cancelled_caught and self._known is before:
-            problem = ConnectFailed(f"{self._issuer} gave no keys within {seconds:.0f} s")
-            self._known = before._replace(at=now, problem=problem)
+            problem = ConnectFailed(f"{self.issuer} gave no keys within {seconds:.0f} s")
+            self._known = attempt._replace(problem=problem)
 
-    def _fetch(self, before: _KeyCache, now: float) -> None:
+    def _fetch(self, before: _KeyCache, attempt: _KeyCache) -> None:
         if self._known is not before:
             return
         try:
             keys = self._download()
-            thumbprints = frozenset(key.thumbprint() for same in keys.values() for key in same)
-            self._known = _KeyCache(keys, now, None, thumbprints)
-            self.fetches["done"] += 1
         except Error as problem:
             self.fetches["failed"] += 1
             # Do not log a configuration error of the first fetch: `check` raises it.
-            if before.at > -math.inf or isinstance(problem, ConnectFailed):
+            is_raised = before.at == -math.inf and not attempt.is_timed
+            is_repeat = attempt.is_timed and str(problem) == str(before.problem)
+            if not is_repeat and (not is_raised or isinstance(problem, ConnectFailed)):
                 _logger.warning("%s", problem)
-            self._known = before._replace(at=now, problem=problem)
+            self._known = attempt._replace(problem=problem)
+            return
+        thumbprints = frozenset(key.thumbprint() for same in keys.values() for key in same)
+        self._known = attempt._replace(keys=keys, problem=None, thumbprints=thumbprints)
+        self.has_had_keys = self.has_had_keys or bool(keys)
+        self.fetches["done"] += 1
 
     def _download(self) -> Mapping[str, Sequence[Key]]:
         url = self._jwks_url or self._discover_jwks_url()
-        document = _read(url) if url.startswith(FILE) else self._get(url)
-        keys: dict[str, list[Key]] = {}
-        listed = document.get("keys")
+        listed = (_read(url) if url.startswith(FILE) else self._get(url)).get("keys")
         if not isinstance(listed, list):
-            raise ConfigurationError(f"{url} has no key for signatures: check jwks_url")
-        weak = set()
-        for found in listed:
-            # Skip a key of an unsupported kind, so that the other keys stay usable.
-            with suppress(JoseError, ValueError, TypeError, KeyError, AttributeError):
-                if found.get("use", "sig") != "sig":
-                    continue
-                name = str(found.get("kid", ""))
-                if _is_weak(found):
-                    weak.add(name)
-                else:
-                    key = import_key(found)
-                    keys.setdefault(name, []).append(key)
-        for name in weak - self._weak:
-            _logger.warning("%s: the key %r is refused: it %s", url, name, _WEAK)
-        self._weak = frozenset(weak)
+            text = f'{url} has no key for signatures, as it has no list "keys": check jwks_url'
+            raise (ConfigurationError if url.startswith(FILE) else NoKeys)(text)
+        keys: dict[str, list[Key]] = {}
+        defects = {}
+        for jwk in listed:
+            name = str(jwk.get("kid", "")) if isinstance(jwk, dict) else ""
+            if isinstance(found := _signing_key(jwk, self._algorithms), str):
+                defects[name] = found
+            elif found is not None:
+                keys.setdefault(name, []).append(found)
+        for name, defect in sorted(defects.items() - self._defects.items()):
+            _logger.warning("%s: the key %r is refused: it %s", url, name, defect)
+        self._defects = defects
         if self._known.keys and not keys:
             _logger.warning("%s has withdrawn all signing keys: no token is accepted", url)
         if len(keys) == 1:
@@ -231,15 +250,15 @@ class Provider:
 
     def _discover_jwks_url(self) -> str:
         """Return the JWKS URL from the provider's metadata (OIDC Discovery, RFC 8414)."""
-        parts = urlsplit(self._issuer)
+        parts = urlsplit(self.issuer)
         path = parts.path.rstrip("/")
         root = f"{parts.scheme}://{parts.netloc}"
         try:
             metadata = self._get(f"{root}{path}/.well-known/openid-configuration")
         except ConfigurationError:
             metadata = self._get(f"{root}/.well-known/oauth-authorization-server{path}")
-        if (issuer := metadata.get("issuer")) != self._issuer:
-            raise ConfigurationError(f"{self._issuer} calls itself {issuer!r}: set issuer to that")
+        if (issuer := metadata.get("issuer")) != self.issuer:
+            raise ConfigurationError(f"{self.issuer} calls itself {issuer!r}: set issuer to that")
         url = str(metadata.get("jwks_uri"))
         self._check_url(url)
         return url
@@ -283,7 +302,7 @@ class Provider:
             _logger.warning(
                 "this machine's clock is %.0f s %s that of %s, so good tokens may be refused: "
                 "synchronize both clocks (NTP)",
-                *(abs(ahead), "ahead of" if ahead > 0 else "behind", self._issuer),
+                *(abs(ahead), "ahead of" if ahead > 0 else "behind", self.issuer),
             )
 
 
@@ -294,10 +313,32 @@ class _NoRedirects(urllib.request.HTTPRedirectHandler):
         """Follow no redirect, which makes urllib raise `HTTPError`."""
 
 
-def _is_weak(jwk: Any) -> bool:
-    if jwk.get("kty") != "RSA":
-        return False
-    return int.from_bytes(base64.urlsafe_b64decode(jwk["n"] + "==")).bit_length() < RSA_BITS_MIN
+def _signing_key(jwk: Any, algorithms: Sequence[JWSAlgModel]) -> Key | str | None:
+    """Import a key, or return why it cannot verify tokens; `None` for an encryption key."""
+    if not isinstance(jwk, dict):
+        return "is not an object in { }"
+    if jwk.get("use") == "enc":
+        return None
+    try:
+        if jwk.get("kty") == "RSA" and _bits(jwk["n"]) < RSA_BITS_MIN:
+            return _WEAK
+        (key := import_key(jwk)).check_use("sig")
+        key.check_key_op("verify")
+        key.thumbprint()
+    except KeyError as error:
+        return f"lacks {error}"
+    except (JoseError, ValueError, TypeError, AttributeError) as error:
+        return f"is not a valid JWK ({error})"
+    for algorithm in algorithms:
+        with suppress(JoseError):
+            algorithm.check_key(key)
+            return key
+    names = ", ".join(algorithm.name for algorithm in algorithms)
+    return f"is for none of the accepted algorithms, {names} (see --token-algorithm)"
+
+
+def _bits(modulus: str) -> int:
+    return int.from_bytes(base64.urlsafe_b64decode(modulus + "==")).bit_length()
 
 
 def _split(url: str) -> SplitResult:
@@ -310,20 +351,18 @@ def _split(url: str) -> SplitResult:
 
 def _read(url: str) -> dict[str, Any]:
     path = url.removeprefix(FILE).removeprefix("//")
-    return _document(url, read_bytes(path, "it should hold the provider's keys (JWKS)"))
+    remedy = "it should hold the provider's keys (JWKS)"
+    return parse_json(path, read_bytes(path, remedy), remedy)
 
 
 def _document(url: str, text: bytes) -> dict[str, Any]:
-    place = ""
+    remedy = "check issuer and jwks_url"
+    if len(text) > ANSWER_BYTES_MAX:
+        raise NoKeys(f"{url} answers more than {ANSWER_BYTES_MAX} bytes: {remedy}")
     try:
-        document = json.loads(text[:ANSWER_BYTES_MAX])
-    except json.JSONDecodeError as error:
-        document, place = None, f" (line {error.lineno}, column {error.colno})"
-    except (ValueError, RecursionError):
-        document = None
-    if not isinstance(document, dict):
-        raise ConfigurationError(f"{url} answers no JSON object: check issuer and jwks_url{place}")
-    return document
+        return parse_json(f"the reply of {url}", text, remedy)
+    except ConfigurationError as error:
+        raise NoKeys(error.text) from None
 
 
 def _failure(url: str, error: Exception) -> Error:
@@ -333,7 +372,7 @@ def _failure(url: str, error: Exception) -> Error:
         error.close()
         if error.code < http.client.INTERNAL_SERVER_ERROR and error.code not in _BUSY:
             remedy = "check issuer and jwks_url"
-            return ConfigurationError(f"{url} answers {error.code} {reason}: {remedy}")
+            return NoKeys(f"{url} answers {error.code} {reason}: {remedy}")
     if isinstance(reason, ssl.SSLCertVerificationError):
         return ConfigurationError(
             f"{url} is not trusted: {reason.verify_message}. Set trust to a file with its CA "

@@ -53,6 +53,9 @@ HEADER_BYTES_MAX: Final = 16 * 1024
 
 _CLIENT_CLAIMS: Final = ("client_id", "azp", "cid", "appid")
 
+WRONG_SIGNATURE: Final = "the token's signature is wrong: get a new token"
+EXPIRED: Final = "the token has expired: get a new one"
+
 MALFORMED: Final = (JoseError, ValueError, TypeError, LookupError, AttributeError, RecursionError)
 """The exceptions that joserfc raises for a malformed token, such as one with mistyped fields."""
 
@@ -84,6 +87,7 @@ class Tokens:
     unreachable, known keys stay valid.
     """
 
+    source = "token"
     _is_reusable = True
 
     def __init__(
@@ -156,6 +160,7 @@ class Tokens:
             clock=clock,
             allow_http=allow_http,
             timeout=timeout,
+            algorithms=[_SIGNATURES[name] for name in algorithms],
         )
         self._remembered: Remembered[_Token] = Remembered()
 
@@ -187,30 +192,23 @@ class Tokens:
         return token.proven
 
     async def _verify(self, text: bytes) -> _Token | None:
-        signed, header, claims = _parse(text, self._registry)
+        signed, header, claims = parse(text, self._registry)
         if claims.get("iss") != self._issuer:
             return None
         self._check(header, claims)
         age = self._clock() - claims.get("iat", self._clock())
         name = str(header.get("kid", ""))
-        key = self._signer(signed, await self._provider.keys(name, age))
+        key = signer(signed, await self._provider.keys(name, age), self._registry)
         # Some providers replace a key without changing its `kid`, so refetch the keys.
         if key is None and await self._provider.refreshed():
-            key = self._signer(signed, await self._provider.keys(name, age))
+            key = signer(signed, await self._provider.keys(name, age), self._registry)
         if key is None:
-            raise refused("the token's signature is wrong: get a new token")
+            raise refused(WRONG_SIGNATURE)
         now, left = trio.current_time(), claims["exp"] + self._leeway - self._clock()
         fresh = min(KEYS_SECONDS, max(self._provider.due_at - now, RETRY_SECONDS))
         is_revoked = partial(self._provider.has_withdrawn, key.thumbprint())
         proven = Proven(self._caller(claims), now + left, now + fresh, is_revoked)
         return _Token(proven, _bound(claims))
-
-    def _signer(self, signed: jws.CompactSignature, keys: Sequence[Key]) -> Key | None:
-        for key in keys:
-            with suppress(*MALFORMED):
-                if jws.validate_compact(signed, key, registry=self._registry):
-                    return key
-        return None
 
     def _check(self, header: dict[str, Any], claims: dict[str, Any]) -> None:
         """Refuse a token with the wrong type, algorithm, validity period, audience or claims."""
@@ -239,7 +237,7 @@ class Tokens:
         try:
             self._claims.validate(claims)
         except ExpiredTokenError:
-            raise refused("the token has expired: get a new one") from None
+            raise refused(EXPIRED) from None
         except ClaimError as error:
             if error.claim not in {"iat", "nbf"}:
                 raise refused(f"the token is not for this edge ({error.description})") from None
@@ -266,6 +264,7 @@ class Tokens:
                     groups=_values(claims, self._groups),
                     roles=_values(claims, self._roles),
                     scopes=_values(claims, self._scopes, is_split=True),
+                    issuer=self._issuer,
                 )
         raise refused(
             f"the token names nobody: it has none of the claims {', '.join(self._names)}. "
@@ -332,7 +331,7 @@ _SIGNATURES: Final = {
 """The asymmetric signature algorithms, which a public key can verify."""
 
 
-def _parse(
+def parse(
     text: bytes, registry: jws.JWSRegistry
 ) -> tuple[jws.CompactSignature, dict[str, Any], dict[str, Any]]:
     """Parse a token into its JWS, header and claims, without verifying the signature."""
@@ -343,6 +342,17 @@ def _parse(
         if isinstance(header, dict) and isinstance(claims, dict):
             return signed, header, claims
     raise refused("the bearer token is no signed JWT: get one from the identity provider")
+
+
+def signer(
+    signed: jws.CompactSignature, keys: Sequence[Key], registry: jws.JWSRegistry
+) -> Key | None:
+    """Return the key that has signed a token with one of the registry's algorithms, if any."""
+    for key in keys:
+        with suppress(*MALFORMED):
+            if jws.validate_compact(signed, key, registry=registry):
+                return key
+    return None
 
 
 def _bound(claims: dict[str, Any]) -> str:

@@ -5,18 +5,23 @@ from __future__ import annotations
 import logging
 import math
 import time
+from collections import Counter
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 from weakref import WeakSet
 
+import trio
+
 from ztransport._core.tls_reload import Stamp, stamp
-from ztransport._errors import ConfigurationError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable, Sequence
     from pathlib import Path
 
 LOOK_SECONDS: Final = 0.25
 """Minimum interval between two checks of a file's metadata."""
+
+TIMER_SECONDS: Final = 0.25
+"""Interval at which `keep_current` checks its files."""
 
 WRITTEN_SECONDS: Final = 0.5
 """Time for which a file must be unchanged before it is read, because a program that rewrites it in
@@ -37,7 +42,24 @@ def reload_all() -> None:
     """Reload every watched file of this process now, whether or not it has changed."""
     for file in list(_all):
         file._problem = ""
-        file._reload(stamp(file._path), time.monotonic())
+        file._reload(stamp(file.path), time.monotonic())
+
+
+def files_of(owners: Iterable[object]) -> list[Watched[Any]]:
+    """Return the files that these interceptors or authenticators list as ``_watched``."""
+    return list(dict.fromkeys(file for one in owners for file in getattr(one, "_watched", ())))
+
+
+async def keep_current(files: Sequence[Watched[Any]]) -> None:
+    """Reload changed files until cancelled.
+
+    If only calls did that, a quiet edge would skip a version of a file. After a later mistake it
+    would then keep an older one, with the users and rules that were removed since.
+    """
+    while files:
+        await trio.sleep(TIMER_SECONDS)
+        for file in files:
+            file.look()
 
 
 class Watched(Generic[Content]):
@@ -48,7 +70,8 @@ class Watched(Generic[Content]):
     """
 
     def __init__(self, path: Path, read: Callable[[Path], Content]) -> None:
-        self._path = path
+        self.path = path
+        self.reloads: Counter[str] = Counter(done=0, failed=0)
         self._read = read
         self._seen = stamp(path)
         self._look_at = -math.inf
@@ -57,29 +80,36 @@ class Watched(Generic[Content]):
         self.content = read(path)
         _all.add(self)
 
+    @property
+    def is_failing(self) -> bool:
+        """Whether the last reload failed, so that older content is in force."""
+        return self._retry_at < math.inf
+
     def look(self) -> bool:
         """Reload the file if it has changed and is not being written. Return whether it did."""
         now = time.monotonic()
         if now < self._look_at:
             return False
         self._look_at = now + LOOK_SECONDS
-        seen = stamp(self._path)
+        seen = stamp(self.path)
         if (seen == self._seen and now < self._retry_at) or self._may_be_unfinished(seen, now):
             return False
         return self._reload(seen, now)
 
     def _reload(self, seen: Stamp | None, now: float) -> bool:
         try:
-            content = self._read(self._path)
-        except (ConfigurationError, OSError) as error:
+            content = self._read(self.path)
+        except Exception as error:
             if (seen, str(error)) != (self._seen, self._problem):
+                self.reloads["failed"] += 1
                 _logger.error("%s; what it held before stays in force", error)  # noqa: TRY400
             self._seen, self._problem, self._retry_at = seen, str(error), now + RETRY_SECONDS
             return False
-        if stamp(self._path) != seen:
+        if stamp(self.path) != seen:
             return False  # the file changed while it was read
-        if seen != self._seen or self._retry_at < math.inf:
-            _logger.info("%s has changed and is in force", self._path)
+        if seen != self._seen or self.is_failing:
+            self.reloads["done"] += 1
+            _logger.info("%s has changed and is in force", self.path)
         self._seen, self.content, self._retry_at = seen, content, math.inf
         return True
 

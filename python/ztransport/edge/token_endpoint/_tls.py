@@ -2,49 +2,15 @@
 
 from __future__ import annotations
 
-import logging
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 import trio
 
-from ztransport._core.tls_reload import Rotation
 from ztransport._errors import TLSError
 
 if TYPE_CHECKING:
-    from ztransport._ztransport import Material, TlsFilter
-    from ztransport.security import TLSConfig
-
-RELOAD_SECONDS: Final = 0.5
-"""Interval at which the certificate, key and trust files are checked for changes."""
-
-_logger = logging.getLogger("ztransport.edge")
-
-
-class Credentials:
-    """Certificates, key and trust, reloaded when their files change."""
-
-    material: Material
-
-    def __init__(self, tls: TLSConfig) -> None:
-        self._rotation = Rotation(tls)
-
-    async def load(self) -> None:
-        """Load the TLS files for the first time. Raises `ConfigurationError`."""
-        self.material = await trio.to_thread.run_sync(self._rotation.load)
-
-    async def keep_current(self) -> None:
-        """Reload changed TLS files until cancelled. Invalid files are logged and ignored."""
-        logged = ""
-        while self._rotation.files:
-            await trio.sleep(RELOAD_SECONDS)
-            try:
-                found = await trio.to_thread.run_sync(self._rotation.look, abandon_on_cancel=True)
-            except Exception as error:
-                if logged != (logged := str(error)):
-                    _logger.warning("%s; the previous certificates stay in force", error)
-            else:
-                self.material = found or self.material
+    from ztransport._ztransport import TlsFilter
 
 
 class TlsStream(trio.abc.Stream):

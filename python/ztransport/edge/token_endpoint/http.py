@@ -20,7 +20,7 @@ from ztransport.edge.token_endpoint._tls import TlsStream
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping
 
-    from ztransport.edge.token_endpoint._tls import Credentials
+    from ztransport._core.tls_reload import Rotation
 
 BYTES_MAX: Final = 16 * 1024
 """Size limit of a request's head, and also of its body."""
@@ -96,7 +96,7 @@ class Server:
     """Accepts connections, and answers one request on each by calling ``respond``."""
 
     def __init__(
-        self, respond: Callable[[Request], Awaitable[Response]], tls: Credentials | None
+        self, respond: Callable[[Request], Awaitable[Response]], tls: Rotation | None
     ) -> None:
         self._respond, self._tls = respond, tls
         self._hosts: Counter[str] = Counter()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import secrets
 import time
 from pathlib import Path
@@ -12,13 +11,13 @@ import trio
 from joserfc import jws, jwt
 
 from ztransport._checks import check_given
-from ztransport._errors import ConfigurationError
+from ztransport._errors import ConfigurationError, Rejected
 from ztransport._formats.files import check_path
 from ztransport.config import check_seconds
 from ztransport.edge.authentication import Proven, Remembered, refused
 from ztransport.edge.calls import Caller
 from ztransport.edge.token_endpoint import keys
-from ztransport.edge.tokens import LEEWAY_SECONDS, MALFORMED
+from ztransport.edge.tokens import EXPIRED, LEEWAY_SECONDS, WRONG_SIGNATURE, parse, signer
 from ztransport.edge.watched import Watched
 
 if TYPE_CHECKING:
@@ -36,6 +35,8 @@ LIFETIME_SECONDS: Final = 600.0
 
 _SECRET_VERSION: Final = "secret_version"  # noqa: S105 the name of a claim
 
+_REGISTRY: Final = jws.JWSRegistry(algorithms=[keys.ALGORITHM])
+
 
 class Issuer:
     """Issues tokens, and is the authenticator that accepts them.
@@ -48,6 +49,7 @@ class Issuer:
     """
 
     accepts = "access tokens of this edge's token endpoint"
+    source = "file"
     _is_reusable = True
 
     def __init__(
@@ -76,6 +78,7 @@ class Issuer:
             )
             raise ConfigurationError(f"{key_file}: {error.strerror}; {remedy}") from None
         self._file = Watched(Path(key_file), keys.read)
+        self._watched = [self._file, *clients._watched]
         self._remembered: Remembered[Proven] = Remembered()
 
     def jwks(self) -> dict[str, object]:
@@ -128,17 +131,18 @@ class Issuer:
 
     def _verify(self, text: bytes) -> Proven | None:
         try:
-            signed = jws.extract_compact(text)
-            if (key := self._key(signed.protected["kid"])) is None:
-                return None
-        except MALFORMED:
+            signed, header, claims = parse(text, _REGISTRY)
+        except Rejected:
             return None
+        if (key := self._key(header.get("kid"))) is None:
+            return None
+        if signer(signed, [key], _REGISTRY) is None:
+            raise refused(WRONG_SIGNATURE)
         # `iss` is not checked: edges that share the key may have different URLs.
-        claims = _verified_claims(signed, key)
         if claims["aud"] != self._audience:
             raise refused(f"the token is not for this edge, whose audience is {self._audience!r}")
         if (left := claims["exp"] + self._leeway - self._clock()) <= 0:
-            raise refused("the token has expired: get a new one")
+            raise refused(EXPIRED)
         name = claims["client_id"]
         caller = Caller(name, "client", "token", "file", name, name)
         is_revoked = self._revocation(name, claims[_SECRET_VERSION], key.kid)
@@ -156,13 +160,3 @@ class Issuer:
             return not self.clients._has_version(name, version)
 
         return is_revoked
-
-
-def _verified_claims(signed: jws.CompactSignature, key: ECKey) -> Any:
-    try:
-        is_signed = jws.validate_compact(signed, key, algorithms=[keys.ALGORITHM])
-    except MALFORMED:
-        is_signed = False
-    if not is_signed:
-        raise refused("the token's signature is wrong: get a new token")
-    return json.loads(signed.payload)

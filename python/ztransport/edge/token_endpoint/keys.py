@@ -8,13 +8,13 @@ import math
 import stat
 import time
 from itertools import pairwise
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from joserfc.errors import JoseError
 from joserfc.jwk import ECKey
 
 from ztransport._errors import ConfigurationError
-from ztransport._formats.files import read_text
+from ztransport._formats.files import parse_json, read_bytes
 from ztransport._formats.updates import (
     check_owner_writes,
     is_shared_with_own_group,
@@ -37,6 +37,7 @@ RETIRED_SECONDS: Final = 2 * LIFETIME_SECONDS_MAX
 """
 
 _START: Final = "nbf"
+_MEMBERS: Final = ("kty", "crv", "x", "y", "d", "kid", _START)
 
 _logger = logging.getLogger("ztransport.edge")
 
@@ -61,15 +62,11 @@ def accepted(keys: Sequence[SigningKey], now: float) -> list[SigningKey]:
 def read(path: Path) -> list[SigningKey]:
     """Return the keys, oldest first. Raises `ConfigurationError`."""
     remedy = "it should hold token keys; make it with `ztransport tokens create`"
-    text = read_text(path, remedy)
+    listed = parse_json(path, read_bytes(path, remedy), remedy).get("keys")
+    if not isinstance(listed, list) or not listed:
+        raise ConfigurationError(f'{path}: has no list "keys" with a key in it; {remedy}')
+    keys = [_key(f"{path}, key {number}", one, remedy) for number, one in enumerate(listed, 1)]
     _check_mode(path)
-    try:
-        listed = json.loads(text)["keys"]
-        keys = [SigningKey(ECKey.import_key(one), float(one[_START])) for one in listed]
-    except (JoseError, ValueError, TypeError, LookupError, RecursionError, OverflowError):
-        keys = []
-    if not keys or not all(map(_can_sign, keys)):
-        raise ConfigurationError(f"{path}: has no usable private keys; {remedy}")
     return sorted(keys, key=lambda one: one.start)
 
 
@@ -83,9 +80,28 @@ def _check_mode(path: Path) -> None:
     warn_if_readable(path, "issue tokens")
 
 
-def _can_sign(one: SigningKey) -> bool:
-    is_fit = one.key.is_private and one.key.curve_name == "P-256"
-    return is_fit and bool(one.key.kid) and math.isfinite(one.start)
+def _key(place: str, jwk: Any, remedy: str) -> SigningKey:
+    try:
+        if missing := [name for name in _MEMBERS if jwk.get(name) in (None, "")]:
+            cause = f"lacks {', '.join(missing)}"
+        elif not math.isfinite(start := _number(jwk[_START])):
+            cause = f"its {_START} is not a number of seconds since 1970"
+        elif (jwk["kty"], jwk["crv"]) != ("EC", "P-256"):
+            cause = "its kty and crv are not EC and P-256"
+        else:
+            return SigningKey(ECKey.import_key(jwk), start)
+    except AttributeError:
+        cause = "is not an object in { }"
+    except (JoseError, ValueError, TypeError, LookupError, OverflowError) as error:
+        cause = f"is not a valid private key ({error})"
+    raise ConfigurationError(f"{place}: {cause}; {remedy}")
+
+
+def _number(value: Any) -> float:
+    try:
+        return float(value)
+    except (ValueError, TypeError, OverflowError):
+        return math.nan
 
 
 def create(path: Path) -> None:

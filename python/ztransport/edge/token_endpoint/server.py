@@ -17,12 +17,15 @@ from urllib.parse import parse_qsl, unquote_plus, urlsplit
 import trio
 
 from ztransport import serving
+from ztransport._backends.trio import Loader
+from ztransport._core import tls_reload
 from ztransport._errors import ConfigurationError, Rejected
+from ztransport._formats.files import parse_json, without_mark
+from ztransport.edge import watched
 from ztransport.edge.attempts import Attempts
 from ztransport.edge.authentication import Proven, Shown, refused
 from ztransport.edge.calls import Call, Caller, chained
 from ztransport.edge.token_endpoint import http
-from ztransport.edge.token_endpoint._tls import Credentials
 from ztransport.edge.token_endpoint.http import Request, Response, failure
 from ztransport.grpc import Status
 
@@ -50,6 +53,8 @@ GRANT: Final = "client_credentials"
 REQUESTS_BURST: Final = 100
 REQUESTS_PER_SECOND: Final = 20
 """The rate limit for failed requests per address, above which failures get status 429."""
+
+FIELDS_MAX: Final = 64
 
 SHUTDOWN_SECONDS: Final = 2.0
 
@@ -209,22 +214,27 @@ def _method_not_allowed(method: str) -> Response:
 
 
 def _host(call: Call) -> str:
-    return str(call.peer.address).rpartition(":")[0]
+    """Return the client's address: the one that a trusted proxy reports, if there is one."""
+    return str(call.details.get("client_address") or str(call.peer.address).rpartition(":")[0])
 
 
 def _fields(call: Call) -> dict[str, str]:
     """Parse the body: a form, or the JSON that older Zeebe clients send."""
     try:
-        text = call.payload.decode()
         if call.metadata.get("content-type", b"").lower().startswith(b"application/json"):
-            found = json.loads(text)
+            found = parse_json("the body", call.payload, "send a JSON object, or a form")
             pairs = [pair for pair in found.items() if isinstance(pair[1], str)]
             # Encoding raises for lone surrogates, which JSON can hold and UTF-8 cannot.
             "".join(value for _, value in pairs).encode()
         else:
-            pairs = parse_qsl(text, errors="strict", max_num_fields=64)
-    except (ValueError, AttributeError, RecursionError):
-        raise Rejected(Status.INVALID_ARGUMENT, "the body is not a form in UTF-8") from None
+            text = without_mark(call.payload).decode()
+            pairs = parse_qsl(text, errors="strict", max_num_fields=FIELDS_MAX)
+    except ConfigurationError as error:
+        raise Rejected(Status.INVALID_ARGUMENT, error.text) from None
+    except UnicodeError:
+        raise Rejected(Status.INVALID_ARGUMENT, "the body is not UTF-8") from None
+    except ValueError:
+        raise Rejected(Status.INVALID_ARGUMENT, f"the form has over {FIELDS_MAX} fields") from None
     used = [pair for pair in pairs if pair[0] in ("grant_type", "client_id", "client_secret")]
     if len(fields := dict(used)) != len(used):
         raise Rejected(Status.INVALID_ARGUMENT, "a parameter is repeated")
@@ -278,19 +288,16 @@ async def open_token_endpoint(
     """Serve tokens at ``HOST:PORT`` while the ``async with`` block runs.
 
     ``tls`` gives the certificate; clients are never asked for one. ``url`` is the endpoint's public
-    URL. Behind ``proxies``, the audit log gets the client address that they report. Raises
-    `ConfigurationError`.
+    URL. Behind ``proxies``, the audit log and the rate limits use the client address that they
+    report. Raises `ConfigurationError`.
     """
     host, _, port = address.rpartition(":")
     if not host or not port.isdecimal() or int(port) >= 1 << 16:
         raise ConfigurationError(f"the token endpoint's address is HOST:PORT, not {address!r}")
-    credentials = None
     if tls is not None:
         no_peers: dict[str, Any] = {"node_identities": {}, "role_identities": {}}
-        credentials = Credentials(
-            replace(tls, client_auth="none", allowed_identities=(), **no_peers)
-        )
-        await credentials.load()
+        tls = replace(tls, client_auth="none", allowed_identities=(), **no_peers)
+    rotation, _ = await tls_reload.begin(tls, loader := Loader())
     listener = await http.listen(host.strip("[]"), int(port), reuse_port=reuse_port)
     with listener.socket:
         bound = http.address_of(listener.socket.getsockname())
@@ -299,9 +306,10 @@ async def open_token_endpoint(
         if tls is None and not bound.startswith(("127.", "[::1]")):
             _logger.warning("the token endpoint has no TLS: let only a TLS proxy reach %s", bound)
         async with serving.tasks() as requests, serving.tasks() as tasks:
-            if credentials is not None:
-                tasks.start_soon(credentials.keep_current)
-            tasks.start_soon(http.Server(endpoint.respond, credentials).accept, listener, requests)
+            if rotation is not None and rotation.files:
+                tasks.start_soon(rotation.keep_current, trio.sleep, loader, None)
+            tasks.start_soon(watched.keep_current, watched.files_of([issuer]))
+            tasks.start_soon(http.Server(endpoint.respond, rotation).accept, listener, requests)
             yield endpoint
             tasks.cancel_scope.cancel()
             requests.cancel_scope.relative_deadline = SHUTDOWN_SECONDS
