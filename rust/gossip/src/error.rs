@@ -56,7 +56,8 @@ impl fmt::Display for Misuse {
                 "key epoch {epoch} cannot follow: give the epoch one above the newest (mod 256)"
             ),
             Self::RotationInProgress => f.write_str(
-                "a rotation is still in progress: wait until all members are ready, or remove laggards",
+                "a rotation is still in progress: wait until all members are ready, or remove laggards; \
+                 a wrong key can be replaced once another member has the right one",
             ),
             Self::NotSealed => f.write_str("gossip is not sealed: there is no key to rotate"),
             Self::Departed => f.write_str("this member has left the cluster: make a new one"),

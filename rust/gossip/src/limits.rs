@@ -43,8 +43,8 @@ pub const RELAYS_MAX: usize = 256;
 /// Maximum number of seed addresses.
 pub const SEEDS_MAX: usize = 64;
 /// Maximum number of join requests (hellos) that await a reply. Beyond that, the oldest is
-/// forgotten.
-pub const HELLOS_MAX: usize = 64;
+/// forgotten. During a rotation, each seed gets one for each key.
+pub const HELLOS_MAX: usize = SEEDS_MAX * KEYS_MAX;
 /// Joins, updates, deaths and leaves are first gossiped in rounds that are this many times closer
 /// together than normal ("fast dissemination", G-52).
 pub const FAST_ROUND_FACTOR: u64 = 10;
@@ -77,7 +77,7 @@ pub const TIME_MS_CEILING: u32 = 24 * 60 * 60 * 1_000;
 const _: () = {
     // The largest `alive` message (a member's name, address and properties) must fit in the
     // smallest datagram together with a ping.
-    assert!(ENVELOPE_BYTES + 14 + 48 + NAME_BYTES_MAX + PROPERTIES_BYTES_MAX <= DATAGRAM_BYTES_MIN);
+    assert!(ENVELOPE_BYTES + 14 + 62 + NAME_BYTES_MAX + PROPERTIES_BYTES_MAX <= DATAGRAM_BYTES_MIN);
     assert!(ENVELOPE_BYTES + 8 + BUCKETS * 4 <= DATAGRAM_BYTES_MIN);
     assert!(DATAGRAM_BYTES_MIN <= DATAGRAM_BYTES_CEILING);
     assert!(SYNC_DATAGRAMS_MAX * 2 <= OUTPUT_DATAGRAMS_MAX);
@@ -160,6 +160,9 @@ pub struct Settings {
     pub sync_interval_ms: u32,
     /// Time for which dead and departed members stay in the view: 1,000 to 24 h.
     pub remember_ms: u32,
+    /// Whether the member advertises, compares and relays key fingerprints. The simulators turn it
+    /// off to model members of releases that have none.
+    pub key_fingerprints: bool,
 }
 
 impl Default for Settings {
@@ -187,6 +190,7 @@ impl Default for Settings {
             reconnect_interval_ms: 10_000,
             sync_interval_ms: 500,
             remember_ms: TIME_MS_CEILING,
+            key_fingerprints: true,
         }
     }
 }

@@ -9,6 +9,6 @@ mod table;
 mod tombstones;
 
 pub use order::Precedence;
-pub use profile::{Profile, REACH_DATAGRAM, REACH_STREAM};
+pub use profile::{OBSERVER_PROPERTY, Profile, REACH_DATAGRAM, REACH_FINGERPRINT, REACH_STREAM};
 pub use table::{Record, Table};
 pub use tombstones::{Tombstone, Tombstones};

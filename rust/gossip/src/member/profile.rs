@@ -6,6 +6,11 @@ use crate::wire::{Address, Description, Properties};
 pub const REACH_DATAGRAM: u8 = 1;
 /// Bit of [`Profile::reach`]: the member receives gossip over the transport's connections.
 pub const REACH_STREAM: u8 = 2;
+/// Bit of [`Profile::reach`]: the member advertises a key fingerprint. Unlike the fingerprint, the
+/// bit survives when a member of an older release relays the description.
+pub const REACH_FINGERPRINT: u8 = 4;
+/// The reserved property that marks a member as an observer, for which key rotations do not wait.
+pub const OBSERVER_PROPERTY: &str = "zt/observer";
 
 /// An owned copy of a member's [`Description`], without the incarnation.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,6 +25,7 @@ pub struct Profile {
     pub address: Address,
     pub name: Box<str>,
     pub properties: Box<[u8]>,
+    pub fingerprint: Option<u64>,
 }
 
 impl Profile {
@@ -36,6 +42,7 @@ impl Profile {
             address: description.address,
             name: description.name.into(),
             properties: description.properties.as_bytes().into(),
+            fingerprint: description.fingerprint,
         }
     }
 
@@ -54,6 +61,7 @@ impl Profile {
             address: self.address,
             name: &self.name,
             properties: self.properties(),
+            fingerprint: self.fingerprint,
         }
     }
 
@@ -61,5 +69,11 @@ impl Profile {
     #[must_use]
     pub const fn properties(&self) -> Properties<'_> {
         Properties::from_validated(&self.properties)
+    }
+
+    /// Whether the member only watches the cluster (G-65).
+    #[must_use]
+    pub fn is_observer(&self) -> bool {
+        self.properties().get(OBSERVER_PROPERTY).is_some()
     }
 }

@@ -49,6 +49,7 @@ pub struct Table {
     index_key: u64,
     present: u32,
     len: u32,
+    state_changes: u64,
     digest: u64,
     buckets: Vec<u64>,
 }
@@ -67,6 +68,7 @@ impl Table {
             index_key,
             present: 0,
             len: 0,
+            state_changes: 0,
             digest: 0,
             buckets: vec![0; BUCKETS],
         }
@@ -77,6 +79,13 @@ impl Table {
     #[must_use]
     pub const fn present(&self) -> u32 {
         self.present
+    }
+
+    /// A counter that advances whenever a present member is added or removed, or any member changes
+    /// its state. An update of a member's description leaves it unchanged.
+    #[must_use]
+    pub const fn state_changes(&self) -> u64 {
+        self.state_changes
     }
 
     /// The number of members in any state.
@@ -206,6 +215,7 @@ impl Table {
     fn count(&mut self, record: &Record, add: bool) {
         let hash = fingerprint(self.digest_key, record);
         let one = u32::from(record.state.is_present());
+        self.state_changes += u64::from(one);
         let (hash, one) = if add {
             (hash, one)
         } else {
@@ -235,8 +245,9 @@ impl Table {
             let present = u32::from(record.state.is_present());
             (fingerprint(key, record), present)
         };
-        let (sid, before) = (record.sid, contribution(record));
+        let (sid, state, before) = (record.sid, record.state, contribution(record));
         change(record);
+        self.state_changes += u64::from(record.state != state);
         debug_assert!(record.sid == sid, "a generation keeps its id");
         let after = contribution(record);
         let hash = after.0.wrapping_sub(before.0);
@@ -302,6 +313,7 @@ mod tests {
             address: Address::v4([127, 0, 0, 1], sid as u16),
             name: name.into(),
             properties: Box::default(),
+            fingerprint: None,
         };
         Record {
             sid,

@@ -5,6 +5,7 @@ use std::fmt;
 use aws_lc_rs::aead::{AES_256_GCM, Aad, Algorithm, CHACHA20_POLY1305, LessSafeKey, Nonce};
 use aws_lc_rs::digest::{SHA256, digest};
 use aws_lc_rs::hkdf::{HKDF_SHA256, Prk, Salt};
+use aws_lc_rs::hmac;
 
 use crate::error::Misuse;
 use crate::limits::{HEADER_BYTES, KEY_BYTES, KEYS_MAX, TAG_BYTES};
@@ -129,8 +130,18 @@ impl fmt::Debug for SenderKey {
     }
 }
 
+/// Identifies a cluster key without revealing it: 64 bits of an HMAC under that key (G-63).
+#[must_use]
+pub fn fingerprint(key: &[u8; KEY_BYTES]) -> u64 {
+    let key = hmac::Key::new(hmac::HMAC_SHA256, key);
+    let tag = hmac::sign(&key, b"zt-gossip fingerprint");
+    let first = tag.as_ref().first_chunk();
+    u64::from_le_bytes(*first.expect("a tag has 32 bytes"))
+}
+
 struct Entry {
     epoch: u8,
+    fingerprint: u64,
     secret: Prk,
     own: SenderKey,
 }
@@ -181,6 +192,12 @@ impl Keyring {
         self.entries.first().map_or(0, |entry| entry.epoch)
     }
 
+    /// The [`fingerprint`] of the newest installed cluster key; `None` if gossip is not encrypted.
+    #[must_use]
+    pub fn fingerprint(&self) -> Option<u64> {
+        self.entries.last().map(|entry| entry.fingerprint)
+    }
+
     /// Whether the key of `epoch` is installed.
     #[inline]
     #[must_use]
@@ -188,21 +205,22 @@ impl Keyring {
         self.entries.iter().any(|entry| entry.epoch == epoch)
     }
 
-    /// Installs the next cluster key alongside the current one.
+    /// Installs the next cluster key alongside the current one, or replaces the next key if it has
+    /// the same epoch.
     ///
     /// # Errors
-    /// [`Misuse`] in plaintext, if two keys are already installed, or if `epoch` is not one above
-    /// the newest.
+    /// [`Misuse`] in plaintext, or if `epoch` is not one above that of the current key.
     pub fn install(&mut self, epoch: u8, key: &[u8; KEY_BYTES]) -> Result<(), Misuse> {
         if !self.is_sealed() {
             return Err(Misuse::NotSealed);
         }
-        if self.entries.len() >= KEYS_MAX {
-            return Err(Misuse::RotationInProgress);
+        if epoch != self.oldest().wrapping_add(1) {
+            return Err(match self.entries.len() {
+                KEYS_MAX => Misuse::RotationInProgress,
+                _ => Misuse::Epoch(epoch),
+            });
         }
-        if epoch != self.newest().wrapping_add(1) {
-            return Err(Misuse::Epoch(epoch));
-        }
+        self.entries.truncate(1);
         self.put(epoch, key);
         Ok(())
     }
@@ -226,7 +244,12 @@ impl Keyring {
     fn put(&mut self, epoch: u8, key: &[u8; KEY_BYTES]) {
         let secret = Salt::new(HKDF_SHA256, b"ztransport gossip").extract(key);
         let own = derive(&secret, self.cipher, epoch, self.sid);
-        self.entries.push(Entry { epoch, secret, own });
+        self.entries.push(Entry {
+            epoch,
+            fingerprint: fingerprint(key),
+            secret,
+            own,
+        });
     }
 
     /// Derives the key with which the member `sid` encrypts under the cluster key numbered `epoch`;

@@ -5,5 +5,5 @@ mod keyring;
 mod window;
 
 pub use bucket::TokenBucket;
-pub use keyring::{Cipher, Keyring, Label, Sealing, SenderKey};
+pub use keyring::{Cipher, Keyring, Label, Sealing, SenderKey, fingerprint};
 pub use window::ReplayWindow;

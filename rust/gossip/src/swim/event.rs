@@ -24,8 +24,8 @@ pub enum EventKind {
     Updated,
     /// The local member has stopped, because another live member keeps using the same name.
     NameLost,
-    /// The local member cannot join and has stopped, because it has only the old cluster key, which
-    /// the cluster is about to discard.
+    /// The local member has stopped, because it has only the old cluster key, which the cluster is
+    /// about to discard. It was joining, or is an observer.
     KeyRetired,
 }
 
@@ -74,8 +74,12 @@ impl PendingEvents {
         self.changed.entry(slot).or_insert(None);
     }
 
-    fn pop(&mut self, table: &Table) -> Option<Event> {
-        if let Some(event) = self.queued.take().or_else(|| self.own_end.take()) {
+    fn pop(&mut self, table: &Table, has_departed: bool) -> Option<Event> {
+        if let Some(event) = self
+            .queued
+            .take()
+            .or_else(|| self.own_end.take_if(|_| has_departed))
+        {
             return Some(event);
         }
         while let Some((slot, reported)) = self.changed.pop_first() {
@@ -149,9 +153,10 @@ const fn event(kind: EventKind, profile: Arc<Profile>) -> Event {
 impl Node {
     /// Returns the next membership event. Unread changes of one member are coalesced.
     pub fn poll_event(&mut self) -> Option<Event> {
-        self.events.pop(&self.table)
+        self.events.pop(&self.table, self.departed)
     }
 
+    /// Sets the event that is reported once the local member has departed.
     pub(super) fn report_end(&mut self, kind: EventKind) {
         let profile = Arc::clone(&self.record().profile);
         self.events.own_end = Some(event(kind, profile));

@@ -28,6 +28,8 @@ pub(super) struct Origin {
     pub(super) address: Address,
     /// Whether the message arrived over UDP or a connection. Replies must go the same way (G-17).
     pub(super) via: Via,
+    /// The epoch of the cluster key that sealed the message, which the sender therefore has.
+    pub(super) epoch: u8,
     /// Whether the message is part of an anti-entropy response, which copies another member's
     /// table. Such second-hand state is not gossiped further, and does not count as an independent
     /// accusation of a suspected member (G-42).
@@ -176,6 +178,7 @@ impl Node {
             sid: header.sid,
             address: arrival.from,
             via: arrival.via,
+            epoch: header.epoch,
             from_sync: false,
         };
         self.dispatch(origin, body);
@@ -267,7 +270,7 @@ impl Node {
     pub(super) fn reply_destination(&self, origin: Origin) -> To {
         match self.table.find(origin.sid) {
             Some(slot) => To::Member(slot, origin.sid),
-            None => To::Contact(origin.sid, origin.address),
+            None => To::Contact(origin.sid, origin.address, origin.epoch),
         }
     }
 }

@@ -133,10 +133,20 @@ impl Node {
 
     fn send_hellos(&mut self, now: Time) {
         for seed in self.join.seeds.clone() {
-            self.send(To::Address(seed), Content::Hello);
+            self.send_hello(seed);
         }
         self.join.next = now.after_millis(self.join.retry_ms);
         self.join.retry_ms = (2 * self.join.retry_ms).min(RETRY_MS_MAX);
+    }
+
+    /// Sends a hello under each key that the seed may have, since it may be behind or ahead in a
+    /// rotation (G-64).
+    fn send_hello(&mut self, seed: Address) {
+        let (installed, ready) = (self.profile().installed, self.profile().ready);
+        if ready != installed {
+            self.send(To::Address(seed, ready), Content::Hello);
+        }
+        self.send(To::Address(seed, installed), Content::Hello);
     }
 
     pub(super) fn tick_join(&mut self, now: Time) {
@@ -186,7 +196,7 @@ impl Node {
             record.state.is_present() && record.profile.address == seed
         };
         if !self.table.iter().any(|(_, record)| present(record)) {
-            self.send(To::Address(seed), Content::Hello);
+            self.send_hello(seed);
         }
     }
 
@@ -217,14 +227,14 @@ impl Node {
             return Err(Drop::Departed);
         }
         let reply = self.reply_to(name, header);
-        let to = To::Contact(header.sid, arrival.from);
+        let to = To::Contact(header.sid, arrival.from, header.epoch);
         self.send_by(arrival.via, to, reply);
         Ok(())
     }
 
     fn reply_to(&self, name: &str, header: &Header) -> Content {
         if self.is_retiring(header.epoch) {
-            return Content::HelloReply(header.counter, STATUS_KEY_RETIRES, 0, header.epoch);
+            return Content::HelloReply(header.counter, STATUS_KEY_RETIRES, 0);
         }
         let known = self
             .table
@@ -241,7 +251,7 @@ impl Node {
         } else {
             0
         };
-        Content::HelloReply(header.counter, status, generation, header.epoch)
+        Content::HelloReply(header.counter, status, generation)
     }
 
     pub(super) fn on_hello_reply(
@@ -277,9 +287,9 @@ impl Node {
         }
         self.accept_counter(header, new_key);
         match status {
-            STATUS_KEY_RETIRES => self.refused_for_key(header.epoch),
+            STATUS_KEY_RETIRES => self.refused_for_key(arrival.now, header.epoch),
             STATUS_NAME_TAKEN if self.yields_name(generation) => self.end(EventKind::NameLost),
-            _ => self.on_seed_reply(arrival, header.sid, (status, generation)),
+            _ => self.on_seed_reply(arrival, header, (status, generation)),
         }
         Ok(())
     }
@@ -303,12 +313,16 @@ impl Node {
         Ok(self.keyring.sender_key(header.epoch, header.sid))
     }
 
-    fn on_seed_reply(&mut self, arrival: Arrival, sid: u64, reply: (u8, u64)) {
+    fn on_seed_reply(&mut self, arrival: Arrival, header: &Header, reply: (u8, u64)) {
         let (status, generation) = reply;
         let own = self.profile().generation;
         if status == STATUS_RENEW || generation >= own {
             self.start_new_generation(arrival.now, generation.max(own));
-            return self.send_by(arrival.via, To::Address(arrival.from), Content::Hello);
+            return self.send_by(
+                arrival.via,
+                To::Address(arrival.from, header.epoch),
+                Content::Hello,
+            );
         }
         let is_recent = |view_requested: Time| {
             arrival.now.saturating_since(view_requested) < VIEW_REQUEST_GAP_MS * 1_000_000
@@ -317,6 +331,7 @@ impl Node {
             return;
         }
         self.join.view_requested = Some(arrival.now);
-        self.start_sync(arrival.now, arrival.via, To::Contact(sid, arrival.from));
+        let seed = To::Contact(header.sid, arrival.from, header.epoch);
+        self.start_sync(arrival.now, arrival.via, seed);
     }
 }

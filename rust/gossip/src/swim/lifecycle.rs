@@ -128,6 +128,7 @@ impl Node {
     pub(super) fn update_description(&mut self, now: Time, change: impl FnOnce(&mut Profile)) {
         let mut profile = self.profile().clone();
         change(&mut profile);
+        self.sync.on_update(now);
         self.set_self(|record| {
             record.incarnation += 1;
             profile.version = record.incarnation;

@@ -57,8 +57,7 @@ impl Node {
         let claimed = Precedence::new(0, update.incarnation, state);
         if claimed > known {
             let is_returning = state.is_present() && !record.state.is_present();
-            if is_returning && !self.shares_key_with(record.profile.installed, record.profile.ready)
-            {
+            if is_returning && !self.shares_key_with(&record.profile.describe(record.incarnation)) {
                 return;
             }
             self.apply(origin, slot, Update { state, ..*update }, None);
@@ -70,6 +69,12 @@ impl Node {
     /// Merges an `alive` message. It may describe a new member, a restart of a known member under a
     /// new id, or a known member with a higher incarnation number.
     pub(super) fn merge_description(&mut self, origin: Origin, description: &Description<'_>) {
+        let description = &Description {
+            fingerprint: description
+                .fingerprint
+                .filter(|_| self.settings.key_fingerprints),
+            ..*description
+        };
         let sid = description.sid;
         if sid == self.sid {
             return self.on_claim_about_self(origin, description.incarnation, State::Alive);
@@ -79,8 +84,7 @@ impl Node {
         }
         // During a key rotation, do not admit a member that has no cluster key in common with this
         // one (G-62). Anti-entropy offers it again later.
-        if !self.shares_key_with(description.installed, description.ready) && !self.has_present(sid)
-        {
+        if !self.shares_key_with(description) && !self.has_present(sid) {
             return;
         }
         if self.is_barred(origin, sid, description.incarnation) {
@@ -105,7 +109,11 @@ impl Node {
             return;
         }
         let newer = description.version > record.profile.version;
-        let profile = newer.then(|| Arc::new(Profile::of(description)));
+        // The stored copy may have come through a member that dropped its fingerprint (G-63).
+        let completes = description.version == record.profile.version
+            && description.fingerprint.is_some()
+            && record.profile.fingerprint.is_none();
+        let profile = (newer || completes).then(|| Arc::new(Profile::of(description)));
         let claimed = Precedence::new(
             description.generation,
             description.incarnation,
@@ -117,6 +125,12 @@ impl Node {
         } else if let Some(profile) = profile {
             self.events.before_change(&self.table, slot);
             self.table.update(slot, |record| record.profile = profile);
+        }
+        if newer {
+            self.sync.on_update(origin.now);
+            if description.installed != self.keyring.newest() {
+                self.leave_if_key_is_lost(origin.now);
+            }
         }
     }
 
@@ -144,7 +158,7 @@ impl Node {
         let Some(record) = self.table.get(slot) else {
             return;
         };
-        let earlier = To::Contact(record.sid, record.profile.address);
+        let earlier = To::Contact(record.sid, record.profile.address, self.epoch_for(record));
         if record.state.is_present() && self.is_sampled() {
             let mut body = Vec::new();
             Message::Alive(*description).encode(&mut body);

@@ -33,7 +33,7 @@ use crate::limits::{
     NAME_BYTES_MAX, SYNC_DATAGRAMS_PER_SECOND, SYNCS_PER_SECOND, Settings,
     TOMBSTONE_REPLIES_PER_SECOND,
 };
-use crate::member::{Profile, Record, Table, Tombstones};
+use crate::member::{Profile, REACH_FINGERPRINT, Record, Table, Tombstones};
 use crate::random::{Random, mix};
 use crate::seal::{Keyring, Label, ReplayWindow, Sealing, SenderKey, TokenBucket};
 use crate::time::Time;
@@ -173,10 +173,11 @@ impl Node {
     ) -> Result<Self, Misuse> {
         settings.validate()?;
         let mut random = Random::new(identity.seed);
-        let profile = own_profile(identity, new_sid(&mut random))?;
-        let sid = profile.sid;
+        let sid = new_sid(&mut random);
         let label = Label::of(&identity.cluster);
         let keyring = Keyring::new(label, &identity.sealing, sid);
+        let fingerprint = keyring.fingerprint().filter(|_| settings.key_fingerprints);
+        let profile = own_profile(identity, sid, fingerprint)?;
         let own_slot = insert_own_record(&mut table, profile, now);
         Ok(Self {
             prober: Prober::new(&settings, &mut random, now),
@@ -269,7 +270,8 @@ impl Node {
     }
 
     /// Whether the cluster appears to agree on its members: every table hash (digest) received has
-    /// matched the local one, for as long as a rumour needs to reach all members.
+    /// matched the local one, for as long as a rumour needs to reach all members. Differences that
+    /// updates of descriptions explain do not count (G-44).
     #[must_use]
     pub fn is_converged(&self, now: Time) -> bool {
         self.converges_at().is_some_and(|at| at <= now)
@@ -284,7 +286,7 @@ impl Node {
         }
         let settling = self.settings.dissemination_nanos(self.table.present());
         self.sync
-            .matched_since(self.table.digest())
+            .matched_since(self.table.state_changes())
             .map(|since| since.after_nanos(settling))
     }
 
@@ -331,7 +333,7 @@ fn new_sid(random: &mut Random) -> u64 {
     }
 }
 
-fn own_profile(identity: &Identity, sid: u64) -> Result<Profile, Misuse> {
+fn own_profile(identity: &Identity, sid: u64, fingerprint: Option<u64>) -> Result<Profile, Misuse> {
     let length = identity.name.len();
     if !(1..=NAME_BYTES_MAX).contains(&length) {
         return Err(Misuse::NameLength(length));
@@ -345,12 +347,13 @@ fn own_profile(identity: &Identity, sid: u64) -> Result<Profile, Misuse> {
         sid,
         generation: identity.generation,
         version: 0,
-        reach: identity.reach,
+        reach: identity.reach | fingerprint.map_or(0, |_| REACH_FINGERPRINT),
         installed: epoch,
         ready: epoch,
         address: identity.address,
         name: identity.name.as_str().into(),
         properties: identity.properties.as_slice().into(),
+        fingerprint,
     })
 }
 

@@ -191,6 +191,7 @@ fn origin(from_sync: bool) -> Origin {
         sid: 4_242,
         address: Address::v4([10, 0, 0, 99], 1),
         via: Via::Datagram,
+        epoch: 0,
         from_sync,
     }
 }

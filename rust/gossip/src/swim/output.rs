@@ -1,7 +1,7 @@
 //! Queues and encodes outgoing datagrams.
 
 use crate::limits::{BUCKETS, ENVELOPE_BYTES, HEADER_BYTES, OUTPUT_DATAGRAMS_MAX, TAG_BYTES};
-use crate::member::{REACH_DATAGRAM, REACH_STREAM, Record};
+use crate::member::{REACH_DATAGRAM, REACH_STREAM};
 use crate::wire::{Address, Kind, Message, State};
 
 use super::Node;
@@ -39,11 +39,11 @@ pub(super) enum To {
     /// given to another member while the datagram was queued.
     Member(u32, u64),
     /// A member id with an explicit address, for a recipient that is not in the member table, such
-    /// as a seed.
-    Contact(u64, Address),
-    /// An address at which the member's id is not known yet. Only join requests (hellos) are sent
-    /// this way.
-    Address(Address),
+    /// as a seed, and the epoch of the cluster key to use.
+    Contact(u64, Address, u8),
+    /// An address at which the member's id is not known yet, and the epoch of the cluster key to
+    /// use. Only join requests (hellos) are sent this way.
+    Address(Address, u8),
 }
 
 /// The content of a queued datagram. It is encoded when it is sent, so that rumours are current.
@@ -60,10 +60,9 @@ pub(super) enum Content {
     /// A body that is already encoded.
     Body(Vec<u8>),
     Hello,
-    /// The reply to a join request (hello): the request's datagram counter, the status, the
-    /// generation known for the joiner's name, and the number of the cluster key that the request
-    /// used.
-    HelloReply(u64, u8, u64, u8),
+    /// The reply to a join request (hello): the request's datagram counter, the status, and the
+    /// generation known for the joiner's name.
+    HelloReply(u64, u8, u64),
 }
 
 /// Whether an anti-entropy request is preceded by an `alive` message that introduces the local
@@ -149,25 +148,19 @@ impl Node {
     }
 
     fn route(&self, outgoing: &Outgoing) -> Option<Route> {
-        let newest = self.keyring.newest();
         let via = outgoing.via;
-        let direct = |to, sid, epoch| Route {
+        let (sid, to, epoch) = match outgoing.to {
+            To::Member(slot, sid) => return self.route_to_member(slot, sid, via),
+            To::Contact(sid, to, epoch) => (sid, to, epoch),
+            To::Address(to, epoch) => (0, to, epoch),
+        };
+        // The key may have been discarded while the datagram was queued.
+        let has_key = !self.keyring.is_sealed() || self.keyring.holds(epoch);
+        has_key.then_some(Route {
             transmit: Transmit { to, via, sid },
             slot: None,
             epoch,
-        };
-        match (outgoing.to, &outgoing.content) {
-            (To::Member(slot, sid), _) => self.route_to_member(slot, sid, via),
-            (To::Contact(sid, to), &Content::HelloReply(_, _, _, epoch)) => {
-                self.keyring_holds(epoch).then(|| direct(to, sid, epoch))
-            }
-            (To::Contact(sid, to), _) => Some(direct(to, sid, newest)),
-            (To::Address(to), _) => Some(direct(to, 0, newest)),
-        }
-    }
-
-    fn keyring_holds(&self, epoch: u8) -> bool {
-        !self.keyring.is_sealed() || self.keyring.holds(epoch)
+        })
     }
 
     fn route_to_member(&self, slot: u32, sid: u64, via: Via) -> Option<Route> {
@@ -186,18 +179,6 @@ impl Node {
         })
     }
 
-    /// Selects the cluster key for a datagram to a member: the newest that it has, so that a
-    /// rotation cuts no member off. Once all live members are known to have the new key, that key
-    /// is used for everyone, including dead members whose records are outdated.
-    pub(super) fn epoch_for(&self, record: &Record) -> u8 {
-        let oldest = self.keyring.oldest();
-        if record.profile.installed == oldest && !self.is_retiring(oldest) {
-            oldest
-        } else {
-            self.keyring.newest()
-        }
-    }
-
     fn write_body(&mut self, content: &Content, route: &Route, out: &mut Vec<u8>) {
         let digest = self.table.digest();
         match *content {
@@ -209,7 +190,7 @@ impl Node {
             Content::Digest(introduction) => return self.write_digest(introduction, out),
             Content::Body(ref body) => return out.extend_from_slice(body),
             Content::Hello => return self.write_hello(route, out),
-            Content::HelloReply(echo, status, generation, _) => {
+            Content::HelloReply(echo, status, generation) => {
                 let reply = Message::HelloReply {
                     echo,
                     status,
@@ -227,7 +208,14 @@ impl Node {
         if introduction == Introduction::With {
             self.write_self(out);
         }
-        self.sync.write(&self.table, out);
+        // A joiner omits itself, so that the response describes every member in full, including
+        // those that share its bucket. Its view is then complete when the join ends.
+        let hashes = if self.is_alone() {
+            &[]
+        } else {
+            self.table.buckets()
+        };
+        self.sync.write(hashes, out);
     }
 
     pub(super) fn write_self(&self, out: &mut Vec<u8>) {

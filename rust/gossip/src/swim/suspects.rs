@@ -32,6 +32,7 @@ impl Node {
             sid: self.sid,
             address: self.profile().address,
             via: Via::Datagram,
+            epoch: self.keyring.newest(),
             from_sync: false,
         }
     }

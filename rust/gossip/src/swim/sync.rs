@@ -16,7 +16,10 @@ impl Node {
     pub(super) fn compare_digest(&mut self, origin: Origin, digest: u64) {
         let settling = self.settings.dissemination_nanos(self.table.present());
         if digest == self.table.digest() {
-            return self.sync.on_digest_match(origin.now, digest, settling);
+            let state_changes = self.table.state_changes();
+            return self
+                .sync
+                .on_digest_match(origin.now, state_changes, settling);
         }
         if self.sync.on_digest_mismatch(origin.now, settling) {
             self.sync_with_sender(origin);
@@ -118,7 +121,12 @@ impl Node {
             if self.sync.continues_truncated() {
                 self.sync_with_sender(origin);
             }
-        } else if self.join.finished(origin.now) {
+            return;
+        }
+        let settling = self.settings.dissemination_nanos(self.table.present());
+        self.sync
+            .on_response(origin.now, self.table.state_changes(), settling);
+        if self.join.finished(origin.now) {
             self.announce_join(origin.now);
         }
     }

@@ -9,7 +9,6 @@
 //! interval, until several exchanges in a row bring nothing or the digests match.
 
 use crate::limits::{BUCKETS, SYNC_DATAGRAMS_MAX, Settings};
-use crate::member::Table;
 use crate::time::Time;
 use crate::wire::Message;
 
@@ -26,8 +25,11 @@ const CATCH_UP_THRESHOLD: u32 = 256;
 /// start the next anti-entropy exchange.
 #[derive(Clone, Debug)]
 pub(super) struct SyncSchedule {
-    /// The time since which all received table hashes have matched the local one, and that hash.
+    /// The time since which all received table hashes have matched the local one, and the table's
+    /// count of state changes then.
     matched: Option<(Time, u64)>,
+    /// The last time that a member's description was updated, as by a change of its properties.
+    last_update: Option<Time>,
     differs_since: Option<Time>,
     /// The last time that another member's table hash differed from the local one.
     last_mismatch: Time,
@@ -58,6 +60,7 @@ impl SyncSchedule {
         let catch_up_interval = u64::from(settings.gossip_interval_ms) * 1_000_000;
         Self {
             matched: None,
+            last_update: None,
             differs_since: None,
             last_mismatch: Time::ZERO,
             last_start: None,
@@ -72,11 +75,37 @@ impl SyncSchedule {
         }
     }
 
-    /// The time since which the table hashes received from other members have all equalled
-    /// `digest`; `None` if the last one did not.
-    pub(super) fn matched_since(&self, digest: u64) -> Option<Time> {
-        let matched = self.matched.filter(|&(_, view)| view == digest);
+    /// The time since which the table hashes received from other members have all matched the
+    /// local one; `None` if the last one did not, or the table has had further state changes.
+    pub(super) fn matched_since(&self, state_changes: u64) -> Option<Time> {
+        let matched = self.matched.filter(|&(_, then)| then == state_changes);
         matched.map(|(since, _)| since)
+    }
+
+    fn record_match(&mut self, now: Time, state_changes: u64) {
+        let since = self.matched_since(state_changes).unwrap_or(now);
+        self.matched = Some((since, state_changes));
+    }
+
+    /// Records that a member's description has changed.
+    pub(super) const fn on_update(&mut self, now: Time) {
+        self.last_update = Some(now);
+    }
+
+    /// Whether an update may still be spreading, which makes the table hashes differ although the
+    /// members are the same (G-44).
+    fn is_update_spreading(&self, now: Time, settling: u64) -> bool {
+        self.last_update
+            .is_some_and(|at| now.saturating_since(at) < settling)
+    }
+
+    /// Records that an anti-entropy response is complete. Under frequent updates the table hashes
+    /// may never match, so it then stands in for a match. If it brings a member, that is a state
+    /// change, which cancels the match.
+    pub(super) fn on_response(&mut self, now: Time, state_changes: u64, settling: u64) {
+        if self.is_update_spreading(now, settling) {
+            self.record_match(now, state_changes);
+        }
     }
 
     /// Lets the next differing table hash start an anti-entropy exchange, without first waiting for
@@ -89,9 +118,8 @@ impl SyncSchedule {
     /// Records that another member's table hash matched the local one. One match proves little,
     /// since that member may lack the same updates, so an earlier mismatch is forgotten only after
     /// `settling` nanoseconds without another.
-    pub(super) fn on_digest_match(&mut self, now: Time, digest: u64, settling: u64) {
-        let since = self.matched_since(digest).unwrap_or(now);
-        self.matched = Some((since, digest));
+    pub(super) fn on_digest_match(&mut self, now: Time, state_changes: u64, settling: u64) {
+        self.record_match(now, state_changes);
         if now.saturating_since(self.last_mismatch) >= settling {
             self.differs_since = None;
             self.catch_up_at = None;
@@ -103,7 +131,9 @@ impl SyncSchedule {
     /// start an anti-entropy exchange. The backoff must have passed, and either mismatches have
     /// lasted `settling` nanoseconds or the last exchange brought something new.
     pub(super) fn on_digest_mismatch(&mut self, now: Time, settling: u64) -> bool {
-        self.matched = None;
+        if !self.is_update_spreading(now, settling) {
+            self.matched = None;
+        }
         self.last_mismatch = now;
         let since = *self.differs_since.get_or_insert(now);
         (self.learned_something || now.saturating_since(since) >= settling) && now >= self.next
@@ -179,10 +209,11 @@ impl SyncSchedule {
         self.catch_up_at.is_some()
     }
 
-    /// Appends an anti-entropy request, with the currently selected 32 bits of every bucket's hash.
-    pub(super) fn write(&self, table: &Table, out: &mut Vec<u8>) {
+    /// Appends an anti-entropy request, with the currently selected 32 bits of each hash in
+    /// `hashes`. The remaining buckets are reported as empty.
+    pub(super) fn write(&self, hashes: &[u64], out: &mut Vec<u8>) {
         let mut buckets = [0; BUCKETS * 4];
-        for (chunk, &bucket) in buckets.chunks_exact_mut(4).zip(table.buckets()) {
+        for (chunk, &bucket) in buckets.chunks_exact_mut(4).zip(hashes) {
             chunk.copy_from_slice(&half_of(bucket, self.half).to_le_bytes());
         }
         let half = self.half;

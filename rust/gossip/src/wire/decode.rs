@@ -24,6 +24,7 @@ impl<'a> Description<'a> {
             address: Address::decode(reader)?,
             name: name(reader)?,
             properties: properties(reader)?,
+            fingerprint: reader.u64().ok(),
         })
     }
 }

@@ -50,7 +50,7 @@ pub struct Description<'a> {
     /// can tell which of two copies is newer.
     pub version: u32,
     /// The transports on which the member receives gossip: bit 0 for UDP, bit 1 for connections.
-    /// Unknown bits are preserved.
+    /// Bit 2 says that the member advertises a `fingerprint`. Unknown bits are preserved.
     pub reach: u8,
     /// The number (epoch), modulo 256, of the newest cluster key that the member has installed.
     pub installed: u8,
@@ -62,6 +62,9 @@ pub struct Description<'a> {
     pub name: &'a str,
     /// The key-value pairs that the member's application advertises.
     pub properties: Properties<'a>,
+    /// The fingerprint of the cluster key of the epoch `installed`. Members of older releases have
+    /// none, and drop it from the descriptions that they relay.
+    pub fingerprint: Option<u64>,
 }
 
 /// One message in the body of a datagram.
@@ -329,5 +332,8 @@ impl<'a> Description<'a> {
         put_name(out, self.name);
         out.extend_from_slice(&(self.properties.as_bytes().len() as u16).to_le_bytes());
         out.extend_from_slice(self.properties.as_bytes());
+        if let Some(fingerprint) = self.fingerprint {
+            out.extend_from_slice(&fingerprint.to_le_bytes());
+        }
     }
 }

@@ -113,7 +113,7 @@ impl Node {
         self.enqueue_rumour(now, record.clone());
         let member = Member { record, since: now };
         self.members.insert(member.record.id.clone(), member);
-        self.sync.on_view_changed(now);
+        self.sync.on_members_changed(now);
     }
 
     /// Replaces a member's record with a newer one. Zeebe's members relay a restarted member with
@@ -134,6 +134,7 @@ impl Node {
             member.since = now;
             let suspected = record.state == Some(MemberState::Suspect);
             self.statistics.suspicions += u64::from(suspected);
+            self.sync.on_members_changed(now);
         }
         *old = record.clone();
         self.enqueue_rumour(now, record);
@@ -173,7 +174,7 @@ impl Node {
             ..member.record
         };
         self.enqueue_rumour(now, dead);
-        self.sync.on_view_changed(now);
+        self.sync.on_members_changed(now);
     }
 
     /// Removes the members whose suspicion has outlasted the failure timeout.

@@ -168,12 +168,12 @@ impl Node {
         &self.statistics
     }
 
-    /// Whether the member list last fetched from another member equalled the local one, or this
-    /// member is alone and has no seed address to try.
+    /// Whether the member list last fetched from another member had the same members as the local
+    /// one, or this member is alone and has no seed address to try.
     #[must_use]
     pub fn is_converged(&self) -> bool {
         let alone = self.members.is_empty() && self.unknown_seeds().next().is_none();
-        alone || self.sync.settled
+        alone || self.sync.has_same_members
     }
 
     /// The time at which to call `handle_timeout`; `None` once the member has left.

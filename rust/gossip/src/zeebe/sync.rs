@@ -18,7 +18,10 @@ pub(super) struct SyncSchedule {
     pub(super) at: Option<Time>,
     running: bool,
     targets: Vec<String>,
-    pub(super) settled: bool,
+    settled: bool,
+    /// Whether the last list had the same members in the same states as the local one, whatever
+    /// their properties.
+    pub(super) has_same_members: bool,
     wait_ms: u32,
 }
 
@@ -29,8 +32,15 @@ impl SyncSchedule {
             running: false,
             targets: Vec::new(),
             settled: false,
+            has_same_members: false,
             wait_ms: UNSETTLED_SYNC_MS,
         }
+    }
+
+    /// Records that a member was added or removed, or has changed its state.
+    pub(super) fn on_members_changed(&mut self, now: Time) {
+        self.has_same_members = false;
+        self.on_view_changed(now);
     }
 
     /// Schedules an early fetch of another member's list, because the local list has changed. Zeebe
@@ -110,11 +120,15 @@ impl Node {
             };
             self.merge(now, record, source);
         }
-        let known = |(id, incarnation, state): &(String, i64, _)| {
-            let member = self.members.get(id).map(|member| &member.record);
-            let record = if *id == own { Some(&self.own) } else { member };
-            record.is_some_and(|r| (r.incarnation, r.state) == (*incarnation, *state))
-        };
-        self.sync.settled = count == self.members.len() + 1 && received.iter().all(known);
+        let mut same_states = count == self.members.len() + 1;
+        let mut same_incarnations = true;
+        for (id, incarnation, state) in received {
+            let member = self.members.get(&id).map(|member| &member.record);
+            let record = if id == own { Some(&self.own) } else { member };
+            same_states &= record.is_some_and(|record| record.state == state);
+            same_incarnations &= record.is_some_and(|record| record.incarnation == incarnation);
+        }
+        self.sync.has_same_members = same_states;
+        self.sync.settled = same_states && same_incarnations;
     }
 }

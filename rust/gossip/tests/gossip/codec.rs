@@ -24,6 +24,7 @@ fn description<'a>(name: &'a str, properties: &'a [u8]) -> Description<'a> {
         address: Address::v4([1, 2, 3, 4], 5_000),
         name,
         properties: Properties::new(properties).expect("valid properties"),
+        fingerprint: Some(u64::MAX),
     }
 }
 
@@ -37,6 +38,10 @@ fn every_message<'a>(bytes: &'a [u8; 1024], summaries: &'a [u8]) -> Vec<Message<
         Message::PingReq { seq: 4, target: 5 },
         Message::Nack { seq: 6 },
         Message::Alive(description("a", &[])),
+        Message::Alive(Description {
+            fingerprint: None,
+            ..description("a", &[])
+        }),
         Message::Suspect {
             sid: 8,
             incarnation: 9,

@@ -213,3 +213,41 @@ fn g_22_every_member_gets_a_joined_event_for_every_other() {
     let now = cluster.now;
     assert!(cluster.nodes.iter().all(|node| node.is_converged(now)));
 }
+
+#[test]
+fn g_44_members_converge_although_their_table_hashes_never_match_because_of_updates() {
+    let mut cluster = TestCluster::joined(3);
+    let mut joiner = node(4);
+    joiner.join(cluster.now, &[address(1)]).unwrap();
+    cluster.nodes.push(joiner);
+    for step in 0..500 {
+        for node in &mut cluster.nodes {
+            node.update_properties(cluster.now, &[1, 1, 0, b'n', step as u8])
+                .unwrap();
+        }
+        cluster.run(10);
+    }
+    for node in &cluster.nodes {
+        assert!(node.is_converged(cluster.now) && node.view().present() == 4);
+    }
+}
+
+#[test]
+fn g_22_a_joiner_knows_every_member_as_soon_as_the_seeds_table_has_arrived() {
+    let mut cluster = TestCluster::joined(2);
+    let (view, sid) = (cluster.nodes[0].view(), cluster.nodes[1].sid());
+    let seeds = (1..10_000).map(|seed| identity_with_seed(3, seed));
+    let mut joiners =
+        seeds.map(|identity| Node::new(Settings::default(), &identity, cluster.now).unwrap());
+    let joiner = joiners.find(|joiner| view.bucket_of(joiner.sid()) == view.bucket_of(sid));
+    let mut joiner = joiner.expect("an id in the second member's bucket");
+    joiner.join(cluster.now, &[address(1)]).unwrap();
+    cluster.nodes.push(joiner);
+    for index in [2, 0, 2, 0] {
+        for packet in sent(&mut cluster.nodes[index]) {
+            cluster.deliver(&packet);
+        }
+    }
+    assert!(cluster.nodes[2].is_joined());
+    assert_eq!(cluster.nodes[2].view().present(), 3);
+}

@@ -1,9 +1,10 @@
-//! Key rotation, as seen by members that have only the old or only the new key (G-62).
+//! Key rotation, as seen by members with only the old, only the new or a wrong key (G-62 to G-65).
 
-use crate::support::{FakeSender, TestCluster, address, identity, key};
+use crate::support::{FakeSender, TestCluster, address, deliver_to, identity, key, node, sent};
+use ztransport_gossip::member::OBSERVER_PROPERTY;
 use ztransport_gossip::seal::{Cipher, Sealing};
-use ztransport_gossip::wire::{Kind, Message};
-use ztransport_gossip::{Drop, EventKind, Node, Settings};
+use ztransport_gossip::wire::{Description, Kind, Message, Properties, State};
+use ztransport_gossip::{Drop, EventKind, Node, Settings, Time};
 
 /// The new cluster key (number 1), for a member that starts without the old one.
 fn next_key() -> Sealing {
@@ -49,7 +50,7 @@ fn event_kinds(node: &mut Node) -> Vec<EventKind> {
 fn g_62_a_joiner_with_only_the_old_key_stops_if_that_key_is_about_to_be_discarded() {
     let mut cluster = ready();
     start_joining(&mut cluster, 3, key(1));
-    cluster.exchange();
+    cluster.run(1_010);
     assert!(cluster.nodes[2].is_departed());
     assert_eq!(event_kinds(&mut cluster.nodes[2]), [EventKind::KeyRetired]);
     cluster.run(5_000);
@@ -157,4 +158,213 @@ fn g_62_a_join_request_encrypted_with_a_discarded_key_gets_no_reply() {
     assert!(!cluster.nodes[2].is_departed());
     let dropped = cluster.nodes[0].statistics().dropped_for(Drop::Epoch);
     assert_eq!(dropped, 1, "the joiner's hello");
+}
+
+const RIGHT: [u8; 32] = [2; 32];
+const WRONG: [u8; 32] = [3; 32];
+
+/// Gives each member its key for epoch 1, in order.
+fn give(cluster: &mut TestCluster, keys: &[[u8; 32]]) {
+    for (node, key) in cluster.nodes.iter_mut().zip(keys) {
+        node.install_key(cluster.now, 1, key).expect("a key");
+    }
+}
+
+/// Asserts that all members have finished with the same key, and that none was ever suspected.
+fn assert_rotated(cluster: &TestCluster) {
+    let count = cluster.nodes.len() as u32;
+    for node in &cluster.nodes {
+        let rotation = node.rotation();
+        assert!(!rotation.in_progress, "{rotation:?}");
+        assert_eq!((rotation.ready, node.view().present()), (count, count));
+        assert_eq!(node.statistics().suspicions, 0);
+    }
+}
+
+/// Forms a cluster through its first member.
+fn formed(nodes: Vec<Node>) -> TestCluster {
+    let mut cluster = TestCluster::of(nodes);
+    for node in &mut cluster.nodes {
+        node.join(cluster.now, &[address(1)]).expect("one seed");
+    }
+    cluster.run(3_000);
+    cluster
+}
+
+/// A member that behaves like a release without fingerprints.
+fn older(number: u8) -> Node {
+    let settings = Settings {
+        key_fingerprints: false,
+        ..Settings::default()
+    };
+    Node::new(settings, &identity(number, key(1)), Time::ZERO).expect("a member")
+}
+
+fn observer(number: u8) -> Node {
+    let mut identity = identity(number, key(1));
+    identity.properties = Properties::encode([(OBSERVER_PROPERTY, "")]).expect("one property");
+    Node::new(Settings::default(), &identity, Time::ZERO).expect("a member")
+}
+
+#[test]
+fn g_63_a_wrong_key_is_reported_and_the_old_one_stays_until_it_is_corrected() {
+    let mut cluster = TestCluster::joined(3);
+    give(&mut cluster, &[RIGHT, RIGHT, WRONG]);
+    cluster.run(30_000);
+    let rotation = cluster.nodes[0].rotation();
+    assert_eq!((rotation.in_progress, rotation.installed), (true, 2));
+    assert_eq!(*rotation.mismatched, ["member 3".into()]);
+    assert_eq!(rotation.laggards, rotation.mismatched);
+    assert!(cluster.nodes[2].rotation().is_correctable);
+    give(&mut cluster, &[RIGHT; 3]);
+    cluster.run(10_000);
+    assert_rotated(&cluster);
+}
+
+#[test]
+fn g_63_members_that_exchange_their_keys_at_once_can_still_be_corrected() {
+    let mut cluster = TestCluster::joined(2);
+    for keys in [[RIGHT, WRONG], [WRONG, RIGHT]] {
+        give(&mut cluster, &keys);
+        cluster.run(10_000);
+        assert!(
+            cluster
+                .nodes
+                .iter()
+                .all(|node| node.rotation().is_correctable)
+        );
+    }
+    give(&mut cluster, &[RIGHT; 2]);
+    cluster.run(10_000);
+    assert_rotated(&cluster);
+}
+
+#[test]
+fn g_63_a_member_that_is_cut_off_with_a_wrong_key_returns_once_that_is_corrected() {
+    let mut cluster = TestCluster::joined(3);
+    give(&mut cluster, &[RIGHT, RIGHT, WRONG]);
+    cluster.run(1_000);
+    let mut apart = TestCluster::of(cluster.nodes.split_off(2));
+    apart.now = cluster.now;
+    cluster.run(120_000);
+    apart.run(120_000);
+    assert!(!cluster.nodes[0].rotation().in_progress);
+    assert!(apart.nodes[0].rotation().is_correctable);
+    cluster.nodes.append(&mut apart.nodes);
+    give(&mut cluster, &[RIGHT; 3]);
+    cluster.run(60_000);
+    assert!(cluster.nodes.iter().all(|node| node.rotation().ready == 3));
+}
+
+#[test]
+fn g_63_older_members_take_part_and_are_judged_by_their_epoch() {
+    let mut cluster = formed(vec![older(1), node(2), older(3), node(4)]);
+    give(&mut cluster, &[RIGHT; 3]);
+    cluster.run(5_000);
+    assert_eq!(*cluster.nodes[1].rotation().laggards, ["member 4".into()]);
+    give(&mut cluster, &[RIGHT; 4]);
+    cluster.run(10_000);
+    assert_rotated(&cluster);
+}
+
+#[test]
+fn g_63_a_fingerprint_that_was_dropped_on_the_way_is_requested_from_its_member() {
+    let mut cluster = TestCluster::joined(3);
+    give(&mut cluster, &[RIGHT, RIGHT, WRONG]);
+    // The third member's announcement is lost, and the others hear of it without the fingerprint.
+    while cluster.nodes[2].rumours() > 0 {
+        cluster.now = cluster.now.after_millis(10);
+        cluster.nodes[2].handle_timeout(cluster.now);
+        sent(&mut cluster.nodes[2]);
+    }
+    let third = &cluster.nodes[2];
+    let described = third.profile().describe(third.incarnation());
+    let relayed = Message::Alive(Description {
+        fingerprint: None,
+        ..described
+    });
+    let mut relay = FakeSender::new(4_242, &key(1));
+    let datagrams = [0, 1].map(|index| relay.seal(&cluster.nodes[index], &[relayed]));
+    for (node, bytes) in cluster.nodes.iter_mut().zip(datagrams) {
+        deliver_to(node, cluster.now, &bytes).expect("an authentic datagram");
+    }
+    assert!(cluster.nodes[0].rotation().mismatched.is_empty());
+    cluster.run(5_000);
+    let rotation = cluster.nodes[0].rotation();
+    assert_eq!(
+        (rotation.ready, &*rotation.mismatched),
+        (0, &["member 3".into()][..])
+    );
+}
+
+#[test]
+fn g_60_a_member_finishes_a_rotation_although_another_has_begun_the_next() {
+    let mut cluster = TestCluster::joined(3);
+    give(&mut cluster, &[RIGHT; 3]);
+    for _ in 0..2_000 {
+        cluster.run(10);
+        for node in &mut cluster.nodes {
+            let _ = node.install_key(cluster.now, 2, &[4; 32]);
+        }
+    }
+    assert_rotated(&cluster);
+    assert_eq!(cluster.nodes[0].rotation().epoch, 2);
+}
+
+#[test]
+fn g_64_a_member_that_rotates_while_joining_is_admitted_at_any_stage_of_the_rotation() {
+    let mut finished = ready();
+    finished.run(10_000);
+    for mut cluster in [TestCluster::joined(2), ready(), finished] {
+        let mut joiner = Node::new(Settings::default(), &identity(3, key(1)), cluster.now).unwrap();
+        joiner.join(cluster.now, &[address(1)]).unwrap();
+        joiner.install_key(cluster.now, 1, &RIGHT).unwrap();
+        cluster.nodes.push(joiner);
+        cluster.run(5_000);
+        assert_eq!(cluster.nodes[0].view().present(), 3);
+        give(&mut cluster, &[RIGHT; 3]);
+        cluster.run(10_000);
+        assert_rotated(&cluster);
+    }
+}
+
+#[test]
+fn g_64_a_joiner_keeps_the_old_key_until_its_seed_replies() {
+    let mut cluster = TestCluster::of(vec![node(2)]);
+    cluster.nodes[0].join(cluster.now, &[address(1)]).unwrap();
+    give(&mut cluster, &[RIGHT]);
+    cluster.run(10_000);
+    cluster
+        .nodes
+        .push(Node::new(Settings::default(), &identity(1, key(1)), cluster.now).unwrap());
+    cluster.run(3_000);
+    assert_eq!(*cluster.nodes[0].rotation().laggards, ["member 1".into()]);
+}
+
+#[test]
+fn g_64_a_joiner_whose_key_was_refused_continues_if_it_gets_the_next_in_time() {
+    let mut cluster = ready();
+    start_joining(&mut cluster, 3, key(1));
+    cluster.run(500);
+    give(&mut cluster, &[RIGHT; 3]);
+    cluster.run(10_000);
+    assert_rotated(&cluster);
+}
+
+#[test]
+fn g_65_a_rotation_passes_over_an_observer_which_then_leaves_and_reports_why() {
+    for member in [node, older] {
+        let mut cluster = formed(vec![member(1), member(2), observer(3)]);
+        give(&mut cluster, &[RIGHT]);
+        cluster.run(5_000);
+        assert!(!cluster.nodes[2].is_departed(), "its key is still in use");
+        give(&mut cluster, &[RIGHT; 2]);
+        cluster.run(10_000);
+        let mut observer = cluster.nodes.remove(2);
+        assert!(event_kinds(&mut observer).contains(&EventKind::KeyRetired));
+        assert_rotated(&cluster);
+        let view = cluster.nodes[0].view();
+        let record = view.find(observer.sid()).and_then(|slot| view.get(slot));
+        assert_eq!(record.map(|record| record.state), Some(State::Left));
+    }
 }

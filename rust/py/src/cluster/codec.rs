@@ -200,6 +200,7 @@ fn put_alive(given: &Bound<'_, PyTuple>, out: &mut Vec<u8>) -> PyResult<()> {
         address: wire_address(address),
         name: checked_name(py, &fields.9)?,
         properties,
+        fingerprint: None,
     };
     Message::Alive(description).encode(out);
     Ok(())

@@ -50,8 +50,10 @@ fn g_60_a_rotation_finishes_once_all_members_have_the_new_key() {
         );
         assert_eq!(node.member.view().present(), 20);
     }
-    let gone = world.with(0, |node, now| node.install_key(now, 1, &[8; 32]));
-    assert_eq!(gone, Err(Misuse::Epoch(1)));
+    let repeated = world.with(0, |node, now| node.install_key(now, 1, &[8; 32]));
+    let too_late = world.with(0, |node, now| node.install_key(now, 1, &[9; 32]));
+    assert_eq!((repeated, too_late), (Ok(()), Err(Misuse::Epoch(1))));
+    assert!(!world.nodes[0].member.rotation().in_progress);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! An exhaustive model check of key rotation, running the production code. Three processes install
-//! a key, start with only the old or the new one, leave, crash, return and are wrongly declared
-//! dead. Messages may be reordered, duplicated, delayed or lost, and reach any member that has
-//! their key.
+//! a key, also twice, mistyped or while joining; start with only the old or the new one; run an
+//! older release; leave, crash, return and are wrongly declared dead. Messages may be reordered,
+//! duplicated, delayed or lost, and reach any member that has their key.
 
 use std::collections::HashMap;
 
@@ -11,7 +11,7 @@ use super::super::model::explore_states;
 use super::super::{Identity, Node};
 use crate::limits::{Settings, TOMBSTONE_REPLIES_PER_SECOND};
 use crate::member::{REACH_DATAGRAM, Record, Table, Tombstone, Tombstones};
-use crate::seal::{Cipher, Keyring, Label, Sealing, TokenBucket};
+use crate::seal::{Cipher, Keyring, Label, Sealing, TokenBucket, fingerprint};
 use crate::time::Time;
 use crate::wire::{Address, Header, Kind, Message, State};
 
@@ -19,6 +19,38 @@ const NOW: Time = Time::from_nanos(1);
 const END: Time = Time::from_nanos(u64::MAX);
 const CLUSTER: &str = "model";
 const PROCESSES_MAX: usize = 4;
+
+/// A key of the model: the old one, of epoch 0, or one of two for epoch 1.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+enum Key {
+    Old,
+    New,
+    Wrong,
+}
+
+impl Key {
+    const fn epoch(self) -> u8 {
+        !matches!(self, Self::Old) as u8
+    }
+
+    const fn bytes(self) -> [u8; 32] {
+        [self as u8; 32]
+    }
+
+    fn with_fingerprint(given: u64) -> Self {
+        let mut keys = [Self::Old, Self::New, Self::Wrong].into_iter();
+        let key = keys.find(|key| fingerprint(&key.bytes()) == given);
+        key.expect("a key of the model")
+    }
+
+    fn sealing(self) -> Sealing {
+        Sealing::ClusterKey {
+            epoch: self.epoch(),
+            key: self.bytes(),
+            cipher: Cipher::default(),
+        }
+    }
+}
 
 /// A deliberate bug that the model check must find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,12 +64,18 @@ enum InjectedBug {
     NeverAdvances,
 }
 
-/// One start of a process in the model: its member name, and the number (epoch) of the only cluster
-/// key that it starts with.
+/// One start of a process in the model.
 #[derive(Clone, Copy, Debug)]
 struct Launch {
     name: &'static str,
-    epoch: u8,
+    /// The only cluster key that it starts with.
+    key: Key,
+    /// The key that it is given first if it starts with the old one.
+    given: Key,
+    /// Whether it runs a release without fingerprints.
+    is_older: bool,
+    /// Whether it has seeds, and no member table has arrived.
+    is_joining: bool,
 }
 
 /// The processes of one model check, and the faults that may occur in it.
@@ -67,6 +105,8 @@ struct ModelClaim {
     state: State,
     version: u32,
     keys: (u8, u8),
+    /// The key whose fingerprint the description carries.
+    fingerprint: Option<Key>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -74,7 +114,7 @@ enum Action {
     /// The node receives the report with this index in `Explorer::claims`, as a full `alive`
     /// message if the flag is set.
     Receive(usize, bool),
-    Install,
+    Install(Key),
     Advance,
     RetireKey,
     /// Declares another process dead.
@@ -86,7 +126,9 @@ enum Action {
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct View {
     process_id: usize,
-    key_epochs: (u8, u8),
+    /// The oldest and the newest key.
+    keys: (Key, Key),
+    is_correctable: bool,
     retirement_scheduled: bool,
     leaving: bool,
     records: Vec<ModelClaim>,
@@ -113,15 +155,7 @@ struct Explorer {
     transitions: HashMap<(usize, Action), usize>,
 }
 
-fn key(epoch: u8) -> Sealing {
-    Sealing::ClusterKey {
-        epoch,
-        key: [epoch; 32],
-        cipher: Cipher::default(),
-    }
-}
-
-fn identity(scenario: Scenario, process_id: usize, epoch: u8) -> Identity {
+fn identity(scenario: Scenario, process_id: usize, key: Key) -> Identity {
     Identity {
         cluster: CLUSTER.to_owned(),
         name: scenario.launches[process_id].name.to_owned(),
@@ -129,20 +163,29 @@ fn identity(scenario: Scenario, process_id: usize, epoch: u8) -> Identity {
         reach: REACH_DATAGRAM,
         properties: Vec::new(),
         generation: 1 + process_id as u64,
-        sealing: key(epoch),
+        sealing: key.sealing(),
         seed: 77 + process_id as u64,
     }
 }
 
-fn new_node(scenario: Scenario, process_id: usize, epoch: u8, table: Table) -> Node {
-    let identity = identity(scenario, process_id, epoch);
-    Node::with_view(Settings::default(), &identity, table, NOW).expect("a member")
+fn new_node(scenario: Scenario, process_id: usize, key: Key, table: Table) -> Node {
+    let launch = scenario.launches[process_id];
+    let settings = Settings {
+        key_fingerprints: !launch.is_older,
+        ..Settings::default()
+    };
+    let identity = identity(scenario, process_id, key);
+    let mut node = Node::with_view(settings, &identity, table, NOW).expect("a member");
+    if !launch.is_joining {
+        node.join(NOW, &[]).expect("no seeds");
+    }
+    node
 }
 
 impl Explorer {
     fn new(bug: InjectedBug, scenario: Scenario) -> Self {
         let process_ids = 0..scenario.launches.len();
-        let sid = |process_id| new_node(scenario, process_id, 0, Table::new(1, 2)).sid();
+        let sid = |process_id| new_node(scenario, process_id, Key::Old, Table::new(1, 2)).sid();
         Self {
             bug,
             scenario,
@@ -157,7 +200,7 @@ impl Explorer {
 
     fn node(&self, number: usize) -> Node {
         let saved = &self.nodes[number];
-        let (oldest, newest) = saved.view.key_epochs;
+        let (oldest, newest) = saved.view.keys;
         let mut node = new_node(
             self.scenario,
             saved.view.process_id,
@@ -165,7 +208,7 @@ impl Explorer {
             saved.table.clone(),
         );
         if oldest != newest {
-            node.keyring.install(newest, &[newest; 32]).expect("a key");
+            node.keyring.install(1, &newest.bytes()).expect("a key");
         }
         node.tombstones = saved.tombstones.clone();
         node.leaving = saved.view.leaving;
@@ -187,6 +230,7 @@ impl Explorer {
             state: record.state,
             version: profile.version,
             keys: (profile.installed, profile.ready),
+            fingerprint: profile.fingerprint.map(Key::with_fingerprint),
         }
     }
 
@@ -204,9 +248,11 @@ impl Explorer {
         for (tombstone, sid) in tombstones.iter_mut().zip(&self.sids) {
             *tombstone = node.tombstones.get(*sid);
         }
+        let newest = newest_key(node);
         View {
             process_id,
-            key_epochs: (node.keyring.oldest(), node.keyring.newest()),
+            keys: (if node.is_rotating() { Key::Old } else { newest }, newest),
+            is_correctable: node.rotation().is_correctable,
             retirement_scheduled: node.key_retirement.retire_at.is_some(),
             leaving: node.leaving,
             records,
@@ -256,8 +302,9 @@ impl Explorer {
             Action::Receive(claim, with_description) => {
                 self.receive(node, self.claims[claim], with_description);
             }
-            Action::Install => {
-                node.install_key(NOW, 1, &[1; 32]).expect("the next key");
+            Action::Install(key) => {
+                node.install_key(NOW, 1, &key.bytes())
+                    .expect("the next key");
                 if self.bug == InjectedBug::RetiresEarly {
                     node.keyring.retire();
                 }
@@ -292,24 +339,24 @@ impl Explorer {
         if sender == node.sid {
             return;
         }
-        let epoch = node.keyring.newest();
-        let ring = Keyring::new(Label::of(CLUSTER), &key(epoch), sender);
+        let key = newest_key(node);
+        let ring = Keyring::new(Label::of(CLUSTER), &key.sealing(), sender);
         let mut datagram = vec![0; 18];
         self.write(claim, with_description, &mut datagram);
-        ring.seal(Kind::Sealed, epoch, 1, node.sid, &mut datagram);
+        ring.seal(Kind::Sealed, key.epoch(), 1, node.sid, &mut datagram);
         self.deliver(node, claim, &mut datagram);
     }
 
     fn deliver(&self, node: &mut Node, claim: ModelClaim, datagram: &mut [u8]) {
-        let own = (node.profile().installed, node.profile().ready);
+        let own = node.profile().clone();
         let admits_any_key = self.bug == InjectedBug::AdmitsAnyKey;
         if admits_any_key {
-            override_epochs(node, claim.keys);
+            override_keys(node, claim.keys, None);
         }
         let from = Address::v4([10, 0, 0, 99], 1);
         let _ = node.handle_datagram(NOW, from, datagram);
         if admits_any_key {
-            override_epochs(node, own);
+            override_keys(node, (own.installed, own.ready), own.fingerprint);
         }
     }
 
@@ -317,11 +364,12 @@ impl Explorer {
         let (sid, incarnation) = (self.sids[claim.process_id], claim.incarnation);
         let reporter = 1;
         let version = claim.version;
-        let mut profile = new_node(self.scenario, claim.process_id, 0, Table::new(1, 2))
+        let mut profile = new_node(self.scenario, claim.process_id, Key::Old, Table::new(1, 2))
             .profile()
             .clone();
         profile.version = version;
         (profile.installed, profile.ready) = claim.keys;
+        profile.fingerprint = claim.fingerprint.map(|key| fingerprint(&key.bytes()));
         let message = match claim.state {
             State::Alive if with_description => Message::Alive(profile.describe(incarnation)),
             State::Alive => Message::Refute {
@@ -340,7 +388,7 @@ impl Explorer {
         message.encode(out);
     }
 
-    /// Whether the node `to` accepts the header of a datagram from the node `from`, given the key
+    /// Whether the node `to` accepts a datagram from the node `from`, given the key
     /// that `from` would choose for it.
     fn reaches(&self, from: usize, to: usize) -> bool {
         let (from, to) = (self.node(from), self.node(to));
@@ -349,19 +397,25 @@ impl Explorer {
             .find(to.sid)
             .and_then(|slot| from.table.get(slot));
         let newest = from.keyring.newest();
-        to.check_header(&Header {
+        let header = Header {
             kind: Kind::Sealed,
             epoch: record.map_or(newest, |record| from.epoch_for(record)),
             sid: from.sid,
             counter: 1,
-        })
-        .is_ok()
+        };
+        let opens = header.epoch == 0 || newest_key(&from) == newest_key(&to);
+        opens && to.check_header(&header).is_ok()
     }
 }
 
-/// Overrides the key epochs that a node advertises, to bypass its check for a common key.
-fn override_epochs(node: &mut Node, keys: (u8, u8)) {
+fn newest_key(node: &Node) -> Key {
+    Key::with_fingerprint(node.keyring.fingerprint().expect("sealed gossip"))
+}
+
+/// Overrides the keys that a node advertises, to bypass its check for a common key.
+fn override_keys(node: &mut Node, keys: (u8, u8), fingerprint: Option<u64>) {
     let mut profile = node.profile().clone();
     (profile.installed, profile.ready) = keys;
+    profile.fingerprint = fingerprint;
     node.set_self(|record| record.profile = std::sync::Arc::new(profile));
 }

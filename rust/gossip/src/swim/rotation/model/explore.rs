@@ -92,12 +92,12 @@ impl Search {
         for process_id in 0..scenario.initial_members {
             let mut table = Table::new(1, 2);
             for other in 0..scenario.initial_members {
-                let node = new_node(scenario, other, 0, Table::new(1, 2));
+                let node = new_node(scenario, other, Key::Old, Table::new(1, 2));
                 table.insert(node.record().clone());
             }
             let number = self
                 .explorer
-                .number(process_id, &new_node(scenario, process_id, 0, table));
+                .number(process_id, &new_node(scenario, process_id, Key::Old, table));
             state = self.put(state, process_id, number);
         }
         state
@@ -121,10 +121,19 @@ impl Search {
         actions
     }
 
+    /// The key that a member may be given: its first, a correction, or a repeat.
+    fn next_key(&self, view: &View) -> Option<Key> {
+        match view.keys.1 {
+            Key::Old => Some(self.explorer.scenario.launches[view.process_id].given),
+            Key::Wrong => view.is_correctable.then_some(Key::New),
+            Key::New => Some(Key::New),
+        }
+    }
+
     fn local_actions(&self, number: usize) -> Vec<Action> {
         let view = &self.explorer.nodes[number].view;
         let mut actions = vec![Action::Advance];
-        actions.extend((view.key_epochs == (0, 0)).then_some(Action::Install));
+        actions.extend(self.next_key(view).map(Action::Install));
         actions.extend(view.retirement_scheduled.then_some(Action::RetireKey));
         actions
     }
@@ -190,7 +199,7 @@ impl Search {
             if state.processes[process_id] == Process::NotStarted
                 && (0..process_id).filter(earlier).all(over)
             {
-                let node = new_node(scenario, process_id, launch.epoch, Table::new(1, 2));
+                let node = new_node(scenario, process_id, launch.key, Table::new(1, 2));
                 let number = self.explorer.number(process_id, &node);
                 next.push(self.put(state, process_id, number));
             }
@@ -202,11 +211,27 @@ impl Search {
         for (process_id, number) in state.up() {
             for (other, another) in state.up().filter(|(other, _)| *other > process_id) {
                 let (one, two) = (self.view(number), self.view(another));
-                let apart =
-                    one.key_epochs.1 < two.key_epochs.0 || two.key_epochs.1 < one.key_epochs.0;
+                let apart = one.keys.0 != two.keys.0
+                    && one.keys.0 != two.keys.1
+                    && one.keys.1 != two.keys.0
+                    && one.keys.1 != two.keys.1;
                 if apart && sees_present(one, other) && sees_present(two, process_id) {
                     return Err(format!("no common key: {one:?}, {two:?}"));
                 }
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that a member that is still joining keeps the key with which it may be admitted.
+    fn check_joiners(&self, state: GlobalState) -> Result<(), String> {
+        for (process_id, number) in state.up() {
+            let (launch, view) = (
+                self.explorer.scenario.launches[process_id],
+                self.view(number),
+            );
+            if launch.is_joining && view.records.len() == 1 && view.records[0].keys.1 != 0 {
+                return Err(format!("ready before it has joined: {view:?}"));
             }
         }
         Ok(())
@@ -251,9 +276,8 @@ impl Search {
             }
         }
         for action in actions {
-            let installs = action == Action::Install && self.view(own).key_epochs != (0, 0);
             let already_dead = matches!(action, Action::DeclareDead(other) if !sees_present(self.view(own), other));
-            if !installs && !already_dead {
+            if !already_dead {
                 own = self.explorer.step(own, action);
             }
         }
@@ -272,7 +296,7 @@ impl Search {
             let apart = settled
                 .up()
                 .any(|(other, _)| other != process_id && !sees_present(view, other));
-            if view.key_epochs != (1, 1) || apart {
+            if view.keys != (Key::New, Key::New) || apart {
                 return Err(format!("the rotation does not end: {view:?}"));
             }
         }
@@ -285,7 +309,7 @@ impl std::fmt::Debug for View {
         write!(
             f,
             "{} with keys {:?}: {:?}",
-            self.process_id, self.key_epochs, self.records
+            self.process_id, self.keys, self.records
         )
     }
 }
@@ -300,6 +324,7 @@ fn explore(bug: InjectedBug, scenario: Scenario) -> Result<usize, String> {
     let first = search.first();
     let states = explore_states(first, |state| {
         search.check_common_key(state)?;
+        search.check_joiners(state)?;
         search.check_liveness(state)?;
         Ok(search.next(state))
     })?;
@@ -325,15 +350,33 @@ const fn scenario(
     }
 }
 
-const fn launch(name: &'static str, epoch: u8) -> Launch {
-    Launch { name, epoch }
+const fn launch(name: &'static str, key: Key) -> Launch {
+    Launch {
+        name,
+        key,
+        given: Key::New,
+        is_older: false,
+        is_joining: false,
+    }
 }
 
-const A: Launch = launch("a", 0);
-const B: Launch = launch("b", 0);
-const OLD: Launch = launch("c", 0);
-const NEW: Launch = launch("c", 1);
-const NEW_TOO: Launch = launch("d", 1);
+const A: Launch = launch("a", Key::Old);
+const B: Launch = launch("b", Key::Old);
+const OLD: Launch = launch("c", Key::Old);
+const NEW: Launch = launch("c", Key::New);
+const NEW_TOO: Launch = launch("d", Key::New);
+const MISTYPED: Launch = Launch {
+    given: Key::Wrong,
+    ..OLD
+};
+const JOINING: Launch = Launch {
+    is_joining: true,
+    ..OLD
+};
+const OLDER: Launch = Launch {
+    is_older: true,
+    ..B
+};
 
 /// Scenarios with three members, one of which leaves or crashes during the key rotation.
 const ONE_LEAVES: Scenario = scenario(&[A, B, OLD], 3, (0, 0, 1));
@@ -348,6 +391,12 @@ const OLD_KEY_RESTARTS: Scenario = scenario(&[A, OLD, OLD], 2, (0, 1, 0));
 const NEW_KEY_RESTARTS: Scenario = scenario(&[A, B, OLD, NEW], 3, (0, 1, 0));
 /// A scenario in which a live member is wrongly declared dead during the key rotation.
 const FALSE_DEATH: Scenario = scenario(&[A, B], 2, (1, 0, 0));
+/// Scenarios in which a member is given a wrong key, which is corrected once it sees the mismatch.
+/// In the second, an older release relays descriptions without their fingerprints.
+const WRONG_KEY: Scenario = scenario(&[A, B, MISTYPED], 3, (0, 1, 0));
+const WRONG_KEY_AND_OLDER: Scenario = scenario(&[A, OLDER, MISTYPED], 3, (0, 0, 0));
+/// A scenario in which a member is given the new key before, during or after its join.
+const ROTATES_WHILE_JOINING: Scenario = scenario(&[A, B, JOINING], 2, (0, 0, 0));
 
 #[test]
 fn g_60_g_62_members_share_a_key_and_finish_rotating_in_every_interleaving() {
@@ -360,6 +409,9 @@ fn g_60_g_62_members_share_a_key_and_finish_rotating_in_every_interleaving() {
         (OLD_KEY_RESTARTS, 4_500),
         (NEW_KEY_RESTARTS, 180_000),
         (FALSE_DEATH, 30_000),
+        (WRONG_KEY, 1_000),
+        (WRONG_KEY_AND_OLDER, 1_000),
+        (ROTATES_WHILE_JOINING, 1_000),
     ] {
         let states = explore(InjectedBug::None, scenario)
             .unwrap_or_else(|error| panic!("{scenario:?}: {error}"));
@@ -368,6 +420,19 @@ fn g_60_g_62_members_share_a_key_and_finish_rotating_in_every_interleaving() {
             "too few states were explored: {states}"
         );
     }
+}
+
+#[test]
+fn g_63_a_wrong_key_splits_members_that_compare_only_epochs() {
+    const BOTH_OLDER: &[Launch] = &[
+        OLDER,
+        Launch {
+            is_older: true,
+            ..MISTYPED
+        },
+    ];
+    let found = explore(InjectedBug::None, scenario(BOTH_OLDER, 2, (0, 0, 0)));
+    assert!(found.is_err(), "the model check finds the split");
 }
 
 #[test]
