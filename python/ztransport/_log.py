@@ -41,6 +41,7 @@ BLOCKED: Final = (
 
 _logger = logging.getLogger("ztransport")
 _connections = logging.getLogger("ztransport.connections")
+_members = logging.getLogger("ztransport.members")
 
 
 class Log:
@@ -52,6 +53,7 @@ class Log:
         self._handlers = _RateLimited(_logger, call_later)
         self._peers = _RateLimited(_logger, call_later)
         self._connections = _RateLimited(_connections, call_later)
+        self._members = _RateLimited(_members, call_later)
         self._outages: dict[tuple[str, str | None], set[str]] = {}
 
     def failed(self, subject: str, error: BaseException) -> None:
@@ -171,9 +173,13 @@ class Log:
         parts = "%s: connection with %s ended: %s", node, peer, reason or CLOSED
         self._connections.write(logging.INFO, parts, object())
 
+    def membership(self, level: int, parts: tuple[object, ...]) -> None:
+        """Log a change of a cluster's members or key."""
+        self._members.write(level, parts, parts)
+
     def tell_rest(self) -> None:
         """Log the counts of suppressed lines now, as the event loop ends before they are due."""
-        for one in (self._handlers, self._peers, self._connections):
+        for one in (self._handlers, self._peers, self._connections, self._members):
             one.write_rest()
 
 

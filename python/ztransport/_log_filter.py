@@ -19,6 +19,7 @@ LOGGERS: Final = (
     "ztransport.connections",
     "ztransport.edge",
     "ztransport.gateway",
+    "ztransport.members",
 )
 """Every logger of the library. A logger's filters do not apply to its children."""
 

@@ -305,6 +305,7 @@ class Membership:
         cls,
         node: NodeCore,
         *,
+        advertised: Sequence[str],
         seeds: Sequence[str],
         properties: dict[str, bytes],
         key: bytes | None,
@@ -315,15 +316,16 @@ class Membership:
         changed: Callable[[], None],
     ) -> Self:
         """Join the cluster. ``changed`` is called whenever `take` has something to return."""
-    def take(self) -> tuple[list[tuple[Any, ...]], str | None]:
-        """Return the members that changed since the last call, and why the membership ended.
+    def take(self) -> tuple[list[tuple[Any, ...]], bool, str | None, str | None]:
+        """Return the members that changed since the last call, and the membership's own state.
 
-        The reason is `None` while the membership lasts.
+        That is whether it has joined, a certificate name that the properties have no space for, and
+        why it has ended, if it has.
         """
     def update_properties(self, properties: dict[str, bytes]) -> None:
         """Replace this member's properties, and announce them to the cluster."""
-    def install_key(self, key: bytes) -> int:
-        """Start rotating the cluster key, and return the new key's epoch."""
+    def install_key(self, key: bytes) -> tuple[int, bool]:
+        """Start rotating the cluster key. Return its epoch, and `False` if it is a repeat."""
     def leave(self) -> None:
         """Start leaving the cluster gracefully."""
     def close(self) -> None:
@@ -335,6 +337,8 @@ class Membership:
 
         The fields are those of `RotationProgress`, in order.
         """
+    def mismatched(self) -> list[str]:
+        """Return the names of up to 32 members that have another key for the newest epoch."""
     def statistics(self) -> dict[str, Any]:
         """Return the counters, keyed by the field names of `ClusterStatistics`."""
 

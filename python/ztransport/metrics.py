@@ -25,6 +25,7 @@ from prometheus_client.registry import Collector as PrometheusCollector
 from ztransport._core.node import Node
 from ztransport._errors import Error, NotSupported
 from ztransport._group.pool import pools_of
+from ztransport.cluster import _metrics as _cluster
 from ztransport.config import check_type
 from ztransport.sync._node import Node as BlockingNode
 
@@ -61,6 +62,7 @@ GAUGES: Final = {
     "peer_round_trip_seconds": ("Smoothed round-trip time to a peer", ("peer",)),
     "group_peer_state": ("1 for the state that a peer of a group is in", (*_IN_GROUP, "state")),
     "group_calls_in_flight": ("Calls of a group that wait for a peer", _IN_GROUP),
+    **_cluster.GAUGES,
 }
 COUNTERS: Final = {
     "connections_accepted": ("Connections accepted", ()),
@@ -82,6 +84,7 @@ COUNTERS: Final = {
     "group_retries": ("Attempts after which another one was begun", _IN_GROUP),
     "group_retries_denied": ("Attempts not retried because the budget was empty", _IN_GROUP),
     "group_ejections": ("Times that a group began to avoid a peer", _IN_GROUP),
+    **_cluster.COUNTERS,
 }
 HISTOGRAMS: Final = {
     "grpc_call_seconds": ("Time from a gRPC call's headers to its status", ("method",)),
@@ -243,6 +246,7 @@ class _Reader:
         try:
             peers = self._node.peers if self._node._has_peer_metrics else ()
             samples = [*_samples(self._node.statistics()), *_peer_samples(peers)]
+            samples += _cluster.samples(self._node)
             self._latest = time.monotonic(), [*samples, *_group_samples(self._node)]
         except Error:  # The node is closed.
             self._latest = None

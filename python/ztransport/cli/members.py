@@ -13,6 +13,7 @@ import trio
 import ztransport as zt
 from ztransport._formats import files as _files
 from ztransport.cli._terminal import printable
+from ztransport.cluster._base import _OBSERVER_PROPERTY
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -83,6 +84,7 @@ def _row(member: Member) -> tuple[str, ...]:
     properties = " ".join(
         f"{_sanitized(key)}={_sanitized(value.decode(errors='replace'))}"
         for key, value in member.properties.items()
+        if key != _OBSERVER_PROPERTY
     )
     generation, incarnation = str(member.generation), str(member.incarnation)
     return (
@@ -107,7 +109,8 @@ def _sanitized(text: str, characters_max: int = VALUE_CHARACTERS_MAX) -> str:
 async def watch(observer: Observer, show: Callable[[str], None], view: View) -> None:
     """Join the cluster as an observer, and pass the output of ``view`` to ``show``.
 
-    For ``once``, the table is shown when the local view has converged.
+    For ``once``, the table is shown when the local view has converged. Raises
+    `ConfigurationError` when the cluster rotates its key, which an observer cannot follow.
     """
     name = f"observer-{secrets.token_hex(4)}"
     opened = zt.open_node(
@@ -122,7 +125,7 @@ async def watch(observer: Observer, show: Callable[[str], None], view: View) -> 
         zt.open_cluster(
             node,
             seeds=observer.seeds,
-            properties={"role": "observer"},
+            properties={"role": "observer", _OBSERVER_PROPERTY: ""},
             key=observer.key,
             key_epoch=observer.key_epoch,
             sealing=observer.sealing,
@@ -130,13 +133,16 @@ async def watch(observer: Observer, show: Callable[[str], None], view: View) -> 
             transport=observer.transport,
         ) as cluster,
     ):
-        if view == "once":
-            await _wait_for_convergence(cluster, observer)
-            show(table(cluster.members))
-        elif view == "table":
-            await _show_table(cluster, show)
-        else:
-            await _show_changes(cluster, show)
+        try:
+            if view == "once":
+                await _wait_for_convergence(cluster, observer)
+                show(table(cluster.members))
+            elif view == "table":
+                await _show_table(cluster, show)
+            else:
+                await _show_changes(cluster, show)
+        except zt.ConfigurationError as error:
+            raise zt.ConfigurationError(str(error).replace("key_epoch=", "--key-epoch ")) from None
 
 
 async def _wait_for_convergence(cluster: Cluster, observer: Observer) -> None:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import logging
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, Literal
 
@@ -48,6 +50,11 @@ SYNC_INTERVAL_MS_MIN: Final = 100
 """Limits on `ClusterSettings` that apply only to the native protocol, and are stricter than those
 for Zeebe's.
 """
+
+_NAME_OMITTED: Final = (
+    "%s cannot advertise the name %s of its new certificate, so other members may be unable to "
+    "verify it: shorten its properties, which share 768 bytes with that name"
+)
 
 
 @asynccontextmanager
@@ -103,13 +110,12 @@ async def open_cluster(
     if transport not in ("udp", "tcp"):
         raise ConfigurationError(f"transport is 'udp' or 'tcp', not {transport!r}")
     check_range("key_epoch", key_epoch, 0, 0xFF)
-    # Resolve the advertised name here first: the engine's own lookup blocks the event loop, and
-    # would hang on an unresponsive name server.
     node._check_own_port()
-    await _names.places(node._advertised()[0], node._driver.look_up)
+    advertised = await _names.places(node._advertised()[0], node._driver.look_up)
     cluster = NativeCluster(
         node,
         membership.encoded(properties),
+        advertised=advertised,
         seeds=membership.seed_list(seeds),
         key=None if key is None else membership.key_bytes(key),
         key_epoch=key_epoch,
@@ -166,8 +172,6 @@ class NativeCluster(membership.Cluster):
         self._ended_signal = Bell(node.engine)
         # True once the engine has freed this membership, after which its statistics cannot be read.
         self._is_released = False
-        # The key epoch of the last rotation begun here. All earlier rotations have finished.
-        self._latest_epoch: int | None = None
         self._core = Membership(
             node, properties=dict(properties), changed=self._apply_changes, **settings
         )
@@ -175,8 +179,8 @@ class NativeCluster(membership.Cluster):
     async def converged(self) -> None:
         """Wait until this member has joined and its view matches those it receives.
 
-        The views must have matched for one dissemination time. If no seed replies, it keeps
-        waiting. Raises `Closed` once this member has left.
+        The views must have matched for one dissemination time; changes of properties do not restart
+        the wait. If no seed replies, it keeps waiting. Raises `Closed` once this member has left.
         """
         while not self._is_converged():
             await self._changed()
@@ -184,11 +188,15 @@ class NativeCluster(membership.Cluster):
     def update_properties(self, properties: Mapping[str, bytes | str]) -> Done:
         """Replace this member's properties, at most 768 bytes in total.
 
-        It takes effect immediately; awaiting the result is optional. Raises `ConfigurationError`
-        for invalid properties, and `Closed` once this member has left.
+        `own` has them immediately, and awaiting the result is optional. Of several quick updates,
+        other members may see only the latest. Raises `ConfigurationError` for invalid properties,
+        and `Closed` once this member has left.
         """
         self._check_member()
-        self._core.update_properties(dict(membership.encoded(properties)))
+        encoded = membership.encoded(properties)
+        self._core.update_properties(dict(encoded))
+        self._roster.put(replace(self.own, properties=encoded))
+        self._bell.ring()
         return Done()
 
     async def leave(self) -> None:
@@ -206,13 +214,20 @@ class NativeCluster(membership.Cluster):
         """Start replacing the cluster key with ``key``, 32 random bytes, on this member.
 
         Call it on every member, in any order. Distribute the key over a channel that does not
-        depend on the old one. The old key is discarded when all members have the new one; await the
-        result to wait for that. Raises `ConfigurationError` during another rotation, and `Closed`
-        once this member has left.
+        depend on the old one. The old key is discarded when all members have the same new one;
+        await the result to wait for that. Repeating the call changes nothing.
+
+        If members were given different keys, they list each other as `KeyRotation.laggards`: call
+        it again with the right key where it was wrong. Otherwise it raises `ConfigurationError`
+        during another rotation. Raises `Closed` once this member has left.
         """
         self._check_member()
-        self._latest_epoch = self._core.install_key(membership.key_bytes(key))
-        return _Rotation(self, self._latest_epoch)
+        # The last rotation may have finished without this loop having been notified yet.
+        self._report_rotation()
+        epoch, is_new = self._core.install_key(membership.key_bytes(key))
+        if is_new:
+            self._report.rotation_began(epoch)
+        return _Rotation(self, epoch)
 
     def statistics(self) -> ClusterStatistics:
         """Return counters since the cluster was opened.
@@ -245,21 +260,30 @@ class NativeCluster(membership.Cluster):
 
     def _is_converged(self) -> bool:
         self._check_member()
-        return self._core.is_converged()
+        return self._has_joined and self._core.is_converged()
 
     async def _next_change(self) -> None:
         self._check_member()
         await self._changed()
 
     def _apply_changes(self) -> None:
-        members, end = self._core.take()
+        members, has_joined, omitted_name, end = self._core.take()
         for name, address, state, generation, incarnation, properties in members:
-            reported = MappingProxyType(properties)
-            self._roster.put(Member(name, address, state, generation, incarnation, reported))
+            # The gossip thread's copy of this member's properties may be older than `own`.
+            latest = self.own.properties if name == self.own.name else MappingProxyType(properties)
+            self._roster.put(Member(name, address, state, generation, incarnation, latest))
+        self._has_joined |= has_joined
+        if omitted_name is not None:
+            self._report.log(logging.WARNING, _NAME_OMITTED, omitted_name)
+        self._report_rotation()
         if end is None or self._ended:
             return self._bell.ring()
         self._end(self._reason(end))
         return self._ended_signal.ring()
+
+    def _report_rotation(self) -> None:
+        if self._report.pending_epoch is not None and (progress := self._core.rotation()):
+            self._report.rotation_changed(RotationProgress(*progress), self._core.mismatched())
 
     def _reason(self, end: str) -> Error | None:
         if end == "left":
@@ -270,8 +294,9 @@ class NativeCluster(membership.Cluster):
             rotation = self._rotation()
             assert rotation is not None, "a key was refused"
             return ConfigurationError(
-                f"the cluster retires the key of key_epoch={rotation.epoch}, which this member "
-                f"has: start with the new key and key_epoch={(rotation.epoch + 1) % 256}"
+                f"the cluster has rotated its key, and retires the one of epoch {rotation.epoch} "
+                "that this member has: start with the new key and "
+                f"key_epoch={(rotation.epoch + 1) % 256}"
             )
         name = self.node.node_id
         text = f"another member keeps the name {name!r}: give every node a node_id of its own"
@@ -317,5 +342,7 @@ class _Rotation(KeyRotation):
     def _is_finished(self) -> bool:
         # Read the progress only once: the gossip thread may install the key between two reads.
         progress = self.progress
-        is_superseded = self._cluster._latest_epoch != self._epoch
-        return is_superseded or (progress.epoch == self._epoch and not progress.is_running)
+        if progress.epoch == self._epoch:
+            return not progress.is_running
+        # Either the key is not installed yet, or a later rotation has begun.
+        return (progress.epoch + 1) % 256 != self._epoch

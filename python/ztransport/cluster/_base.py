@@ -18,6 +18,7 @@ from ztransport._backends.udp import host_port
 from ztransport._errors import Closed, ConfigurationError
 from ztransport._ztransport import Bell
 from ztransport.cluster._broker_info import broker_info
+from ztransport.cluster._report import Report
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Sequence
@@ -35,6 +36,9 @@ EventKind = Literal["joined", "left", "failed", "suspected", "updated"]
 """The kind of a membership change. ``updated`` also reports the end of a suspicion."""
 
 _PRESENT: Final = frozenset({"alive", "suspect"})
+
+_OBSERVER_PROPERTY: Final = "zt/observer"
+"""The reserved property that marks ``ztransport members``."""
 
 LEAVE_TIMEOUT_SECONDS: Final = 5.0
 """The default time that ``open_cluster`` waits on exit for the leave to be announced."""
@@ -78,6 +82,11 @@ class Member:
         return self.state in _PRESENT
 
     @property
+    def _is_observer(self) -> bool:
+        """Whether it only watches the cluster, so that groups and key rotations pass over it."""
+        return _OBSERVER_PROPERTY in self.properties
+
+    @property
     def broker_info(self) -> BrokerInfo | None:
         """The member's partitions, roles and terms if it is a Zeebe broker, else `None`.
 
@@ -105,13 +114,15 @@ class RotationProgress:
     is_running: bool
     """Whether this member still holds the old cluster key."""
     present: int
-    """Members present, this one among them."""
+    """Members present, this one among them. Observers do not count."""
     installed: int
     """Members that have the newest key."""
     ready: int
     """The number of members that know that all others have installed the newest key."""
     laggards: tuple[str, ...]
-    """The names of up to 32 members without the newest key, which block the rotation."""
+    """The names of up to 32 members that block the rotation: they lack the newest key, or were
+    given another one.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -160,15 +171,19 @@ class Roster:
     """The cluster's present members, and the iterators that report their changes."""
 
     def __init__(
-        self, own: Member, note_presence: Callable[[str, str, bool], None] = lambda *_: None
+        self,
+        own: Member,
+        note_presence: Callable[[str, str, bool], None] = lambda *_: None,
+        report: Callable[[MemberEvent], None] = lambda _: None,
     ) -> None:
         """Start with only the local member, ``own``.
 
         ``note_presence(name, address, is_present)`` is called when another member joins, leaves or
-        fails.
+        fails, and ``report`` with every event of another member.
         """
         self.own_name: Final = own.name
         self._note_presence = note_presence
+        self._report = report
         self._members = {own.name: own}
         self._sorted: tuple[Member, ...] | None = None
         self._readers: WeakSet[MemberEvents] = WeakSet()
@@ -208,6 +223,8 @@ class Roster:
             self._note_presence(member.name, member.address, member.is_present)
         for reader in self._readers:
             reader._note(before, member)
+        for event in changes(before, member):
+            self._report(event)
 
     def add_reader(self, reader: MemberEvents) -> None:
         """Register an event iterator by weak reference, and queue a join for every other member."""
@@ -305,7 +322,7 @@ class KeyRotation(ABC):
 
     @property
     def laggards(self) -> tuple[str, ...]:
-        """The names of up to 32 members that lack the new key."""
+        """The names of up to 32 members that lack the new key, or were given another one."""
         return self.progress.laggards
 
     @abstractmethod
@@ -319,7 +336,9 @@ class Cluster(ABC):
     def __init__(self, node: Node, own: Member) -> None:
         self.node: Final = node
         """The node that is the member."""
-        self._roster = Roster(own, node._note_member)
+        self._report = Report(node)
+        self._roster = Roster(own, node._note_member, self._report.event)
+        self._has_joined = False
         self._bell = Bell(node.engine)
         self._ended = False
         self._failure: Error | None = None
@@ -361,6 +380,11 @@ class Cluster(ABC):
     @abstractmethod
     def statistics(self) -> ClusterStatistics:
         """Return counters since the cluster was opened."""
+
+    @property
+    def _is_joined(self) -> bool:
+        """Whether `members` has a seed's members, or there is nothing to wait for."""
+        return self._has_joined or self._ended
 
     def _watch_seeds(self, seeds: Sequence[str]) -> None:
         """Log a warning later if no seed address has answered. Joining keeps being retried."""

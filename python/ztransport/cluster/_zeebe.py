@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import logging
 import secrets
 import time
 from contextlib import asynccontextmanager
@@ -171,6 +172,9 @@ class ZeebeCluster(membership.Cluster):
         for subject in (PROBE, SYNC):
             self.node.handle(subject, functools.partial(self._handle_direct, subject))
         self.node.handle(PROBE_REQUEST, self._relay)
+        if host_port(self.own.address)[0] in ("0.0.0.0", "::"):  # noqa: S104
+            text = "%s advertises %s, which other hosts cannot dial: set advertise="
+            self._report.log(logging.WARNING, text, self.own.address)
         self._step()
 
     async def _shut_down(self, timeout: float) -> None:
@@ -214,6 +218,7 @@ class ZeebeCluster(membership.Cluster):
         is_converged = machine.is_converged
         changed = is_converged != self._was_converged
         self._was_converged = is_converged
+        self._has_joined |= is_converged
         while (reported := machine.poll_event()) is not None:
             changed = True
             self._roster.put(_member(reported))

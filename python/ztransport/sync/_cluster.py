@@ -39,11 +39,11 @@ class KeyRotation(Handle[membership.KeyRotation]):
 
     @property
     def laggards(self) -> tuple[str, ...]:
-        """The names of up to 32 members that lack the new key."""
+        """The names of up to 32 members that lack the new key, or were given another one."""
         return self.progress.laggards
 
     def wait(self) -> None:
-        """Wait until all members have the new key and the old one is discarded."""
+        """Wait until all members have the same new key and the old one is discarded."""
 
         async def finished() -> None:
             await self._inner

@@ -320,6 +320,7 @@ impl<O: Os> Engine<O> {
             connections, nodes, ..
         } = &mut self.turn;
         let refused = nodes.reload_tls(connections, slot, material)?;
+        (self.turn.members).certificate_changed(&self.turn.nodes, slot);
         self.turn.settle();
         Ok(refused)
     }
@@ -821,7 +822,7 @@ impl<O: Os> Engine<O> {
     ) -> Result<(), Failure> {
         let slot = self.turn.nodes.slot_of(node)?;
         let turn = &mut self.turn;
-        (turn.members).open(&turn.connections.reactor, &turn.nodes, slot, settings)
+        (turn.members).open(&turn.connections.reactor, &mut turn.nodes, slot, settings)
     }
 
     /// The membership of a node.

@@ -1,22 +1,22 @@
 //! Cluster memberships, as driven by the event loop.
 
 mod gossip;
+mod member;
 mod streams;
 
 use std::collections::HashMap;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::SocketAddr;
 use std::os::fd::{AsFd, AsRawFd, RawFd};
 
 use ztransport_gossip::Identity;
-use ztransport_gossip::limits::{KEY_BYTES, SEEDS_MAX};
+use ztransport_gossip::limits::SEEDS_MAX;
 use ztransport_gossip::member::{REACH_DATAGRAM, REACH_STREAM};
-use ztransport_gossip::seal::Sealing;
-use ztransport_gossip::wire::Properties;
 use ztransport_gossip::{self as gossip_node, Misuse};
 
 pub use gossip::{
     End, GOSSIP_SUBJECT, MemberRecord, MemberStatus, MembershipSettings, NAME_PROPERTY,
 };
+pub use member::{Member, MemberChanges};
 
 use crate::address::Address;
 use crate::batch::{Batch, PeerEvent};
@@ -27,19 +27,11 @@ use crate::node::NodeSettings;
 use crate::os::{Os, Reactor, Source, entropy, wall_clock_ms};
 use crate::peers::{Nodes, Peers};
 use gossip::{
-    Command, Datagrams, Driver, Runner, Seed, Shared, advertised_name, misuse, to_wire,
+    Datagrams, Driver, OwnAddress, Runner, Seed, Shared, advertised_name, misuse, to_wire,
     with_own_name,
 };
+use member::Keys;
 use streams::GossipConnections;
-
-/// The membership changes since the last call of `Member::take_changes`.
-#[derive(Debug, Default)]
-pub struct MemberChanges {
-    /// The new record of each member that changed, in the order of the changes.
-    pub changes: Vec<MemberRecord>,
-    /// The reason for which the membership has ended, if it has.
-    pub end: Option<End>,
-}
 
 /// The membership of each node that has one, by the node's slab index.
 #[derive(Default)]
@@ -53,7 +45,7 @@ impl Members {
     pub(crate) fn open<O: Os>(
         &mut self,
         reactor: &Reactor<O>,
-        nodes: &Nodes<O>,
+        nodes: &mut Nodes<O>,
         slot: u32,
         settings: MembershipSettings,
     ) -> Result<(), Failure> {
@@ -64,19 +56,23 @@ impl Members {
         let bound = nodes.listening_ip(slot).ok_or_else(|| {
             configuration("a member must listen: open the node with an address host:port")
         })?;
-        let node = &nodes.get(slot).ok_or_else(Failure::closed)?.settings;
+        let node = nodes.get_mut(slot).ok_or_else(Failure::closed)?;
+        node.names.forget_members();
+        let node = &node.settings;
         let shared = Shared::new().map_err(|error| Failure::os("no wake-up descriptor", &error))?;
         let streams_only = settings.streams_only;
         let protocol = settings.protocol.clone();
-        let own_name = verified_name(node, bound)?;
-        let mut identity = identity(node, bound, settings)?;
-        let properties = with_own_name(own_name.as_deref(), identity.properties);
-        identity.properties = properties.map_err(|error| misuse(&error))?;
+        let properties = settings.properties.clone();
+        let address = own_address(node, bound, &settings.advertised)?;
+        let own_name = verified_name(node, address);
+        let mut identity = identity(node, address, settings)?;
+        let advertised = with_own_name(own_name.as_deref(), &properties);
+        identity.properties = advertised.map_err(|error| misuse(&error))?;
         let gossip = gossip_node::Node::new(protocol, &identity, shared.now());
         let driver = Driver::new(gossip.map_err(|error| misuse(&error))?, streams_only);
         let socket = match streams_only {
             true => None,
-            false => Some(bind(bound)?),
+            false => Some(bind(address)?),
         };
         let resolves = seeds.iter().any(|seed| seed.name.is_some());
         let runner = Runner::start(driver, socket, resolves, shared);
@@ -84,23 +80,17 @@ impl Members {
         let loop_notifier = runner.shared.loop_notifier.as_fd();
         let added = reactor.os.add_notifier(loop_notifier, Source::Gossip(slot));
         added.map_err(|error| Failure::os("cannot wait for gossip", &error))?;
-        let known = Seed::known(&seeds);
-        // If no seed is resolved yet, delay the join: an empty list would mean that this member
-        // starts a cluster alone.
-        if seeds.is_empty() || !known.is_empty() {
-            runner.shared.command(Command::Seeds(known));
-        }
-        let epoch = match identity.sealing {
-            Sealing::ClusterKey { epoch, .. } => epoch,
-            Sealing::None => 0,
-        };
         let member = Member {
             runner,
+            address,
             seeds,
             streams: GossipConnections::new(reactor.now()),
+            properties,
             own_name,
-            epoch,
+            omitted_name: None,
+            keys: Keys::of(&identity.sealing),
         };
+        member.send_seeds();
         self.0.insert(slot, member);
         Ok(())
     }
@@ -144,8 +134,14 @@ impl Members {
             }
         }
         if has_changed {
-            let known = Seed::known(&member.seeds);
-            member.runner.shared.command(Command::Seeds(known));
+            member.send_seeds();
+        }
+    }
+
+    /// Advertises a name of the node's certificate again, after it was reloaded.
+    pub(crate) fn certificate_changed<O: Os>(&mut self, nodes: &Nodes<O>, slot: u32) {
+        if let (Ok(member), Some(node)) = (self.get(slot), nodes.get(slot)) {
+            member.rename(verified_name(&node.settings, member.address));
         }
     }
 
@@ -194,9 +190,16 @@ impl Members {
         shared.note_loop_alive();
         let mut to_loop = shared.to_loop();
         let datagrams = std::mem::take(&mut to_loop.streams);
-        for (address, name) in to_loop.changes.iter().map(advertised_name) {
-            node.names.learn(address, name);
+        if node.settings.dials_with().is_some() {
+            for MemberRecord { profile, state, .. } in to_loop.changes.range(to_loop.recorded..) {
+                let (address, name) = advertised_name(profile);
+                match state.is_present() {
+                    true => (node.names).learn(address, &profile.name, profile.generation, name),
+                    false => node.names.forget(address, &profile.name),
+                }
+            }
         }
+        to_loop.recorded = to_loop.changes.len();
         let resolve = std::mem::take(&mut to_loop.resolve);
         let has_changed = std::mem::take(&mut to_loop.has_changed) || to_loop.end.is_some();
         drop(to_loop);
@@ -255,107 +258,9 @@ impl Members {
     }
 }
 
-/// A node's membership of its cluster.
-pub struct Member {
-    runner: Runner,
-    seeds: Vec<Seed>,
-    streams: GossipConnections,
-    /// The name by which other members verify our certificate, if it does not contain our IP
-    /// address.
-    own_name: Option<String>,
-    /// The epoch of the newest cluster key installed through this handle.
-    epoch: u8,
-}
-
-impl Member {
-    fn send_command(&self, command: Command) -> Result<(), Failure> {
-        if self.runner.shared.to_loop().end.is_some() {
-            return Err(misuse(&Misuse::Departed));
-        }
-        if self.runner.shared.command(command) {
-            return Ok(());
-        }
-        let text = "the gossip thread's command queue is full (commands_max)";
-        Err(Failure::new(FailureKind::Limit("commands_max"), text))
-    }
-
-    /// Replaces this member's properties with `encoded`, and gossips them to the cluster.
-    ///
-    /// # Errors
-    /// `Configuration` for invalid properties; `Closed` after the membership has ended.
-    pub fn update_properties(&mut self, encoded: Vec<u8>) -> Result<(), Failure> {
-        let checked = Properties::new(&encoded).map(|_| ());
-        checked.map_err(|error| misuse(&Misuse::Properties(error.0)))?;
-        let encoded = with_own_name(self.own_name.as_deref(), encoded);
-        self.send_command(Command::Properties(
-            encoded.map_err(|error| misuse(&error))?,
-        ))
-    }
-
-    /// Starts rotating the cluster key on this member, and returns the new key's epoch.
-    ///
-    /// # Errors
-    /// `Configuration` if the key is not 32 bytes long, gossip is not encrypted, or another
-    /// rotation is in progress; `Closed` after the membership has ended.
-    pub fn install_key(&mut self, key: &[u8]) -> Result<u8, Failure> {
-        let key: [u8; KEY_BYTES] = key
-            .try_into()
-            .map_err(|_| misuse(&Misuse::KeyLength(key.len())))?;
-        let rotation = self.runner.shared.status().rotation.clone();
-        match rotation {
-            None => return Err(misuse(&Misuse::NotSealed)),
-            Some(now) if now.in_progress || now.epoch != self.epoch => {
-                return Err(misuse(&Misuse::RotationInProgress));
-            }
-            Some(_) => {}
-        }
-        let next = self.epoch.wrapping_add(1);
-        self.send_command(Command::InstallKey(next, key))?;
-        self.epoch = next;
-        Ok(next)
-    }
-
-    /// Leaves the cluster permanently. The membership ends with [`End::Left`] once that has been
-    /// announced.
-    ///
-    /// # Errors
-    /// `Limit` if the gossip thread's command queue is full.
-    pub fn leave(&mut self) -> Result<(), Failure> {
-        match self.send_command(Command::Leave) {
-            Err(failure) if *failure.kind() == FailureKind::Closed => Ok(()),
-            result => result,
-        }
-    }
-
-    /// Returns a snapshot of the membership, and the number of connections that it has dialled.
-    #[must_use]
-    pub fn status(&self) -> (MemberStatus, usize) {
-        let mut status = self.runner.shared.status().clone();
-        status.stream_output_dropped += self.streams.dropped;
-        status.stream_unconnected = self.streams.unconnected;
-        (status, self.streams.len())
-    }
-
-    /// Returns the membership changes since the last call.
-    pub fn take_changes(&mut self) -> MemberChanges {
-        let shared = &self.runner.shared;
-        let mut to_loop = shared.to_loop();
-        let changes = MemberChanges {
-            changes: std::mem::take(&mut to_loop.changes).into(),
-            end: to_loop.end,
-        };
-        let held = to_loop.held;
-        drop(to_loop);
-        if held {
-            shared.thread_notifier.notify();
-        }
-        changes
-    }
-}
-
 fn identity(
     node: &NodeSettings,
-    bound: SocketAddr,
+    address: OwnAddress,
     settings: MembershipSettings,
 ) -> Result<Identity, Failure> {
     let reach = match settings.streams_only {
@@ -365,7 +270,7 @@ fn identity(
     Ok(Identity {
         cluster: node.cluster.clone(),
         name: node.node_id.clone(),
-        address: to_wire(advertised_address(&node.advertise, bound)?),
+        address: to_wire(address.advertised),
         reach,
         properties: settings.properties,
         generation: wall_clock_ms(),
@@ -376,13 +281,10 @@ fn identity(
 
 /// Returns the name by which other members must verify the node's certificate; `None` without TLS,
 /// or if the certificate contains the node's IP address.
-fn verified_name(node: &NodeSettings, bound: SocketAddr) -> Result<Option<String>, Failure> {
-    let Some(tls) = &node.tls else {
-        return Ok(None);
-    };
-    let advertised = advertised_address(&node.advertise, bound)?;
-    let host = Address::parse(&node.advertise)?.host();
-    Ok(tls.verifiable_name(advertised.ip(), &[&host, &node.node_id]))
+fn verified_name(node: &NodeSettings, address: OwnAddress) -> Option<String> {
+    let host = Address::parse(&node.advertise).ok()?.host();
+    let tls = node.tls.as_ref()?;
+    tls.verifiable_name(address.advertised.ip(), &[&host, &node.node_id])
 }
 
 fn configuration(text: &str) -> Failure {
@@ -402,8 +304,8 @@ fn parse_seeds(seeds: &[String]) -> Result<Vec<Seed>, Failure> {
     seeds.iter().map(|seed| Seed::parse(seed)).collect()
 }
 
-fn bind(address: SocketAddr) -> Result<Datagrams, Failure> {
-    let what = format!("cannot bind the gossip socket to UDP {address}");
+fn bind(address: OwnAddress) -> Result<Datagrams, Failure> {
+    let what = format!("cannot bind the gossip socket to UDP {}", address.bound);
     Datagrams::bind(address).map_err(|error| {
         Failure::os(&what, &error).with_remedy(
             "open the node on another port, or set transport=\"tcp\" to gossip without UDP",
@@ -411,22 +313,14 @@ fn bind(address: SocketAddr) -> Result<Datagrams, Failure> {
     })
 }
 
-/// Returns the IP address at which other members reach this one: the node's advertised address,
-/// resolved once if it is a host name.
-fn advertised_address(advertise: &str, bound: SocketAddr) -> Result<SocketAddr, Failure> {
-    let found = advertise
-        .to_socket_addrs()
-        .ok()
-        .and_then(|mut found| found.find(|address| address.is_ipv4() == bound.is_ipv4()));
-    let advertised = found.ok_or_else(|| {
-        configuration(&format!(
-            "the advertised address {advertise:?} has no IP address, which other members need"
-        ))
-    })?;
-    if advertised.ip().is_unspecified() {
-        return Err(configuration(
-            "the node listens on a wildcard address: set advertise= to the address that other members should dial",
-        ));
+/// Returns the member's addresses. `resolved` has those of the node's advertised host name.
+fn own_address(
+    node: &NodeSettings,
+    bound: SocketAddr,
+    resolved: &[SocketAddr],
+) -> Result<OwnAddress, Failure> {
+    match Address::parse(&node.advertise)? {
+        Address::Ip(address) => OwnAddress::choose(bound, &node.advertise, &[address]),
+        _ => OwnAddress::choose(bound, &node.advertise, resolved),
     }
-    Ok(advertised)
 }

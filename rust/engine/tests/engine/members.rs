@@ -26,6 +26,7 @@ fn settings(seeds: &[&str], streams_only: bool) -> MembershipSettings {
         sealing: Sealing::choose(Some((0, &KEY)), None).unwrap(),
         seeds: seeds.iter().map(|seed| (*seed).to_owned()).collect(),
         streams_only,
+        advertised: Vec::new(),
     }
 }
 
@@ -105,7 +106,7 @@ fn updated_properties_reach_all_members() {
 fn a_member_that_leaves_becomes_left_and_one_that_vanishes_becomes_dead() {
     let (mut sides, mut views) = cluster(&["a", "b", "c", "d"], false);
     let node = sides[3].node;
-    sides[3].engine.member(node).unwrap().leave().unwrap();
+    sides[3].engine.member(node).unwrap().leave();
     let mut end = None;
     drive(&mut sides, |sides| {
         let member = sides[3].engine.member(node).unwrap();

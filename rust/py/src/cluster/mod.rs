@@ -36,7 +36,7 @@ pub(crate) struct Membership {
 impl Membership {
     /// Join the cluster. ``changed`` is called whenever `take` has something to return.
     #[new]
-    #[pyo3(signature = (node, *, seeds, properties, key, key_epoch, sealing, streams_only, settings, changed))]
+    #[pyo3(signature = (node, *, advertised, seeds, properties, key, key_epoch, sealing, streams_only, settings, changed))]
     #[expect(
         clippy::too_many_arguments,
         reason = "they are keyword arguments in Python"
@@ -44,6 +44,7 @@ impl Membership {
     #[expect(clippy::needless_pass_by_value, reason = "extracted from Python")]
     fn new(
         node: &Bound<'_, NodeCore>,
+        advertised: Vec<String>,
         seeds: Vec<String>,
         properties: BTreeMap<String, PyBackedBytes>,
         key: Option<PyBackedBytes>,
@@ -62,6 +63,7 @@ impl Membership {
             sealing: sealing.map_err(|error| misuse(py, &error))?,
             seeds,
             streams_only,
+            advertised: advertised.iter().filter_map(|ip| ip.parse().ok()).collect(),
         };
         let NodeCore { engine, key, .. } = node.get();
         let opened = engine
@@ -77,16 +79,18 @@ impl Membership {
         })
     }
 
-    /// Return the members that changed since the last call, and why the membership ended.
+    /// Return the members that changed since the last call, and the membership's own state.
     ///
-    /// The reason is `None` while the membership lasts.
-    fn take<'py>(&self, py: Python<'py>) -> PyResult<(Bound<'py, PyList>, Option<&'static str>)> {
+    /// That is whether it has joined, a certificate name that the properties have no space for, and
+    /// why it has ended, if it has.
+    fn take<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyTuple>> {
         let updates = self.with(py, |member| Ok(member.take_changes()))?;
         let members = PyList::empty(py);
         for seen in &updates.changes {
             members.append(member(py, seen)?)?;
         }
-        Ok((members, updates.end.map(end_name)))
+        let end = updates.end.map(end_name);
+        (members, updates.joined, updates.omitted_name, end).into_pyobject(py)
     }
 
     /// Replace this member's properties, and announce them to the cluster.
@@ -100,16 +104,22 @@ impl Membership {
         self.with(py, |member| member.update_properties(encoded))
     }
 
-    /// Start rotating the cluster key, and return the new key's epoch.
-    fn install_key(&self, py: Python<'_>, key: &[u8]) -> PyResult<u8> {
-        self.with(py, |member| member.install_key(key))
+    /// Start rotating the cluster key. Return its epoch, and `False` if it is a repeat.
+    fn install_key(&self, py: Python<'_>, key: &[u8]) -> PyResult<(u8, bool)> {
+        self.with(py, |member| {
+            let before = member.key_fingerprint();
+            let epoch = member.install_key(key)?;
+            Ok((epoch, member.key_fingerprint() != before))
+        })
     }
 
     /// Start leaving the cluster gracefully.
     fn leave(&self, py: Python<'_>) -> PyResult<()> {
-        match self.engine.get().with(py, |core| {
-            core.engine.member(self.node).and_then(Member::leave)
-        })? {
+        match self
+            .engine
+            .get()
+            .with(py, |core| core.engine.member(self.node).map(Member::leave))?
+        {
             // The node is closed, which has already ended its membership.
             Err(failure) if *failure.kind() == FailureKind::Closed => Ok(()),
             begun => begun.map_err(|failure| errors::failure(py, &failure, None)),
@@ -137,6 +147,13 @@ impl Membership {
     fn rotation<'py>(&self, py: Python<'py>) -> PyResult<Option<Bound<'py, PyTuple>>> {
         let (status, _) = self.status(py)?;
         status.rotation.map(|r| rotation(py, &r)).transpose()
+    }
+
+    /// Return the names of up to 32 members that have another key for the newest epoch.
+    fn mismatched(&self, py: Python<'_>) -> PyResult<Vec<String>> {
+        let (status, _) = self.status(py)?;
+        let names = status.rotation.into_iter().flat_map(|now| now.mismatched);
+        Ok(names.map(String::from).collect())
     }
 
     /// Return the counters, keyed by the field names of `ClusterStatistics`.

@@ -7,7 +7,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use socket2::{Domain, Protocol, Socket, Type};
 use ztransport_gossip::limits::DATAGRAM_BYTES_CEILING;
 
-use super::RECEIVE_BUFFER_BYTES;
+use super::{OwnAddress, RECEIVE_BUFFER_BYTES};
 
 /// The size of the read buffer: one byte more than the largest valid datagram, so that an oversized
 /// one fills it and is rejected.
@@ -18,11 +18,12 @@ pub(crate) const READ_BUFFER_BYTES: usize = DATAGRAM_BYTES_CEILING + 1;
 pub(crate) struct Datagrams(UdpSocket);
 
 impl Datagrams {
-    pub(crate) fn bind(address: SocketAddr) -> io::Result<Datagrams> {
+    pub(crate) fn bind(own: OwnAddress) -> io::Result<Datagrams> {
+        let address = own.bound;
         let kind = Type::DGRAM.nonblocking().cloexec();
         let socket = Socket::new(Domain::for_address(address), kind, Some(Protocol::UDP))?;
         if address.is_ipv6() {
-            socket.set_only_v6(true)?;
+            socket.set_only_v6(own.advertised.is_ipv6())?;
         }
         // The kernel may grant a smaller buffer, which only means more loss during a burst.
         let _ = socket.set_recv_buffer_size(RECEIVE_BUFFER_BYTES);

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::net::SocketAddr;
 
 use ztransport_gossip::wire::{Header, Kind};
-use ztransport_gossip::{EventKind, Node, Time, Transmit, Via};
+use ztransport_gossip::{EventKind, Misuse, Node, Time, Transmit, Via};
 
 use super::address::{to_ip, to_wire};
 use super::queues::{Command, End, MemberRecord, StreamDatagram, StreamInput};
@@ -51,7 +51,7 @@ impl Driver {
     }
 
     /// Executes a command from the event loop. Its arguments were validated before it was queued,
-    /// so it can fail only if the membership has ended since, which is reported separately.
+    /// so it can fail only if the member is leaving or has ended, which is reported separately.
     pub(crate) fn command(&mut self, now: Time, command: Command) {
         let done = match command {
             Command::Seeds(seeds) => {
@@ -68,7 +68,7 @@ impl Driver {
                 Ok(())
             }
         };
-        debug_assert!(done.is_ok() || self.node.is_departed(), "{done:?}");
+        debug_assert!(matches!(done, Ok(()) | Err(Misuse::Departed)), "{done:?}");
     }
 
     fn has_joined_others(&self) -> bool {

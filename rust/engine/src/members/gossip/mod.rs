@@ -17,7 +17,7 @@ mod settings;
 mod status;
 mod thread;
 
-pub(crate) use address::to_wire;
+pub(crate) use address::{OwnAddress, to_wire};
 pub(crate) use datagrams::{Datagrams, READ_BUFFER_BYTES};
 pub(crate) use driver::Driver;
 pub use names::NAME_PROPERTY;
@@ -31,8 +31,6 @@ pub(crate) use thread::Runner;
 
 /// The reserved subject for gossip datagrams that travel over connections instead of UDP.
 pub const GOSSIP_SUBJECT: &str = "zt/gossip";
-/// The maximum number of commands queued for the gossip thread.
-pub(crate) const COMMANDS_MAX: usize = 256;
 /// The maximum number of datagrams from connections queued for the gossip thread. Further ones are
 /// dropped.
 pub(crate) const STREAM_INPUT_MAX: usize = 4_096;

@@ -2,6 +2,7 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::io;
+use std::mem::discriminant;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,7 +15,7 @@ use ztransport_gossip::wire::{Address, State};
 
 use super::notifier::Notifier;
 use super::status::MemberStatus;
-use super::{COMMANDS_MAX, STREAM_INPUT_MAX, STREAM_INPUT_SHARE_MAX};
+use super::{STREAM_INPUT_MAX, STREAM_INPUT_SHARE_MAX};
 use crate::keys::PeerKey;
 
 /// A command from the event loop to the thread.
@@ -24,7 +25,7 @@ pub(crate) enum Command {
     Seeds(Vec<Address>),
     /// Replaces our properties with these, which are encoded and validated.
     Properties(Vec<u8>),
-    /// Installs the next cluster key, with its epoch.
+    /// Installs or corrects the next cluster key, with its epoch.
     InstallKey(u8, [u8; KEY_BYTES]),
     /// Leaves the cluster permanently.
     Leave,
@@ -65,7 +66,7 @@ pub enum End {
     Left,
     /// Another member has the same name and won the conflict.
     NameLost,
-    /// The cluster that this member tried to join is retiring the key that it uses.
+    /// The cluster that this member tried to join, or observed, is retiring the key that it uses.
     KeyRetired,
     /// The gossip thread panicked.
     Failed,
@@ -74,7 +75,8 @@ pub enum End {
 /// The queues from the event loop to the gossip thread.
 #[derive(Default)]
 pub(crate) struct ToThread {
-    pub(crate) commands: VecDeque<Command>,
+    /// The latest command of each kind.
+    commands: VecDeque<Command>,
     datagrams: VecDeque<StreamInput>,
     /// The number of queued datagrams from each connection.
     per_connection: HashMap<PeerKey, usize>,
@@ -106,6 +108,10 @@ impl ToThread {
 #[derive(Default)]
 pub(crate) struct ToLoop {
     pub(crate) changes: VecDeque<MemberRecord>,
+    /// The number of leading `changes` whose certificate names the event loop has recorded.
+    pub(crate) recorded: usize,
+    /// Whether the join has finished, and all members that it brought were queued in `changes`.
+    pub(crate) joined: bool,
     pub(crate) streams: VecDeque<StreamDatagram>,
     pub(crate) streams_dropped: u64,
     /// Whether the event loop should resolve the seeds' names.
@@ -174,16 +180,20 @@ impl Shared {
         Time::from_nanos(self.loop_alive_at.load(Ordering::Relaxed))
     }
 
-    /// Queues a command for the gossip thread. Returns `false` if the queue is full.
-    pub(crate) fn command(&self, command: Command) -> bool {
+    /// Queues a command for the gossip thread, in place of a waiting one of the same kind.
+    pub(crate) fn command(&self, command: Command) {
         let mut to_thread = self.to_thread();
-        let has_capacity = to_thread.commands.len() < COMMANDS_MAX;
-        if has_capacity {
-            to_thread.commands.push_back(command);
+        let commands = &mut to_thread.commands;
+        let kind = discriminant(&command);
+        match commands
+            .iter_mut()
+            .find(|queued| discriminant(*queued) == kind)
+        {
+            Some(queued) => *queued = command,
+            None => commands.push_back(command),
         }
         drop(to_thread);
         self.thread_notifier.notify();
-        has_capacity
     }
 
     /// Queues a datagram from a connection for the gossip thread, or drops it if the queue is full.
@@ -217,14 +227,21 @@ mod tests {
     #[test]
     fn the_queues_to_the_gossip_thread_are_bounded() {
         let shared = Shared::new().unwrap();
-        assert!((0..COMMANDS_MAX).all(|_| shared.command(Command::Leave)));
-        assert!(!shared.command(Command::Leave));
+        for number in 0..=u8::MAX {
+            shared.command(Command::Properties(vec![number]));
+            shared.command(Command::Leave);
+        }
         for number in 0..=STREAM_INPUT_MAX {
             shared.datagram(from_connection(number));
         }
         let mut to_thread = shared.to_thread();
         assert_eq!(to_thread.dropped, 1);
-        assert_eq!(to_thread.take().1.len(), STREAM_INPUT_MAX);
+        let (mut commands, datagrams) = to_thread.take();
+        assert_eq!(datagrams.len(), STREAM_INPUT_MAX);
+        assert!(matches!(
+            commands.make_contiguous(),
+            [Command::Properties(latest), Command::Leave] if *latest == [u8::MAX]
+        ));
     }
 
     fn connection(number: usize) -> PeerKey {

@@ -6,7 +6,7 @@ use ztransport_gossip::limits::SEEDS_MAX;
 use ztransport_gossip::seal::Sealing;
 use ztransport_gossip::{Misuse, Settings};
 
-use super::to_wire;
+use super::{OwnAddress, to_wire};
 use crate::address::Address;
 use crate::error::{Failure, FailureKind};
 
@@ -23,6 +23,9 @@ pub struct MembershipSettings {
     pub seeds: Vec<String>,
     /// Whether all gossip travels over connections, so that no UDP socket is opened.
     pub streams_only: bool,
+    /// The addresses of the node's advertised host name, which the caller has resolved so that the
+    /// engine need not block. They are ignored if the node advertises an IP address.
+    pub advertised: Vec<SocketAddr>,
 }
 
 /// An address at which another member may listen.
@@ -30,7 +33,8 @@ pub struct MembershipSettings {
 pub(crate) struct Seed {
     /// The host name to resolve, and the port; `None` if the seed is an IP address.
     pub(crate) name: Option<(String, u16)>,
-    addresses: Vec<SocketAddr>,
+    /// The seed's addresses; `None` until the first lookup of its name has ended.
+    addresses: Option<Vec<SocketAddr>>,
 }
 
 impl Seed {
@@ -38,11 +42,11 @@ impl Seed {
         match Address::parse(text)? {
             Address::Ip(address) => Ok(Seed {
                 name: None,
-                addresses: vec![address],
+                addresses: Some(vec![address]),
             }),
             Address::Name(host, port) => Ok(Seed {
                 name: Some((host, port)),
-                addresses: Vec::new(),
+                addresses: None,
             }),
             Address::Unix(_) => Err(Failure::new(
                 FailureKind::Configuration,
@@ -51,25 +55,50 @@ impl Seed {
         }
     }
 
-    /// Returns the distinct addresses known for `seeds`, at most `SEEDS_MAX`.
-    pub(crate) fn known(seeds: &[Seed]) -> Vec<ztransport_gossip::wire::Address> {
-        let mut known: Vec<_> = seeds.iter().flat_map(|seed| &seed.addresses).collect();
-        known.sort_unstable();
-        known.dedup();
-        known.truncate(SEEDS_MAX);
-        known.into_iter().map(|address| to_wire(*address)).collect()
+    /// Returns the distinct addresses of the seeds other than this member, at most `SEEDS_MAX`.
+    /// An empty list means that this member starts a cluster alone, so the result is `None` while
+    /// names may still resolve to others.
+    pub(crate) fn others(
+        seeds: &[Seed],
+        own: OwnAddress,
+    ) -> Option<Vec<ztransport_gossip::wire::Address>> {
+        let others = seeds.iter().filter(|seed| !seed.is_local_name(own));
+        let mut others: Vec<_> = others.flat_map(Seed::addresses).collect();
+        others.retain(|address| !own.is(*address));
+        others.sort_unstable();
+        others.dedup();
+        others.truncate(SEEDS_MAX);
+        let is_own_seed = seeds.iter().flat_map(Seed::addresses).any(|ip| own.is(ip));
+        let are_looked_up = seeds.iter().all(|seed| seed.addresses.is_some());
+        let is_first = seeds.is_empty() || (is_own_seed && are_looked_up);
+        (is_first || !others.is_empty()).then(|| others.into_iter().map(to_wire).collect())
     }
 
-    /// Stores the result of a name lookup, unless it is empty. Returns whether the addresses have
-    /// changed.
+    fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
+        self.addresses.iter().flatten().copied()
+    }
+
+    /// Whether the seed is this member under a name such as `localhost`, whose loopback address of
+    /// the other family leads to no member.
+    fn is_local_name(&self, own: OwnAddress) -> bool {
+        let is_own_family = |ip: &SocketAddr| ip.is_ipv4() == own.advertised.is_ipv4();
+        self.addresses().any(|ip| own.is(ip))
+            && self
+                .addresses()
+                .all(|ip| own.is(ip) || (ip.ip().is_loopback() && !is_own_family(&ip)))
+    }
+
+    /// Stores the result of a name lookup; a failed one keeps the previous addresses. Returns
+    /// whether anything has changed.
     pub(crate) fn learn(&mut self, addresses: &[SocketAddr]) -> bool {
         // Sort, because DNS servers rotate the order of their records.
         let mut addresses = addresses.to_vec();
         addresses.sort_unstable();
         addresses.dedup();
-        let has_changed = !addresses.is_empty() && self.addresses != addresses;
+        let known = self.addresses.as_ref();
+        let has_changed = known.is_none_or(|known| !addresses.is_empty() && *known != addresses);
         if has_changed {
-            self.addresses = addresses;
+            self.addresses = Some(addresses);
         }
         has_changed
     }
@@ -88,11 +117,29 @@ pub(crate) fn misuse(misuse: &Misuse) -> Failure {
 mod tests {
     use super::*;
 
+    fn own() -> OwnAddress {
+        let bound = "127.0.0.1:1".parse().unwrap();
+        OwnAddress {
+            bound,
+            advertised: bound,
+        }
+    }
+
+    #[test]
+    fn a_member_starts_alone_only_once_its_seeds_are_known_to_lead_to_nobody_else() {
+        let mut seeds = ["localhost:1", "other:1"].map(|text| Seed::parse(text).unwrap());
+        seeds[0].learn(&["[::1]:1".parse().unwrap(), own().bound]);
+        assert_eq!(Seed::others(&seeds, own()), None);
+        assert!(seeds[1].learn(&[]), "the other name is unknown");
+        assert_eq!(Seed::others(&seeds, own()), Some(vec![]));
+        assert_eq!(Seed::others(&seeds[1..], own()), None);
+    }
+
     #[test]
     fn a_seed_is_an_address_or_a_name() {
         let mut seed = Seed::parse("broker-0.cluster:26502").unwrap();
         assert_eq!(seed.name, Some(("broker-0.cluster".to_owned(), 26_502)));
-        assert!(Seed::known(std::slice::from_ref(&seed)).is_empty());
+        assert_eq!(Seed::others(std::slice::from_ref(&seed), own()), None);
         let both = ["10.0.0.2:26502", "10.0.0.1:26502"].map(|text| text.parse().unwrap());
         let [second, first] = both;
         assert!(
@@ -102,7 +149,7 @@ mod tests {
         let found = [first];
         assert!(seed.learn(&found) && !seed.learn(&found) && !seed.learn(&[]));
         let twice = [seed, Seed::parse("10.0.0.1:26502").unwrap()];
-        assert_eq!(Seed::known(&twice), [to_wire(found[0])]);
+        assert_eq!(Seed::others(&twice, own()).unwrap(), [to_wire(found[0])]);
         assert!(Seed::parse("unix:/tmp/x").is_err());
     }
 }

@@ -44,9 +44,8 @@ impl Runner {
             .name("zt-gossip".to_owned())
             .stack_size(STACK_BYTES);
         let thread = builder.spawn(move || {
-            let guard = PanicGuard(Arc::clone(&for_thread));
+            let _guard = PanicGuard(Arc::clone(&for_thread));
             GossipLoop::new(driver, socket, resolves, for_thread).run();
-            std::mem::forget(guard);
         })?;
         Ok(Runner {
             shared,
@@ -81,7 +80,9 @@ struct PanicGuard(Arc<Shared>);
 
 impl Drop for PanicGuard {
     fn drop(&mut self) {
-        self.0.end(End::Failed);
+        if std::thread::panicking() {
+            self.0.end(End::Failed);
+        }
     }
 }
 
@@ -239,7 +240,9 @@ impl GossipLoop {
         // Notify when the membership has just ended, for any reason: no later event would wake the
         // loop.
         should_notify |= to_loop.end.is_some() && !had_ended;
-        let mut has_changed = changed || converged != self.converged;
+        let has_joined = self.driver.node.is_joined() && !to_loop.held && !to_loop.joined;
+        to_loop.joined |= has_joined;
+        let mut has_changed = changed || has_joined || converged != self.converged;
         to_loop.resolve |= resolve;
         let dropped = to_loop.streams_dropped;
         drop(to_loop);

@@ -1,0 +1,77 @@
+"""What operators see of a membership: its log lines, and the counts behind its metrics."""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from ztransport._core.node import Node
+    from ztransport.cluster._base import MemberEvent, RotationProgress
+
+EVENTS: Final = {
+    "joined": (logging.INFO, "%s: member %s at %s has joined"),
+    "suspected": (logging.INFO, "%s: member %s at %s is suspected: it has missed a probe"),
+    "failed": (logging.WARNING, "%s: member %s at %s has failed"),
+    "left": (logging.INFO, "%s: member %s at %s has left"),
+}
+"""The level and text for each kind of event that is logged and counted."""
+
+MISMATCH: Final = (
+    "%s: the key rotation to epoch %d is blocked, and the old key stays: the new key differs from "
+    "that of %s; call rotate_key with the right key on each member that has a wrong one"
+)
+
+
+class Report:
+    """Logs and counts the changes of other members, and this member's key rotations."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self.events: Counter[str] = Counter()
+        """The number of events of each kind in `EVENTS`."""
+        self.rotations = 0
+        """The number of key rotations that have finished on this member."""
+        self.pending_epoch: int | None = None
+        """The epoch of the rotation that has begun here and not finished."""
+        self._mismatched: set[str] = set()
+
+    def log(self, level: int, text: str, *arguments: object) -> None:
+        """Log a line that starts with the node's id. Only repeats are rate-limited."""
+        parts = text, self._node.node_id, *arguments
+        if (log := self._node._log) is not None:
+            with suppress(Exception):  # Log handlers are application code, and may raise.
+                log.membership(level, parts)
+
+    def event(self, event: MemberEvent) -> None:
+        """Report a change of another member. An observer's is only logged, and is no warning."""
+        if event.kind not in EVENTS:
+            return
+        level, text = EVENTS[event.kind]
+        if event.member._is_observer:
+            level = logging.INFO
+        else:
+            self.events[event.kind] += 1
+        self.log(level, text, event.member.name, event.member.address)
+
+    def rotation_began(self, epoch: int) -> None:
+        """Report that this member was given a key for ``epoch``, perhaps as a correction."""
+        self.pending_epoch = epoch
+        self._mismatched.clear()
+        self.log(logging.INFO, "%s: a key rotation to epoch %d has begun", epoch)
+
+    def rotation_changed(self, progress: RotationProgress, mismatched: list[str]) -> None:
+        """Report the end of the pending rotation, or further members that have another key."""
+        epoch = progress.epoch
+        if epoch != self.pending_epoch:
+            return
+        if not progress.is_running:
+            self.pending_epoch = None
+            self.rotations += 1
+            text = "%s: the key rotation to epoch %d has finished, and the old key is discarded"
+            self.log(logging.INFO, text, epoch)
+        elif not self._mismatched.issuperset(mismatched):
+            self.log(logging.WARNING, MISMATCH, epoch, ", ".join(sorted(mismatched)))
+        self._mismatched = set(mismatched)
