@@ -163,8 +163,8 @@ class Limits:
     connection_age_max_ms: int = 0
     """Maximum age of a connection before it is replaced without failing calls; 0 for none.
 
-    The replacement happens at a random time in the last fifth of that age. It applies to pooled
-    peers and to accepted connections, except accepted Zeebe connections.
+    The replacement happens at a random time in the last fifth of that age. An unpooled peer ends
+    instead, as does a connection whose successor TLS refuses. Accepted Zeebe connections stay.
     """
     retire_timeout_ms: int = 60_000
     """Time for running calls to finish on a connection that is being replaced.

@@ -2,6 +2,7 @@
 
 import queue
 import threading
+from contextlib import suppress
 
 import pytest
 import trio
@@ -38,15 +39,16 @@ def test_a_drain_waits_for_the_handlers_of_one_way_messages(backend, has_sender_
             await peer.send_many("store", EVENTS)
             if has_sender_left:
                 await peer.aclose()
-            assert not await server.drain(0.2)
-            assert server.statistics().unfinished == len(EVENTS)
+            server._drain()
+            while server.statistics().unfinished < len(EVENTS):
+                await backend.checkpoint()
             may_end.set()
             assert await server.drain(HANG_SECONDS)
             assert sorted(stored) == sorted(EVENTS)
             assert server.statistics().unfinished == 0
 
     backend.run(main)
-    assert caplog.text.count("server: 300 one-way messages are unfinished") == 1
+    assert "unfinished" not in caplog.text
 
 
 @every_backend
@@ -65,7 +67,7 @@ def test_a_one_way_handler_can_send_to_other_peers_during_the_drain(backend):
             server.handle("store", store)
             await peer.send("store", b"event")
             await began.wait()
-            assert not await server.drain(0.05)
+            server._drain()
             may_continue.set()
             assert await server.drain(HANG_SECONDS)
             assert (await anext(inserted)).payload == b"event"
@@ -111,7 +113,8 @@ def test_a_one_way_handler_that_calls_drain_does_not_deadlock_on_itself(backend,
     assert "unfinished" not in caplog.text
 
 
-def test_a_drain_waits_for_messages_that_are_queued_for_a_handler_thread(caplog):
+@pytest.mark.parametrize("times_out", [False, True])
+def test_a_drain_waits_for_handler_threads_or_counts_their_messages(times_out, caplog):
     may_end, stored = threading.Event(), []
 
     def store(message):
@@ -123,19 +126,23 @@ def test_a_drain_waits_for_messages_that_are_queued_for_a_handler_thread(caplog)
         with open_blocking(None) as client:
             client.connect(server.address).send_many("store", EVENTS)
             assert client.drain(HANG_SECONDS)
-        assert not server.drain(0.05)
+        if times_out:
+            assert not server.drain(0.05)
         assert server.statistics().unfinished == len(EVENTS)
         may_end.set()
-    assert stored == EVENTS
-    assert caplog.text.count("300 one-way messages are unfinished") == 1
+    assert stored == EVENTS[: len(stored)]
+    assert len(stored) <= 1 if times_out else len(stored) == len(EVENTS)
+    assert ("300 one-way messages are unfinished" in caplog.text) == times_out
 
 
 @pytest.mark.parametrize("method", ["drain", "close"])
-def test_a_handler_thread_that_drains_or_closes_its_node_does_not_deadlock_on_itself(method):
+@pytest.mark.parametrize("kind", ["send", "request"])
+def test_a_handler_thread_that_drains_or_closes_its_node_does_not_wait_for_itself(method, kind):
     results = queue.SimpleQueue()
     with open_blocking(drain_timeout=3 * HANG_SECONDS) as server, open_blocking(None) as client:
         server.handle("stop", lambda _: results.put(getattr(server, method)()))
-        client.connect(server.address).send("stop", b"")
+        with suppress(ztransport.Error):
+            getattr(client.connect(server.address), kind)("stop", b"")
         assert results.get(timeout=HANG_SECONDS) is not False
 
 

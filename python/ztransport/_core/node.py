@@ -115,7 +115,7 @@ class Node(Rotating):
     """The task that keeps the node open, if it was opened with ``await`` instead of a block."""
 
     _log: Log
-    _leftovers: shutdown.Leftovers
+    _shutdown: shutdown.Shutdown
     _current_worker: Callable[[], Worker | None]
     _begin: Callable[[Callable[[], Coroutine[Any, Any, None]]], None]
     """Starts a background task, which is cancelled when the loop's last node closes."""
@@ -449,7 +449,7 @@ class Node(Rotating):
         check_seconds("wait", wait)
 
         def failed(error: Error, pause: float) -> None:
-            if not isinstance(error, UNREACHABLE):
+            if not isinstance(error, UNREACHABLE) or self._is_drained:
                 raise error
             reason = error.cause or error.text
             self._log.unreached(self.node_id, address, reason, round(1_000 * pause), logging.INFO)
@@ -485,32 +485,36 @@ class Node(Rotating):
         return peer
 
     def _new_peer(
-        self, address: str, pooled: bool, protocol: Protocol, server_name: str | None, pool: str
+        self,
+        address: str,
+        pooled: bool,
+        protocol: Protocol,
+        server_name: str | None,
+        pool: str,
+        *,
+        renews: bool = False,
     ) -> Peer:
-        peer = self._dial(address, pooled, protocol, server_name, pool)
+        peer = self._dial(address, pooled, protocol, server_name, pool, renews)
         if protocol == "grpc":
             peer._begin = self._begin
         return peer
 
     async def drain(self, timeout: float = DRAIN_TIMEOUT_SECONDS) -> bool:
-        """Shut down gracefully, giving running calls up to ``timeout`` seconds.
+        """Shut down gracefully, giving running calls and handlers up to ``timeout`` seconds.
 
-        The node stops accepting connections and notifies its peers. It also waits for the running
-        and queued handlers of one-way messages. Returns `True` if all of them and all calls
-        finished, and every one-way message that it sent was confirmed as delivered to a handler or
-        subscription. Otherwise it logs what is left, and ``statistics()`` counts the messages that
-        are ``unfinished`` here, ``unconfirmed``, or forwarded and ``undelivered``.
+        The node stops accepting connections and notifies its peers. While its handlers run, it can
+        still call and dial. At the timeout their tasks are cancelled, and no handler starts later.
+
+        Returns `True` if all calls and handlers finished, and every one-way message that it sent
+        was confirmed as delivered to a handler or subscription. Otherwise it logs what is left, and
+        ``statistics()`` counts the messages that are ``unfinished`` here, ``unconfirmed``, or
+        forwarded and ``undelivered``.
 
         If the call is cancelled, the node keeps draining.
         """
         check_seconds("timeout", timeout)
         with shutdown.excluding_caller(self, self._own_call()):
-            ended = await shutdown.drain(self, timeout, shield=False)
-            counted = self.statistics()
-        is_complete = ended and counted.unconfirmed == counted.undelivered == 0
-        if not is_complete:
-            self._leftovers.report(counted)
-        return is_complete
+            return await self._shutdown.drain(self, timeout)
 
     def _own_call(self) -> Message | StreamCore | None:
         """Return the message or stream of this node that the current task is handling."""
@@ -536,22 +540,25 @@ class Node(Rotating):
         if self._is_closed:
             return
         self._keep_early(None)
+        with shutdown.excluding_caller(self, self._own_call()):
+            try:
+                await shutdown.wait_drained(self, timeout, shield=True)
+            finally:
+                self._close_now()
+
+    def _close_now(self) -> None:
+        """Close the node, unless another task has done so, and end all waits that it owns."""
+        if self._is_closed:
+            return
+        self._is_closed = True
         try:
-            with shutdown.excluding_caller(self, self._own_call()):
-                try:
-                    await shutdown.drain(self, timeout, shield=True)
-                finally:
-                    if not self._is_closed:  # Another task may have closed it meanwhile.
-                        self._leftovers.report(self.statistics(), self._unread())
+            self._shutdown.close(self)
         finally:
-            self._is_closed = True
-            with shutdown.excluding_caller(self, self._own_call()):
-                self._close()
             self._closed.ring()
             for membership in tuple(self._memberships):
                 membership._node_closed()
-            # Run the engine once more, to fail the calls that still wait for this node's peers.
-            self.engine.turn()
+            self.engine.settle()
+            self.engine.turn()  # The loop's other nodes notice the close in this step too.
 
 
 def _subject(name: str) -> str:
@@ -605,7 +612,7 @@ async def _opened(
         )
         node._driver, node._loader, node._rotation = driver, loader, rotation
         node._opened_at, node._begin, node._log = driver.now(), loop.begin, loop.log
-        node._leftovers = shutdown.Leftovers(loop.log, node.node_id)
+        node._shutdown = shutdown.Shutdown()
         node._current_worker = loop.current_worker
         node._reuse_port, node._has_grpc = reuse_port, "grpc" in settings["protocols"]
         node._dials_tls = tls is not None and settings["dial"] != "plaintext"
@@ -659,8 +666,8 @@ def open_node(
 
     - ``advertise``: the address that others should dial, behind NAT or a load balancer. Port 0
       means the bound port.
-    - ``drain_timeout``: seconds to wait on exit for running calls and the handlers of one-way
-      messages, even if the block is cancelled. What remains is then logged and aborted.
+    - ``drain_timeout``: seconds to wait on exit for running calls and handlers, even if the
+      block is cancelled. What remains is then logged and aborted.
     - ``limits``: message sizes, flow-control windows and timeouts; see `Limits`.
     - ``expose_errors``: send the text of a handler's exception to its caller.
     - ``roles``: roles to advertise to peers, which can verify them against the certificate.

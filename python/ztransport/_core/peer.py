@@ -177,7 +177,7 @@ class Peer(Link):
         Returns immediately if no send is blocked. Cancelling has no side effects.
         """
         await pause_if_due(self._engine)
-        await wait_in_queue(self._ticket(subject))
+        await wait_in_queue(self._ticket(subject), partial(self._check_open, subject))
 
     def open_stream(
         self,
@@ -211,6 +211,7 @@ class Peer(Link):
         Pending calls to this peer fail with `Closed`. Cancelling does not stop the close.
         """
         self._close()
+        self._engine.settle()
         await self.wait_closed()
 
     @property

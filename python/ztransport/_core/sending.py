@@ -34,7 +34,7 @@ async def before_failing(engine: Engine) -> None:
 
 
 async def wait_in_queue(
-    ticket: Ticket, attempt: Callable[[], bool] | None = None, timeout: float | None = None
+    ticket: Ticket, attempt: Callable[[], bool | None], timeout: float | None = None
 ) -> None:
     """Wait in line with other blocked senders, and stay first until ``attempt`` returns `True`."""
     deadline = 0.0 if timeout is None else _loop.running().now() + timeout
@@ -44,7 +44,7 @@ async def wait_in_queue(
             if not isinstance(waiter, Waiter):
                 if waiter is not None:
                     await waiter
-                if attempt is None or attempt():
+                if attempt():
                     return
             elif timeout is None:
                 await waiter

@@ -1,15 +1,18 @@
-"""Drains a node, and logs the one-way messages that remain unconfirmed, unhandled or unread."""
+"""Drains and closes a node, and logs the one-way messages that are left over.
+
+The engine runs the drain itself (`turn/shutdown.rs`). This module adds its timeout and its outcome.
+"""
 
 from __future__ import annotations
 
 from contextlib import contextmanager
+from contextvars import ContextVar
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from ztransport._core.node import Node
-    from ztransport._log import Log
     from ztransport._ztransport import Message, StreamCore
     from ztransport.statistics import NodeStatistics
 
@@ -22,11 +25,8 @@ UNFINISHED: Final = (
 UNREAD: Final = "are unread in subscriptions as the node closes: read them before that"
 
 
-async def drain(node: Node, timeout: float, *, shield: bool) -> bool:
-    """Begin the drain, and return whether it has ended within ``timeout`` seconds."""
-    node._drain()
-    waiter = node._drained()
-    return waiter is None or await node._driver.wait_bounded(waiter, timeout, shield=shield)
+_excused_from: ContextVar[Node | None] = ContextVar("ztransport_excused_from", default=None)
+"""The node whose drain does not wait for the handler on whose behalf this task runs."""
 
 
 @contextmanager
@@ -39,24 +39,66 @@ def excluding_caller(node: Node, call: Message | StreamCore | None) -> Iterator[
         yield
         return
     node._excuse(call, True)
+    token = _excused_from.set(node)
     try:
         yield
     finally:
+        _excused_from.reset(token)
         node._excuse(call, False)
 
 
-class Leftovers:
-    """Logs the one-way messages that remain after a drain or close, without repeating a count."""
+class Shutdown:
+    """The drains and the close of one node, which may overlap."""
 
-    def __init__(self, log: Log, node_id: str) -> None:
-        self._log = log
-        self._node_id = node_id
+    def __init__(self) -> None:
+        self._aborts = 0
+        """How often a timeout or the close has cut work short."""
+        self._final: NodeStatistics | None = None
         self._logged: dict[str, int] = {}
 
-    def report(self, counted: NodeStatistics, unread: int = 0) -> None:
+    async def drain(self, node: Node, timeout: float) -> bool:
+        """Drain an open node, and return whether that has finished all its work."""
+        node.statistics()  # This raises if the node is closed.
+        aborts = self._aborts
+        if not (has_ended := await wait_drained(node, timeout, shield=False)):
+            self._abort(node)
+        counted = self._final or node.statistics()
+        if has_ended and aborts == self._aborts and counted.unconfirmed == counted.undelivered == 0:
+            return True
+        if self._final is None:
+            self._report(node, counted)
+        return False
+
+    def close(self, node: Node) -> None:
+        """Abort what a drain has left, log that, and close the node."""
+        try:
+            self._aborts += not node._is_drained
+            self._abort(node)
+            self._final = node.statistics()
+            self._report(node, self._final, node._unread())
+        finally:
+            node._close()
+
+    def _abort(self, node: Node) -> None:
+        self._aborts += node._running_handlers() > 0
+        node._stop_handlers()
+        node._time_out_drain()
+
+    def _report(self, node: Node, counted: NodeStatistics, unread: int = 0) -> None:
         """Log how many messages are unconfirmed, unfinished or unread, unless 0 or unchanged."""
         counts = {UNCONFIRMED: counted.unconfirmed, UNFINISHED: counted.unfinished, UNREAD: unread}
         for state, count in counts.items():
             if count not in {0, self._logged.get(state)}:
-                self._log.left_over(self._node_id, count, state)
+                node._log.left_over(node.node_id, count, state)
         self._logged = counts
+
+
+async def wait_drained(node: Node, timeout: float, *, shield: bool) -> bool:
+    """Begin the drain, and return whether it has ended, or the node closed, within ``timeout``."""
+    node._drain()
+    driver, is_excused = node._driver, _excused_from.get() is node
+    end = driver.now() + timeout
+    while (waiter := node._drained(is_excused)) is not None:
+        if not await driver.wait_bounded(waiter, end - driver.now(), shield=shield):
+            return False
+    return True

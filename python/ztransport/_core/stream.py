@@ -83,7 +83,8 @@ class Stream(StreamCore):
 
     async def __aenter__(self) -> Self:
         """Open the stream at the peer, waiting for a connection if there is none."""
-        return await self._enter(may_yield=True)
+        # A cancellation at a yield would skip `__aexit__`, and leave an open stream behind.
+        return await self._enter(may_yield=not self._is_opened)
 
     async def _enter(self, *, may_yield: bool) -> Self:
         """Open the stream. Without ``may_yield``, other tasks run only if it has to wait."""
@@ -235,7 +236,7 @@ class Stream(StreamCore):
     async def wait_room(self) -> None:
         """Wait until there is credit again after a send that would have blocked."""
         await pause_if_due(self.peer._engine)
-        await wait_in_queue(self._ticket())
+        await wait_in_queue(self._ticket(), self._check_open)
 
     def finish(self) -> Done:
         """End this side's direction. The peer can keep sending.

@@ -385,7 +385,7 @@ class Pool:
         if replica.is_removed:
             raise self.closed_error()
         address, server_name = replica.target.address, replica.target.server_name
-        peer = self.node._new_peer(address, False, self.protocol, server_name, "")
+        peer = self.node._new_peer(address, False, self.protocol, server_name, "", renews=True)
         self._peers.add(peer)
         return peer
 

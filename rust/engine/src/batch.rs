@@ -38,6 +38,17 @@ pub enum PeerEvent {
     /// One-way messages may be retried now. They got `WouldBlock` because the peer's previous
     /// connection was still delivering earlier messages, which they must not overtake.
     SendReady,
+    /// The peer refuses new calls and messages for good, and ends after those that are running.
+    GoingAway,
+    /// This side has given up streams whose connection is still open.
+    Aborted {
+        /// The connection of the streams.
+        connection: ConnectionKey,
+        /// The id of the stream; `None` for all.
+        stream: Option<u64>,
+        /// The cause.
+        error: Failure,
+    },
     /// A request has been queued for unusually long. The application may log a warning.
     LongWait {
         /// The request's subject.

@@ -22,7 +22,7 @@ use crate::keys::{CallKey, ConnectionKey, NodeKey, PeerKey};
 use crate::members::{Member, MembershipSettings};
 use crate::node::{NodeSettings, NodeStatistics, PeerInfo, PeerStatistics};
 use crate::os::{IdleStrategy, Os, Owner, Reactor, System};
-use crate::peers::{DialOptions, Listening};
+use crate::peers::{DialOptions, Listening, Stage};
 use crate::turn::Turn;
 use crate::value::Value;
 
@@ -110,6 +110,14 @@ impl<O: Os> Engine<O> {
     #[inline]
     pub fn poll(&mut self, batch: &mut Batch) -> Result<Poll, Failure> {
         self.turn.poll(batch)
+    }
+
+    /// Fills `batch` with the next peer events that are already queued, such as the failures that
+    /// closing a peer has caused. It does no I/O. Returns `false` if there are none.
+    pub fn poll_queued(&mut self, batch: &mut Batch) -> bool {
+        batch.clear();
+        self.turn.settle();
+        self.turn.take_peer_events(batch)
     }
 
     /// Records that the application has started a task for a message. `poll` yields after
@@ -325,17 +333,41 @@ impl<O: Os> Engine<O> {
         Ok(refused)
     }
 
-    /// Starts a graceful shutdown of a node: it stops listening, refuses new calls, sends GOAWAY
-    /// and lets running calls finish. Ends with `PeerEvent::Drained`.
+    /// Starts a graceful shutdown of a node: it stops listening, sends GOAWAY and lets running
+    /// calls finish. It refuses new calls of its own unless it still works for a peer. Ends with
+    /// `PeerEvent::Drained`.
     pub fn drain_node(&mut self, node: NodeKey) {
         self.turn.drain_node(node);
     }
 
-    /// While `is_held`, a node that is shutting down gracefully keeps its connections open. The
-    /// application sets this during work that the engine cannot see, such as the handlers of
-    /// one-way messages.
+    /// While `is_held`, a draining node keeps its connections open, and may call and dial. The
+    /// application sets this while it has handlers, which the engine cannot see.
     pub fn hold_drain(&mut self, node: NodeKey, is_held: bool) {
-        self.turn.hold_drain(node, is_held);
+        self.turn.update_drain(node, |drain| {
+            if is_held {
+                drain.resume();
+            }
+            std::mem::replace(&mut drain.is_held, is_held) && !is_held
+        });
+    }
+
+    /// While `is_excused`, a node's drain does not wait for one inbound request or stream on
+    /// `connection`, because its handler waits for the drain. The connection outlasts that call.
+    pub fn excuse_call(&mut self, node: NodeKey, connection: ConnectionKey, is_excused: bool) {
+        self.turn.update_drain(node, |drain| {
+            if is_excused {
+                drain.excused.push(connection);
+            } else if let Some(index) = drain.excused.iter().position(|key| *key == connection) {
+                drain.excused.swap_remove(index);
+            }
+            is_excused
+        });
+    }
+
+    /// Records that the application no longer waits for a node's drain. The node's queued calls fail
+    /// as retry-safe, and it begins no new ones. Its connections stay open for those that run.
+    pub fn time_out_drain(&mut self, node: NodeKey) {
+        self.turn.time_out_drain(node);
     }
 
     /// Closes a node immediately: pending calls fail, and all its keys become invalid. Returns its
@@ -407,6 +439,15 @@ impl<O: Os> Engine<O> {
         current.is_some_and(|current| self.turn.connections.get(current).is_some())
     }
 
+    /// Checks that the peer may still take new calls and messages, now or on a later connection.
+    ///
+    /// # Errors
+    /// `NoPeer` or `Draining`.
+    pub fn check_peer(&self, peer: PeerKey) -> Result<(), Refusal> {
+        let refusal = self.turn.peers.get(peer)?.refusal(&self.turn.connections);
+        refusal.map_or(Ok(()), Err)
+    }
+
     /// Whether a call or a forwarded message is queued for the peer.
     #[must_use]
     pub fn has_waiting(&self, peer: PeerKey) -> bool {
@@ -461,8 +502,8 @@ impl<O: Os> Engine<O> {
     /// `PeerEvent::Failed`, unless [`cancel`](Engine::cancel) comes first.
     ///
     /// # Errors
-    /// `NoPeer`; `Draining`; `Oversize` above the peer's message size limit; `Limit` if the queue
-    /// is full.
+    /// `NoPeer`; `Draining`; `NodeDraining`; `Oversize` above the peer's message size limit;
+    /// `Limit` if the queue is full.
     pub fn request(
         &mut self,
         peer: PeerKey,
@@ -495,8 +536,8 @@ impl<O: Os> Engine<O> {
         is_batched: bool,
     ) -> Result<CallKey, Refusal> {
         let turn = &mut self.turn;
-        if turn.nodes.is_draining(turn.peers.get(peer)?.node) {
-            return Err(Refusal::Draining);
+        if turn.nodes.stage(turn.peers.get(peer)?.node) > Stage::Serving {
+            return Err(Refusal::NodeDraining);
         }
         let now = turn.connections.reactor.refresh_clock();
         let request = Request {
@@ -566,7 +607,8 @@ impl<O: Os> Engine<O> {
     ///
     /// # Errors
     /// `WouldBlock` without credit, buffer space or a connection. Retry after `Event::SubjectCredit`,
-    /// `PeerEvent::SendReady` or `PeerEvent::Up`.
+    /// `PeerEvent::SendReady`, `PeerEvent::Up` or `PeerEvent::GoingAway`. `NoPeer`; `Draining`;
+    /// `NodeDraining`.
     #[inline]
     pub fn send(
         &mut self,
@@ -576,8 +618,14 @@ impl<O: Os> Engine<O> {
         metadata: &[u8],
     ) -> Result<(), Refusal> {
         let Turn {
-            connections, peers, ..
+            connections,
+            nodes,
+            peers,
+            ..
         } = &mut self.turn;
+        if nodes.draining > 0 && nodes.stage(peers.get(peer)?.node) > Stage::Finishing {
+            return Err(Refusal::NodeDraining);
+        }
         peers.send(connections, peer, subject, body, metadata)
     }
 
@@ -655,7 +703,7 @@ impl<O: Os> Engine<O> {
     ///
     /// # Errors
     /// `WouldBlock` while the peer is down; `Limit` at the peer's maximum number of streams;
-    /// `Draining`; `Oversize`.
+    /// `Draining`; `NodeDraining`; `Oversize`.
     pub fn open_stream(
         &mut self,
         peer: PeerKey,
@@ -679,10 +727,12 @@ impl<O: Os> Engine<O> {
         deadline: Option<Time>,
         metadata: &[u8],
     ) -> Result<(ConnectionKey, u64), Refusal> {
+        self.check_peer(peer)?;
         let turn = &mut self.turn;
-        let entry = turn.peers.get(peer)?;
-        if turn.nodes.is_draining(entry.node) || entry.is_going_away(&turn.connections) {
-            return Err(Refusal::Draining);
+        let node = turn.peers.get(peer)?.node;
+        let stage = turn.nodes.stage(node);
+        if stage > Stage::Serving {
+            return Err(Refusal::NodeDraining);
         }
         turn.connections.reactor.refresh_clock();
         turn.peers.wake(&mut turn.connections, peer);
@@ -691,7 +741,12 @@ impl<O: Os> Engine<O> {
             let subject = codec.subject(subject)?;
             codec.open_stream(now, subject, body, deadline, metadata)
         });
-        Ok((connection, opened?))
+        let id = opened?;
+        if stage == Stage::Serving {
+            let late_streams = &mut turn.nodes.drain(node).late_streams;
+            late_streams.push((peer, connection, id));
+        }
+        Ok((connection, id))
     }
 
     /// Sends a message on a stream.

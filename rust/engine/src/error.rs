@@ -125,6 +125,15 @@ impl Failure {
         Failure::new(FailureKind::Closed, "this side closed the connection")
     }
 
+    pub(crate) fn draining() -> Failure {
+        Failure::new(FailureKind::ShuttingDown, "this node is draining")
+    }
+
+    /// Whether one side's TLS settings do not admit the other.
+    pub(crate) fn is_tls(&self) -> bool {
+        matches!(self.kind, FailureKind::Tls(_) | FailureKind::TlsPeer)
+    }
+
     pub(crate) fn tls(error: &tls::Error) -> Failure {
         let kind = match error.kind() {
             tls::ErrorKind::Truncated => FailureKind::ConnectionLost,
@@ -241,11 +250,13 @@ impl std::error::Error for Failure {}
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Refusal {
-    /// The peer or the node is draining and accepts no new calls.
+    /// The peer is shutting down, or its connection is ending without a successor.
     Draining,
+    /// This node is draining, and has no work left that could need a new call.
+    NodeDraining,
     /// A limit is reached. The string is its name, such as `pending_calls_max`.
     Limit(&'static str),
-    /// The peer has been removed, or belongs to another engine.
+    /// The peer has been closed or removed, or belongs to another engine.
     NoPeer,
     /// The message exceeds the peer's size limit.
     Oversize {

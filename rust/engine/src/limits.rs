@@ -72,6 +72,9 @@ pub const HANDSHAKE_PEEKS_MAX: usize = 8;
 pub const ACCEPT_RETRY_NANOS: u64 = 5_000_000;
 /// The minimum time between two dials of a peer when `connect` cuts its backoff short.
 pub const EARLY_REDIAL_NANOS_MIN: u64 = 250_000_000;
+/// How long a draining node that has finished its handlers waits for the requests and streams that
+/// it began during the drain.
+pub const LATE_CALL_NANOS: u64 = 1_000_000_000;
 /// Time for which a listener pauses after the system has run out of descriptors or memory.
 pub const ACCEPT_PAUSE_NANOS: u64 = 100_000_000;
 /// Bytes discarded from a refused peer before its socket is closed. Reading on avoids a TCP reset,
@@ -149,8 +152,8 @@ pub struct ConnectionLimits {
     /// last bytes before a TCP reset.
     pub linger_ms: u64,
     /// Age by which a connection is replaced with a new one, without failing a call; 0 for no
-    /// limit. It applies to connections of pooled (shared and redialled) peers, and to accepted
-    /// connections whose protocol has GOAWAY.
+    /// limit. A dialled connection that gets no successor ends instead. An accepted one stays if its
+    /// protocol has no GOAWAY.
     pub connection_age_max_ms: u64,
     /// Time that running calls get to finish on a connection that is being replaced.
     pub retire_timeout_ms: u64,

@@ -75,7 +75,7 @@ impl Status {
             FaultCode::DeadlineExceeded => DEADLINE_EXCEEDED,
             FaultCode::Overloaded | FaultCode::Limit => RESOURCE_EXHAUSTED,
             FaultCode::Protocol | FaultCode::VersionRefused => INTERNAL,
-            FaultCode::Cancelled => CANCELLED,
+            FaultCode::Cancelled | FaultCode::Aborted => CANCELLED,
             FaultCode::WrongCluster => FAILED_PRECONDITION,
             FaultCode::ShuttingDown | FaultCode::Unavailable => match retry {
                 Retry::NotStarted => UNAVAILABLE,

@@ -37,7 +37,10 @@ pub(crate) fn fault(code: FaultCode) -> &'static str {
         FaultCode::Limit => "LimitExceeded",
         FaultCode::Unavailable => "ConnectionLost",
         FaultCode::Rejected(_) => "Rejected",
-        FaultCode::HandlerFailure | FaultCode::Cancelled | FaultCode::Other(_) => "HandlerFailure",
+        FaultCode::HandlerFailure
+        | FaultCode::Cancelled
+        | FaultCode::Aborted
+        | FaultCode::Other(_) => "HandlerFailure",
     }
 }
 
@@ -75,7 +78,7 @@ pub(crate) fn status(code: FaultCode) -> Option<(&'static str, bool)> {
 /// The error name for a send that the engine refused.
 pub(crate) fn refusal(refusal: Refusal) -> &'static str {
     match refusal {
-        Refusal::Draining => "ShuttingDown",
+        Refusal::Draining | Refusal::NodeDraining => "ShuttingDown",
         Refusal::Limit(_) | Refusal::Oversize { .. } => "LimitExceeded",
         Refusal::NoPeer | Refusal::Unknown => "ConnectionLost",
         Refusal::WouldBlock => "WouldBlock",

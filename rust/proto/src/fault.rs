@@ -32,6 +32,8 @@ pub enum FaultCode {
     Unavailable,
     /// The two sides have no protocol version in common.
     VersionRefused,
+    /// The application left a stream through an error, and not because it was done with it.
+    Aborted,
     /// The handler rejected the call with an application-defined code, which is at least
     /// [`FaultCode::REJECTED_MIN`].
     Rejected(u16),
@@ -60,6 +62,7 @@ impl FaultCode {
             Self::Limit => 10,
             Self::Unavailable => 11,
             Self::VersionRefused => 12,
+            Self::Aborted => 13,
             Self::Rejected(code) => {
                 code | if code < Self::REJECTED_MIN {
                     Self::REJECTED_MIN
@@ -87,6 +90,7 @@ impl FaultCode {
             10 => Self::Limit,
             11 => Self::Unavailable,
             12 => Self::VersionRefused,
+            13 => Self::Aborted,
             Self::REJECTED_MIN.. => Self::Rejected(code),
             _ => Self::Other(code),
         }
@@ -108,6 +112,7 @@ impl fmt::Display for FaultCode {
             Self::Limit => f.write_str("limit exceeded"),
             Self::Unavailable => f.write_str("unavailable"),
             Self::VersionRefused => f.write_str("version refused"),
+            Self::Aborted => f.write_str("aborted"),
             Self::Rejected(code) => write!(f, "rejected with code {code:#06x}"),
             Self::Other(code) => write!(f, "fault {code:#06x}"),
         }

@@ -16,6 +16,7 @@
 
 use std::mem::take;
 use std::os::fd::{AsFd, AsRawFd, RawFd};
+use std::sync::atomic::Ordering;
 
 use pyo3::prelude::*;
 use pyo3::types::PyTuple;
@@ -85,6 +86,11 @@ impl Engine {
     /// Returns `True` if work remains: let other tasks run, then call again without waiting.
     fn turn(slf: &Bound<'_, Self>) -> PyResult<bool> {
         dispatch::turn(slf)
+    }
+
+    /// Deliver the failures that closing a peer or node has caused, however many there are.
+    fn settle(slf: &Bound<'_, Self>) -> PyResult<()> {
+        dispatch::settle(slf)
     }
 
     /// Write the output that calls have queued since `turn` last ran.
@@ -215,17 +221,17 @@ impl Engine {
         self.with(py, |core| self.clean_up_dropped(core))
     }
 
-    /// Drop the engine's references to Python objects. It must not be used afterwards.
+    /// Close the engine: fail all waits, and drop its references to Python objects.
     fn clear(&self, py: Python<'_>) -> PyResult<()> {
-        self.with(py, |core| {
-            (
-                core.engine.take_values(),
-                take(&mut core.workers),
-                take(&mut core.waiters),
-                take(&mut core.early),
-            )
+        let (waiters, _dropped) = self.with(py, |core| {
+            self.is_closed.store(true, Ordering::Relaxed);
+            let values = core.engine.take_values();
+            let dropped = (values, take(&mut core.workers), take(&mut core.early));
+            (take(&mut core.waiters), dropped)
         })?;
-        Ok(())
+        self.backend().resume_deferred(py)?;
+        (waiters.into_waiters())
+            .try_for_each(|waiter| waiter.get().resume(py, Err(errors::closed(py, "node"))))
     }
 }
 

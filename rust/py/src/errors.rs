@@ -192,9 +192,10 @@ pub(crate) fn refusal(py: Python<'_>, refusal: &Refusal) -> PyErr {
         Refusal::Draining => error(
             py,
             "ShuttingDown",
-            "the peer is shutting down and accepts no new calls",
+            "the peer is shutting down or its connection is ending, so it accepts no new calls",
             None,
         ),
+        Refusal::NodeDraining => error(py, "ShuttingDown", "this node is draining", None),
         Refusal::Unsupported(text) => error(py, "NotSupported", text, None),
         other => error(py, "Error", &format!("refused: {other:?}"), not_started),
     }
@@ -213,7 +214,10 @@ pub(crate) fn fault(py: Python<'_>, code: FaultCode, retry: Retry, text: &str) -
         FaultCode::WrongCluster => "WrongCluster",
         FaultCode::Limit => "LimitExceeded",
         FaultCode::Unavailable => "ConnectionLost",
-        FaultCode::HandlerFailure | FaultCode::Cancelled | FaultCode::Other(_) => "HandlerFailure",
+        FaultCode::HandlerFailure
+        | FaultCode::Cancelled
+        | FaultCode::Aborted
+        | FaultCode::Other(_) => "HandlerFailure",
     };
     with_remedy(py, error(py, name, text, Some(retry)), fault_remedy(code))
 }

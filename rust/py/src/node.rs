@@ -59,6 +59,7 @@ impl NodeCore {
         let py = engine.py();
         let (protocol, connection_limits) = limits::from_dict(limits)?;
         let handler_bytes_max = protocol.handler_bytes_max;
+        let message_bytes_max = protocol.message_bytes_max as usize;
         let settings = NodeSettings {
             cluster: cluster.clone(),
             node_id: node_id.clone(),
@@ -113,6 +114,7 @@ impl NodeCore {
             key,
             cluster,
             node_id,
+            message_bytes_max,
             grpc,
         })
     }
@@ -193,8 +195,10 @@ impl NodeCore {
     }
 
     /// Starts dialling and returns the peer's handle. With `pooled`, an existing peer for the same
-    /// address is reused, and may be connected already.
-    #[pyo3(signature = (address, pooled, protocol, server_name=None, pool=""))]
+    /// address is reused, and may be connected already. With `renews`, an unpooled peer's connection
+    /// is replaced at its maximum age.
+    #[pyo3(signature = (address, pooled, protocol, server_name=None, pool="", renews=false))]
+    #[expect(clippy::too_many_arguments, reason = "the options of a dial")]
     fn _dial(
         &self,
         py: Python<'_>,
@@ -203,11 +207,13 @@ impl NodeCore {
         protocol: &str,
         server_name: Option<&str>,
         pool: &str,
+        renews: bool,
     ) -> PyResult<Py<PeerHandle>> {
         let engine = self.engine.bind(py);
         let protocol = dialled_protocol(py, protocol)?;
         let options = DialOptions {
             is_pooled: pooled,
+            is_renewed: renews,
             pool,
             protocol,
             server_name,
@@ -226,7 +232,9 @@ impl NodeCore {
         let peer = dialled.map_err(|failure| errors::failure(py, &failure, None))?;
         let peer_handle = new_peer_handle(engine, peer, self.key)?;
         if protocol == Protocol::Grpc {
-            peer_handle.get().set_grpc_server(py)?;
+            peer_handle
+                .get()
+                .set_grpc_server(py, self.message_bytes_max)?;
         }
         let handle_ref = match pooled {
             true => HandleRef::Strong(peer_handle.clone_ref(py)),
@@ -440,7 +448,16 @@ impl NodeCore {
 
     /// Leaves the handler of a message or stream out of the drain, or includes it again.
     fn _excuse(&self, call: &Bound<'_, PyAny>, is_excused: bool) -> PyResult<()> {
-        (self.engine.get()).with(call.py(), |core| core.excuse(self.key, call, is_excused))
+        let key = match call.cast::<Message>() {
+            Ok(message) => message.get().request_key(),
+            Err(_) => call.cast::<StreamCore>()?.get().opened_as.get().copied(),
+        };
+        self.engine.get().with(call.py(), |core| {
+            core.excuse(self.key, call, is_excused);
+            if let Some((connection, _)) = key {
+                core.engine.excuse_call(self.key, connection, is_excused);
+            }
+        })
     }
 
     /// Refuses queued and later calls as safe to retry, and cancels the tasks of handlers that are
@@ -470,6 +487,23 @@ impl NodeCore {
         Ok(self.with(py, |node| node.awaited_handlers())?.unwrap_or(0))
     }
 
+    /// Stops waiting for the drain: the node's queued calls fail, and it begins no new ones.
+    fn _time_out_drain(&self, py: Python<'_>) -> PyResult<()> {
+        (self.engine.get()).with(py, |core| core.engine.time_out_drain(self.key))
+    }
+
+    /// Whether the node has begun its drain, or is closed.
+    #[getter]
+    fn _is_draining(&self, py: Python<'_>) -> PyResult<bool> {
+        Ok(self.with(py, |node| node.is_draining)?.unwrap_or(true))
+    }
+
+    /// Whether the node's drain has closed its connections, or the node is closed.
+    #[getter]
+    fn _is_drained(&self, py: Python<'_>) -> PyResult<bool> {
+        Ok(self.with(py, |node| node.drained)?.unwrap_or(true))
+    }
+
     /// Returns the number of unread messages in the node's subscriptions.
     fn _unread(&self, py: Python<'_>) -> PyResult<usize> {
         let unread = self.with(py, |node| {
@@ -481,14 +515,15 @@ impl NodeCore {
     }
 
     /// Returns a waiter for the end of the node's graceful shutdown (drain); `None` if it has
-    /// ended.
-    fn _drained(&self, py: Python<'_>) -> PyResult<Option<Py<Waiter>>> {
+    /// ended. Unless the caller `is_excused` itself, it waits for excused handlers too.
+    fn _drained(&self, py: Python<'_>, is_excused: bool) -> PyResult<Option<Py<Waiter>>> {
         self.park(py, |node| {
-            (!node.is_drained()).then_some(&mut node.drain_waiters)
+            let has_ended = node.is_drained() && (is_excused || node.excused.is_empty());
+            (!has_ended).then_some(&mut node.drain_waiters)
         })
     }
 
-    /// Closes the node immediately. Calls that still wait fail in the next loop iteration.
+    /// Closes the node immediately. `Engine.settle` then fails the calls that still wait.
     fn _close(&self, py: Python<'_>) -> PyResult<()> {
         self._stop_handlers(py)?;
         let closed = self.engine.get().with(py, |core| {
@@ -496,6 +531,8 @@ impl NodeCore {
             core.flush();
             let mut entry = core.engine.close_node(self.key).take::<NodeEntry>()?;
             core.wake(entry.peer_waiters.drain(..));
+            core.wake(entry.drain_waiters.drain(..));
+            core.wake(entry.handler_waiters.drain(..));
             Some(entry)
         })?;
         let Some(entry) = closed else {

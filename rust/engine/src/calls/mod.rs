@@ -359,17 +359,43 @@ impl Calls {
             } => error.clone(),
             _ => Failure::closed(),
         };
-        self.fail_waiting(connections, nodes, gone.peer, &error);
+        self.fail_queued(connections, nodes, gone.node, gone.peer, &error);
         nodes.push_event(gone.node, gone.peer, gone.event);
-        if let Some(queue) = self.waiting.remove(&gone.peer) {
-            self.drop_undelivered(
-                connections,
-                nodes,
-                gone.node,
-                gone.peer,
-                queue.messages,
-                &error,
-            );
+    }
+
+    /// Returns the serial number of the newest call.
+    pub(crate) fn last_serial(&self) -> u32 {
+        self.serial
+    }
+
+    /// Cancels and fails the application's requests on `node` that are newer than the serial number
+    /// `after`.
+    pub(crate) fn abort_since<O: Os>(
+        &mut self,
+        connections: &mut Connections<O>,
+        nodes: &mut Nodes<O>,
+        node: u32,
+        after: u32,
+        error: &Failure,
+    ) {
+        let age = |serial: u32| self.serial.wrapping_sub(serial);
+        let calls = self.calls.iter();
+        let late = calls.filter(|(_, call)| call.node == node && age(call.serial) < age(after));
+        let late = late.filter_map(|(slot, call)| {
+            let (slot, serial) = (slot as u32, call.serial);
+            let Caller::Local(token) = call.caller else {
+                return None;
+            };
+            Some((CallKey { slot, serial }, call.peer, token))
+        });
+        for (key, peer, token) in late.collect::<Vec<_>>() {
+            self.cancel(connections, key);
+            let event = PeerEvent::Failed {
+                token,
+                retry: Retry::Unknown,
+                error: error.clone(),
+            };
+            nodes.push_event(node, peer, event);
         }
     }
 

@@ -31,8 +31,8 @@ impl Calls {
         caller: Caller,
     ) -> Result<CallKey, Refusal> {
         let entry = peers.get(peer)?;
-        if entry.is_going_away(connections) {
-            return Err(Refusal::Draining);
+        if let Some(refusal) = entry.refusal(connections) {
+            return Err(refusal);
         }
         let slot = entry.node;
         let node = nodes.get(slot).ok_or(Refusal::NoPeer)?;
@@ -88,8 +88,7 @@ impl Calls {
     }
 
     /// Sends the calls and messages queued for a peer, which may have gained credit or a
-    /// connection. If the peer is a gRPC server that has sent GOAWAY and will not be redialled, its
-    /// queued calls fail instead.
+    /// connection. If the peer will never take them, they fail instead.
     pub(crate) fn send_queued<O: Os>(
         &mut self,
         connections: &mut Connections<O>,
@@ -97,9 +96,14 @@ impl Calls {
         peers: &Peers,
         peer: PeerKey,
     ) {
-        if (peers.get(peer)).is_ok_and(|entry| entry.is_going_away(connections)) {
-            let failure = Failure::new(FailureKind::ShuttingDown, "the peer is shutting down");
-            return self.fail_waiting(connections, nodes, peer, &failure);
+        if let Ok(entry) = peers.get(peer)
+            && let Some(refusal) = entry.refusal(connections)
+        {
+            let failure = match refusal {
+                Refusal::NoPeer => Failure::closed(),
+                _ => Failure::new(FailureKind::ShuttingDown, "the peer is shutting down"),
+            };
+            return self.fail_queued(connections, nodes, entry.node, peer, &failure);
         }
         if self.has_waiting(peer) {
             peers.wake(connections, peer);
@@ -238,6 +242,21 @@ impl Calls {
         let codec = connection.and_then(|key| connections.get(key)?.codec.as_ref());
         let limit = codec.map(|codec| codec.request_limit(call.caller.id(), &unsent.subject));
         Some((&unsent.subject, limit.unwrap_or_default()))
+    }
+
+    /// Fails the calls and drops the forwarded messages that are queued for a peer of `node`.
+    pub(super) fn fail_queued<O: Os>(
+        &mut self,
+        connections: &mut Connections<O>,
+        nodes: &mut Nodes<O>,
+        node: u32,
+        peer: PeerKey,
+        error: &Failure,
+    ) {
+        self.fail_waiting(connections, nodes, peer, error);
+        if let Some(queue) = self.waiting.remove(&peer) {
+            self.drop_undelivered(connections, nodes, node, peer, queue.messages, error);
+        }
     }
 
     /// Fails all calls queued for a peer, as retry-safe.

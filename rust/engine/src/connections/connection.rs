@@ -94,6 +94,8 @@ pub(crate) struct Connection<O: Os> {
     /// The time at which the peer's certificate expires; `None` unless the TLS settings end
     /// connections at that time.
     pub(super) expire_at: Option<Time>,
+    /// The latest time for a GOAWAY that is deferred while our requests run.
+    pub(super) goaway_at: Option<Time>,
     pub(super) lingered_bytes: usize,
     /// The number by which the peer's messages on this connection refer to the gossip subject, once
     /// the peer has announced it.
@@ -154,6 +156,7 @@ impl<O: Os> Connection<O> {
             wake_at: None,
             retire_at: None,
             expire_at: None,
+            goaway_at: None,
             lingered_bytes: 0,
             gossip_subject: None,
             bytes_received: 0,
@@ -477,9 +480,11 @@ impl<O: Os> Connection<O> {
         }
         let codec = self.codec.as_ref().and_then(Codec::poll_timeout);
         let ends = [self.phase_deadline, self.retire_at, self.expire_at];
-        let deadlines = [codec, self.stall_at(), self.connect_again_at]
+        let delays = [self.connect_again_at, self.goaway_at];
+        let deadlines = [codec, self.stall_at()]
             .into_iter()
-            .chain(ends);
+            .chain(ends)
+            .chain(delays);
         deadlines.flatten().min()
     }
 
@@ -502,6 +507,28 @@ impl<O: Os> Connection<O> {
     #[inline]
     pub(crate) fn accepts_new_calls(&self) -> bool {
         self.is_established && self.shutdown < Shutdown::Fenced
+    }
+
+    /// Whether one side's shutdown keeps new calls off this connection for good.
+    pub(crate) fn is_ending(&self) -> bool {
+        self.shutdown >= Shutdown::Fenced
+            || self.codec.as_ref().is_some_and(Codec::has_received_goaway)
+    }
+
+    /// Returns the number of the peer's unanswered requests, and that of all requests and streams.
+    pub(crate) fn open_calls(&self) -> (u64, u64) {
+        let counted = self
+            .codec
+            .as_ref()
+            .map(Codec::statistics)
+            .unwrap_or_default();
+        let others = counted.requests_in_flight + counted.streams_open;
+        (counted.requests_running, counted.requests_running + others)
+    }
+
+    /// Like `is_settled`, except that calls may be open.
+    pub(crate) fn is_confirmed(&self) -> bool {
+        self.codec.as_ref().is_none_or(Codec::is_confirmed) && !self.has_output()
     }
 
     /// Whether all calls and streams on this connection have ended, and no writable output is left.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use ztransport_proto::Codec;
 use ztransport_proto::error::{Error as ProtocolError, Reason};
 use ztransport_proto::fault::{FaultCode, Retry};
-use ztransport_proto::table::State;
+use ztransport_proto::table::{Role, State};
 use ztransport_proto::time::Time;
 use ztransport_tls::Material;
 
@@ -17,6 +17,8 @@ use crate::error::{Failure, FailureKind};
 use crate::keys::ConnectionKey;
 use crate::limits::{LINGER_BYTES_MAX, READ_BYTES_PER_TURN};
 use crate::os::{Os, Socket};
+
+const REPLACED: &str = "the connection is being replaced";
 
 impl<O: Os> Connections<O> {
     /// Starts a graceful shutdown by sending GOAWAY. The connection closes when its running calls
@@ -224,20 +226,25 @@ impl<O: Os> Connections<O> {
 impl<O: Os> Connection<O> {
     fn shut_down(&mut self, now: Time, why: Graceful) {
         let (mut code, mut timeout_ms) = (FaultCode::ShuttingDown, self.limits.retire_timeout_ms);
+        // An acceptor has no other connection to its peer, and uses this one to the end.
+        let retiring = match self.role {
+            Role::Dialer => Shutdown::Fenced,
+            Role::Acceptor => Shutdown::Draining,
+        };
+        let may_defer = self.role == Role::Dialer && matches!(why, Graceful::Replaced);
         let (state, reason, text) = match why {
-            Graceful::Replaced => (
-                Shutdown::Draining,
-                CloseReason::Retired("connection_age"),
-                "the connection is being replaced",
-            ),
-            Graceful::Expired { has_successor } => (
-                if has_successor {
-                    Shutdown::Fenced
-                } else {
-                    Shutdown::Draining
-                },
+            Graceful::Replaced | Graceful::Distrusted => {
+                (retiring, CloseReason::Retired("connection_age"), REPLACED)
+            }
+            Graceful::Expired => (
+                retiring,
                 CloseReason::Retired("certificate_expired"),
                 "the certificate has expired",
+            ),
+            Graceful::Drained => (
+                Shutdown::Draining,
+                CloseReason::Retired("shutting_down"),
+                "the node is shutting down",
             ),
             Graceful::Displaced(failure) => {
                 (code, timeout_ms) = (FaultCode::NotAuthorized, self.limits.handshake_timeout_ms);
@@ -258,10 +265,13 @@ impl<O: Os> Connection<O> {
             self.shutdown = self.shutdown.max(Shutdown::ByPeer);
             return;
         }
+        // Half the timeout is left for the peer to confirm the one-way messages sent meanwhile.
+        let is_deferred = may_defer && !self.is_shutting_down() && self.may_be_called_back();
+        self.goaway_at = is_deferred.then(|| now.after_millis(timeout_ms / 2));
         self.shutdown = self.shutdown.max(state);
         let end = now.after_millis(timeout_ms);
         self.phase_deadline = Some(self.phase_deadline.map_or(end, |earlier| earlier.min(end)));
-        if let Some(codec) = &mut self.codec {
+        if let Some(codec) = self.codec.as_mut().filter(|_| !is_deferred) {
             codec.goaway(code, text);
         }
     }
@@ -284,6 +294,27 @@ impl<O: Os> Connection<O> {
             true => Failure::new(FailureKind::ShuttingDown, goaway.cause),
             false => Failure::new(FailureKind::ConnectionLost, goaway.cause),
         })
+    }
+
+    /// Whether the peer's handlers work on our requests, and may send to us while they do.
+    fn may_be_called_back(&self) -> bool {
+        matches!(&self.codec, Some(codec @ Codec::Zt(_)) if codec.outstanding() > 0)
+    }
+
+    /// Whether the connection is being replaced, and the peer has not been sent GOAWAY yet.
+    #[inline]
+    pub(crate) fn is_goaway_deferred(&self) -> bool {
+        self.goaway_at.is_some()
+    }
+
+    /// Sends the deferred GOAWAY once our requests have ended or its time has come.
+    #[cold]
+    pub(super) fn resume_goaway(&mut self, now: Time) {
+        let is_idle = !self.may_be_called_back();
+        let is_due = self.goaway_at.take_if(|at| is_idle || *at <= now).is_some();
+        if let Some(codec) = self.codec.as_mut().filter(|_| is_due) {
+            codec.goaway(FaultCode::ShuttingDown, REPLACED);
+        }
     }
 
     /// Extracts the final state of a closing connection for `ConnectionEvent::Ended`.

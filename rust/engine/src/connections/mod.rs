@@ -196,30 +196,6 @@ impl<O: Os> Connections<O> {
         command: impl FnOnce(&mut Codec, Time) -> Result<T, SendError>,
     ) -> Result<T, Refusal> {
         let slot = self.slot_of(key).ok_or(Refusal::Unknown)?;
-        self.command_at(slot, command)
-    }
-
-    /// Like [`Connections::command`], for a command that starts a new call or message.
-    ///
-    /// # Errors
-    /// `WouldBlock` if the connection accepts no new calls; otherwise the codec's error.
-    #[inline]
-    pub(crate) fn begin<T>(
-        &mut self,
-        key: ConnectionKey,
-        command: impl FnOnce(&mut Codec, Time) -> Result<T, SendError>,
-    ) -> Result<T, Refusal> {
-        let slot = self.slot_of(key);
-        let open = slot.filter(|slot| self.connections[*slot].accepts_new_calls());
-        self.command_at(open.ok_or(Refusal::WouldBlock)?, command)
-    }
-
-    #[inline]
-    fn command_at<T>(
-        &mut self,
-        slot: usize,
-        command: impl FnOnce(&mut Codec, Time) -> Result<T, SendError>,
-    ) -> Result<T, Refusal> {
         let codec = self.connections[slot]
             .codec
             .as_mut()
@@ -267,6 +243,10 @@ impl<O: Os> Connections<O> {
     /// has finished.
     #[inline]
     pub(super) fn reconcile(&mut self, slot: usize) {
+        if (self.connections.get(slot)).is_some_and(Connection::is_goaway_deferred) {
+            self.connections[slot].resume_goaway(self.reactor.now());
+            self.note_output(slot);
+        }
         let Some(conn) = self.connections.get_mut(slot) else {
             return;
         };

@@ -45,8 +45,8 @@ pub(super) enum Shutdown {
     ByPeer,
     /// We have sent GOAWAY, and close when all running calls and streams have ended.
     Draining,
-    /// We have sent GOAWAY, as in `Draining`, and also start no new calls on this connection: they
-    /// are queued for the next one.
+    /// As `Draining`, but we also start no new calls on this connection: they are queued for the
+    /// next one, or refused. Our GOAWAY may still be deferred.
     Fenced,
     /// We have cancelled our calls, and close the connection when the peer has confirmed all our
     /// one-way messages.
@@ -69,7 +69,11 @@ pub(crate) enum Graceful {
     /// The connection has reached its maximum age, or a newer one has replaced it.
     Replaced,
     /// The peer's certificate has expired.
-    Expired { has_successor: bool },
+    Expired,
+    /// The connection has reached its maximum age, and its successor was refused.
+    Distrusted,
+    /// The node has drained, except for a call on this connection whose handler waited for that.
+    Drained,
     /// The peer on this connection is unauthenticated, and another peer has authenticated with the
     /// same node id.
     Displaced(Failure),

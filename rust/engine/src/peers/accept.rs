@@ -91,11 +91,7 @@ impl<O: Os> Nodes<O> {
     ) -> bool {
         let slot = self.listeners[listener as usize].node;
         let node = &mut self.nodes[slot as usize];
-        if node.draining {
-            node.count_closed("shutting_down");
-            return true;
-        }
-        if node.accepted_open >= node.limits.connections_max {
+        if node.is_full() {
             self.refuse_when_full(slot);
             return true;
         }

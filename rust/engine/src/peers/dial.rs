@@ -13,7 +13,7 @@ use ztransport_proto::time::Time;
 use ztransport_tls::Alpn;
 
 use super::nodes::{Node, Nodes};
-use super::{Peers, down};
+use super::{Peers, Stage, down};
 use crate::address::Address;
 use crate::batch::PeerEvent;
 use crate::connections::{Close, Connections, Filter, Parts};
@@ -43,6 +43,8 @@ pub struct DialOptions<'a> {
     /// Whether all `connect` calls for the same address share one peer. A pooled peer is redialled
     /// when its connection is lost.
     pub is_pooled: bool,
+    /// Whether an unpooled peer's connection is replaced at its maximum age, as a pooled one's is.
+    pub is_renewed: bool,
     /// The name of the pool. Only `connect` calls that give the same name share a peer.
     pub pool: &'a str,
     /// The protocol to use.
@@ -56,6 +58,7 @@ impl DialOptions<'_> {
     /// The options for a pooled ZT/1 peer.
     pub const POOLED: DialOptions<'static> = DialOptions {
         is_pooled: true,
+        is_renewed: false,
         pool: "",
         protocol: Protocol::Zt,
         server_name: None,
@@ -66,6 +69,7 @@ impl DialOptions<'_> {
 pub(super) struct Dial {
     pub(super) address: Address,
     pub(super) is_pooled: bool,
+    pub(super) is_renewed: bool,
     pool: String,
     pub(super) protocol: Protocol,
     pub(super) server_name: Option<String>,
@@ -77,8 +81,6 @@ pub(super) struct Dial {
     /// Whether the peer has ever connected. Until it has, a failed attempt removes the peer instead
     /// of starting a redial.
     pub(super) was_up: bool,
-    /// Whether the application has closed the peer.
-    pub(super) is_closed: bool,
     pub(super) last_failure: Option<Failure>,
 }
 
@@ -110,6 +112,7 @@ impl Dial {
         Dial {
             address,
             is_pooled: options.is_pooled,
+            is_renewed: options.is_renewed,
             pool: options.pool.to_owned(),
             protocol: options.protocol,
             server_name: options.server_name.map(str::to_owned),
@@ -117,7 +120,6 @@ impl Dial {
             began_at: Time::ZERO,
             failures: 0,
             was_up: false,
-            is_closed: false,
             last_failure: None,
         }
     }
@@ -317,7 +319,7 @@ impl Peers {
         key: PeerKey,
         failure: Failure,
     ) {
-        let will_redial = self.will_redial(nodes, key);
+        let will_redial = self.will_redial(connections, nodes, key);
         let Some(peer) = self.get_mut(key) else {
             return;
         };
@@ -348,13 +350,22 @@ impl Peers {
         }
     }
 
-    /// Whether a peer is redialled when its connection or an attempt ends.
-    pub(super) fn will_redial<O: Os>(&self, nodes: &Nodes<O>, key: PeerKey) -> bool {
+    /// Whether a peer is dialled again: a pooled one always, a renewed one while it takes calls.
+    pub(super) fn will_redial<O: Os>(
+        &self,
+        connections: &Connections<O>,
+        nodes: &Nodes<O>,
+        key: PeerKey,
+    ) -> bool {
         let Ok(peer) = self.get(key) else {
             return false;
         };
-        let keeps = |dial: &Dial| dial.is_pooled && dial.was_up && !dial.is_closed;
-        peer.dial.as_ref().is_some_and(keeps) && !nodes.is_draining(peer.node)
+        let keeps = |dial: &Dial| {
+            (dial.is_pooled && dial.was_up) || (dial.is_renewed && peer.current.is_some())
+        };
+        peer.dial.as_ref().is_some_and(keeps)
+            && peer.refusal(connections).is_none()
+            && nodes.stage(peer.node) < Stage::Closing
     }
 
     /// Waits a random time below a doubling bound before the next attempt ("full jitter"), so that
@@ -402,7 +413,7 @@ impl Peers {
         nodes: &Nodes<O>,
         key: PeerKey,
     ) -> bool {
-        let will_redial = self.will_redial(nodes, key);
+        let will_redial = self.will_redial(connections, nodes, key);
         let Some(peer) = self
             .get_mut(key)
             .filter(|peer| will_redial && peer.is_grpc_server())
@@ -490,7 +501,7 @@ impl Peers {
         false
     }
 
-    pub(super) fn drop_attempt<O: Os>(&mut self, connections: &mut Connections<O>, key: PeerKey) {
+    pub(crate) fn drop_attempt<O: Os>(&mut self, connections: &mut Connections<O>, key: PeerKey) {
         let Some(dial) = self.dial_mut(key) else {
             return;
         };

@@ -5,6 +5,7 @@
 mod accept;
 mod claims;
 mod dial;
+mod drain;
 mod handshakes;
 mod listening;
 mod names;
@@ -20,6 +21,7 @@ use ztransport_proto::limits::METADATA_BYTES_INITIAL;
 
 pub(crate) use claims::{check_claim, displace_unauthenticated};
 pub use dial::{DialOptions, Protocol};
+pub(crate) use drain::{Drain, Stage};
 pub use listening::Listening;
 pub(crate) use nodes::Nodes;
 
@@ -44,6 +46,8 @@ pub(crate) struct Peer {
     former: Vec<ConnectionKey>,
     /// The dialling state; `None` for an accepted peer.
     dial: Option<Dial>,
+    /// Whether the application has closed the peer.
+    is_closed: bool,
     /// Whether a replaced connection may still have undelivered one-way messages. New messages on
     /// the same subjects must wait for them.
     awaits_former_delivery: bool,
@@ -63,24 +67,38 @@ impl Peer {
         (self.dial.as_ref()).is_some_and(|dial| dial.protocol == Protocol::Grpc)
     }
 
-    /// Whether the peer is a gRPC server that has sent GOAWAY and, being unpooled, will not be
-    /// redialled. Its connection may stay open for as long as a stream runs, so new calls must fail
-    /// instead of waiting for the next connection.
-    pub(crate) fn is_going_away<O: Os>(&self, connections: &Connections<O>) -> bool {
-        let conn = self.current.and_then(|current| connections.get(current));
-        self.is_grpc_server()
-            && self.dial.as_ref().is_some_and(|dial| !dial.is_pooled)
-            && conn.is_some_and(|conn| conn.codec.as_ref().is_some_and(Codec::has_received_goaway))
+    /// Returns the peer's established connections.
+    pub(crate) fn connections(&self) -> impl Iterator<Item = ConnectionKey> {
+        self.former.iter().copied().chain(self.current)
     }
 
-    /// Whether all messages on `subject` that were sent over replaced connections have been
-    /// delivered.
-    fn has_delivered_on<O: Os>(&self, connections: &Connections<O>, subject: &str) -> bool {
-        let mut former = self
-            .former
-            .iter()
-            .filter_map(|former| connections.get(*former));
-        former.all(|conn| conn.has_delivered_on(subject))
+    /// Returns the reason if the peer will never take a new call or message again. Its connection
+    /// may stay open for as long as a stream runs, so they must fail instead of waiting.
+    pub(crate) fn refusal<O: Os>(&self, connections: &Connections<O>) -> Option<Refusal> {
+        if self.is_closed {
+            return Some(Refusal::NoPeer);
+        }
+        let is_pooled = self.dial.as_ref().is_some_and(|dial| dial.is_pooled);
+        let conn = self.current.and_then(|current| connections.get(current));
+        let is_ending = !is_pooled && conn.is_some_and(Connection::is_ending);
+        (is_ending || self.final_event.is_some()).then_some(Refusal::Draining)
+    }
+
+    /// Returns the connection on which a one-way message on `subject` can be sent in order.
+    #[inline]
+    fn connection_for<O: Os>(
+        &self,
+        connections: &Connections<O>,
+        subject: &str,
+    ) -> Option<ConnectionKey> {
+        if self.awaits_former_delivery {
+            let mut former = self.former.iter().filter_map(|key| connections.get(*key));
+            if let Some(conn) = former.find(|conn| !conn.has_delivered_on(subject)) {
+                return conn.is_goaway_deferred().then_some(conn.key);
+            }
+        }
+        let conn = connections.get(self.current?)?;
+        conn.accepts_new_calls().then_some(conn.key)
     }
 }
 
@@ -168,7 +186,7 @@ impl Peers {
     ///
     /// # Errors
     /// `WouldBlock` without credit, buffer space or a connection, or while a replaced connection is
-    /// still delivering messages on `subject`.
+    /// still delivering messages on `subject`; else that of [`Peer::refusal`].
     // Always inlined: passing these arguments through a call adds 3 % to the instructions of a
     // one-way message.
     #[inline(always)]
@@ -181,14 +199,14 @@ impl Peers {
         metadata: &[u8],
     ) -> Result<(), Refusal> {
         let peer = self.get(key)?;
-        let current = peer.current.ok_or(Refusal::WouldBlock)?;
-        if peer.awaits_former_delivery && !peer.has_delivered_on(connections, subject) {
-            return Err(Refusal::WouldBlock);
-        }
-        connections.begin(current, |codec, _| {
-            let number = codec.subject(subject)?;
-            codec.send(number, body, metadata)
-        })
+        let sent = match peer.connection_for(connections, subject) {
+            Some(connection) => connections.command(connection, |codec, _| {
+                let number = codec.subject(subject)?;
+                codec.send(number, body, metadata)
+            }),
+            None => Err(Refusal::WouldBlock),
+        };
+        sent.map_err(|refusal| peer.refusal(connections).unwrap_or(refusal))
     }
 
     // Adding peers.
@@ -208,6 +226,7 @@ impl Peers {
             current: None,
             former: Vec::new(),
             dial,
+            is_closed: false,
             awaits_former_delivery: false,
             redials: 0,
             unconfirmed: 0,
@@ -250,9 +269,8 @@ impl Peers {
             let text = "a server_name needs TLS, and this node dials in plaintext";
             return Err(Failure::new(FailureKind::Configuration, text));
         }
-        if node.draining {
-            let text = "this node is draining";
-            return Err(Failure::new(FailureKind::ShuttingDown, text));
+        if node.drain.stage > Stage::Serving {
+            return Err(Failure::draining());
         }
         let dial = Dial::new(address, options);
         let name = (slot, dial.pool_name());
@@ -325,21 +343,39 @@ impl Peers {
         true
     }
 
-    /// Starts to dial a replacement for the peer's current connection, which stays in use until the
-    /// replacement is established. Returns whether a replacement will come: only a pooled peer that
-    /// has connected before is redialled.
+    /// Starts to dial a replacement for `connection`, if that is the peer's current one. Returns
+    /// whether a replacement has come or will come.
     pub(crate) fn replace<O: Os>(
         &mut self,
         connections: &mut Connections<O>,
         nodes: &mut Nodes<O>,
         key: PeerKey,
+        connection: ConnectionKey,
     ) -> bool {
-        let will_redial = self.will_redial(nodes, key);
+        if (self.get(key)).is_ok_and(|peer| peer.current != Some(connection)) {
+            return true;
+        }
+        let will_redial = self.will_redial(connections, nodes, key);
         let is_idle = |dial: &mut Dial| matches!(dial.attempt, Attempt::Idle);
         if will_redial && self.dial_mut(key).is_some_and(is_idle) {
             self.begin(connections, nodes, key);
         }
         will_redial
+    }
+
+    /// Whether the successor `next` of a renewed peer's connection has reached another node. Such a
+    /// peer stands for one node, whereas a pooled one stands for an address.
+    pub(crate) fn is_another_node<O: Os>(
+        &self,
+        connections: &Connections<O>,
+        key: PeerKey,
+        next: &Connection<O>,
+    ) -> bool {
+        let is_renewed = |peer: &&Peer| peer.dial.as_ref().is_some_and(|dial| dial.is_renewed);
+        let current = self.get(key).ok().filter(is_renewed);
+        let current = current.and_then(|peer| connections.get(peer.current?));
+        let hellos = current.and_then(Connection::hello).zip(next.hello());
+        hellos.is_some_and(|(current, next)| current.node_id != next.node_id)
     }
 
     /// Updates a peer after one of its connections has ended: a replaced one, the current one, or
@@ -386,7 +422,7 @@ impl Peers {
         key: PeerKey,
         failure: Option<Failure>,
     ) {
-        let will_redial = self.will_redial(nodes, key);
+        let will_redial = self.will_redial(connections, nodes, key);
         let Some(peer) = self.get_mut(key) else {
             return;
         };
@@ -409,7 +445,7 @@ impl Peers {
         }
         // A pooled peer that the application has not closed is normally redialled. If it is not,
         // its node is shutting down, so report the peer as closed by this side.
-        let is_node_draining = dial.is_pooled && !dial.is_closed;
+        let is_node_draining = dial.is_pooled && !peer.is_closed;
         let failure = if is_node_draining {
             Some(Failure::closed())
         } else {
@@ -432,10 +468,10 @@ impl Peers {
         let Some(peer) = self.get_mut(key) else {
             return Vec::new();
         };
-        let open: Vec<_> = peer.former.iter().copied().chain(peer.current).collect();
+        let open: Vec<_> = peer.connections().collect();
         let has_ended = peer.current.is_none();
-        if let Some(dial) = &mut peer.dial {
-            dial.is_closed = true;
+        peer.is_closed = true;
+        if let Some(dial) = &peer.dial {
             let name = (peer.node, dial.pool_name());
             self.leave_pool(&name, key);
         }
@@ -455,8 +491,8 @@ impl Peers {
         }
     }
 
-    /// Stops dialling a peer whose node is draining, and removes the peer if it has no connection.
-    pub(crate) fn drain<O: Os>(
+    /// Stops dialling a peer whose node has drained, and removes the peer if it has no connection.
+    pub(crate) fn stop_dialling<O: Os>(
         &mut self,
         connections: &mut Connections<O>,
         key: PeerKey,

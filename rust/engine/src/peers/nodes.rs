@@ -1,6 +1,6 @@
 //! Nodes with their listeners and counters.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -12,6 +12,7 @@ use ztransport_proto::statistics::Statistics as ProtocolStatistics;
 use ztransport_proto::table::Role;
 use ztransport_tls::{self as tls, Alpn};
 
+use super::drain::{Drain, Stage};
 use super::handshakes::Handshakes;
 use super::listening::Listening;
 use super::names::Names;
@@ -34,15 +35,13 @@ pub(crate) struct Node {
     pub(crate) limits: Arc<ConnectionLimits>,
     /// The names by which peers are verified if their certificates do not contain their addresses.
     pub(crate) names: Names,
-    pub(crate) draining: bool,
-    /// Whether the application is still handling one-way messages, so that a graceful shutdown must
-    /// keep the node's connections open.
-    pub(crate) is_drain_held: bool,
-    pub(crate) drained: bool,
+    pub(crate) drain: Drain,
     /// The factory for external codecs (gRPC); `None` if the listeners accept only built-in
     /// protocols.
     pub(crate) external: Option<Arc<dyn CodecFactory>>,
     pub(super) accepted_open: usize,
+    /// The accepted connections that this node has told their dialers to replace.
+    replaced: BTreeSet<ConnectionKey>,
     pub(super) handshakes: Handshakes,
     pub(crate) counters: Counters,
     /// Opaque data that the application has attached to this node.
@@ -121,16 +120,34 @@ impl<O: Os> Nodes<O> {
         self.get(slot).map(|node| node.key).unwrap_or_default()
     }
 
-    /// Whether a node is draining or closed, and so starts no new calls.
+    /// Returns the stage of a node's drain. A closed node counts as drained.
     #[inline]
-    pub(crate) fn is_draining(&self, slot: u32) -> bool {
-        self.get(slot).is_none_or(|node| node.draining)
+    pub(crate) fn stage(&self, slot: u32) -> Stage {
+        self.get(slot)
+            .map_or(Stage::Drained, |node| node.drain.stage)
+    }
+
+    /// Returns the state of an open node's drain.
+    pub(crate) fn drain(&mut self, slot: u32) -> &mut Drain {
+        &mut self.nodes[slot as usize].drain
+    }
+
+    /// Whether a connection has a call whose handler waits for its node's drain.
+    pub(crate) fn is_excused(&self, slot: u32, connection: ConnectionKey) -> bool {
+        (self.get(slot)).is_some_and(|node| node.drain.excused_on(connection) > 0)
+    }
+
+    /// Records that an accepted connection is about to get a successor.
+    pub(crate) fn note_replaced(&mut self, slot: u32, connection: ConnectionKey) {
+        if let Some(node) = self.get_mut(slot) {
+            node.replaced.insert(connection);
+        }
     }
 
     /// Returns the slab indices of the nodes whose graceful shutdown (drain) is in progress.
     pub(crate) fn draining_slots(&self) -> Vec<u32> {
         let nodes = self.nodes.iter();
-        let draining_slots = nodes.filter(|(_, node)| node.draining && !node.drained);
+        let draining_slots = nodes.filter(|(_, node)| node.is_draining());
         draining_slots.map(|(slot, _)| slot as u32).collect()
     }
 
@@ -206,7 +223,7 @@ impl<O: Os> Nodes<O> {
     /// Removes a node and returns its user data.
     pub(crate) fn remove(&mut self, slot: u32) -> Value {
         let node = self.nodes.remove(slot as usize);
-        if node.draining && !node.drained {
+        if node.is_draining() {
             self.draining -= 1;
         }
         node.value
@@ -256,6 +273,9 @@ impl<O: Os> Nodes<O> {
     }
 
     fn check_can_listen(&self, slot: u32) -> Result<(), Failure> {
+        if self.stage(slot) != Stage::Open {
+            return Err(Failure::draining().with_remedy("open a new node to listen again"));
+        }
         let settings = &self.nodes[slot as usize].settings;
         let needs_chain = settings.accepts() != Accept::Plaintext;
         match &settings.tls {
@@ -353,6 +373,7 @@ impl<O: Os> Nodes<O> {
         };
         if ended.role == Role::Acceptor {
             node.accepted_open -= 1;
+            node.replaced.remove(&ended.connection);
             if !ended.is_established {
                 node.handshakes.end(ended.connection, ended.source, None);
             }
@@ -402,14 +423,24 @@ impl Node {
             settings,
             names: Names::default(),
             external: None,
-            draining: false,
-            is_drain_held: false,
-            drained: false,
+            drain: Drain::default(),
             accepted_open: 0,
+            replaced: BTreeSet::new(),
             handshakes: Handshakes::default(),
             counters: Counters::default(),
             value: Value::default(),
         }
+    }
+
+    fn is_draining(&self) -> bool {
+        !matches!(self.drain.stage, Stage::Open | Stage::Drained)
+    }
+
+    /// Whether `connections_max` is reached. A connection that is being replaced leaves its place to
+    /// its successor, so at most twice as many are open.
+    pub(super) fn is_full(&self) -> bool {
+        let count_max = self.limits.connections_max;
+        self.accepted_open - self.replaced.len().min(count_max) >= count_max
     }
 
     /// Returns the ALPN policy and the protocols that the node's listeners accept. A node that

@@ -35,6 +35,9 @@ impl<O: Os> Turn<O> {
         };
         (batch.peer, batch.node, batch.connection) = (peer, self.nodes.key_of(node), connection);
         self.delivering = Some(connection);
+        if self.nodes.draining > 0 {
+            self.resume_serving(node, batch);
+        }
         self.name_subjects(connection, batch);
         self.note_goaway(connection, batch);
         self.members.take_gossip(&mut self.connections, node, batch);
@@ -68,6 +71,11 @@ impl<O: Os> Turn<O> {
         let Some(conn) = connections.get(connection) else {
             return;
         };
+        if let Some(peer) = conn.peer
+            && self.peers.is_another_node(connections, peer, conn)
+        {
+            return self.distrust(peer);
+        }
         nodes.note_established(conn, connections.reactor.now());
         let (node, dialled) = (conn.node, conn.peer);
         let peer = dialled.or_else(|| self.peers.accept(connections, node, connection));
@@ -87,6 +95,7 @@ impl<O: Os> Turn<O> {
             None => PeerEvent::Accepted,
         });
         batch.info = self.peers.info(connections, peer).map(Box::new);
+        self.announce_drain(connection);
     }
 
     /// Copies the names of newly announced subjects into the batch, because the connection may have

@@ -194,7 +194,7 @@ impl<O: Os> Turn<O> {
         }
     }
 
-    fn take_peer_events(&mut self, batch: &mut Batch) -> bool {
+    pub(crate) fn take_peer_events(&mut self, batch: &mut Batch) -> bool {
         let Some((peer, node, event)) = self.nodes.events.pop_front() else {
             return false;
         };
@@ -487,10 +487,15 @@ impl<O: Os> Turn<O> {
                     };
                     nodes.push_event(ended.node, peer, event);
                 }
+                if !ended.is_established && ended.failure.as_ref().is_some_and(Failure::is_tls) {
+                    self.distrust(peer);
+                }
+                let (connections, nodes) = (&mut self.connections, &mut self.nodes);
                 self.peers.ended(connections, nodes, peer, &ended);
                 if self.peers.update_send_order(connections, peer) {
                     self.resume_sends(peer);
                 }
+                self.check_going_away(peer);
             }
         }
     }

@@ -1,19 +1,25 @@
 //! Replaces a peer's connection without failing a call or reordering one-way messages.
 //!
 //! A connection is replaced when it reaches its maximum age, when the peer's certificate expires,
-//! or when the peer sends GOAWAY. Only the dialer can open the next connection, and it does so only
-//! for a pooled peer. An acceptor therefore sends GOAWAY and leaves the rest to the dialer.
+//! or when the peer sends GOAWAY. Only the dialer can open the next connection, so an acceptor sends
+//! GOAWAY and leaves the rest to it. A pooled peer gets a successor in all three cases, and a
+//! renewed one at its maximum age. Any other peer is *going away*: it refuses new calls, finishes
+//! the running ones, and ends.
 //!
 //! The dialer makes before it breaks. After maximum age, the old connection stays in use until the
-//! new one has exchanged HELLO, so a failed dial costs nothing. After certificate expiry or GOAWAY,
-//! the old one must carry no new calls, which are queued meanwhile. `Peers::up` then makes the new
-//! connection current and shuts the old one down: its running calls and streams get
-//! `retire_timeout_ms` to finish there. The peer keeps its key, and the application sees another
-//! `PeerEvent::Up`.
+//! new one has exchanged HELLO, so a failed dial costs nothing. If TLS refuses the new one, however,
+//! the trust that admitted the old one is gone too. Then, as after certificate expiry or GOAWAY, it
+//! carries no new calls, which are queued meanwhile. `Peers::up` makes the new connection current
+//! and shuts the old one down: its running calls and streams get `retire_timeout_ms` to finish
+//! there. The peer keeps its key, and the application sees another `PeerEvent::Up`.
+//!
+//! GOAWAY would keep the acceptor's handlers from calling back, so a dialer that replaces a
+//! connection defers it while its requests run there.
 //!
 //! One-way messages are ordered within a subject, but two connections are not ordered with each
-//! other. So a send on the new connection gets `WouldBlock` until the peer has confirmed that
-//! subject's messages on the old ones. [`Turn::resume_sends`] then prompts the senders to retry.
+//! other. So a subject moves to the new connection only when the peer has confirmed its messages on
+//! the old one. It stays there until GOAWAY, and then gets `WouldBlock`. [`Turn::resume_sends`]
+//! prompts the senders to retry.
 
 use ztransport_proto::Codec;
 use ztransport_proto::event::Event;
@@ -35,16 +41,41 @@ impl<O: Os> Turn<O> {
         let Some(conn) = connections.get(connection) else {
             return;
         };
-        let is_accepted = conn.role == Role::Acceptor;
+        let (node, dialled) = (conn.node, conn.peer.filter(|_| conn.role == Role::Dialer));
         let has_goaway = conn.codec.as_ref().is_some_and(Codec::has_goaway);
-        let peer = conn.peer.filter(|_| !is_accepted);
-        let has_successor = peer.is_some_and(|peer| self.peers.replace(connections, nodes, peer));
         if is_expired {
-            // An expired certificate must not carry new calls, so they are queued for the next
-            // connection.
-            connections.shut_down(connection, Graceful::Expired { has_successor });
-        } else if is_accepted && has_goaway {
+            connections.shut_down(connection, Graceful::Expired);
+        }
+        let Some(peer) = dialled else {
+            if has_goaway {
+                connections.shut_down(connection, Graceful::Replaced);
+                nodes.note_replaced(node, connection);
+            }
+            return;
+        };
+        if !self.peers.replace(connections, nodes, peer, connection) && !is_expired {
             connections.shut_down(connection, Graceful::Replaced);
+        }
+        self.check_going_away(peer);
+    }
+
+    /// Ends a peer's current connection without waiting for a successor, because one was refused.
+    pub(super) fn distrust(&mut self, peer: PeerKey) {
+        if let Some(current) = self.peers.get(peer).ok().and_then(|peer| peer.current) {
+            self.connections.shut_down(current, Graceful::Distrusted);
+            self.check_going_away(peer);
+        }
+    }
+
+    /// If a peer will take no new calls again, fails what is queued for it and reports
+    /// `PeerEvent::GoingAway`.
+    pub(super) fn check_going_away(&mut self, peer: PeerKey) {
+        let (connections, nodes) = (&mut self.connections, &mut self.nodes);
+        let entry = self.peers.get(peer).ok();
+        if let Some(entry) = entry.filter(|entry| entry.refusal(connections).is_some()) {
+            nodes.push_event(entry.node, peer, PeerEvent::GoingAway);
+            self.peers.drop_attempt(connections, peer);
+            (self.calls).send_queued(connections, nodes, &self.peers, peer);
         }
     }
 
@@ -69,8 +100,9 @@ impl<O: Os> Turn<O> {
         if self.connections.note_goaway(connection) {
             let (connections, nodes) = (&mut self.connections, &mut self.nodes);
             if !self.peers.rest(connections, nodes, batch.peer) {
-                self.peers.replace(connections, nodes, batch.peer);
+                (self.peers).replace(connections, nodes, batch.peer, connection);
             }
         }
+        self.check_going_away(batch.peer);
     }
 }

@@ -1,107 +1,233 @@
 //! Draining and closing nodes, and closing peers.
 //!
-//! A drain is a graceful shutdown that loses no work that has started. [`Turn::drain_node`] closes
-//! the node's listeners, stops its dials, fails its queued calls as retry-safe and sends GOAWAY on
-//! every connection, so that peers take new calls elsewhere. From then on the node refuses new
-//! requests and streams of its own. Running calls and streams continue, and the engine still
-//! forwards the messages that it has received.
+//! A drain is a graceful shutdown that loses no work that has been accepted. [`Turn::drain_node`]
+//! closes the node's listeners and sends GOAWAY on every connection, so that peers take new calls
+//! elsewhere. GOAWAY restricts only its receiver, so the node's handlers can still call anyone.
 //!
 //! The connections do not close one by one as they become idle, because a request that is still
-//! running for one peer may have to be forwarded to another. Instead, every flush checks whether
-//! the whole node is out of work: each established connection is settled, no forwarded message is
-//! queued, and the application does not hold the drain for handlers that the engine cannot see.
-//! Then all connections close together, and the application gets `PeerEvent::Drained`. The engine
-//! sets no deadline for this. An application that has waited long enough calls
-//! [`Turn::close_node`], which cancels whatever remains.
+//! running for one peer may need another. Instead, every flush derives the node's [`Stage`] from
+//! the work that is left. When there is none, all connections close together, and the application
+//! gets `PeerEvent::Drained`.
+//!
+//! The engine cannot tell a handler's call from that of a task which polls for ever. So it accepts
+//! both while the node serves, and afterwards gives those that still run `LATE_CALL_NANOS`. It sets
+//! no other deadline: an application that has waited long enough calls [`Turn::time_out_drain`] and
+//! [`Turn::close_node`].
 
-use ztransport_proto::fault::FaultCode;
+use ztransport_proto::event::Event;
+use ztransport_proto::fault::{FaultCode, Retry};
+use ztransport_proto::table::Role;
 
 use super::Turn;
-use crate::batch::PeerEvent;
-use crate::connections::Close;
+use crate::batch::{Batch, PeerEvent};
+use crate::connections::{Close, Connection, Graceful};
 use crate::error::{Failure, FailureKind};
-use crate::keys::{NodeKey, PeerKey};
-use crate::os::Os;
-use crate::peers::down;
+use crate::keys::{ConnectionKey, NodeKey, PeerKey};
+use crate::limits::LATE_CALL_NANOS;
+use crate::os::{Os, Owner};
+use crate::peers::{Drain, Stage, down};
 use crate::value::Value;
 
 impl<O: Os> Turn<O> {
     /// Starts a node's graceful shutdown (drain). [`Turn::check_drained`] completes it.
     pub(crate) fn drain_node(&mut self, node: NodeKey) {
-        let Ok(slot) = self.nodes.slot_of(node) else {
+        let slot = self.nodes.slot_of(node).ok();
+        let Some(slot) = slot.filter(|slot| self.nodes.stage(*slot) == Stage::Open) else {
             return;
         };
-        let (connections, nodes) = (&mut self.connections, &mut self.nodes);
-        match nodes.get_mut(slot) {
-            Some(node) if !node.draining => node.draining = true,
-            _ => return,
-        }
-        nodes.draining += 1;
-        connections.reactor.refresh_clock();
-        nodes.close_listeners(&connections.reactor, slot);
-        // Queued calls have not started, so they fail as retry-safe like new ones.
-        let failure = Failure::new(FailureKind::ShuttingDown, "this node is draining");
-        for peer in self.peers.of_node(slot) {
-            self.calls.fail_waiting(connections, nodes, peer, &failure);
-            self.peers.drain(connections, peer, &failure);
-        }
-        for connection in connections.of_node(slot) {
-            connections.with(connection, |conn, _| {
-                if let Some(codec) = &mut conn.codec {
-                    codec.goaway(FaultCode::ShuttingDown, "the node is shutting down");
-                }
-            });
-            connections.flush_one(connection);
-        }
-        self.settle();
+        self.nodes.drain(slot).last_early_call = self.calls.last_serial();
+        self.nodes.draining += 1;
+        self.connections.reactor.refresh_clock();
+        self.nodes.close_listeners(&self.connections.reactor, slot);
+        self.enter(slot, Stage::Serving);
         self.check_drained();
     }
 
-    pub(crate) fn hold_drain(&mut self, node: NodeKey, is_held: bool) {
-        let slot = self.nodes.slot_of(node).ok();
-        if let Some(node) = slot.and_then(|slot| self.nodes.get_mut(slot))
-            && std::mem::replace(&mut node.is_drain_held, is_held)
-            && !is_held
+    /// Applies `change` to a node's drain, which may then advance at the next flush.
+    pub(crate) fn update_drain(&mut self, node: NodeKey, change: impl FnOnce(&mut Drain) -> bool) {
+        if let Ok(slot) = self.nodes.slot_of(node)
+            && change(self.nodes.drain(slot))
         {
             self.connections.reactor.wake();
         }
     }
 
-    /// Closes the connections of each draining node that has no work left, and reports `Drained`
-    /// once all are closed. Connections that are not established yet are closed immediately.
-    pub(super) fn check_drained(&mut self) {
-        for slot in self.nodes.draining_slots() {
-            let is_over = !self.has_work(slot);
-            for connection in self.connections.of_node(slot) {
-                let is_established = self
-                    .connections
-                    .get(connection)
-                    .is_some_and(|conn| conn.is_established);
-                if is_over || !is_established {
-                    let failure = Failure::new(FailureKind::ShuttingDown, "this node was drained");
-                    self.connections
-                        .close(connection, Close::Finished(Some(failure)));
-                }
-            }
-            self.settle();
-            if self.connections.of_node(slot).is_empty() {
-                if let Some(node) = self.nodes.get_mut(slot) {
-                    node.drained = true;
-                }
-                self.nodes.draining -= 1;
-                self.nodes
-                    .push_event(slot, PeerKey::default(), PeerEvent::Drained);
-                self.connections.reactor.wake();
-            }
+    /// Ends a draining node's serving for good, and fails its queued calls as retry-safe.
+    pub(crate) fn time_out_drain(&mut self, node: NodeKey) {
+        if let Ok(slot) = self.nodes.slot_of(node) {
+            self.nodes.drain(slot).has_timed_out = true;
+            self.connections.reactor.refresh_clock();
+            self.check_drained();
         }
     }
 
-    fn has_work(&self, node: u32) -> bool {
-        let mut connections = self.connections.iter().filter(|conn| conn.node == node);
-        let is_of_node = |peer| self.peers.get(peer).is_ok_and(|peer| peer.node == node);
-        self.nodes.get(node).is_some_and(|node| node.is_drain_held)
-            || connections.any(|conn| conn.is_established && !conn.is_settled())
-            || self.calls.peers_with_queued_messages().any(is_of_node)
+    /// Lets a draining node serve the calls in a batch, whose handlers may run before the next flush.
+    pub(super) fn resume_serving(&mut self, node: u32, batch: &Batch) {
+        let is_work = |event: &Event| {
+            matches!(
+                event,
+                Event::Request { .. } | Event::Send { .. } | Event::StreamOpened { .. }
+            )
+        };
+        if batch.events.iter().any(is_work) {
+            self.nodes.drain(node).resume();
+        }
+    }
+
+    /// Advances the drain of each draining node, and reports `Drained` once its connections have
+    /// closed.
+    pub(super) fn check_drained(&mut self) {
+        for slot in self.nodes.draining_slots() {
+            let stage = self.stage_due(slot);
+            if stage != self.nodes.stage(slot) {
+                self.enter(slot, stage);
+            }
+            let now = self.connections.reactor.now();
+            let late_until = &mut self.nodes.drain(slot).late_until;
+            if late_until.take_if(|end| *end <= now).is_some() {
+                self.abort_late_calls(slot);
+            }
+            if stage == Stage::Confirming && self.is_confirmed(slot) {
+                self.enter(slot, Stage::Closing);
+            }
+            self.close_unneeded(slot);
+        }
+    }
+
+    /// Returns the stage that fits a draining node's remaining work.
+    fn stage_due(&self, slot: u32) -> Stage {
+        let Some(drain) = self.nodes.get(slot).map(|node| &node.drain) else {
+            return Stage::Closing;
+        };
+        if drain.stage == Stage::Closing {
+            return Stage::Closing;
+        }
+        let busy = match drain.has_timed_out {
+            true => Stage::Finishing,
+            false => Stage::Serving,
+        };
+        let stage_of = |conn: &Connection<O>| {
+            let ((requests, all), excused) = (conn.open_calls(), drain.excused_on(conn.key));
+            // The application may flush between two synchronous handlers of one batch.
+            let is_delivering = drain.stage == Stage::Serving && self.delivering == Some(conn.key);
+            match (requests > excused || is_delivering, all > excused) {
+                (true, _) => busy,
+                (false, true) => Stage::Finishing,
+                (false, false) => Stage::Confirming,
+            }
+        };
+        let connections = self.connections.iter().filter(|conn| conn.node == slot);
+        match drain.is_held {
+            true => busy,
+            false => connections.map(stage_of).fold(Stage::Confirming, Ord::min),
+        }
+    }
+
+    fn enter(&mut self, slot: u32, stage: Stage) {
+        let drain = self.nodes.drain(slot);
+        let was_serving = std::mem::replace(&mut drain.stage, stage) == Stage::Serving;
+        if stage == Stage::Serving {
+            drain.late_until = None;
+        } else if was_serving {
+            let end = self.connections.reactor.now().after_nanos(LATE_CALL_NANOS);
+            drain.late_until = Some(end);
+            self.connections.reactor.schedule(end, Owner::Wake);
+        }
+        let (connections, nodes) = (&mut self.connections, &mut self.nodes);
+        // Queued calls have not started, so they fail as retry-safe like new ones.
+        let failure = Failure::draining();
+        for peer in self.peers.of_node(slot) {
+            if stage > Stage::Serving {
+                self.calls.fail_waiting(connections, nodes, peer, &failure);
+            }
+            if stage == Stage::Closing {
+                self.peers.stop_dialling(connections, peer, &failure);
+            }
+        }
+        for connection in connections.of_node(slot) {
+            self.announce_drain(connection);
+        }
+        self.settle();
+    }
+
+    /// Sends GOAWAY on a connection if its node drains, unless that was done before.
+    pub(super) fn announce_drain(&mut self, connection: ConnectionKey) {
+        let Some(conn) = self.connections.get(connection) else {
+            return;
+        };
+        let Some(codec) = &conn.codec else { return };
+        // In Zeebe's protocol a dialer takes no work. What it sends instead of GOAWAY confirms its
+        // earlier one-way messages, and so must follow those of the handlers.
+        let last_silent_stage = match conn.role == Role::Dialer && !codec.has_goaway() {
+            true => Stage::Serving,
+            false => Stage::Open,
+        };
+        if self.nodes.stage(conn.node) <= last_silent_stage {
+            return;
+        }
+        self.connections.with(connection, |conn, _| {
+            if let Some(codec) = &mut conn.codec {
+                codec.goaway(FaultCode::ShuttingDown, "the node is shutting down");
+            }
+        });
+        self.connections.flush_one(connection);
+    }
+
+    /// Fails the requests and streams that a node has begun during its drain.
+    fn abort_late_calls(&mut self, slot: u32) {
+        let text = "this node is draining, and does not wait for a call that began after that";
+        let error = Failure::new(FailureKind::ShuttingDown, text);
+        let (connections, nodes) = (&mut self.connections, &mut self.nodes);
+        let after = nodes.drain(slot).last_early_call;
+        (self.calls).abort_since(connections, nodes, slot, after, &error);
+        for (peer, connection, id) in std::mem::take(&mut nodes.drain(slot).late_streams) {
+            // The error is ignored: it only means that the stream has ended.
+            let _ = connections.command(connection, |codec, _| {
+                codec.stream_reset(id, FaultCode::ShuttingDown, Retry::Unknown, text);
+                Ok(())
+            });
+            let event = PeerEvent::Aborted {
+                connection,
+                stream: Some(id),
+                error: error.clone(),
+            };
+            nodes.push_event(slot, peer, event);
+        }
+    }
+
+    /// Whether a node without calls can close its connections without losing a message.
+    fn is_confirmed(&self, slot: u32) -> bool {
+        let is_excused = |key| self.nodes.is_excused(slot, key);
+        let is_settled = |conn: &Connection<O>| match is_excused(conn.key) {
+            true => conn.is_confirmed(),
+            false => conn.is_settled() || !conn.is_established,
+        };
+        let mut connections = self.connections.iter().filter(|conn| conn.node == slot);
+        let is_of_node = |peer| self.peers.get(peer).is_ok_and(|peer| peer.node == slot);
+        connections.all(is_settled) && !self.calls.peers_with_queued_messages().any(is_of_node)
+    }
+
+    /// Closes the connections that a draining node is still accepting and, at `Stage::Closing`, all
+    /// others. One with an excused call closes itself after that call.
+    fn close_unneeded(&mut self, slot: u32) {
+        let is_over = self.nodes.stage(slot) == Stage::Closing;
+        for connection in self.connections.of_node(slot) {
+            let conn = self.connections.get(connection);
+            let is_new = conn.is_some_and(|it| it.role == Role::Acceptor && !it.is_established);
+            if is_over && self.nodes.is_excused(slot, connection) {
+                self.connections.shut_down(connection, Graceful::Drained);
+            } else if is_over || is_new {
+                let failure = Failure::new(FailureKind::ShuttingDown, "this node was drained");
+                (self.connections).close(connection, Close::Finished(Some(failure)));
+            }
+        }
+        self.settle();
+        if is_over {
+            self.nodes.drain(slot).stage = Stage::Drained;
+            self.nodes.draining -= 1;
+            (self.nodes).push_event(slot, PeerKey::default(), PeerEvent::Drained);
+            self.connections.reactor.wake();
+        }
     }
 
     /// Closes a node immediately: pending calls fail, and all its keys become invalid. Returns its
@@ -134,6 +260,19 @@ impl<O: Os> Turn<O> {
         let failure = Failure::closed();
         self.calls
             .fail_sent(connections, nodes, &outstanding, &failure);
+        self.settle();
+        // A connection stays open while it has one-way messages to deliver. Nothing else waits for it.
+        if let Ok(entry) = self.peers.get(peer) {
+            for connection in entry.connections() {
+                let event = PeerEvent::Aborted {
+                    connection,
+                    stream: None,
+                    error: failure.clone(),
+                };
+                self.nodes.push_event(entry.node, peer, event);
+            }
+        }
+        self.check_going_away(peer);
         self.settle();
     }
 }

@@ -179,7 +179,8 @@ impl Connection {
 
     /// Whether the peer has confirmed all our one-way messages, and promised to start no new
     /// request, one-way message or stream.
-    fn is_confirmed(&self) -> bool {
+    #[must_use]
+    pub fn is_confirmed(&self) -> bool {
         self.confirmations.last_received && self.unconfirmed() == 0
     }
 }

@@ -315,6 +315,16 @@ impl Codec {
         any_protocol!(self, codec => codec.is_drained())
     }
 
+    /// Like [`is_drained`](Self::is_drained) for one-way messages and calls that may still arrive,
+    /// whether or not other calls are open.
+    #[must_use]
+    pub fn is_confirmed(&self) -> bool {
+        match self {
+            Self::Zt(codec) | Self::Undecided(codec, _) => codec.is_confirmed(),
+            Self::Zeebe(_) | Self::External(_) => self.has_delivered(),
+        }
+    }
+
     /// The connection's traffic counters.
     #[must_use]
     pub fn statistics(&self) -> Statistics {

@@ -86,6 +86,24 @@ pub(crate) fn turn(engine: &Bound<'_, Engine>) -> PyResult<bool> {
     turn.fatal.map_or(more, Err)
 }
 
+/// Delivers the peer events that are already queued, without I/O and without a turn's budget. During
+/// a turn it does nothing, because they must not overtake the messages that are being delivered.
+pub(crate) fn settle(engine: &Bound<'_, Engine>) -> PyResult<()> {
+    let (py, own) = (engine.py(), engine.get());
+    match own.with(py, |core| core.batch.is_some().then_some(core.is_batch_due))? {
+        None => return Ok(()),
+        Some(true) => turn(engine).map(drop)?,
+        Some(false) => {}
+    }
+    let mut batch = Batch::new();
+    while own.with(py, |core| core.engine.poll_queued(&mut batch))? {
+        for event in batch.peer_events.drain(..) {
+            peer_events::handle(engine, batch.peer, batch.node, event, &mut None)?;
+        }
+    }
+    Ok(())
+}
+
 /// Fails with `NotSupported` all waits that tasks have begun since the engine started delivering
 /// the current events.
 ///

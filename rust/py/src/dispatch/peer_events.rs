@@ -44,6 +44,12 @@ pub(crate) fn handle(
         } => ended(engine, connection, error.as_ref(), value),
         PeerEvent::LongWait { subject, limit } => long_waits::report(engine, peer, &subject, limit),
         PeerEvent::SendReady => wake_senders(engine, peer),
+        PeerEvent::GoingAway => going_away(engine, peer),
+        PeerEvent::Aborted {
+            connection,
+            stream,
+            error,
+        } => streams::abort(engine, connection, stream, &error),
         PeerEvent::ConnectFailed { error, value } => gone(engine, peer, false, Some(&error), value),
         PeerEvent::Failed {
             token,
@@ -153,6 +159,10 @@ fn accepted(
     node: NodeKey,
     info: Option<Box<PeerInfo>>,
 ) -> PyResult<()> {
+    // The node may have closed since another thread left this event for the event loop.
+    if name_of(engine, node)?.is_none() {
+        return Ok(());
+    }
     let peer_handle = new_peer_handle(engine, peer, node)?;
     peer_handle.get().set_info(info.map(|info| *info));
     peer_handle.get().set_up(true);
@@ -299,10 +309,26 @@ fn gone(
     if was_connected {
         report(engine, entry.node, peer_handle.as_ref(), "left", error)?;
     }
-    wake_senders(engine, peer)?;
+    fail_senders(engine, peer)?;
     engine
         .get()
         .with(py, |core| core.wake(take(&mut entry.closing)))
+}
+
+/// Handles a peer that takes no new calls again, but still finishes running ones.
+fn going_away(engine: &Bound<'_, Engine>, peer: PeerKey) -> PyResult<()> {
+    if let Some((Some(peer_handle), _)) = find_peer(engine, peer)? {
+        peer_handle.get().retire(engine.py())?;
+    }
+    fail_senders(engine, peer)
+}
+
+/// Wakes all tasks that wait to send to a peer which refuses them for good.
+fn fail_senders(engine: &Bound<'_, Engine>, peer: PeerKey) -> PyResult<()> {
+    engine.get().with(engine.py(), |core| {
+        let tokens = core.senders.close_peer(peer);
+        core.wake(tokens);
+    })
 }
 
 /// Wakes the tasks that wait to send to a peer, so that they try again.

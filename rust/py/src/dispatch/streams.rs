@@ -6,7 +6,7 @@ use pyo3::exceptions::PyException;
 use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
-use ztransport_engine::{Batch, Failure};
+use ztransport_engine::{Batch, ConnectionKey, Failure};
 use ztransport_proto::event::{Event, Metadata};
 use ztransport_proto::fault::{FaultCode, Retry};
 use ztransport_proto::time::Time;
@@ -161,6 +161,33 @@ fn with(
     act: impl FnOnce(&StreamCore) -> PyResult<()>,
 ) -> PyResult<()> {
     find(engine, key)?.map_or(Ok(()), |stream| act(stream.get()))
+}
+
+/// Fails the stream `id`, or else all streams, of a connection that is still open.
+pub(crate) fn abort(
+    engine: &Bound<'_, Engine>,
+    connection: ConnectionKey,
+    id: Option<u64>,
+    error: &Failure,
+) -> PyResult<()> {
+    let py = engine.py();
+    let ids: Vec<u64> = match id {
+        Some(id) => vec![id],
+        None => engine.get().with(py, |core| {
+            let entries = core.connection(connection).into_iter();
+            entries
+                .flat_map(|entry| entry.streams.keys().copied())
+                .collect()
+        })?,
+    };
+    for id in ids {
+        if let Some(stream) = forget(engine, (connection, id))? {
+            stream
+                .get()
+                .fail(py, StreamError::Lost(Some(error.clone())))?;
+        }
+    }
+    Ok(())
 }
 
 /// Fails all streams of a connection that has ended.

@@ -12,8 +12,8 @@ use crate::runtime::waiters::{Entry, results_list};
 
 impl PeerHandle {
     /// Sends a one-way message. Returns `false`, having sent nothing, if it must wait for credit or
-    /// a connection, or if the task must first yield to the event loop. `is_first` and `is_last`
-    /// give the message's position among those of one Python call, such as `send_many`.
+    /// a connection, and `None` if the task must first yield to the event loop. `is_first` and
+    /// `is_last` give the message's position among those of one Python call, such as `send_many`.
     #[inline]
     pub(crate) fn try_send(
         &self,
@@ -22,17 +22,18 @@ impl PeerHandle {
         block: &[u8],
         is_first: bool,
         is_last: bool,
-    ) -> PyResult<bool> {
+    ) -> PyResult<Option<bool>> {
         let (py, engine) = (payload.py(), self.engine.get());
         let mut held = None;
         let body = convert::deferred_body(payload, &mut held)?;
         if !engine.may_send(py, body.size(), is_first)? {
-            return Ok(false);
+            return Ok(None);
         }
         let sent = engine.with(py, |core| {
             self.send_now(core, subject, body, block, is_last)
         })?;
-        sent.map_err(|refusal| self.refused_call(py, &refusal, "send", subject))
+        sent.map(Some)
+            .map_err(|refusal| self.refused_call(py, &refusal, "send", subject))
     }
 
     /// Sends a one-way message with the engine already locked. Returns `false` if it must wait for

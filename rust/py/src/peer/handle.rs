@@ -1,13 +1,14 @@
 //! The handle of a peer: its connection state, its identity, and its name in errors and logs.
 
 use std::mem::take;
-use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering};
 
 use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::PyString;
 use ztransport_engine::{Failure, NodeKey, PeerInfo, PeerKey, Refusal};
 use ztransport_proto::fault::Retry;
+use ztransport_proto::limits::FRAGMENT_BYTES_MAX;
 
 use crate::peer::reply;
 use crate::runtime::core::{Dropped, Engine, in_destructor};
@@ -97,6 +98,8 @@ pub(crate) struct PeerHandle {
     closes_on_drop: AtomicBool,
     /// Whether the peer was dialled with `protocol="grpc"`.
     is_grpc_server: AtomicBool,
+    /// The largest payload that a stream may be opened with.
+    opening_bytes_max: AtomicUsize,
 }
 
 impl Drop for PeerHandle {
@@ -140,6 +143,7 @@ impl PeerHandle {
             was_up: AtomicBool::new(false),
             closes_on_drop: AtomicBool::new(false),
             is_grpc_server: AtomicBool::new(false),
+            opening_bytes_max: AtomicUsize::new(FRAGMENT_BYTES_MAX),
         }
     }
 
@@ -154,7 +158,12 @@ impl PeerHandle {
         self.is_grpc_server.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn set_grpc_server(&self, py: Python<'_>) -> PyResult<()> {
+    pub(crate) fn opening_bytes_max(&self) -> usize {
+        self.opening_bytes_max.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_grpc_server(&self, py: Python<'_>, message_bytes_max: usize) -> PyResult<()> {
+        (self.opening_bytes_max).store(message_bytes_max, Ordering::Relaxed);
         self.is_grpc_server.store(true, Ordering::Relaxed);
         reply::class(py).map(drop)
     }

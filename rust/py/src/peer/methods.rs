@@ -80,14 +80,14 @@ impl PeerHandle {
     }
 
     /// Sends a one-way message. Returns `False`, having sent nothing, if it must wait for credit or
-    /// a connection, or the task must first yield to the event loop.
+    /// a connection, and `None` if the task must first yield to the event loop.
     fn _send(
         &self,
         py: Python<'_>,
         subject: &str,
         payload: &Bound<'_, PyAny>,
         metadata: Option<&Bound<'_, PyAny>>,
-    ) -> PyResult<bool> {
+    ) -> PyResult<Option<bool>> {
         convert::check_subject(py, subject)?;
         let block = convert::metadata_block(metadata)?;
         self.try_send(subject, payload, &block, true, true)
@@ -113,7 +113,7 @@ impl PeerHandle {
                 &block,
                 sent == 0,
                 sent + 1 == payloads.len(),
-            )?
+            )? == Some(true)
         {
             sent += 1;
         }
@@ -122,19 +122,16 @@ impl PeerHandle {
 
     /// Returns a `Ticket`: the task's place in the queue of those that wait for credit or a
     /// connection to send on a subject.
-    fn _ticket(slf: &Bound<'_, Self>, subject: &str) -> PyResult<Ticket> {
-        let (py, own) = (slf.py(), slf.get());
-        let is_gone = own
-            .engine
-            .get()
-            .with(py, |core| core.peer(own.peer()).is_none())?;
-        // Raise if the peer is gone, unless the task has used up its time slice. In that case it
-        // yields to the event loop first, and its next attempt to send raises.
-        if is_gone && !own.engine.get().slice.is_over() {
-            return Err(own.annotate(py, own.gone_error(py), "send", subject));
-        }
-        let flow = Flow::Subject(own.peer(), subject.into());
-        Ok(Ticket::new(slf.clone().unbind(), subject, flow))
+    fn _ticket(slf: &Bound<'_, Self>, subject: &str) -> Ticket {
+        let flow = Flow::Subject(slf.get().peer(), subject.into());
+        Ticket::new(slf.clone().unbind(), subject, flow)
+    }
+
+    /// Returns `True`, or raises the error of a send if the peer will never take one again.
+    fn _check_open(&self, py: Python<'_>, subject: &str) -> PyResult<bool> {
+        let checked = (self.engine.get()).with(py, |core| core.engine.check_peer(self.peer()))?;
+        checked.map_err(|refusal| self.refused_call(py, &refusal, "send", subject))?;
+        Ok(true)
     }
 
     /// Returns a waiter for the peer's first connection; `None` if it has connected before.

@@ -1,5 +1,6 @@
 //! A task's place in the queue of senders that wait for flow-control credit.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use pyo3::prelude::*;
@@ -7,7 +8,7 @@ use ztransport_proto::fault::Retry;
 
 use crate::errors;
 use crate::peer::handle::PeerHandle;
-use crate::runtime::core::Engine;
+use crate::runtime::core::{Core, Engine};
 use crate::runtime::senders::Flow;
 
 /// A task's place in the queue of senders that wait for credit or a connection.
@@ -20,6 +21,8 @@ pub(crate) struct Ticket {
     flow: Flow,
     /// The task's position in the queue, assigned when it first sleeps.
     number: OnceLock<u64>,
+    /// Whether the task's next attempt will fail, so that it need not wait for its turn.
+    is_dismissed: AtomicBool,
 }
 
 #[pymethods]
@@ -29,6 +32,9 @@ impl Ticket {
     /// Once it may send, return `None`, or an awaitable that yields if its time slice is used up.
     fn wait(&self, py: Python<'_>) -> PyResult<Option<Py<PyAny>>> {
         let (peer_handle, number) = (self.peer_handle.get(), self.number.get().copied());
+        if self.is_dismissed.load(Ordering::Relaxed) {
+            return Ok(None);
+        }
         let engine = peer_handle.engine.bind(py);
         let is_over = engine.get().slice.is_over();
         let is_next = engine.get().with(py, |core| {
@@ -86,6 +92,15 @@ impl Ticket {
             subject: subject.into(),
             flow,
             number: OnceLock::new(),
+            is_dismissed: AtomicBool::new(false),
         }
+    }
+
+    /// Ends the task's wait, because the stream that it wants to open was closed.
+    pub(crate) fn dismiss(&self, core: &mut Core) {
+        self.is_dismissed.store(true, Ordering::Relaxed);
+        let number = self.number.get();
+        let token = number.and_then(|number| core.senders.take_token(&self.flow, *number));
+        core.wake(token);
     }
 }

@@ -96,6 +96,8 @@ pub(crate) struct Engine {
     /// routes.
     pub(crate) generation: AtomicU64,
     pub(crate) slice: TimeSlice,
+    /// Whether the loop's last node has closed, so that nothing would wake a waiting task.
+    pub(crate) is_closed: AtomicBool,
 }
 
 impl Engine {
@@ -132,6 +134,7 @@ impl Engine {
             dropped: Guarded::default(),
             generation: AtomicU64::new(0),
             slice: TimeSlice::default(),
+            is_closed: AtomicBool::new(false),
         }
     }
 
@@ -222,10 +225,16 @@ impl Engine {
 
     /// Creates a waiter on which the current task can sleep. The callback `note` receives the
     /// waiter's token, and must store it for whoever will pass it to `Core::wake`.
+    ///
+    /// # Errors
+    /// `Closed` if the engine is closed.
     pub(crate) fn park(
         slf: &Bound<'_, Engine>,
         note: impl FnOnce(&mut Core, u64),
     ) -> PyResult<Py<Waiter>> {
+        if slf.get().is_closed.load(Ordering::Relaxed) {
+            return Err(errors::closed(slf.py(), "node"));
+        }
         let sleeper = slf.get().backend().sleeper(slf.py())?;
         slf.get().with(slf.py(), |core| {
             let waiter = core.park(slf, sleeper)?;

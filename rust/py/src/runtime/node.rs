@@ -14,6 +14,7 @@ pub(crate) struct NodeCore {
     pub(crate) key: NodeKey,
     pub(crate) cluster: String,
     pub(crate) node_id: String,
+    pub(crate) message_bytes_max: usize,
     /// The node's gRPC server state: its policy, its statistics, and which methods are served as
     /// streams.
     pub(crate) grpc: Arc<ztransport_grpc::Server>,

@@ -150,6 +150,38 @@ impl Senders {
         tokens
     }
 
+    /// Removes the queue of a subject or stream on which nothing can be sent any more. Returns the
+    /// tokens of all its tasks, whose next attempts fail.
+    pub(crate) fn close(&mut self, flow: &Flow) -> Vec<u64> {
+        let Some(queue) = self.queues.remove(flow) else {
+            return Vec::new();
+        };
+        if let Some(key) = queue.signal {
+            self.signals.remove(&key);
+        }
+        self.tasks -= queue.tasks.len();
+        queue.tasks.into_values().flatten().collect()
+    }
+
+    /// Like [`close`](Senders::close), for all subjects of a peer.
+    pub(crate) fn close_peer(&mut self, peer: PeerKey) -> Vec<u64> {
+        let is_own = |flow: &&Flow| matches!(flow, Flow::Subject(of, _) | Flow::Opening(of, _) if *of == peer);
+        let firsts = [Flow::Subject, Flow::Opening].map(|kind| kind(peer, "".into()));
+        let own = |first| {
+            self.queues
+                .range(first..)
+                .map(|(flow, _)| flow)
+                .take_while(is_own)
+        };
+        let flows: Vec<Flow> = firsts.iter().flat_map(own).cloned().collect();
+        flows.iter().flat_map(|flow| self.close(flow)).collect()
+    }
+
+    /// Returns the token of the task at place `ticket` in a queue, if it sleeps.
+    pub(crate) fn take_token(&mut self, flow: &Flow, ticket: u64) -> Option<u64> {
+        self.queues.get_mut(flow)?.tasks.get_mut(&ticket)?.take()
+    }
+
     /// Unblocks all subjects of a peer whose connection has changed, and returns the tokens of the
     /// tasks to wake.
     pub(crate) fn release_peer(&mut self, peer: PeerKey) -> Vec<u64> {

@@ -155,6 +155,17 @@ impl<W> Waiters<W> {
         }
     }
 
+    /// Consumes the table, and returns all its waiters.
+    pub(crate) fn into_waiters(self) -> impl Iterator<Item = Py<W>> {
+        let entries = self.slots.into_iter().map(|(_, slot)| slot.entry);
+        entries.filter_map(|entry| match entry {
+            Entry::Call { waiter, .. } | Entry::Group { waiter, .. } | Entry::Signal { waiter } => {
+                Some(waiter)
+            }
+            Entry::Part { .. } => None,
+        })
+    }
+
     /// Registers a batch of `count` requests, and returns the index of its group.
     pub(crate) fn open_group(&mut self, waiter: Py<W>, count: usize) -> usize {
         let group = self.groups.vacant_key();

@@ -30,7 +30,11 @@ impl StreamCore {
         let py = payload.py();
         let mut held = None;
         let body = convert::deferred_body(payload, &mut held)?;
-        let (connection, id) = self.key(py)?;
+        let key = (self.state).with(|state| state.key.filter(|_| state.failure.is_none()));
+        let Some((connection, id)) = key else {
+            self.engine().check_caller(py)?;
+            return self.check_open(py).map(|()| false);
+        };
         let sent = self.engine().with(py, |core| {
             if core.senders.must_queue(|| self.flow()) {
                 return Err(Refusal::WouldBlock);
@@ -51,7 +55,11 @@ impl StreamCore {
             Err(Refusal::WouldBlock) => Ok(false),
             Err(refusal) => {
                 self.check_open(py)?;
-                Err(self.annotate(py, errors::refusal(py, &refusal)))
+                Err(match refusal {
+                    // The connection has ended, and the event that says why is still queued.
+                    Refusal::Unknown => self.raised(py, &StreamError::Lost(None)),
+                    _ => self.annotate(py, errors::refusal(py, &refusal)),
+                })
             }
         }
     }
@@ -127,6 +135,9 @@ impl StreamCore {
         let key = self.engine().with(py, |core| {
             let mut state = self.state.lock();
             state.failure.get_or_insert(StreamError::Closed);
+            for ticket in &state.openers {
+                ticket.get().dismiss(core);
+            }
             state.key.inspect(|&(connection, id)| {
                 core.engine
                     .stream_reset(connection, id, why.code, why.retry, &why.text);
@@ -177,8 +188,13 @@ impl StreamCore {
             }
         });
         if let Some(text) = unfinished {
-            return self.reset(py, &Fault::new(FaultCode::Cancelled, Retry::Unknown, text));
+            let code = match has_failed {
+                true => FaultCode::Aborted,
+                false => FaultCode::Cancelled,
+            };
+            return self.reset(py, &Fault::new(code, Retry::Unknown, text));
         }
+        self.wake_reader(py)?;
         self.advance(py)?;
         // Grant credit, so that a peer that is blocked can send its next message. When that
         // arrives, we reset the stream, which shows the peer that nobody reads it.
@@ -205,10 +221,13 @@ impl StreamCore {
         Ok(true)
     }
 
-    /// Wakes all tasks that wait on this stream: for acknowledgements, for credit and for messages.
+    /// Wakes all tasks that wait on a failed stream: for acknowledgements, credit and messages.
     fn wake_everyone(&self, py: Python<'_>) -> PyResult<()> {
         self.wake_acknowledged(py, u64::MAX)?;
-        self.wake_senders(py)?;
+        self.engine().with(py, |core| {
+            let tokens = core.senders.close(&self.flow());
+            core.wake(tokens);
+        })?;
         self.wake_reader(py)
     }
 

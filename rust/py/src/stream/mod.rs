@@ -38,7 +38,15 @@ impl StreamCore {
     ) -> PyResult<StreamCore> {
         let payload = match payload.cast::<PyBytes>() {
             Ok(bytes) => bytes.clone(),
-            Err(_) => PyBytes::new(payload.py(), convert::body(payload)?.as_slice()),
+            Err(_) => {
+                let (py, mut held) = (payload.py(), None);
+                let body = convert::deferred_body(payload, &mut held)?;
+                let limit = peer.get().opening_bytes_max();
+                if body.size() > limit {
+                    return Err(oversize(peer.get(), subject.bind(py), limit as u64));
+                }
+                PyBytes::new(py, body.as_slice())
+            }
         };
         let metadata = peer.get().metadata_block(metadata)?.into_boxed_slice();
         Ok(StreamCore {
@@ -115,6 +123,12 @@ impl StreamCore {
     /// Call it before the headers are sent. `None` turns compression off for the next messages.
     fn set_compression(&self, py: Python<'_>, encoding: Option<&str>) -> PyResult<()> {
         self.response(py)?.set_compression(encoding)
+    }
+
+    /// Whether the stream has been opened at the peer. Any thread may read this.
+    #[getter]
+    fn _is_opened(&self) -> bool {
+        self.opened_as.get().is_some()
     }
 
     /// Whether the stream was reset or lost. Any thread may read this.
@@ -252,10 +266,11 @@ impl StreamCore {
         }
     }
 
-    /// Sends a message. Returns `False`, having sent nothing, if there is no credit or the task
-    /// must first yield to the event loop.
-    fn _send(&self, payload: &Bound<'_, PyAny>) -> PyResult<bool> {
-        Ok(self.may_send(payload, true)? && self.send(payload, true)?)
+    /// Sends a message. Returns `False`, having sent nothing, if there is no credit, and `None` if
+    /// the task must first yield to the event loop.
+    fn _send(&self, payload: &Bound<'_, PyAny>) -> PyResult<Option<bool>> {
+        let may_send = self.may_send(payload, true)?;
+        may_send.then(|| self.send(payload, true)).transpose()
     }
 
     /// Sends `payloads` from index `start` until the task must wait for credit or yield to the
@@ -371,22 +386,24 @@ impl StreamCore {
     /// Returns a `Ticket`: the task's place in the queue of those that wait for credit on this
     /// stream.
     fn _ticket(&self, py: Python<'_>) -> PyResult<Ticket> {
-        // Raise if the stream has ended, unless the task has used up its time slice. In that case
-        // it yields to the event loop first, and its next attempt to send raises.
-        if !self.engine().slice.is_over() {
-            self.check_open(py)?;
-        }
         let flow = self.key(py).map(|_| self.flow())?;
         Ok(Ticket::new(self.peer(py), self.name(py).to_str()?, flow))
     }
 
+    /// Returns `True`, or raises the error of a send if nothing can be sent any more.
+    fn _check_open(&self, py: Python<'_>) -> PyResult<bool> {
+        self.check_open(py).map(|()| true)
+    }
+
     /// Returns a `Ticket`: the task's place in the queue of those that wait to open a stream on
     /// this subject.
-    fn _opening_ticket(&self, py: Python<'_>) -> PyResult<Ticket> {
+    fn _opening_ticket(&self, py: Python<'_>) -> PyResult<Py<Ticket>> {
         let subject = self.name(py).to_str()?;
         let peer_handle = self.current_peer(py);
         let flow = Flow::Opening(peer_handle.get().peer(), subject.into());
-        Ok(Ticket::new(peer_handle, subject, flow))
+        let ticket = Py::new(py, Ticket::new(peer_handle, subject, flow))?;
+        self.state.lock().openers.push(ticket.clone_ref(py));
+        Ok(ticket)
     }
 
     /// Returns a waiter that completes when the peer has acknowledged `count` messages; `None` if
@@ -423,7 +440,9 @@ impl StreamCore {
         self.reset(error.py(), &faults::to_fault(error, false))
     }
 
-    /// Whether the peer has finished its side or closed the stream, as opposed to being lost.
+    /// Whether the peer has finished its side or closed the stream, and was not lost or failed.
+    ///
+    /// It is false if the peer has left the stream through an exception or a cancellation.
     #[getter]
     fn is_closed_by_peer(&self) -> bool {
         let state = self.state.lock();
@@ -471,12 +490,7 @@ impl StreamCore {
             Ok(_) if peer_handle.is_grpc_server() => own.wake_senders(py).map(|()| true),
             Ok(_) => Ok(true),
             Err(Refusal::WouldBlock) => Ok(false),
-            Err(Refusal::Oversize { limit }) if !peer_handle.is_grpc_server() => {
-                let text = format!(
-                    "a stream opens with a payload of at most {limit} bytes: send the rest on it"
-                );
-                Err(own.annotate(py, errors::error(py, "LimitExceeded", &text, None)))
-            }
+            Err(Refusal::Oversize { limit }) => Err(oversize(peer_handle, own.name(py), limit)),
             Err(refusal) => Err(peer_handle.refused_call(py, &refusal, "stream", subject)),
         }
     }
@@ -495,4 +509,16 @@ impl StreamCore {
             key,
         })
     }
+}
+
+/// Returns the error for an opening payload that is larger than `limit`.
+fn oversize(peer_handle: &PeerHandle, subject: &Bound<'_, PyString>, limit: u64) -> PyErr {
+    let (py, subject) = (subject.py(), subject.to_string());
+    if peer_handle.is_grpc_server() {
+        return peer_handle.refused_call(py, &Refusal::Oversize { limit }, "stream", &subject);
+    }
+    let text =
+        format!("a stream opens with a payload of at most {limit} bytes: send the rest on it");
+    let error = errors::error(py, "LimitExceeded", &text, None);
+    peer_handle.annotate(py, error, "stream", &subject)
 }

@@ -17,6 +17,7 @@ use crate::errors;
 use crate::handlers::workers::JobKey;
 use crate::peer::handle::PeerHandle;
 use crate::peer::reply::ResponseMetadata;
+use crate::peer::ticket::Ticket;
 use crate::runtime::Key;
 use crate::runtime::core::Engine;
 use crate::runtime::guarded::Guarded;
@@ -42,6 +43,8 @@ pub(crate) struct State {
     pub(crate) reader: Option<u64>,
     /// The tasks that wait for acknowledgements, each as the count that it waits for and its token.
     pub(crate) acknowledgements: BTreeSet<(u64, u64)>,
+    /// The places of the tasks that have waited to open the stream.
+    pub(crate) openers: Vec<Py<Ticket>>,
     pub(crate) outbound: Option<Box<Outbound>>,
 }
 
@@ -101,17 +104,21 @@ pub(crate) enum StreamError {
 
 impl StreamError {
     /// Creates the exception for this error. It runs Python code, so the stream's state must not be
-    /// locked.
+    /// locked. Once a stream `is_opened`, its handler may have begun, so a retry is not safe.
     #[cold]
-    fn raised(&self, py: Python<'_>) -> PyErr {
+    fn raised(&self, py: Python<'_>, is_opened: bool) -> PyErr {
+        let closed = |what: &str| {
+            let retry = is_opened.then_some(Retry::Unknown);
+            errors::error(py, "Closed", &format!("this side closed the {what}"), retry)
+        };
         match self {
             StreamError::NotOpen => errors::configuration(
                 py,
                 "use the stream inside its `async with` block, or await it first",
             ),
             StreamError::Ended => PyStopAsyncIteration::new_err(()),
-            StreamError::Finished => errors::closed(py, "stream's sending side"),
-            StreamError::Closed => errors::closed(py, "stream"),
+            StreamError::Finished => closed("stream's sending side"),
+            StreamError::Closed => closed("stream"),
             StreamError::Reset(code, text) => errors::fault(py, *code, Retry::Unknown, text),
             StreamError::Completed => {
                 let text = "the server has ended the call: read its replies";
@@ -144,6 +151,7 @@ impl State {
         match &self.failure {
             _ if self.ended => Some(StreamError::Ended),
             None if self.key.is_none() => Some(StreamError::NotOpen),
+            None if self.left => Some(StreamError::Closed),
             _ => self.report_failure(),
         }
     }
@@ -220,7 +228,7 @@ impl StreamCore {
     /// Creates the exception for `error`, with the stream's subject, peer and gRPC response
     /// metadata. The stream's state must not be locked.
     pub(crate) fn raised(&self, py: Python<'_>, error: &StreamError) -> PyErr {
-        let raised = error.raised(py);
+        let raised = error.raised(py, self.opened_as.get().is_some());
         let response = self
             .state
             .lock()
