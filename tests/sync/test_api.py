@@ -17,6 +17,7 @@ import pytest
 
 import ztransport
 import ztransport.sync as zt
+from tests.support.blocking import connected
 
 HANG_SECONDS = 30
 THREADS = 16
@@ -449,3 +450,17 @@ def test_a_handler_can_tell_a_closed_stream_from_a_reset_one(error, is_closed):
             if error:
                 stream.reset(error)
         assert seen.get(timeout=20) == is_closed
+
+
+def test_a_stream_without_a_block_opens_when_it_is_first_used():
+    with connected() as (node, peer):
+        node.handle_stream("echo", lambda stream: stream.send(stream.payload or next(stream)))
+        reading, sending = peer.open_stream("echo", b"read"), peer.open_stream("echo")
+        sending.send(b"sent")
+        assert [list(reading), list(sending)] == [[b"read"], [b"sent"]]
+        reading.close()
+        sending.close()
+        unused = peer.open_stream("echo")
+        unused.close()
+        with pytest.raises(zt.Closed):
+            unused.send(b"")

@@ -133,6 +133,8 @@ class Stream(Block[awaited.Stream]):
     Iterating yields the peer's messages as `bytes` until the peer finishes. Requesting the next
     message acknowledges the previous ones, so only one thread may read. Exiting the block through
     an exception, with unread messages, or before either side has finished resets the stream.
+
+    Without a block, the stream opens when it is first used, and stays open until `close`.
     """
 
     __slots__ = ()
@@ -141,6 +143,13 @@ class Stream(Block[awaited.Stream]):
         """Open the stream at the peer, waiting for a connection if there is none."""
         self._loop.run(self._inner.__aenter__)
         return self
+
+    @property
+    def _opened(self) -> awaited.Stream:
+        """The stream in the background loop, opened now unless that has been done."""
+        if not self._inner._is_opened:
+            self._loop.do(self._inner._enter, may_yield=False)
+        return self._inner
 
     def _leave(self, error: BaseException | None) -> None:
         self._loop.do(self._inner.__aexit__, None if error is None else type(error), error, None)
@@ -165,7 +174,7 @@ class Stream(Block[awaited.Stream]):
     def _reading(
         self, take: Callable[[], Item | None], items: AsyncIterator[Item]
     ) -> Reading[Item]:
-        inner = self._inner
+        inner = self._opened
         return Reading(inner.peer._engine, take, inner._readable, Iterating(self._loop, items))
 
     @property
@@ -262,7 +271,10 @@ class Stream(Block[awaited.Stream]):
 
     @property
     def is_closed_by_peer(self) -> bool:
-        """Whether the peer has finished its side or closed the stream, as opposed to being lost."""
+        """Whether the peer has finished its side or closed the stream, and was not lost or failed.
+
+        It is false if the peer has left the stream through an exception or a cancellation.
+        """
         return self._inner.is_closed_by_peer
 
     def reset(self, error: Exception) -> None:
@@ -288,7 +300,7 @@ class Stream(Block[awaited.Stream]):
         A message is taken only when ``sink`` accepts it, so a slow sink costs no extra memory. The
         messages are held, as with ``batches(hold=True)``. ``sink`` is not finished.
         """
-        self._loop.run(self._inner.forward, sink._inner)
+        self._loop.run(self._opened.forward, sink._opened)
 
     def send(self, payload: Payload, *, timeout: float | None = None) -> None:
         """Send a message, waiting for credit if necessary.
@@ -297,14 +309,14 @@ class Stream(Block[awaited.Stream]):
         """
         if timeout is not None:
             check_seconds("timeout", timeout)
-        inner = self._inner
+        inner = self._opened
         if inner.peer._engine.call(inner._send, payload) is not True:
             with own_timeout(timeout) as left:
                 self._loop.do(inner.send, payload, timeout=left)
 
     def send_many(self, payloads: Iterable[Payload]) -> None:
         """Send messages in order, waiting for credit as needed."""
-        self._loop.do(self._inner.send_many, list(payloads))
+        self._loop.do(self._opened.send_many, list(payloads))
 
     def send_parts(self, parts: Iterable[Payload]) -> None:
         """Send contiguous buffers of any size as one unit, for the peer's `receive_parts`.
@@ -314,7 +326,7 @@ class Stream(Block[awaited.Stream]):
         # Consume a generator in the calling thread, because it may block and must not stall the
         # background loop.
         listed = list(parts) if isinstance(parts, Iterator) else parts
-        self._loop.run(self._inner.send_parts, listed)
+        self._loop.run(self._opened.send_parts, listed)
 
     @overload
     def receive_parts(self, *, bytes_max: int = ...) -> list[bytearray] | None: ...
@@ -330,23 +342,23 @@ class Stream(Block[awaited.Stream]):
         ``allocate(size)`` returns the writable buffer for each part. It runs in the background
         thread, and must not block. Raises `LimitExceeded` if the parts exceed ``bytes_max``.
         """
-        receive = functools.partial(self._inner.receive_parts, allocate=allocate)
+        receive = functools.partial(self._opened.receive_parts, allocate=allocate)
         return self._loop.run(receive, bytes_max=bytes_max)
 
     def send_nowait(self, payload: Payload) -> None:
         """Send a message without waiting. Without credit, it raises `WouldBlock` instead."""
-        self._loop.do(self._inner.send_nowait, payload)
+        self._loop.do(self._opened.send_nowait, payload)
 
     def send_many_nowait(self, payloads: list[Payload]) -> int:
         """Send messages in order while there is credit, and return how many were sent.
 
         If some are left, `wait_room` waits for more credit.
         """
-        return self._loop.call(self._inner.send_many_nowait, payloads)
+        return self._loop.call(self._opened.send_many_nowait, payloads)
 
     def wait_room(self) -> None:
         """Wait until there is credit again after a send that would have blocked."""
-        self._loop.run(self._inner.wait_room)
+        self._loop.run(self._opened.wait_room)
 
     def acknowledge(self, count: int) -> None:
         """Acknowledge ``count`` messages, counted from the first of the stream.
@@ -355,22 +367,22 @@ class Stream(Block[awaited.Stream]):
         ended. Repeating a count has no effect; one beyond the messages received raises
         `ConfigurationError`.
         """
-        self._loop.do(self._inner.acknowledge, count)
+        self._loop.do(self._opened.acknowledge, count)
 
     def acknowledged(self, count: int) -> None:
         """Wait until the peer has acknowledged the first ``count`` messages."""
-        self._loop.run(self._inner.acknowledged, count)
+        self._loop.run(self._opened.acknowledged, count)
 
     def acknowledgements(self) -> Iterator[int]:
         """Iterate over the peer's acknowledged count each time it increases.
 
         It ends when both sides have finished and every message is acknowledged.
         """
-        return Iterating(self._loop, self._inner.acknowledgements())
+        return Iterating(self._loop, self._opened.acknowledgements())
 
     def finish(self) -> None:
         """End this side's direction. The peer can keep sending."""
-        self._loop.do(self._inner.finish)
+        self._loop.do(self._opened.finish)
 
     def close(self) -> None:
         """Close the stream as the end of its block does, also during exception handling.
@@ -551,9 +563,11 @@ class Peer(Block[awaited.Peer]):
     ) -> Stream:
         """Return a stream to be used as ``with peer.open_stream(…) as stream``.
 
-        Entering the block raises `DeadlineExceeded` if the stream is not open after ``timeout``
-        seconds. An open stream has no timeout, except at a gRPC server: there ``timeout`` is the
-        deadline of the whole call, and a ``payload`` that is given is its first message.
+        Without a block it opens when it is first used; call `Stream.close` later.
+
+        Opening raises `DeadlineExceeded` after ``timeout`` seconds. An open stream has no timeout,
+        except at a gRPC server: there ``timeout`` is the deadline of the whole call, and a
+        ``payload`` that is given is its first message.
         """
         inner = self._inner.open_stream(subject, payload, metadata=metadata, timeout=timeout)
         return Stream(inner, self._loop)
