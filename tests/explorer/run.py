@@ -15,6 +15,7 @@ from unittest import mock
 import ztransport as zt
 from tests.explorer.backends import BACKENDS
 from tests.explorer.ledger import Ledger, Tolerance
+from tests.support.addresses import own_loopback
 
 LONG_SECONDS = 600
 """The length of every timeout that a run must not reach. Waiting for one is reported as a hang."""
@@ -46,11 +47,6 @@ TINY_LIMITS = {
     "grpc_calls_max": 2,
     "grpc_stream_window_bytes": 16 << 10,
 }
-
-
-def host():
-    """Return a loopback address of this process alone, so that no other takes a port it frees."""
-    return socket.inet_ntoa((0x7F80_0000 | os.getpid()).to_bytes(4))
 
 
 class Task:
@@ -269,7 +265,7 @@ class Run:
     async def service(self, name, opener, *, listens=True, **more):
         """Hold ``opener(address, **settings)`` open. It can also be killed, and aged."""
         opener = functools.partial(opener, **self.settings(name) | more)
-        block = await self.hold(name, opener, f"{host()}:0" if listens else None)
+        block = await self.hold(name, opener, f"{own_loopback()}:0" if listens else None)
         self.offer(f"kill-{name}", block.close)
         # Stopping the loop makes all connections of this node reach their maximum age at once.
         stop_loop = functools.partial(self.backend.in_loop, lambda: time.sleep(AGE_SECONDS))
@@ -338,7 +334,7 @@ class Run:
     def _is_all_released(self):
         used = []
         for block in self._blocks:
-            with suppress(zt.Closed):
+            with suppress(zt.Error):  # The node or the peer has just ended.
                 peers = block.node.peers if hasattr(block.node, "listen") else ()
                 used += [each for peer in peers if _is_in_use(each := peer.statistics())]
         return not used or any(block.waits for block in self._blocks)

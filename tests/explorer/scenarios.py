@@ -22,8 +22,9 @@ from tests.explorer.calls import (
     serve,
 )
 from tests.explorer.ledger import Tolerance
-from tests.explorer.run import LONG_SECONDS, host
+from tests.explorer.run import LONG_SECONDS
 from tests.support import tls
+from tests.support.addresses import own_loopback
 from ztransport import certs
 from ztransport.broker import OFFSET, open_broker
 from ztransport.gateway import open_gateway
@@ -284,7 +285,9 @@ async def groups(run):
 
 @functools.cache
 def mutual_tls():
-    return tls.config(certs.create_authority("explorer").issue([host()]), client_auth="required")
+    return tls.config(
+        certs.create_authority("explorer").issue([own_loopback()]), client_auth="required"
+    )
 
 
 @scenario()

@@ -77,8 +77,10 @@ class Worker:
         child = psutil.Process(self._process.pid)
         cpu_max = sum(child.cpu_times()[:2]) + CPU_SECONDS_MAX
         idle, waits = 0.0, ["the run hangs"]
-        while idle < self._patience and sum(child.cpu_times()[:2]) < cpu_max:
+        while idle < self._patience:
             if not self._pipe.poll(TICK_SECONDS):
+                if sum(child.cpu_times()[:2]) > cpu_max:
+                    break
                 idle += 0 if _wants_cpu(child.pid) else TICK_SECONDS
                 continue
             kind, value = self._pipe.recv()

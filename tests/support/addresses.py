@@ -1,5 +1,6 @@
 """Loopback addresses for servers that tests start."""
 
+import os
 import socket
 
 
@@ -13,3 +14,8 @@ def free_port() -> int:
     """Return a loopback TCP port that is free now, for a server that cannot choose its own."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
         return listener.getsockname()[1]
+
+
+def own_loopback() -> str:
+    """Return a loopback address of this process alone, so that no other takes a port it frees."""
+    return socket.inet_ntoa((0x7F80_0000 | os.getpid()).to_bytes(4))
