@@ -6,6 +6,7 @@ import argparse
 import itertools
 import math
 import re
+import signal
 import sys
 import time
 from collections.abc import Iterator
@@ -85,5 +86,6 @@ def replay(worker: Worker, schedule: Schedule) -> bool:
 
 if __name__ == "__main__":
     chosen = parse()
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # A hung worker must not stay behind.
     with closing(Worker(SCENARIOS, chosen.patience, traces=bool(chosen.replay))) as started:
         sys.exit(replay(started, chosen.replay) if chosen.replay else search(started, chosen))
