@@ -46,6 +46,6 @@ class Schedule:
         seconds = [name for name in names if name != "kill-all"]
         for number, name in product(range(steps), shuffled):
             timed = [(name, step := orders[name][number])]
-            if chooser.random() < SECOND_CHANCE:
+            if seconds and chooser.random() < SECOND_CHANCE:
                 timed.append((chooser.choice(seconds), step + chooser.randint(1, SECOND_STEPS_MAX)))
             yield replace(self, seed=chooser.randrange(1_000_000), disturbances=tuple(timed))
