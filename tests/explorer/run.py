@@ -30,6 +30,7 @@ LIMITS = {
     "redial_base_ms": 1,
     "redial_cap_ms": 5,
 }
+TINY_TASKS = 4
 TINY_LIMITS = {
     "message_bytes_max": 64 << 10,
     "connection_bytes_max": 4 << 20,
@@ -167,6 +168,8 @@ class Run:
         def opened(node, engine, **_):
             if not self.nodes:
                 engine.expire_slices(self._schedule.seed, self.random.choice(SLICE_CHECKS))
+                if self.is_tiny:
+                    engine._limit_tasks(TINY_TASKS)
             self.nodes.add(node)
 
         def closing(node):

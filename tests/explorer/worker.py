@@ -10,6 +10,7 @@ import gc
 import logging
 import multiprocessing
 import os
+import re
 import sys
 import threading
 import time
@@ -25,6 +26,9 @@ import ztransport as zt
 from tests.explorer.backends import BACKENDS
 from tests.explorer.run import Run
 from tests.explorer.schedule import Schedule
+
+LOSS = re.compile(r"forwarded one-way messages were lost|\(forward |more like this")
+"""The errors that are rightly logged: a forwarded message is lost. Repetitions add nothing."""
 
 TICK_SECONDS = 0.05
 CPU_SECONDS_MAX = 30
@@ -121,8 +125,8 @@ def _report_errors(report) -> None:
 
     class Handler(logging.Handler):
         def emit(self, record):
-            report("trace", f"     log: {self.format(record)}")
-            if record.levelno >= logging.ERROR:
+            report("trace", f"     log: {(text := self.format(record))}")
+            if record.levelno >= logging.ERROR and not LOSS.search(text):
                 report("fault", f"an error is logged: {record.getMessage().splitlines()[0]}")
 
     def escaped(details):

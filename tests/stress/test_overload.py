@@ -66,6 +66,12 @@ class Receiver:
         async for message in messages:
             await self.store(message)
 
+    async def read(self, node):
+        async for _ in node.subscribe("event"):
+            self.handled.append(None)
+            if self.is_slow and len(self.handled) % AT_ONCE == 0:
+                await asyncio.sleep(AT_ONCE / CAPACITY)
+
     def report(self, node):
         node.handle("ping", lambda _: b"pong")
         self.pipe.send(node.address)
@@ -77,7 +83,6 @@ class Receiver:
 
     async def serve(self, kind, next_hop):
         async with zt.open_node("127.0.0.1:0", node_id=kind, **NODE) as node:
-            readers = []
             if kind == "def":
                 node.handle("event", lambda _: self.block(1 / CAPACITY))
             elif kind == "async_def":
@@ -87,11 +92,8 @@ class Receiver:
             elif kind == "forward":
                 onward = await node.connect(next_hop)
                 node.handle("event", lambda message: message.forward(onward))
-            else:
-                events = node.subscribe("event")
-                readers = [self.store_all(events) for _ in range(AT_ONCE)]
             self.report(node)
-            await asyncio.gather(asyncio.Event().wait(), *readers)
+            await (self.read(node) if kind == "subscription" else asyncio.Event().wait())
 
 
 def receive(pipe, kind, next_hop=None):
@@ -150,7 +152,7 @@ class Load:
                 for _ in range(4 * OVERLOAD_SECONDS):
                     self.memory.append(self.process.memory_info().rss)
                     await asyncio.sleep(0.25)
-                self.is_over = True
+                self.is_over, self.cpu_seconds = True, sum(self.process.cpu_times()[:2])
                 self.handled_in_time = await asyncio.to_thread(self.handled)
             end = time.monotonic() + CATCH_UP_SECONDS
             while self.handled() < self.sent and time.monotonic() < end:  # noqa: ASYNC110
@@ -182,6 +184,7 @@ def test_an_overloaded_receiver_slows_its_senders_and_loses_nothing(kind, checks
     row = {
         "Receiver": kind,
         "Handled in 20 s": f"{load.handled_in_time:,}",
+        "CPU, s": f"{load.cpu_seconds:.1f}",
         "Sent": f"{load.sent:,}",
         "Lost": lost,
         "Disconnected": load.disconnected,
