@@ -139,19 +139,33 @@ def run_terminal(block: Block, folder: Path, running: dict[str, Program]) -> Non
         running[block.name].read(shown, to_end=not stays_running)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
-def test_the_programs_of_a_page_print_the_output_it_shows(page: Path, tmp_path: Path) -> None:
+def run_page(page: Path, folder: Path, *replacements: Path) -> None:
+    """Run a page's programs. ``replacements`` stand in for its files of the same names."""
     # All of 127.0.0.0/8 is loopback. Each test process and page gets its own address in it, so the
     # pages' fixed port numbers are free.
     number, one = os.getpid(), PAGES.index(page) + 1
     address = f"127.{number // 250 % 250 + 1}.{number % 250 + 1}.{one}"
+    replaced = {one.name: one.read_text().replace("127.0.0.1", address) for one in replacements}
     with terminals() as running:
         for block in blocks(page, address):
             if block.kind == "console":
-                run_terminal(block, tmp_path, running)
+                run_terminal(block, folder, running)
             elif block.name:
-                (tmp_path / block.name).write_text(block.text, encoding="utf-8")
+                text = replaced.get(block.name, block.text)
+                (folder / block.name).write_text(text, encoding="utf-8")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
+def test_the_programs_of_a_page_print_the_output_it_shows(page: Path, tmp_path: Path) -> None:
+    run_page(page, tmp_path)
+
+
+@pytest.mark.slow
+def test_the_work_queue_example_is_short_and_behaves_as_its_chapter_shows(tmp_path: Path) -> None:
+    example = ROOT / "examples/work_queue.py"
+    assert len(example.read_text().splitlines()) < 150
+    run_page(ROOT / "docs/guide/broker.md", tmp_path, example)
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
