@@ -145,7 +145,7 @@ audit: lint-tools $(AUDIT_TOOLS)/.installed ## check the dependencies' licences 
 
 # A run starts over a hundred servers. Without bytecode, as under PYTHONDONTWRITEBYTECODE, each
 # would compile the sources again.
-bench: $(BUILD_STAMP) ## measure what encryption costs, in the process and at a proxy (5 minutes)
+bench: $(BUILD_STAMP) ## measure what encryption costs, in the process and at a proxy (4 minutes)
 	@$(BIN)/python -m compileall -q python bench/ztransport_bench
 	@$(BIN)/python scripts/proxies.py
 	$(BIN)/ztransport bench run $(BENCH_ARGS)

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.bench_runs import SWEPT, WORKLOADS, manifest, swept, window, write_run
+from ztransport_bench.analysis.intervals import Estimate
 from ztransport_bench.analysis.record import Run, open_run
 from ztransport_bench.host.processes import BenchError
 from ztransport_bench.report import compare
@@ -88,7 +89,12 @@ def test_a_slower_handler_is_a_regression(computes, speed):
 def test_a_loss_that_only_the_correction_for_drift_shows_asks_to_measure_again():
     found = compare.of(run_of(), run_of(1.4, 1.4, seed=1))
     assert (found.regressions, found.faults) == ([], [])
-    assert found.verdict.endswith("only after the correction for drift: measure again.")
+    assert found.verdict.endswith("can explain that: measure again.")
+
+
+def test_a_barely_significant_loss_counts_alone_but_not_as_one_of_many_figures():
+    change = compare.Change("", "tls", "throughput", 100, 85, Estimate(0.85, 0.74, 0.98, 12, 12))
+    assert [change.is_confirmed(0.1, among) for among in (1, 36)] == [True, False]
 
 
 @pytest.mark.parametrize(

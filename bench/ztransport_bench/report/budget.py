@@ -165,9 +165,10 @@ def _choice(sweep: Sweep, able: list[str], rate: float, p99_s: float | None) -> 
     answers = [one for one in able if not (has_both and one == st.MTLS)]
     cheapest = [one for one in answers if not any(_costs_more(sweep, one, own) for own in answers)]
     first, *equals = cheapest or answers
-    names = " or ".join(map(words.way, (first, *equals)))
+    ways = [words.way(one) for one in (first, *equals)]
+    names = " or ".join(ways)
     if equals and not _has_verdicts(sweep):
-        yield f"Too few repetitions to choose between {names}."
+        yield f"Too few repetitions to choose between {' and '.join(ways)}."
         return
     if equals:
         yield f"Use {names}: this run shows no difference in their server CPU time."

@@ -85,7 +85,8 @@ def overview(summary: Summary) -> Figure | None:
 def _draw_workload(panel: Axes, top: float, scene: Scene, changes: Sequence[Comparison]) -> None:
     """Draw a workload's title at `top`, and below it a bar for each change from the baseline."""
     edges, base = panel.get_yaxis_transform(), scene.of(scene.baseline)
-    rate = f"{words.way(scene.baseline)}: {words.supported(base and base.throughput)} a second"
+    figure = words.supported(base.throughput if base else None)
+    rate = f"{words.way(scene.baseline)}: {figure} a second"
     rate += ", limited by the load generator" * is_generator_bound(scene, scene.baseline)
     text: dict[str, Any] = {"va": "center", "fontsize": 9, "in_layout": False}
     title = words.shortened(scene.title, HEADING_CHARACTERS_MAX)

@@ -12,7 +12,7 @@ import html
 import math
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
-from statistics import fmean, geometric_mean
+from statistics import NormalDist, fmean, geometric_mean
 
 from ztransport_bench.analysis import coverage, intervals, metrics
 from ztransport_bench.analysis import statistics as st
@@ -63,9 +63,16 @@ class Change:
             self.ratio.excludes_one and self._loss(self.ratio.median) > threshold + self.allowance
         )
 
-    def is_measured_worse(self, threshold: float) -> bool:
-        """Whether the figures as measured, without the correction for drift, show a loss too."""
-        return self._loss(self.b / self.a) > MEASURED_SHARE_MIN * threshold
+    def is_confirmed(self, threshold: float, among: int) -> bool:
+        """Whether a loss also shows without the correction for drift, and is more than chance.
+
+        One in 20 intervals misses, so this one is widened for being one `among` many (Bonferroni).
+        """
+        quantile, ratio = NormalDist().inv_cdf, self.ratio
+        widening = quantile(0.025 / among) / quantile(0.025)
+        reach = math.log(ratio.high / ratio.low) / 2
+        is_clear = abs(math.log(ratio.median)) > widening * reach
+        return is_clear and self._loss(self.b / self.a) > MEASURED_SHARE_MIN * threshold
 
     def _loss(self, ratio: float) -> float:
         return 1 - ratio if self.metric == st.THROUGHPUT else ratio - 1
@@ -84,7 +91,7 @@ class RunComparison:
     """Variants of A that are missing or broken in B. Any of them fails the comparison."""
     method: str
     doubts: list[Change] = field(default_factory=list)
-    """The changes that are worse only after the correction for drift. They fail nothing."""
+    """The losses that the correction for drift, or chance, may explain. They fail nothing."""
 
     @property
     def headings(self) -> list[str]:
@@ -113,8 +120,8 @@ class RunComparison:
         parts = [f"{found}, but B fails: {'; '.join(self.faults)}." if self.faults else f"{found}."]
         if self.doubts:
             parts.append(
-                f"{len(self.doubts)} of the figures got worse only after the correction for drift: "
-                "measure again."
+                f"{len(self.doubts)} of the figures may be worse, but the correction for drift or "
+                "chance can explain that: measure again."
             )
         if any(one.allowance for one in self.changes):
             parts.append(
@@ -220,10 +227,11 @@ def of(a: Run, b: Run, threshold: str | float = 10, metrics: Sequence[str] = ())
             f"{a.path} and {b.path} have no {missing[0] if changes else 'workload and variant'} in "
             "common: measure both with the same workload, variants and --rate"
         )
-    worse = [one for one in changes if one.metric in gated and one.is_worse_than(share)]
+    judged = [one for one in changes if one.metric in gated]
+    worse = [one for one in judged if one.is_worse_than(share)]
     method = obstacle or _drift(pairs)
     names, faults = (_name(a), _name(b)), list(dict.fromkeys(faults))
-    regressions = [one for one in worse if one.is_measured_worse(share)]
+    regressions = [one for one in worse if one.is_confirmed(share, len(judged))]
     doubts = [one for one in worse if one not in regressions]
     return RunComparison(summaries, names, changes, regressions, share, faults, method, doubts)
 

@@ -99,7 +99,7 @@ def _change(scene: Scene, variant: str) -> str:
     if found := scene.between(variant, st.PLAIN, st.THROUGHPUT):
         return words.brief_change(found)
     costs = scene.of(variant)
-    return words.supported(costs and costs.throughput)
+    return words.supported(costs.throughput if costs else None)
 
 
 def _added(scene: Scene, variant: str, units: int) -> str:
