@@ -165,9 +165,9 @@ class Partition:
         subscriber that is furthest behind.
         """
         count, size = self._fitting(batch)
-        while count < len(batch) and self.begin < self._needed and self._may_fit(batch[count]):
-            self._release_place(self._places[0], "the queue is full")
-            count, size = self._fitting(batch)
+        while count < len(batch) and self._make_room(batch[count], count, size):
+            size += len(batch[count])
+            count += 1
         self._messages += batch[:count]
         self._bytes += size
         if count:
@@ -185,8 +185,17 @@ class Partition:
             size -= len(batch[count])
         return count, size
 
-    def _may_fit(self, message: bytes) -> bool:
-        return len(message) <= self._bytes_max
+    def _make_room(self, message: bytes, count: int, size: int) -> bool:
+        """Give up places until ``message`` fits behind ``count`` new ones of ``size`` bytes.
+
+        Returns whether it fits. One that is larger than the whole queue costs nobody a place.
+        """
+        size += len(message)
+        while len(self) + count >= self._messages_max or self._bytes + size > self._bytes_max:
+            if self.begin == self._needed or len(message) > self._bytes_max:
+                return False
+            self._release_place(self._places[0], "the queue is full")
+        return True
 
     def read(self, offset: int, count_max: int) -> list[bytes]:
         """Return at most ``count_max`` messages from ``offset`` on, which stay queued."""

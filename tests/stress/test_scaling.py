@@ -2,14 +2,19 @@
 
 import asyncio
 import gc
+import random
 import statistics
+import tempfile
 import time
+from contextlib import ExitStack, suppress
 from functools import partial
+from pathlib import Path
 
 import pytest
 import trio
 
 import ztransport as zt
+from ztransport.topics import Partition, Topics
 
 pytestmark = pytest.mark.stress
 
@@ -72,7 +77,56 @@ async def arriving_peers(server, peer, count):
     await concurrently([wait, connect])
 
 
-LOADS = {arriving_peers: 400, waiting_senders: 1_000, busy_streams: 1_000, prefix_handlers: 2_000}
+async def group_peers(server, _, count):
+    """Open a group of ``count`` peers, and make calls that work or that fail at every peer."""
+    server.handle("work", lambda _: b"")
+    server.handle_stream("work", lambda stream: anext(stream, None))
+    with tempfile.TemporaryDirectory() as folder:
+        await server.listen(f"unix:{folder}/socket")
+        for number in range(count):
+            Path(folder, str(number)).symlink_to("socket")  # noqa: ASYNC240
+        async with zt.open_group(server, [f"unix:{folder}/{n}" for n in range(count)]) as group:
+            await group.request_all("work", b"", timeout=None)
+            for key in (None, b"key"):
+                with pytest.raises(zt.NoHandler):
+                    await group.request("typo", b"", key=key, timeout=None)
+                await group.send("work", b"", key=key)
+                (await group.open_stream("work", key=key)).close()
+
+
+async def many_topics(_server, _peer, count):
+    """Fill a broker with ``count`` topics; evict the half without messages, and refuse as many."""
+    topics = Topics(topics_max=count)
+    for number in range(count // 2):
+        with topics.using(b"old-%d" % number, {}) as partition, partition.subscribe("absent"):
+            pass
+    for number in range(2 * count):
+        with suppress(zt.LimitExceeded), topics.using(b"%d" % number, {}) as partition:
+            partition.append([b"m"])
+
+
+async def stalled_subscribers(_server, _peer, count):
+    """Cut off ``count`` subscribers that stalled at different messages, and take their places."""
+    partition, blocks = Partition(count, count, count + 1), [ExitStack() for _ in range(count)]
+    with partition.subscribe("healthy") as healthy:
+        places = [one.enter_context(partition.subscribe(str(id(one)))) for one in blocks]
+        partition.append(count * [b"m"])
+        for offset, place in [(count, healthy), *enumerate(places)]:
+            partition.acknowledge(place, offset)
+        for block in random.Random(0).sample(blocks, count):
+            block.close()
+        assert partition.append(count * [b"m"]) == count
+
+
+LOADS = {
+    arriving_peers: 400,
+    waiting_senders: 1_000,
+    busy_streams: 1_000,
+    prefix_handlers: 2_000,
+    group_peers: 100,
+    many_topics: 2_000,
+    stalled_subscribers: 1_000,
+}
 LOOPS = {"asyncio": lambda main: asyncio.run(main()), "trio": trio.run}
 
 
