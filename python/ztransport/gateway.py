@@ -100,6 +100,7 @@ class Gateway:
         self._relays_max = relays_max
         self._relays: set[trio.CancelScope] = set()
         self._is_stopping = False
+        brokers._report_with(node)  # noqa: SLF001
         node.handle_prefix("", brokers.forward)
         node.handle_stream("publish", self._relay)
         node.handle_stream("subscribe", self._relay)
@@ -278,9 +279,18 @@ class Brokers:
         self.away: dict[int, zt.Error] = {}
         """The last error of each unreachable broker, by its number."""
 
+    def _report_with(self, node: zt.Node) -> None:
+        """Include the node that dials the brokers in the metrics of ``node``, which has its id."""
+        node._companion = f"{node.node_id}-brokers", self._node  # noqa: SLF001
+
     def forward(self, message: zt.Message) -> None:
-        """Forward a request to the broker of its partition. Raises like `of`."""
-        message.forward(self.of(message.metadata))
+        """Forward a message to the broker of its partition. Raises like `of`."""
+        try:
+            broker = self.of(message.metadata)
+        except zt.Error:
+            message._note_refused()  # noqa: SLF001 (a one-way message counts as undelivered)
+            raise
+        message.forward(broker)
 
     def onward(self, stream: zt.Stream) -> AbstractAsyncContextManager[zt.Stream]:
         """Reopen a client's stream at the broker of its partition, as a context manager.

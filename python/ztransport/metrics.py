@@ -109,6 +109,8 @@ class Collector(PrometheusCollector):
 
     def __init__(self, *nodes: Node | BlockingNode) -> None:
         self._readers = [_Reader(node) for node in nodes]
+        for label, node in filter(None, (getattr(node, "_companion", None) for node in nodes)):
+            self._readers.append(_Reader(node, label))
 
     def collect(self) -> Iterable[Metric]:
         """Read the statistics."""
@@ -118,7 +120,7 @@ class Collector(PrometheusCollector):
             reader.refresh()
         for reader in self._readers:
             for name, labels, value in reader.samples(deadline):
-                _add(families[name], [reader.node_id, *labels], value)
+                _add(families[name], [reader.label, *labels], value)
         return families.values()
 
 
@@ -204,7 +206,7 @@ def _group_samples(node: Node) -> Iterator[Sample]:
 class _Reader:
     """The latest samples of a node, which only its loop can read."""
 
-    def __init__(self, node: Node | BlockingNode) -> None:
+    def __init__(self, node: Node | BlockingNode, label: str | None = None) -> None:
         self._soon: Callable[[Callable[[], None]], object]
         if isinstance(node, BlockingNode):
             self._node, self._soon = node._inner, node._loop.soon
@@ -214,7 +216,7 @@ class _Reader:
             check_type("node", node, Node)
             _check_in_loop()
             self._node, self._soon = node, node.engine.call_soon
-        self.node_id = node.node_id
+        self.label = label or node.node_id
         self._latest: tuple[float, list[Sample]] | None = time.monotonic(), []
         self._is_fresh = threading.Event()
         self._is_fresh.set()

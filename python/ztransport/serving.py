@@ -55,7 +55,8 @@ async def tasks() -> AsyncIterator[trio.Nursery]:
                 own = error
                 raise
     except BaseExceptionGroup as group:
-        first = _first(group)
+        # An error outranks a cancellation beside it, which Trio will raise again.
+        first = _first(group.split(trio.Cancelled)[1] or group)
         if not isinstance(first, Exception):
             raise
         if own is None:

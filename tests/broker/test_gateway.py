@@ -9,12 +9,15 @@ from contextlib import AsyncExitStack, asynccontextmanager
 
 import pytest
 import trio
+import trio.testing
+from prometheus_client import CollectorRegistry
 
 import ztransport as zt
 from tests.support import roles
 from ztransport import serving
 from ztransport.broker import open_broker
 from ztransport.gateway import open_gateway
+from ztransport.metrics import Collector
 from ztransport.topics import Topics
 
 FIVE = [b"%d" % number for number in range(5)]
@@ -358,6 +361,35 @@ async def test_a_stopping_gateway_finishes_requests_and_ends_streams() -> None:
             resume.set()
 
 
+async def test_a_gateways_metrics_count_its_connections_to_brokers_and_what_it_cannot_forward(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    async with (
+        roles.broker() as broker,
+        roles.gateway(broker.node.address, "unix:/nowhere", partitions=2) as gateway,
+        roles.client(gateway.node.address) as peer,
+    ):
+        (registry := CollectorRegistry()).register(Collector(gateway.node))
+        await peer.send_many("note", FIVE, metadata={"partition": b"1"})
+        await roles.until(lambda: gateway.node.statistics().undelivered == 5)
+        value = registry.get_sample_value
+        assert value("ztransport_plaintext_connections", {"node": "gateway-brokers"}) == 1
+        lost = {"node": "gateway", "reason": "undelivered"}
+        assert value("ztransport_messages_lost_total", lost) == 5
+    assert "'note'" in caplog.text
+
+
+async def test_a_gateway_redials_a_broker_no_sooner_than_its_limits_allow(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("ztransport.gateway.REDIAL_SECONDS", 0)
+    limits = zt.Limits(redial_base_ms=3_600_000, redial_cap_ms=3_600_000)
+    async with roles.gateway("unix:/nowhere", limits=limits) as gateway:
+        first = gateway.brokers.away[0]
+        await trio.sleep(0.1)
+        assert gateway.brokers.away[0] is first
+
+
 async def test_a_stream_that_arrives_as_the_gateway_stops_is_refused() -> None:
     async with (
         roles.broker() as broker,
@@ -417,6 +449,22 @@ def test_a_background_tasks_error_is_raised_unwrapped_with_the_exception_group_a
     with pytest.raises(RuntimeError, match="no such order") as caught:
         trio.run(main)
     assert isinstance(caught.value.__cause__, ExceptionGroup)
+
+
+async def test_a_background_tasks_error_is_raised_unwrapped_beside_a_cancellation() -> None:
+    async def fail_when_cancelled() -> None:
+        try:
+            await trio.sleep_forever()
+        finally:
+            with trio.CancelScope(shield=True):
+                await trio.testing.wait_all_tasks_blocked()
+            raise zt.ConnectionLost
+
+    with trio.CancelScope() as scope, pytest.raises(zt.ConnectionLost):  # noqa: PT012
+        async with serving.tasks() as tasks:
+            tasks.start_soon(fail_when_cancelled)
+            scope.cancel()
+            await trio.sleep_forever()
 
 
 def test_an_exception_group_raised_in_a_servers_with_block_propagates_unchanged() -> None:

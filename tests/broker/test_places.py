@@ -33,7 +33,8 @@ async def consume_all(address, node_id):
 async def lose_a_subscriber(broker, address, ending="lost"):
     """Subscribe a client "slow" and end its subscription; then let "fast" consume five messages.
 
-    ``ending`` is "lost" for a disconnect, or "finished" or "closed" for a deliberate end.
+    ``ending`` is "lost" for a disconnect, "finished", "closed" or "left" for a deliberate end, and
+    "raised" or "cancelled" for an end of the block that the subscriber has not chosen.
     """
     partition = broker.topics.partition(b"jobs", {})
     async with roles.client(address, "slow") as peer:
@@ -42,6 +43,14 @@ async def lose_a_subscriber(broker, address, ending="lost"):
             stream.finish()
         elif ending == "closed":
             await stream.aclose()
+        elif ending != "lost":
+            with suppress(KeyError), trio.CancelScope() as scope:
+                async with stream:
+                    if ending == "raised":
+                        raise KeyError
+                    if ending == "cancelled":
+                        scope.cancel()
+                        await trio.sleep_forever()
         await roles.until(lambda: ending == "lost" or not partition.subscribers_count)
     await roles.until(lambda: not partition.subscribers_count)
     partition.append(FIVE)
@@ -51,15 +60,15 @@ async def lose_a_subscriber(broker, address, ending="lost"):
 
 
 @pytest.mark.parametrize("is_direct", [True, False])
-@pytest.mark.parametrize("ending", ["lost", "closed", "finished"])
-async def test_a_subscriber_keeps_its_offset_after_a_disconnect_but_not_after_unsubscribing(
+@pytest.mark.parametrize("ending", ["lost", "raised", "cancelled", "closed", "finished", "left"])
+async def test_a_subscriber_keeps_its_offset_after_a_failure_but_not_after_unsubscribing(
     is_direct, ending
 ):
     async with roles.broker() as broker, roles.gateway(broker.node.address) as gateway:
         addresses = [broker.node.address, gateway.node.address]
         partition = await lose_a_subscriber(broker, addresses[not is_direct], ending)
         assert await consume_all(addresses[0], "new") == (5, [])
-        expected = (0, FIVE) if ending == "lost" else (5, [])
+        expected = (0, FIVE) if ending in {"lost", "raised", "cancelled"} else (5, [])
         assert await consume_all(addresses[is_direct], "slow") == expected
         await roles.until(lambda: len(partition) == 0)
 

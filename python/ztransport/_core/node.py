@@ -106,6 +106,8 @@ class Node(Rotating):
     _dials_tls = False
     _accepts_plaintext = True
     _has_peer_metrics = True
+    _companion: tuple[str, Node] | None = None
+    """A second node of the same server, and the label under which this one's metrics include it."""
 
     _limits: Limits
     _drain_timeout: float

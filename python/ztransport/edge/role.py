@@ -104,6 +104,7 @@ class Edge(Front):
     def __init__(self, node: zt.Node, brokers: Brokers, tasks: trio.Nursery) -> None:
         super().__init__(node)
         self.brokers = brokers
+        brokers._report_with(node)
         self.membership: Cluster | None = None
         """The cluster membership of `node`, if the program has opened and assigned one.
 
