@@ -2,6 +2,7 @@
 
 import gc
 import time
+import tracemalloc
 import weakref
 from collections import Counter
 from contextlib import AsyncExitStack, suppress
@@ -80,6 +81,42 @@ async def test_a_request_whose_handler_failed_is_not_retried(error, idempotent):
         with pytest.raises((zt.Rejected, zt.HandlerFailure)):
             await group.request("work", b"", idempotent=idempotent)
         assert len(calls) == 1
+
+
+@pytest.mark.parametrize("kind", ["request", "send", "open_stream"])
+@pytest.mark.parametrize(("size", "metadata"), [(5 << 20, None), (0, {"a": bytes(5_000)})])
+async def test_an_oversized_call_is_not_retried_at_peers_with_the_same_limit(kind, size, metadata):
+    async with replicas(TRIO) as (group, *_):
+        with pytest.raises(zt.LimitExceeded):
+            await getattr(group, kind)("who", bytes(size), metadata=metadata)
+        assert sum(each.retries for each in group.statistics().values()) == 0
+
+
+async def test_a_large_request_finds_the_one_peer_whose_limit_allows_it():
+    async with (
+        open_node(TRIO, node_id="large", limits=zt.Limits(message_bytes_max=8 << 20)) as large,
+        replicas(TRIO) as (_, *small),
+        zt.open_group(small[0], [node.address for node in (named(large), *small)]) as group,
+    ):
+        await until(lambda: len(group.peers) == 4)
+        for _ in range(4):
+            assert await group.request("who", bytearray(5 << 20)) == b"large"
+
+
+async def test_an_oversized_buffer_is_refused_without_being_copied():
+    payload = np.empty(256 << 20, "u1")
+    async with replicas(TRIO) as (group, *_):
+        tracemalloc.start()
+        try:
+            for call in (group.request, group.send, group.open_stream):
+                with pytest.raises(zt.LimitExceeded):
+                    await call("who", payload)
+            for call in (group.request_all, group.send_all):
+                results = await call("who", payload)
+                assert list(map(type, results.values())) == [zt.LimitExceeded] * 3
+            assert tracemalloc.get_traced_memory()[1] < len(payload) / 2
+        finally:
+            tracemalloc.stop()
 
 
 async def test_retries_do_not_multiply_an_overload():
@@ -329,6 +366,34 @@ async def test_no_call_fails_or_misses_a_peer_while_connections_are_replaced():
         while min(node.statistics().accepted for node in nodes) < 2:
             assert set((await group.request_all("who", b"")).values()) == {b"a", b"b", b"c"}
             await responders(group)
+
+
+async def test_a_groups_own_maximum_age_replaces_connections_and_moves_no_key():
+    limits = zt.Limits(connection_age_max_ms=200)
+    async with (
+        replicas(TRIO) as (_, *nodes),
+        open_node(TRIO, None, limits=limits) as client,
+        zt.open_group(client, [node.address for node in nodes]) as group,
+    ):
+        await until(lambda: len(group.peers) == 3)
+        key = await key_of(group, nodes[0])
+        while nodes[0].statistics().accepted < 4:
+            assert await responders(group, key=key) == {"a"}
+        assert sum(each.errors for each in group.statistics().values()) == 0
+
+
+async def test_a_group_redials_no_sooner_than_its_nodes_limits_allow():
+    limits = zt.Limits(redial_base_ms=3_600_000, redial_cap_ms=3_600_000)
+    async with (
+        replicas(TRIO, "ab") as (_, a, b),
+        open_node(TRIO, None, limits=limits) as client,
+        zt.open_group(client, [a.address, b.address]) as group,
+    ):
+        await until(lambda: len(group.peers) == 2)
+        await group.peers[a.address].aclose()
+        results = await group.request_all("who", b"", timeout=None)
+        assert isinstance(results[a.address], zt.ConnectFailed)
+        assert client.statistics().dialled == 2
 
 
 @every_backend

@@ -8,7 +8,7 @@ import trio
 
 import ztransport as zt
 from tests.support.backends import TrioBackend, every_backend, open_node
-from tests.support.replicas import until
+from tests.support.replicas import replicas, responders, until
 
 TRIO = TrioBackend()
 
@@ -144,5 +144,43 @@ def test_a_call_that_waits_for_a_connection_does_not_delay_the_end_of_the_block(
             async with zt.open_group(client, ["unix:/nowhere"]) as group:
                 tasks.start(call)
                 await began.wait()
+
+    backend.run(main)
+
+
+@every_backend
+def test_a_drain_inside_the_block_lets_handlers_use_the_group_and_then_refuses_calls(
+    backend, caplog
+):
+    async def main():
+        async with (
+            replicas(backend, "ab") as (_, a, b),
+            open_node(backend, node_id="front") as front,
+            zt.open_group(front, [a.address, b.address]) as group,
+            backend.tasks() as tasks,
+        ):
+            began = backend.Event()
+
+            async def order(_):
+                began.set()
+                await until(lambda: front._is_draining)
+                await group.peer_for("key").aclose()
+                await until(lambda: len(group.peers) == 2)
+                return b"%d" % len(await responders(group))
+
+            async def call():
+                assert (
+                    await (await a.connect(front.address, pooled=False)).request("o", b"") == b"2"
+                )
+
+            front.handle("o", order)
+            await until(lambda: len(group.peers) == 2)
+            tasks.start(call)
+            await began.wait()
+            assert await front.drain()
+            with pytest.raises(zt.ShuttingDown) as raised:
+                await group.request("who", b"", timeout=None)
+            assert raised.value.retry_safe
+            assert not caplog.records
 
     backend.run(main)

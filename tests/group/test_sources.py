@@ -127,6 +127,23 @@ def test_a_group_follows_the_cluster_members_that_match_its_where_filter(backend
     backend.run(main)
 
 
+@every_backend
+def test_a_new_members_group_opens_with_the_members_that_its_seed_knows(backend, monkeypatch):
+    monkeypatch.setattr("ztransport._group.group.FIRST_DIAL_SECONDS", 3_600)
+
+    async def main():
+        async with (
+            open_node(backend, node_id="seed") as seed,
+            zt.open_cluster(seed, sealing="none"),
+            open_node(backend, node_id="new") as new,
+            zt.open_cluster(new, seeds=[seed.address], sealing="none") as cluster,
+            zt.open_group(new, cluster) as group,
+        ):
+            assert set(group.peers) == {"seed", "new"}
+
+    backend.run(main)
+
+
 async def test_a_node_at_the_address_of_a_crashed_member_is_not_taken_for_that_member():
     async with (
         open_node(TRIO, node_id="own") as own,

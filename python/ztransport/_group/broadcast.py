@@ -12,6 +12,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from ztransport._core.peer import Metadata
+    from ztransport._core.stream import Payload
     from ztransport._group.calls import Call
     from ztransport._group.pool import Tasks
     from ztransport._group.replica import Replica
@@ -45,7 +46,7 @@ async def at_replica(
 class Broadcast:
     """Sends a request to every replica, in tasks that continue if the caller stops waiting."""
 
-    def __init__(self, call: Call, payload: bytes, metadata: Metadata | None) -> None:
+    def __init__(self, call: Call, payload: Payload, metadata: Metadata | None) -> None:
         self._call = call
         self._payload = payload
         self._metadata = metadata

@@ -7,6 +7,7 @@ import math
 import random
 from typing import TYPE_CHECKING, Final
 
+from ztransport._buffers import checked_view, snapshot
 from ztransport._errors import (
     ConnectionLost,
     DeadlineExceeded,
@@ -24,7 +25,7 @@ if TYPE_CHECKING:
     from typing import Self
 
     from ztransport._core.peer import Metadata, Peer
-    from ztransport._core.stream import Stream
+    from ztransport._core.stream import Payload, Stream
     from ztransport._group.pool import Pool
     from ztransport._group.replica import Replica
     from ztransport._group.retries import Cost
@@ -39,6 +40,9 @@ PAUSE_SECONDS: Final = 0.05
 
 TRANSIENT: Final = (ConnectionLost, DeadlineExceeded, Overloaded, ShuttingDown)
 """Errors after which a retry at the same peer may succeed."""
+
+SIZE_LIMITS: Final = ("message_bytes_max", "metadata_bytes_max")
+"""The limits on a call's size, which a peer advertises and a `LimitExceeded` names."""
 
 
 class Call:
@@ -121,6 +125,8 @@ class Call:
         while pool.balancer.is_empty:
             if pool.is_closing:
                 raise self.final(pool.closed_error())
+            if pool.node._is_drained:
+                raise self.final(ShuttingDown("this node was drained"))
             if not await pool.wait(pool.changed, self.left()):
                 raise self.final(pool.no_peer())
 
@@ -160,12 +166,25 @@ class Call:
             # it.
             if isinstance(error, ConnectionLost | ShuttingDown) and error.retry_safe:
                 return "free"
+        if error.retry_safe and self.pool.is_blameless(error):
+            return "free"
+        if isinstance(error, LimitExceeded) and error.retry_safe:
+            for limit in SIZE_LIMITS:
+                if limit in str(error):
+                    return "free" if self._finds_larger(limit, replica) else "never"
         return retry_cost(
             error,
             idempotent=self.idempotent,
             is_connected=replica.is_connected,
             has_run=self.has_run,
         )
+
+    def _finds_larger(self, limit: str, refusing: Replica) -> bool:
+        """Rule out the peers that would refuse an oversized call too; return if any are left."""
+        replicas, refused = self.pool.replicas.values(), _advertised(limit, refusing)
+        self.tried.update(each for each in replicas if _advertised(limit, each) <= refused)
+        self._fallbacks = None
+        return any(each.is_connected and each not in self.tried for each in replicas)
 
     def withdraw_retry(self, replica: Replica) -> bool:
         """Pay for a retry from the group's budget, or else count a denial at ``replica``."""
@@ -195,17 +214,39 @@ class StreamCall(Call):
             return chosen
         return min([chosen, *self.pool.balancer.healthy], key=_streams)
 
+    def _cost(self, replica: Replica, error: Error) -> Cost:
+        if isinstance(error, LimitExceeded) and "_max" not in str(error):
+            return "never"  # The opening payload is too large, by a limit that all peers share.
+        return super()._cost(replica, error)
+
 
 def _streams(replica: Replica) -> int:
     peer = replica.peer
-    return peer.statistics().streams_open if peer and peer._takes_calls else COUNT_MAX
+    return peer._streams_open if peer and peer._takes_calls else COUNT_MAX
+
+
+def _advertised(limit: str, replica: Replica) -> int:
+    """Return one of a peer's `SIZE_LIMITS`; 0 if it is not known."""
+    return (replica.peer and getattr(replica.peer, f"_{limit}")) or 0
+
+
+def frozen(pool: Pool, payload: Payload) -> Payload:
+    """Copy a mutable payload, so that every attempt sends the same bytes.
+
+    One that is too large for this node and for every peer is not copied, but refused when sent.
+    """
+    size = checked_view(payload).nbytes
+    may_fit = size <= pool.node._limits.message_bytes_max or any(
+        size <= _advertised("message_bytes_max", each) for each in pool.replicas.values()
+    )
+    return snapshot(payload) if may_fit else payload
 
 
 def begin(
     pool: Pool,
     replica: Replica,
     subject: str,
-    payload: bytes,
+    payload: Payload,
     timeout: float | None,
     metadata: Metadata | None,
 ) -> Waiter:
@@ -244,7 +285,7 @@ def report_deadline(pool: Pool, replica: Replica, cause: BaseException) -> None:
 
 
 async def open_stream(
-    call: Call, payload: bytes, metadata: Metadata | None, deadline: float = math.inf
+    call: Call, payload: Payload, metadata: Metadata | None, deadline: float = math.inf
 ) -> Stream:
     """Open a stream at one of a group's peers, within the timeout of ``call``.
 
@@ -293,7 +334,7 @@ async def open_stream(
 async def ask(
     call: Call,
     replica: Replica,
-    payload: bytes,
+    payload: Payload,
     metadata: Metadata | None,
     began: Callable[[Waiter], object] = id,
 ) -> bytes:

@@ -8,14 +8,13 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final, get_args
 
 from ztransport._backends import base as _loop
-from ztransport._buffers import snapshot
 from ztransport._core.node import Node
 from ztransport._core.opening import Opening
 from ztransport._core.sending import pause_if_due
 from ztransport._core.stream import NO_PAYLOAD
 from ztransport._errors import ConfigurationError, Error
 from ztransport._group.broadcast import Broadcast
-from ztransport._group.calls import Call, StreamCall, abandon, begin, open_stream
+from ztransport._group.calls import Call, StreamCall, abandon, begin, frozen, open_stream
 from ztransport._group.hedging import Hedger, Superseded
 from ztransport._group.pool import STOP_SECONDS, Pool, Tasks
 from ztransport._group.sending import send_to_all, send_to_one
@@ -140,8 +139,7 @@ class Group:
         Raises what `Peer.request` does. The error is `retry_safe` only if no attempt has run.
         """
         pool, call = self._pool, None
-        # Copy a mutable payload, so that every retry sends the same bytes.
-        payload = payload if type(payload) is bytes else snapshot(payload)
+        payload = payload if type(payload) is bytes else frozen(pool, payload)
         key = key if key is None or type(key) is bytes else _key_bytes(key)
         if pool.is_closing:
             raise self._call(subject, key, None).final(pool.closed_error())
@@ -216,7 +214,7 @@ class Group:
             check_range("quorum", quorum, 1, COUNT_MAX)
         with self._call(subject, None, timeout) as call:
             kept = list(metadata) if isinstance(metadata, Sequence) else metadata and {**metadata}
-            broadcast = Broadcast(call, snapshot(payload), kept)
+            broadcast = Broadcast(call, frozen(self._pool, payload), kept)
             await call.wait_for_connection()
             return await broadcast.run(self._broadcasts, quorum)
 
@@ -282,7 +280,7 @@ class Group:
         call_timeout: float | None,
         metadata: Metadata | None,
     ) -> Opening[Stream]:
-        body = payload if payload is NO_PAYLOAD else snapshot(payload)
+        body = payload if payload is NO_PAYLOAD else frozen(self._pool, payload)
 
         async def opened() -> Stream:
             now = self._pool.now()
@@ -351,8 +349,9 @@ def open_group(
       verified against the name. If it stops resolving, its last addresses are kept;
     - a `Cluster`: its members for which ``where(member)`` is true, including this one.
 
-    Opening waits up to a second for the first connections, and succeeds without any. ``name``
-    labels the group in errors, logs and metrics; by default it is taken from the source.
+    Opening waits up to a second for the cluster's join and the first connections, and succeeds
+    without any. ``name`` labels the group in errors, logs and metrics; by default it is taken from
+    the source.
 
     With ``protocol="grpc"`` the replicas are gRPC servers, as for `Node.connect`. Each gets a
     health check every second. One that is ``NOT_SERVING`` or silent gets calls only if no other

@@ -19,12 +19,13 @@ if TYPE_CHECKING:
     from typing import TypeAlias
 
     from ztransport._core.peer import Metadata, Peer
+    from ztransport._core.stream import Payload
     from ztransport._group.pool import Pool
     from ztransport._group.replica import Replica
     from ztransport._ztransport import Waiter
 
     Attempt: TypeAlias = tuple[
-        float, float, Replica, Peer | None, str, bytes | None, bytes, Metadata | None
+        float, float, Replica, Peer | None, str, bytes | None, Payload, Metadata | None
     ]
     """An attempt's start time, timeout, replica, peer, subject, key, payload and metadata.
 

@@ -268,10 +268,16 @@ class Pool:
             self._disconnected(replica)
             return
         replica.note_error(error)
-        # `ShuttingDown` from a gRPC server does not count against it: its GOAWAY may have been for
-        # a connection that is replaced by now.
-        if isinstance(error, self.failures) and not (self.is_grpc and type(error) is ShuttingDown):
+        if isinstance(error, self.failures) and not self.is_blameless(error):
             self._count_failure(replica, error)
+
+    def is_blameless(self, error: Error) -> bool:
+        """Whether an error is a `ShuttingDown` that says nothing about the peer.
+
+        A gRPC server's GOAWAY may have been for a connection that is replaced by now, and a
+        draining node refuses its own calls once its handlers have ended.
+        """
+        return type(error) is ShuttingDown and (self.is_grpc or self.node._is_draining)
 
     def queued(self, replica: Replica) -> None:
         """Count a one-way message or a stream that was handed to a replica.
@@ -346,6 +352,8 @@ class Pool:
         """Check a gRPC server's health periodically, for as long as ``peer`` is its connection."""
         await self.sleep(health.CHECK_SECONDS)
         while replica.peer is peer and replica.is_connected:
+            if replica.check is not None and self.node._is_draining:
+                replica.check.cancel()  # The drain would wait for it as for a running call.
             found = await self._check(replica, health.REPLY_SECONDS)
             if found is not None and replica.peer is peer:
                 self._note_health(replica, found)
@@ -402,6 +410,8 @@ class Pool:
             replica.note_error(error)
             replica.peer, replica.is_pending = None, False
             self.changed.ring()
+            if self.node._is_drained:
+                raise self.closed_error()
             self._log_failed_dial(replica, place, error, pause)
 
         while not replica.is_removed:
@@ -426,7 +436,7 @@ class Pool:
         ``place`` must be the name under which the log reports this peer's reconnection, so that the
         outage is seen to end.
         """
-        if not replica.is_removed and self.log is not None:
+        if not replica.is_removed and self.log is not None and not self.node._is_draining:
             with suppress(Exception):  # Log handlers are application code, and may raise.
                 self.log.unreached(self.node.node_id, place, error.cause, round(1_000 * pause))
 

@@ -152,15 +152,15 @@ def _target(member: Member, *, is_named: bool) -> Target:
 
 
 class Members:
-    """The members of a cluster that ``where`` selects, this one included."""
-
-    is_known = True
+    """The members of a cluster that ``where`` selects, this one included, but no observer."""
 
     def __init__(self, cluster: Cluster, where: Where | None) -> None:
         self.name = cluster.node.cluster
         self._cluster = cluster
         self._where = where or (lambda _: True)
         self._failed: set[str] = set()
+        self.is_known = False
+        """Whether this node has joined. Until then, it knows no member but itself."""
 
     def start(self, pool: Pool) -> None:
         """Keep the pool's peers in step with the cluster's members, until either ends.
@@ -174,11 +174,13 @@ class Members:
         while not pool.is_closed and not self._cluster._ended:
             self._update(pool, self._selects)
             await pool.wait(self._cluster._bell)
+        self.is_known = True
+        pool.changed.ring()
 
     def _update(self, pool: Pool, where: Where) -> None:
-        members = self._cluster.members
+        members, self.is_known = self._cluster.members, self._cluster._is_joined
         self._failed &= {each.name for each in members}
-        selected = list(filter(where, members))
+        selected = [each for each in members if not each._is_observer and where(each)]
         if pool.is_grpc:
             # A gRPC server gives no name. An address that two members claim is the newer one's.
             owners = {each.address: each for each in sorted(members, key=attrgetter("generation"))}
