@@ -226,7 +226,9 @@ async def test_key_rotation_publishes_a_key_before_using_it_and_the_revoke_flag_
     [
         ("", "it is empty"),
         ("[]", "not an object"),
-        ('{"keys":\n[],}', "line 2, column"),
+        ('{"keys":\n[],}', "line 2, column .* trailing comma"),
+        ("// keys\n{}", "JSON has no comments"),
+        ("```json\n{}", "Markdown fence"),
         ('{"keys": []}', 'no list "keys"'),
         ('{"keys": [{"kty": "EC"}]}', "key 1: lacks crv, x, y, d, kid, nbf"),
         ('{"keys": [1]}', "key 1: is not an object"),

@@ -107,8 +107,7 @@ def parse_json(place: AnyPath, content: bytes, remedy: str) -> dict[str, Any]:
     try:
         document = json.loads(text)
     except json.JSONDecodeError as error:
-        cause = f"{error.msg}: line {error.lineno}, column {error.colno}"
-        cause = cause if text.strip() else "it is empty"
+        cause = _json_mistake(error) if text.strip() else "it is empty"
         raise ConfigurationError(f"{place} is not valid JSON ({cause}); {remedy}") from None
     except RecursionError:
         raise too_deep(place) from None
@@ -117,6 +116,18 @@ def parse_json(place: AnyPath, content: bytes, remedy: str) -> dict[str, Any]:
     if not isinstance(document, dict):
         raise ConfigurationError(f"{place} is JSON, but not an object in {{ }}; {remedy}")
     return document
+
+
+def _json_mistake(error: json.JSONDecodeError) -> str:
+    before, rest = error.doc[: error.pos].rstrip(), error.doc[error.pos :]
+    cause = error.msg
+    if rest.startswith(("#", "//", "/*")):
+        cause = "JSON has no comments"
+    elif rest.startswith("```"):
+        cause = "remove the Markdown fence"
+    elif before.endswith(",") and rest.startswith(("]", "}")):
+        cause = "remove the trailing comma"
+    return f"line {error.lineno}, column {error.colno}: {cause}"
 
 
 def read_toml(path: AnyPath, remedy: str, bytes_max: int = SETTINGS_BYTES_MAX) -> dict[str, Any]:

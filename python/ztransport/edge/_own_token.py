@@ -57,7 +57,7 @@ class OwnToken:
         else:
             given = read_password(source, "upstream_authorization") or b""
             self._fixed = _parse("upstream_authorization", given.decode(errors="replace"))
-        self._watched = [self._file] if self._file else []
+        self._watched_files = [self._file] if self._file else []
         self._is_fallback = is_fallback
         self._refused: tuple[_Token | None, float] = None, 0.0
         """The token that an upstream last refused, and until when that makes the edge unready."""

@@ -75,7 +75,7 @@ class Access:
             self._table = Table(self._file.content)
         else:
             self._table = Table(_given(rules))
-        self._watched = [self._file] if self._file else []
+        self._watched_files = [self._file] if self._file else []
 
     async def __call__(self, call: Call, proceed: Proceed) -> bytes:
         """Continue a call, or raise `Rejected`."""

@@ -125,9 +125,8 @@ class Authentication:
         # revocation.
         self._may_reuse = all("_is_reusable" in vars(type(one)) for one in self._authenticators)
         self._connections: WeakKeyDictionary[zt.Peer, _Connection] = WeakKeyDictionary()
-        self._watched = watched.files_of(self._authenticators)
-        # Find providers by attribute: importing `Tokens` would slow the start of other edges.
-        found = [one for one in self._authenticators if hasattr(one, "_provider")]
+        self._watched_files = watched.files_of(self._authenticators)
+        found: list[Any] = [one for one in self._authenticators if _is_tokens(one)]
         self._providers: list[Provider] = [one._provider for one in found]
         counts = Counter(provider.issuer for provider in self._providers)
         self._alternatives = [one for one in found if counts[one._provider.issuer] > 1]
@@ -313,6 +312,11 @@ def _check_expiry(*certificates: ClientCertificate | None) -> None:
     for certificate in certificates:
         if certificate is not None and certificate.not_after < int(time.time()):
             raise refused("the client certificate has expired: connect again with a new one")
+
+
+def _is_tokens(authenticator: Authenticator) -> bool:
+    # Not `isinstance`: importing `Tokens` would slow the start of edges that have no provider.
+    return any(one.__module__ == "ztransport.edge.tokens" for one in type(authenticator).__mro__)
 
 
 def _combined(refusals: list[Rejected]) -> Rejected:

@@ -178,7 +178,7 @@ class Passwords(Basic):
         self._is_hashing_decoy = False
         self._hasher = users.hasher()
         self._paths = list(dict.fromkeys(map(Path, (path, *more))))
-        self._watched = [Watched(one, users._read_all) for one in self._paths]
+        self._watched_files = [Watched(one, users._read_all) for one in self._paths]
         self._merge()
 
     async def check(self) -> None:
@@ -202,7 +202,7 @@ class Passwords(Basic):
         return version in map(_digest, self._current().get(name, ()))
 
     def _current(self) -> dict[str, tuple[str, ...]]:
-        for number, file in enumerate(self._watched):
+        for number, file in enumerate(self._watched_files):
             file.look()
             if file.content is not self._contents[number]:
                 self._merge()
@@ -210,7 +210,7 @@ class Passwords(Basic):
 
     def _merge(self) -> None:
         self._wrong = Remembered()
-        self._contents = [file.content for file in self._watched]
+        self._contents = [file.content for file in self._watched_files]
         self._hashes: dict[str, tuple[str, ...]] = {}
         for path, content in zip(self._paths, self._contents, strict=True):
             for name, hashes in content.items():

@@ -211,7 +211,8 @@ class Provider:
             return
         try:
             keys = self._download()
-        except Error as problem:
+        except Exception as error:  # whatever a provider replies must not end the edge's timer
+            problem = error if isinstance(error, Error) else _failure(self.issuer, error)
             self.fetches["failed"] += 1
             # Do not log a configuration error of the first fetch: `check` raises it.
             is_raised = before.at == -math.inf and not attempt.is_timed

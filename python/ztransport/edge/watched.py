@@ -46,8 +46,9 @@ def reload_all() -> None:
 
 
 def files_of(owners: Iterable[object]) -> list[Watched[Any]]:
-    """Return the files that these interceptors or authenticators list as ``_watched``."""
-    return list(dict.fromkeys(file for one in owners for file in getattr(one, "_watched", ())))
+    """Return the files that interceptors or authenticators list as ``_watched_files``."""
+    found = (file for one in owners for file in getattr(one, "_watched_files", ()))
+    return list(dict.fromkeys(found))
 
 
 async def keep_current(files: Sequence[Watched[Any]]) -> None:

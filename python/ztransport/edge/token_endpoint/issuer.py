@@ -78,7 +78,7 @@ class Issuer:
             )
             raise ConfigurationError(f"{key_file}: {error.strerror}; {remedy}") from None
         self._file = Watched(Path(key_file), keys.read)
-        self._watched = [self._file, *clients._watched]
+        self._watched_files = [self._file, *clients._watched_files]
         self._remembered: Remembered[Proven] = Remembered()
 
     def jwks(self) -> dict[str, object]:

@@ -55,6 +55,7 @@ REQUESTS_PER_SECOND: Final = 20
 """The rate limit for failed requests per address, above which failures get status 429."""
 
 FIELDS_MAX: Final = 64
+_PARAMETERS: Final = ("grant_type", "client_id", "client_secret")
 
 SHUTDOWN_SECONDS: Final = 2.0
 
@@ -220,22 +221,22 @@ def _host(call: Call) -> str:
 
 def _fields(call: Call) -> dict[str, str]:
     """Parse the body: a form, or the JSON that older Zeebe clients send."""
+    pairs: Iterable[tuple[str, Any]]
     try:
         if call.metadata.get("content-type", b"").lower().startswith(b"application/json"):
-            found = parse_json("the body", call.payload, "send a JSON object, or a form")
-            pairs = [pair for pair in found.items() if isinstance(pair[1], str)]
-            # Encoding raises for lone surrogates, which JSON can hold and UTF-8 cannot.
-            "".join(value for _, value in pairs).encode()
+            pairs = parse_json("the body", call.payload, "send a JSON object, or a form").items()
         else:
             text = without_mark(call.payload).decode()
             pairs = parse_qsl(text, errors="strict", max_num_fields=FIELDS_MAX)
+        used = [pair for pair in pairs if pair[0] in _PARAMETERS and isinstance(pair[1], str)]
+        # Encoding raises for lone surrogates, which JSON can hold and UTF-8 cannot.
+        "".join(value for _, value in used).encode()
     except ConfigurationError as error:
         raise Rejected(Status.INVALID_ARGUMENT, error.text) from None
     except UnicodeError:
         raise Rejected(Status.INVALID_ARGUMENT, "the body is not UTF-8") from None
     except ValueError:
         raise Rejected(Status.INVALID_ARGUMENT, f"the form has over {FIELDS_MAX} fields") from None
-    used = [pair for pair in pairs if pair[0] in ("grant_type", "client_id", "client_secret")]
     if len(fields := dict(used)) != len(used):
         raise Rejected(Status.INVALID_ARGUMENT, "a parameter is repeated")
     return fields
@@ -245,7 +246,9 @@ def _credentials(header: bytes, fields: Mapping[str, str]) -> list[tuple[str, st
     """Return the candidate pairs of client id and secret: as sent, and form-decoded."""
     if not header:
         if "client_id" not in fields or "client_secret" not in fields:
-            raise refused("send client_id and client_secret, in the body or with HTTP Basic")
+            raise refused(
+                "send client_id and client_secret as strings in the body, or with HTTP Basic"
+            )
         return [(fields["client_id"], fields["client_secret"])]
     scheme, _, encoded = header.partition(b" ")
     try:
