@@ -15,6 +15,9 @@ use slab::Slab;
 
 use super::Queued;
 
+/// The capacity that is kept from an emptied lane for the next one.
+const SPARE_JOBS_MAX: usize = 1_024;
+
 struct Lane<J> {
     /// Never empty.
     jobs: VecDeque<J>,
@@ -43,6 +46,8 @@ pub struct FairQueue<J: Queued> {
     is_old_due: bool,
     has_served_old: bool,
     len: usize,
+    /// The buffer of the last lane that ran empty, so that a burst allocates nothing.
+    spare: VecDeque<J>,
 }
 
 impl<J: Queued> Default for FairQueue<J> {
@@ -57,6 +62,7 @@ impl<J: Queued> Default for FairQueue<J> {
             is_old_due: false,
             has_served_old: false,
             len: 0,
+            spare: VecDeque::new(),
         }
     }
 }
@@ -122,7 +128,10 @@ impl<J: Queued> FairQueue<J> {
         }
         if self.lanes[lane].jobs.is_empty() {
             self.current = None;
-            if let Some(sender) = self.lanes.remove(lane).sender {
+            let Lane { jobs, sender } = self.lanes.remove(lane);
+            self.spare = jobs;
+            self.spare.shrink_to(SPARE_JOBS_MAX);
+            if let Some(sender) = sender {
                 self.shared.remove(&sender);
             }
         }
@@ -179,7 +188,7 @@ impl<J: Queued> FairQueue<J> {
             (Some(shared), Some(own)) => self.merge(own.lane, shared),
             (Some(lane), None) | (None, Some(Place { lane, .. })) => lane,
             (None, None) => {
-                let jobs = VecDeque::new();
+                let jobs = take(&mut self.spare);
                 let lane = self.lanes.insert(Lane { jobs, sender });
                 enlist(&mut self.new, lane);
                 lane
