@@ -1,14 +1,12 @@
 //! The methods that a handler thread of `ztransport.sync` calls: wait for a call, and reply.
 
-use std::time::Instant;
-
 use pyo3::prelude::*;
 
 use crate::blocking::ThreadAccess;
 use crate::handlers::message::Message;
 use crate::handlers::outcome::reply_with_error;
 use crate::handlers::threads::{Call, CallQueue};
-use crate::runtime::core::Engine;
+use crate::runtime::core::{Core, Engine};
 use crate::runtime::guarded::Guarded;
 use crate::runtime::node::NodeCore;
 use crate::runtime::notifier::Notifier;
@@ -74,14 +72,13 @@ impl CallQueue {
 
     /// Return the number of queued calls, and the seconds that the oldest has waited.
     fn backlog(&self, py: Python<'_>) -> PyResult<(usize, f64)> {
-        self.engine.get().with(py, |core| {
-            let state = self.state.lock();
-            let wanted = state.calls.iter().filter(|call| call.is_wanted(core));
-            let (count, oldest) = wanted.fold((0, Instant::now()), |(count, oldest), call| {
-                (count + 1, oldest.min(call.since))
-            });
-            (count, oldest.elapsed().as_secs_f64())
-        })
+        // No thread is started for a cancelled call, so it must end here, or a drain would wait.
+        let remove = |core: &mut Core| self.state.lock().remove_cancelled(core);
+        let _cancelled = self.engine.get().with(py, remove)?;
+        let state = self.state.lock();
+        let oldest = state.calls.iter().map(|call| call.since).min();
+        let waited = oldest.map_or(0.0, |oldest| oldest.elapsed().as_secs_f64());
+        Ok((state.calls.len(), waited))
     }
 
     /// Refuse the queued calls, and end the handler threads once they are idle.

@@ -30,7 +30,7 @@ impl Call {
 
     /// Whether the call should still run: it is a one-way message, or a request that was not
     /// cancelled.
-    pub(crate) fn is_wanted(&self, core: &mut Core) -> bool {
+    fn is_wanted(&self, core: &mut Core) -> bool {
         self.key()
             .is_none_or(|key| core.workers().for_threads.contains(&key))
     }
@@ -164,6 +164,11 @@ impl State {
         if self.calls.len() < SWEEP_LENGTH_MIN.max(2 * self.swept_length) {
             return Vec::new();
         }
+        self.remove_cancelled(core)
+    }
+
+    /// Like `sweep`, at any length.
+    pub(crate) fn remove_cancelled(&mut self, core: &mut Core) -> Vec<Call> {
         let are_all_wanted = self.calls.iter().all(|call| call.is_wanted(core));
         let cancelled = match are_all_wanted {
             true => Vec::new(),
