@@ -5,6 +5,11 @@ from __future__ import annotations
 import re
 from typing import Any, Final
 
+from ztransport._errors import LimitExceeded
+
+MESSAGE_BYTES_CEILING: Final = 1 << 30
+"""The largest message that any limit allows."""
+
 _FIELD_NAMES: Final = re.compile(r":[^:]*:")
 
 
@@ -41,14 +46,21 @@ def contiguous_view(buffer: Any, what: str = "messages are") -> memoryview:
 def byte_buffer(buffer: Any, what: str = "messages are") -> memoryview:
     """Return any buffer as unsigned bytes. Rust calls this for buffers of another item type."""
     view = contiguous_view(buffer, what)
-    return view if view.c_contiguous else memoryview(view.tobytes())
+    return view if view.c_contiguous else memoryview(_check_ceiling(view).tobytes())
+
+
+def _check_ceiling(view: memoryview) -> memoryview:
+    """Refuse a buffer that is about to be copied although no receiver could accept it."""
+    if view.nbytes > MESSAGE_BYTES_CEILING:
+        raise LimitExceeded(f"{view.nbytes} bytes exceed any message_bytes_max: use send_parts")
+    return view
 
 
 def snapshot(payload: Any) -> bytes:
     """Return a payload as `bytes`, so that later changes to its buffer have no effect."""
     if type(payload) is bytes:
         return payload
-    view = checked_view(payload)
+    view = _check_ceiling(checked_view(payload))
     # Accept a non-contiguous buffer of unsigned bytes, as the Rust extension does.
     return (view if view.format == "B" else contiguous_view(payload)).tobytes()
 

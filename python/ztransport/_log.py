@@ -108,6 +108,11 @@ class Log:
         parts = f"%s: %d one-way messages {state}", node, count
         self._peers.write(logging.WARNING, parts, object())
 
+    def undelivered(self, subject: str, count: int, reason: str) -> None:
+        """Log one-way messages that were waiting to be forwarded when their next hop failed."""
+        parts = "%d forwarded one-way messages on %r were lost: %s", count, subject, reason
+        self._peers.write(logging.WARNING, parts, (subject, "undelivered"))
+
     def unconfirmed(self, node: str, count: int, reason: str) -> None:
         """Log one-way messages whose connection has broken, or that a Zeebe listener has failed."""
         parts = "%s: %d one-way messages may be lost: %s", node, count, reason

@@ -198,7 +198,7 @@ class NodeStatistics(_Counters):
     """
 
     undelivered: int = 0
-    """One-way messages forwarded with `Message.forward` and lost with the next hop."""
+    """One-way messages that `Message.forward` lost with the next hop, or refused to forward."""
 
     unroutable: int = 0
     """One-way messages without a receiver, or unread when their subscription was closed."""

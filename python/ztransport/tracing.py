@@ -217,9 +217,7 @@ def _handling(register: Callable[..., None], tracer: Tracer) -> Callable[..., No
             in_thread = functools.partial(_handle, tracer, handler.function)
             register(node, subject, InThread(handler.queue, in_thread), *is_async)
             return
-        # The wrapper is registered as synchronous, and returns an awaitable if the handler does.
-        function = functools.partial(_handle, tracer, handler)
-        register(node, subject, function, *(False for _ in is_async))
+        register(node, subject, functools.partial(_handle, tracer, handler), *is_async)
 
     return traced
 

@@ -2,14 +2,16 @@
 
 import array
 import ctypes
+import mmap
 import pickle
 import resource
+from pathlib import Path
 
 import numpy as np
 import pytest
 
 import ztransport as zt
-from tests.support.backends import AsyncioBackend, every_backend, pair
+from tests.support.backends import AsyncioBackend, every_backend, open_node, pair
 
 MATRIX = np.arange(12.0).reshape(3, 4)
 BUFFERS = {
@@ -104,3 +106,38 @@ async def test_a_send_refused_for_lack_of_credit_does_not_copy_its_buffer():
                     for _ in range(1_000):
                         send(bytes(60_000))
                 assert min(faults_of_refusal(send) for _ in range(3)) < 16
+
+
+@pytest.mark.parametrize(
+    "path", ["reply", "deferred", "request_many", "metadata", "stream", "group", "grpc"]
+)
+def test_an_oversized_buffer_is_refused_without_being_read(path):
+    async def use(node, server, huge):
+        server.handle("reply", lambda _: huge)
+        server.handle("deferred", lambda message: message.defer().send(huge))
+        peer = await node.connect(server.address, protocol="grpc" if path == "grpc" else "zt/1")
+        if path == "request_many":
+            raise (await peer.request_many("reply", [huge]))[0]
+        if path == "stream":
+            await peer.open_stream("reply", huge)
+        if path == "group":
+            async with zt.open_group(node, [server.address]) as group:
+                await group.request("reply", huge)
+        metadata = {"key": huge} if path == "metadata" else None
+        await peer.request(path, huge if path == "grpc" else b"", metadata=metadata)
+
+    async def main():
+        async with (
+            open_node(backend, protocols=("zt/1", "grpc")) as server,
+            open_node(backend, None) as node,
+        ):
+            with pytest.raises(zt.ConfigurationError if path == "metadata" else zt.LimitExceeded):
+                await use(node, server, huge)
+
+    def resident_pages():
+        """Reading a page of the mapping makes it resident."""
+        return int(Path("/proc/self/statm").read_text().split()[1])
+
+    huge, before = mmap.mmap(-1, 256 << 20), resident_pages()
+    (backend := AsyncioBackend()).run(main)
+    assert (resident_pages() - before) * mmap.PAGESIZE < len(huge) / 2

@@ -174,7 +174,7 @@ def test_a_call_that_waits_for_a_thread_at_the_close_is_safe_to_retry(is_stream)
         running, waiting = asyncio.run(main())
     may_end.set()
     assert not running.retry_safe
-    assert (type(waiting), waiting.retry_safe) == (zt.ShuttingDown, not is_stream)
+    assert (type(waiting), waiting.retry_safe) == (zt.ShuttingDown, True)
     assert began.empty()
 
 
@@ -210,3 +210,21 @@ def test_a_one_way_message_whose_handler_is_cancelled_is_counted_and_logged_at_o
             assert server.statistics().unfinished == 1
 
     (backend := AsyncioBackend()).run(main)
+
+
+def test_a_drain_does_not_wait_for_a_request_that_was_cancelled_before_any_thread_existed():
+    async def call_and_cancel():
+        async with open_node(AsyncioBackend(), None, drain_timeout=0) as client:
+            peer = await client.connect(server.address)
+            # The server's loop is blocked, so it reads the request with its cancellation.
+            server._loop.soon(lambda: is_sent.wait(HANG_SECONDS))
+            with pytest.raises(zt.DeadlineExceeded):
+                await peer.request("work", b"", timeout=0.05)
+            await asyncio.sleep(0.01)
+            is_sent.set()
+
+    is_sent = threading.Event()
+    with open_blocking() as server:
+        server.handle("work", lambda _: None)
+        asyncio.run(call_and_cancel())
+        assert server.drain(HANG_SECONDS)

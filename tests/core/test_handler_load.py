@@ -215,3 +215,30 @@ def test_a_call_that_began_in_a_synchronous_handler_is_not_refused_as_safe_to_re
             may_end.set()
 
     backend.run(main)
+
+
+@every_backend
+@pytest.mark.parametrize("kind", ["def", "async def"])
+def test_a_one_way_message_is_counted_as_lost_unless_a_later_forward_takes_it(backend, kind):
+    def forward(message):
+        try:
+            message.forward(closed)
+        except zt.Error:
+            if message.payload == b"lost":
+                raise
+            message.forward(onward)
+
+    async def main():
+        nonlocal closed, onward
+        async with open_node(backend) as target, pair(backend) as (server, peer):
+            events = target.subscribe("event")
+            onward = await server.connect(target.address)
+            closed = await server.connect(target.address, pooled=False)
+            await closed.aclose()
+            server.handle("event", as_kind(backend, kind, forward))
+            await peer.send_many("event", [b"lost", b"saved"])
+            assert (await anext(events)).payload == b"saved"
+            assert server.statistics().undelivered == 1
+
+    closed = onward = None
+    backend.run(main)

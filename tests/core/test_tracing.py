@@ -170,3 +170,37 @@ async def test_trace_context_that_exceeds_the_receivers_limit_is_left_out(
         keys = await callee.request("keys", b"", metadata={"own": bytes(own)})
         context.detach(token)
     assert set(keys.decode().split()) == {"own", *expected}
+
+
+@pytest.mark.parametrize("protocol", ["zeebe", "zt/1"])
+def test_trace_context_that_the_next_hop_would_refuse_is_not_forwarded(protocol, recorded):
+    backend = TrioBackend()
+    small = {"limits": zt.Limits(metadata_bytes_max=1_024), "protocols": ("zt/1", "zeebe")}
+
+    async def main():
+        async with open_node(backend, **small) as server, pair(backend) as (bridge, peer):
+            server.handle("keys", lambda message: " ".join(message.metadata).encode())
+            onward = await bridge.connect(server.address, protocol=protocol)
+            bridge.handle("keys", lambda message: message.forward(onward))
+            keys = await peer.request("keys", b"", metadata={"baggage": b"a=" + b"x" * 2_000})
+            assert keys == (b"" if protocol == "zeebe" else b"traceparent")
+
+    backend.run(main)
+
+
+def test_a_traced_request_that_finds_the_pool_full_is_safe_to_retry(recorded):
+    async def main():
+        async def wait(_):
+            await may_end.wait()
+
+        may_end = backend.Event()
+        async with pair(backend) as (server, peer):
+            server.engine._limit_tasks(1)
+            server.handle("wait", wait)
+            await peer.send("wait", b"")
+            with pytest.raises(zt.Overloaded) as refused:
+                await peer.request("wait", b"")
+            may_end.set()
+        assert refused.value.retry_safe
+
+    (backend := TrioBackend()).run(main)

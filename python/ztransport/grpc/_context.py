@@ -45,11 +45,13 @@ _logger = logging.getLogger("ztransport")
 
 
 class Shared(NamedTuple):
-    """What all calls of one server share: two settings, and threads' access to the event loop."""
+    """What all calls of one server share: its settings, and threads' access to the event loop."""
 
     portal: Portal
     encoding: str | None
     expose_errors: bool
+    response_bytes_max: int = 0
+    """The largest response that any of the server's nodes sends."""
 
 
 class ServicerFailure(Rejected):

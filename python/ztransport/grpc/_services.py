@@ -108,6 +108,9 @@ class Services:
         if not self._nodes:
             self._shared = Shared(Portal(node), self._encoding, self._expose_errors)
         self._nodes.append(node)
+        limits = [one._limits for one in self._nodes]
+        largest = max(one.grpc_response_bytes_max or one.message_bytes_max for one in limits)
+        self._shared = self._shared._replace(response_bytes_max=largest)
         node._on_stop_handlers(self._unstarted.refuse_all)
         for path in self._methods:
             self._route(node, path)

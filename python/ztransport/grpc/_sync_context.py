@@ -90,8 +90,11 @@ class SyncContext(BaseContext):
         payload = self._method.serialize(response)
         if self._encoding is not None or self._skips_compression or not self._has_sent_headers:
             self._prepare_message()
-        # Copy a mutable buffer: the servicer may reuse it while the message is queued.
-        return payload if type(payload) is bytes else bytes(memoryview(payload))
+        # Copy a mutable buffer: the servicer may reuse it while the message is queued. An oversized
+        # one will be refused unread.
+        if type(payload) is bytes or memoryview(payload).nbytes > self._shared.response_bytes_max:
+            return payload
+        return bytes(memoryview(payload))
 
     def _write(self, response: Any) -> None:
         if self._is_active:

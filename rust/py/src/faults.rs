@@ -5,7 +5,12 @@ use pyo3::intern;
 use pyo3::prelude::*;
 use ztransport_proto::fault::{FaultCode, Retry};
 
+use crate::convert;
 use crate::errors::{class, is_ours};
+
+/// The text of the `ShuttingDown` fault for a call whose handler never started. A ZT/1 stream reset
+/// has no field for whether a retry is safe, so there this text is reserved to say so (W-37).
+pub(crate) const NOT_STARTED: &str = "the node shut down before the handler started";
 
 /// An error reply as the caller receives it: a code, whether a retry is safe, and a text.
 pub(crate) struct Fault {
@@ -20,6 +25,14 @@ impl Fault {
             code,
             retry,
             text: text.to_owned(),
+        }
+    }
+
+    /// Returns the text for a stream reset, which is never the reserved one if work has begun.
+    pub(crate) fn reset_text(&self) -> &str {
+        match self.text == NOT_STARTED && self.retry != Retry::NotStarted {
+            true => "a call that the handler made has failed",
+            false => &self.text,
         }
     }
 
@@ -40,8 +53,8 @@ pub(crate) fn to_fault(error: &Bound<'_, PyAny>, expose: bool) -> Fault {
         return fault;
     }
     let mut fault = Fault::handler_failure();
-    if expose && let Ok(repr) = error.repr() {
-        fault.text = repr.to_string();
+    if expose && let Ok(text) = error.repr().and_then(|repr| convert::error_text(&repr)) {
+        fault.text = text;
     }
     fault
 }
@@ -83,7 +96,7 @@ fn relayed(error: &Bound<'_, PyAny>) -> PyResult<Option<Fault>> {
     let retry: String = error
         .call_method0(intern!(py, "_retry_after_handler"))?
         .extract()?;
-    let text = error.getattr(intern!(py, "text"))?.extract()?;
+    let text = convert::error_text(&error.getattr(intern!(py, "text"))?)?;
     Ok(Some(Fault {
         code,
         retry: retry_from_name(&retry),

@@ -164,7 +164,11 @@ impl Calls {
             _ => return self.wait(connections, nodes, peers, peer, request, caller),
         };
         let key = self.next_key();
-        if entry.is_grpc_server() {
+        // A call to a gRPC server keeps its message for retries. The codec refuses a larger one.
+        if entry.is_grpc_server()
+            && let Some(node) = nodes.get(node)
+            && request.body.size() <= node.settings.limits.message_bytes_max as usize
+        {
             request.body = Body::Owned(request.body.into_bytes());
         }
         // Cloning the body is cheap: it is a borrowed slice or reference-counted.

@@ -2,6 +2,7 @@
 
 mod buffer;
 
+use std::borrow::Cow;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,8 +10,8 @@ use pyo3::exceptions::PyTypeError;
 use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
-use pyo3::types::{PyBytes, PyDict, PyList, PyMapping, PyString, PyTuple};
-use ztransport_proto::event::{Body, DeferredBytes};
+use pyo3::types::{PyBytes, PyDict, PyList, PyMapping, PySlice, PyString, PyTuple};
+use ztransport_proto::event::Body;
 use ztransport_proto::limits::SUBJECT_NAME_BYTES_MAX;
 use ztransport_proto::metadata;
 
@@ -28,35 +29,34 @@ const TIMEOUT_SECONDS_MAX: f64 = 86_400.0;
 /// deadline there.
 const TIMEOUT_SECONDS_MIN: f64 = 0.001;
 
-/// Converts a bytes-like object to a message body. `bytes` are borrowed, and other buffers copied.
+/// Error texts are cut to this many characters before they are copied. Each protocol cuts further.
+const TEXT_CHARS_MAX: isize = 1 << 20;
+
+/// Converts a bytes-like object to a message body, without copying it. Every payload takes this
+/// path: `bytes` are borrowed, and another buffer is copied only once the engine has checked its
+/// size and accepted the message. That buffer is stored in `held`, which the caller must drop only
+/// after it has unlocked the engine.
 ///
 /// # Errors
 /// `TypeError` or `BufferError` if the object is not bytes-like.
-#[inline(always)]
-pub(crate) fn body<'a>(object: &'a Bound<'_, PyAny>) -> PyResult<Body<'a>> {
-    body_under(object, None)
-}
-
-/// Like [`body`], but a buffer is copied only if the engine accepts the message. The buffer is
-/// stored in `held`, which the caller must drop only after it has unlocked the engine.
 #[inline(always)]
 pub(crate) fn deferred_body<'a, 'py>(
     object: &'a Bound<'py, PyAny>,
     held: &'a mut Option<Buffer<'py>>,
 ) -> PyResult<Body<'a>> {
-    match object.cast::<PyBytes>() {
-        Ok(bytes) => Ok(body_of_bytes(bytes)),
-        Err(_) => Ok(Body::Deferred(held.insert(Buffer::of(object, None)?))),
-    }
+    body_under(object, None, held)
 }
 
-/// Converts a bytes-like object to a message body. If the object is a metadata value, `key` is its
-/// name, for error messages.
+/// Like [`deferred_body`]. If the object is a metadata value, `key` is its name, for error messages.
 #[inline(always)]
-fn body_under<'a>(object: &'a Bound<'_, PyAny>, key: Option<&str>) -> PyResult<Body<'a>> {
+fn body_under<'a, 'py>(
+    object: &'a Bound<'py, PyAny>,
+    key: Option<&str>,
+    held: &'a mut Option<Buffer<'py>>,
+) -> PyResult<Body<'a>> {
     match object.cast::<PyBytes>() {
         Ok(bytes) => Ok(body_of_bytes(bytes)),
-        Err(_) => copied(object, key),
+        Err(_) => Ok(Body::Deferred(held.insert(Buffer::of(object, key)?))),
     }
 }
 
@@ -67,11 +67,6 @@ pub(crate) fn body_of_bytes<'a>(bytes: &'a Bound<'_, PyBytes>) -> Body<'a> {
         return Body::Borrowed(slice);
     }
     Body::Owned(Bytes::from_owner(PyBackedBytes::from(bytes.clone())))
-}
-
-#[cold]
-fn copied(object: &Bound<'_, PyAny>, key: Option<&str>) -> PyResult<Body<'static>> {
-    Ok(Body::Owned(Buffer::of(object, key)?.bytes().clone()))
 }
 
 /// Encodes a mapping of `str` to bytes-like values as a metadata block; `None` gives an empty
@@ -115,13 +110,30 @@ fn block_of(pairs: &Bound<'_, PyAny>) -> PyResult<Vec<u8>> {
             let text = format!("the keys of metadata are str, not {}", key.repr()?);
             return Err(PyTypeError::new_err(text));
         };
-        let value = body_under(&value, Some(&key))?;
-        if !metadata::append(&mut block, key.as_bytes(), value.as_slice()) {
+        let mut held = None;
+        let value = body_under(&value, Some(&key), &mut held)?;
+        let is_short = u16::try_from(value.size()).is_ok();
+        if !(is_short && metadata::append(&mut block, key.as_bytes(), value.as_slice())) {
             let text = format!("the metadata pair {key:?} has an empty key or is too long");
             return Err(errors::configuration(pairs.py(), &text));
         }
     }
     Ok(block)
+}
+
+/// Removes the trace context from a metadata block until it has at most `bytes_max` bytes, the
+/// baggage first. Tracing adds those keys to every call, so they must not make a next hop refuse it.
+pub(crate) fn fit_trace_context(block: &mut Cow<'_, [u8]>, bytes_max: usize) {
+    for name in ["baggage", "tracestate", "traceparent"] {
+        if block.len() <= bytes_max {
+            return;
+        }
+        let mut kept = Vec::new();
+        for (key, value) in metadata::pairs(block).filter(|(key, _)| *key != name.as_bytes()) {
+            metadata::append(&mut kept, key, value);
+        }
+        *block = Cow::Owned(kept);
+    }
 }
 
 /// Decodes a metadata block into a new dictionary. Invalid UTF-8 in keys is replaced.
@@ -181,6 +193,12 @@ pub(crate) fn check_subject(py: Python<'_>, name: &str) -> PyResult<()> {
 pub(crate) fn timeout(seconds: f64) -> Option<Duration> {
     (seconds < TIMEOUT_SECONDS_MAX)
         .then(|| Duration::from_secs_f64(seconds.max(TIMEOUT_SECONDS_MIN)))
+}
+
+/// Copies as much of an error's text as a peer could receive.
+pub(crate) fn error_text(text: &Bound<'_, PyAny>) -> PyResult<String> {
+    let start = text.get_item(PySlice::new(text.py(), 0, TEXT_CHARS_MAX, 1))?;
+    start.extract()
 }
 
 /// Decodes text from a peer. The protocol requires UTF-8, but invalid bytes are replaced, not

@@ -82,9 +82,8 @@ pub(crate) fn handle(
             count,
             error,
         } => {
-            let text = format!("{count} forwarded one-way messages were lost: {error}");
-            let lost = errors::error(py, "ConnectionLost", &text, None).into_value(py);
-            engine.get().backend().log(py, "failed", (subject, lost))
+            let arguments = (subject, count, error.to_string());
+            engine.get().backend().log(py, "undelivered", arguments)
         }
         PeerEvent::Unconfirmed { count, error } => {
             let reason = error.to_string();

@@ -1,5 +1,6 @@
 //! The `Message` that handlers receive, and its ways to reply: by result, deferred or forwarded.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 
@@ -318,6 +319,20 @@ impl Message {
         ))
     }
 
+    /// Returns the metadata to forward to a peer.
+    fn metadata_for(&self, to: &PeerHandle) -> Cow<'_, [u8]> {
+        if to.is_grpc_server() || self.metadata_block().is_empty() {
+            return self.metadata_block().into();
+        }
+        let mut block = ztransport_grpc::joined(self.metadata_block());
+        let bytes_max = to.info(|info| match info.protocol {
+            "zeebe" => 0,
+            _ => info.metadata_bytes_max as usize,
+        });
+        convert::fit_trace_context(&mut block, bytes_max.unwrap_or(usize::MAX));
+        block
+    }
+
     fn relay(
         &self,
         py: Python<'_>,
@@ -325,10 +340,7 @@ impl Message {
         subject: &str,
         body: Body<'_>,
     ) -> PyResult<()> {
-        let block = &match to.is_grpc_server() {
-            true => self.metadata_block().into(),
-            false => ztransport_grpc::joined(self.metadata_block()),
-        };
+        let block = &self.metadata_for(to);
         let from = self.envelope.from;
         let forward = Forward {
             from,
@@ -359,7 +371,8 @@ impl Message {
         if result.is_none() {
             return reply(py, self.peer_handle.get(), key, Body::Borrowed(&[]));
         }
-        match convert::body(result) {
+        let mut held = None;
+        match convert::deferred_body(result, &mut held) {
             Ok(body) => reply(py, self.peer_handle.get(), key, body),
             Err(error) => {
                 fault(py, self.peer_handle.get(), key, &Fault::handler_failure())?;

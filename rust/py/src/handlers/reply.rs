@@ -27,7 +27,8 @@ pub(crate) struct Reply {
 impl Reply {
     /// Reply with a payload. Raises `AlreadyAnswered` the second time.
     fn send(&self, payload: &Bound<'_, PyAny>) -> PyResult<()> {
-        let body = convert::body(payload)?;
+        let mut held = None;
+        let body = convert::deferred_body(payload, &mut held)?;
         self.claim(payload.py())?;
         reply(payload.py(), self.peer_handle.get(), self.request, body)
     }

@@ -10,7 +10,7 @@ use ztransport_engine::{ConnectionKey, NodeKey};
 use ztransport_handoff::schedule::Queued;
 use ztransport_proto::fault::{FaultCode, Retry};
 
-use crate::faults::Fault;
+use crate::faults::{Fault, NOT_STARTED};
 use crate::handlers::drain::abandon;
 use crate::handlers::message::Message;
 use crate::peer::handle::PeerHandle;
@@ -307,8 +307,7 @@ pub(crate) fn closed_fault() -> Fault {
 }
 
 pub(crate) fn stopped_fault() -> Fault {
-    let text = "the node shut down before the handler started";
-    Fault::new(FaultCode::ShuttingDown, Retry::NotStarted, text)
+    Fault::new(FaultCode::ShuttingDown, Retry::NotStarted, NOT_STARTED)
 }
 
 pub(crate) fn overloaded_fault() -> Fault {

@@ -46,9 +46,9 @@ impl PeerHandle {
         metadata: Option<&Bound<'_, PyAny>>,
     ) -> PyResult<Py<PyAny>> {
         let payloads: Vec<Bound<'_, PyAny>> = payloads.try_iter()?.collect::<PyResult<_>>()?;
-        let bodies: Vec<Body<'_>> = payloads
-            .iter()
-            .map(convert::body)
+        let mut held: Vec<_> = payloads.iter().map(|_| None).collect();
+        let bodies: Vec<Body<'_>> = (payloads.iter().zip(&mut held))
+            .map(|(payload, held)| convert::deferred_body(payload, held))
             .collect::<PyResult<_>>()?;
         let block = self.metadata_block(metadata)?;
         self.request_many(py, subject, bodies, timeout, &block)

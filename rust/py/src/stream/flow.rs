@@ -140,7 +140,7 @@ impl StreamCore {
             }
             state.key.inspect(|&(connection, id)| {
                 core.engine
-                    .stream_reset(connection, id, why.code, why.retry, &why.text);
+                    .stream_reset(connection, id, why.code, why.retry, why.reset_text());
             })
         })?;
         let Some(key) = key else { return Ok(()) };

@@ -14,6 +14,7 @@ use ztransport_proto::flow_control::StreamLedger;
 use ztransport_proto::time::Time;
 
 use crate::errors;
+use crate::faults::NOT_STARTED;
 use crate::handlers::workers::JobKey;
 use crate::peer::handle::PeerHandle;
 use crate::peer::reply::ResponseMetadata;
@@ -119,6 +120,9 @@ impl StreamError {
             StreamError::Ended => PyStopAsyncIteration::new_err(()),
             StreamError::Finished => closed("stream's sending side"),
             StreamError::Closed => closed("stream"),
+            StreamError::Reset(code @ FaultCode::ShuttingDown, text) if text == NOT_STARTED => {
+                errors::fault(py, *code, Retry::NotStarted, text)
+            }
             StreamError::Reset(code, text) => errors::fault(py, *code, Retry::Unknown, text),
             StreamError::Completed => {
                 let text = "the server has ended the call: read its replies";
