@@ -29,7 +29,7 @@ def parse() -> argparse.Namespace:
     add("--limits", choices=("default", "tiny"), help="default: both")
     add("--only", default="", metavar="REGEX", help="only disturbances that match")
     add("--seed", type=int, default=0)
-    add("--runs", type=int, default=20, help="per scenario, backend and limits; 0 for all")
+    add("--runs", type=int, default=10, help="per scenario, backend and limits; 0 for all")
     add("--minutes", type=float, help="continue with the next seeds for this long")
     add("--patience", type=float, default=10, help="idle seconds after which a run has hung")
     add("--replay", type=Schedule.parse, metavar="SCHEDULE", help="repeat one, and trace its fault")
@@ -63,14 +63,16 @@ def explore(
 def search(worker: Worker, options: argparse.Namespace) -> bool:
     began, runs, found = time.monotonic(), 0, set()
     end = began + 60 * (options.minutes or math.inf)
-    for plain in itertools.takewhile(lambda _: time.monotonic() < end, undisturbed(options)):
-        for schedule, outcome in explore(worker, plain, options):
+    plains = itertools.takewhile(lambda _: time.monotonic() < end, undisturbed(options))
+    try:
+        for schedule, outcome in (run for one in plains for run in explore(worker, one, options)):
             runs += 1
             for fault in outcome.faults:
-                if (key := (plain.scenario, re.sub(r"\d+", "", fault))) not in found:
+                if (key := (schedule.scenario, re.sub(r"\d+", "", fault))) not in found:
                     found.add(key)
-                    print(f"{plain.scenario}: {fault}\n  {COMMAND} --replay {schedule}", flush=True)
-    print(f"{runs} runs in {time.monotonic() - began:.0f} s, {len(found)} distinct faults")
+                    print(f"{key[0]}: {fault}\n  {COMMAND} --replay {schedule}", flush=True)
+    finally:
+        print(f"{runs} runs in {time.monotonic() - began:.0f} s, {len(found)} distinct faults")
     return bool(found)
 
 

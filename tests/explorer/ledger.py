@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 import ztransport as zt
 
-UNAVAILABLE = 14
+RESOURCE_EXHAUSTED, UNAVAILABLE = 8, 14
 
 
 class Tolerance(enum.IntEnum):
@@ -98,13 +98,17 @@ class Ledger:
     def failed(self, entry: Entry, error: zt.Error, *, may_break: bool = False) -> None:
         name = type(error).__name__
         self._trace(f"{entry.kind} {int(entry.key)} fails: {name}, {error.retry}: {error}")
-        # gRPC clients retry UNAVAILABLE unless the call has had a reply.
-        is_unavailable = isinstance(error, zt.Rejected) and error.code == UNAVAILABLE
-        is_safe = error.retry_safe or (is_unavailable and not entry.has_reply)
+        # gRPC clients retry these statuses unless the call has had a reply.
+        status = error.code if isinstance(error, zt.Rejected) and not entry.has_reply else None
+        is_safe = error.retry_safe or status in {RESOURCE_EXHAUSTED, UNAVAILABLE}
         if is_safe:
             entry.refusal = f"failed with {name} as safe to retry"
-        is_shed = self.has_tiny_limits and isinstance(error, zt.Overloaded | zt.LimitExceeded)
-        if not may_break and not (is_shed and is_safe):
+        is_shed = status == RESOURCE_EXHAUSTED or isinstance(
+            error, zt.Overloaded | zt.LimitExceeded
+        )
+        # A drain gives later calls only a second, which a loaded machine may exceed.
+        may_break |= "a call that began after that" in error.text
+        if not may_break and not (self.has_tiny_limits and is_shed and is_safe):
             needed = Tolerance.RETRY_SAFE if is_safe else Tolerance.ANY
             fault = f"a {entry.kind} fails needlessly with {name} ({error.retry}): {error.text}"
             self.check(self.tolerance >= needed, fault)

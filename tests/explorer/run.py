@@ -9,7 +9,7 @@ import random
 import socket
 import time
 import traceback
-from contextlib import ExitStack, asynccontextmanager, suppress
+from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
 from unittest import mock
 
 import ztransport as zt
@@ -157,7 +157,7 @@ class Run:
         self.is_ending = False
         self.disturbances = {}
         self._due = {step: name for name, step in schedule.disturbances}
-        self._excuses = {}
+        self._excuses, self._waits = {}, ["the run hangs"]
         self._is_disturbed = False
         self._blocks, self._tasks, self._readers = [], [], []
 
@@ -222,15 +222,26 @@ class Run:
         self._readers.append(Task(self, name, function))
 
     async def join(self, task, doing=""):
-        self._report("waits", f"{doing}{task.name} hangs")
-        await task.ended.wait()
+        with self._waiting(f"{doing}{task.name} hangs"):
+            await task.ended.wait()
 
     async def until(self, condition, fault):
         """Poll until the condition holds. If it never does, the supervisor reports ``fault``."""
-        self._report("waits", fault)
         pauses = itertools.chain([0] * 20, [0.001] * 10, [0.005] * 10, itertools.repeat(0.05))
-        while not condition():
-            await self.backend.sleep(next(pauses))
+        with self._waiting(fault):
+            while not condition():
+                await self.backend.sleep(next(pauses))
+
+    @contextmanager
+    def _waiting(self, fault):
+        """Keep the supervisor informed of the latest wait, which names the fault of a hang."""
+        self._waits.append(fault)
+        self._report("waits", fault)
+        try:
+            yield
+        finally:
+            self._waits.remove(fault)
+            self._report("waits", self._waits[-1])
 
     async def pause(self, steps=2):
         """Let other tasks run, as a handler does that waits for something."""

@@ -30,6 +30,9 @@ from tests.explorer.schedule import Schedule
 LOSS = re.compile(r"forwarded one-way messages were lost|\(forward |more like this")
 """The errors that are rightly logged: a forwarded message is lost. Repetitions add nothing."""
 
+LASTING_THREADS = ("Trio", "ztransport-log")
+"""Threads that belong to the process, and not to a node."""
+
 TICK_SECONDS = 0.05
 CPU_SECONDS_MAX = 30
 """A run that takes more CPU time is spinning."""
@@ -157,9 +160,10 @@ def _resources() -> dict[object, str]:
     kinds = (zt.Node, zt.Peer, zt.Stream, zt.Message, zt.Subscription)
     objects = [each for each in gc.get_objects() if issubclass(type(each), kinds)]
     found: dict[object, str] = {id(each): f"a {type(each).__name__}" for each in objects}
-    found |= {each.ident: f"the thread {each.name}" for each in threading.enumerate()}
+    threads = [each for each in threading.enumerate() if not each.name.startswith(LASTING_THREADS)]
+    found |= {each.ident: f"the thread {each.name}" for each in threads}
     for number in os.listdir("/proc/self/fd"):  # noqa: PTH208
         with suppress(FileNotFoundError):  # The listing's own descriptor is closed by now.
             target = Path("/proc/self/fd", number).readlink()
             found[number, target] = f"the descriptor {target}"
-    return {key: name for key, name in found.items() if "Trio" not in name}
+    return found
