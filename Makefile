@@ -20,6 +20,7 @@ SIM_ARGS ?=
 WHEELS_ARGS ?=
 STORM_ARGS ?= --minutes=1
 ENDURANCE_ARGS ?= --minutes 5
+EXPLORE_ARGS ?=
 STRESS_ARGS ?=
 PYTEST_ARGS ?=
 # Tests wait for sockets and child processes much of the time, so a core serves two workers.
@@ -68,7 +69,7 @@ FUZZ_TARGETS = $(patsubst rust/fuzz/fuzz_targets/%.rs,%,$(wildcard rust/fuzz/fuz
 
 .PHONY: help prerequisites build develop test test-tools test-oldest test-all lint lint-tools audit docs rustdoc
 .PHONY: bench notebook contenders zeebe membership sim stress other-stress abuse rolling honesty storm edge endurance fuzz
-.PHONY: replicas interop licences scanner grpc-clients wheels lock clean
+.PHONY: explore replicas interop licences scanner grpc-clients wheels lock clean
 
 # `make help` describes the targets marked "##", and only names those marked "#+".
 help:
@@ -162,8 +163,9 @@ zeebe: build interop #+ compare ztransport with Zeebe's messaging (4 minutes)
 	$(BIN)/python -m ztransport_bench.comparisons.zeebe $(ZEEBE_ARGS)
 
 # They run one after another, also under `make -j`, because they measure times.
-stress: ## run all long tests: `pytest -m stress`, the simulation and the fuzzers
-	$(MAKE) --jobs=1 --keep-going abuse rolling honesty edge replicas endurance other-stress storm fuzz
+stress: ## run all long tests: `pytest -m stress`, the explorer, the simulation and the fuzzers
+	$(MAKE) --jobs=1 --keep-going abuse rolling honesty edge replicas endurance other-stress explore storm fuzz \
+	    EXPLORE_ARGS="$(or $(EXPLORE_ARGS),--minutes 20)"
 
 # These files of tests/stress are run by the targets below, which build their tools and pass their *_ARGS.
 STRESS_WITH_TARGET := abuse rolling_updates known_answers edge_sessions edge_upstream group_load endurance
@@ -199,6 +201,9 @@ sim: build #+ table and curves of the stored gossip simulation; SIM_ARGS="--run 
 	cargo build --locked --quiet -p ztransport-sim
 	cargo build --release --locked --quiet -p ztransport-sim
 	$(BIN)/python -m ztransport_bench.comparisons.sim $(SIM_ARGS)
+
+explore: develop #+ disturb scenarios at each scheduler step; EXPLORE_ARGS="--minutes 20" or --help
+	$(BIN)/python -m tests.explorer $(EXPLORE_ARGS)
 
 storm: #+ deterministic simulation of the engine with new seeds; STORM_ARGS="--minutes=60" or --help
 	cargo build --release --locked --quiet -p ztransport-sim

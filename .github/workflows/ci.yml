@@ -55,7 +55,7 @@ jobs:
         with:
           python-version: ${{ matrix.python }}
       - uses: Swatinem/rust-cache@v2
-      - run: make test
+      - run: make test explore
 
   # grpcio has no wheel for 3.14t, so the job above skips its tests there. This one compiles it, and
   # pip's cache keeps the result until the locked requirements change.
