@@ -105,7 +105,9 @@ class Block:
     async def _hold(self):
         try:
             async with self._opener(self.address) as self.value:
-                self.node = getattr(self.value, "node", self.value)
+                self.node = (
+                    getattr(self.value, "node", self.value) if self.is_server else self.value
+                )
                 self.address = self.address and self.node.address
                 self._is_open = True
                 await self._leave.wait()
