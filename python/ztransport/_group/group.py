@@ -189,7 +189,7 @@ class Group:
                 replica = None
         finally:
             pool.running -= 1
-            if pool.is_closing:
+            if self._pool.is_closing:
                 pool.changed.ring()
 
     async def request_all(

@@ -59,6 +59,9 @@ class Group(Block[awaited.Group]):
     def peer_for(self, key: bytes | str) -> Peer:
         """Return the peer that ``key`` selects now, as in ``message.forward(group.peer_for(key))``.
 
+        Calls that go to it directly are not retried, and do not count towards its health. A peer
+        ends with its connection: look it up for each call.
+
         Raises `ConnectFailed` if no peer is connected.
         """
         return Peer(self._loop.call(self._inner.peer_for, key), self._loop)
