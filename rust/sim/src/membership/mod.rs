@@ -6,6 +6,7 @@
 pub mod invariants;
 mod network;
 mod node;
+mod rollout;
 mod simulation;
 mod world;
 

@@ -1,5 +1,6 @@
 //! One node of a simulated cluster, with its address and keys.
 
+use ztransport_gossip::limits::KEY_BYTES;
 use ztransport_gossip::seal::{Cipher, Sealing};
 use ztransport_gossip::wire::Address;
 use ztransport_gossip::{Event, Node, Time, Via};
@@ -76,11 +77,23 @@ impl Protection {
     pub fn sealing(self) -> Sealing {
         match self {
             Self::Modelled => Sealing::None,
-            Self::Sealed => Sealing::ClusterKey {
-                epoch: 0,
-                key: [7; 32],
-                cipher: Cipher::default(),
-            },
+            Self::Sealed => sealing(0),
         }
+    }
+}
+
+/// The cluster key of an epoch.
+pub(crate) const fn cluster_key(epoch: u8) -> [u8; KEY_BYTES] {
+    let mut key = [7; KEY_BYTES];
+    key[0] ^= epoch;
+    key
+}
+
+/// The `Sealing` option of a member that starts with the cluster key of `epoch`.
+pub(crate) fn sealing(epoch: u8) -> Sealing {
+    Sealing::ClusterKey {
+        epoch,
+        key: cluster_key(epoch),
+        cipher: Cipher::default(),
     }
 }

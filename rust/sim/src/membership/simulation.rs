@@ -6,6 +6,7 @@ use ztransport_gossip::{Node, Settings, Time};
 use super::invariants::{InvariantChecker, Snapshot, Violation, check_same_views};
 use super::network::Network;
 use super::node::{Protection, address};
+use super::rollout::Rollout;
 use super::world::World;
 
 /// Virtual seconds that the cluster gets to form before faults start.
@@ -15,7 +16,7 @@ const FORMING_SECONDS: u64 = 10;
 /// reach lost members.
 const RECOVERY_SECONDS: u64 = 120;
 /// The faults and repairs, of which one is chosen uniformly at random every second.
-const FAULTS: [InjectFault; 12] = [
+const FAULTS: [InjectFault; 16] = [
     crash,
     restart,
     leave,
@@ -28,6 +29,10 @@ const FAULTS: [InjectFault; 12] = [
     unstarve,
     degrade_network,
     update_properties,
+    roll_out_key,
+    roll_out_key,
+    mistype_key,
+    replace_process,
 ];
 
 type InjectFault = fn(&mut Simulation, index: u32);
@@ -35,6 +40,7 @@ type InjectFault = fn(&mut Simulation, index: u32);
 struct Simulation {
     world: World,
     checker: InvariantChecker,
+    rollout: Rollout,
     members: u32,
 }
 
@@ -48,6 +54,7 @@ pub fn simulate(members: u32, seed: u64, seconds: u64) -> Result<World, Violatio
     let mut simulation = Simulation {
         world,
         checker: InvariantChecker::default(),
+        rollout: Rollout::default(),
         members,
     };
     simulation.checker.register_nodes(&simulation.world);
@@ -95,31 +102,55 @@ impl Simulation {
             let inject = FAULTS[self.world.below(FAULTS.len() as u64) as usize];
             let index = self.world.below(u64::from(self.members)) as u32;
             inject(self, index);
-            self.checker.check(&self.world, index)?;
+            for index in 0..self.members {
+                self.checker.check(&self.world, index)?;
+            }
             self.run(1)?;
         }
         self.clear_faults();
-        self.run(RECOVERY_SECONDS)?;
+        for _ in 0..RECOVERY_SECONDS {
+            for index in 0..self.members {
+                // A member that was joining may begin its leave only now.
+                restart(self, index);
+                self.rollout.give_key(&mut self.world, index);
+                self.checker.check(&self.world, index)?;
+            }
+            self.run(1)?;
+        }
         let seed = self.world.seed();
-        check_converged(&self.world).map_err(|violation| format!("seed {seed}: {violation}"))
+        check_converged(&self.world)
+            .and_then(|()| self.rollout.check_finished(&self.world))
+            .map_err(|violation| format!("seed {seed}: {violation}"))
     }
 
     fn run(&mut self, seconds: u64) -> Result<(), Violation> {
         let end = self.world.now.after_millis(seconds * 1_000);
         while let Some(index) = self.world.step(end, &mut |_, _| {}) {
             self.checker.check(&self.world, index)?;
+            self.restart_if_locked_out(index)?;
         }
         self.world.now = end;
         Ok(())
     }
 
-    /// Ends all faults, and restarts the members that have crashed or left.
+    /// Restarts a member that has finished a rotation with a wrong key, which only one that is cut
+    /// off from the others may do.
+    fn restart_if_locked_out(&mut self, index: u32) -> Result<(), Violation> {
+        let node = &self.world.nodes[index as usize].member;
+        if !self.is_up(index) || !Rollout::is_locked_out(node) {
+            return Ok(());
+        }
+        Rollout::check_locked_out_alone(node)?;
+        replace_process(self, index);
+        self.checker.check(&self.world, index)
+    }
+
+    /// Ends all faults of the network and of running processes.
     fn clear_faults(&mut self) {
         self.world.network = Network::default();
         for index in 0..self.members {
             self.world.nodes[index as usize].starved = None;
             self.world.resume(index);
-            restart(self, index);
         }
     }
 
@@ -142,8 +173,35 @@ fn crash(simulation: &mut Simulation, index: u32) {
 fn restart(simulation: &mut Simulation, index: u32) {
     let node = &simulation.world.nodes[index as usize].member;
     if !simulation.is_up(index) || Snapshot::of(node).leaving || node.is_departed() {
-        simulation.world.restart(index, &seeds());
+        replace_process(simulation, index);
     }
+}
+
+/// Restarts a node, at times as an older release. It starts with the newest key, or with the one
+/// before and then rotates while it joins.
+fn replace_process(simulation: &mut Simulation, index: u32) {
+    let Simulation { world, rollout, .. } = simulation;
+    let sealing = rollout.sealing(world.below(2) == 0);
+    let key_fingerprints = world.below(4) != 0;
+    world.restart_with(index, &seeds(), sealing, key_fingerprints);
+    rollout.give_key(world, index);
+}
+
+/// Gives the newest key to most members, including those that have it already.
+fn roll_out_key(simulation: &mut Simulation, _: u32) {
+    let Simulation { world, rollout, .. } = simulation;
+    rollout.advance(world);
+    for index in 0..simulation.members {
+        if world.below(4) != 0 {
+            rollout.give_key(world, index);
+        }
+    }
+}
+
+fn mistype_key(simulation: &mut Simulation, index: u32) {
+    let Simulation { world, rollout, .. } = simulation;
+    rollout.advance(world);
+    rollout.give_wrong_key(world, index);
 }
 
 fn leave(simulation: &mut Simulation, index: u32) {
@@ -260,6 +318,7 @@ mod tests {
         let mut simulation = Simulation {
             world,
             checker: InvariantChecker::default(),
+            rollout: Rollout::default(),
             members: 3,
         };
         let violation = simulation.run_all_phases(5).unwrap_err();

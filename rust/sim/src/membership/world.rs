@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use ztransport_gossip::member::{Profile, REACH_DATAGRAM, REACH_STREAM, Record, Table};
 use ztransport_gossip::random::{Random, mix};
-use ztransport_gossip::seal::Label;
+use ztransport_gossip::seal::{Label, Sealing};
 use ztransport_gossip::wire::{Address, State};
 use ztransport_gossip::{Identity, Node, Settings, Time, Transmit, Via};
 
@@ -52,7 +52,7 @@ impl World {
     pub fn unjoined(count: u32, seed: u64, settings: &Settings, protection: Protection) -> Self {
         let mut world = Self::empty(seed, settings, protection);
         for index in 0..count {
-            let node = world.new_node(index, 1, None);
+            let node = world.new_node(index, None);
             world.add_node(node);
         }
         world
@@ -64,12 +64,12 @@ impl World {
         let mut world = Self::empty(seed, settings, protection);
         let mut table = Table::new(Label::of(CLUSTER).word(), mix(seed ^ 3));
         for index in 0..count {
-            let alone = world.new_node(index, 1, None);
+            let alone = world.new_node(index, None);
             let profile = Arc::new(alone.profile().clone());
             table.insert(new_record(profile));
         }
         for index in 0..count {
-            let node = world.new_node(index, 1, Some(table.clone()));
+            let node = world.new_node(index, Some(table.clone()));
             world.add_node(node);
         }
         world
@@ -92,8 +92,8 @@ impl World {
         }
     }
 
-    fn new_node(&self, index: u32, generation: u64, view: Option<Table>) -> Node {
-        let identity = Identity {
+    fn identity(&self, index: u32, generation: u64) -> Identity {
+        Identity {
             cluster: CLUSTER.to_owned(),
             name: format!("member-{index:05}"),
             address: address(index),
@@ -102,7 +102,11 @@ impl World {
             generation,
             sealing: self.protection.sealing(),
             seed: mix(self.seed ^ u64::from(index) << 20 ^ generation),
-        };
+        }
+    }
+
+    fn new_node(&self, index: u32, view: Option<Table>) -> Node {
+        let identity = self.identity(index, 1);
         let node = match view {
             Some(view) => Node::with_view(self.settings.clone(), &identity, view, self.now),
             None => Node::new(self.settings.clone(), &identity, self.now),
@@ -155,8 +159,27 @@ impl World {
     /// Restarts a node's process as a new member with the same name, which knows no one and joins
     /// through `seeds`.
     pub fn restart(&mut self, index: u32, seeds: &[Address]) {
+        self.restart_with(index, seeds, self.protection.sealing(), true);
+    }
+
+    /// Restarts a node with a given key, and without `key_fingerprints` as an older release.
+    pub fn restart_with(
+        &mut self,
+        index: u32,
+        seeds: &[Address],
+        sealing: Sealing,
+        key_fingerprints: bool,
+    ) {
         let generation = self.nodes[index as usize].generation + 1;
-        let mut node = self.new_node(index, generation, None);
+        let identity = Identity {
+            sealing,
+            ..self.identity(index, generation)
+        };
+        let settings = Settings {
+            key_fingerprints,
+            ..self.settings.clone()
+        };
+        let mut node = Node::new(settings, &identity, self.now).expect("settings in range");
         node.join(self.now, seeds).expect("few seeds, and not left");
         let entry = &mut self.nodes[index as usize];
         (entry.member, entry.generation, entry.up) = (node, generation, true);
