@@ -26,7 +26,7 @@ OPTIONS: dict[str, dict[str, Any]] = {
     "record": {"type": Path, "help": "write the outcomes and measurements to this JSON file"},
     "minutes": {"type": float, "help": "duration of the delivery model and the endurance test"},
     "seed": {"type": int, "help": "first seed of the delivery model; seed of the attacks' garbage"},
-    "rounds": {"type": int, "help": "repetitions of the scaling and refusal tests"},
+    "rounds": {"type": int, "help": "repetitions of the scaling, refusal and cluster tests"},
     "rate": {"type": int, "help": "requests per second in the endurance test"},
     "clients": {"type": int, "help": "number of clients that redial a restarted server"},
     "old": {"action": "append", "metavar": "PYTHON", "help": "interpreter with a released build"},
