@@ -86,8 +86,9 @@ def test_a_slower_handler_is_a_regression(computes, speed):
     assert len(found.regressions) == 1
 
 
-def test_a_loss_that_only_the_correction_for_drift_shows_asks_to_measure_again():
-    found = compare.of(run_of(), run_of(1.4, 1.4, seed=1))
+@pytest.mark.parametrize("cost", [1.4, 1.5])
+def test_a_loss_that_is_mostly_the_correction_for_drift_asks_to_measure_again(cost):
+    found = compare.of(run_of(), run_of(1.4, cost))
     assert (found.regressions, found.faults) == ([], [])
     assert found.verdict.endswith("can explain that: measure again.")
 

@@ -29,7 +29,7 @@ __all__ = ["Change", "RunComparison", "of"]
 METRICS = (st.THROUGHPUT, st.P50, st.P99, st.CPU)
 SAME_BUILD = ("library_sha256", "python")
 MEASURED_SHARE_MIN = 0.5
-"""The part of the threshold by which the figure without the correction must be worse too."""
+"""The part of a loss that must show without the correction, unless the threshold is less."""
 PLATEAU_SHARE, HANDLER_S_MIN = 0.25, 20e-6
 """Two searches for capacity may end at different concurrencies, which can explain a change of
 `PLATEAU_SHARE`. It explains none if the user's handler makes a message take `HANDLER_S_MIN`.
@@ -72,7 +72,8 @@ class Change:
         widening = quantile(0.025 / among) / quantile(0.025)
         reach = math.log(ratio.high / ratio.low) / 2
         is_clear = abs(math.log(ratio.median)) > widening * reach
-        return is_clear and self._loss(self.b / self.a) > MEASURED_SHARE_MIN * threshold
+        needed = min(threshold, MEASURED_SHARE_MIN * self._loss(ratio.median))
+        return is_clear and self._loss(self.b / self.a) > needed
 
     def _loss(self, ratio: float) -> float:
         return 1 - ratio if self.metric == st.THROUGHPUT else ratio - 1
