@@ -6,6 +6,7 @@ import functools
 import itertools
 import os
 import random
+import re
 import socket
 import time
 import traceback
@@ -254,13 +255,16 @@ class Run:
         """Offer a disturbance, which excuses some failures."""
         self.disturbances[name], self._excuses[name] = action, excuses
 
+    def is_scheduled(self, pattern):
+        return any(re.fullmatch(pattern, name) for name in self._schedule.names)
+
     def is_killed(self, name):
-        return bool({f"kill-{name}", "kill-all"} & set(self._schedule.names))
+        return self.is_scheduled(f"kill-({name}|all)")
 
     def settings(self, name):
         """Return the arguments for a node, broker, gateway or edge of this name."""
         limits = LIMITS | (TINY_LIMITS if self.is_tiny else {})
-        if f"age-{name}" in self._schedule.names:
+        if self.is_scheduled(f"age-{name}"):
             limits["connection_age_max_ms"] = round(AGE_SECONDS * 1_000)
         settings = {"cluster": "explorer", "node_id": name, "tls": None, "idle": "sleep"}
         if self.is_threaded and self.is_tiny:

@@ -314,6 +314,8 @@ async def handshakes(run):
 @scenario(LOOPS)
 async def zeebe_protocol(run):
     """Zeebe's protocol, which cannot announce a shutdown."""
+    # A sender cannot tell which messages were in flight when the listener closed.
+    run.ledger.may_lose_uncounted = run.is_scheduled(".*-server|kill-all|cut")
     server = await run.node("server", serve, protocols=("zt/1", "zeebe"))
     peer = await dial(run, await client(run), server, protocol="zeebe")
     await run.race(
