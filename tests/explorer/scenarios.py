@@ -314,6 +314,8 @@ async def handshakes(run):
 @scenario(LOOPS)
 async def zeebe_protocol(run):
     """Zeebe's protocol, which cannot announce a shutdown."""
+    if run.is_tiny:  # One-way messages travel as requests, which a full pool refuses.
+        run.ledger.tolerance = Tolerance.ANY
     # A sender cannot tell which messages were in flight when the listener closed.
     run.ledger.may_lose_uncounted = run.is_scheduled(".*-server|kill-all|cut")
     server = await run.node("server", serve, protocols=("zt/1", "zeebe"))

@@ -27,8 +27,8 @@ from tests.explorer.backends import BACKENDS
 from tests.explorer.run import Run
 from tests.explorer.schedule import Schedule
 
-LOSS = re.compile(r"forwarded one-way messages were lost|\(forward |more like this")
-"""The errors that are rightly logged: a forwarded message is lost. Repetitions add nothing."""
+LOSS = re.compile(r"\(forward |more like this")
+"""A refused `forward` is rightly logged as an error. Repetitions of others add nothing."""
 
 LASTING_THREADS = ("Trio", "ztransport-log")
 """Threads that belong to the process, and not to a node."""

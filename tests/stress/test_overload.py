@@ -7,6 +7,7 @@ import asyncio
 import logging
 import threading
 import time
+from collections import deque
 from contextlib import ExitStack
 
 import psutil
@@ -25,7 +26,8 @@ CAPACITY = 500
 """The messages per second that a receiver takes, `AT_ONCE` at a time."""
 AT_ONCE = 16
 OFFERS_PER_SECOND = 10
-CATCH_UP_SECONDS = 60
+STALL_SECONDS = 10
+"""What a receiver has not handled when it makes no progress for this long is lost."""
 
 PAYLOAD_BYTES = {
     "def": 4 * KIB,
@@ -149,14 +151,16 @@ class Load:
             async with asyncio.TaskGroup() as tasks:
                 for work in [self.call(other), *map(self.offer, peers)]:
                     tasks.create_task(work)
-                for _ in range(4 * OVERLOAD_SECONDS):
+                end = time.monotonic() + OVERLOAD_SECONDS
+                while time.monotonic() < end:
                     self.memory.append(self.process.memory_info().rss)
                     await asyncio.sleep(0.25)
                 self.is_over, self.cpu_seconds = True, sum(self.process.cpu_times()[:2])
                 self.handled_in_time = await asyncio.to_thread(self.handled)
-            end = time.monotonic() + CATCH_UP_SECONDS
-            while self.handled() < self.sent and time.monotonic() < end:  # noqa: ASYNC110
-                await asyncio.sleep(0.25)
+            counts = deque([-1], maxlen=STALL_SECONDS)
+            while counts[0] < (count := await asyncio.to_thread(self.handled)) < self.sent:
+                counts.append(count)
+                await asyncio.sleep(1)
             self.disconnected = sum(node.statistics().closed.values())
 
 
