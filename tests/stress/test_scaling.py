@@ -20,7 +20,8 @@ pytestmark = pytest.mark.stress
 
 RATIO_MAX = 15
 KIB = 1 << 10
-LIMITS = zt.Limits(streams_max=16_384)
+# No keepalives: their cost is that of the connections times the duration, which grows too.
+LIMITS = zt.Limits(streams_max=16_384, ping_interval_ms=100_000, liveness_timeout_ms=600_000)
 
 
 async def concurrently(tasks):
