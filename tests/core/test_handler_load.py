@@ -1,5 +1,6 @@
 """Handlers under load: peers take turns, the loop keeps running, and no message is dropped."""
 
+import asyncio
 import contextlib
 import threading
 import time
@@ -8,7 +9,14 @@ import pytest
 
 import ztransport as zt
 import ztransport.sync
-from tests.support.backends import CLUSTER, HANG_SECONDS, every_backend, open_node, pair
+from tests.support.backends import (
+    CLUSTER,
+    HANG_SECONDS,
+    AsyncioBackend,
+    every_backend,
+    open_node,
+    pair,
+)
 
 EVENTS = [b"%d" % number for number in range(200)]
 SLICE_SECONDS = 0.011
@@ -242,3 +250,21 @@ def test_a_one_way_message_is_counted_as_lost_unless_a_later_forward_takes_it(ba
 
     closed = onward = None
     backend.run(main)
+
+
+def test_a_reply_in_the_backlog_is_delivered_when_the_last_node_closes():
+    async def burst(message):
+        await message.peer.send_many("store", EVENTS)
+        return b"done"
+
+    async def main():
+        async with open_node(backend, drain_timeout=0) as node:
+            node.handle("store", SlowStore())
+            node.handle("burst", burst)
+            peer = await node.connect(node.address)
+            call = asyncio.ensure_future(peer.request("burst", b""))
+            await until(backend, lambda: peer.statistics().received.replies.messages)
+            assert not call.done()
+        assert await call == b"done"
+
+    (backend := AsyncioBackend()).run(main)

@@ -15,7 +15,24 @@ use crate::handlers::message::{Envelope, Received};
 use crate::handlers::pool;
 use crate::handlers::workers::{JobKey, overloaded_fault};
 use crate::routing::routes::Route;
-use crate::runtime::core::Core;
+use crate::runtime::core::{Core, Engine};
+
+/// Completes the requests whose replies wait in the backlog although their connections have ended.
+/// After the last node has closed, no turn follows that would deliver them.
+pub(crate) fn complete_ended(engine: &Bound<'_, Engine>) -> PyResult<()> {
+    let outcomes = engine.get().with(engine.py(), |core| {
+        let mut backlog = std::mem::take(&mut core.workers().backlog);
+        let outcomes = backlog.extract_outcomes(|from| core.connection(from).is_none());
+        core.workers().backlog = backlog;
+        outcomes
+    })?;
+    for delayed in outcomes {
+        if let Delayed::Outcome(_, token, outcome) = delayed {
+            peer_events::complete(engine, token, outcome)?;
+        }
+    }
+    Ok(())
+}
 
 impl Turn<'_, '_> {
     /// Puts a request or a one-way message into the backlog.

@@ -101,7 +101,7 @@ pub(crate) fn settle(engine: &Bound<'_, Engine>) -> PyResult<()> {
             peer_events::handle(engine, batch.peer, batch.node, event, &mut None)?;
         }
     }
-    Ok(())
+    backlog::complete_ended(engine)
 }
 
 /// Fails with `NotSupported` all waits that tasks have begun since the engine started delivering

@@ -103,6 +103,15 @@ impl Backlog {
         self.queue.rotate();
     }
 
+    /// Removes and returns the outcomes from the connections that `has_ended`.
+    pub(crate) fn extract_outcomes(
+        &mut self,
+        mut has_ended: impl FnMut(ConnectionKey) -> bool,
+    ) -> Vec<Delayed> {
+        (self.queue)
+            .extract(|delayed| matches!(delayed, Delayed::Outcome(from, ..) if has_ended(*from)))
+    }
+
     /// Removes and returns the entries that wait for a handler of this node.
     pub(crate) fn extract(&mut self, node: NodeKey) -> Vec<Delayed> {
         let is_subscribed = |delayed: &Delayed| match delayed {
