@@ -320,6 +320,7 @@ class Loop:
             # The engine's callbacks refer to this object. Break that reference cycle, which would
             # keep the engine's descriptors open.
             del self.engine
+            self._failure = None  # Its traceback may hold the engine too.
             self._stopped.set()
 
     @enable_ki_protection
@@ -343,9 +344,10 @@ class Loop:
         """Run a background task. If it raises, so does every node's ``async with`` block."""
         try:
             await serve(*arguments)
-        except trio.Cancelled:
-            raise
         except BaseException as error:
+            # A task with a nursery is cancelled with a group of `Cancelled` exceptions.
+            if BaseExceptionGroup("", [error]).split(trio.Cancelled)[1] is None:
+                raise
             self._fail(error)
 
     @enable_ki_protection

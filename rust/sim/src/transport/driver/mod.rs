@@ -122,7 +122,9 @@ impl Driver {
                 self.on_connection_ended(connection, events);
                 events.push(AppEvent::Closed);
             }
-            PeerEvent::SendReady => events.extend(self.handle_of(peer).map(AppEvent::Credit)),
+            PeerEvent::SendReady | PeerEvent::GoingAway => {
+                events.extend(self.handle_of(peer).map(AppEvent::Credit));
+            }
             PeerEvent::ConnectFailed { value, .. } => self.on_peer_gone(peer, value, events),
             PeerEvent::Down { gone: None, .. } => {
                 if let Some(handle) = self.handle_of(peer) {
