@@ -464,3 +464,13 @@ def test_a_stream_without_a_block_opens_when_it_is_first_used():
         unused.close()
         with pytest.raises(zt.Closed):
             unused.send(b"")
+
+
+def test_the_timeout_of_a_send_covers_opening_its_stream():
+    with zt.open_node(None, cluster="c", node_id="client", tls=None) as client:
+        with connected() as (server, _):
+            peer = client.connect(server.address)
+        while client.peer_count:
+            client.peers_changed()
+        with pytest.raises(zt.DeadlineExceeded):
+            peer.open_stream("s").send(b"", timeout=0.01)

@@ -8,6 +8,7 @@ import inspect
 import sys
 import threading
 from collections.abc import Iterator
+from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any, Final, TypeVar, overload
 
 import ztransport as awaited
@@ -16,6 +17,7 @@ from ztransport._core.stream import NO_PAYLOAD
 from ztransport._errors import Error
 from ztransport.config import REQUEST_TIMEOUT_SECONDS, check_seconds
 from ztransport.sync._loop import own_timeout, time_left
+from ztransport.sync._loop import timeout as time_limit
 from ztransport.sync._proxy import Block, Handle, Iterating, Reading
 
 if TYPE_CHECKING:
@@ -309,7 +311,10 @@ class Stream(Block[awaited.Stream]):
         """
         if timeout is not None:
             check_seconds("timeout", timeout)
-        inner = self._opened
+        inner = self._inner
+        if not inner._is_opened:
+            with nullcontext() if timeout is None else time_limit(max(timeout, 0.0)):
+                self._loop.do(inner._enter, may_yield=False)
         if inner.peer._engine.call(inner._send, payload) is not True:
             with own_timeout(timeout) as left:
                 self._loop.do(inner.send, payload, timeout=left)
