@@ -512,7 +512,14 @@ impl<O: Os> Connection<O> {
     /// Whether one side's shutdown keeps new calls off this connection for good.
     pub(crate) fn is_ending(&self) -> bool {
         self.shutdown >= Shutdown::Fenced
+            || self.has_input_ended()
             || self.codec.as_ref().is_some_and(Codec::has_received_goaway)
+    }
+
+    /// Whether the peer has closed its half. The connection stays for the replies to its requests.
+    #[inline]
+    pub(crate) fn has_input_ended(&self) -> bool {
+        self.read_half == ReadHalf::Closed
     }
 
     /// Returns the number of the peer's unanswered requests, and that of all requests and streams.

@@ -422,11 +422,16 @@ impl<O: Os> Turn<O> {
         }
         self.connections.apply_verdict(connection, verdict);
         let conn = self.connections.get(connection);
+        let half_closed = conn.filter(|conn| conn.has_input_ended());
+        let half_closed = half_closed.and_then(|conn| conn.peer);
         let replaced = conn.filter(|conn| conn.is_shutting_down());
         if let Some(peer) = replaced.and_then(|conn| conn.peer)
             && self.peers.update_send_order(&self.connections, peer)
         {
             self.resume_sends(peer);
+        }
+        if let Some(peer) = half_closed {
+            self.check_going_away(peer);
         }
         self.settle();
     }

@@ -485,6 +485,21 @@ fn plaintext_eof_inside_a_frame_counts_as_connection_lost() {
     }
 }
 
+#[test]
+fn a_peer_that_has_closed_its_half_refuses_new_messages() {
+    let (mut sides, address) = listening(None, Limits::default(), ConnectionLimits::default());
+    let mut stream = connect(&address);
+    send(&mut stream, &dialer_bytes(&[b"unanswered"]));
+    stream.shutdown(Shutdown::Write).unwrap();
+    let is_going = |event: &&PeerEvent| matches!(event, PeerEvent::GoingAway);
+    drive(&mut sides, |sides| {
+        sides[0].peer_events().iter().any(is_going)
+    });
+    let Side { engine, node, .. } = &mut sides[0];
+    let sent = engine.send(engine.peers(*node)[0], "log", Body::Borrowed(b""), &[]);
+    assert_eq!(sent, Err(ztransport_engine::Refusal::Draining));
+}
+
 /// Returns the end offset of each frame after the preface.
 fn frame_ends(bytes: &[u8]) -> Vec<usize> {
     let mut at = ztransport_proto::limits::PREFACE_BYTES;

@@ -230,38 +230,24 @@ fn a_killed_plaintext_client_is_reported_down_despite_a_running_request() {
     drive(&mut [server], |sides| is_down(&sides[0]));
 }
 
-/// A worker that is shutting down has its connection closed while the gateway flushes. That fails a
-/// call queued for the worker, and so queues a fault for the client in the middle of the flush.
+/// The worker's own request keeps its connection open, and no other connection will follow.
 #[test]
-fn output_queued_on_another_connection_during_a_flush_is_still_written() {
+fn an_inbound_peer_that_is_shutting_down_refuses_calls_instead_of_queueing_them() {
     let (gateway, worker) = (Side::new("gateway", None), Side::new("worker", None));
-    let ([gateway, worker], up) = connected(gateway, worker, "127.0.0.1:0");
-    let client = Side::new("client", None);
-    let ([gateway, client], peer) = connected(gateway, client, "127.0.0.1:0");
-    let mut sides = [gateway, worker, client];
+    let (mut sides, up) = connected(gateway, worker, "127.0.0.1:0");
     send_request(&mut sides[1], up, 1);
     let registered = request(&mut sides, 0);
-    send_request(&mut sides[0], registered.peer, 9);
-    drive(&mut sides, |sides| {
-        sides[1].seen = sides[1].echo();
-        replied_tokens(&sides[0]) == [9]
-    });
     let node = sides[1].node;
     sides[1].engine.drain_node(node);
-    let leaves = |seen: &Observed| matches!(seen, Observed::Event(_, Event::GoAway { .. }, _));
-    drive(&mut sides, |sides| sides[0].seen.iter().any(leaves));
-    send_request(&mut sides[2], peer, 2);
-    let received = request(&mut sides, 0);
-    forward_request(&mut sides[0], &received, registered.peer);
-    reply(&mut sides[0], &registered, b"go").unwrap();
-    let failed =
-        |seen: &Observed| matches!(seen, Observed::Event(_, Event::Fault { token: 2, .. }, _));
-    drive(&mut sides, |sides| sides[2].seen.iter().any(failed));
-    send_request(&mut sides[2], peer, 3);
+    let is_going = |event: &&PeerEvent| matches!(event, PeerEvent::GoingAway);
     drive(&mut sides, |sides| {
-        sides[0].seen = sides[0].echo();
-        replied_tokens(&sides[2]) == [3]
+        sides[0].peer_events().iter().any(is_going)
     });
+    let body = Body::Borrowed(b"");
+    let refused = (sides[0].engine).request(registered.peer, "echo", body, None, &[], 2);
+    assert_eq!(refused, Err(Refusal::Draining));
+    reply(&mut sides[0], &registered, b"go").unwrap();
+    drive(&mut sides, |sides| replied_tokens(&sides[1]) == [1]);
 }
 
 /// Request ids restart on every connection, while a dialled peer keeps its key. A late reply must

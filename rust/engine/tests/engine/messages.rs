@@ -5,9 +5,7 @@ use std::time::Duration;
 
 use crate::pair::{Observed, Side, certificates, connected, drive};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use ztransport_engine::{
-    Batch, ConnectionLimits, DialOptions, FailureKind, PeerEvent, PeerKey, Refusal,
-};
+use ztransport_engine::{Batch, ConnectionLimits, DialOptions, PeerEvent, PeerKey, Refusal};
 use ztransport_proto::Limits;
 use ztransport_proto::event::{Body, Event};
 
@@ -541,20 +539,15 @@ fn redials_of_a_lost_peer_back_off() {
 }
 
 #[test]
-fn a_peer_lost_while_the_node_is_draining_is_reported_as_closed_by_this_side() {
-    let (sides, _) = sides(false, "127.0.0.1:0");
+fn a_drain_ends_a_lost_peer_instead_of_waiting_for_it() {
+    let (sides, peer) = sides(false, "127.0.0.1:0");
     let [server, mut client] = sides;
     client.engine.drain_node(client.node);
     drop(server);
-    drive(&mut [client], |sides| {
-        let down = sides[0]
-            .peer_events()
-            .into_iter()
-            .find_map(|event| match event {
-                PeerEvent::Down { error, .. } => error.as_ref().map(|error| error.kind().clone()),
-                _ => None,
-            });
-        assert!(down.is_none() || down == Some(FailureKind::Closed));
-        down.is_some()
+    let mut sides = [client];
+    let is_drained = |event: &&PeerEvent| matches!(event, PeerEvent::Drained);
+    drive(&mut sides, |sides| {
+        sides[0].peer_events().iter().any(is_drained)
     });
+    assert!(sides[0].engine.peer_info(peer).is_none());
 }

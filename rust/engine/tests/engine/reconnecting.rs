@@ -222,41 +222,28 @@ fn a_deadline_error_names_the_last_dial_failure_and_not_the_goaway() {
 /// The client's unanswered call to a second server keeps its graceful shutdown from finishing while
 /// the first server disconnects.
 #[test]
-fn a_draining_node_does_not_redial_a_lost_peer() {
-    let (mut sides, first) = crate::pair::connected(
+fn a_draining_node_redials_a_lost_peer_while_its_drain_is_held() {
+    let (mut sides, peer) = crate::pair::connected(
         Side::new("server", None),
         Side::new("client", None),
         "127.0.0.1:0",
     );
-    let mut other = Side::new("other", None);
-    let address = other.engine.listen(other.node, "127.0.0.1:0").unwrap();
-    let node = sides[1].node;
-    let second = sides[1]
-        .engine
-        .connect(node, &address, &DialOptions::POOLED)
-        .unwrap();
-    let [server, client] = sides;
-    let mut sides = [server, client, other];
-    send_request(&mut sides[1], second, 0);
-    drive(&mut sides, |sides| {
-        has_request(&sides[2]) && sides[1].engine.is_up(second)
-    });
+    let (server, node) = (sides[0].node, sides[1].node);
+    sides[1].engine.hold_drain(node, true);
     sides[1].engine.drain_node(node);
-    let server = sides[0].node;
-    sides[0].engine.close_node(server);
-    let is_down = |peer: PeerKey| move |seen: &Observed| matches!(seen, Observed::PeerEvent(of, PeerEvent::Down { gone: Some(_), .. }) if *of == peer);
-    drive(&mut sides, |sides| sides[1].seen.iter().any(is_down(first)));
-    sides[2].echo();
+    let inbound = sides[0].engine.peers(server)[0];
+    sides[0].engine.close_peer(inbound);
+    drive(&mut sides, |sides| dialled(&sides[1]) == 2);
+    send_request(&mut sides[1], peer, 0);
     drive(&mut sides, |sides| {
-        sides[1]
-            .peer_events()
-            .iter()
-            .any(|n| matches!(n, PeerEvent::Drained))
+        sides[0].echo();
+        replied_tokens(&sides[1]) == [0]
     });
-    assert_eq!(
-        (replied_tokens(&sides[1]), dialled(&sides[1])),
-        (vec![0], 2)
-    );
+    sides[1].engine.hold_drain(node, false);
+    let is_drained = |event: &&PeerEvent| matches!(event, PeerEvent::Drained);
+    drive(&mut sides, |sides| {
+        sides[1].peer_events().iter().any(is_drained)
+    });
 }
 
 /// The kernel accepts a connection for a stalled process, which never sends HELLO. A call made
