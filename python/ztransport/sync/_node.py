@@ -292,7 +292,9 @@ class Node(Opened[awaited.Node]):
         return Peer(inner, self._loop)
 
     def drain(self, timeout: float = DRAIN_TIMEOUT_SECONDS) -> bool:
-        """Shut down gracefully, giving running calls up to ``timeout`` seconds.
+        """Shut down gracefully, giving running calls and handlers up to ``timeout`` seconds.
+
+        While its handlers run, the node can still call and dial. None starts after the timeout.
 
         Returns `True` if all calls and handlers finished, and every one-way message that it sent
         was confirmed.
