@@ -30,7 +30,7 @@ async def at_replica(
     """
     pool = call.pool
     while True:
-        while replica.is_pending and await pool.wait(pool.changed, call.left()):
+        while replica.is_pending and await pool.wait(replica.dialled, call.left()):
             pass
         if not replica.is_connected:
             return call.final(pool.unreachable(replica))

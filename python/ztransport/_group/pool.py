@@ -142,14 +142,15 @@ class Pool:
                 self._remove(replica)
         for name, target in targets.items():
             if name not in self.replicas and not self.is_closed:
-                replica = self.replicas[name] = Replica(name, target)
+                replica = self.replicas[name] = Replica(name, target, Bell(self.node.engine))
                 self.tasks.start(self._keep_connected, replica)
         self.changed.ring()
 
     def _remove(self, replica: Replica) -> None:
         del self.replicas[replica.name]
         self.balancer.disconnected(replica)
-        replica.is_removed, replica.is_pending = True, False
+        replica.is_removed = True
+        self._end_pending(replica)
         replica.spares.clear()
         if replica.check is not None:
             replica.check.cancel()
@@ -408,8 +409,8 @@ class Pool:
 
         def failed(error: Error, pause: float) -> None:
             replica.note_error(error)
-            replica.peer, replica.is_pending = None, False
-            self.changed.ring()
+            replica.peer = None
+            self._end_pending(replica)
             if self.node._is_drained:
                 raise self.closed_error()
             self._log_failed_dial(replica, place, error, pause)
@@ -426,8 +427,7 @@ class Pool:
                 backoff.reset()
             pause = 0.0 if has_lasted and is_graceful else backoff.next()
             if pause > LASTING_SECONDS:  # Broadcasts do not wait that long for the next dial.
-                replica.is_pending = False
-                self.changed.ring()
+                self._end_pending(replica)
             await self.sleep(pause)
 
     def _log_failed_dial(self, replica: Replica, place: str, error: Error, pause: float) -> None:
@@ -457,7 +457,11 @@ class Pool:
             self.tasks.start(self._follow_health, replica, peer)
         if not replica.is_removed:
             self.balancer.connected(replica)
+        self._end_pending(replica)
+
+    def _end_pending(self, replica: Replica) -> None:
         replica.is_pending = False
+        replica.dialled.ring()
         self.changed.ring()
 
     async def _serve(self, replica: Replica) -> bool:

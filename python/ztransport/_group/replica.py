@@ -12,6 +12,7 @@ from ztransport._group.statistics import GroupPeerStatistics
 
 if TYPE_CHECKING:
     from ztransport._core.peer import Peer
+    from ztransport._ztransport import Bell
 
 
 class Target(NamedTuple):
@@ -27,7 +28,7 @@ class Target(NamedTuple):
 class Replica(Endpoint):
     """One peer of a group, over all its connections."""
 
-    def __init__(self, name: str, target: Target) -> None:
+    def __init__(self, name: str, target: Target, dialled: Bell) -> None:
         super().__init__(name)
         self.target = target
         self.peer: Peer | None = None
@@ -41,6 +42,8 @@ class Replica(Endpoint):
         self.is_pending = True
         """Whether the replica's first dial, or its first since a lost connection, is still running.
         """
+        self.dialled = dialled
+        """Wakes its waiters when `is_pending` ends, so that no other replica's dial does."""
         self.is_removed = False
         self.is_probed = False
         self.last_error: Error | None = None
