@@ -147,7 +147,9 @@ class Limits:
     grpc_calls_max: int = 0
     """Concurrent calls of one gRPC connection; 0 for all its requests and streams together."""
     grpc_ping_interval_ms: int = 0
-    """Silence before a gRPC client is pinged; 0 for 60 s, or ``ping_interval_ms`` if changed."""
+    """Silence before a gRPC peer is probed. 0 means ``ping_interval_ms`` if changed, and otherwise
+    60 s for clients and a growing interval for servers.
+    """
     grpc_liveness_timeout_ms: int = 0
     """Silence that ends a gRPC connection; 0 for 120 s, or ``liveness_timeout_ms`` if changed."""
     grpc_write_stall_ms: int = 0

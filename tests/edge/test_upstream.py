@@ -384,7 +384,7 @@ async def test_oversized_headers_or_trailers_fail_only_their_own_call(method):
     assert [each.connection for each in requests] == [1, 1]
 
 
-@pytest.mark.parametrize("lost", ["upstream", "edge"])
+@pytest.mark.parametrize("lost", ["upstream", "edge", "drain"])
 async def test_an_interrupted_stream_is_unavailable_after_a_response_and_aborted_before_one(
     upstream, lost
 ):
@@ -409,7 +409,9 @@ async def test_an_interrupted_stream_is_unavailable_after_a_response_and_aborted
             await in_thread(calls[2].initial_metadata)
             if lost == "upstream":
                 relay.close()
-                await until(lambda: all(call.done() for call in calls))
+            elif lost == "drain":
+                assert not await opened.node.drain(0.1)
+            await until(lambda: lost == "edge" or all(call.done() for call in calls))
     with channel:
         codes = [await in_thread(call.code) for call in calls]
         is_over.set()

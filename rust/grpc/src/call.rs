@@ -139,6 +139,12 @@ impl Call {
         )
     }
 
+    /// Whether a shutdown may tell the client to open this call again. Without a response message,
+    /// the client would take that status to mean that the call never ran.
+    pub(crate) fn may_resume(&self) -> bool {
+        self.is_resumable && self.response.has_sent_message
+    }
+
     pub(crate) fn current_backlog(&self) -> Backlog {
         let bytes = self.response.waiting_bytes();
         let running = if self.is_running() { bytes } else { 0 };

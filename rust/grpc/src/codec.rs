@@ -231,7 +231,7 @@ impl ExternalCodec for Connection {
         for id in self.calls.keys().copied().collect::<Vec<_>>() {
             let status = match &self.calls[&id] {
                 call if call.is_unstarted() => &unavailable,
-                call if call.is_resumable && call.response.has_sent_message => &resume,
+                call if call.may_resume() => &resume,
                 _ => &aborted,
             };
             self.abort(id, status, &mut Vec::new());
@@ -316,9 +316,12 @@ impl ExternalCodec for Connection {
     }
 
     fn stream_reset(&mut self, id: u64, code: FaultCode, retry: Retry, text: &str) {
-        if self.running(id).is_ok() {
-            self.finish(id as u32, &Status::of_fault(code, retry, text));
+        let Ok(call) = self.running(id) else { return };
+        let mut status = Status::of_fault(code, retry, text);
+        if code == FaultCode::ShuttingDown && call.may_resume() {
+            status.code = UNAVAILABLE;
         }
+        self.finish(id as u32, &status);
     }
 
     fn release_stream(&mut self, id: u64, count: u32, _: u64) {
