@@ -42,6 +42,7 @@ def run(context: SyncContext, payload: bytes | None, unstarted: Unstarted, relea
 
 def _call(context: SyncContext, payload: bytes | None) -> bytes | None:
     method = context._method
+    request: Any
     if payload is None:
         request = SyncRequests(context, cast("Stream", context._call))
     elif method.request_streaming:

@@ -14,6 +14,7 @@ import threading
 import time
 from concurrent.futures import Future
 from contextlib import suppress
+from enum import Enum
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn
 
 import grpc
@@ -59,7 +60,7 @@ class ServerContext(SyncContext):
     """The servicer context of `SyncServer`, with ``grpc.server``'s differences from grpc.aio."""
 
     _details = None
-    _trailers = None
+    _trailers: Any = None
     _is_aborted = False
 
     @property
@@ -103,7 +104,7 @@ class ServerContext(SyncContext):
         """
         if self._abort is None:
             # grpc.server knows no code by its number, and drops the text only with OK.
-            is_valid = type(code) is not int and _context.CODES.get(code)
+            is_valid = isinstance(code, Enum) and _context.CODES.get(code)
             self.set_code(code if is_valid else grpc.StatusCode.UNKNOWN)
             self._details, self._is_aborted = "" if code is grpc.StatusCode.OK else details, True
             self._trailers = pairs(trailing_metadata) or self._trailers
@@ -164,7 +165,8 @@ class ThreadedServer(Server):
     async def _find_in_thread(
         self, call: Message | Stream, details: CallDetails, variables: contextvars.Context
     ) -> Any:
-        bell, found = Bell(call.peer._engine), []
+        bell = Bell(call.peer._engine)
+        found: list[Any] = []
 
         def find() -> None:
             try:
