@@ -280,6 +280,18 @@ async def test_a_quiet_edge_loads_each_version_of_its_files(users, tmp_path, mon
     assert [file.content for file in files] == contents
 
 
+async def test_a_quiet_edge_loads_the_files_behind_a_programs_own_interceptors(users, tmp_path):
+    (rules := tmp_path / "rules").write_text('[[allow]]\ncallers = "*"\ncalls = "*"')
+    # The rules are loaded outside the event loop, as at the top of a module.
+    login, access = Passwords(users), await in_thread(Access, rules)
+    files = watched.files_of([login, access])
+    async with cluster(authentication=partial(Authentication([login])), access=partial(access)):
+        users.write_text("")
+        rules.write_text("")
+        await roles.until(lambda: not any(file.content for file in files))
+    assert len(files) == 2
+
+
 async def test_guesses_behind_a_proxy_limit_only_the_address_that_it_reports(users):
     login = Passwords(users)
     login._attempts = attempts.Attempts(1, 3600.0)

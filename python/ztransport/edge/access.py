@@ -44,6 +44,8 @@ if TYPE_CHECKING:
     from ztransport.edge._credentials import Logins
     from ztransport.edge.calls import Call, Caller, Proceed
 
+    _Check = Callable[[object, tuple[Rule, ...]], None]
+
 __all__ = ["ANYBODY", "Access", "Rule", "read"]
 
 _logger = logging.getLogger("ztransport.edge")
@@ -67,11 +69,13 @@ class Access:
         self._enforce = enforce
         self._file: Watched[tuple[Rule, ...]] | None = None
         self._place: object = "Access"
-        self._warnings: dict[str, Callable[[object, tuple[Rule, ...]], None]] = {}
+        self._warnings: dict[str, _Check] = {}
         """The warnings that depend on the edge, which each new version of the rules gets too."""
         if isinstance(rules, str | os.PathLike):
             check_path("rules", rules)
-            self._file, self._place = Watched(Path(rules), self._read), rules
+            # No reference to `self`: the file of a discarded `Access` must not stay watched.
+            self._file = Watched(Path(rules), partial(_read, rules, self._warnings.values()))
+            self._place = rules
             self._table = Table(self._file.content)
         else:
             self._table = Table(_given(rules))
@@ -108,15 +112,9 @@ class Access:
     def _expect_logins(self, logins: Logins) -> None:
         self._add_warning("logins", partial(warn_of_missing_logins, logins=logins))
 
-    def _add_warning(self, name: str, check: Callable[[object, tuple[Rule, ...]], None]) -> None:
+    def _add_warning(self, name: str, check: _Check) -> None:
         self._warnings[name] = check
         check(self._place, self._table.rules)
-
-    def _read(self, file: Path) -> tuple[Rule, ...]:
-        rules = read(file)
-        for check in self._warnings.values():
-            check(self._place, rules)
-        return rules
 
     def require(
         self,
@@ -185,6 +183,13 @@ class Access:
             if self._file.content is not self._table.rules:
                 self._table = Table(self._file.content)
         return self._table
+
+
+def _read(place: object, checks: Iterable[_Check], file: Path) -> tuple[Rule, ...]:
+    rules = read(file)
+    for check in checks:
+        check(place, rules)
+    return rules
 
 
 def _given(rules: object) -> tuple[Rule, ...]:

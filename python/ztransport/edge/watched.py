@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import math
+import threading
 import time
 from collections import Counter
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
@@ -36,11 +37,24 @@ Content = TypeVar("Content")
 _logger = logging.getLogger("ztransport.edge")
 
 _all: WeakSet[Watched[Any]] = WeakSet()
+_all_lock = threading.Lock()
+
+
+def _every_file() -> list[Watched[Any]]:
+    with _all_lock:
+        return list(_all)
+
+
+def _current_run() -> trio.lowlevel.TrioToken | None:
+    try:
+        return trio.lowlevel.current_trio_token()
+    except RuntimeError:
+        return None
 
 
 def reload_all() -> None:
     """Reload every watched file of this process now, whether or not it has changed."""
-    for file in list(_all):
+    for file in _every_file():
         file._problem = ""
         file._reload(stamp(file.path), time.monotonic())
 
@@ -56,11 +70,19 @@ async def keep_current(files: Sequence[Watched[Any]]) -> None:
 
     If only calls did that, a quiet edge would skip a version of a file. After a later mistake it
     would then keep an older one, with the users and rules that were removed since.
+
+    A program's own interceptors and authenticators may hide files, so besides ``files`` this checks
+    all that were not opened in another event loop.
     """
-    while files:
+    while True:
         await trio.sleep(TIMER_SECONDS)
-        for file in files:
-            file.look()
+        _look_at_all(files)
+
+
+def _look_at_all(files: Sequence[Watched[Any]]) -> None:
+    runs = None, _current_run()
+    for file in {*files, *(one for one in _every_file() if one._run in runs)}:
+        file.look()
 
 
 class Watched(Generic[Content]):
@@ -79,7 +101,9 @@ class Watched(Generic[Content]):
         self._retry_at = self._overdue_at = math.inf
         self._problem = ""
         self.content = read(path)
-        _all.add(self)
+        self._run = _current_run()
+        with _all_lock:
+            _all.add(self)
 
     @property
     def is_failing(self) -> bool:
