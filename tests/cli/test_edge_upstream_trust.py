@@ -56,6 +56,31 @@ def test_a_client_certificate_for_upstreams_changes_neither_trust_nor_revocation
     assert (is_trusted(tls, good), is_trusted(tls, revoked)) == (True, False)
 
 
+def test_a_revocation_list_for_upstreams_adds_to_that_of_the_listener(authority, tmp_path):
+    own, *upstreams = (authority.issue([name]) for name in ("edge", "good", "first", "second"))
+    chain, key = map(str, own.write(tmp_path, "own"))
+    options = {"certificate_chain": chain, "private_key": key}
+    for name, revoked in zip(("crl", "upstream_crl"), upstreams[1:], strict=True):
+        (tmp_path / name).write_bytes(authority.revoke([revoked]))
+        options[name] = [str(tmp_path / name)]
+    tls = upstream_tls(**options)
+    assert [is_trusted(tls, one) for one in upstreams] == [True, False, False]
+
+
+@pytest.mark.parametrize(
+    ("patterns", "verify_hostname", "expected"),
+    [(["worker"], True, True), (["worker"], False, False), (["*", "!gateway"], True, False)],
+)
+def test_an_upstream_needs_an_allowed_identity_unless_its_host_name_is_verified(
+    patterns, verify_hostname, expected, authority, tmp_path
+):
+    chain, key = map(str, authority.issue(["edge"]).write(tmp_path, "own"))
+    options = {"certificate_chain": chain, "private_key": key}
+    options |= {f"upstream_{name}": value for name, value in options.items()}
+    tls = upstream_tls(**options, allowed_identity=patterns, verify_hostname=verify_hostname)
+    assert is_trusted(tls, authority.issue(["gateway"])) == expected
+
+
 def test_a_plaintext_edge_has_no_trust_for_upstreams_to_inherit():
     with pytest.raises(zt.ConfigurationError, match="needs --upstream-trust"):
         upstream_tls(plaintext=True, upstream_certificate_chain="a", upstream_private_key="b")

@@ -27,7 +27,7 @@ _TLS: Final = (
     Setting("upstream_crl", FILE, "Certificate revocation list for upstreams.", many=True),
 )
 
-_RESTRICTIONS: Final = ("profile", "allowed_identities", "crl_paths", "cipher_suites", "groups")
+_RESTRICTIONS: Final = ("profile", "crl_paths", "cipher_suites", "groups")
 """The listener's settings that go with its trust, if upstreams have none of their own."""
 
 _logger = logging.getLogger("ztransport")
@@ -66,8 +66,7 @@ def _tls(settings: Settings, shared: zt.TLSConfig | None, dial: str) -> zt.TLSCo
     if not own:
         return shared
     chosen = _trust(settings, shared, own[0])
-    if settings["upstream_crl"]:
-        chosen["crl_paths"] = settings["upstream_crl"]
+    chosen["crl_paths"] = (*(settings["upstream_crl"] or ()), *chosen.get("crl_paths", ()))
     return zt.TLSConfig(
         client_certificate_chain_path=settings["upstream_certificate_chain"],
         client_private_key_path=settings["upstream_private_key"],
@@ -94,7 +93,15 @@ def _trust(settings: Settings, shared: zt.TLSConfig | None, cause: str) -> dict[
     trust: list[object] = [one for one in shared.trust if one != "chain"]
     if "chain" in shared.trust:  # which would now mean the chain for upstreams
         trust += _own_chains(shared)
-    return {"trust": trust} | {name: getattr(shared, name) for name in _RESTRICTIONS}
+    chosen = {"trust": trust, "allowed_identities": _identities(shared)}
+    return chosen | {name: getattr(shared, name) for name in _RESTRICTIONS}
+
+
+def _identities(tls: zt.TLSConfig) -> tuple[str, ...]:
+    """Return the patterns for upstreams. One that proves its host name needs no grant as well."""
+    if tls.verify_hostname and tls.profile not in ("spiffe", "zeebe"):
+        return tuple(one for one in tls.allowed_identities if one.startswith("!"))
+    return tls.allowed_identities
 
 
 def _own_chains(tls: zt.TLSConfig) -> Iterator[object]:
