@@ -1,5 +1,6 @@
 """`ztransport.sync` from logging handlers and finalizers, and with all its threads busy."""
 
+import logging
 import queue
 import threading
 from contextlib import ExitStack
@@ -9,6 +10,7 @@ import pytest
 import ztransport.sync as zt
 from tests.support.backends import HANG_SECONDS
 from tests.support.blocking import connected, logging_to
+from ztransport._log_filter import LOGGERS
 
 
 def finalize_in_loop(node, finalizer):
@@ -33,6 +35,14 @@ def test_a_logging_handler_may_send_the_librarys_own_log_records():
             with handler.lock, pytest.raises(zt.HandlerFailure):
                 peer.request("bug", b"")
             assert next(lines).payload == b"the handler of 'bug' failed: ZeroDivisionError"
+
+
+@pytest.mark.parametrize("name", LOGGERS)
+def test_no_logger_of_the_library_runs_handlers_in_the_loops_thread(name):
+    threads = queue.SimpleQueue()
+    with connected() as (node, _), logging_to(lambda _: threads.put(threading.current_thread())):
+        node._loop.call(lambda: logging.getLogger(name).warning("a line"))
+        assert threads.get(timeout=HANG_SECONDS).name == "ztransport-log"
 
 
 def test_sends_and_close_from_a_finalizer_run_in_order():
@@ -84,9 +94,10 @@ def test_a_long_wait_for_a_stream_thread_logs_the_stream_threads_setting():
 
 def test_a_finalizer_may_send_from_a_thread_that_is_starting(monkeypatch):
     register = threading.Thread._set_native_id  # A new thread calls it before `start` returns.
+    first = threading.Lock()  # A later thread may start after the peer has closed.
 
     def finalize_and_register(thread):
-        if thread.name == "ztransport-resolver":
+        if thread.name == "ztransport-resolver" and first.acquire(blocking=False):
             peer.send("released", b"")
         register(thread)
 

@@ -14,13 +14,14 @@ import threading
 import traceback
 from typing import TYPE_CHECKING, Final
 
+from ztransport import _log_filter
 from ztransport._backends.threads import start_thread
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-LOGGERS: Final = ("ztransport", "ztransport.connections", "asyncio")
-"""The loggers that are used in the background loop's thread."""
+LOGGERS: Final = (*_log_filter.LOGGERS, "asyncio")
+"""The loggers that may be used in the background loop's thread."""
 
 RECORDS_MAX: Final = 10_000
 """The maximum number of records that are queued behind a blocked handler; later ones are dropped.
