@@ -316,8 +316,8 @@ async def zeebe_protocol(run):
     """Zeebe's protocol, which cannot announce a shutdown."""
     if run.is_tiny:  # One-way messages travel as requests, which a full pool refuses.
         run.ledger.tolerance = Tolerance.ANY
-    # A sender cannot tell which messages were in flight when the listener closed.
-    run.ledger.may_lose_uncounted = run.is_scheduled(".*-server|kill-all|cut")
+    # Neither side counts the messages in flight when a connection closes without a dialer's drain.
+    run.ledger.may_lose_uncounted = run.is_scheduled(".*-server|kill-all|cut|close-peer")
     server = await run.node("server", serve, protocols=("zt/1", "zeebe"))
     peer = await dial(run, await client(run), server, protocol="zeebe")
     await run.race(
@@ -489,6 +489,7 @@ async def membership(run):
         async for _ in cluster.events():
             pass
 
+    run.ledger.may_lose = True  # Gossip sends one-way messages of its own, also to leaving members.
     seed = await run.node("seed", serve)
     block = await run.hold("cluster", lambda _: join(seed.node))
     cluster = block.value
