@@ -57,12 +57,13 @@ def test_closing_the_last_node_fails_all_its_calls(backend):
                     partial(peer.send, "s", b""),
                     partial(peer.request, "s", b"", timeout=None),
                     lambda: peer.open_stream("s"),
-                    Bell(client.engine).wait,
                 ]
                 errors = await start_waiting(backend, tasks, waits * WAITERS)
+                unknown = await start_waiting(backend, tasks, [Bell(client.engine).wait])
             with pytest.raises(zt.Closed):
                 Bell(client.engine).wait()
         assert all(error.retry_safe for error in errors)
+        assert [error.retry_safe for error in unknown] == [False]
 
     backend.run(main)
 

@@ -21,6 +21,7 @@ use std::sync::atomic::Ordering;
 use pyo3::prelude::*;
 use pyo3::types::PyTuple;
 use ztransport_engine::{self as engine, EngineSettings, IdleStrategy};
+use ztransport_proto::fault::Retry;
 
 use crate::blocking::ThreadAccess;
 use crate::runtime::application_threads::ApplicationThreads;
@@ -230,8 +231,10 @@ impl Engine {
             (take(&mut core.waiters), dropped)
         })?;
         self.backend().resume_deferred(py)?;
-        (waiters.into_waiters())
-            .try_for_each(|waiter| waiter.get().resume(py, Err(errors::closed(py, "node"))))
+        // Nothing is known here of what a waiter stands for. It may be a request that has run.
+        let text = "this side closed the node";
+        let closed = || errors::error(py, "Closed", text, Some(Retry::Unknown));
+        (waiters.into_waiters()).try_for_each(|waiter| waiter.get().resume(py, Err(closed())))
     }
 }
 
