@@ -1,9 +1,12 @@
 """The calls that a node may make while it drains, and those that its drain waits for."""
 
+import asyncio
+
+import anyio
 import pytest
 
 import ztransport as zt
-from tests.support.backends import HANG_SECONDS, every_backend, open_node, pair
+from tests.support.backends import HANG_SECONDS, AsyncioBackend, every_backend, open_node, pair
 
 
 @every_backend
@@ -230,3 +233,67 @@ def test_at_its_timeout_a_drain_cancels_tasks_and_fails_queued_forwards_as_retry
             assert not await server.drain(HANG_SECONDS)
 
     backend.run(main)
+
+
+def check_drain_in_child_task(backend, run_in_task):
+    async def main():
+        outcomes = []
+
+        async def drain():
+            outcomes.append(await server.drain(3_600))
+
+        async def stop(_):
+            await run_in_task(drain)
+            return b"%r" % outcomes
+
+        async with pair(backend) as (server, peer):
+            server.handle("stop", stop)
+            assert await peer.request("stop", b"", timeout=None) == b"[True]"
+
+    backend.run(main)
+
+
+@every_backend
+@pytest.mark.parametrize("library", ["native", "anyio"])
+def test_a_handler_can_drain_its_node_from_a_task_group(backend, library):
+    async def run_in_task(drain):
+        if library == "native":
+            async with backend.tasks() as tasks:
+                tasks.start(drain)
+        else:
+            async with anyio.create_task_group() as tasks:
+                tasks.start_soon(drain)
+
+    check_drain_in_child_task(backend, run_in_task)
+
+
+@pytest.mark.parametrize(
+    "wrap",
+    [
+        asyncio.create_task,
+        asyncio.gather,
+        asyncio.shield,
+        lambda drain: asyncio.wait([asyncio.create_task(drain)]),
+        lambda drain: asyncio.wait_for(asyncio.shield(drain), HANG_SECONDS),
+    ],
+)
+def test_a_handler_can_drain_its_node_from_a_task_that_it_awaits(wrap):
+    check_drain_in_child_task(AsyncioBackend(), lambda drain: wrap(drain()))
+
+
+def test_a_drain_waits_for_a_handler_that_has_started_it_and_goes_on():
+    async def main():
+        drains = []
+
+        async def stop(_):
+            drains.append(asyncio.create_task(server.drain(3_600)))
+            await asyncio.sleep(0)
+            assert server._is_draining
+            return b"%d" % server._running_handlers()
+
+        async with pair(AsyncioBackend()) as (server, peer):
+            server.handle("stop", stop)
+            assert await peer.request("stop", b"") == b"1"
+            assert await drains[0]
+
+    AsyncioBackend().run(main)

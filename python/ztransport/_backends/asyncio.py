@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from weakref import WeakKeyDictionary
 
 from ztransport._backends import resolver as _names
+from ztransport._backends.awaiting import with_awaiters
 from ztransport._backends.reuse import NO_REUSE, AsyncioWatch, validated
 from ztransport._backends.safe_mode import is_safe_mode
 from ztransport._backends.threads import start_thread
@@ -332,6 +333,11 @@ class Loop:
     def current_worker(self) -> Worker | None:
         """Return the current task's handle in the pool of handler tasks, if it is in that pool."""
         return self._tasks.get(_current_task())
+
+    def waiting_worker(self) -> Worker | None:
+        """Like `current_worker`, but also for a handler that waits for the current task."""
+        tasks = (one for one in with_awaiters(_current_task()) if isinstance(one, asyncio.Task))
+        return next(filter(None, map(self._tasks.get, tasks)), None)
 
     def _resolve_soon(self, seed: Seed, host: str, port: int) -> None:
         self._start(_names.resolve_for_engine(seed, functools.partial(look_up, host, port)))

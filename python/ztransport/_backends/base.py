@@ -34,6 +34,9 @@ class Loop(Protocol):
     def current_worker(self) -> Worker | None:
         """Return the current task's handle in the pool of handler tasks, if it is in that pool."""
 
+    def waiting_worker(self) -> Worker | None:
+        """Like `current_worker`, but also for a handler that waits for the current task."""
+
     def block(self) -> AbstractContextManager[None]:
         """Wrap a node's ``async with`` block."""
 

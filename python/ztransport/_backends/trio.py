@@ -397,6 +397,13 @@ class Loop:
         """Return the current task's handle in the pool of handler tasks, if it is in that pool."""
         return self._workers.get(current_task())
 
+    def waiting_worker(self) -> Worker | None:
+        """Like `current_worker`, but also for a handler that waits for the current task."""
+        task = current_task()
+        while task not in self._workers and task.parent_nursery is not None:
+            task = task.parent_nursery.parent_task
+        return self._workers.get(task)
+
     @enable_ki_protection
     def _spawn(self, worker: Worker, _context: Context | None) -> None:
         assert self._nursery is not None

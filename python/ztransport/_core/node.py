@@ -119,6 +119,7 @@ class Node(Rotating):
     _log: Log
     _shutdown: shutdown.Shutdown
     _current_worker: Callable[[], Worker | None]
+    _waiting_worker: Callable[[], Worker | None]
     _begin: Callable[[Callable[[], Coroutine[Any, Any, None]]], None]
     """Starts a background task, which is cancelled when the loop's last node closes."""
 
@@ -519,8 +520,8 @@ class Node(Rotating):
             return await self._shutdown.drain(self, timeout)
 
     def _own_call(self) -> Message | StreamCore | None:
-        """Return the message or stream of this node that the current task is handling."""
-        worker = self._current_worker()
+        """Return the message or stream whose handler runs, or waits for, the current task."""
+        worker = self._waiting_worker()
         return None if worker is None else worker.call_of(self)
 
     async def aclose(self) -> None:
@@ -615,7 +616,7 @@ async def _opened(
         node._driver, node._loader, node._rotation = driver, loader, rotation
         node._opened_at, node._begin, node._log = driver.now(), loop.begin, loop.log
         node._shutdown = shutdown.Shutdown()
-        node._current_worker = loop.current_worker
+        node._current_worker, node._waiting_worker = loop.current_worker, loop.waiting_worker
         node._reuse_port, node._has_grpc = reuse_port, "grpc" in settings["protocols"]
         node._dials_tls = tls is not None and settings["dial"] != "plaintext"
         node._accepts_plaintext = settings["accept"] != "tls"
