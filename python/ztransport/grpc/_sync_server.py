@@ -15,7 +15,7 @@ import time
 from concurrent.futures import Future
 from contextlib import suppress
 from enum import Enum
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn, cast
 
 import grpc
 
@@ -104,7 +104,7 @@ class ServerContext(SyncContext):
         """
         if self._abort is None:
             # grpc.server knows no code by its number, and drops the text only with OK.
-            is_valid = isinstance(code, Enum) and _context.CODES.get(code)
+            is_valid = _context.CODES.get(code) and isinstance(cast("object", code), Enum)
             self.set_code(code if is_valid else grpc.StatusCode.UNKNOWN)
             self._details, self._is_aborted = "" if code is grpc.StatusCode.OK else details, True
             self._trailers = pairs(trailing_metadata) or self._trailers
