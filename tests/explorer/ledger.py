@@ -50,6 +50,8 @@ class Ledger:
         self.may_lose = False
         """Whether even a graceful shutdown may lose one-way messages, if it counts them."""
         self.may_lose_uncounted = False
+        self.logged_undelivered = 0
+        """Includes forwarded messages that a close drops, when no counter can be read any more."""
         self._numbers = itertools.count()
         self._entries: dict[bytes, Entry] = {}
         self._latest: dict[object, bytes] = {}
@@ -144,6 +146,7 @@ class Ledger:
         for entry in self._entries.values():
             is_wrong = entry.refusal and entry.has_begun
             self.check(not is_wrong, f"a {entry.kind} has begun, but {entry.refusal}")
+        self._counted |= Counter(undelivered=self.logged_undelivered)
         lost, counted = self.outstanding, self._counted.total()
         # Counters may exceed the loss, because a sender cannot know what a broken connection has
         # delivered.

@@ -17,6 +17,7 @@ import ztransport as zt
 from tests.explorer.backends import BACKENDS
 from tests.explorer.ledger import Ledger, Tolerance
 from tests.support.addresses import own_loopback
+from ztransport._log import Log
 
 LONG_SECONDS = 600
 """The length of every timeout that a run must not reach. Waiting for one is reported as a hang."""
@@ -166,7 +167,7 @@ class Run:
 
     def execute(self, scenario):
         """Run the scenario under the schedule, and check the ledger."""
-        close = zt.Node._close
+        close, log_undelivered = zt.Node._close, Log.undelivered
 
         def opened(node, engine, **_):
             if not self.nodes:
@@ -181,7 +182,14 @@ class Run:
                 self.ledger.count_losses(node.statistics(), node._unread())
             close(node)
 
-        with mock.patch.multiple(zt.Node, __init__=opened, _close=closing):
+        def undelivered(log, subject, count, reason):
+            self.ledger.logged_undelivered += count
+            log_undelivered(log, subject, count, reason)
+
+        with (
+            mock.patch.multiple(zt.Node, __init__=opened, _close=closing),
+            mock.patch.object(Log, "undelivered", undelivered),
+        ):
             main = functools.partial(self._main, scenario)
             self.backend.run(main, self._step, self._schedule.seed)
         self.ledger.balance()
