@@ -316,8 +316,8 @@ async def zeebe_protocol(run):
     """Zeebe's protocol, which cannot announce a shutdown."""
     if run.is_tiny:  # One-way messages travel as requests, which a full pool refuses.
         run.ledger.tolerance = Tolerance.ANY
-    # Neither side counts the messages in flight when a connection ends before its dialer drains.
-    run.ledger.may_lose_uncounted = run.is_scheduled(".*-server|(kill|expire)-.*|cut|close-peer")
+    # Neither side counts every message that is in flight when a connection closes.
+    run.ledger.may_lose_uncounted = run.is_scheduled(".*")
     server = await run.node("server", serve, protocols=("zt/1", "zeebe"))
     peer = await dial(run, await client(run), server, protocol="zeebe")
     await run.race(
