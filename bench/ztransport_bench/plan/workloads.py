@@ -104,6 +104,7 @@ class Profile:
     open_s: float
     closed_s: float
     warm_up_s: float
+    blocks_per_generation: int = 1
     spare_s: float = 60.0
     variants: tuple[str, ...] = tuple(variants.VARIANTS)
     sweep: tuple[float, ...] = (1.0,)
@@ -220,8 +221,8 @@ class Profile:
 
     @property
     def start_s(self) -> float:
-        """The time spent on starting one variant's processes in each repetition."""
-        return 0.0 if self.targets else START_S
+        """The time spent on starting one variant's processes, averaged per repetition."""
+        return 0.0 if self.targets else START_S / self.blocks_per_generation
 
     @property
     def seconds_max(self) -> float:

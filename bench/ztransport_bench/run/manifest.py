@@ -113,7 +113,7 @@ def _scenario(profile: Profile, names: list[str], placement: Record) -> Record:
         "open_s": profile.open_s,
         "closed_s": profile.closed_s,
         "warm_up_s": profile.warm_up_s,
-        "blocks_per_generation": 1,
+        "blocks_per_generation": profile.blocks_per_generation,
         "spare_s": profile.spare_s,
         "arrivals": "poisson",
         "rate_shares": {name: profile.work(name).rate_share for name in profile.workloads},

@@ -120,7 +120,7 @@ class _Run:
         needed = time.monotonic() + sum(planned_s[:BLOCKS_MIN])
         self._end = max(self._started + profile.seconds_expected, needed) + profile.spare_s
         for number, places in enumerate(blocks):
-            generation = self._generation + number
+            generation = self._generation + number // profile.blocks_per_generation
             if number and time.monotonic() > self._end:
                 return
             if generation != self._session.generation:
