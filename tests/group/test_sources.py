@@ -12,6 +12,7 @@ from tests.support.backends import AsyncioBackend, TrioBackend, every_backend, o
 from tests.support.replicas import named, replicas, responders, until
 from tests.support.tls import config
 from ztransport._group import sources
+from ztransport._group.replica import Replica
 
 TRIO = TrioBackend()
 
@@ -159,6 +160,29 @@ async def test_a_node_at_the_address_of_a_crashed_member_is_not_taken_for_that_m
             await group.peers["old"].aclose()
             await until(lambda: "belongs to 'new' now" in group.statistics()["old"].last_error)
             assert group.peers == {}
+
+
+async def test_a_connection_is_not_used_before_its_name_is_checked(monkeypatch):
+    async with (
+        open_node(TRIO, node_id="own") as own,
+        zt.open_cluster(own, sealing="none") as cluster,
+        zt.open_group(own, cluster) as group,
+        open_node(TRIO, node_id="other") as other,
+    ):
+        check_name, results = Replica.check_name, []
+
+        def use_first(replica, peer):
+            if replica.name == "other":
+                with pytest.raises(zt.ConnectFailed):
+                    group._pool.usable(replica)
+                results.append(set(group.peers))
+            check_name(replica, peer)
+
+        await until(lambda: "own" in group.peers)
+        monkeypatch.setattr(Replica, "check_name", use_first)
+        async with zt.open_cluster(other, seeds=[own.address], sealing="none"):
+            await until(lambda: results)
+        assert results[0] == {"own"}
 
 
 @every_backend

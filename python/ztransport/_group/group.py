@@ -95,7 +95,7 @@ class Group:
 
         A peer ends with its connection: look it up for each call.
         """
-        peers = {name: replica.peer for name, replica in self._pool.replicas.items()}
+        peers = {each.name: each.peer for each in self._pool.replicas.values() if each.is_connected}
         return {name: peer for name, peer in peers.items() if peer and peer._takes_calls}
 
     def peer_for(self, key: bytes | str) -> Peer:

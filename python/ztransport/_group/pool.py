@@ -250,9 +250,12 @@ class Pool:
         return self.closed_error() if self.is_closed else replica.unreachable()
 
     def usable(self, replica: Replica) -> Peer:
-        """Return the replica's connection, or raise a retry-safe error if it has just ended."""
+        """Return the replica's connection, or raise a retry-safe error if none is in service.
+
+        A new one is not in service until `_dial` has checked which node it has reached.
+        """
         peer = replica.connection()
-        if peer is not None and peer._takes_calls:
+        if replica.is_connected and peer is not None and peer._takes_calls:
             return peer
         self._disconnected(replica)
         raise self.unreachable(replica)
