@@ -268,3 +268,59 @@ def test_a_reply_in_the_backlog_is_delivered_when_the_last_node_closes():
         assert await call == b"done"
 
     (backend := AsyncioBackend()).run(main)
+
+
+@every_backend
+def test_an_open_stream_and_the_end_of_a_connection_do_not_overtake_a_burst(backend):
+    store, seen = SlowStore(), []
+
+    async def read(stream):
+        await stream.send(b"open")
+        seen.extend([len(store.stored) async for _ in stream])
+
+    async def send_and_leave():
+        async with other_peer(backend, server) as peer, peer.open_stream("read") as stream:
+            await anext(stream)
+            await peer.send_many("store", EVENTS[:20])
+            await stream.send(b"commit")
+            await stream.finish()
+
+    async def main():
+        nonlocal server
+        async with open_node(backend) as server, backend.tasks() as tasks:
+            server.handle("store", store)
+            server.handle_stream("read", read)
+            tasks.start(send_and_leave)
+            await until(backend, lambda: server.peers)
+            await server.peers[0].wait_closed()
+            assert len(store.stored) == 20
+        assert seen == [20]
+
+    server = None
+    backend.run(main)
+
+
+@every_backend
+def test_closing_a_peer_delivers_its_reply_from_the_backlog_at_once(backend):
+    store, replies = SlowStore(), []
+
+    async def burst(message):
+        await message.peer.send_many("store", EVENTS)
+        return b"done"
+
+    async def main():
+        async def call():
+            replies.append(await peer.request("burst", b"", timeout=HANG_SECONDS))
+
+        async with open_node(backend) as node, backend.tasks() as tasks:
+            node.handle("store", store)
+            node.handle("burst", burst)
+            peer = await node.connect(node.address)
+            tasks.start(call)
+            await until(backend, lambda: peer.statistics().received.replies.messages)
+            await peer.aclose()
+            await until(backend, lambda: replies)
+            assert len(store.stored) < len(EVENTS)
+            store.is_slow = False
+
+    backend.run(main)

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use pyo3::prelude::*;
+use ztransport_engine::ConnectionKey;
 use ztransport_handoff::schedule::Queued;
 
 use crate::dispatch::peer_events;
@@ -17,21 +18,54 @@ use crate::handlers::workers::{JobKey, overloaded_fault};
 use crate::routing::routes::Route;
 use crate::runtime::core::{Core, Engine};
 
-/// Completes the requests whose replies wait in the backlog although their connections have ended.
-/// After the last node has closed, no turn follows that would deliver them.
-pub(crate) fn complete_ended(engine: &Bound<'_, Engine>) -> PyResult<()> {
-    let outcomes = engine.get().with(engine.py(), |core| {
-        let mut backlog = std::mem::take(&mut core.workers().backlog);
-        let outcomes = backlog.extract_outcomes(|from| core.connection(from).is_none());
-        core.workers().backlog = backlog;
-        outcomes
-    })?;
-    for delayed in outcomes {
-        if let Delayed::Outcome(_, token, outcome) = delayed {
-            peer_events::complete(engine, token, outcome)?;
+/// Delivers an event of a connection now, or else behind that connection's backlog.
+#[inline]
+pub(crate) fn in_order(
+    engine: &Bound<'_, Engine>,
+    from: ConnectionKey,
+    deliver: impl FnOnce(&Bound<'_, Engine>) -> PyResult<()> + Send + Sync + 'static,
+) -> PyResult<()> {
+    let due = engine.get().with(engine.py(), |core| {
+        let backlog = &mut core.workers().backlog;
+        if !backlog.has_entries_from(from) {
+            return Some(deliver);
         }
+        backlog.push(Delayed::Event(from, Box::new(deliver)));
+        None
+    })?;
+    due.map_or(Ok(()), |deliver| deliver(engine))
+}
+
+/// Delivers the delayed events of connections that have ended. After the last node has closed, no
+/// turn follows that would do it.
+pub(crate) fn deliver_ended(engine: &Bound<'_, Engine>) -> PyResult<()> {
+    deliver_early(engine, |core, from| core.connection(from).is_none())
+}
+
+/// Delivers the delayed events of a connection that this side has closed, so that no wait outlasts
+/// its peer.
+pub(crate) fn deliver_closed(engine: &Bound<'_, Engine>, closed: ConnectionKey) -> PyResult<()> {
+    let has_entries = |core: &mut Core| core.workers().backlog.has_entries_from(closed);
+    match engine.get().with(engine.py(), has_entries)? {
+        true => deliver_early(engine, |_, from| from == closed),
+        false => Ok(()),
     }
-    Ok(())
+}
+
+fn deliver_early(
+    engine: &Bound<'_, Engine>,
+    selected: impl Fn(&mut Core, ConnectionKey) -> bool,
+) -> PyResult<()> {
+    let events = engine.get().with(engine.py(), |core| {
+        let mut backlog = std::mem::take(&mut core.workers().backlog);
+        let events = backlog.extract_events(|from| selected(core, from));
+        core.workers().backlog = backlog;
+        events
+    })?;
+    events.into_iter().try_for_each(|delayed| match delayed {
+        Delayed::Event(_, deliver) => deliver(engine),
+        _ => Ok(()),
+    })
 }
 
 impl Turn<'_, '_> {
@@ -68,13 +102,12 @@ impl Turn<'_, '_> {
     /// Completes an outgoing request, behind the messages that its peer has sent before the reply.
     #[inline]
     pub(crate) fn complete(&self, token: u64, outcome: PyResult<Py<PyAny>>) -> PyResult<()> {
-        let engine = self.engine.get();
-        let has_entries = |core: &mut Core| core.workers().backlog.has_entries_from(self.from);
-        if !self.is_behind || !engine.with(self.py, has_entries)? {
-            return peer_events::complete(self.engine, token, outcome);
+        let deliver =
+            move |engine: &Bound<'_, Engine>| peer_events::complete(engine, token, outcome);
+        match self.is_behind {
+            true => in_order(self.engine, self.from, deliver),
+            false => deliver(self.engine),
         }
-        let delayed = Delayed::Outcome(self.from, token, outcome);
-        engine.with(self.py, |core| core.workers().backlog.push(delayed))
     }
 
     /// Delivers entries of the backlog for one time slice, and at least one.
@@ -108,9 +141,9 @@ impl Turn<'_, '_> {
         match delayed {
             Delayed::Message(message) => self.deliver_received(message),
             Delayed::Stream(pending) => pool::begin(self.engine, pending),
-            Delayed::Outcome(_, token, outcome) => {
+            Delayed::Event(_, deliver) => {
                 self.end_run()?;
-                peer_events::complete(self.engine, token, outcome)
+                deliver(self.engine)
             }
         }
     }

@@ -101,7 +101,7 @@ pub(crate) fn settle(engine: &Bound<'_, Engine>) -> PyResult<()> {
             peer_events::handle(engine, batch.peer, batch.node, event, &mut None)?;
         }
     }
-    backlog::complete_ended(engine)
+    backlog::deliver_ended(engine)
 }
 
 /// Fails with `NotSupported` all waits that tasks have begun since the engine started delivering
@@ -291,7 +291,7 @@ impl Turn<'_, '_> {
                 };
                 streams::accept(self.py, peer_handle, &route, (self.from, id), opening)
             }
-            other => streams::handle(self.engine, batch, other),
+            other => streams::handle(self.engine, batch, other, self.is_behind),
         }
     }
 

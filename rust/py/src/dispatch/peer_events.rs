@@ -9,7 +9,7 @@ use ztransport_engine::{
 use ztransport_proto::fault::Retry;
 
 use crate::cluster;
-use crate::dispatch::{long_waits, streams};
+use crate::dispatch::{backlog, long_waits, streams};
 use crate::errors;
 use crate::handlers::pool;
 use crate::peer::departed;
@@ -41,7 +41,7 @@ pub(crate) fn handle(
             connection,
             error,
             value,
-        } => ended(engine, connection, error.as_ref(), value),
+        } => ended(engine, peer, connection, error.as_ref(), value),
         PeerEvent::LongWait { subject, limit } => long_waits::report(engine, peer, &subject, limit),
         PeerEvent::SendReady => wake_senders(engine, peer),
         PeerEvent::GoingAway => going_away(engine, peer),
@@ -200,12 +200,20 @@ fn up(engine: &Bound<'_, Engine>, peer: PeerKey, info: Option<Box<PeerInfo>>) ->
 /// Handles the end of a connection: fails its streams, and cancels the handlers of its requests.
 fn ended(
     engine: &Bound<'_, Engine>,
+    peer: PeerKey,
     connection: ConnectionKey,
     error: Option<&Failure>,
     mut value: Value,
 ) -> PyResult<()> {
     if let Some(mut entry) = value.take::<ConnectionEntry>() {
-        streams::lose_all(engine, &mut entry, error)?;
+        streams::lose_all(engine, connection, &mut entry, error)?;
+    }
+    if error.is_some_and(|error| *error.kind() == FailureKind::Closed) {
+        backlog::deliver_closed(engine, connection)?;
+    } else {
+        engine.get().with(engine.py(), |core| {
+            core.workers().backlog.last_ended = Some((peer, connection));
+        })?;
     }
     pool::cancel_all(engine, connection)
 }
@@ -309,9 +317,13 @@ fn gone(
         report(engine, entry.node, peer_handle.as_ref(), "left", error)?;
     }
     fail_senders(engine, peer)?;
-    engine
-        .get()
-        .with(py, |core| core.wake(take(&mut entry.closing)))
+    let waiters = take(&mut entry.closing);
+    let wake =
+        |engine: &Bound<'_, Engine>| (engine.get()).with(engine.py(), |core| core.wake(waiters));
+    match (engine.get()).with(py, |core| core.workers().backlog.last_ended.take())? {
+        Some((owner, connection)) if owner == peer => backlog::in_order(engine, connection, wake),
+        _ => wake(engine),
+    }
 }
 
 /// Handles a peer that takes no new calls again, but still finishes running ones.

@@ -12,6 +12,7 @@ use ztransport_proto::fault::{FaultCode, Retry};
 use ztransport_proto::time::Time;
 
 use crate::convert;
+use crate::dispatch::backlog;
 use crate::handlers::message::report_failure;
 use crate::peer::handle::PeerHandle;
 use crate::routing::routes::Route;
@@ -77,17 +78,30 @@ pub(crate) fn accept(
     start_handlers(own.engine.bind(py), key.0)
 }
 
-/// Applies an event to its stream. Events for streams that have already ended are ignored.
-pub(crate) fn handle(engine: &Bound<'_, Engine>, batch: &Batch, event: Event) -> PyResult<()> {
+/// Applies an event to its stream. Events for streams that have already ended are ignored. While the
+/// turn `is_behind`, what the reader can see waits for the connection's backlog.
+pub(crate) fn handle(
+    engine: &Bound<'_, Engine>,
+    batch: &Batch,
+    event: Event,
+    is_behind: bool,
+) -> PyResult<()> {
     let (py, connection) = (engine.py(), batch.connection);
+    let behind = is_behind.then_some(connection);
     match event {
-        Event::StreamData { id, payload } => match find(engine, (connection, id))? {
-            Some(stream) => stream
-                .get()
-                .received(py, PyBytes::new(py, batch.bytes(&payload)).unbind()),
-            None => Ok(()),
-        },
-        Event::StreamEnd { id } => with(engine, (connection, id), |stream| stream.end_received(py)),
+        Event::StreamData { id, payload } => {
+            let chunk = PyBytes::new(py, batch.bytes(&payload)).unbind();
+            let stream = find(engine, (connection, id))?;
+            apply(engine, behind, stream, |stream| {
+                stream.get().received(stream.py(), chunk)
+            })
+        }
+        Event::StreamEnd { id } => {
+            let stream = find(engine, (connection, id))?;
+            apply(engine, behind, stream, |stream| {
+                stream.get().end_received(stream.py())
+            })
+        }
         Event::StreamCredit { id } => {
             with(engine, (connection, id), |stream| stream.wake_senders(py))
         }
@@ -95,7 +109,10 @@ pub(crate) fn handle(engine: &Bound<'_, Engine>, batch: &Batch, event: Event) ->
             .map_or(Ok(()), |stream| acknowledge(stream.bind(py), count)),
         Event::StreamReset { id, code, text } => {
             let why = StreamError::Reset(code, convert::text(batch.bytes(&text)));
-            forget(engine, (connection, id))?.map_or(Ok(()), |stream| stream.get().fail(py, why))
+            let stream = forget(engine, (connection, id))?;
+            apply(engine, behind, stream, |stream| {
+                stream.get().fail(stream.py(), why)
+            })
         }
         Event::StreamHeaders { id, metadata } => with(engine, (connection, id), |stream| {
             stream.headers_received(py, metadata)
@@ -112,17 +129,40 @@ pub(crate) fn handle(engine: &Bound<'_, Engine>, batch: &Batch, event: Event) ->
         } => {
             let why = StreamError::Failed(code, retry, convert::text(batch.bytes(&text)));
             let stream = forget(engine, (connection, id))?;
-            stream.map_or(Ok(()), |stream| outbound::failed(stream.bind(py), why))
+            apply(engine, behind, stream, |stream| {
+                outbound::failed(stream, why)
+            })
         }
-        // Both sides have finished, and the peer has consumed all our messages.
-        Event::StreamClosed { id } => forget(engine, (connection, id))?.map_or(Ok(()), |stream| {
-            let sent = stream.get().state.lock().sent;
-            acknowledge(stream.bind(py), sent)?;
-            stream.get().wake_acknowledged(py, u64::MAX)?;
-            stream.get().completed(py)
-        }),
+        Event::StreamClosed { id } => {
+            apply(engine, behind, forget(engine, (connection, id))?, complete)
+        }
         _ => Ok(()),
     }
+}
+
+/// Acts on a stream, if there is one: now, or after the backlog of the connection `behind`.
+#[inline]
+fn apply(
+    engine: &Bound<'_, Engine>,
+    behind: Option<ConnectionKey>,
+    stream: Option<Py<StreamCore>>,
+    act: impl FnOnce(&Bound<'_, StreamCore>) -> PyResult<()> + Send + Sync + 'static,
+) -> PyResult<()> {
+    match (stream, behind) {
+        (None, _) => Ok(()),
+        (Some(stream), None) => act(stream.bind(engine.py())),
+        (Some(stream), Some(from)) => {
+            backlog::in_order(engine, from, move |engine| act(stream.bind(engine.py())))
+        }
+    }
+}
+
+/// Ends a stream that both sides have finished, and whose messages the peer has all consumed.
+fn complete(stream: &Bound<'_, StreamCore>) -> PyResult<()> {
+    let sent = stream.get().state.lock().sent;
+    acknowledge(stream, sent)?;
+    stream.get().wake_acknowledged(stream.py(), u64::MAX)?;
+    stream.get().completed(stream.py())
 }
 
 /// Records that the peer has acknowledged `count` messages, and calls the stream's
@@ -171,6 +211,7 @@ pub(crate) fn abort(
     error: &Failure,
 ) -> PyResult<()> {
     let py = engine.py();
+    backlog::deliver_closed(engine, connection)?;
     let ids: Vec<u64> = match id {
         Some(id) => vec![id],
         None => engine.get().with(py, |core| {
@@ -193,6 +234,7 @@ pub(crate) fn abort(
 /// Fails all streams of a connection that has ended.
 pub(crate) fn lose_all(
     engine: &Bound<'_, Engine>,
+    connection: ConnectionKey,
     entry: &mut ConnectionEntry,
     error: Option<&Failure>,
 ) -> PyResult<()> {
@@ -200,9 +242,10 @@ pub(crate) fn lose_all(
         queued.start(engine)?;
     }
     for (_, stream) in entry.streams.drain() {
-        stream
-            .get()
-            .fail(engine.py(), StreamError::Lost(error.cloned()))?;
+        let why = StreamError::Lost(error.cloned());
+        apply(engine, Some(connection), Some(stream), |stream| {
+            stream.get().fail(stream.py(), why)
+        })?;
     }
     Ok(())
 }

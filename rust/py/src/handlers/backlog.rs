@@ -2,14 +2,16 @@
 //!
 //! The engine must keep reading, or keepalives would go unanswered. So the rest of a burst waits
 //! here, where peers take turns, and keeps its senders' credit. Everything that could observe those
-//! handlers' effects waits behind them: their connection's later messages, streams and replies.
+//! handlers' effects waits behind them: their connection's later messages, streams and replies,
+//! and its end.
 
 use pyo3::prelude::*;
-use ztransport_engine::{ConnectionKey, NodeKey};
+use ztransport_engine::{ConnectionKey, NodeKey, PeerKey};
 use ztransport_handoff::schedule::{FairQueue, Queued};
 
 use crate::handlers::message::Received;
 use crate::handlers::workers::{PendingJob, sender_of};
+use crate::runtime::core::Engine;
 
 /// The maximum number of requests and streams in the backlog. Flow control does not bound them,
 /// because a cancelled call stays until its turn comes.
@@ -20,22 +22,26 @@ pub(crate) enum Delayed {
     Message(Received),
     /// The start of a stream's handler.
     Stream(PendingJob),
-    /// The reply or error for the outgoing request with this token.
-    Outcome(ConnectionKey, u64, PyResult<Py<PyAny>>),
+    /// Anything else that the application must not see early: a reply, a stream's message or end, or
+    /// the end of the connection.
+    Event(ConnectionKey, Delivery),
 }
 
+/// Makes an event visible to the application.
+pub(crate) type Delivery = Box<dyn FnOnce(&Bound<'_, Engine>) -> PyResult<()> + Send + Sync>;
+
 impl Delayed {
-    /// Returns the node whose drain waits for this entry. It does not wait for an outcome.
+    /// Returns the node whose drain waits for this entry. It does not wait for an event.
     pub(crate) fn node(&self) -> Option<NodeKey> {
         match self {
             Delayed::Message(message) => Some(message.peer_handle.get().node),
             Delayed::Stream(pending) => Some(pending.job.node()),
-            Delayed::Outcome(..) => None,
+            Delayed::Event(..) => None,
         }
     }
 
     fn is_call(&self) -> bool {
-        !self.is_one_way() && !matches!(self, Delayed::Outcome(..))
+        !self.is_one_way() && !matches!(self, Delayed::Event(..))
     }
 }
 
@@ -46,7 +52,7 @@ impl Queued for Delayed {
         match self {
             Delayed::Message(message) => message.envelope.from,
             Delayed::Stream(pending) => pending.connection(),
-            Delayed::Outcome(from, ..) => *from,
+            Delayed::Event(from, _) => *from,
         }
     }
 
@@ -66,6 +72,8 @@ impl Queued for Delayed {
 pub(crate) struct Backlog {
     queue: FairQueue<Delayed>,
     calls: usize,
+    /// The connection that has ended last, and its peer, whose own end may be the next event.
+    pub(crate) last_ended: Option<(PeerKey, ConnectionKey)>,
 }
 
 impl Backlog {
@@ -103,13 +111,13 @@ impl Backlog {
         self.queue.rotate();
     }
 
-    /// Removes and returns the outcomes from the connections that `has_ended`.
-    pub(crate) fn extract_outcomes(
+    /// Removes and returns the events of the connections that are `selected`.
+    pub(crate) fn extract_events(
         &mut self,
-        mut has_ended: impl FnMut(ConnectionKey) -> bool,
+        mut selected: impl FnMut(ConnectionKey) -> bool,
     ) -> Vec<Delayed> {
         (self.queue)
-            .extract(|delayed| matches!(delayed, Delayed::Outcome(from, ..) if has_ended(*from)))
+            .extract(|delayed| matches!(delayed, Delayed::Event(from, _) if selected(*from)))
     }
 
     /// Removes and returns the entries that wait for a handler of this node.

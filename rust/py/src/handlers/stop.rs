@@ -48,7 +48,7 @@ fn refuse_queued(engine: &Bound<'_, Engine>, key: NodeKey) -> PyResult<()> {
         match delayed {
             Delayed::Message(message) => own.with(py, |core| core.refuse_received(&message))?,
             Delayed::Stream(pending) => jobs.push(pending),
-            Delayed::Outcome(..) => {}
+            Delayed::Event(..) => {}
         }
     }
     (jobs.iter()).try_for_each(|pending| pending.refuse(py, stopped_fault()))
