@@ -230,7 +230,7 @@ def test_at_its_timeout_a_drain_cancels_tasks_and_fails_queued_forwards_as_retry
                 await backend.checkpoint()
             assert not await server.drain(0)
             await cancelled.wait()
-            assert not await server.drain(HANG_SECONDS)
+            assert await server.drain(HANG_SECONDS), "a loop that polls the drain must end"
 
     backend.run(main)
 

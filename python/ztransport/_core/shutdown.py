@@ -51,18 +51,19 @@ class Shutdown:
     """The drains and the close of one node, which may overlap."""
 
     def __init__(self) -> None:
-        self._has_aborted = False
-        """Whether a timeout or the close has cut work short, which no later drain makes good."""
+        self._aborts = 0
+        """How often a timeout or the close has cut work short."""
         self._final: NodeStatistics | None = None
         self._logged: dict[str, int] = {}
 
     async def drain(self, node: Node, timeout: float) -> bool:
         """Drain an open node, and return whether that has finished all its work."""
         node.statistics()  # This raises if the node is closed.
+        aborts = self._aborts
         if not (has_ended := await wait_drained(node, timeout, shield=False)):
             self._abort(node)
         counted = self._final or node.statistics()
-        if has_ended and not self._has_aborted and counted.unconfirmed == counted.undelivered == 0:
+        if has_ended and aborts == self._aborts and counted.unconfirmed == counted.undelivered == 0:
             return True
         if self._final is None:
             self._report(node, counted)
@@ -71,7 +72,7 @@ class Shutdown:
     def close(self, node: Node) -> None:
         """Abort what a drain has left, log that, and close the node."""
         try:
-            self._has_aborted |= not node._is_drained
+            self._aborts += not node._is_drained
             self._abort(node)
             self._final = node.statistics()
             self._report(node, self._final, node._unread())
@@ -79,7 +80,7 @@ class Shutdown:
             node._close()
 
     def _abort(self, node: Node) -> None:
-        self._has_aborted |= node._running_handlers() > 0
+        self._aborts += node._running_handlers() > 0
         node._stop_handlers()
         node._time_out_drain()
 
