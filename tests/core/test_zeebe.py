@@ -350,3 +350,20 @@ async def test_unread_one_way_messages_of_a_broken_zeebe_connection_are_counted(
             while "5 one-way messages may be lost" not in caplog.text:
                 await trio.lowlevel.checkpoint()
             assert client.statistics().unconfirmed == 5
+
+
+async def test_closing_a_zeebe_peer_lets_the_handlers_of_its_messages_finish():
+    began, may_end, stored = trio.Event(), trio.Event(), trio.Event()
+
+    async def store(_):
+        began.set()
+        await may_end.wait()
+        stored.set()
+
+    async with pair(BACKENDS[0]) as (server, peer):
+        server.handle("store", store)
+        await peer.send("store", b"")
+        await began.wait()
+        await peer.aclose()
+        may_end.set()
+        await stored.wait()

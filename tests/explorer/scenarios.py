@@ -316,8 +316,9 @@ async def zeebe_protocol(run):
     """Zeebe's protocol, which cannot announce a shutdown."""
     if run.is_tiny:  # One-way messages travel as requests, which a full pool refuses.
         run.ledger.tolerance = Tolerance.ANY
-    # Neither side counts every message that is in flight when a connection closes.
-    run.ledger.may_lose_uncounted = run.is_scheduled(".*")
+    run.ledger.may_lose = True
+    # A listener that cancels a handler cannot tell a one-way message from a request.
+    run.ledger.may_lose_uncounted = run.is_scheduled("(kill|cut|expire).*")
     server = await run.node("server", serve, protocols=("zt/1", "zeebe"))
     peer = await dial(run, await client(run), server, protocol="zeebe")
     await run.race(

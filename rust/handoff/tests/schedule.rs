@@ -121,7 +121,7 @@ impl Pool {
             self.arrive(connection, is_one_way);
         }
         while self.has_task() && self.scheduler.due().is_some() {
-            let job = self.scheduler.remove_due().unwrap();
+            let job = self.scheduler.remove_due().expect("a job is due");
             self.wake(job);
         }
         self.is_turn_due = self.scheduler.has_more();

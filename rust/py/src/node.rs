@@ -468,8 +468,8 @@ impl NodeCore {
     }
 
     /// Registers a function for `_stop_handlers` to call once, before it cancels any task.
-    fn _on_stop_handlers(&self, py: Python<'_>, callback: Py<PyAny>) -> PyResult<()> {
-        self.with(py, |node| node.on_stop.push(callback.clone_ref(py)))?;
+    fn _on_stop_handlers(&self, py: Python<'_>, callback: &Bound<'_, PyAny>) -> PyResult<()> {
+        self.with(py, |node| node.on_stop.push(callback.clone().unbind()))?;
         Ok(())
     }
 

@@ -548,17 +548,12 @@ impl<O: Os> Connection<O> {
     /// calls and streams of both sides have ended.
     pub(super) fn is_done(&self) -> bool {
         match (self.shutdown, self.read_half) {
-            (Shutdown::Flushing, _) if !self.has_output() && self.unconfirmed() == 0 => true,
+            (Shutdown::Flushing, _) if !self.has_output() && self.has_delivered() => true,
             (Shutdown::None | Shutdown::ByPeer, ReadHalf::Open | ReadHalf::Paused) => {
                 self.codec.as_ref().is_some_and(Codec::has_ended) && self.is_settled()
             }
             _ => self.is_settled(),
         }
-    }
-
-    /// Returns the number of one-way messages that the peer has not confirmed.
-    pub(crate) fn unconfirmed(&self) -> u64 {
-        self.codec.as_ref().map_or(0, Codec::unconfirmed)
     }
 
     /// Whether all one-way messages sent here are delivered, so that messages on another connection

@@ -49,7 +49,7 @@ impl<O: Os> Connections<O> {
     pub(crate) fn note_peer_closed(&mut self, key: ConnectionKey) -> Vec<(u64, Retry)> {
         let cancelled = self.with(key, |conn, now| {
             let codec = conn.codec.as_mut();
-            let codec = codec.filter(|codec| conn.is_established && codec.unconfirmed() > 0)?;
+            let codec = codec.filter(|codec| conn.is_established && codec.has_pending_sends())?;
             codec.cancel_all(now);
             let outstanding = maybe_started(codec.take_outstanding());
             conn.shut_down(now, Graceful::Closed);
@@ -78,6 +78,7 @@ impl<O: Os> Connections<O> {
         {
             codec.note_broken();
         }
+        let has_peer_closed = conn.read_half == ReadHalf::Closed;
         let failure = match how {
             Close::Unneeded => return self.remove_slot(slot),
             Close::Finished(failure) => conn.take_failure().or(failure),
@@ -91,11 +92,14 @@ impl<O: Os> Connections<O> {
             Close::Refused(failure) | Close::Lost(failure) => Some(failure),
         };
         let ended = conn.ended(failure, is_graceful);
-        if let Some(error) = ended
-            .failure
-            .clone()
-            .filter(|_| is_broken && ended.unconfirmed > 0)
-        {
+        if ended.unconfirmed > 0 && (is_broken || has_peer_closed) {
+            let closed = || {
+                Failure::new(
+                    FailureKind::ConnectionLost,
+                    "the peer closed the connection",
+                )
+            };
+            let error = ended.failure.clone().unwrap_or_else(closed);
             let (node, count) = (ended.node, ended.unconfirmed);
             self.push_event(ConnectionEvent::SendsFailed { node, count, error });
         }

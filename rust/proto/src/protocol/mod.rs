@@ -223,6 +223,13 @@ impl Codec {
         any_protocol!(self, codec => codec.unconfirmed())
     }
 
+    /// Whether closing at once could lose one-way messages. A Zeebe listener also cancels their
+    /// handlers, unless the dialer has shut down gracefully.
+    #[must_use]
+    pub fn has_pending_sends(&self) -> bool {
+        per_protocol!(self, _codec => _codec.unconfirmed() > 0, _codec.has_pending_sends(), false)
+    }
+
     /// Records that the connection has broken, so that messages which were sent may be lost.
     pub fn note_broken(&mut self) {
         if let Self::Zeebe(codec) = self {

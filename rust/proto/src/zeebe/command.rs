@@ -134,6 +134,9 @@ impl Connection {
         let id = self.outgoing.next_one_way_id();
         self.sends.note_queued(id);
         self.output.put_request(id, body, self.names.name(subject));
+        if self.draining {
+            self.put_barrier();
+        }
         Ok(())
     }
 
@@ -159,9 +162,13 @@ impl Connection {
     pub fn goaway(&mut self) {
         let was_draining = std::mem::replace(&mut self.draining, true);
         if !was_draining && self.refusal().is_none() && self.statistics.sent.sends.messages > 0 {
-            let offer = heartbeat::setup_request(self.settings.limits.liveness_timeout_ms);
-            self.barrier = Some(self.put_internal_request(heartbeat::SETUP_SUBJECT, &offer, true));
+            self.put_barrier();
         }
+    }
+
+    fn put_barrier(&mut self) {
+        let offer = heartbeat::setup_request(self.settings.limits.liveness_timeout_ms);
+        self.barrier = Some(self.put_internal_request(heartbeat::SETUP_SUBJECT, &offer, true));
     }
 
     /// Sends a request on behalf of the connection itself, such as a heartbeat, and returns its id.

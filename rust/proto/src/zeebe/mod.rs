@@ -226,6 +226,12 @@ impl Connection {
         self.sends.unwritten()
     }
 
+    /// Whether the peer may still have to read or handle one-way messages.
+    #[must_use]
+    pub const fn has_pending_sends(&self) -> bool {
+        self.sends.has_unreplied()
+    }
+
     /// Records that the connection has broken, so that messages which were sent may be lost.
     pub fn note_broken(&mut self) {
         self.is_broken = true;
@@ -251,14 +257,13 @@ impl Connection {
         let mut statistics = self.statistics;
         statistics.sent.wire_bytes = self.output.wire_bytes();
         // A sent message is presumed read, except while a graceful shutdown awaits the proof, and
-        // after an end that may have discarded it. A listener that fails messages and then closes
-        // was shutting down.
-        let failed = self.sends.failed();
-        let is_cut = self.is_broken || self.input_ended && failed > 0;
-        statistics.unconfirmed = match is_cut || self.barrier.is_some() {
-            true => failed + self.sends.unread(),
-            false => failed + self.sends.unwritten(),
-        };
+        // after an end that may have discarded it.
+        let is_in_doubt = self.barrier.is_some() || self.is_broken || self.input_ended;
+        statistics.unconfirmed = self.sends.failed()
+            + match is_in_doubt {
+                true => self.sends.unread(),
+                false => self.sends.unwritten(),
+            };
         statistics.requests_in_flight = self.outgoing.len() as u64;
         statistics.requests_running = self.incoming.running() as u64;
         statistics.assembly_bytes = self.partial.as_ref().map_or(0, Partial::announced);

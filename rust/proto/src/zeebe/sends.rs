@@ -49,6 +49,10 @@ impl Sends {
         self.unreported.take()
     }
 
+    pub(super) const fn has_unreplied(&self) -> bool {
+        self.count > self.replied
+    }
+
     pub(super) const fn failed(&self) -> u64 {
         self.failed
     }

@@ -77,6 +77,16 @@ pub(crate) fn handle(
         PeerEvent::ResolveSeed { host, port } => {
             look_up(engine, peer_ref(Some(host.clone())), host, port)
         }
+        PeerEvent::Members => cluster::changed(engine, node),
+        PeerEvent::Drained => drained(engine, node),
+        other => log_only(engine, node, other),
+    }
+}
+
+/// Handles the events that change nothing, and are only logged.
+fn log_only(engine: &Bound<'_, Engine>, node: NodeKey, event: PeerEvent) -> PyResult<()> {
+    let py = engine.py();
+    match event {
         PeerEvent::Undelivered {
             subject,
             count,
@@ -90,7 +100,6 @@ pub(crate) fn handle(
             let arguments = (name_of(engine, node)?, count, reason);
             engine.get().backend().log(py, "unconfirmed", arguments)
         }
-        PeerEvent::Members => cluster::changed(engine, node),
         PeerEvent::Refused { error } => {
             let raised = errors::failure(py, &error, Some(Retry::NotStarted));
             let arguments = (name_of(engine, node)?, raised.into_value(py));
@@ -100,7 +109,6 @@ pub(crate) fn handle(
             let arguments = (name_of(engine, node)?, milliseconds);
             engine.get().backend().log(py, "loop_blocked", arguments)
         }
-        PeerEvent::Drained => drained(engine, node),
         _ => Ok(()),
     }
 }
