@@ -8,6 +8,7 @@ mod application_thread;
 mod backlog;
 mod long_waits;
 mod oneway;
+mod order;
 mod peer_events;
 mod streams;
 mod subjects;
@@ -101,7 +102,7 @@ pub(crate) fn settle(engine: &Bound<'_, Engine>) -> PyResult<()> {
             peer_events::handle(engine, batch.peer, batch.node, event, &mut None)?;
         }
     }
-    backlog::deliver_ended(engine)
+    order::deliver_ended(engine)
 }
 
 /// Fails with `NotSupported` all waits that tasks have begun since the engine started delivering

@@ -9,7 +9,7 @@ use ztransport_engine::{
 use ztransport_proto::fault::Retry;
 
 use crate::cluster;
-use crate::dispatch::{backlog, long_waits, streams};
+use crate::dispatch::{long_waits, order, streams};
 use crate::errors;
 use crate::handlers::pool;
 use crate::peer::departed;
@@ -217,7 +217,7 @@ fn ended(
         streams::lose_all(engine, connection, &mut entry, error)?;
     }
     if error.is_some_and(|error| *error.kind() == FailureKind::Closed) {
-        backlog::deliver_closed(engine, connection)?;
+        order::deliver_closed(engine, connection)?;
     } else {
         engine.get().with(engine.py(), |core| {
             core.workers().backlog.last_ended = Some((peer, connection));
@@ -254,7 +254,9 @@ fn lost(
         peer_handle.get().set_down(next_ms.is_none());
     }
     engine.get().with(py, |core| core.count_peer(peer, false))?;
-    if let Some((node_id, description)) = wake_peer_waiters(engine, node, peer_handle.as_ref())? {
+    if let Some((node_id, description)) = wake_peer_waiters(engine, node, peer_handle.as_ref())?
+        && needs_peers(engine, node)?
+    {
         let is_planned = error.is_some_and(|error| *error.kind() == FailureKind::ShuttingDown)
             && peer_handle.is_some_and(|handle| handle.get().is_grpc_server());
         let arguments = (
@@ -269,6 +271,15 @@ fn lost(
     wake_senders(engine, peer)
 }
 
+/// Whether a node would miss a peer that is lost. One that drains without handlers would not, and
+/// its peers often shut down with it.
+fn needs_peers(engine: &Bound<'_, Engine>, node: NodeKey) -> PyResult<bool> {
+    let needs = (engine.get()).with_node(engine.py(), node, |node| {
+        !node.is_draining || node.handlers > 0
+    })?;
+    Ok(needs == Some(true))
+}
+
 /// Handles a failed attempt to redial a peer.
 fn redial_failed(
     engine: &Bound<'_, Engine>,
@@ -281,6 +292,9 @@ fn redial_failed(
         return Ok(());
     };
     peer_handle.get().note_failed_dial();
+    if !needs_peers(engine, node)? {
+        return Ok(());
+    }
     let arguments = (
         name_of(engine, node)?,
         peer_handle.get().describe(),
@@ -329,7 +343,7 @@ fn gone(
     let wake =
         |engine: &Bound<'_, Engine>| (engine.get()).with(engine.py(), |core| core.wake(waiters));
     match (engine.get()).with(py, |core| core.workers().backlog.last_ended.take())? {
-        Some((owner, connection)) if owner == peer => backlog::in_order(engine, connection, wake),
+        Some((owner, connection)) if owner == peer => order::in_order(engine, connection, wake),
         _ => wake(engine),
     }
 }

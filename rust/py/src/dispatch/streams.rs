@@ -12,7 +12,7 @@ use ztransport_proto::fault::{FaultCode, Retry};
 use ztransport_proto::time::Time;
 
 use crate::convert;
-use crate::dispatch::backlog;
+use crate::dispatch::order;
 use crate::handlers::message::report_failure;
 use crate::peer::handle::PeerHandle;
 use crate::routing::routes::Route;
@@ -152,7 +152,7 @@ fn apply(
         (None, _) => Ok(()),
         (Some(stream), None) => act(stream.bind(engine.py())),
         (Some(stream), Some(from)) => {
-            backlog::in_order(engine, from, move |engine| act(stream.bind(engine.py())))
+            order::in_order(engine, from, move |engine| act(stream.bind(engine.py())))
         }
     }
 }
@@ -211,7 +211,7 @@ pub(crate) fn abort(
     error: &Failure,
 ) -> PyResult<()> {
     let py = engine.py();
-    backlog::deliver_closed(engine, connection)?;
+    order::deliver_closed(engine, connection)?;
     let ids: Vec<u64> = match id {
         Some(id) => vec![id],
         None => engine.get().with(py, |core| {
