@@ -135,9 +135,11 @@ class _SharedLoop(asyncio.SelectorEventLoop):
     def _resolver(self) -> Loader:
         return Loader("ztransport-resolver", RESOLVER_THREADS_MAX)
 
-    async def getaddrinfo(self, *arguments: Any, **hints: Any) -> Any:
+    async def getaddrinfo(self, host: Any, port: Any, **hints: Any) -> Any:
         """Resolve a name without an executor, which would start its threads under the lock."""
-        return await self._resolver.run(functools.partial(socket.getaddrinfo, *arguments, **hints))
+        # Pass the hints by position, as asyncio does to a program's replacement of this function.
+        rest = [hints.get(name, 0) for name in ("family", "type", "proto", "flags")]
+        return await self._resolver.run(functools.partial(socket.getaddrinfo, host, port, *rest))
 
 
 class BackgroundLoop:
