@@ -53,7 +53,7 @@ __all__ = [
     "sole_error",
 ]
 
-GRPC_RETRIES_MAX: int
+GRPC_RETRIES_MAX: int = ...
 
 def limit_defaults() -> dict[str, int]:
     """Return the default of every limit of a node, by name."""

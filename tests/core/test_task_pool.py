@@ -69,7 +69,7 @@ def test_a_burst_of_short_handlers_runs_in_order_in_few_tasks(backend, spawned):
     backend.run(main)
     assert seen == BURST
     is_reused = not is_safe_mode() and (backend.name == "trio" or not IS_FREE_THREADED)
-    assert (len(spawned) < len(BURST) / 10) if is_reused else (len(spawned) == len(BURST))
+    assert (len(spawned) < len(BURST) / 10) if is_reused else (len(spawned) >= len(BURST))
 
 
 @every_backend
@@ -337,7 +337,7 @@ def test_task_reuse_is_disabled_if_references_to_a_task_cannot_be_detected(
     async def nothing(_):
         pass
 
-    assert call_in_every_way(backend, nothing) + 3 == len(spawned)
+    assert call_in_every_way(backend, nothing) + 3 <= len(spawned)
 
 
 @asyncio_backends

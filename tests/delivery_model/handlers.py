@@ -7,7 +7,7 @@ import functools
 import threading
 import time
 
-from tests.delivery_model.backends import BRIEFLY, HANG_SECONDS
+from tests.delivery_model.backends import BRIEFLY, HANG_SECONDS, in_thread
 from tests.delivery_model.flows import Flow
 
 SUBJECT = "handled"
@@ -42,13 +42,15 @@ class Handled:
         self._wait_for_senders()
 
     def shut_down(self):
-        """Check that a drain times out while handlers are blocked, and then succeeds."""
+        """Check that a drain waits while handlers are blocked, and then succeeds."""
         call, server = self._backend.call, self._server
         held = self._sent - len(self._finished)
         self._wait_until(lambda: call(server.statistics).unfinished == held, "a wrong count")
-        assert not call(server.drain, 5 * BRIEFLY), "a drain ignored unfinished handlers"
+        draining = in_thread(call, server.drain, HANG_SECONDS, within=None)
+        time.sleep(5 * BRIEFLY)
+        assert not draining.done(), "a drain ignored unfinished handlers"
         self._may_finish.set()
-        assert call(server.drain, HANG_SECONDS, within=None), "a drain did not end"
+        assert draining.result(), "a drain did not end"
         assert len(self._finished) == self._sent, "a drain ended before its handlers"
         self._check_order()
 

@@ -5,6 +5,7 @@ import re
 import typer
 
 from tests.support import tree
+from tests.support.pages import BLOCK
 from ztransport.cli import app
 
 
@@ -12,7 +13,7 @@ def test_relative_links_in_markdown_files_point_to_existing_files():
     broken = [
         f"{name}: {target}"
         for name, text in tree.texts(".md").items()
-        for target in re.findall(r"\]\((?!\w+:)([^)#\s]+)", text)
+        for target in re.findall(r"\]\((?!\w+:)([^)#\s]+)", BLOCK.sub("", text))
         if not ((tree.ROOT / name).parent / target).exists()
     ]
     assert not broken
