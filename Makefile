@@ -7,21 +7,14 @@ SHELL := bash
 
 PYTHON ?= python3
 FUZZ_SECONDS ?= 60
+# What `make stress` and `make compare` run, and its arguments. Only the command line sets them,
+# because some shells export NAME.
+NAME :=
+ARGS :=
 BENCH_ARGS ?=
 NOTEBOOK_ARGS ?= $(if $(filter 0,$(shell id -u)),--allow-root)
-CONTENDERS_ARGS ?=
-ABUSE_ARGS ?=
-EDGE_ARGS ?=
-HONESTY_ARGS ?=
-ROLLING_ARGS ?=
-MEMBERSHIP_ARGS ?=
-ZEEBE_ARGS ?=
-SIM_ARGS ?=
 WHEELS_ARGS ?=
-STORM_ARGS ?= --minutes=1
-ENDURANCE_ARGS ?= --minutes 5
 EXPLORE_ARGS ?=
-STRESS_ARGS ?=
 PYTEST_ARGS ?=
 # Tests wait for sockets and child processes much of the time, so a core serves two workers.
 PYTEST_WORKERS ?= $(shell cores=$$(nproc); echo $$((cores < 4 ? 2 * cores : 8)))
@@ -67,14 +60,18 @@ RUST_SOURCES := $(shell find rust -path rust/fuzz -prune -o \( -name '*.rs' -o -
 BUILD_SOURCES := Cargo.toml Cargo.lock pyproject.toml bench/pyproject.toml $(RUST_SOURCES)
 FUZZ_TARGETS = $(patsubst rust/fuzz/fuzz_targets/%.rs,%,$(wildcard rust/fuzz/fuzz_targets/*.rs))
 
-.PHONY: help prerequisites build develop test test-tools test-oldest test-all lint lint-tools audit docs rustdoc
-.PHONY: bench notebook contenders zeebe membership sim stress other-stress abuse rolling honesty storm edge endurance fuzz
-.PHONY: explore replicas interop licences scanner grpc-clients wheels lock clean
+STRESS_TESTS := $(sort $(patsubst tests/stress/%/,%,$(dir $(wildcard tests/stress/*/test_*.py))))
+STRESS_NAMES := $(STRESS_TESTS) explorer storm fuzz
+COMPARISONS := contenders grpc_calls grpc_servicers grpc_sync_servicers membership sim zeebe
 
-# `make help` describes the targets marked "##", and only names those marked "#+".
+.PHONY: help prerequisites build develop test test-tools test-oldest test-all lint lint-tools audit docs rustdoc
+.PHONY: bench notebook explore stress compare interop licences scanner grpc-clients wheels lock clean
+.PHONY: proxies edge-tools edge-interop simulators stress-all $(STRESS_NAMES:%=stress-%) $(COMPARISONS:%=compare-%)
+
+# `make help` lists the targets marked "##".
 help:
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-10s %s\n", $$1, $$2 }' Makefile
-	@awk -F : '/^[a-z-]+:.*#\+/ { more = more " " $$1 } END { print "\nSee the Makefile for:" more }' Makefile
+	@printf '\n%s\n' "Names for stress: $(STRESS_NAMES)" "Names for compare: $(COMPARISONS)" | fmt -w 96
 
 prerequisites:
 	@scripts/prerequisites.sh $(PYTHON)
@@ -119,11 +116,11 @@ test: develop ## run the tests that need only Python and Rust
 test-all: test test-tools ## also test the benchmark, and against Java, Go and Node peers
 
 # A toolchain that is not installed skips its tests; one that is installed and fails is an error.
-test-tools: develop interop scanner grpc-clients #+ the tests that `make test-all` runs beyond `make test`
+test-tools: develop interop scanner grpc-clients # the tests that `make test-all` runs beyond `make test`
 	@$(BIN)/python scripts/proxies.py
 	$(PYTEST) --dist=loadfile -m tools $(PYTEST_ARGS)
 
-test-oldest: develop grpc-clients #+ test with every dependency at its lower bound; needs Python 3.11
+test-oldest: develop grpc-clients # test with every dependency at its lower bound; needs Python 3.11
 	scripts/test_oldest.sh $(VENV) target/oldest --numprocesses=$(PYTEST_WORKERS) $(PYTEST_ARGS)
 
 lint: develop ## check formatting, lints, types and import layers
@@ -135,7 +132,7 @@ lint: develop ## check formatting, lints, types and import layers
 	$(BIN)/mypy --strict python bench/ztransport_bench scripts
 	$(BIN)/python -m mypy.stubtest ztransport._ztransport
 
-lint-tools: prerequisites #+ cargo-deny without advisories, actionlint, and the list of licences
+lint-tools: prerequisites # cargo-deny without advisories, actionlint, and the list of licences
 	deny=$$(scripts/tool.sh cargo-deny) && $$deny --locked check licenses bans sources
 	lint=$$(scripts/tool.sh actionlint) && $$lint
 	$(PYTHON) scripts/licences.py --check
@@ -154,69 +151,64 @@ bench: $(BUILD_STAMP) ## measure what encryption costs, in the process and at a 
 notebook: $(BUILD_STAMP) $(VENV)/.stamp-notebook ## open the latest run in JupyterLab
 	$(BIN)/jupyter lab $(NOTEBOOK_ARGS) notebooks/tls_or_proxy.ipynb
 
-contenders: build $(CONTENDERS)/bin/nats-server #+ compare ztransport with pyzmq, gRPC, NATS and others (10 minutes)
-	$(BIN)/python -m ztransport_bench.comparisons.contenders $(CONTENDERS_ARGS)
-	-$(BIN)/python -m ztransport_bench.comparisons.grpc_calls
-	-$(BIN)/python -m ztransport_bench.comparisons.grpc_servicers
-
-zeebe: build interop #+ compare ztransport with Zeebe's messaging (4 minutes)
-	$(BIN)/python -m ztransport_bench.comparisons.zeebe $(ZEEBE_ARGS)
-
-# They run one after another, also under `make -j`, because they measure times.
-stress: ## run all long tests: `pytest -m stress`, the explorer, the simulation and the fuzzers
-	$(MAKE) --jobs=1 --keep-going abuse rolling honesty edge replicas endurance other-stress explore storm fuzz \
-	    EXPLORE_ARGS="$(or $(EXPLORE_ARGS),--minutes 20)"
-
-# These files of tests/stress are run by the targets below, which build their tools and pass their *_ARGS.
-STRESS_WITH_TARGET := abuse rolling_updates known_answers edge_sessions edge_upstream group_load endurance
-
-other-stress: build interop #+ the stress tests that have no target of their own
-	$(BIN)/python -m pytest -m stress --capture=no --verbose --record=results/stress.json \
-	    $(STRESS_WITH_TARGET:%=--ignore=tests/stress/test_%.py) $(STRESS_ARGS)
-
-edge: build #+ real clients, Keycloak and restarting upstreams at an edge, and its costs (10 minutes)
-	@$(BIN)/python scripts/grpc_clients.py $(GRPC_CLIENTS) --all
-	@$(BIN)/python scripts/proxies.py
-	$(BIN)/python -m pytest tests/interop/test_grpc_client.py tests/interop/test_edge_upstreams.py
-	$(BIN)/python -m tests.edge_sessions
-	$(BIN)/python -m tests.edge_upstream $(EDGE_ARGS)
-
-honesty: build #+ the benchmark's self-test: experiments with known answers
-	@$(BIN)/python scripts/proxies.py
-	$(BIN)/python -m tests.known_answers $(HONESTY_ARGS)
-
-replicas: build $(CONTENDERS)/bin/nats-server #+ failover of a group compared with gRPC and NATS, its cost, and 1 GB as parts
-	$(BIN)/python -m tests.group_load --contenders $(CONTENDERS)
-
-rolling: build #+ rotate certificates and move from plaintext to TLS in a cluster under load
-	$(BIN)/python -m tests.rolling_updates $(ROLLING_ARGS)
-
-abuse: build #+ attack a server with hostile and broken peers; ABUSE_ARGS=NAME selects an attack
-	$(BIN)/python -m tests.abuse $(ABUSE_ARGS)
-
-endurance: build #+ check that a busy node's memory and descriptors do not grow
-	$(BIN)/python -m tests.endurance $(ENDURANCE_ARGS)
-
-sim: build #+ table and curves of the stored gossip simulation; SIM_ARGS="--run RECORD" measures again
-	cargo build --locked --quiet -p ztransport-sim
-	cargo build --release --locked --quiet -p ztransport-sim
-	$(BIN)/python -m ztransport_bench.comparisons.sim $(SIM_ARGS)
-
-explore: develop #+ disturb scenarios at each scheduler step; EXPLORE_ARGS="--minutes 20" or --help
+explore: develop # disturb a seeded sample of scenarios; EXPLORE_ARGS="--minutes 20" or --help
 	$(BIN)/python -m tests.explorer $(EXPLORE_ARGS)
 
-storm: #+ deterministic simulation of the engine with new seeds; STORM_ARGS="--minutes=60" or --help
+# Expands to NAME if it is among the given names, and otherwise stops make with a list of them.
+chosen = $(if $(filter-out $(1),$(or $(NAME),none)),$(error set NAME to one of: $(1)),$(NAME))
+
+# The tests run one after another, also under `make -j`, because they measure times.
+stress: ## run all long tests, or one: NAME=abuse ARGS=--help
+	@$(MAKE) --no-print-directory --jobs=1 --keep-going \
+	    $(addprefix stress-,$(if $(NAME)$(ARGS),$(call chosen,$(STRESS_NAMES)),$(STRESS_NAMES)))
+
+$(STRESS_TESTS:%=stress-%) stress-all: stress-%: build
+	$(BIN)/python -m tests.stress $* $(ARGS) $(args.$*) $(STRESS_ARGS)
+
+stress-edge_sessions: edge-tools
+stress-edge_upstream: edge-tools $(if $(ARGS)$(EDGE_ARGS),,edge-interop)
+stress-group_load: $(CONTENDERS)/bin/nats-server
+stress-known_answers: proxies
+stress-zeebe_members: interop
+args.group_load = --contenders $(CONTENDERS)
+
+# With all tools built, these files run the cases that `make test-all` skips.
+edge-interop: build edge-tools
+	$(BIN)/python -m pytest tests/interop/test_grpc_client.py tests/interop/test_edge_upstreams.py
+
+stress-explorer: build
+	$(BIN)/python -m tests.explorer $(or $(ARGS),$(EXPLORE_ARGS),--minutes 20)
+
+stress-storm:
 	cargo build --release --locked --quiet -p ztransport-sim
 	@mkdir -p results
-	target/release/ztransport-storm --record=results/storm.json $(STORM_ARGS)
+	target/release/ztransport-storm --record=results/storm.json $(or $(ARGS),$(STORM_ARGS),--minutes=1)
 
-membership: build #+ the stored comparison with kinship; MEMBERSHIP_ARGS="--run RECORD" measures (10 minutes)
-	$(BIN)/python -m ztransport_bench.comparisons.membership $(MEMBERSHIP_ARGS)
+compare: ## compare ztransport with other systems: NAME=contenders ARGS=--help
+	@$(MAKE) --no-print-directory --jobs=1 $(addprefix compare-,$(call chosen,$(COMPARISONS)))
+
+$(COMPARISONS:%=compare-%): compare-%: build
+	$(if $(filter $(MAY_FAIL),$*),-)$(BIN)/python -m ztransport_bench.comparisons.$* $(ARGS) $(args.$*)
+
+compare-contenders: $(CONTENDERS)/bin/nats-server
+compare-sim: simulators
+compare-zeebe: interop
+
+# The gossip simulation must give the same trace in both profiles.
+simulators:
+	cargo build --locked --quiet -p ztransport-sim
+	cargo build --release --locked --quiet -p ztransport-sim
+
+proxies: $(VENV_STAMP)
+	@$(BIN)/python scripts/proxies.py
+
+edge-tools: proxies
+	@$(BIN)/python scripts/grpc_clients.py $(GRPC_CLIENTS) --all
 
 interop:
 	@scripts/interop.sh $(INTEROP)
 
-licences: interop #+ list the Java code that the tests run as Zeebe, with its licences
+licences: interop # list the Java code that the tests run as Zeebe, with its licences
 	@cat $(INTEROP)/licences.md
 
 grpc-clients: $(VENV_STAMP)
@@ -247,7 +239,7 @@ docs: $(VENV_STAMP) ## build the documentation
 	$(BIN)/sphinx-build --quiet --fail-on-warning --keep-going docs $(DOCS)
 	@echo "Open $(DOCS)/index.html"
 
-rustdoc: prerequisites #+ build the documentation of the Rust crates
+rustdoc: prerequisites # build the documentation of the Rust crates
 	RUSTDOCFLAGS=-Dwarnings cargo doc --workspace --no-deps --locked --quiet
 	@echo "Open target/doc/ztransport_engine/index.html"
 
@@ -255,7 +247,7 @@ $(TOOLS)/bin/cargo-fuzz:
 	cargo install --quiet --locked --root $(TOOLS) --version $(CARGO_FUZZ_VERSION) cargo-fuzz
 
 # New inputs are saved in target/fuzz; the stored corpus only seeds the fuzzer.
-fuzz: prerequisites $(TOOLS)/bin/cargo-fuzz #+ run each fuzz target for FUZZ_SECONDS (default 60); needs a C++ compiler
+stress-fuzz: prerequisites $(TOOLS)/bin/cargo-fuzz
 	@test -n "$(FUZZ_TARGETS)" || { echo "no fuzz target in rust/fuzz/fuzz_targets" >&2; exit 2; }
 	@for target in $(FUZZ_TARGETS); do \
 	    echo "fuzzing $$target for $(FUZZ_SECONDS) s"; \
@@ -274,3 +266,33 @@ clean: ## remove what make created
 	rm -rf $(VENV) $(DOCS) results .pytest_cache .mypy_cache .ruff_cache .hypothesis
 	find python bench tests -name __pycache__ -prune -exec rm -rf {} +
 	rm -f python/ztransport/_ztransport.*.so
+
+# The targets of earlier releases, what each runs now, and where their variables go.
+former.abuse = $(if $(filter --fuzz,$(ABUSE_ARGS)),stress-fuzz) stress-abuse
+former.contenders = compare-contenders compare-grpc_calls compare-grpc_servicers MAY_FAIL=grpc_%
+former.edge = edge-interop stress-edge_sessions stress-edge_upstream
+former.endurance = stress-endurance
+former.fuzz = stress-fuzz
+former.honesty = stress-known_answers
+former.membership = compare-membership
+former.other-stress = interop stress-all
+former.replicas = stress-group_load
+former.rolling = stress-rolling_updates
+former.sim = compare-sim
+former.storm = stress-storm
+former.zeebe = compare-zeebe
+args.abuse = $(filter-out --fuzz,$(ABUSE_ARGS))
+args.all = $(addprefix --ignore=tests/stress/,abuse edge_sessions edge_upstream endurance group_load known_answers rolling_updates)
+args.contenders = $(CONTENDERS_ARGS)
+args.edge_upstream = $(EDGE_ARGS)
+args.endurance = $(ENDURANCE_ARGS)
+args.known_answers = $(HONESTY_ARGS)
+args.membership = $(MEMBERSHIP_ARGS)
+args.rolling_updates = $(ROLLING_ARGS)
+args.sim = $(SIM_ARGS)
+args.zeebe = $(ZEEBE_ARGS)
+
+FORMER := $(patsubst former.%,%,$(filter former.%,$(.VARIABLES)))
+.PHONY: $(FORMER)
+$(FORMER):
+	@$(MAKE) --no-print-directory --jobs=1 $(former.$@)

@@ -223,7 +223,7 @@ BUILDERS: dict[str, tuple[str, Callable[[Path], None], tuple[Path, ...]]] = {
 """By program: the tool that it needs, its build function, and its sources. Folders are copied."""
 
 FOR_TABLE = ("zeebe-java", "camunda-java", "camunda-node", "zbctl", "keycloak", "h2load")
-"""The programs that only `make edge` needs. They take minutes, so only `--all` builds them."""
+"""The programs that only `make stress` needs. They take minutes, so only `--all` builds them."""
 
 
 def build(out: Path, name: str) -> None:

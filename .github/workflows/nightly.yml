@@ -32,7 +32,7 @@ jobs:
         with:
           node-version: "22"
       - uses: Swatinem/rust-cache@v2
-      - run: make stress FUZZ_SECONDS=180 # includes `make fuzz`
+      - run: make stress FUZZ_SECONDS=180 # includes the fuzzers
       - uses: actions/upload-artifact@v4
         if: always()
         with:
@@ -51,8 +51,7 @@ jobs:
         with:
           python-version: "3.14t"
       - uses: Swatinem/rust-cache@v2
-      - run: make build
-      - run: .venv/bin/python -m tests.thread_scaling
+      - run: make stress NAME=thread_scaling
 
   # The Trio backend relies on Trio's internals, so the locked version is not enough to test with.
   newest-trio:

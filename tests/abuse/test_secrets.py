@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 import ztransport as zt
-from tests.abuse.secrecy import fragments
+from tests.stress.abuse.secrecy import fragments
 from ztransport import certs
 
 CLUSTER = "tests"

@@ -175,7 +175,7 @@ def test_every_contender_completes_messages_in_each_of_its_workloads(
     contender: str, tmp_path: Path
 ) -> None:
     if plan.version_of(contender, ROOT / ENVIRONMENT) is None:
-        pytest.skip("`make contenders` installs it")
+        pytest.skip("`make compare NAME=contenders` installs it")
     kept = tmp_path / "record.json"
     works = f"ping,calls64,each128,oneway128,many64-waits,connections256,{PARTS}"
     options = ["--only", contender, "--works", works, "--placements", "cross"]
@@ -192,7 +192,10 @@ def test_a_contender_that_is_not_installed_is_reported_with_the_remedy(
 ) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
     assert main(["--only", "nats", "--environment", str(tmp_path)]) == 2
-    assert "nats needs nats-py and nats-server: `make contenders`" in capsys.readouterr().err
+    assert (
+        "nats needs nats-py and nats-server: `make compare NAME=contenders`"
+        in capsys.readouterr().err
+    )
 
 
 def test_the_before_option_rejects_a_checkout_that_is_not_built(

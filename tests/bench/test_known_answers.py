@@ -1,4 +1,4 @@
-"""The logic of the benchmark's self-test (tests/known_answers), on synthetic data."""
+"""The logic of the benchmark's self-test (tests/stress/known_answers), on synthetic data."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.known_answers import burner, burning, refusing, waiting
+from tests.stress.known_answers import burner, burning, refusing, waiting
 from ztransport_bench.analysis import statistics
 from ztransport_bench.analysis.record import Record
 from ztransport_bench.plan.variants import TWINS
@@ -70,7 +70,9 @@ def test_the_cpu_burner_spends_the_cost_of_each_request_exactly_once(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     clock = iter(range(0, 10**9, 1_000))
-    monkeypatch.setattr("tests.known_answers.burner.time.thread_time_ns", lambda: next(clock))
+    monkeypatch.setattr(
+        "tests.stress.known_answers.burner.time.thread_time_ns", lambda: next(clock)
+    )
     burn = burner.Burner(100.0)
 
     class Asked:
@@ -95,7 +97,7 @@ def test_the_fault_injector_kills_each_server_once_at_its_assigned_point_of_the_
 
         def start(self) -> None: ...
 
-    monkeypatch.setattr("tests.known_answers.refusing.threading.Timer", Timer)
+    monkeypatch.setattr("tests.stress.known_answers.refusing.threading.Timer", Timer)
     killer = refusing.Killer({1: "broker", 2: "gateway"})
     for line in ("starting", "block 1/6, x", "block 2/6, x", "block 2/6, y", "block 3/6, x"):
         killer.tell(line)

@@ -15,7 +15,7 @@ from joserfc import jwt
 from joserfc.jwk import ECKey
 from prometheus_client.parser import text_string_to_metric_families
 
-from tests.edge_upstream.stage import COMMAND, SECONDS_MAX, Stage
+from tests.stress.edge_upstream.stage import COMMAND, SECONDS_MAX, Stage
 from tests.support.edge_identities import basic
 from tests.support.edges import ZeebeClient
 from tests.support.pages import BLOCK

@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.delivery_model import machine
-from tests.delivery_model.backends import BACKENDS
+from tests.stress.delivery_model import machine
+from tests.stress.delivery_model.backends import BACKENDS
 
 
 @pytest.mark.slow

@@ -9,8 +9,8 @@ import time
 import grpc
 import pytest
 
-from tests.edge_upstream import rolling, sessions
-from tests.edge_upstream.stage import SECONDS_MAX, Stage, wait_for_port
+from tests.stress.edge_upstream import rolling, sessions
+from tests.stress.edge_upstream.stage import SECONDS_MAX, Stage, wait_for_port
 from tests.support.addresses import free_port
 from tests.support.tools import built
 from tests.support.upstreams import Upstream

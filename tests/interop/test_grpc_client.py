@@ -10,7 +10,7 @@ import grpc
 import pytest
 
 import ztransport as zt
-from tests.edge_upstream.stage import Stage
+from tests.stress.edge_upstream.stage import Stage
 from tests.support.backends import every_backend, open_node
 from ztransport.grpc import Status
 

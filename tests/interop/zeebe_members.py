@@ -1,7 +1,7 @@
 """A mixed cluster of real Zeebe members and ztransport members, with a log of what each sees.
 
-``python -m tests.interop.zeebe_members`` prints how soon each membership change is seen, with two
-members of Zeebe 8.5.8 (built by ``make interop``), two of ours, and Zeebe's default settings.
+`measure` times how soon each membership change is seen, with two members of Zeebe 8.5.8 (built by
+``make interop``), two of ours, and Zeebe's default settings.
 """
 
 from __future__ import annotations
@@ -20,7 +20,6 @@ from typing import Any, Final
 import trio
 
 import ztransport as zt
-from tests.support import stress
 
 BUILT: Final = Path(__file__).parents[2] / "target" / "interop"
 CLUSTER: Final = "zeebe-cluster"
@@ -303,7 +302,3 @@ async def measure(
         await stage.ours.leave()
         report("`leave()` returns", "ours", time.monotonic() - since)
         await seen("A ztransport member leaves gracefully", since, real, id="2", **removed)
-
-
-if __name__ == "__main__":
-    stress.main("zeebe_members")

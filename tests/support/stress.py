@@ -1,25 +1,23 @@
-"""The runner of the long tests in tests/stress: a pytest plugin, and `main` for their commands.
+"""The pytest plugin for the long tests in tests/stress.
 
 Tests marked `stress` are deselected unless the `-m` expression names that marker. The marker `part`
-gives a test a short name, by which `--only` and ``python -m tests.PROGRAM NAME`` select it.
+gives a test a short name, by which `--only` and ``python -m tests.stress NAME PART`` select it.
 """
 
 from __future__ import annotations
 
-import argparse
 import gc
 import logging
 import resource
 import sys
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator
 from dataclasses import asdict
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import Any
 
 import pytest
 
 from tests.support.checks import Checks
-from tests.support.tree import ROOT
 
 OPTIONS: dict[str, dict[str, Any]] = {
     "only": {"metavar": "NAME,...", "help": "run only the tests with these short names"},
@@ -35,35 +33,6 @@ OPTIONS: dict[str, dict[str, Any]] = {
 """The stress tests' options. Their defaults are in the tests, which read them through `option`."""
 
 _RESULTS = pytest.StashKey[list[dict[str, object]]]()
-
-
-def main(
-    program: str,
-    *options: str,
-    arguments: Sequence[str] | None = None,
-    aliases: Mapping[str, str] | None = None,
-) -> NoReturn:
-    """Run tests/stress/test_PROGRAM.py with its output shown, and exit with pytest's status.
-
-    ``options`` are the keys of `OPTIONS` that the program uses. Other flags go to pytest.
-    """
-    path = ROOT / f"tests/stress/test_{program}.py"
-    parser = argparse.ArgumentParser(
-        f"python -m {sys.modules['__main__'].__spec__.name.removesuffix('.__main__')}",
-        description=f"Runs `pytest -m stress {path.relative_to(ROOT)}`. Other flags go to pytest.",
-    )
-    parser.add_argument("names", nargs="*", metavar="NAME", help="the same as --only")
-    for name in ("only", "record", *options):
-        parser.add_argument(f"--{name}", **OPTIONS[name])
-    parser.set_defaults(only="", record=ROOT / f"results/{program}.json")
-    parsed, flags = parser.parse_known_args(arguments)
-    values = vars(parsed)
-    names = filter(None, [*values.pop("names"), *parsed.only.split(",")])
-    values["only"] = ",".join((aliases or {}).get(name.upper(), name) for name in names)
-    for name, value in values.items():
-        repeated = value if isinstance(value, list) else [value]
-        flags += [f"--{name}={one}" for one in repeated if one is not None]
-    sys.exit(pytest.main([str(path), "-m", "stress", "--capture=no", "--verbose", *flags]))
 
 
 def add_options(parser: pytest.Parser) -> None:

@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives.serialization import (
     load_pem_private_key,
 )
 
-from tests.key_formats.forms import INTEGER, NULL, OBJECT, SEQUENCE, element
+from tests.support.key_formats.forms import INTEGER, NULL, OBJECT, SEQUENCE, element
 
 BITS, UTC_TIME = 3, 23
 ECDSA_WITH_SHA256 = bytes.fromhex("2a8648ce3d040302")

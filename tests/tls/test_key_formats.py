@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.key_formats import cells
-from tests.key_formats.cells import LOADS, Cell
+from tests.support.key_formats import cells
+from tests.support.key_formats.cells import LOADS, Cell
 
 
 @pytest.mark.parametrize("cell", cells.cells(), ids=lambda cell: cell.name)

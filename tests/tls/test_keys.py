@@ -1,4 +1,4 @@
-"""Private keys: passwords, callbacks, and damaged or weak keys. See also tests/key_formats."""
+"""Private keys: passwords, callbacks, and damaged or weak keys. See also test_key_formats.py."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import PrivateFormat, pkcs12
 
 import ztransport as zt
-from tests.key_formats.forms import PASSWORD, Pair, pair, sealed_by_pbes2
+from tests.support.key_formats.forms import PASSWORD, Pair, pair, sealed_by_pbes2
 from tests.support.openssl import needs_openssl, openssl
 from ztransport import certs
 

@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 
 import ztransport
-from tests.rolling_updates.cluster import MEMBERS, Cluster
-from tests.rolling_updates.mount import Mount, revoke
-from tests.rolling_updates.mount import issue as issue_for_member
+from tests.stress.rolling_updates.cluster import MEMBERS, Cluster
+from tests.stress.rolling_updates.mount import Mount, revoke
+from tests.stress.rolling_updates.mount import issue as issue_for_member
 from tests.support.backends import Backend, TrioBackend, every_backend, open_node
 from ztransport._core.tls_reload import Rotation
 from ztransport.certs import Authority, Leaf, create_authority

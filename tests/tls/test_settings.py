@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 import ztransport as zt
-from tests.abuse.secrecy import fragments
+from tests.stress.abuse.secrecy import fragments
 from tests.support.tls import config
 from ztransport import certs
 

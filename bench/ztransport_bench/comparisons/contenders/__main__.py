@@ -50,7 +50,7 @@ def _arguments(given: list[str]) -> argparse.Namespace:
         type=Path,
         default=ENVIRONMENT,
         metavar="DIR",
-        help="the virtual environment of the other systems, which `make contenders` creates",
+        help="the other systems' virtual environment, which `make compare NAME=contenders` creates",
     )
     return parser.parse_args(given)
 
@@ -77,7 +77,8 @@ def _installed(options: argparse.Namespace) -> dict[str, str]:
             continue
         entry = plan.CONTENDERS[name]
         needs = " and ".join(filter(None, [entry.package, entry.program]))
-        text = f"{name} needs {needs}: `make contenders` installs into {options.environment}"
+        remedy = f"`make compare NAME=contenders` installs into {options.environment}"
+        text = f"{name} needs {needs}: {remedy}"
         if options.only:
             raise BenchError(text)
         print(f"left out: {text}", file=sys.stderr)

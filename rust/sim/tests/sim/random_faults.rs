@@ -76,7 +76,7 @@ fn the_printed_replay_command_reproduces_the_same_datagram_deliveries() {
 }
 
 /// The expected hash of all datagram deliveries in one small simulation. Any change to the
-/// protocol's behaviour changes it. `make sim` compares the hash between optimised and unoptimised
+/// protocol's behaviour changes it. `make compare NAME=sim` compares the hash between optimised and unoptimised
 /// builds.
 const TRACE: &str = "2627c78c6ac7b190";
 

@@ -1,4 +1,4 @@
-//! Runs the deterministic simulation of the engine for a fixed set of random seeds. `make storm`
+//! Runs the deterministic simulation of the engine for a fixed set of random seeds. `make stress`
 //! runs more seeds.
 
 use ztransport_sim::transport::{Campaign, simulate};

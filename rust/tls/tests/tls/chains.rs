@@ -76,7 +76,7 @@ fn a_chain_of_100_kilobytes_is_refused() {
 }
 
 /// CAs with the same subject could all have issued each other, so the number of certification paths
-/// to try explodes. tests/abuse measures the time that such a chain costs.
+/// to try explodes. tests/stress/abuse measures the time that such a chain costs.
 #[test]
 fn chain_of_many_cas_with_one_subject_is_refused() {
     let root = Ca::new("root");

@@ -98,8 +98,8 @@ fn empty_subject_alt_name_matches_no_host() {
     }
 }
 
-/// Ten thousand subject alternative names nearly fill a TLS handshake message. tests/abuse measures
-/// the time that checking them costs.
+/// Ten thousand subject alternative names nearly fill a TLS handshake message. tests/stress/abuse
+/// measures the time that checking them costs.
 #[test]
 fn certificate_with_ten_thousand_names_is_matched_correctly() {
     let names: Vec<_> = (0..10_000).map(short_name).collect();

@@ -1,1 +1,0 @@
-"""A model-based test of delivery: real nodes on loopback, used through the public API alone."""

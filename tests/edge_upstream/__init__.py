@@ -1,1 +1,0 @@
-"""Runs `ztransport edge --upstream` between real gRPC clients and servers."""

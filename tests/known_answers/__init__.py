@@ -1,1 +1,0 @@
-"""The benchmark's self-test: experiments whose correct result is known in advance."""

@@ -1,1 +1,0 @@
-"""Runs released builds and the current one against each other, under back-pressure."""

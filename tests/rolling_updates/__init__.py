@@ -1,1 +1,0 @@
-"""Changes a cluster under load: new certificates and CAs, revocation, TLS rollout, redeployment."""

@@ -1,0 +1,55 @@
+"""`ztransport edge --upstream` with real clients and restarting servers, and its CPU cost."""
+
+import pytest
+
+from tests.stress.edge_upstream import client_cost, costs, envoy, restarts, rolling, sessions
+from tests.support.edge_sessions import CLIENTS
+
+pytestmark = [pytest.mark.stress, pytest.mark.tools]
+
+
+@pytest.mark.part("clients")
+@pytest.mark.parametrize("client", CLIENTS)
+def test_a_zeebe_client_completes_its_jobs_with_a_token_from_the_edge(client, tmp_path):
+    assert sessions.with_token_endpoint(client, tmp_path) == ""
+
+
+@pytest.mark.part("keycloak")
+def test_the_edge_accepts_keycloaks_access_tokens_but_not_its_id_tokens(tmp_path):
+    assert sessions.with_keycloak(tmp_path) == ""
+
+
+@pytest.mark.part("restarts")
+def test_killing_upstream_servers_causes_no_wrong_reply_repeated_call_or_missing_audit_entry(
+    tmp_path, checks
+):
+    report, problems = restarts.run(tmp_path)
+    checks.note(report)
+    assert problems == []
+
+
+@pytest.mark.part("rolling")
+@pytest.mark.parametrize("restart", [rolling.with_java, rolling.with_etcd])
+def test_graceful_restarts_of_upstream_servers_lose_no_call_or_etcd_watch_event(
+    restart, tmp_path, checks
+):
+    report, problems = restart(tmp_path)
+    checks.note(report)
+    assert problems == []
+
+
+@pytest.mark.part("client")
+def test_our_grpc_client_needs_at_most_a_quarter_of_grpc_aios_cpu_time(tmp_path, checks):
+    client_cost.run(tmp_path, checks)
+
+
+@pytest.mark.part("costs")
+def test_no_call_fails_in_the_cpu_cost_comparison_of_the_edge_with_nginx(tmp_path, checks):
+    """The CPU times are only reported, without a limit; `costs.run` raises if a call fails."""
+    costs.run(tmp_path, checks)
+
+
+@pytest.mark.part("envoy")
+def test_the_edge_and_envoy_log_every_call_while_their_cpu_time_is_measured(tmp_path, checks):
+    """The CPU times are only reported; `envoy.run` asserts that both call logs are complete."""
+    envoy.run(tmp_path, checks)

@@ -1,0 +1,158 @@
+"""The benchmark must detect 5 % of extra CPU time, and no difference between identical servers."""
+
+from __future__ import annotations
+
+import os
+import random
+import time
+from collections.abc import Iterator
+from dataclasses import replace
+from itertools import groupby
+from pathlib import Path
+from statistics import median
+
+from tests.stress.known_answers import burner
+from tests.stress.known_answers.windows import cpu_us, measured
+from tests.support.checks import Finding
+from ztransport_bench.analysis import statistics, validity
+from ztransport_bench.analysis.intervals import TOO_FEW
+from ztransport_bench.analysis.record import Record, Run, timestamp
+from ztransport_bench.host.processes import InvalidMeasurement
+from ztransport_bench.plan import variants, workloads
+from ztransport_bench.run import runner
+from ztransport_bench.run.blocks import Place, Series, plan, schedule_seed
+from ztransport_bench.run.driver import Asked
+from ztransport_bench.run.session import Session
+
+__all__ = ["burned", "ratio", "repeats"]
+
+BURN_SHARE = 0.05
+GENERATIONS, BLOCKS_PER_GENERATION = 40, 3
+REPEATS, GENERATIONS_PER_REPEAT = 40, 4
+CALLED_DIFFERENT_MAX = 3
+FOUND_MIN = 36
+WINDOW_S, WARM_UP_S, CALIBRATION_S = 0.2, 0.05, 0.5
+SEED = 20261122
+
+PLAIN = variants.VARIANTS["plain"]
+WORK = workloads.workload("request-128-x64")
+BURNED = replace(PLAIN, name="burned", broker="tests.stress.known_answers.burner")
+COMPARED = [PLAIN, *(variants.VARIANTS[name] for name in variants.TWINS), BURNED]
+
+
+def burned() -> list[Finding]:
+    """Benchmark a plaintext broker, identical copies of it, and one that wastes 5 % more CPU.
+
+    Many short runs are resampled from the measurement windows of one long run. Each has 12 blocks,
+    in which every broker is measured once: three from each of four starts of all processes.
+    """
+    os.environ[burner.VARIABLE] = "0"
+    with Session(COMPARED, {"broker"}) as session:
+        rate = _calibrate(session)
+        windows = list(_windows(session, rate))
+    print(f"judging {REPEATS} repeats")
+    summaries = [statistics.summarise(run) for run in repeats(windows, rate)]
+    twin, burn = (
+        [one for one in (ratio(summary, name) for summary in summaries) if one is not None]
+        for name in (variants.TWINS[1], BURNED.name)
+    )
+    if any(one.verdict == TOO_FEW for one in twin) or min(len(twin), len(burn)) < REPEATS:
+        raise InvalidMeasurement(f"too few valid windows, such as: {_invalid_reasons(windows)}")
+    called = sum(one.is_resolved for one in twin)
+    found = sum(one.is_resolved for one in burn)
+    share = median(one.ratio.median for one in burn) - 1
+    figures: dict[str, object] = {
+        "rate": rate,
+        "windows": len(windows),
+        "invalid": sum(not one["valid"] for one in windows),
+        "twin_ratios": [one.ratio.median for one in twin],
+        "burn_ratios": [one.ratio.median for one in burn],
+    }
+    return [
+        Finding(
+            "5 % of CPU planted: found in repeats of 12 blocks",
+            f"{found} of {REPEATS}, median {share:+.1%}",
+            f"at least {FOUND_MIN}",
+            found >= FOUND_MIN,
+            figures,
+        ),
+        Finding(
+            "A/A control: reported as different",
+            f"{called} of {REPEATS}",
+            f"at most {CALLED_DIFFERENT_MAX}",
+            called <= CALLED_DIFFERENT_MAX,
+        ),
+    ]
+
+
+def _calibrate(session: Session) -> float:
+    """Choose and return the request rate, and set the wasted CPU to 5 % of a request's cost."""
+    print("calibrating the burn")
+    session.restart(0)
+    peak = measured(session.measure(Asked(PLAIN, WORK, None, CALIBRATION_S, WARM_UP_S))).said
+    rate = round(WORK.rate_share * peak["completed"] / peak["seconds"])
+    asked = Asked(PLAIN, WORK, float(rate), CALIBRATION_S, WARM_UP_S)
+    costs = [cpu_us(measured(session.measure(asked))) for _ in range(3)]
+    os.environ[burner.VARIABLE] = str(BURN_SHARE * median(costs) * 1e3)
+    return float(rate)
+
+
+def _windows(session: Session, rate: float) -> Iterator[Record]:
+    begin = time.monotonic()
+    by_name = {variant.name: variant for variant in COMPARED}
+    blocks = GENERATIONS * BLOCKS_PER_GENERATION
+    for place in plan(list(by_name), [Series(WORK.name, rate)], blocks, SEED):
+        generation = place.block // BLOCKS_PER_GENERATION
+        if generation != session.generation:
+            session.restart(generation)
+        if place.order == 0 and place.block and place.block % 10 == 0:
+            left = (time.monotonic() - begin) / place.block * (blocks - place.block)
+            print(f"burning: block {place.block + 1}/{blocks}, {left:.0f} s left")
+        seed = schedule_seed(place, SEED)
+        asked = Asked(by_name[place.cell.variant], WORK, rate, WINDOW_S, WARM_UP_S, seed)
+        yield from _until_valid(session, place, asked)
+
+
+def _until_valid(session: Session, place: Place, asked: Asked) -> Iterator[Record]:
+    """Yield a measurement, and repeat it while machine noise invalidates it, as real runs do."""
+    for _ in range(1 + runner.REPEATS_MAX):
+        found = runner.window(place, asked, timestamp(), session.measure(asked))
+        yield found
+        if found["valid"] or not validity.is_of_the_machine(found["reasons"]):
+            return
+
+
+def repeats(windows: list[Record], rate: float) -> Iterator[Run]:
+    """Yield short benchmark runs, resampled from the measurement windows of a long one.
+
+    Each has the windows of a few randomly chosen generations, which are starts of all processes.
+    """
+    generations = [list(own) for _, own in groupby(windows, lambda one: one["generation"])]
+    drawing = random.Random(SEED)
+    for number in range(REPEATS):
+        chosen = drawing.sample(generations, GENERATIONS_PER_REPEAT)
+        renamed = [
+            {**one, "block": one["block"] % BLOCKS_PER_GENERATION + place * BLOCKS_PER_GENERATION}
+            for place, own in enumerate(chosen)
+            for one in own
+        ]
+        scenario = {
+            "variants": [variant.name for variant in COMPARED],
+            "workloads": [WORK.name],
+            "rates": {WORK.name: rate},
+        }
+        yield Run(Path("repeat"), {"seed": number, "scenario": scenario}, renamed)
+
+
+def ratio(summary: statistics.Summary, name: str) -> statistics.Comparison | None:
+    """Compare the CPU time per message of the broker ``name`` with the plaintext broker's.
+
+    Returns None if there are no valid measurements.
+    """
+    (scenario,) = summary.scenes
+    every = [one for one in scenario.comparisons if one.metric == statistics.CPU]
+    return next((one for one in every if (one.over, one.base) == (name, PLAIN.name)), None)
+
+
+def _invalid_reasons(windows: list[Record]) -> str:
+    return "; ".join(next((one["reasons"] for one in windows if not one["valid"]), []))

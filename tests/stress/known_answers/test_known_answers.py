@@ -1,0 +1,70 @@
+"""The benchmark's self-test: it must measure known costs and reject faulty measurements."""
+
+import pytest
+
+from tests.stress.known_answers import burning, planted, reaching, refusing, waiting
+from ztransport_bench.diagnostics import doctor
+
+pytestmark = pytest.mark.stress
+
+
+@pytest.fixture(autouse=True)
+def machine_noise(checks):
+    """Report the conditions that would spoil a measurement, to help explain a failure."""
+    if problems := [one for one in doctor.examine() if one.level == doctor.SPOILS]:
+        checks.note(doctor.text(problems))
+
+
+@pytest.mark.part("stopped")
+def test_the_benchmarks_p99_latency_for_a_frozen_server_matches_the_calculated_value(checks):
+    checks.add(*waiting.stopped())
+
+
+@pytest.mark.part("slowed")
+def test_an_added_network_delay_shows_in_the_benchmarks_median_latency(checks):
+    checks.add(*waiting.slowed())
+
+
+@pytest.mark.part("burned")
+def test_the_benchmark_detects_5_percent_more_cpu_but_finds_identical_brokers_equal(checks):
+    checks.add(*burning.burned())
+
+
+@pytest.mark.part("planted")
+def test_the_benchmark_reports_a_slower_handler_only_if_work_was_added_to_the_handler(checks):
+    checks.add(*planted.planted())
+
+
+@pytest.mark.part("gated")
+def test_bench_compare_fails_a_slower_handler_and_passes_an_unchanged_handler(checks):
+    checks.add(*planted.gated())
+
+
+@pytest.mark.part("starved")
+def test_the_benchmark_marks_a_measurement_invalid_if_its_load_generator_lacks_cpu(checks):
+    checks.add(*refusing.starved())
+
+
+@pytest.mark.part("mismatched")
+def test_the_benchmark_refuses_to_compare_a_proxy_that_uses_another_cipher_suite(checks):
+    checks.add(*refusing.mismatched())
+
+
+@pytest.mark.part("killed")
+def test_killing_a_benchmarked_process_invalidates_only_the_measurement_in_progress(checks):
+    checks.add(*refusing.killed())
+
+
+@pytest.mark.part("generator")
+def test_the_load_generator_is_three_times_as_fast_as_the_broker(checks):
+    checks.add(*reaching.generator())
+
+
+@pytest.mark.part("gateway")
+def test_a_call_through_the_gateway_costs_at_most_2_2_times_a_direct_one(checks):
+    checks.add(*reaching.gateway())
+
+
+@pytest.mark.part("publishing")
+def test_the_broker_publishes_250_000_messages_a_second_over_tls(checks):
+    checks.add(*reaching.publishing())
