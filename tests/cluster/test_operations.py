@@ -229,6 +229,27 @@ async def test_converged_returns_while_properties_keep_changing(protocol):
         assert {"a", "c"} <= set(names(clusters[-1]))
 
 
+@pytest.mark.parametrize("protocol", ["zt/1", "zeebe"])
+async def test_closing_the_node_ends_the_wait_for_a_leave_without_an_error(protocol):
+    chosen = {"protocol": protocol, "key": None, "sealing": "none"}
+    protocols = ("zt/1", "zeebe")
+    # At this interval, the leave is still being retransmitted when the node closes.
+    slow = replace(QUICK, gossip_interval_ms=60_000)
+
+    async def join_and_leave(node, task_status):
+        async with join(node, a, settings=slow, leave_timeout=3_600, **chosen) as b:
+            await until(lambda: len(a.members) == len(b.members) == 2)
+            task_status.started()
+
+    async with (
+        open_node("a", protocols=protocols) as seed,
+        join(seed, **chosen) as a,
+        trio.open_nursery() as nursery,
+        open_node("b", protocols=protocols) as node,
+    ):
+        await nursery.start(join_and_leave, node)
+
+
 async def test_a_first_member_whose_seed_is_itself_under_a_local_name_converges():
     async with open_node("a") as node:
         seed = node.address.replace("127.0.0.1", "localhost")

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal
 from ztransport._backends import resolver as _names
 from ztransport._core.stream import Done
 from ztransport._errors import Closed, ConfigurationError, Error
-from ztransport._ztransport import Bell, Membership
+from ztransport._ztransport import Membership
 from ztransport.cluster import _base as membership
 from ztransport.cluster._base import (
     LEAVE_TIMEOUT_SECONDS,
@@ -169,7 +169,6 @@ class NativeCluster(membership.Cluster):
 
     def __init__(self, node: Node, properties: Mapping[str, bytes], **settings: Any) -> None:
         super().__init__(node, Member(node.node_id, "", "alive", 0, 0, properties))
-        self._ended_signal = Bell(node.engine)
         # True once the engine has freed this membership, after which its statistics cannot be read.
         self._is_released = False
         self._core = Membership(
@@ -277,9 +276,9 @@ class NativeCluster(membership.Cluster):
             self._report.log(logging.WARNING, _NAME_OMITTED, omitted_name)
         self._report_rotation()
         if end is None or self._ended:
-            return self._bell.ring()
-        self._end(self._reason(end))
-        return self._ended_signal.ring()
+            self._bell.ring()
+        else:
+            self._end(self._reason(end))
 
     def _report_rotation(self) -> None:
         if self._report.pending_epoch is not None and (progress := self._core.rotation()):
@@ -307,9 +306,7 @@ class NativeCluster(membership.Cluster):
         try:
             if not self._ended:
                 self._core.leave()
-                await self.node._driver.wait_bounded(
-                    self._ended_signal.wait(), timeout, shield=True
-                )
+                await self._until_ended(timeout)
         finally:
             self._core.close()
             self._is_released = True

@@ -341,6 +341,7 @@ class Cluster(ABC):
         self._has_joined = False
         self._bell = Bell(node.engine)
         self._ended = False
+        self._ended_signal = Bell(node.engine)
         self._failure: Error | None = None
         node._memberships.add(self)
 
@@ -416,6 +417,12 @@ class Cluster(ABC):
     def _end(self, failure: Error | None) -> None:
         self._ended, self._failure = True, failure
         self._bell.ring()
+        self._ended_signal.ring()
+
+    async def _until_ended(self, timeout: float) -> None:
+        """Wait up to ``timeout`` seconds for the membership to end, even if cancelled."""
+        if not self._ended:
+            await self.node._driver.wait_bounded(self._ended_signal.wait(), timeout, shield=True)
 
 
 def encoded(properties: Mapping[str, bytes | str] | None) -> Mapping[str, bytes]:

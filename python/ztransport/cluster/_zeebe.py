@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 from ztransport._backends.udp import Datagrams, host_port
 from ztransport._core.stream import Done
 from ztransport._errors import ConfigurationError, Error, NotSupported, Reject
-from ztransport._ztransport import Bell, ZeebeMembers
+from ztransport._ztransport import ZeebeMembers
 from ztransport.cluster import _base as membership
 from ztransport.cluster._base import LEAVE_TIMEOUT_SECONDS, ClusterStatistics, KeyRotation, Member
 
@@ -99,7 +99,6 @@ class ZeebeCluster(membership.Cluster):
             **settings,
         )
         super().__init__(node, _member(self._machine.own))
-        self._ended_signal = Bell(node.engine)
         self._background = node._driver.Background(self._failed)
         self._peers: dict[str, Peer] = {}
         self._closed = self._was_converged = False
@@ -183,10 +182,7 @@ class ZeebeCluster(membership.Cluster):
             if not self._ended:
                 self._machine.leave()
                 self._step()
-            if not self._ended:
-                await self.node._driver.wait_bounded(
-                    self._ended_signal.wait(), timeout, shield=True
-                )
+            await self._until_ended(timeout)
         finally:
             self._closed = True
             try:
@@ -208,7 +204,6 @@ class ZeebeCluster(membership.Cluster):
             failure.__cause__ = error
             self._machine.leave()
             self._end(failure)
-            self._ended_signal.ring()
 
     def _step(self) -> None:
         """Process the state machine's events, requests and datagrams, and rearm its timer."""
@@ -234,7 +229,6 @@ class ZeebeCluster(membership.Cluster):
         self._background.arm(rest)
         if machine.is_departed:
             self._end(None)
-            self._ended_signal.ring()
         elif changed:
             self._bell.ring()
 
