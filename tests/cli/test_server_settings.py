@@ -68,6 +68,14 @@ def test_options_override_environment_variables_which_override_config_files(monk
     }
 
 
+@pytest.mark.parametrize("size", ["8M", "8MiB", "8192k", "8,388,608", "8.388608MB"])
+def test_a_server_reads_a_size_as_the_benchmark_does(size):
+    arguments = node_arguments(
+        Settings(node_table("a"), {"cluster": "c", "plaintext": True, "message_bytes_max": size})
+    )
+    assert arguments["limits"].message_bytes_max == 8 << 20
+
+
 @pytest.mark.parametrize(
     ("option", "expected"),
     [
@@ -77,6 +85,8 @@ def test_options_override_environment_variables_which_override_config_files(monk
         ("--linger-ms=0.5", "whole number"),
         ("--connections-max=1e99", "too large"),
         ("--metrics=9600", "HOST:PORT"),
+        ("--advertise=a.example:99999", "HOST:PORT"),
+        ("--message-bytes-max=4.096", "can mean 4.096 or 4096"),
         ("--advertise=https://a.example", "HOST:PORT"),
         ("--private-key-password=hunter2", "env:NAME or file:PATH"),
         ("--private-key=-----BEGIN hunter2", "give a file"),

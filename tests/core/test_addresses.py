@@ -20,6 +20,7 @@ from ztransport._backends import asyncio as _asyncio
 from ztransport._backends import trio as _trio
 from ztransport._backends.trio import Background
 from ztransport._backends.udp import Datagrams
+from ztransport._formats import addresses
 
 LINK_LOCAL = """
 import socket
@@ -54,6 +55,39 @@ def test_ipv6_zones_work_by_interface_name_by_index_and_from_dns():
     if not shutil.which("unshare") or subprocess.run([*isolated, "true"]).returncode:
         pytest.skip("needs a network namespace and the ip command")
     subprocess.run([*isolated, sys.executable, "-c", LINK_LOCAL], check=True, timeout=60)
+
+
+@pytest.mark.parametrize(
+    ("spelling", "others"),
+    [
+        ("a.example:80", [" a.example:80 ", "a.example:000080", "[a.example]:80"]),
+        ("[::1]:9000", ["::1:9000"]),
+        ("[::]:0", [":::0"]),
+        ("[fe80::1%lo]:65535", ["fe80::1%lo:65535"]),
+    ],
+)
+def test_every_spelling_of_an_address_gives_the_same_host_and_port(spelling, others):
+    assert {str(addresses.parse(text)) for text in [spelling, *others]} == {spelling}
+
+
+@pytest.mark.parametrize(
+    "text",
+    ["", "a", "a:", ":80", "a:65536", "a:-1", "::1", "[::1:80", "a:1,b:2", "http://a:80", "u@a:80"],
+)
+def test_a_malformed_address_has_no_host_and_port(text):
+    assert addresses.parse(text) is None
+
+
+@needs_ipv6
+def test_nodes_groups_and_seeds_accept_an_ipv6_address_without_brackets():
+    with open_blocking("::1:0", advertise="::1:0") as node:
+        bare = f"::1:{node.address.rpartition(':')[2]}"
+        node.handle("echo", lambda message: message.payload)
+        assert node.connect(bare).advertised_address == node.address
+        with sync.open_group(node, [bare]) as group:
+            assert group.request("echo", b"x") == b"x"
+        with sync.open_cluster(node, seeds=[bare], sealing="none") as cluster:
+            assert [one.address for one in cluster.members] == [node.address]
 
 
 def test_unknown_ipv6_zone_error_lists_the_available_interfaces():

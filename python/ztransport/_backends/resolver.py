@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import ipaddress
-import re
 import socket
 from typing import TYPE_CHECKING, Any
 
 from ztransport._errors import ConfigurationError, ListenFailed
+from ztransport._formats import addresses
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -33,11 +32,11 @@ async def places(address: str, look_up: Callable[[str, int], Awaitable[list[Any]
     Raises `ListenFailed` for an unknown name, the same error as for any address that a node cannot
     bind.
     """
-    host, _, port = address.rpartition(":")
-    if not host or address.startswith("unix:") or not port.isdecimal() or _is_ip(host):
+    parsed = None if addresses.is_unix(address) else addresses.parse(address)
+    if parsed is None or addresses.is_ip(parsed.host):
         return [with_zone_index(address)]
     try:
-        found = [entry[4] for entry in await look_up(host, int(port))]
+        found = [entry[4] for entry in await look_up(*parsed)]
     except Exception as error:
         text = f"the name in {address} is not known: {error}; correct it, or give an IP address"
         failure = ListenFailed(text)
@@ -47,16 +46,17 @@ async def places(address: str, look_up: Callable[[str, int], Awaitable[list[Any]
 
 
 def with_zone_index(address: str) -> str:
-    """Replace the interface name in ``[fe80::1%eth0]:9000`` by its index, as the engine needs it.
+    """Spell an address as the engine needs it: IPv6 in brackets, and its zone as an index.
 
-    Raises `ConfigurationError` if there is no such interface.
+    Raises `ConfigurationError` if the zone is no interface. The engine reports other mistakes.
     """
-    found = re.fullmatch(r"\[([^%]+)%(.+)\]:(\d+)", address)
-    if found is None or found[2].isdecimal():
+    if addresses.is_unix(address) or (parsed := addresses.parse(address)) is None:
         return address
-    ip, zone, port = found.groups()
+    ip, _, zone = parsed.host.partition("%")
+    if not zone or zone.isdecimal() or ":" not in ip:
+        return str(parsed)
     try:
-        return f"[{ip}%{socket.if_nametoindex(zone)}]:{port}"
+        return f"[{ip}%{socket.if_nametoindex(zone)}]:{parsed.port}"
     except (OSError, ValueError):
         known = ", ".join(name for _, name in socket.if_nameindex())
         text = f"the zone in {address!r} is not a network interface here: use one of {known}"
@@ -67,12 +67,4 @@ def _formatted(ip: str, port: int, _flow: int = 0, zone: int = 0) -> str:
     """Format a socket address as ``ip:port`` or ``[v6%zone]:port``."""
     if zone:
         ip = f"{ip.partition('%')[0]}%{zone}"
-    return with_zone_index(f"[{ip}]:{port}") if ":" in ip else f"{ip}:{port}"
-
-
-def _is_ip(host: str) -> bool:
-    try:
-        ipaddress.ip_address(host.removeprefix("[").removesuffix("]"))
-    except ValueError:
-        return False
-    return True
+    return with_zone_index(str(addresses.Address(ip, port)))

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ztransport import _fork
 from ztransport._errors import ConfigurationError, ListenFailed
+from ztransport._formats import addresses
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -111,7 +112,6 @@ def _bound(host: str, port: int) -> socket.socket:
 
 def host_port(address: str) -> tuple[str, int]:
     """Split ``host:port`` or ``[v6]:port``. Raises `ConfigurationError` for anything else."""
-    host, _, port = address.rpartition(":")
-    if not host or not port.isascii() or not port.isdigit() or not 0 < int(port) < 1 << 16:
+    if (parsed := addresses.parse(address)) is None or not parsed.port:
         raise ConfigurationError(f"a member's address is host:port, not {address!r}")
-    return host.removeprefix("[").removesuffix("]"), int(port)
+    return parsed.host, parsed.port

@@ -32,6 +32,7 @@ from ztransport._errors import (
     NoHandler,
     ShuttingDown,
 )
+from ztransport._formats.addresses import parse as parse_address
 from ztransport._ztransport import Bell, Engine
 from ztransport.config import (
     COUNT_MAX,
@@ -708,7 +709,7 @@ def open_node(
     settings = {
         "cluster": cluster,
         "node_id": node_id,
-        "advertise": advertise or "",
+        "advertise": str(parse_address(advertise) or advertise) if advertise else "",
         "roles": list(roles),
         "handler_budget_ms": handler_budget_ms,
         "expose_errors": expose_errors,

@@ -1,1 +1,1 @@
-"""Readers of settings files, bounded in size and depth."""
+"""Readers of settings: files, bounded in size and depth, addresses and quantities."""

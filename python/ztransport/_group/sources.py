@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from ztransport._backends import resolver
 from ztransport._errors import ConfigurationError
+from ztransport._formats.addresses import is_unix, parse
 from ztransport._group.replica import Target
 from ztransport.cluster._base import Cluster
 
@@ -63,11 +64,10 @@ async def first_dials(pool: Pool, source: Source, seconds: float) -> None:
 
 def _checked(address: object) -> str:
     if isinstance(address, str):
-        host, _, port = address.rpartition(":")
-        is_port = port.isascii() and port.isdigit() and 0 < int(port) < 1 << 16
-        is_host = host.startswith("[") or (host != "" and set(host).isdisjoint(":/, "))
-        if (is_host and is_port) or (address.startswith("unix:") and address != "unix:"):
+        if is_unix(address):
             return address
+        if (parsed := parse(address)) and parsed.port:
+            return str(parsed)
     forms = "host:port, [v6]:port or unix:path, and several go into a list"
     raise ConfigurationError(f"an address is {forms}; {address!r} is none")
 

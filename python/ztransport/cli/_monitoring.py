@@ -14,6 +14,7 @@ from prometheus_client import CollectorRegistry, make_wsgi_app
 from prometheus_client.exposition import ThreadingWSGIServer
 
 from ztransport._errors import ConfigurationError
+from ztransport._formats.addresses import Address
 from ztransport.metrics import SCRAPE_TIMEOUT_SECONDS, Collector
 
 if TYPE_CHECKING:
@@ -97,6 +98,6 @@ def monitoring(address: tuple[str, int], service: Service) -> Iterator[str]:
         server.set_app(_Application(service))
         threading.Thread(target=server.serve_forever, args=(0.1,), daemon=True).start()
         try:
-            yield f"{f'[{host}]' if ':' in host else host}:{server.server_port}"
+            yield str(Address(host, server.server_port))
         finally:
             server.shutdown()

@@ -2,21 +2,20 @@
 
 from __future__ import annotations
 
-import re
 from dataclasses import dataclass
 from fractions import Fraction
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
+from ztransport._formats import addresses, quantities
 from ztransport.config import COUNT_MAX
 from ztransport.zeebe_settings import FALSEHOODS, TRUTHS
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
+Number = TypeVar("Number", int, Fraction)
+
 _TIMES: Final = {"ms": 1, "s": 1_000, "m": 60_000, "min": 60_000, "h": 3_600_000, "d": 86_400_000}
-_SIZES: Final = {"b": 1, "kib": 1 << 10, "mib": 1 << 20, "gib": 1 << 30}
-_DECIMAL_SIZES: Final = {"kb": 10**3, "mb": 10**6, "gb": 10**9}
-_QUANTITY: Final = re.compile(r"\+?((?:\d+\.?\d*|\.\d+)(?:e[+-]?\d\d?)?) ?([a-z]*)", re.ASCII)
 
 
 @dataclass(frozen=True)
@@ -28,13 +27,16 @@ class Kind:
     show: Callable[[Any], str] = str
 
 
-def _quantity(text: str, units: Mapping[str, int], expected: str) -> Fraction:
-    found = _QUANTITY.fullmatch(text.strip().lower().replace("_", ""))
-    if not found or found[2] not in units:
-        raise ValueError(expected)
-    if (value := Fraction(found[1]) * units[found[2]]) > COUNT_MAX:
+def _bounded(value: Number) -> Number:
+    if value > COUNT_MAX:
         raise ValueError("is too large")
     return value
+
+
+def _quantity(text: str, units: Mapping[str, int], expected: str) -> Fraction:
+    if (value := quantities.parse(text, units)) is None:
+        raise ValueError(expected)
+    return _bounded(value)
 
 
 def _whole(text: str, units: Mapping[str, int], what: str, example: str) -> int:
@@ -53,8 +55,8 @@ def _seconds(text: str) -> float:
 
 def _show_size(size: int) -> str:
     for unit in ("GiB", "MiB", "KiB"):
-        if size and size % _SIZES[unit.lower()] == 0:
-            return f"{size // _SIZES[unit.lower()]}{unit}"
+        if size and size % quantities.SIZES[unit.lower()] == 0:
+            return f"{size // quantities.SIZES[unit.lower()]}{unit}"
     return f"{size}B"
 
 
@@ -71,17 +73,18 @@ def _pair(text: str) -> tuple[str, str]:
     return name.strip(), value.strip()
 
 
-def _host_and_port(text: str) -> tuple[str, int]:
-    host, _, port = text.rpartition(":")
-    if not host or not port.isdecimal() or int(port) >= 1 << 16:
+def _host_and_port(text: str) -> addresses.Address:
+    if (parsed := addresses.parse(text)) is None:
         raise ValueError(f"is HOST:PORT, such as 127.0.0.1:9600, not {text!r}")
-    return host.strip("[]"), int(port)
+    return parsed
 
 
 def _advertised(text: str) -> str:
-    if not re.fullmatch(r"unix:.+|(\[[^\s\]]+\]|[^\s:/,]+):\d+", text):
+    if addresses.is_unix(text):
+        return text
+    if (parsed := addresses.parse(text)) is None:
         raise ValueError(f"is HOST:PORT, with port 0 for the bound port, not {text!r}")
-    return text
+    return str(parsed)
 
 
 def choice(*choices: str) -> Kind:
@@ -108,6 +111,4 @@ SECONDS: Final = Kind("SECONDS", _seconds, "{:g}s".format)
 MILLISECONDS: Final = Kind(
     "MS", lambda text: _whole(text, _TIMES, " of milliseconds", "250 or 5s"), "{}ms".format
 )
-BYTES: Final = Kind(
-    "BYTES", lambda text: _whole(text, _SIZES | _DECIMAL_SIZES, " of bytes", "64MiB"), _show_size
-)
+BYTES: Final = Kind("BYTES", lambda text: _bounded(quantities.size(text)), _show_size)

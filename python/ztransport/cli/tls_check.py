@@ -21,6 +21,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID as Usages
 
 import ztransport as zt
+from ztransport._formats import addresses
 from ztransport._formats.files import read_bytes
 from ztransport._ztransport import Material
 from ztransport.config import check_choice
@@ -331,15 +332,16 @@ def check_listener(address: str, choices: Choices) -> list[Finding]:
 
 def _check_presented_certificate(address: str, profile: Profile) -> Iterator[Finding]:
     """Fetch a listener's certificate without verifying it, and yield the findings about it."""
-    host, _, port = address.rpartition(":")
+    if (parsed := addresses.parse(address)) is None:
+        return
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
     context.set_alpn_protocols([ALPN])
     try:
         with (
-            socket.create_connection((host.strip("[]"), int(port)), DIAL_TIMEOUT_SECONDS) as plain,
-            context.wrap_socket(plain, server_hostname=host.strip("[]")) as secure,
+            socket.create_connection(parsed, DIAL_TIMEOUT_SECONDS) as plain,
+            context.wrap_socket(plain, server_hostname=parsed.host) as secure,
         ):
             der, version = secure.getpeercert(binary_form=True), secure.version()
     except (OSError, ValueError):

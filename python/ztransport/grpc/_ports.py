@@ -7,10 +7,10 @@ import socket
 from typing import Final
 
 from ztransport._errors import ConfigurationError
+from ztransport._formats import addresses
 from ztransport._ztransport import Listener
 
-PORT_MAX: Final = 65_535
-WILDCARDS: Final = frozenset({"", "::", "0.0.0.0"})  # noqa: S104 - the caller has asked for it
+WILDCARDS: Final = frozenset({"::", "0.0.0.0"})  # noqa: S104 - the caller has asked for it
 MISSING_FAMILY: Final = frozenset({errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL})
 
 
@@ -34,15 +34,15 @@ def listen(address: str, *, reuse_port: bool) -> tuple[list[Listener], int]:
 
 def _listen_tcp(address: str, reuse_port: bool) -> list[Listener]:
     """Bind every address of a host to one port. A wildcard host means both IPv4 and IPv6."""
-    host, _, port = address.rpartition(":")
-    if not port.isdecimal() or int(port) > PORT_MAX:
+    # In grpcio's syntax, an empty host is a wildcard too.
+    if (parsed := addresses.parse(address) or addresses.parse(f"[::]{address}")) is None:
         raise OSError("write host:port, [v6]:port, unix:path or unix-abstract:name")
-    host = host.removeprefix("[").removesuffix("]")
+    host, port = parsed
     listeners: list[Listener] = []
     failure = OSError("the name has no address")
     for ip in ("[::]", "0.0.0.0") if host in WILDCARDS else _resolve(host):  # noqa: S104
         try:
-            number = _port(listeners[0]) if listeners else int(port)
+            number = _port(listeners[0]) if listeners else port
             listeners.append(Listener(f"{ip}:{number}", reuse_port))
         except OSError as error:
             if error.errno not in MISSING_FAMILY:

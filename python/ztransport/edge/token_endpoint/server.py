@@ -20,6 +20,7 @@ from ztransport import serving
 from ztransport._backends.trio import Loader
 from ztransport._core import tls_reload
 from ztransport._errors import ConfigurationError, Rejected
+from ztransport._formats import addresses
 from ztransport._formats.files import parse_json, without_mark
 from ztransport.edge import watched
 from ztransport.edge.attempts import Attempts
@@ -266,11 +267,11 @@ def _credentials(header: bytes, fields: Mapping[str, str]) -> list[tuple[str, st
     return list(dict.fromkeys([(name, secret), (unquote_plus(name), unquote_plus(secret))]))
 
 
-def _public_url(url: str | None, address: str, tls: TLSConfig | None) -> str:
+def _public_url(url: str | None, address: addresses.Address, tls: TLSConfig | None) -> str:
     if url is None:
-        host, _, port = address.rpartition(":")
-        host = socket.gethostname() if host in ("0.0.0.0", "[::]") else host  # noqa: S104
-        return f"{'http' if tls is None else 'https'}://{host}:{port}"
+        if address.host in ("0.0.0.0", "::"):  # noqa: S104
+            address = address._replace(host=socket.gethostname())
+        return f"{'http' if tls is None else 'https'}://{address}"
     parts = urlsplit(url) if url.count("[") == url.count("]") else urlsplit("")
     if parts.scheme not in ("https", "http") or not parts.netloc or set(url) & set("@?# "):
         raise ConfigurationError("the token endpoint's URL is not valid: write https://HOST[:PORT]")
@@ -294,17 +295,16 @@ async def open_token_endpoint(
     URL. Behind ``proxies``, the audit log and the rate limits use the client address that they
     report. Raises `ConfigurationError`.
     """
-    host, _, port = address.rpartition(":")
-    if not host or not port.isdecimal() or int(port) >= 1 << 16:
+    if (parsed := addresses.parse(address)) is None:
         raise ConfigurationError(f"the token endpoint's address is HOST:PORT, not {address!r}")
     if tls is not None:
         no_peers: dict[str, Any] = {"node_identities": {}, "role_identities": {}}
         tls = replace(tls, client_auth="none", allowed_identities=(), **no_peers)
     rotation, _ = await tls_reload.begin(tls, loader := Loader())
-    listener = await http.listen(host.strip("[]"), int(port), reuse_port=reuse_port)
+    listener = await http.listen(parsed.host, parsed.port, reuse_port=reuse_port)
     with listener.socket:
         bound = http.address_of(listener.socket.getsockname())
-        public = _public_url(url, f"{host}:{bound.rpartition(':')[2]}", tls)
+        public = _public_url(url, parsed._replace(port=listener.socket.getsockname()[1]), tls)
         endpoint = TokenEndpoint(issuer, bound, public, audit, proxies)
         if tls is None and not bound.startswith(("127.", "[::1]")):
             _logger.warning("the token endpoint has no TLS: let only a TLS proxy reach %s", bound)

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 import ztransport as zt
 from ztransport import serving
 from ztransport._checks import as_names
+from ztransport._formats.addresses import parse
 from ztransport._group.pool import STOP_SECONDS, Pool
 from ztransport._group.sources import Names, first_dials
 from ztransport.edge.upstream._problems import problem_of
@@ -91,17 +92,12 @@ def _label(name: str, address: str) -> str:
 
 
 def _checked(address: str) -> str:
-    host, _, port = address.rpartition(":")
-    is_bracketed = host.startswith("[") and host.endswith("]")
-    host = host[1:-1] if is_bracketed else host
-    is_host = host and host.isascii() and set(host).isdisjoint(" /@,") and host.isprintable()
-    is_port = port.isascii() and port.isdecimal() and len(port) <= 5 and 0 < int(port) < 1 << 16
-    if not (is_host and is_port) or (":" in host) != is_bracketed:
+    if (parsed := parse(address)) is None or not parsed.port or not parsed.host.isascii():
         shown = address.rpartition("@")[2]  # a URL may hold a password
         raise zt.ConfigurationError(
             f"upstream {shown!r} is not HOST:PORT: write, for example, zeebe:26500 or [::1]:26500"
         )
-    return address
+    return str(parsed)
 
 
 def _for_dialling(limits: zt.Limits) -> zt.Limits:

@@ -1,0 +1,52 @@
+"""The one parser of numbers with units, for the servers and the benchmark."""
+
+from __future__ import annotations
+
+import re
+from fractions import Fraction
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+SIZES: Final = {
+    **dict.fromkeys(("", "b", "byte", "bytes"), 1),
+    **{f"{one}{end}": 1024**n for n, one in enumerate("kmg", 1) for end in ("", "i", "ib")},
+    **{f"{one}b": 1000**n for n, one in enumerate("kmg", 1)},
+}
+"""Bytes per size suffix. A bare k or M is binary, as in dd, fio and nginx."""
+
+_QUANTITY: Final = re.compile(r"\+?((?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:e[+-]?[0-9]{1,2})?)\s*(\w*)")
+_GROUPED: Final = re.compile(r"[1-9][0-9]{0,2}(?:(?:[,'\s][0-9]{3})+|(?:\.[0-9]{3}){2,})(?![0-9,])")
+_AMBIGUOUS: Final = re.compile(r"[1-9][0-9]{0,2}\.[0-9]{3}")
+_CHARACTERS_MAX: Final = 40
+
+
+def size(given: object) -> int:
+    """Parse a size in bytes, such as 4096, 4k, 4KiB, or 4kB for 4,000. Raises `ValueError`."""
+    check_unambiguous(given, normalised(given))
+    if (value := parse(given, SIZES)) is None or value.denominator != 1:
+        raise ValueError(f"is a whole number of bytes, not {given}: write 128, 4k or 64MiB")
+    return int(value)
+
+
+def parse(given: object, units: Mapping[str, int | Fraction]) -> Fraction | None:
+    """Return a number times its unit; `None` if either is malformed. Thousands may be grouped."""
+    text = normalised(given)
+    if grouped := _GROUPED.match(text):
+        text = re.sub(r"\D", "", grouped[0]) + text[grouped.end() :]
+    found = _QUANTITY.fullmatch(text) if len(text) <= _CHARACTERS_MAX else None
+    return Fraction(found[1]) * units[found[2]] if found and found[2] in units else None
+
+
+def normalised(given: object) -> str:
+    """Return a quantity's text in lower case, without underscores or surrounding space."""
+    return str(given).strip().casefold().replace("_", "")
+
+
+def check_unambiguous(given: object, text: str) -> None:
+    """Raise `ValueError` if the point in ``text``, as in 20.000, could separate thousands."""
+    if isinstance(given, str) and _AMBIGUOUS.fullmatch(text):
+        small, large = f"{float(text):g}", text.replace(".", "")
+        exact = small if float(text).is_integer() else f"{text}0"
+        raise ValueError(f"{given} can mean {small} or {large}: write {exact} or {large}")
