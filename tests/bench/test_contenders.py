@@ -78,9 +78,13 @@ def test_the_plan_lists_each_supported_pair_of_transport_and_workload_once() -> 
 
 def test_the_same_seed_gives_the_same_order_of_measurements() -> None:
     cells = plan.cells(("trio", "asyncio"), (PING, CALLS))
+    scenes = [rounds.Scene([cell], None) for cell in cells]
+    opened = nullcontext(lambda *_: Sample(1, 0, 1.0))
     orders: list[list[str]] = [[], [], []]
     for seed, progress_lines in zip((11, 11, 12), orders, strict=True):
-        samples = rounds.run(cells, 3, seed, lambda _: Sample(1, 0, 1.0), progress_lines.append)
+        samples = rounds.run_scenes(
+            scenes, lambda *_: opened, rounds=3, seconds=1, seed=seed, tell=progress_lines.append
+        )
         assert {cell: len(found) for cell, found in samples.items()} == dict.fromkeys(cells, 3)
     assert orders[0] == orders[1] != orders[2]
 

@@ -53,11 +53,6 @@ def write(path: Path, record: Record) -> None:
     path.write_text(json.dumps(record, indent=1) + "\n", encoding="utf-8")
 
 
-def kept_today(kind: str) -> Path:
-    """Return the path in bench/records for a new result file of this kind, with today's date."""
-    return KEPT / time.strftime(f"{kind}-%Y-%m-%d.json", time.gmtime())
-
-
 def newest(kind: str) -> Path:
     """Return the newest result file of a kind in bench/records; exit with advice if none exists."""
     kept = sorted(KEPT.glob(f"{kind}-[0-9]*.json"))

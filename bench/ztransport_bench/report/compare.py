@@ -52,11 +52,6 @@ class Change:
     allowance: float = 0.0
     """The loss that a difference in concurrency can explain, as a fraction."""
 
-    @property
-    def is_tie(self) -> bool:
-        """Whether the ratio's whole confidence interval lies within 5 % of 1."""
-        return intervals.finding(self.ratio) == intervals.TIE
-
     def is_worse_than(self, threshold: float) -> bool:
         """Whether B is significantly worse than A, by more than the fraction `threshold`."""
         return (

@@ -19,7 +19,7 @@ from google.protobuf.message import DecodeError
 import ztransport as zt
 from ztransport.edge import zeebe
 from ztransport.edge._delivery import Delivery
-from ztransport.edge.known_jobs import ACTIVE_MAX, Job, KnownJobs
+from ztransport.edge.known_jobs import Job, KnownJobs
 from ztransport.gateway import REDIAL_SECONDS
 from ztransport.grpc import Status
 
@@ -61,9 +61,6 @@ LATER: Final = (
 """Transient errors of a broker that starts, stops, fails or is overloaded. After one, the broker is
 polled again later.
 """
-
-TYPES_MAX: Final = ACTIVE_MAX
-"""Limit of the cached job types per broker."""
 
 
 class _Worker:
@@ -163,10 +160,6 @@ class Jobs(Delivery):
         while True:
             await self._wait(worker, math.inf)
             await self._deliver(call, fetched)
-
-    async def type_of(self, key: int) -> str:
-        """Return the type of a job; empty if it is unknown. Raises as `find` does."""
-        return (await self.find(key) or Job("")).type
 
     async def find(self, key: int) -> Job | None:
         """Look up a job by its key; `None` if its broker has no such job.

@@ -103,23 +103,6 @@ def total(windows: Sequence[Sample]) -> Sample:
     )
 
 
-def run(
-    cells: Sequence[Key],
-    rounds: int,
-    seed: int,
-    measure: Callable[[Key], Sample],
-    tell: Callable[[str], None],
-) -> dict[Key, list[Sample]]:
-    """Measure each configuration in one piece per repetition, in shuffled order."""
-    samples: dict[Key, list[Sample]] = {cell: [] for cell in cells}
-    order = random.Random(seed)
-    for number in range(1, rounds + 1):
-        for index, cell in enumerate(order.sample(cells, len(cells)), start=1):
-            tell(f"round {number}/{rounds}, {index}/{len(cells)}: {cell}")
-            samples[cell].append(measure(cell))
-    return samples
-
-
 def stored(samples: dict[Any, list[Sample]]) -> list[dict[str, object]]:
     """Convert the samples of each configuration to the list that a JSON result file stores."""
     return [
