@@ -546,7 +546,7 @@ class Node(Rotating):
         self._keep_early(None)
         with shutdown.excluding_caller(self, self._own_call()):
             try:
-                await shutdown.wait_drained(self, timeout, shield=True)
+                await self._shutdown.wait_drained(self, timeout, shield=True)
             finally:
                 self._close_now()
 
@@ -616,7 +616,7 @@ async def _opened(
         )
         node._driver, node._loader, node._rotation = driver, loader, rotation
         node._opened_at, node._begin, node._log = driver.now(), loop.begin, loop.log
-        node._shutdown = shutdown.Shutdown()
+        node._shutdown = shutdown.Shutdown(driver, loop.log)
         node._current_worker, node._waiting_worker = loop.current_worker, loop.waiting_worker
         node._reuse_port, node._has_grpc = reuse_port, "grpc" in settings["protocols"]
         node._dials_tls = tls is not None and settings["dial"] != "plaintext"

@@ -6,7 +6,7 @@ import struct
 from collections import deque
 from contextlib import asynccontextmanager
 from itertools import chain, islice
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
 from ztransport._buffers import contiguous_view, is_buffer
 from ztransport._errors import ConfigurationError, LimitExceeded, ProtocolError
@@ -16,7 +16,9 @@ from ztransport.config import check_range
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 
-    from ztransport._core.stream import Payload, Stream
+    from typing_extensions import Buffer
+
+    from ztransport._ztransport import Link
 
 Part = TypeVar("Part")
 
@@ -45,7 +47,22 @@ it, which reveals the mistake.
 """
 
 
-async def send(stream: Stream, parts: Iterable[Payload]) -> None:
+class _Stream(Protocol):
+    """What sending and receiving parts need of a `Stream`."""
+
+    _part_senders: deque[Bell]
+
+    @property
+    def peer(self) -> Link: ...
+    @property
+    def sent_count(self) -> int: ...
+    async def send(self, payload: Buffer) -> None: ...
+    async def __anext__(self) -> bytes: ...
+    def reset(self, error: Exception) -> None: ...
+    def _abort(self) -> None: ...
+
+
+async def send(stream: _Stream, parts: Iterable[Buffer]) -> None:
     """Send buffers as one unit: a header, their sizes, and their concatenation in chunks."""
     if is_buffer(parts):
         raise TypeError("parts is a list of buffers: write send_parts([buffer])")
@@ -64,7 +81,7 @@ async def send(stream: Stream, parts: Iterable[Payload]) -> None:
             await _send_rest(stream, chunks)
 
 
-async def _send_rest(stream: Stream, chunks: Iterator[Payload]) -> None:
+async def _send_rest(stream: _Stream, chunks: Iterator[Buffer]) -> None:
     count = stream.sent_count
     try:
         for chunk in chunks:
@@ -76,14 +93,14 @@ async def _send_rest(stream: Stream, chunks: Iterator[Payload]) -> None:
         raise
 
 
-def _check_sole_sender(stream: Stream, count: int) -> None:
+def _check_sole_sender(stream: _Stream, count: int) -> None:
     if stream.sent_count != count:
         text = "another task sent a message during send_parts, which has reset the stream"
         raise ConfigurationError(f"{text}: use send_parts for all its messages", "unknown")
 
 
 @asynccontextmanager
-async def _exclusively(stream: Stream) -> AsyncIterator[None]:
+async def _exclusively(stream: _Stream) -> AsyncIterator[None]:
     """Serialise the `send_parts` calls on a stream, in the order in which they were made."""
     if not hasattr(stream, "_part_senders"):
         stream._part_senders = deque()
@@ -99,7 +116,7 @@ async def _exclusively(stream: Stream) -> AsyncIterator[None]:
             queue[0].ring()
 
 
-def _chunks(views: list[memoryview]) -> Iterator[Payload]:
+def _chunks(views: list[memoryview]) -> Iterator[Buffer]:
     """Cut the concatenated ``views`` into messages. Only one that spans several views is copied."""
     joined = bytearray()
     for view in chain.from_iterable(map(_blocks, views)):
@@ -129,7 +146,7 @@ def _blocks(view: memoryview) -> Iterator[memoryview]:
 
 
 async def receive(
-    stream: Stream, bytes_max: int, allocate: Callable[[int], Part]
+    stream: _Stream, bytes_max: int, allocate: Callable[[int], Part]
 ) -> list[Part] | None:
     """Receive the buffers of one `send_parts` call, or `None` if the peer has finished instead."""
     check_range("bytes_max", bytes_max, 0, (1 << 64) - 1)
@@ -168,7 +185,7 @@ def _target(part: Any, size: int) -> memoryview:
 class _Reader:
     """Reads the messages of one `send_parts` call as a sequence of bytes."""
 
-    def __init__(self, stream: Stream, first: bytes) -> None:
+    def __init__(self, stream: _Stream, first: bytes) -> None:
         self._stream = stream
         self._rest = memoryview(first)
         self._has_several = False

@@ -12,8 +12,9 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from ztransport._core.node import Node
-    from ztransport._ztransport import Message, StreamCore
+    from ztransport._backends.base import Driver
+    from ztransport._log import Log
+    from ztransport._ztransport import Message, NodeCore, StreamCore
     from ztransport.statistics import NodeStatistics
 
 UNCONFIRMED: Final = (
@@ -25,12 +26,12 @@ UNFINISHED: Final = (
 UNREAD: Final = "are unread in subscriptions as the node closes: read them before that"
 
 
-_excused_from: ContextVar[Node | None] = ContextVar("ztransport_excused_from", default=None)
+_excused_from: ContextVar[NodeCore | None] = ContextVar("ztransport_excused_from", default=None)
 """The node whose drain does not wait for the handler on whose behalf this task runs."""
 
 
 @contextmanager
-def excluding_caller(node: Node, call: Message | StreamCore | None) -> Iterator[None]:
+def excluding_caller(node: NodeCore, call: Message | StreamCore | None) -> Iterator[None]:
     """Leave the handler of ``call`` out of the drain, and do not cancel it.
 
     Otherwise a handler that drains its own node would wait for itself.
@@ -50,17 +51,18 @@ def excluding_caller(node: Node, call: Message | StreamCore | None) -> Iterator[
 class Shutdown:
     """The drains and the close of one node, which may overlap."""
 
-    def __init__(self) -> None:
+    def __init__(self, driver: Driver, log: Log) -> None:
+        self._driver, self._log = driver, log
         self._aborts = 0
         """How often a timeout or the close has cut work short."""
         self._final: NodeStatistics | None = None
         self._logged: dict[str, int] = {}
 
-    async def drain(self, node: Node, timeout: float) -> bool:
+    async def drain(self, node: NodeCore, timeout: float) -> bool:
         """Drain an open node, and return whether that has finished all its work."""
         node.statistics()  # This raises if the node is closed.
         aborts = self._aborts
-        if not (has_ended := await wait_drained(node, timeout, shield=False)):
+        if not (has_ended := await self.wait_drained(node, timeout, shield=False)):
             self._abort(node)
         counted = self._final or node.statistics()
         if has_ended and aborts == self._aborts and counted.unconfirmed == counted.undelivered == 0:
@@ -69,7 +71,17 @@ class Shutdown:
             self._report(node, counted)
         return False
 
-    def close(self, node: Node) -> None:
+    async def wait_drained(self, node: NodeCore, timeout: float, *, shield: bool) -> bool:
+        """Begin the drain; return whether it has ended, or the node closed, within ``timeout``."""
+        node._drain()
+        driver, is_excused = self._driver, _excused_from.get() is node
+        end = driver.now() + timeout
+        while (waiter := node._drained(is_excused)) is not None:
+            if not await driver.wait_bounded(waiter, end - driver.now(), shield=shield):
+                return False
+        return True
+
+    def close(self, node: NodeCore) -> None:
         """Abort what a drain has left, log that, and close the node."""
         try:
             self._aborts += not node._is_drained
@@ -79,26 +91,15 @@ class Shutdown:
         finally:
             node._close()
 
-    def _abort(self, node: Node) -> None:
+    def _abort(self, node: NodeCore) -> None:
         self._aborts += node._running_handlers() > 0
         node._stop_handlers()
         node._time_out_drain()
 
-    def _report(self, node: Node, counted: NodeStatistics, unread: int = 0) -> None:
+    def _report(self, node: NodeCore, counted: NodeStatistics, unread: int = 0) -> None:
         """Log how many messages are unconfirmed, unfinished or unread, unless 0 or unchanged."""
         counts = {UNCONFIRMED: counted.unconfirmed, UNFINISHED: counted.unfinished, UNREAD: unread}
         for state, count in counts.items():
             if count not in {0, self._logged.get(state)}:
-                node._log.left_over(node.node_id, count, state)
+                self._log.left_over(node.node_id, count, state)
         self._logged = counts
-
-
-async def wait_drained(node: Node, timeout: float, *, shield: bool) -> bool:
-    """Begin the drain, and return whether it has ended, or the node closed, within ``timeout``."""
-    node._drain()
-    driver, is_excused = node._driver, _excused_from.get() is node
-    end = driver.now() + timeout
-    while (waiter := node._drained(is_excused)) is not None:
-        if not await driver.wait_bounded(waiter, end - driver.now(), shield=shield):
-            return False
-    return True

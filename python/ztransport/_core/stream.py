@@ -22,8 +22,7 @@ if TYPE_CHECKING:
 
     from typing_extensions import Buffer
 
-    from ztransport._core.peer import Peer
-    from ztransport._ztransport import Bell
+    from ztransport._ztransport import Bell, Link
 
     Payload: TypeAlias = Buffer
 
@@ -71,7 +70,7 @@ class Stream(StreamCore):
     )
 
     _part_senders: deque[Bell]
-    _next_peer: Callable[[Error], Awaitable[Peer]]
+    _next_peer: Callable[[Error], Awaitable[Link]]
     """Set on streams that a `Group` opens: returns the peer at which a refused gRPC call is
     retried, or raises.
     """

@@ -6,7 +6,7 @@ import math
 from collections import Counter
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
-from ztransport.cli._server import Service
+from ztransport.cli._service import Service
 from ztransport.edge import UpstreamEdge, watched
 from ztransport.edge._own_token import OwnToken
 from ztransport.edge.audit import AuditLog

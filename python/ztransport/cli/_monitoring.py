@@ -20,7 +20,7 @@ from ztransport.metrics import SCRAPE_TIMEOUT_SECONDS, Collector
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
-    from ztransport.cli._server import Service
+    from ztransport.cli._service import Service
 
 LIVENESS: Final = ("/livez", "/healthz")
 READINESS: Final = "/readyz"

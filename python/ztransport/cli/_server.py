@@ -5,20 +5,19 @@ from __future__ import annotations
 import gc
 import logging
 import signal
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
 from ztransport import serving
 from ztransport.cli._node import node_arguments
+from ztransport.cli._service import Service
 from ztransport.cli._settings import Setting, under
 from ztransport.cli._values import ADDRESS, ADVERTISED, COUNT, FLAG, HOST_AND_PORT, SECONDS
 from ztransport.config import DRAIN_TIMEOUT_SECONDS
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
-
     import ztransport as zt
     from ztransport.cli._settings import Settings
 
@@ -53,35 +52,6 @@ BROKERS: Final = under(
 
 
 _logger = logging.getLogger("ztransport")
-
-
-class Service:
-    """A running server's readiness, metrics and reload. The edge's command extends it."""
-
-    def __init__(self, *nodes: zt.Node) -> None:
-        self.nodes = nodes
-        """The server's nodes, of which the first is the one that listens."""
-
-    def problems(self) -> list[str]:
-        """Return the reasons why the server is not ready; empty if it is."""
-        return []
-
-    def snapshot(self) -> list[Any]:
-        """In the event loop: return the state from which `collect` builds metrics."""
-        return []
-
-    def collect(self, _snapshot: Iterable[Any], /) -> Iterable[Any]:
-        """Return Prometheus metrics beyond those of its nodes. A scrape's thread calls this."""
-        return ()
-
-    def on_announced(self) -> None:
-        """Run once the server has printed its addresses on standard output."""
-
-    async def reload(self) -> None:
-        """Reload the TLS files. Invalid ones are logged, and the old content stays in use."""
-        for node in self.nodes:
-            with suppress(Exception):  # the node has logged the error, or has no TLS
-                await node.reload_tls()
 
 
 def server_arguments(settings: Settings) -> dict[str, Any]:

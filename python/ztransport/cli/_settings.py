@@ -10,7 +10,7 @@ import re
 from collections import Counter
 from dataclasses import KW_ONLY, dataclass, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import typer
 
@@ -24,7 +24,7 @@ from ztransport.zeebe_settings import FALSEHOODS
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-    from ztransport.cli._workers import Worker
+    from ztransport.cli._output import Output
 
 PREFIX: Final = "ZTRANSPORT_"
 OPTIONS: Final = "the command line"
@@ -130,6 +130,14 @@ def _text(value: object) -> str:
     if not str(value).strip():
         raise ValueError("is empty: give it a value, or leave it out")
     return str(value)
+
+
+class Worker(NamedTuple):
+    """A worker process's own number, and its access to the real standard output."""
+
+    number: int
+    output: Output
+    """The supervisor's standard output."""
 
 
 class Settings:

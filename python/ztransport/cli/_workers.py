@@ -18,11 +18,11 @@ import time
 from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final
 
 from ztransport._errors import ConfigurationError
 from ztransport.cli._output import Output
-from ztransport.cli._settings import Setting
+from ztransport.cli._settings import Setting, Worker
 from ztransport.cli._values import COUNT, HOST_AND_PORT
 from ztransport.config import check_range
 
@@ -56,14 +56,6 @@ STDIN, STDOUT = 0, 1
 READ_BYTES: Final = 65_536
 
 _logger = logging.getLogger("ztransport")
-
-
-class Worker(NamedTuple):
-    """A worker process's own number, and its access to the real standard output."""
-
-    number: int
-    output: Output
-    """The supervisor's standard output."""
 
 
 @dataclass
