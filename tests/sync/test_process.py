@@ -12,7 +12,7 @@ from tests.support.backends import HANG_SECONDS
 pytestmark = pytest.mark.slow
 
 HEAD = """
-import multiprocessing, signal, sys, threading, time
+import atexit, multiprocessing, signal, sys, threading, time
 import ztransport.sync as zt
 
 def open_node():
@@ -126,6 +126,62 @@ def test_a_multiprocessing_child_delivers_its_last_messages(run, server, method,
     with server.subscribe("events") as events, zt.timeout(HANG_SECONDS):
         run(program, sender, method)
         assert [int(next(events).payload) for _ in range(500)] == list(range(500))
+
+
+@pytest.mark.parametrize(
+    ("closer", "printed"), [("thread", "finished\n"), ("SIGTERM", "finished\n"), ("SIGINT", "")]
+)
+def test_exit_waits_for_a_close_in_progress_unless_ctrl_c_has_interrupted_it(run, closer, printed):
+    program = """
+        signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+        closer, (started, draining, exiting) = sys.argv[2], (threading.Event() for _ in range(3))
+        atexit.register(exiting.set)
+        node = zt.open_node("127.0.0.1:0", cluster="c", node_id="n", tls=None, drain_timeout=600)
+
+        @node.handle_stream("work")
+        def work(stream):
+            started.set()
+            stream.wait_draining()
+            draining.set()
+            if closer != "thread":
+                signal.raise_signal(signal.Signals[closer])
+            exiting.wait()
+            time.sleep(600 if closer == "SIGINT" else 0.3)
+            print("finished")
+
+        stream = node.connect(node.address, pooled=False).open_stream("work")
+        stream.finish()
+        started.wait()
+        if closer == "thread":
+            threading.Thread(target=node.close, daemon=True).start()
+            draining.wait()
+        else:
+            try:
+                node.close()
+            except KeyboardInterrupt:
+                pass
+    """
+    assert run(program, closer) == printed
+
+
+def test_the_finalizer_of_a_global_may_close_what_the_exit_has_closed(run):
+    program = """
+        class Client:
+            def __init__(self):
+                node = open_node()
+                peer, group = node.connect(sys.argv[1]), zt.open_group(node, [sys.argv[1]])
+                self.opened = [peer.open_stream("s"), node.subscribe("s"), group, peer, node]
+
+            def __del__(self):
+                for each in self.opened:
+                    each.close()
+                    each.__exit__(None, None, None)
+                print("closed")
+
+        client = Client()
+    """
+    assert run(program) == "closed\n"
 
 
 def test_a_sender_logs_messages_left_unconfirmed_by_a_lost_connection(caplog):

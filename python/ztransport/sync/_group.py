@@ -35,7 +35,7 @@ class Group(Block[awaited.Group]):
     __slots__ = ()
 
     def _leave(self, _error: BaseException | None, /) -> None:
-        self._loop.do(self._inner.__aexit__, None, None, None)
+        self._loop.do_close(self._inner.__aexit__, None, None, None)
         self._loop.log.flush()
 
     def close(self) -> None:
@@ -44,7 +44,7 @@ class Group(Block[awaited.Group]):
         Running calls and streams fail with `Closed`, whereas the end of the group's ``with`` block
         lets them finish. Queued one-way messages are still delivered.
         """
-        self._loop.do(self._inner.aclose)
+        self._loop.do_close(self._inner.aclose)
         self._loop.log.flush()
 
     @property

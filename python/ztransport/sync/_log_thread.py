@@ -10,6 +10,7 @@ import contextvars
 import functools
 import logging
 import queue
+import sys
 import threading
 import traceback
 from typing import TYPE_CHECKING, Final
@@ -44,7 +45,8 @@ class LogThread:
 
     def flush(self) -> None:
         """Wait for the queued records, but briefly: the caller may hold a log handler's lock."""
-        if threading.current_thread() is not self._source:
+        # Daemon threads no longer run while the interpreter finalizes.
+        if threading.current_thread() is not self._source and not sys.is_finalizing():
             handled = threading.Event()
             self._calls.put(handled.set)
             handled.wait(FLUSH_TIMEOUT_SECONDS)

@@ -152,7 +152,7 @@ class BackgroundLoop:
         self.lock = LoopLock()
         self._loop = _SharedLoop(self.lock)
         self._running: dict[Ended, asyncio.Task[Any]] = {}
-        self._is_forked = False
+        self._is_forked = self._is_stopped = False
         self.open_things: set[AsyncExitStack] = set()
         self._thread = threading.Thread(target=self._serve, name="ztransport", daemon=True)
         self.log = LogThread(self._thread)
@@ -220,6 +220,15 @@ class BackgroundLoop:
         started = functools.partial(_do_or_log, called)
         self._loop.call_soon_threadsafe(self._start, queue.SimpleQueue(), started, _limit.ends_at)
 
+    def do_close(self, function: Callable[..., object], *arguments: object) -> None:
+        """Like `do`, for a function that closes something.
+
+        It is skipped once the interpreter's exit has closed everything, which precedes the
+        finalizers of global objects.
+        """
+        if not self._is_stopped:
+            self.do(function, *arguments)
+
     def soon(self, function: Callable[[], None]) -> None:
         """Have the loop call a function, and do not wait for that."""
         self._check_caller()
@@ -234,6 +243,7 @@ class BackgroundLoop:
         try:
             self.run(self._close_all)
         finally:
+            self._is_stopped = True
             self._loop.call_soon_threadsafe(self._loop.stop)
             self._thread.join(STOP_TIMEOUT_SECONDS)
             self.log.flush()
@@ -277,7 +287,7 @@ class BackgroundLoop:
                 "child, for example in gunicorn's post_fork or Celery's worker_process_init"
             )
             raise UsedAfterFork(text)
-        if self._loop.is_closed():
+        if self._is_stopped:
             raise Closed("the interpreter is exiting, and all nodes are closed")
         if self._is_inside():
             text = (

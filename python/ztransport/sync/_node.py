@@ -310,7 +310,12 @@ class Node(Opened[awaited.Node]):
             if not (is_handler and self._stack.is_closing):
                 await self._stack.aclose()
 
-        self._loop.do(self._excluding_caller(close))
+        try:
+            self._loop.do_close(self._excluding_caller(close))
+        except KeyboardInterrupt:
+            # Ctrl-C gives up on the drain, so the interpreter's exit must not wait for it again.
+            self._loop.open_things.discard(self._stack)
+            raise
         self._loop.log.flush()
 
     def _excluding_caller(
@@ -457,7 +462,9 @@ async def _open(
         pools.callback(streams.close)
         pools.callback(calls.close)
         threads: dict[type, Threads | CallThreads] = {Message: calls, Stream: streams}
-        kept = stack.pop_all()
-        loop.open_things.add(kept)
+        # The node is listed until its close has ended, so that the interpreter's exit also waits
+        # for a close that another thread has begun.
+        loop.open_things.add(kept := SharedExitStack())
         kept.callback(loop.open_things.discard, kept)
+        kept.push_async_exit(stack.pop_all())
         return Node(inner, loop, kept, threads)

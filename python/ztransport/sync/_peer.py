@@ -154,7 +154,8 @@ class Stream(Block[awaited.Stream]):
         return self._inner
 
     def _leave(self, error: BaseException | None) -> None:
-        self._loop.do(self._inner.__aexit__, None if error is None else type(error), error, None)
+        kind = None if error is None else type(error)
+        self._loop.do_close(self._inner.__aexit__, kind, error, None)
 
     def __iter__(self) -> Self:
         """Iterate over the peer's messages."""
@@ -454,7 +455,7 @@ class Subscription(Block[awaited.Subscription]):
 
         Unread messages are dropped and counted as ``unroutable``.
         """
-        self._loop.do(self._inner.aclose)
+        self._loop.do_close(self._inner.aclose)
 
 
 class Peer(Block[awaited.Peer]):
@@ -467,7 +468,7 @@ class Peer(Block[awaited.Peer]):
     __slots__ = ()
 
     def _leave(self, _error: BaseException | None, /) -> None:
-        self._loop.do(self._inner.__aexit__, None, None, None)
+        self._loop.do_close(self._inner.__aexit__, None, None, None)
 
     def request(
         self,
@@ -583,7 +584,7 @@ class Peer(Block[awaited.Peer]):
 
     def close(self) -> None:
         """Close the connection gracefully, and wait until it is closed."""
-        self._loop.do(self._inner.aclose)
+        self._loop.do_close(self._inner.aclose)
 
     def statistics(self) -> PeerStatistics:
         """Return the counters of the current connection."""

@@ -101,7 +101,7 @@ class Opened(Block[Inner]):
 
     def close(self) -> None:
         """Close the object gracefully, and wait until it is closed."""
-        self._loop.do(self._stack.aclose)
+        self._loop.do_close(self._stack.aclose)
         self._loop.log.flush()
 
 
