@@ -84,4 +84,4 @@ def test_replacing_a_pages_tables_keeps_the_surrounding_text() -> None:
 def test_the_comparisons_page_shows_the_committed_record() -> None:
     (kept,) = (ROOT / "bench" / "records").glob("zeebe-[0-9]*.json")
     text = PAGE.read_text(encoding="utf-8")
-    assert table.page(text, table.tables(record.read(kept))) == text
+    assert table.page(text, table.overview(record.read(kept))) == text

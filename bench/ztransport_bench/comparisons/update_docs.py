@@ -66,11 +66,8 @@ def section(record: Path, summary: Summary) -> str:
 
 
 def costs(record: Path, summary: Summary) -> str:
-    """Build the README's throughput chart and caption, between their HTML marker comments."""
-    found = answer.of(summary)
-    lines = [f"![{COSTS_TITLE}]({COSTS_CHART})", ""]
-    caption = f"{found.recommendation} {found.conditions}"
-    return _marked("costs", record, [*lines, caption])
+    """Build the README's copy of the screen that the run printed, between its marker comments."""
+    return _marked("costs", record, ["```text", str(answer.of(summary)), "```"])
 
 
 def grpc(record: Path, summary: Summary) -> str:
@@ -145,17 +142,17 @@ def _sections_of_comparison(record: Path, found: records.Record) -> list[tuple[P
     origin = f"Measured {readme.machine(found)}."
     match found["kind"]:
         case "contenders":
-            chart = [f"![{CONTENDERS_TITLE}]({CONTENDERS_CHART})", ""]
-            caption = f"{readme.rates_without_polling(found)} {origin}"
+            chart = [f"![{CONTENDERS_TITLE}]({CONTENDERS_CHART.name})", ""]
+            caption = readme.rates_without_polling(found)
             return [
                 (README, _marked("requests", record, [readme.request_rates(found)], "")),
-                (README, _marked("contenders", record, [*chart, caption])),
+                (COMPARISONS, _marked("contenders", record, [*chart, caption])),
                 (COMPARISONS, speeds(record)),
                 (COMPARISONS, ratios(record)),
             ]
         case "zeebe":
             begin, end = (f"<!-- {zeebe_table.MARK} {edge} -->" for edge in ("begin", "end"))
-            lines = [begin, zeebe_table.tables(found), end, "", origin]
+            lines = [begin, zeebe_table.overview(found), end, "", origin]
             return [
                 (README, _marked("zeebe", record, [readme.zeebe_rates(found)], "")),
                 (COMPARISONS, _marked("zeebe", record, lines)),

@@ -73,9 +73,10 @@ def _rows(cells: list[Results]) -> list[tuple[str, ...]]:
 
 
 def overview(found: record.Record) -> str:
-    """Tabulate the membership comparison compactly: a column per cluster size and loss rate."""
+    """Tabulate the membership comparison for its largest cluster, with a column per loss rate."""
     cells = {(one["size"], one["loss"], one["contender"]): one for one in found["cells"]}
-    columns = sorted({key[:2] for key in cells})
+    largest = max(size for size, _, _ in cells)
+    columns = sorted({key[:2] for key in cells if key[0] == largest})
 
     def pair(column: tuple[int, float], figure: Figure) -> str:
         _, path, show = figure

@@ -46,7 +46,7 @@ def _arguments(given: list[str]) -> argparse.Namespace:
     selection.add_argument("--security", choices=list(SECURITIES), help="(default: both)")
     measurement, records = add_common(parser, seconds=0.5)
     measurement.add_argument("--seed", type=int, help="order of the windows (default: random)")
-    records.add_argument("--page", type=Path, help=f"also put the tables into a page, as {PAGE}")
+    records.add_argument("--page", type=Path, help=f"also put the TLS table into a page, as {PAGE}")
     return parser.parse_args(given)
 
 
@@ -139,13 +139,12 @@ def main(given: list[str]) -> int:
     options, begin = _arguments(given), time.monotonic()
     try:
         found = _obtain(options, given)
-        shown = table.tables(found)
-        print(shown)
+        print(table.tables(found))
         for line in table.behind(found):
             print(f"not ahead: {line}")
         if options.page is not None:
             text = options.page.read_text(encoding="utf-8")
-            options.page.write_text(table.page(text, shown), encoding="utf-8")
+            options.page.write_text(table.page(text, table.overview(found)), encoding="utf-8")
         if options.show is None:
             print(f"\nseed {found['seed']}, {time.monotonic() - begin:.0f} s")
     except (BenchError, OSError, ValueError) as error:

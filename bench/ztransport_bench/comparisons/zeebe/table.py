@@ -35,12 +35,15 @@ for up to 100 µs, and only during ping-pong traffic. """,
 def tables(record: Record) -> str:
     """Format all tables of a record, with the notes that explain them."""
     samples = rounds.loaded(record["cells"], Cell)
-    idle = IDLE_NOTES[record.get("idle", "sleep")]
-    parts = [_measured_as(record), NOTE.replace("{idle}", idle)]
-    parts += [_figures(samples, security) for security in SECURITIES]
+    parts = [*_notes(record), *(_figures(samples, security) for security in SECURITIES)]
     parts += ["Calls per second and p99, divided by Zeebe's (medians of the per-round ratios):"]
     parts += [_ratios(samples, security) for security in SECURITIES]
     return "\n\n".join(parts)
+
+
+def overview(record: Record) -> str:
+    """Format the one table that the documentation shows, the rates over TLS, with its notes."""
+    return "\n\n".join([*_notes(record), _figures(rounds.loaded(record["cells"], Cell), TLS)])
 
 
 def page(text: str, shown: str) -> str:
@@ -61,6 +64,11 @@ def behind(record: Record) -> list[str]:
         for cell, calls, p99 in _compared(samples)
         if cell.security == TLS and cell.contender.endswith("trio") and (calls <= 1 or p99 >= 1)
     ]
+
+
+def _notes(record: Record) -> list[str]:
+    idle = IDLE_NOTES[record.get("idle", "sleep")]
+    return [_measured_as(record), NOTE.replace("{idle}", idle)]
 
 
 def _measured_as(record: Record) -> str:
