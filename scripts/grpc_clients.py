@@ -1,7 +1,7 @@
 """Build the third-party programs that the gRPC and edge tests run.
 
-These are the guide's clients, Zeebe's clients, h2spec, upstream servers, identity providers, an
-LDAP directory, and a verifier of the audit log that uses Go's signed-log packages.
+These are clients of the guide's server, Zeebe's clients, h2spec, upstream servers, identity
+providers, an LDAP directory, and a verifier of the audit log that uses Go's signed-log packages.
 
 Each gets a subfolder of the folder given. If its toolchain is not installed, a file "missing" there
 gives the reason, and its tests are skipped. A toolchain that fails is an error.
@@ -65,12 +65,10 @@ def shown(name: str) -> str:
 
 
 def go(folder: Path) -> None:
-    """Build the guide's client in Go."""
+    """Build a client of the guide's server in Go."""
     (folder / "shop.proto").write_text(shown("shop.proto"))
     for plugin in GO_PLUGINS:
         run(folder, "go", "install", plugin)
-    (folder / "main").mkdir()
-    (folder / "main/client.go").write_text(shown("client.go"))
     options = [f"--{name}={value}" for name in ("go", "go-grpc") for value in (".",)]
     outputs = [option.replace("=", "_out=") for option in options]
     modules = [option.replace("=.", f"_opt=module={MODULE}") for option in options]
@@ -81,13 +79,9 @@ def go(folder: Path) -> None:
 
 
 def java(folder: Path) -> None:
-    """Build the guide's client in Java."""
-    for name, text in (
-        ("src/main/java/Client.java", shown("Client.java")),
-        ("src/main/proto/shop.proto", shown("shop.proto")),
-    ):
-        (folder / name).parent.mkdir(parents=True, exist_ok=True)
-        (folder / name).write_text(text)
+    """Build a client of the guide's server in Java."""
+    (folder / "src/main/proto").mkdir()
+    (folder / "src/main/proto/shop.proto").write_text(shown("shop.proto"))
     maven(folder)
 
 
@@ -200,7 +194,7 @@ def debian(packages: tuple[str, ...], folder: Path) -> None:
 
 
 BUILDERS: dict[str, tuple[str, Callable[[Path], None], tuple[Path, ...]]] = {
-    "go": ("go", go, (PAGE,)),
+    "go": ("go", go, (PAGE, OWN)),
     "java": ("mvn", java, (PAGE, OWN)),
     "javascript": ("npm", javascript, (PAGE, OWN)),
     "h2spec": ("go", h2spec, ()),

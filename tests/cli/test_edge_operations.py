@@ -18,7 +18,6 @@ from prometheus_client.parser import text_string_to_metric_families
 from tests.stress.edge_upstream.stage import COMMAND, SECONDS_MAX, Stage
 from tests.support.edge_identities import basic
 from tests.support.edges import ZeebeClient
-from tests.support.pages import BLOCK
 from tests.support.tools import ROOT
 from tests.support.upstreams import upstream
 
@@ -232,8 +231,7 @@ def test_an_edge_warns_of_public_client_cas_new_token_keys_and_unused_settings(s
 
 
 def test_the_kubernetes_guides_arguments_start_an_edge_that_passes_its_probes(stage, upstream):
-    page = (ROOT / "docs/guide/kubernetes.md").read_text()
-    text = next(text for _, name, text in BLOCK.findall(page) if name == "edge.yaml")
+    text = (ROOT / "docs/kubernetes/edge.yaml").read_text()
     (container,) = next(yaml.safe_load_all(text))["spec"]["template"]["spec"]["containers"]
     for mount in container["volumeMounts"]:
         (stage.folder / mount["mountPath"][1:]).mkdir()
