@@ -113,6 +113,44 @@ def test_calls_that_wait_for_a_thread_at_a_stop_are_unavailable_and_never_run(
     assert ran == [b"first", b"intercepted"][: 1 + has_interceptor]
 
 
+@pytest.mark.parametrize("has_interceptor", [False, True])
+def test_calls_that_are_cancelled_while_all_threads_are_busy_free_their_requests(has_interceptor):
+    begun, release = threading.Event(), threading.Event()
+
+    def hold(request, _):
+        begun.set()
+        release.wait(2 * TIMEOUT_S)
+        return request
+
+    class Holding(grpc.ServerInterceptor):
+        def intercept_service(self, continuation, details):
+            return continuation(hold(details, None))
+
+    def wait_until(condition):
+        end = time.monotonic() + TIMEOUT_S
+        while not condition():
+            assert time.monotonic() < end
+            time.sleep(0.01)
+
+    interceptors = [Holding()] * has_interceptor
+    with started("sync_server", hold, ThreadPoolExecutor(1), interceptors) as (server, channel):
+        running = unary(channel)
+        try:
+            assert begun.wait(TIMEOUT_S)
+            queued = server._server._unstarted._calls
+            earlier = set(queued.copy())
+            waiting = [unary(channel) for _ in range(5)]
+            wait_until(lambda: len(queued) == len(earlier) + 5)
+            # The last object shows the reference count of one that nothing else holds.
+            requests = [*queued.copy().keys() - earlier, object()]
+            for call in waiting:
+                call.cancel()
+            wait_until(lambda: len(set(map(sys.getrefcount, requests))) == 1)
+        finally:
+            release.set()
+        assert running.result() == unary(channel).result() == b""
+
+
 def open_calls(server):
     async def count():
         counted = [peer.statistics() for peer in server.nodes[0].peers]

@@ -30,7 +30,7 @@ from ztransport.grpc._metadata import CallDetails, received
 from ztransport.grpc._method import Method
 from ztransport.grpc._shutdown import Orphans, Unstarted
 from ztransport.grpc._sync_context import SyncContext
-from ztransport.grpc._threads import Dispatcher, Portal, shared_pool
+from ztransport.grpc._threads import Dispatcher, Portal, Queued, shared_pool
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
@@ -224,12 +224,16 @@ class Services:
         if not self._free_slots:
             raise _exhausted()
         arguments = context, payload, self._unstarted, functools.partial(self._release, context)
+        queued = Queued(functools.partial(variables.run, _sync_call.run, *arguments))
         self._unstarted.add(call)
         try:
-            self._submit(method, functools.partial(variables.run, _sync_call.run, *arguments))
+            self._submit(method, queued.run)
             return await _sync_call.respond(context, variables)
         finally:
-            if not self._unstarted.claim(call) and (thread := context._thread) is not None:
+            if self._unstarted.claim(call):
+                release = functools.partial(self._release, None)
+                queued.job = functools.partial(self._shared.portal.soon, release)
+            elif (thread := context._thread) is not None:
                 self._orphans.add(context, node, thread)
 
     def _submit(self, method: Method, job: Job) -> None:
@@ -239,7 +243,7 @@ class Services:
             raise ServicerFailure(Status.UNAVAILABLE, "no thread can run the call", error) from None
         self._free_slots -= 1
 
-    def _release(self, context: SyncContext) -> None:
+    def _release(self, context: SyncContext | None) -> None:
         self._free_slots += 1
         self._orphans.discard(context)
 

@@ -27,7 +27,7 @@ from ztransport.grpc._context import INTERNAL, UNKNOWN, ServicerFailure
 from ztransport.grpc._metadata import CallDetails, pairs, received
 from ztransport.grpc._server import CLEANUP_SECONDS, Server
 from ztransport.grpc._sync_context import SyncContext
-from ztransport.grpc._threads import SerialThread
+from ztransport.grpc._threads import Queued, SerialThread
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -178,8 +178,12 @@ class ThreadedServer(Server):
                 found.append(ServicerFailure(UNKNOWN, "Error in service handler!", error))
             self._shared.portal.soon(bell.ring)
 
-        self.serial.submit(find)
-        await bell.wait()
+        queued = Queued(find)
+        self.serial.submit(queued.run)
+        try:
+            await bell.wait()
+        finally:
+            queued.job = lambda: None
         if isinstance(found[0], Rejected):
             raise found.pop()
         return found[0]

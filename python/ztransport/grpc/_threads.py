@@ -105,6 +105,22 @@ class Portal:
             _guarded(self._jobs.popleft())
 
 
+class Queued:
+    """A job that can be replaced while it waits for a thread.
+
+    All threads may stay busy, so a cancelled call must not keep its request in their queue.
+    """
+
+    __slots__ = ("job",)
+
+    def __init__(self, job: Job) -> None:
+        self.job = job
+
+    def run(self) -> None:
+        """Run the current job."""
+        self.job()
+
+
 class Dispatcher:
     """Runs jobs in a thread pool, with as much concurrency as one ``submit`` each would give.
 
