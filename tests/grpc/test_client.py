@@ -1,5 +1,6 @@
 """A node as the client of a grpcio server."""
 
+import functools
 import threading
 from contextlib import asynccontextmanager
 
@@ -21,6 +22,8 @@ __all__ = ["upstream"]
 ECHO, HANG = "a.B/Echo", "a.B/Hang"
 HEADERS = (("zone", b"a"), ("zone", b"b"))
 TRAILERS = (("cost-bin", b"\0\xff"),)
+# With its overload protection, grpcio refuses a call until the previous one's thread has returned.
+ONE_SLOT = {"max_concurrent_streams": 1, "http.overload_protection": 0}
 
 
 @asynccontextmanager
@@ -207,6 +210,36 @@ async def test_calls_beyond_the_servers_stream_limit_wait():
     assert max(peaks) <= 2
 
 
+async def test_a_stream_gets_its_turn_while_requests_fill_the_servers_stream_limit():
+    async def keep_calling():
+        while True:
+            await peer.request(ECHO, b"x", timeout=30)
+
+    with Upstream(**ONE_SLOT) as server:
+        async with client(server.address) as peer, trio.open_nursery() as tasks:
+            for _ in range(8):
+                tasks.start_soon(keep_calling)
+            await until(lambda: server.names)
+            for _ in range(3):
+                async with peer.open_stream(ECHO, b"y", timeout=30) as stream:
+                    stream.finish()
+                    assert [each async for each in stream] == [b"y"]
+            tasks.cancel_scope.cancel()
+
+
+async def test_a_stream_that_has_given_up_waiting_keeps_no_slot_from_requests():
+    with Upstream(**ONE_SLOT) as server:
+        server.methods["Hang"] = server.hang
+        async with client(server.address) as peer:
+            async with trio.open_nursery() as tasks:
+                tasks.start_soon(functools.partial(peer.request, HANG, b"", timeout=30))
+                await until(lambda: server.names)
+                with pytest.raises(zt.DeadlineExceeded):
+                    await peer.open_stream(ECHO, timeout=0.01)
+                tasks.cancel_scope.cancel()
+            assert await peer.request(ECHO, b"x", timeout=30) == b"x"
+
+
 async def test_headers_at_the_servers_limit_are_sent_and_larger_ones_fail_locally():
     with scripted(Request.echo, b"\0\6" + (1_000).to_bytes(4)) as (address, requests):
         fixed = (":methodPOST", ":schemehttp", f":authority{address}", f":path/{ECHO}")
@@ -293,6 +326,18 @@ async def test_a_call_that_a_goaway_ends_has_its_code_and_reason(is_stream, code
             with pytest.raises(kind, match=f"GOAWAY {name}: my_reason") as raised:
                 await call()
     assert not raised.value.retry_safe
+
+
+async def test_the_goaway_with_which_grpcio_closes_an_idle_connection_is_no_warning(caplog):
+    def respond(request):
+        goaway = request.goaway(is_processed=True, code=2, text=b"connection idle")
+        return Last(request.echo() + goaway)
+
+    with scripted(respond) as (address, _):
+        async with client(address) as peer:
+            assert await peer.request(ECHO, b"x", timeout=30) == b"x"
+            await until(lambda: peer.statistics().redials)
+    assert not [each for each in caplog.records if each.levelname == "WARNING"]
 
 
 async def test_a_server_that_retires_idle_connections_is_dialled_only_for_calls(caplog):

@@ -316,7 +316,11 @@ impl Connection {
     }
 
     fn next_deadline(&self) -> Time {
-        let others = [self.deadlines.next(), self.backoff.paused_until];
+        let others = [
+            self.deadlines.next(),
+            self.backoff.paused_until,
+            self.turns.held_until,
+        ];
         (others.into_iter().flatten()).fold(self.liveness_due_at(), Time::min)
     }
 }

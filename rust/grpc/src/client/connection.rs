@@ -24,6 +24,7 @@ use super::liveness::Liveness;
 use super::outcome::Fault;
 use super::retry::RefusalBackoff;
 use super::target::Target;
+use super::turns::Turns;
 use crate::limits::{
     CLIENT_CALLS_RESET_MAX, CLIENT_WINDOW_BYTES_MIN, RESPONSE_HEADER_LIST_BYTES_MAX,
     UNARY_WINDOW_BYTES, WINDOW_BYTES_MAX,
@@ -69,6 +70,7 @@ pub(super) struct Connection {
     pub(super) window_bytes: u32,
     pub(super) liveness: Liveness,
     pub(super) backoff: RefusalBackoff,
+    pub(super) turns: Turns,
     pub(super) statistics: Statistics,
 }
 
@@ -116,6 +118,7 @@ impl Connection {
             window_bytes,
             liveness: Liveness::new(now),
             backoff: RefusalBackoff::default(),
+            turns: Turns::default(),
             statistics: Statistics::default(),
             settings,
         }
@@ -144,6 +147,7 @@ impl Connection {
 
     fn connection_error(&self, error: &h2::Error) -> Error {
         match self.server.goaway().filter(|_| error.is_remote()) {
+            Some(goaway) if goaway.is_planned => Error::new(Reason::ShuttingDown, goaway.cause),
             Some(goaway) => Error::new(Reason::PeerFault, goaway.cause),
             None => Error::new(Reason::NotGrpc, format!("HTTP/2 ended: {error}")),
         }
@@ -170,6 +174,7 @@ impl Connection {
             self.receive(now, id, events);
         }
         self.backoff.paused_until.take_if(|until| *until <= now);
+        self.turns.expire(now);
         self.notify_capacity();
         events.append(&mut self.pending_events);
         self.error.take().map_or(Ok(()), Err)
@@ -221,6 +226,13 @@ impl Connection {
             && self.calls.len() < self.sender.current_max_send_streams()
     }
 
+    /// Whether a call has a slot, and it is the turn of its kind.
+    fn may_start(&mut self, now: Time, is_request: bool) -> bool {
+        let free = (self.sender.current_max_send_streams()).saturating_sub(self.calls.len());
+        self.turns.is_stream_waiting |= !is_request && free == 0;
+        self.has_slot(is_request) && !(is_request && free == 1 && self.turns.hold_last_slot(now))
+    }
+
     /// Wakes blocked callers if a call can start now, or if they must move to another connection.
     fn notify_capacity(&mut self) {
         if self.is_blocked && (self.is_going_away || self.has_slot(true) || self.has_slot(false)) {
@@ -243,7 +255,7 @@ impl Connection {
         if self.is_going_away || self.http.is_none() {
             return Err(SendError::GoingAway);
         }
-        if !self.has_slot(token.is_some()) {
+        if !self.may_start(now, token.is_some()) {
             self.is_blocked = true;
             return Err(SendError::WouldBlock);
         }
@@ -261,6 +273,7 @@ impl Connection {
         self.backoff.has_reached_limit |=
             self.calls.len() + 1 >= self.sender.current_max_send_streams();
         self.requests += usize::from(token.is_some());
+        self.turns.record_start(token.is_some());
         self.liveness.called(now);
         if let Some(deadline) = deadline {
             let calls = &self.calls;

@@ -59,7 +59,8 @@ impl ServerFrames {
             h2::Reason::from(u32::from_be_bytes(code)),
             String::from_utf8_lossy(text),
         );
-        let is_planned = code == h2::Reason::NO_ERROR;
+        // gRPC's C core sends INTERNAL_ERROR when `grpc.max_connection_idle_ms` has passed.
+        let is_planned = code == h2::Reason::NO_ERROR || text == "connection idle";
         let what = match is_planned {
             true => "the server is shutting down the connection",
             false => "the server has ended the connection",

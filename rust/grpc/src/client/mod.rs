@@ -1,8 +1,8 @@
 //! The client side of a gRPC connection. The engine's requests map to unary calls, and its streams
 //! to all other kinds.
 
-// Import order: target, frames, liveness, retry, outcome, headers, response, call, connection,
-// codec. A module may import only those before it.
+// Import order: target, frames, liveness, retry, turns, outcome, headers, response, call,
+// connection, codec. A module may import only those before it.
 mod call;
 mod codec;
 mod connection;
@@ -13,6 +13,7 @@ mod outcome;
 mod response;
 mod retry;
 mod target;
+mod turns;
 
 use std::sync::Arc;
 
