@@ -175,3 +175,21 @@ def test_a_listener_at_connections_max_admits_the_successor_of_a_connection(back
                     await request()
 
     backend.run(main)
+
+
+@every_backend
+@pytest.mark.parametrize("protocol", ["zt/1", "zeebe"])
+def test_a_queued_request_may_be_as_large_as_its_receiver_allows(backend, protocol):
+    async def main():
+        small = zt.Limits(message_bytes_max=65_536)
+        async with open_node(backend, None, limits=small) as client:
+            async with open_node(backend, protocols=("zt/1", "zeebe")) as server:
+                address = server.address
+                peer = await client.connect(address, protocol=protocol)
+            while peer.statistics().redials == 0:
+                await backend.checkpoint()
+            async with open_node(backend, address, protocols=("zt/1", "zeebe")) as server:
+                server.handle("size", lambda message: b"%d" % len(message.payload))
+                assert await peer.request("size", bytes(100_000)) == b"100000"
+
+    backend.run(main)

@@ -37,7 +37,8 @@ impl Calls {
         let slot = entry.node;
         let node = nodes.get(slot).ok_or(Refusal::NoPeer)?;
         let bytes = request.body.size();
-        let limit = node.settings.limits.message_bytes_max;
+        // This check only spares a copy. The connection that sends the call has the last word.
+        let limit = (node.settings.limits.message_bytes_max).max(entry.message_bytes_max);
         if bytes > limit as usize {
             let limit = limit.into();
             return Err(Refusal::Oversize { limit });

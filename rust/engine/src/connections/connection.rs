@@ -612,6 +612,16 @@ impl<O: Os> Connection<O> {
         self.codec.as_ref().and_then(Codec::peer)
     }
 
+    /// Returns the size of the largest message that the peer accepts; 0 if it does not tell.
+    pub(crate) fn peer_message_bytes_max(&self) -> u32 {
+        match &self.codec {
+            Some(Codec::Zt(_)) => self.hello().map_or(0, |hello| hello.message_bytes_max),
+            // Zeebe's protocol advertises no limit, so ours stands for both sides.
+            Some(Codec::Zeebe(_)) => self.protocol.limits.zeebe_message_bytes_max,
+            _ => 0,
+        }
+    }
+
     /// Returns the identity that the transport has verified, as opposed to the claims in the HELLO.
     pub(crate) fn identity(&self) -> &dyn PeerIdentity {
         self.socket.peer_identity(&self.filter)

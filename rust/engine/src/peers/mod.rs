@@ -51,6 +51,8 @@ pub(crate) struct Peer {
     /// Whether a replaced connection may still have undelivered one-way messages. New messages on
     /// the same subjects must wait for them.
     awaits_former_delivery: bool,
+    /// The message size limit of the last connection, which outlasts it for the calls that queue.
+    pub(crate) message_bytes_max: u32,
     redials: u64,
     /// One-way messages sent on connections that ended before the peer confirmed them.
     unconfirmed: u64,
@@ -70,6 +72,17 @@ impl Peer {
     /// Returns the peer's established connections.
     pub(crate) fn connections(&self) -> impl Iterator<Item = ConnectionKey> {
         self.former.iter().copied().chain(self.current)
+    }
+
+    /// Makes `next` the connection on which new calls start, and returns the previous one.
+    fn make_current<O: Os>(
+        &mut self,
+        connections: &Connections<O>,
+        next: ConnectionKey,
+    ) -> Option<ConnectionKey> {
+        let conn = connections.get(next);
+        self.message_bytes_max = conn.map_or(0, Connection::peer_message_bytes_max);
+        self.current.replace(next)
     }
 
     /// Returns the reason if the peer will never take a new call or message again. Its connection
@@ -228,6 +241,7 @@ impl Peers {
             dial,
             is_closed: false,
             awaits_former_delivery: false,
+            message_bytes_max: 0,
             redials: 0,
             unconfirmed: 0,
             final_event: None,
@@ -245,7 +259,7 @@ impl Peers {
         connection: ConnectionKey,
     ) -> Option<PeerKey> {
         let key = self.add(connections.reactor.next_serial(), node, None)?;
-        self.peers[key.slot as usize].current = Some(connection);
+        self.peers[key.slot as usize].make_current(connections, connection);
         Some(key)
     }
 
@@ -313,7 +327,7 @@ impl Peers {
             (dial.was_up, dial.failures) = (true, 0);
             dial.last_failure = None;
         }
-        let Some(former) = peer.current.replace(next) else {
+        let Some(former) = peer.make_current(connections, next) else {
             return;
         };
         peer.former.push(former);
