@@ -374,6 +374,22 @@ impl<O: Os> Connection<O> {
         Flushed::Blocked
     }
 
+    /// Blocks the write half until the kernel has sent all output, and returns whether any is left.
+    ///
+    /// A closed socket responds to input with a reset, which discards its unsent bytes. On a slow
+    /// link, the peer's next keepalive would thus cut off the last reply.
+    #[cold]
+    pub(super) fn await_unsent(&mut self, now: Time) -> bool {
+        let is_at_risk = self.write_half == WriteHalf::Open
+            && self.is_established
+            && !self.has_input_ended()
+            && self.socket.has_unsent();
+        if is_at_risk {
+            self.block(now);
+        }
+        is_at_risk
+    }
+
     // Half-closed connections.
 
     /// Closes the write half after a failed write. Input that the peer sent earlier is still read
@@ -453,6 +469,11 @@ impl<O: Os> Connection<O> {
                 .codec
                 .as_ref()
                 .is_some_and(|codec| codec.output_bytes() > 0)
+    }
+
+    /// Whether all output is written, and the connection does not wait for the kernel to send it.
+    fn is_flushed(&self) -> bool {
+        !self.has_output() && !matches!(self.write_half, WriteHalf::Blocked(_))
     }
 
     /// Whether enough output is queued to write it now, without waiting for the end of the loop
@@ -535,20 +556,20 @@ impl<O: Os> Connection<O> {
 
     /// Like `is_settled`, except that calls may be open.
     pub(crate) fn is_confirmed(&self) -> bool {
-        self.codec.as_ref().is_none_or(Codec::is_confirmed) && !self.has_output()
+        self.codec.as_ref().is_none_or(Codec::is_confirmed) && self.is_flushed()
     }
 
     /// Whether all calls and streams on this connection have ended, and no writable output is left.
     pub(crate) fn is_settled(&self) -> bool {
         self.codec.as_ref().is_none_or(Codec::is_drained)
-            && (!self.has_output() || self.is_closed_both_ways())
+            && (self.is_flushed() || self.is_closed_both_ways())
     }
 
     /// Whether the connection can be closed without loss: one side has begun a shutdown, and all
     /// calls and streams of both sides have ended.
     pub(super) fn is_done(&self) -> bool {
         match (self.shutdown, self.read_half) {
-            (Shutdown::Flushing, _) if !self.has_output() && self.has_delivered() => true,
+            (Shutdown::Flushing, _) if self.is_flushed() && self.has_delivered() => true,
             (Shutdown::None | Shutdown::ByPeer, ReadHalf::Open | ReadHalf::Paused) => {
                 self.codec.as_ref().is_some_and(Codec::has_ended) && self.is_settled()
             }

@@ -257,7 +257,7 @@ impl<O: Os> Connections<O> {
             }
             conn.discard_output(self.reactor.now());
         }
-        if conn.phase == Phase::Open && conn.is_done() {
+        if conn.phase == Phase::Open && conn.is_done() && !conn.await_unsent(self.reactor.now()) {
             return self.close_slot(slot, Close::Finished(None));
         }
         if conn.read_half == ReadHalf::Paused && !conn.codec.as_ref().is_some_and(Codec::is_full) {

@@ -191,6 +191,12 @@ pub trait Socket: io::Write + Sized {
         false
     }
 
+    /// Whether the kernel still holds bytes that it has not sent. If so, the socket is not
+    /// writable until it has. An implementation that cannot check returns `false`.
+    fn has_unsent(&self) -> bool {
+        false
+    }
+
     /// Makes closing the socket send a TCP reset and free the unsent bytes immediately. For a peer
     /// that does not read, the kernel would otherwise keep them for minutes.
     fn reset_on_close(&self);

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use rustix::buffer::spare_capacity;
-use rustix::event::epoll;
+use rustix::event::{PollFd, PollFlags, epoll, poll};
 use rustix::time::{
     Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
     timerfd_settime,
@@ -258,6 +258,13 @@ impl Socket for SystemSocket {
 
     fn has_input(&self) -> bool {
         rustix::io::ioctl_fionread(&self.0).is_ok_and(|bytes| bytes > 0)
+    }
+
+    fn has_unsent(&self) -> bool {
+        let mut writable = [PollFd::new(&self.0, PollFlags::OUT)];
+        // A Unix socket refuses the option. What was written to it is with the peer already.
+        self.0.set_tcp_notsent_lowat(1).is_ok()
+            && poll(&mut writable, Some(&Timespec::default())) == Ok(0)
     }
 
     fn reset_on_close(&self) {

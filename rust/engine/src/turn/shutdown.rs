@@ -87,7 +87,10 @@ impl<O: Os> Turn<O> {
             if late_until.take_if(|end| *end <= now).is_some() {
                 self.abort_late_calls(slot);
             }
-            if stage == Stage::Confirming && self.is_confirmed(slot) {
+            if stage == Stage::Confirming
+                && self.is_confirmed(slot)
+                && !self.connections.await_unsent(slot)
+            {
                 self.enter(slot, Stage::Closing);
             }
             self.close_unneeded(slot);
