@@ -233,9 +233,10 @@ impl PeerHandle {
 
     fn describe_with(&self, info: &PeerInfo) -> String {
         match info.node_id.is_empty() {
-            // gRPC clients and servers have no node id.
+            // Peers that speak gRPC or Zeebe's protocol have no node id.
             true if self.is_grpc_server() => format!("a gRPC server at {}", info.address),
-            true => format!("a client at {}", info.address),
+            true if info.inbound => format!("a client at {}", info.address),
+            true => format!("a server at {}", info.address),
             false => format!("{} at {}", info.node_id, info.address),
         }
     }
