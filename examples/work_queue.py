@@ -9,6 +9,7 @@ queued at a broker are lost if it is killed.
 
 import math
 import sys
+from contextlib import suppress
 
 import trio
 
@@ -102,7 +103,8 @@ async def serve(role: str, name: str, address: str) -> None:
                 await trio.sleep_forever()
             start_worker(node, nursery)
             while True:  # New and restarted brokers get to know this worker too.
-                await brokers.request_all("register", b"")
+                with suppress(zt.DeadlineExceeded):  # No broker is up.
+                    await brokers.request_all("register", b"", timeout=1)
                 await trio.sleep(1)
 
 
