@@ -172,7 +172,8 @@ class Partition:
         self._bytes += size
         if count:
             self._appended.unpark_all()
-        if count < len(batch):
+        # A message that is larger than the whole queue is not refused because of a subscriber.
+        if count < len(batch) and len(batch[count]) <= self._bytes_max:
             self._refused.unpark_all()
         return count
 
@@ -208,7 +209,7 @@ class Partition:
             await self._appended.park()
 
     async def wait_full(self) -> None:
-        """Wait until a published message does not fit into the queue."""
+        """Wait until a published message is refused because the queue is full."""
         await self._refused.park()
 
     async def wait_delivered(self) -> None:

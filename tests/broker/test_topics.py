@@ -5,6 +5,8 @@ from __future__ import annotations
 from contextlib import ExitStack
 from typing import Any
 
+import trio
+import trio.testing
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -77,3 +79,14 @@ def test_a_partition_keeps_exactly_the_unacknowledged_messages_within_its_limits
         assert partition.begin == min(offsets, default=partition.begin) >= before
         assert len(partition) <= MESSAGES_MAX
         assert sum(map(len, model.taken[partition.begin :])) <= BYTES_MAX
+
+
+async def test_a_message_larger_than_the_whole_queue_does_not_make_the_queue_full() -> None:
+    partition = Partition(MESSAGES_MAX, BYTES_MAX, SUBSCRIPTIONS_MAX)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(partition.wait_full)
+        await trio.testing.wait_all_tasks_blocked()
+        assert partition.append([b"x", bytes(BYTES_MAX + 1)]) == 1
+        await trio.testing.wait_all_tasks_blocked()
+        assert nursery.child_tasks
+        assert partition.append([bytes(BYTES_MAX)]) == 0
