@@ -23,9 +23,8 @@ streams are open. One client can use at most half of ``waiting_max``, and ``limi
 streams.
 
 The gateway dials all brokers concurrently and serves once each was tried, so it may start before
-them. An unreachable broker is redialled, logged to ``ztransport.gateway`` and listed in
-`Brokers.away`; its requests fail with a ``retry_safe`` error. If a handshake is refused at startup,
-the gateway raises that error.
+them. An unreachable broker is redialled, logged and listed in `Brokers.away`; its requests fail
+with a ``retry_safe`` error. If a handshake is refused at startup, the gateway raises that error.
 """
 
 from __future__ import annotations
@@ -276,11 +275,19 @@ class Brokers:
         """The number of partitions of each topic."""
         self.peers: dict[int, zt.Peer] = {}
         """The brokers that were reached, by their number."""
-        self.away: dict[int, zt.Error] = {}
-        """The last error of each unreachable broker, by its number."""
+        self._dial_errors: dict[int, zt.Error] = {}
+
+    @property
+    def away(self) -> dict[int, zt.Error]:
+        """An error for each broker that is unreachable now, by its number."""
+        lost = [number for number, peer in self.peers.items() if peer.is_away]
+        return {number: self._unreachable(number) for number in lost} | self._dial_errors
+
+    def _unreachable(self, number: int) -> zt.Error:
+        return zt.ConnectFailed(f"the broker at {self._addresses[number]} is unreachable")
 
     def _report_with(self, node: zt.Node) -> None:
-        """Include the node that dials the brokers in the metrics of ``node``, which has its id."""
+        """Include the node that dials the brokers in the metrics and TLS reloads of ``node``."""
         node._companion = f"{node.node_id}-brokers", self._node  # noqa: SLF001
 
     def forward(self, message: zt.Message) -> None:
@@ -319,8 +326,7 @@ class Brokers:
         """Return the broker of a partition. Raises `ConnectFailed` if it is unreachable."""
         peer = self.peers.get(partition % self.count)
         if peer is None or peer.is_away:
-            address = self._addresses[partition % self.count]
-            raise zt.ConnectFailed(f"the broker at {address} is unreachable")
+            raise self._unreachable(partition % self.count)
         return peer
 
     async def stay_connected(
@@ -344,14 +350,14 @@ class Brokers:
         def failed(error: zt.Error, _pause: float) -> None:
             if not has_started and not isinstance(error, UNREACHABLE):
                 raise error
-            if str(error) != str(self.away.get(number)):
+            if str(error) != str(self._dial_errors.get(number)):
                 _logger.warning("cannot reach broker %s: %s; retrying", address, error)
-            self.away[number] = error
+            self._dial_errors[number] = error
             tried()
 
         while True:
             peer = self.peers[number] = await backoff.retry(dial, failed, trio.sleep)
-            if self.away.pop(number, None) is not None:
+            if self._dial_errors.pop(number, None) is not None:
                 _logger.warning("connected to broker %s", address)
             tried()
             await peer.wait_closed()
@@ -359,12 +365,13 @@ class Brokers:
 
     def described(self) -> list[dict[str, object]]:
         """Return each broker's address, and its TLS parameters or why it is unreachable."""
-        return [self._described(number) for number in range(self.count)]
+        away = self.away
+        return [self._described(number, away.get(number)) for number in range(self.count)]
 
-    def _described(self, number: int) -> dict[str, object]:
+    def _described(self, number: int, error: zt.Error | None) -> dict[str, object]:
         found: dict[str, object] = {"address": self._addresses[number]}
-        if number in self.away:
-            return {**found, "away": str(self.away[number])}
+        if error is not None:
+            return {**found, "away": str(error)}
         tls = self.peers[number].tls
         agreed = tls and {key: getattr(tls, key) for key in NEGOTIATED}
         return {**found, "negotiated": agreed}

@@ -6,6 +6,7 @@ import socket
 import zlib
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
+from typing import Any
 
 import pytest
 import trio
@@ -16,6 +17,7 @@ import ztransport as zt
 from tests.support import roles
 from ztransport import serving
 from ztransport.broker import open_broker
+from ztransport.certs import create_authority
 from ztransport.gateway import open_gateway
 from ztransport.metrics import Collector
 from ztransport.topics import Topics
@@ -477,3 +479,40 @@ def test_an_exception_group_raised_in_a_servers_with_block_propagates_unchanged(
     with pytest.raises(ExceptionGroup) as caught:
         trio.run(main)
     assert caught.value is own
+
+
+async def test_a_broker_that_was_reached_and_then_lost_is_listed_as_away() -> None:
+    async with roles.broker() as broker, roles.gateway(broker.node.address) as gateway:
+        assert gateway.brokers.away == {}
+        await broker.node.drain(0)
+        await roles.until(lambda: gateway.brokers.peers[0].is_away)
+        assert isinstance(gateway.brokers.away[0], zt.ConnectFailed)
+        assert "is unreachable" in str(gateway.brokers.described()[0]["away"])
+
+
+async def test_reloading_a_gateways_tls_also_renews_the_certificate_that_brokers_see() -> None:
+    authority = create_authority("tests")
+    leaves = [authority.issue(["127.0.0.1", "old.example"])]
+    tls = zt.TLSConfig(
+        certificate_chain=lambda: leaves[-1].chain_pem,
+        private_key=lambda: leaves[-1].key_pem,
+        trust=(authority.certificate_pem,),
+        client_auth="required",
+    )
+
+    async def who(stream: zt.Stream) -> None:
+        assert stream.peer.identity is not None
+        await stream.send(stream.peer.identity.dns[0].encode())
+
+    settings: dict[str, Any] = {"cluster": roles.CLUSTER, "tls": tls}
+    async with (
+        zt.open_node(roles.LOOPBACK, node_id="broker", **settings) as broker,
+        roles.gateway(broker.address, tls=tls) as gateway,
+        zt.open_node(None, node_id="client", **settings) as client,
+    ):
+        broker.handle_stream("subscribe", who)
+        leaves.append(authority.issue(["127.0.0.1", "new.example"]))
+        await gateway.node.reload_tls()
+        peer = await client.connect(gateway.node.address)
+        async with peer.open_stream("subscribe", b"jobs") as stream:
+            assert await roles.drained(stream) == [b"new.example"]

@@ -147,6 +147,7 @@ class Rotating(NodeCore):
     """The part of a node that reloads TLS settings at run time."""
 
     _rotation: Rotation | None = None
+    _companion: tuple[str, Rotating] | None
     _driver: Driver
     _loader: Loader
 
@@ -164,6 +165,8 @@ class Rotating(NodeCore):
         if self._rotation is None:
             raise ConfigurationError("the node was opened without TLS: there is nothing to reload")
         await self._rotation.reload(self._rotation.load, self._loader, self)
+        if self._companion is not None and (dialler := self._companion[1])._rotation is not None:
+            await dialler.reload_tls()
 
     async def _rotate(self) -> None:
         assert self._rotation is not None
