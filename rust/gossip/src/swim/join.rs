@@ -4,10 +4,11 @@ use std::collections::VecDeque;
 
 use crate::error::{Drop, Misuse};
 use crate::limits::{ENVELOPE_BYTES, HELLOS_MAX, SEEDS_MAX};
+use crate::member::Record;
 use crate::time::Time;
 use crate::wire::{Address, Header, Message, Messages, State, validate};
 
-use super::input::Arrival;
+use super::input::{Arrival, Origin};
 use super::output::{Content, To};
 use super::{EventKind, Node};
 
@@ -69,7 +70,7 @@ impl Join {
 
     /// Records that the last datagram of another member's table has arrived. Returns whether this
     /// completes a join through a seed.
-    pub(super) fn finished(&mut self, now: Time) -> bool {
+    fn finished(&mut self, now: Time) -> bool {
         let first = !std::mem::replace(&mut self.joined, true) && self.view_requested.is_some();
         if first {
             self.follow_up_syncs = FOLLOW_UP_SYNCS;
@@ -192,9 +193,7 @@ impl Node {
             return;
         }
         let seed = self.join.seeds[self.random.below(seeds) as usize];
-        let present = |record: &crate::member::Record| {
-            record.state.is_present() && record.profile.address == seed
-        };
+        let present = |record: &Record| record.state.is_present() && record.profile.address == seed;
         if !self.table.iter().any(|(_, record)| present(record)) {
             self.send_hello(seed);
         }
@@ -300,9 +299,24 @@ impl Node {
         self.is_alone() && generation < self.profile().generation
     }
 
-    /// Whether this member has not joined yet and knows no other live member.
+    /// Whether this member has not joined yet and knows no other live member but observers.
     pub(super) fn is_alone(&self) -> bool {
-        !self.is_joined() && self.table.present() == 1
+        let is_company =
+            |(slot, record): (u32, &Record)| slot != self.own_slot && record.state.is_present();
+        !self.is_joined() && !self.participants().any(is_company)
+    }
+
+    /// Handles the end of another member's table, which completes a join. The table of an observer
+    /// that has contacted this member does not, because it only mirrors this member's own (G-65).
+    pub(super) fn on_complete_view(&mut self, origin: Origin) {
+        let sender = self.table.find(origin.sid);
+        let sender = sender.and_then(|slot| self.table.get(slot));
+        if !self.join.awaits_view() && sender.is_some_and(|record| record.profile.is_observer()) {
+            return;
+        }
+        if self.join.finished(origin.now) {
+            self.announce_join(origin.now);
+        }
     }
 
     fn key_for_reply(&self, header: &Header) -> Result<Option<crate::seal::SenderKey>, Drop> {

@@ -248,7 +248,7 @@ impl Node {
     }
 
     /// The records of the members that take part in rotations: all but observers.
-    fn participants(&self) -> impl Iterator<Item = (u32, &Record)> {
+    pub(super) fn participants(&self) -> impl Iterator<Item = (u32, &Record)> {
         let records = self.table.iter();
         records.filter(|(_, record)| !record.profile.is_observer())
     }

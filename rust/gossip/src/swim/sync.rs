@@ -126,9 +126,7 @@ impl Node {
         let settling = self.settings.dissemination_nanos(self.table.present());
         self.sync
             .on_response(origin.now, self.table.state_changes(), settling);
-        if self.join.finished(origin.now) {
-            self.announce_join(origin.now);
-        }
+        self.on_complete_view(origin);
     }
 
     pub(super) fn on_summaries(&mut self, origin: Origin, summaries: Summaries<'_>) {

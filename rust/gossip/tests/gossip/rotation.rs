@@ -1,6 +1,8 @@
 //! Key rotation, as seen by members with only the old, only the new or a wrong key (G-62 to G-65).
 
-use crate::support::{FakeSender, TestCluster, address, deliver_to, identity, key, node, sent};
+use crate::support::{
+    FakeSender, TestCluster, address, deliver_to, identity, identity_with_seed, key, node, sent,
+};
 use ztransport_gossip::member::OBSERVER_PROPERTY;
 use ztransport_gossip::seal::{Cipher, Sealing};
 use ztransport_gossip::wire::{Description, Kind, Message, Properties, State};
@@ -241,19 +243,55 @@ fn g_63_members_that_exchange_their_keys_at_once_can_still_be_corrected() {
 
 #[test]
 fn g_63_a_member_that_is_cut_off_with_a_wrong_key_returns_once_that_is_corrected() {
+    for keys in [&[RIGHT, RIGHT, WRONG][..], &[RIGHT, WRONG]] {
+        let count = keys.len();
+        let mut cluster = TestCluster::joined(count as u8);
+        give(&mut cluster, keys);
+        cluster.run(1_000);
+        let mut apart = TestCluster::of(cluster.nodes.split_off(count - 1));
+        apart.now = cluster.now;
+        cluster.run(120_000);
+        apart.run(120_000);
+        let has_finished = !cluster.nodes[0].rotation().in_progress;
+        assert_eq!(has_finished, count == 3, "only a majority finishes");
+        assert!(apart.nodes[0].rotation().is_correctable);
+        cluster.nodes.append(&mut apart.nodes);
+        give(&mut cluster, &[RIGHT; 3]);
+        cluster.run(60_000);
+        let is_ready = |node: &Node| node.rotation().ready as usize == count;
+        assert!(cluster.nodes.iter().all(is_ready));
+    }
+}
+
+#[test]
+fn g_63_a_wrong_key_stays_correctable_while_the_majority_restarts_with_the_right_one() {
     let mut cluster = TestCluster::joined(3);
     give(&mut cluster, &[RIGHT, RIGHT, WRONG]);
     cluster.run(1_000);
-    let mut apart = TestCluster::of(cluster.nodes.split_off(2));
-    apart.now = cluster.now;
-    cluster.run(120_000);
-    apart.run(120_000);
-    assert!(!cluster.nodes[0].rotation().in_progress);
-    assert!(apart.nodes[0].rotation().is_correctable);
-    cluster.nodes.append(&mut apart.nodes);
+    for index in 0..2 {
+        cluster.nodes[index].leave(cluster.now);
+        cluster.run(5_000);
+        let mut restarted = identity_with_seed(index as u8 + 1, 77 + index as u64);
+        restarted.sealing = next_key();
+        let mut node = Node::new(Settings::default(), &restarted, cluster.now).unwrap();
+        node.join(cluster.now, &[address(1), address(2)]).unwrap();
+        cluster.nodes[index] = node;
+        cluster.run(5_000);
+    }
+    assert!(cluster.nodes[2].rotation().is_correctable);
     give(&mut cluster, &[RIGHT; 3]);
     cluster.run(60_000);
     assert!(cluster.nodes.iter().all(|node| node.rotation().ready == 3));
+}
+
+#[test]
+fn g_63_a_rotation_finishes_when_the_member_with_another_key_leaves() {
+    let mut cluster = TestCluster::joined(2);
+    give(&mut cluster, &[RIGHT, WRONG]);
+    cluster.run(1_000);
+    cluster.nodes[1].leave(cluster.now);
+    cluster.run(5_000);
+    assert!(!cluster.nodes[0].rotation().in_progress);
 }
 
 #[test]
@@ -349,6 +387,23 @@ fn g_64_a_joiner_whose_key_was_refused_continues_if_it_gets_the_next_in_time() {
     give(&mut cluster, &[RIGHT; 3]);
     cluster.run(10_000);
     assert_rotated(&cluster);
+}
+
+#[test]
+fn g_65_an_observer_does_not_end_the_join_of_the_member_that_it_watches() {
+    let mut cluster = TestCluster::of(vec![node(2), observer(3)]);
+    cluster.nodes[0].join(cluster.now, &[address(1)]).unwrap();
+    give(&mut cluster, &[RIGHT]);
+    cluster.run(1_000);
+    cluster.nodes[1].join(cluster.now, &[address(2)]).unwrap();
+    cluster.run(10_000);
+    assert!(cluster.nodes[1].is_joined() && !cluster.nodes[0].is_joined());
+    cluster
+        .nodes
+        .push(Node::new(Settings::default(), &identity(1, key(1)), cluster.now).unwrap());
+    cluster.run(3_000);
+    assert!(cluster.nodes[0].is_joined());
+    assert_eq!(*cluster.nodes[0].rotation().laggards, ["member 1".into()]);
 }
 
 #[test]

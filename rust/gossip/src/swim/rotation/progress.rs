@@ -40,12 +40,16 @@ impl Node {
     pub fn rotation(&self) -> Rotation {
         let epoch = self.keyring.newest();
         let (mut present, mut installed, mut ready) = (0, 0, 0);
-        let (mut missing, mut different, mut different_dead) = (vec![], vec![], vec![]);
+        let (mut missing, mut different, mut different_gone) = (vec![], vec![], vec![]);
+        let mut may_be_cut_off = false;
         for (_, record) in self.participants() {
             let name = &*record.profile.name;
             present += u32::from(record.state.is_present());
             match (record.state, self.key_match(record)) {
-                (State::Dead, KeyMatch::Different) => different_dead.push(name),
+                (State::Dead | State::Left, KeyMatch::Different) => {
+                    different_gone.push(name);
+                    may_be_cut_off |= record.state == State::Dead;
+                }
                 (State::Dead | State::Left, _) => {}
                 (_, KeyMatch::Different) => different.push(name),
                 (_, KeyMatch::Missing | KeyMatch::Unknown) => missing.push(name),
@@ -56,10 +60,11 @@ impl Node {
             }
         }
         let in_progress = self.is_rotating();
-        // If most members had another key and are now unreachable, this one is probably cut off
-        // with a wrong key, and must keep the old one to be corrected (G-63).
-        if in_progress && different_dead.len() > present as usize {
-            different.append(&mut different_dead);
+        // If most members had another key and are gone, this one probably has the wrong key, and
+        // must stay correctable. Half of them suffice if they may still run, or else both halves
+        // of a partition would discard the only key that they share (G-63).
+        if in_progress && different_gone.len() + usize::from(may_be_cut_off) > present as usize {
+            different.append(&mut different_gone);
         }
         let may_be_wrong = !different.is_empty() || self.is_alone();
         Rotation {
