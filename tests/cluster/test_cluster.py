@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
+from types import SimpleNamespace
 from typing import Any
 from weakref import WeakKeyDictionary
 
@@ -527,10 +528,12 @@ def test_awaiting_a_key_rotation_waits_for_it_to_start_and_then_to_finish(
     async def main() -> None:
         async with member(backend, "a") as a:
             rotation = a.rotate_key(NEXT_KEY)
-            before = membership.RotationProgress(0, False, 2, 2, 2, ())
-            running = replace(before, epoch=1, is_running=True)
-            over = replace(running, is_running=False)
-            snapshots = iter([before, running, over])
+            with monkeypatch.context() as uninstalled:
+                before = SimpleNamespace(rotation=lambda: (0, False, 1, 1, 1, ()))
+                uninstalled.setattr(a, "_core", before)
+                running = rotation.progress
+            assert (running.epoch, running.is_running) == (1, True)
+            snapshots = iter([running, replace(running, is_running=False)])
             monkeypatch.setattr(a, "_rotation", lambda: next(snapshots))
             monkeypatch.setattr(a, "_next_change", backend.checkpoint)
             await rotation

@@ -7,7 +7,7 @@ import os
 import subprocess
 import sys
 from contextlib import AsyncExitStack, asynccontextmanager
-from dataclasses import replace
+from dataclasses import astuple, replace
 from itertools import count
 
 import pytest
@@ -111,6 +111,22 @@ async def test_repeating_a_rotation_during_it_or_afterwards_changes_nothing():
             await rotation
         await (repeated := a.rotate_key(NEW))
         assert (repeated.progress.epoch, repeated.progress.is_running) == (1, False)
+
+
+async def test_a_rotation_is_running_as_soon_as_the_call_returns():
+    async with member("a") as a, member("b", a) as b:
+        await until(lambda: len(a.members) == len(b.members) == 2)
+        for epoch, key in enumerate((NEW, WRONG, OLD), 1):
+            rotation = a.rotate_key(key)
+            assert astuple(rotation.progress) == (epoch, True, 2, 1, 0, ("b",))
+            await b.rotate_key(key)
+            await rotation
+
+
+async def test_seeds_from_an_iterator_are_joined():
+    async with member("a") as a, member("b", seeds=map(str.strip, [a.node.address])) as b:
+        await b.converged()
+        assert names(b) == ["a", "b"]
 
 
 async def test_a_member_that_rotates_before_its_seed_is_up_joins_with_the_old_key():

@@ -51,6 +51,8 @@ SYNC_INTERVAL_MS_MIN: Final = 100
 for Zeebe's.
 """
 
+_LAGGARDS_MAX: Final = 32
+
 _NAME_OMITTED: Final = (
     "%s cannot advertise the name %s of its new certificate, so other members may be unable to "
     "verify it: shorten its properties, which share 768 bytes with that name"
@@ -112,11 +114,12 @@ async def open_cluster(
     check_range("key_epoch", key_epoch, 0, 0xFF)
     node._check_own_port()
     advertised = await _names.places(node._advertised()[0], node._driver.look_up)
+    seeds = membership.seed_list(seeds)
     cluster = NativeCluster(
         node,
         membership.encoded(properties),
         advertised=advertised,
-        seeds=membership.seed_list(seeds),
+        seeds=seeds,
         key=None if key is None else membership.key_bytes(key),
         key_epoch=key_epoch,
         sealing=sealing,
@@ -249,8 +252,14 @@ class NativeCluster(membership.Cluster):
 
     def _rotation(self) -> RotationProgress | None:
         self._check_not_released()
-        reported = self._core.rotation()
-        return None if reported is None else RotationProgress(*reported)
+        if (reported := self._core.rotation()) is None:
+            return None
+        progress = RotationProgress(*reported)
+        if (epoch := self._report.pending_epoch) is None or epoch == progress.epoch:
+            return progress
+        # The gossip thread has not installed the key yet, and still reports the last rotation.
+        others = [one.name for one in self.members if one is not self.own and not one._is_observer]
+        return RotationProgress(epoch, True, len(others) + 1, 1, 0, tuple(others[:_LAGGARDS_MAX]))
 
     async def _opened(self) -> None:
         """Wait until the engine has reported this node's own member entry."""
@@ -290,8 +299,9 @@ class NativeCluster(membership.Cluster):
         if end == "failed":
             return Error("the gossip thread has failed: this node is no longer a member")
         if end == "key_retired":
-            rotation = self._rotation()
-            assert rotation is not None, "a key was refused"
+            reported = self._core.rotation()
+            assert reported is not None, "a key was refused"
+            rotation = RotationProgress(*reported)
             return ConfigurationError(
                 f"the cluster has rotated its key, and retires the one of epoch {rotation.epoch} "
                 "that this member has: start with the new key and "
@@ -337,9 +347,5 @@ class _Rotation(KeyRotation):
             await self._cluster._next_change()
 
     def _is_finished(self) -> bool:
-        # Read the progress only once: the gossip thread may install the key between two reads.
         progress = self.progress
-        if progress.epoch == self._epoch:
-            return not progress.is_running
-        # Either the key is not installed yet, or a later rotation has begun.
-        return (progress.epoch + 1) % 256 != self._epoch
+        return progress.epoch != self._epoch or not progress.is_running

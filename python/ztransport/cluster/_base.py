@@ -452,11 +452,12 @@ def _value(key: object, value: object) -> bytes:
 
 def seed_list(seeds: Sequence[str]) -> list[str]:
     """Validate seed addresses and return them as a list. Raises `ConfigurationError`."""
-    if isinstance(seeds, str) or not all(isinstance(seed, str) for seed in seeds):
+    given = list(seeds)  # An iterator can be read only once.
+    if isinstance(seeds, str) or not all(isinstance(seed, str) for seed in given):
         raise ConfigurationError(f'seeds is a list such as ["host:port"], not {seeds!r}')
-    for seed in seeds:
+    for seed in given:
         host_port(seed)
-    return [with_zone_index(seed) for seed in seeds]
+    return [with_zone_index(seed) for seed in given]
 
 
 def key_bytes(key: object) -> bytes:

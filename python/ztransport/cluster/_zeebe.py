@@ -69,9 +69,10 @@ async def open_zeebe_cluster(
     member announces that it leaves, for up to ``leave_timeout`` seconds, even if the block is
     cancelled. Raises `ConfigurationError` for invalid arguments.
     """
+    seeds = membership.seed_list(seeds)
     cluster = ZeebeCluster(
         node,
-        seeds=[host_port(seed) for seed in membership.seed_list(seeds)],
+        seeds=[host_port(seed) for seed in seeds],
         properties=_texts(properties),
         settings={} if settings is None else asdict(settings),
         version=version,
