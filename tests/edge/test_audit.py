@@ -7,6 +7,7 @@ import shutil
 import subprocess
 from collections.abc import Callable
 from pathlib import Path
+from typing import Any
 
 import pytest
 import trio
@@ -32,6 +33,7 @@ from tests.support.grpc_client import Client
 from tests.support.tools import built
 from tests.support.upstreams import until
 from ztransport.edge import Access, Call, Proceed, Rule, audit, open_edge
+from ztransport.edge._audit_file import File
 from ztransport.edge.audit import AuditLog
 from ztransport.edge.signed_log import LogChanged, SigningKey, Tree, VerifierKey, verify
 from ztransport.grpc import Status
@@ -462,6 +464,36 @@ async def test_deleting_the_open_log_file_refuses_further_calls(
         with pytest.raises(zt.Rejected):
             await log(call_of(peer), succeed)
     assert "it was deleted while the edge wrote it: restart the edge" in caplog.text
+
+
+async def test_a_full_file_is_closed_as_soon_as_the_next_begins(
+    folder: Path, key: SigningKey
+) -> None:
+    async with connected_peer() as peer, opened(folder, file_bytes_max=1) as log:
+        await log(call_of(peer), succeed)
+        await log.save()
+        assert verify(folder / "000001.jsonl", key.verifier).is_closed
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+async def test_a_full_file_that_is_archived_before_it_is_closed_stops_no_call(
+    folder: Path, key: SigningKey, is_deleted: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def begin_and_archive(path: Path, *arguments: Any) -> File:
+        begun = File(path, *arguments)
+        for old in list(folder.glob("000001.*")) if path.stem == "000002" else ():
+            archived = old.rename(folder.parent / old.name)
+            if is_deleted:
+                archived.unlink()
+        return begun
+
+    async with connected_peer() as peer, opened(folder, file_bytes_max=1) as log:
+        monkeypatch.setattr(audit, "File", begin_and_archive)
+        for _ in range(3):
+            await log(call_of(peer), succeed)
+            await log.save()
+    found = verify(folder, key.verifier)
+    assert (found.first_file, found.signed, found.is_closed) == (2, 2, True)
 
 
 @pytest.mark.parametrize("change", ["renamed", "truncated", "deleted"])

@@ -141,9 +141,12 @@ class File:
         note = self._key.note(self._checkpoint(), State(True, self.previous))
         return sha256(note.encode()).digest()
 
-    async def save(self, *, closing: bool) -> None:
+    async def save(self, *, closing: bool, is_last: bool = True) -> None:
         """Write the buffered lines and sign a checkpoint. Raises `OSError` or `LogChanged`."""
-        if change := self.outside_change():
+        change = self.outside_change()
+        # Operators may archive a file that has all its lines as soon as they see its successor.
+        is_archived = change in ("renamed", "deleted") and not (is_last or self.waiting)
+        if change and not is_archived:
             raise LogChanged(
                 f"{self.path}: it was {change} while the edge wrote it: restart the edge with a "
                 "new folder, and keep logrotate away from it"

@@ -226,13 +226,11 @@ class AuditLog:
             await trio.to_thread.run_sync(self._refusals.look_at_disk, self._folder)
             self._summarise(closing=closing)
             try:
-                while len(self._files) > 1:
-                    await self._files[0].save(closing=True)
-                    self._files[1].previous = self._files[0].final_digest()
-                    self._files.pop(0).close()
+                await self._close_earlier_files()
                 await self._files[0].save(closing=closing)
                 if not closing:
                     await self._begin_next_file()
+                    await self._close_earlier_files()  # at once, as they may be archived now
             except (OSError, LogChanged) as error:
                 self._failed(error)
             else:
@@ -246,6 +244,12 @@ class AuditLog:
             self._summary_at = now + SUMMARY_SECONDS
             _logger.warning("%d refused calls are counted without a line", self._refusals.omitted)
             self._append(_fields(**_SUMMARY, **self._refusals.summary(), peer=""))
+
+    async def _close_earlier_files(self) -> None:
+        while len(self._files) > 1:
+            await self._files[0].save(closing=True, is_last=False)
+            self._files[1].previous = self._files[0].final_digest()
+            self._files.pop(0).close()
 
     async def _begin_next_file(self) -> None:
         file = self._files[-1]
