@@ -7,6 +7,7 @@ import os
 import time
 import tracemalloc
 from pathlib import Path
+from types import SimpleNamespace
 
 import grpc
 import pytest
@@ -136,6 +137,32 @@ def test_a_changed_rules_file_is_reloaded_and_a_broken_one_keeps_the_old_rules(
     write("", age=99)
     assert not rules.allows(WORKER, method)
     assert "has no rules, so it allows no call" in caplog.text
+
+
+def test_a_half_written_rules_file_is_not_loaded_after_an_earlier_sighup(
+    table: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clock = SimpleNamespace(monotonic=lambda: 0.0, time=lambda: table.stat().st_mtime)
+    monkeypatch.setattr(watched, "time", clock)
+    rules, method = Access(table), f"{GATEWAY}/PublishMessage"
+    half = '[[allow]]\ncallers = "worker"\ncalls = "PublishMessage"\n'
+    table.write_text(f'{half}tenants = "shop"\n')
+    assert not rules.allows(WORKER, method, "paid", "shop")
+    watched.reload_all()
+    assert rules.allows(WORKER, method, "paid", "shop")
+    clock.monotonic = lambda: 60.0
+    table.write_text(half)
+    assert not rules.allows(WORKER, method, "paid", "bank")
+
+
+def test_rules_from_a_pipe_stay_in_force_after_sighup() -> None:
+    reader, writer = os.pipe()
+    with os.fdopen(reader), os.fdopen(writer, "w") as pipe:
+        pipe.write(TABLE)
+        pipe.close()
+        rules = Access(f"/dev/fd/{reader}")
+        watched.reload_all()
+    assert rules.allows(WORKER, f"{GATEWAY}/CompleteJob", "pay")
 
 
 def test_star_is_the_only_wildcard_in_rule_patterns() -> None:

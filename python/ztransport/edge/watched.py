@@ -101,6 +101,9 @@ class Watched(Generic[Content]):
         self._retry_at = self._overdue_at = math.inf
         self._problem = ""
         self.content = read(path)
+        self._is_spent = path.is_fifo() and not path.resolve().exists()
+        """Whether this is an unnamed pipe, as of a shell's ``<(…)``, which would now read as empty.
+        """
         self._run = _current_run()
         with _all_lock:
             _all.add(self)
@@ -122,6 +125,9 @@ class Watched(Generic[Content]):
         return self._reload(seen, now)
 
     def _reload(self, seen: Stamp | None, now: float) -> bool:
+        self._overdue_at = math.inf
+        if self._is_spent:
+            return False
         try:
             content = self._read(self.path)
         except Exception as error:
@@ -142,7 +148,5 @@ class Watched(Generic[Content]):
         if seen is not None and abs(time.time() - seen.written_ns / 1e9) < WRITTEN_SECONDS:
             # Bound the wait: constant rewriting must not delay the removal of a user or rule.
             self._overdue_at = min(self._overdue_at, now + 2 * WRITTEN_SECONDS)
-            if now < self._overdue_at or not seen.size:
-                return True
-        self._overdue_at = math.inf
+            return now < self._overdue_at or not seen.size
         return False
