@@ -8,6 +8,9 @@ from pathlib import Path
 
 import pytest
 import trio
+from argon2 import PasswordHasher
+from argon2.exceptions import VerificationError
+from argon2.low_level import error_to_str, lib
 from typer.testing import CliRunner, Result
 
 import ztransport as zt
@@ -63,6 +66,22 @@ async def test_changes_to_the_users_file_apply_while_the_edge_runs(
         assert users("remove", file, "ada").exit_code == 0
         assert (await client.refusal(second))[0] == UNAUTHENTICATED
         assert await client.caller(basic("bob", "other")) == "bob user password"
+
+
+@pytest.mark.parametrize("code", [lib.ARGON2_MEMORY_ALLOCATION_ERROR, lib.ARGON2_THREAD_FAIL])
+async def test_a_check_that_lacks_memory_or_threads_does_not_make_a_password_wrong(
+    tmp_path: Path, code: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(*_: object) -> bool:
+        raise VerificationError(error_to_str(code))
+
+    assert users("set", tmp_path / "users", "ada", typed="right\n").exit_code == 0
+    authenticator = Passwords(tmp_path / "users")
+    with monkeypatch.context() as patch:
+        patch.setattr(PasswordHasher, "verify", fail)
+        with pytest.raises(zt.Rejected, match="cannot be checked now"):
+            await authenticator.authenticate(credentials("ada", "right"))
+    assert await authenticator.authenticate(credentials("ada", "right"))
 
 
 async def test_a_broken_users_file_fails_startup_but_later_keeps_the_loaded_users(

@@ -263,9 +263,18 @@ class Passwords(Basic):
 
         try:
             return self._hasher.verify(hashed, password)
-        except VerificationError:
-            return False
+        except VerificationError as error:
+            if str(error) not in _SHORTAGES:
+                return False
+            # The password must not count, and be cached, as a wrong one.
+            _logger.warning("a password cannot be checked: %s. Raise this process's limits", error)
+            raise Rejected(
+                Status.UNAVAILABLE, "passwords cannot be checked now: call again later"
+            ) from None
 
+
+_SHORTAGES: Final = ("Memory allocation error", "Threading failure")
+"""Argon2's errors for a lack of memory or threads. Its binding reports only their text."""
 
 _DECOY_HASH: Final = (
     "$argon2id$v=19$m=65536,t=3,p=4$AAAAAAAAAAAAAAAAAAAAAA"
