@@ -324,6 +324,18 @@ async def test_a_token_request_is_audited_with_the_address_from_a_trusted_proxy(
     assert lines_of(folder)[0]["client_address"] == "192.0.2.1"
 
 
+async def test_a_token_request_through_two_proxies_that_each_add_a_header_has_the_clients_address(
+    make_issuer, folder
+):
+    proxies = [Proxy(peers=("127.0.0.0/8",), address_header="x-forwarded-for")]
+    async with (
+        opened(folder) as log,
+        serving(make_issuer(), audit=log, proxies=proxies) as (_, request),
+    ):
+        await request(FORM, x_forwarded_for="192.0.2.9, 192.0.2.1", X_Forwarded_For="127.0.0.2")
+    assert lines_of(folder)[0]["client_address"] == "192.0.2.1"
+
+
 def test_a_group_writable_key_file_warns_and_a_world_writable_one_is_rejected(
     make_issuer, tmp_path, caplog
 ):

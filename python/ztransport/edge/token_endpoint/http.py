@@ -36,6 +36,8 @@ clients share one address.
 
 ACCEPT_PAUSE_SECONDS: Final = 0.1
 
+_FORWARDED_FOR: Final = b"x-forwarded-for"
+
 _logger = logging.getLogger("ztransport.edge")
 
 
@@ -173,7 +175,11 @@ async def _receive(stream: trio.abc.Stream, http: h11.Connection, address: str) 
     if head is None:
         return None
     path = head.target.decode().partition("?")[0]
-    return Request(head.method.decode(), path, dict(head.headers), body, address)
+    headers = dict(head.headers)
+    # Some proxies, such as HAProxy, add a line of their own instead of extending the list.
+    if hops := [value for name, value in head.headers if name == _FORWARDED_FOR]:
+        headers[_FORWARDED_FOR] = b",".join(hops)
+    return Request(head.method.decode(), path, headers, body, address)
 
 
 def _encoded(http: h11.Connection, response: Response, *, has_body: bool) -> bytes:
