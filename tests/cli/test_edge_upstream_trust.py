@@ -26,6 +26,13 @@ def is_trusted(tls, leaf):
     return True
 
 
+def key_store(own):
+    leaf, *issuers = x509.load_pem_x509_certificates(own.chain_pem)
+    private = serialization.load_pem_private_key(own.key_pem, None)
+    encryption = serialization.BestAvailableEncryption(b"secret")
+    return pkcs12.serialize_key_and_certificates(b"edge", private, leaf, issuers, encryption)
+
+
 @pytest.mark.parametrize("listener", ["default", "chain", "file", "pkcs12"])
 def test_a_client_certificate_for_upstreams_changes_neither_trust_nor_revocation(
     listener, authority, tmp_path, monkeypatch
@@ -38,11 +45,7 @@ def test_a_client_certificate_for_upstreams_changes_neither_trust_nor_revocation
     chain, key = map(str, own.write(tmp_path, "own"))
     options = {"certificate_chain": chain, "private_key": key}
     if listener == "pkcs12":
-        leaf, *issuers = x509.load_pem_x509_certificates(own.chain_pem)
-        private = serialization.load_pem_private_key(own.key_pem, None)
-        encryption = serialization.BestAvailableEncryption(b"secret")
-        store = pkcs12.serialize_key_and_certificates(b"edge", private, leaf, issuers, encryption)
-        (tmp_path / "own.key.pem").write_bytes(store)
+        (tmp_path / "own.key.pem").write_bytes(key_store(own))
         monkeypatch.setenv("STORE_PASSWORD", "secret")
         options = {"private_key": key, "private_key_password": "env:STORE_PASSWORD"}
     elif listener != "default":
@@ -54,6 +57,18 @@ def test_a_client_certificate_for_upstreams_changes_neither_trust_nor_revocation
     assert (is_trusted(tls, good), is_trusted(tls, other.issue(["stranger"]))) == (True, False)
     tls = upstream_tls(**options, crl=[str(tmp_path / "crl.pem")])
     assert (is_trusted(tls, good), is_trusted(tls, revoked)) == (True, False)
+
+
+def test_a_reload_takes_the_trust_for_upstreams_from_the_listeners_new_key_store(
+    authority, tmp_path, monkeypatch
+):
+    monkeypatch.setenv("STORE_PASSWORD", "secret")
+    (store := tmp_path / "store").write_bytes(key_store(authority.issue(["edge"])))
+    chain, key = map(str, authority.issue(["edge"]).write(tmp_path, "client"))
+    options = {"private_key": str(store), "private_key_password": "env:STORE_PASSWORD"}
+    tls = upstream_tls(**options, upstream_certificate_chain=chain, upstream_private_key=key)
+    store.write_bytes(key_store((new := certs.create_authority("new")).issue(["edge"])))
+    assert [is_trusted(tls, one.issue(["gateway"])) for one in (authority, new)] == [False, True]
 
 
 def test_a_revocation_list_for_upstreams_adds_to_that_of_the_listener(authority, tmp_path):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import ssl
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 import ztransport as zt
@@ -14,6 +15,7 @@ from ztransport.security import read_password
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
+    from os import PathLike
 
     from ztransport.cli._settings import Settings
 
@@ -109,6 +111,11 @@ def _own_chains(tls: zt.TLSConfig) -> Iterator[object]:
     for prefix in ("", "client_"):
         if chain := tls._own(f"{prefix}certificate_chain"):
             yield chain
-        elif store := tls._own(f"{prefix}private_key"):  # PKCS#12, with the listener's password
-            found = Material.read_certificates(store, read_password(tls.private_key_password))
-            yield "".join(map(ssl.DER_cert_to_PEM_cert, found)).encode()
+        elif store := tls._own(f"{prefix}private_key"):
+            yield partial(_chain_in, store, tls)  # a function, so that each reload reads it again
+
+
+def _chain_in(store: bytes | str | PathLike[str], tls: zt.TLSConfig) -> bytes:
+    """Return the certificates of a PKCS#12 file, which the listener's password opens, as PEM."""
+    found = Material.read_certificates(store, read_password(tls.private_key_password))
+    return "".join(map(ssl.DER_cert_to_PEM_cert, found)).encode()
