@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import copy
 import logging
 import os
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias, get_args
+from typing import TYPE_CHECKING, Any, Final, Literal, Self, TypeAlias, get_args
 
 from ztransport._checks import as_names, check_flag
 from ztransport._errors import ConfigurationError
@@ -17,7 +18,7 @@ from ztransport._ztransport import Material
 from ztransport.config import Accept, Dial, check_choice, check_several
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable
     from os import PathLike
 
 ClientAuth = Literal["none", "optional", "required"]
@@ -31,6 +32,9 @@ PEM: TypeAlias = "bytes | str | Callable[[], bytes | str]"
 
 Password: TypeAlias = "str | bytes | PathLike[str] | Callable[[], str | bytes]"  # noqa: S105 a type
 """A password, or where it is: see `TLSConfig.private_key_password`."""
+
+_FileOf: TypeAlias = "Callable[[Any], Path | None]"
+"""Returns the file that the value of a setting names, if it names one."""
 
 PASSWORD_BYTES_MAX: Final = 4096
 """The maximum length of a password in a file, in bytes."""
@@ -197,18 +201,14 @@ class TLSConfig:
         Raises `ConfigurationError` that names the file or option at fault. Exceptions from the
         caller's functions propagate.
         """
-        own = {name: self._own(name) for name in _OWN}
-        trust = [_source("trust", item) for item in self.trust]
-        # A function may return a path, which is known only now.
-        object.__setattr__(self, "_loaded_files", _files(own.values(), trust))
         material = Material(
-            certificate_chain=own["certificate_chain"],
-            private_key=own["private_key"],
+            certificate_chain=self._own("certificate_chain"),
+            private_key=self._own("private_key"),
             other_certificates=self._other_certificates(),
             private_key_password=read_password(self.private_key_password),
-            client_certificate_chain=own["client_certificate_chain"],
-            client_private_key=own["client_private_key"],
-            trust=trust,
+            client_certificate_chain=self._own("client_certificate_chain"),
+            client_private_key=self._own("client_private_key"),
+            trust=[_source("trust", item) for item in self.trust],
             profile=self.profile,
             allowed_identities=list(self.allowed_identities),
             node_identities=list(self.node_identities.items()),
@@ -228,16 +228,31 @@ class TLSConfig:
 
     def files(self) -> tuple[Path, ...]:
         """Return the configured files, whether or not they exist."""
-        own = [getattr(self, f"{name}_path") or getattr(self, name) for name in _OWN]
-        own.insert(2, _password_file(self.private_key_password))
-        named = [*_files(own, self.trust), *map(Path, self.crl_paths)]
-        return (*named, *(one for one in getattr(self, "_loaded_files", ()) if one not in named))
+        named = [_file(getattr(self, f"{name}_path") or getattr(self, name)) for name in _OWN]
+        named.insert(2, _password_file(self.private_key_password))
+        named += [*map(_trust_file, self.trust), *map(Path, self.crl_paths)]
+        return tuple(filter(None, named))
+
+    def _with_functions(self, wrap: Callable[[Callable[[], Any], _FileOf], object]) -> Self:
+        """Return a copy in which ``wrap`` has replaced each function."""
+
+        def wrapped(given: object, file_of: _FileOf) -> object:
+            return wrap(given, file_of) if callable(given) else given
+
+        changes = {name: wrapped(getattr(self, name), _file) for name in _OWN}
+        changes["private_key_password"] = wrapped(self.private_key_password, _password_file)
+        changes["trust"] = tuple(wrapped(item, _trust_file) for item in self.trust)
+        other = copy.copy(self)
+        vars(other).update(changes)
+        return other
 
 
-def _files(own: Iterable[object], trust: Iterable[object]) -> list[Path]:
-    """Return those of the settings that name a file."""
-    named = [*own, *(item for item in trust if item not in ("chain", "system"))]
-    return [Path(one) for one in named if isinstance(one, str | os.PathLike) and not is_pem(one)]
+def _file(given: object) -> Path | None:
+    return Path(given) if isinstance(given, str | os.PathLike) and not is_pem(given) else None
+
+
+def _trust_file(given: object) -> Path | None:
+    return None if given in ("chain", "system") else _file(given)
 
 
 def _check_source(name: str, path: object, pem: object) -> None:

@@ -306,6 +306,47 @@ def test_tls_file_watcher_reports_each_replacement_or_deletion_once(
     assert rotation.look() is None
 
 
+@pytest.mark.parametrize("is_new_file", [False, True])
+def test_a_function_that_writes_its_file_does_not_cause_reloads_without_end(
+    authority: Authority, tmp_path: Path, is_new_file: bool
+) -> None:
+    leaf, written = issue(authority, 10), []
+    (trust := tmp_path / "trust").write_bytes(authority.certificate_pem)
+
+    def fetch_key() -> str:
+        written.append(leaf.write(tmp_path, str(is_new_file * len(written)))[1])
+        return str(written[-1])
+
+    tls = ztransport.TLSConfig(
+        certificate_chain=leaf.chain_pem, private_key=fetch_key, trust=(trust,)
+    )
+    first, second = Rotation(tls), Rotation(tls)
+    first.load()
+    assert first.look() is None
+    second.load()
+    first.look()
+    assert (first.look(), second.look(), len(written)) == (None, None, 2)
+    first.load()
+    trust.write_bytes(2 * authority.certificate_pem)
+    assert first.look() is not None
+    assert (first.look(), len(written)) == (None, 4)
+
+
+def test_a_password_file_that_a_function_names_is_watched(
+    authority: Authority, tmp_path: Path
+) -> None:
+    (password := tmp_path / "password").write_text("first")
+    rotation = Rotation(
+        ztransport.TLSConfig(
+            trust=(authority.certificate_pem,), private_key_password=lambda: f"file:{password}"
+        )
+    )
+    rotation.load()
+    assert (rotation.files, rotation.look()) == ((password,), None)
+    password.write_text("the second")
+    assert rotation.look() is not None
+
+
 ALL_CONNECTIONS = 2 * (len(MEMBERS) - 1)
 """The connections of each member: one to and one from every other member."""
 

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
     from ztransport._backends.base import Driver, Loader
     from ztransport._ztransport import Material
-    from ztransport.security import TLSConfig
+    from ztransport.security import TLSConfig, _FileOf
 
 CHECK_INTERVAL_SECONDS: Final = 0.25
 """The interval at which a node checks its TLS files for changes."""
@@ -55,31 +55,41 @@ class Rotation:
 
     def __init__(self, tls: TLSConfig) -> None:
         self._tls = tls
+        self._functions: list[_Function] = []
+        wrapped = tls._with_functions(self._wrap)
+        self._wrapped = wrapped if self._functions else tls
         # Record the files' metadata before the first load, so that the first check sees changes
         # made during that load.
         self._seen = self._stamps()
         self._retry_at = math.inf
         self._refused: str | None = None
 
+    def _wrap(self, function: Callable[[], object], file_of: _FileOf) -> _Function:
+        self._functions.append(wrapped := _Function(function, file_of))
+        return wrapped
+
     @property
     def files(self) -> tuple[Path, ...]:
         """The watched files. Those whose paths functions return join them at each load."""
-        return self._tls.files()
+        return (*self._tls.files(), *(one.file for one in self._functions if one.file))
 
     def load(self) -> Material:
         """Load and validate all TLS settings. This blocks, so call it in a worker thread.
 
         Raises the errors of `TLSConfig.load`.
         """
-        return self._tls.load()
+        for function in self._functions:
+            function.is_due = True
+        return self._wrapped.load()
 
     def look(self) -> Material | None:
         """Load the TLS settings if a file has changed or a retry is due; else return `None`."""
         stamps = self._stamps()
-        if stamps == self._seen and time.monotonic() < self._retry_at:
+        is_due = stamps != self._seen or time.monotonic() >= self._retry_at
+        if not any([is_due, *(function.note_change() for function in self._functions)]):
             return None
         self._seen, self._retry_at = stamps, math.inf
-        return self.load()
+        return self.load() if is_due else self._wrapped.load()
 
     async def reload(
         self, load: Callable[[], Material | None], loader: Loader, node: NodeCore | None
@@ -120,7 +130,36 @@ class Rotation:
                 await self.reload(self.look, loader, node)
 
     def _stamps(self) -> list[Stamp | None]:
-        return [stamp(file) for file in self.files]
+        return [stamp(file) for file in self._tls.files()]
+
+
+class _Function:
+    """A function among the TLS settings, and the file whose path it has returned, if any.
+
+    A change of such a file does not call the function again. It may be the file's writer, and each
+    reload would then cause the next, also among nodes that share it.
+    """
+
+    def __init__(self, function: Callable[[], object], file_of: _FileOf) -> None:
+        self._function, self._file_of = function, file_of
+        self._seen: Stamp | None = None
+        self._path: object = None
+        self.file: Path | None = None
+        self.is_due = True
+
+    def __call__(self) -> object:
+        if self.file is not None and not self.is_due:
+            return self._path
+        result = self._function()
+        self.file, self.is_due = self._file_of(result), False
+        self._path = result if self.file else None  # Keys and passwords are not kept.
+        self.note_change()
+        return result
+
+    def note_change(self) -> bool:
+        """Return whether the file has changed since the last call of this method."""
+        before, self._seen = self._seen, stamp(self.file) if self.file else None
+        return self._seen != before
 
 
 class Stamp(NamedTuple):
@@ -137,7 +176,7 @@ def stamp(file: Path) -> Stamp | None:
     """Return the metadata that reveals a file's change, following symlinks; `None` on an error."""
     try:
         found = file.stat()
-    except OSError:
+    except (OSError, ValueError):  # A path with a null byte raises `ValueError`.
         return None
     times = (found.st_mtime_ns, found.st_ctime_ns)
     return Stamp(found.st_dev, found.st_ino, found.st_size, *times)
