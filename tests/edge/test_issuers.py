@@ -135,6 +135,17 @@ def test_an_issuer_that_is_repeated_without_options_counts_once():
     )
 
 
+@pytest.mark.parametrize(
+    "options", [("--audience=a", "--token-type=jwt"), ("--token-type=jwt", "--audience=a")]
+)
+async def test_options_without_an_audience_join_the_other_options_of_their_issuer(jwks, options):
+    words = [word for option in options for word in (f"--issuer={OWN}", option)]
+    logins = from_command_line(f"--jwks-url={jwks}", *words)
+    assert await logins._prove(Shown(bearer(OWN, kind="jwt").encode(), None))
+    with pytest.raises(zt.Rejected, match="the token's typ is"):
+        await logins._prove(Shown(bearer(OWN).encode(), None))
+
+
 def test_an_option_between_two_issuers_is_reported_with_the_one_that_it_applies_to(caplog):
     first = f"--issuer={OWN}", "--audience=a", "--required-claim=x=y"
     from_command_line(*first, f"--issuer={PARTNER}", "--audience=b")

@@ -1,7 +1,7 @@
 """Assigns the options on the command line to each of several ``--issuer`` providers.
 
 Options before the first ``--issuer``, variables and files apply to all. Each provider's own options
-follow its ``--issuer``. An issuer that is given twice has two separate sets of options.
+follow its ``--issuer``. An issuer given twice, each time with an audience, has two option sets.
 """
 
 from __future__ import annotations
@@ -45,18 +45,25 @@ def _split(settings: Settings) -> tuple[Options, list[Options]]:
             parts.append([])
         if settings.table[name].leader == "issuer":
             parts[-1].append((name, value))
-    groups = [own for own in parts[1:] if len(own) > 1]
-    # The mere repetition of an issuer, without options, adds nothing.
-    bare = dict.fromkeys(own[0] for own in parts[1:] if all(own[0] != one[0] for one in groups))
-    return parts[0], groups + [[issuer] for issuer in bare]
+    groups: list[Options] = []
+    for own in parts[1:]:
+        earlier = next((one for one in reversed(groups) if one[0] == own[0]), None)
+        if earlier is None or (_has_audience(earlier) and _has_audience(own)):
+            groups.append(own)
+        else:  # options without an audience cannot stand alone
+            earlier.extend(own[1:])
+    return parts[0], groups
+
+
+def _has_audience(options: Options) -> bool:
+    return any(name in AUDIENCES and value for name, value in options)
 
 
 def _check(settings: Settings, shared: Options, groups: list[Options]) -> None:
     if any(name in AUDIENCES for name, _ in shared) or settings.without_options.keys() & AUDIENCES:
         raise ConfigurationError(f"with several issuers, no audience is for all of them: {_FORM}")
-    for own in groups:
-        if not any(name in AUDIENCES and value for name, value in own):
-            raise ConfigurationError(f"each of several issuers needs its own audience: {_FORM}")
+    if not all(map(_has_audience, groups)):
+        raise ConfigurationError(f"each of several issuers needs its own audience: {_FORM}")
     for own in groups:
         end = max(place for place, (name, _) in enumerate(own) if name in AUDIENCES)
         for name in dict(own[end + 1 :]):
