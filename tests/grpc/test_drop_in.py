@@ -272,6 +272,13 @@ def test_a_port_in_use_raises_runtime_error_as_in_grpcio():
         zt.grpc.server().add_insecure_port(f"127.0.0.1:{taken.getsockname()[1]}")
 
 
+@pytest.mark.parametrize("address", ["50051", ":50051", "0.0.0.0:50051"])
+def test_a_port_without_a_host_listens_on_all_addresses(monkeypatch, address):
+    monkeypatch.setattr(_ports, "Listener", lambda place, _: SimpleNamespace(address=place))
+    listeners, port = _ports.listen(address, reuse_port=False)
+    assert ([one.address for one in listeners], port) == (["[::]:50051"], 50051)
+
+
 @pytest.mark.parametrize("make", [grpc.aio.server, zt.grpc.server])
 def test_a_port_listens_as_soon_as_it_is_added(make):
     async def main():

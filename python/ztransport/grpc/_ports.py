@@ -34,8 +34,9 @@ def listen(address: str, *, reuse_port: bool) -> tuple[list[Listener], int]:
 
 def _listen_tcp(address: str, reuse_port: bool) -> list[Listener]:
     """Bind every address of a host to one port. A wildcard host means both IPv4 and IPv6."""
-    # In grpcio's syntax, an empty host is a wildcard too.
-    if (parsed := addresses.parse(address) or addresses.parse(f"[::]{address}")) is None:
+    # A port without a host, with or without its colon, is a wildcard too.
+    parsed = addresses.parse(address) or addresses.parse(f"[::]:{address.removeprefix(':')}")
+    if parsed is None:
         raise OSError("write host:port, [v6]:port, unix:path or unix-abstract:name")
     host, port = parsed
     listeners: list[Listener] = []
