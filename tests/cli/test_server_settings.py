@@ -15,6 +15,7 @@ import trio
 import ztransport as zt
 from tests.support.servers import PLAINTEXT, refused, running_server
 from ztransport.cli._abbreviations import written_out
+from ztransport.cli._command import run_with_settings
 from ztransport.cli._node import TLS, node_arguments, node_table
 from ztransport.cli._server import BROKERS
 from ztransport.cli._settings import Settings
@@ -212,6 +213,13 @@ async def request(*arguments):
     )
 
 
+async def test_a_payload_after_two_dashes_is_not_read_as_an_option():
+    async with zt.open_node("127.0.0.1:0", cluster="shop", node_id="n", tls=None) as node:
+        node.handle("echo", lambda message: message.payload)
+        done = await request("--plaintext", node.address, "echo", "--", "--timeout=60")
+    assert (done.returncode, done.stdout) == (0, b"--timeout=60")
+
+
 async def test_a_broker_configured_by_zeebes_yaml_enforces_mutual_tls_and_serves_metrics(
     monkeypatch,
 ):
@@ -228,3 +236,16 @@ async def test_a_broker_configured_by_zeebes_yaml_enforces_mutual_tls_and_serves
         scraper = http.client.HTTPConnection(startup["metrics"])
         scraper.request("GET", "/metrics")
         assert b'ztransport_connections_accepted_total{node="3"}' in scraper.getresponse().read()
+
+
+def test_ctrl_c_inside_a_nursery_exits_with_130_and_one_line(capsys):
+    async def body(_):
+        async with trio.open_nursery(), trio.open_nursery():
+            raise KeyboardInterrupt
+
+    with pytest.raises(SystemExit) as caught:
+        run_with_settings("gateway", body, (), [], common=())
+    assert (caught.value.code, capsys.readouterr().err) == (
+        130,
+        "ztransport gateway: interrupted\n",
+    )

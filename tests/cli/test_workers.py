@@ -5,7 +5,7 @@ import signal
 import socket
 import subprocess
 import sys
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -137,6 +137,26 @@ async def test_workers_exit_when_their_supervisor_is_killed():
         with trio.fail_after(SECONDS):
             while broker.node.peers:
                 await broker.node.peers_changed()
+
+
+@contextmanager
+def gateway_in_shell(script, *arguments):
+    command = [sys.executable, "-m", "ztransport.gateway", *arguments]
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
+    with subprocess.Popen(["bash", "-c", script, "bash", *command], **pipes) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+@pytest.mark.parametrize("script", ['exec "$@" <&-', 'trap "" CHLD; exec "$@"'])
+def test_workers_run_with_a_closed_input_or_an_ignored_sigchld(script):
+    with gateway_in_shell(script, *WORKERS, "--broker=unix:missing") as process:
+        assert '"workers"' in process.stdout.readline()
+        process.terminate()
+        _, errors = process.communicate(timeout=SECONDS)
+        assert process.returncode == 0, errors
 
 
 @pytest.mark.slow

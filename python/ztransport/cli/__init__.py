@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import sys
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 try:
     import typer
+    from typer.core import TyperCommand
 
     import ztransport as zt
     from ztransport import serving
@@ -91,7 +92,15 @@ def edge_command(context: typer.Context) -> None:
     serving.run_command("edge", context.args)
 
 
-@app.command("request", context_settings=PASSED_ON)
+class _Verbatim(TyperCommand):
+    """A command that also forwards ``--``, which typer would drop, so that data stays data."""
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        ctx.args = args
+        return args
+
+
+@app.command("request", cls=_Verbatim)
 def request_command(context: typer.Context) -> None:
     """Send one request and print its reply."""
     serving.run_command("request", context.args)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 import logging
+import os
 import resource
 import signal
 import sys
@@ -74,6 +75,7 @@ def run_with_settings(
         settings.check_required()
         with ExitStack() as stack:
             if "listen" in settings.table:
+                _open_standard_streams()
                 _raise_open_files_limit()
                 # SIGHUP means reload. Ignore it while the server starts or drains, when no handler
                 # is installed and it would end the process.
@@ -93,6 +95,13 @@ def run_with_settings(
     logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s")
     given = written_out(name, table, sys.argv[1:] if arguments is None else arguments)
     _run.run(app, f"ztransport {name}", given)
+
+
+def _open_standard_streams() -> None:
+    """Open closed standard streams on ``/dev/null``, so that no socket gets their descriptors."""
+    for name in ("stdin", "stdout", "stderr"):
+        if getattr(sys, name) is None:
+            setattr(sys, name, open(os.devnull, "r+", encoding="utf-8"))  # noqa: PTH123, SIM115
 
 
 def _raise_open_files_limit() -> None:

@@ -41,6 +41,10 @@ def run(app: typer.Typer, program: str, arguments: Sequence[str] | None) -> None
         leave(f"{program}: {error}", MISTAKE)
     except typer.Abort:
         code = INTERRUPTED
+    except BaseExceptionGroup as group:  # Trio's nurseries wrap a Ctrl-C
+        if group.split(KeyboardInterrupt)[1] is not None:
+            raise
+        code = INTERRUPTED
     except typer.TyperException as error:
         _exit_with_usage_error(program, error)
     if code == INTERRUPTED:

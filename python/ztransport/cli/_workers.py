@@ -143,6 +143,8 @@ class _Supervisor:
         stack.callback(signal.set_wakeup_fd, signal.set_wakeup_fd(writer.fileno()))
         for number in SIGNALS:
             stack.callback(signal.signal, number, signal.signal(number, lambda *_: None))
+        # If the parent process has left SIGCHLD ignored, the kernel discards exit statuses.
+        signal.signal(signal.SIGCHLD, signal.SIG_DFL)
         self._selector.register(self._signals, selectors.EVENT_READ)
         if settings["end_with_stdin"]:
             self._selector.register(STDIN, selectors.EVENT_READ)
