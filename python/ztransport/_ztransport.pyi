@@ -17,21 +17,21 @@ _Headers: TypeAlias = Mapping[str, bytes] | Iterable[tuple[str, bytes]]
 
 __all__ = [
     "GRPC_RETRIES_MAX",
-    "Bell",
+    "Backend",
     "CallQueue",
     "Engine",
-    "Host",
     "InThread",
     "Inbox",
-    "Link",
     "Listener",
     "LoopLock",
     "Material",
     "Membership",
     "Message",
     "NodeCore",
+    "Notifier",
+    "PeerHandle",
+    "PeerRef",
     "Reply",
-    "Seed",
     "StreamCore",
     "Ticket",
     "TlsFilter",
@@ -122,7 +122,7 @@ class _Log(Protocol):
     def left(self, node: str, peer: str | None, reason: str | None, /) -> None: ...
 
 @final
-class Host:
+class Backend:
     """The hooks through which the extension calls into its event loop, Trio or asyncio."""
 
     @staticmethod
@@ -137,10 +137,10 @@ class Host:
         aborted: Any,
         clock: Callable[[], float],
         spawn: Callable[[Worker, Context | None], None],
-        resolve: Callable[[Seed, str, int], None],
+        resolve: Callable[[PeerRef, str, int], None],
         log: _Log,
         soon: Callable[[Callable[[], None]], object],
-    ) -> Host: ...
+    ) -> Backend: ...
     @staticmethod
     def asyncio(
         *,
@@ -149,16 +149,18 @@ class Host:
         pause: Callable[[Engine], Awaitable[None]],
         clock: Callable[[], float],
         spawn: Callable[[Worker, Context | None], None],
-        resolve: Callable[[Seed, str, int], None],
+        resolve: Callable[[PeerRef, str, int], None],
         log: _Log,
         soon: Callable[[Callable[[], None]], object],
-    ) -> Host: ...
+    ) -> Backend: ...
 
 @final
 class Engine:
     """The engine of one event loop. It belongs to the thread and process that created it."""
 
-    def __new__(cls, host: Host, spin_us: int | None, lock: LoopLock | None = None) -> Self: ...
+    def __new__(
+        cls, backend: Backend, spin_us: int | None, lock: LoopLock | None = None
+    ) -> Self: ...
     def fileno(self) -> int:
         """Return the descriptor that is readable whenever `turn` has work."""
     def sockets(self) -> list[int]:
@@ -246,7 +248,7 @@ class LoopLock:
 class CallQueue:
     """The queue of a node's calls that wait for a handler thread."""
 
-    def __new__(cls, node: NodeCore, shortage: Bell) -> Self: ...
+    def __new__(cls, node: NodeCore, shortage: Notifier) -> Self: ...
     def next(self) -> tuple[Callable[[Message], Any], Message] | None:
         """Block until there is a call, and return its handler and message; `None` once closed."""
     def finish(self, message: Message, result: Any) -> None:
@@ -270,13 +272,13 @@ class InThread:
     def function(self) -> Callable[[Message], Any]: ...
 
 @final
-class Bell:
-    """A notifier for any event loop: `ring` wakes all tasks that wait at that moment."""
+class Notifier:
+    """A notifier for any event loop: `notify` wakes all tasks that wait at that moment."""
 
     def __new__(cls, engine: Engine) -> Self: ...
     def wait(self) -> Waiter:
-        """Return a waiter that completes at the next `ring`."""
-    def ring(self) -> None:
+        """Return a waiter that completes at the next `notify`."""
+    def notify(self) -> None:
         """Wake all waiting tasks."""
 
 @final
@@ -434,7 +436,7 @@ def sole_error(error: Exception) -> Exception:
     """
 
 @final
-class Seed:
+class PeerRef:
     """An opaque reference to a peer, for creating its handle or completing its name lookup.
 
     Only the extension creates these, so Python code cannot forge a peer.
@@ -505,12 +507,12 @@ class TlsFilter:
         """Queue the TLS alert ``close_notify`` for `output`."""
 
 @disjoint_base
-class Link:
+class PeerHandle:
     """The handle of one peer, and the native base class of `Peer`."""
 
     @property
     def _engine(self) -> Engine: ...
-    def __new__(cls, seed: Seed) -> Self: ...
+    def __new__(cls, peer_ref: PeerRef) -> Self: ...
     def send_nowait(
         self,
         subject: str,
@@ -652,7 +654,7 @@ class Message:
 
         Raises `AlreadyAnswered` the second time and `NotSupported` for a one-way message.
         """
-    def forward(self, peer: Link, subject: str | None = None) -> None:
+    def forward(self, peer: PeerHandle, subject: str | None = None) -> None:
         """Forward the message to another peer of the same event loop.
 
         The engine relays its reply, error, cancellation and deadline without running Python.
@@ -695,7 +697,7 @@ class StreamCore:
 
     def __new__(
         cls,
-        peer: Link,
+        peer: PeerHandle,
         subject: str,
         payload: Buffer,
         metadata: _Headers | None = None,
@@ -744,7 +746,7 @@ class StreamCore:
     def trailers(self) -> tuple[tuple[str, bytes], ...]:
         """A gRPC server's trailers; empty until the call has ended."""
     def _begin_call(self, has_payload: bool, timeout: float | None) -> None: ...
-    def _move_to(self, peer: Link) -> None: ...
+    def _move_to(self, peer: PeerHandle) -> None: ...
     def _give_up(self, error: Error) -> None: ...
     def _set_resumable(self) -> None: ...
     @property
@@ -839,7 +841,7 @@ class NodeCore:
         roles: list[str],
         limits: dict[str, int],
         material: Material | None,
-        peer_class: type[Link],
+        peer_class: type[PeerHandle],
         stream_class: type[StreamCore],
         handler_budget_ms: int,
         expose_errors: bool,

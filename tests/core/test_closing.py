@@ -7,7 +7,7 @@ import pytest
 
 import ztransport as zt
 from tests.support.backends import every_backend, open_node, pair
-from ztransport._ztransport import Bell
+from ztransport._ztransport import Notifier
 
 WAITERS = 50
 
@@ -59,9 +59,9 @@ def test_closing_the_last_node_fails_all_its_calls(backend):
                     lambda: peer.open_stream("s"),
                 ]
                 errors = await start_waiting(backend, tasks, waits * WAITERS)
-                unknown = await start_waiting(backend, tasks, [Bell(client.engine).wait])
+                unknown = await start_waiting(backend, tasks, [Notifier(client.engine).wait])
             with pytest.raises(zt.Closed):
-                Bell(client.engine).wait()
+                Notifier(client.engine).wait()
         assert all(error.retry_safe for error in errors)
         assert [error.retry_safe for error in unknown] == [False]
 

@@ -18,7 +18,7 @@ from ztransport._backends.safe_mode import is_safe_mode
 from ztransport._backends.threads import start_thread
 from ztransport._errors import ConfigurationError
 from ztransport._log import INTERVAL_SECONDS, Log
-from ztransport._ztransport import Engine, Host, Waiter
+from ztransport._ztransport import Backend, Engine, Waiter
 from ztransport.config import SPINS
 
 if TYPE_CHECKING:
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from contextvars import Context
     from typing import Self
 
-    from ztransport._ztransport import Seed, Worker
+    from ztransport._ztransport import PeerRef, Worker
     from ztransport.config import IdleStrategy
 
 Loaded = TypeVar("Loaded")
@@ -234,7 +234,7 @@ class Loop:
         self._is_safe_mode = is_safe_mode()
         self._loop = asyncio.get_running_loop()
         self.log = Log(functools.partial(self._loop.call_later, INTERVAL_SECONDS))
-        host = Host.asyncio(
+        backend = Backend.asyncio(
             create_future=self._loop.create_future,
             wake_flusher=self._flush_soon,
             pause=_pause,
@@ -246,7 +246,7 @@ class Loop:
         )
         self.idle = idle
         self.is_broken = False
-        self.engine = Engine(host, SPINS[idle], getattr(self._loop, "ztransport_lock", None))
+        self.engine = Engine(backend, SPINS[idle], getattr(self._loop, "ztransport_lock", None))
         self.users = 0
         self._is_turn_scheduled = False
         self._tasks: dict[asyncio.Task[None], Worker | None] = {}
@@ -339,8 +339,8 @@ class Loop:
         tasks = (one for one in with_awaiters(_current_task()) if isinstance(one, asyncio.Task))
         return next(filter(None, map(self._tasks.get, tasks)), None)
 
-    def _resolve_soon(self, seed: Seed, host: str, port: int) -> None:
-        self._start(_names.resolve_for_engine(seed, functools.partial(look_up, host, port)))
+    def _resolve_soon(self, peer_ref: PeerRef, host: str, port: int) -> None:
+        self._start(_names.resolve_for_engine(peer_ref, functools.partial(look_up, host, port)))
 
     def _start(self, coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         return self._keep(self._loop.create_task(coroutine), None)

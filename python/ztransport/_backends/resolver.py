@@ -11,19 +11,21 @@ from ztransport._formats import addresses
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from ztransport._ztransport import Seed
+    from ztransport._ztransport import PeerRef
 
 
-async def resolve_for_engine(seed: Seed, look_up: Callable[[], Awaitable[list[Any]]]) -> None:
+async def resolve_for_engine(
+    peer_ref: PeerRef, look_up: Callable[[], Awaitable[list[Any]]]
+) -> None:
     """Run a name lookup, and report its addresses or its error to the engine.
 
     A resolver raises more than `OSError`: `UnicodeError` for a name such as ``a..b``, or anything
     if the program has installed its own. Any such error fails only this lookup.
     """
     try:
-        seed.resolved([_formatted(*entry[4]) for entry in await look_up()])
+        peer_ref.resolved([_formatted(*entry[4]) for entry in await look_up()])
     except Exception as error:
-        seed.resolved([], str(error) or type(error).__name__)
+        peer_ref.resolved([], str(error) or type(error).__name__)
 
 
 async def places(address: str, look_up: Callable[[str, int], Awaitable[list[Any]]]) -> list[str]:
@@ -34,7 +36,7 @@ async def places(address: str, look_up: Callable[[str, int], Awaitable[list[Any]
     """
     parsed = None if addresses.is_unix(address) else addresses.parse(address)
     if parsed is None or addresses.is_ip(parsed.host):
-        return [with_zone_index(address)]
+        return [engine_form(address)]
     try:
         found = [entry[4] for entry in await look_up(*parsed)]
     except Exception as error:
@@ -45,7 +47,7 @@ async def places(address: str, look_up: Callable[[str, int], Awaitable[list[Any]
     return [_formatted(*place) for place in found]
 
 
-def with_zone_index(address: str) -> str:
+def engine_form(address: str) -> str:
     """Spell an address as the engine needs it: IPv6 in brackets, and its zone as an index.
 
     Raises `ConfigurationError` if the zone is no interface. The engine reports other mistakes.
@@ -67,4 +69,4 @@ def _formatted(ip: str, port: int, _flow: int = 0, zone: int = 0) -> str:
     """Format a socket address as ``ip:port`` or ``[v6%zone]:port``."""
     if zone:
         ip = f"{ip.partition('%')[0]}%{zone}"
-    return with_zone_index(str(addresses.Address(ip, port)))
+    return engine_form(str(addresses.Address(ip, port)))

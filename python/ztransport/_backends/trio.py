@@ -32,7 +32,7 @@ from ztransport._backends.reuse import NO_REUSE, TrioWatch, Watch, validated
 from ztransport._backends.safe_mode import is_safe_mode
 from ztransport._errors import ConfigurationError
 from ztransport._log import INTERVAL_SECONDS, Log
-from ztransport._ztransport import Engine, Host, Waiter
+from ztransport._ztransport import Backend, Engine, Waiter
 from ztransport.config import SPINS
 
 if TYPE_CHECKING:
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from contextlib import AbstractContextManager
     from contextvars import Context
 
-    from ztransport._ztransport import Seed, Worker
+    from ztransport._ztransport import PeerRef, Worker
     from ztransport.config import IdleStrategy
 
     Job = tuple[Any, Any, Context | None]
@@ -227,7 +227,7 @@ class Loop:
     def __init__(self, idle: IdleStrategy) -> None:
         self._is_safe_mode = is_safe_mode()
         self.log = Log(self._call_later)
-        host = Host.trio(
+        backend = Backend.trio(
             current_task=current_task,
             effective_deadline=trio.current_effective_deadline,
             pause=_pause,
@@ -242,7 +242,7 @@ class Loop:
             soon=current_trio_token().run_sync_soon,
         )
         self.idle = idle
-        self.engine = Engine(host, SPINS[idle])
+        self.engine = Engine(backend, SPINS[idle])
         self.users = 0
         self._blocks: set[trio.CancelScope] = set()
         self._workers: dict[trio.lowlevel.Task, Worker] = {}
@@ -434,10 +434,10 @@ class Loop:
         assert self._nursery is not None
         self._nursery.start_soon(self._guard, _after_interval, function, *arguments)
 
-    def _resolve_soon(self, seed: Seed, host: str, port: int) -> None:
+    def _resolve_soon(self, peer_ref: PeerRef, host: str, port: int) -> None:
         assert self._nursery is not None
         self._nursery.start_soon(
-            self._guard, _names.resolve_for_engine, seed, functools.partial(look_up, host, port)
+            self._guard, _names.resolve_for_engine, peer_ref, functools.partial(look_up, host, port)
         )
 
 

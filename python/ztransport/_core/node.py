@@ -33,7 +33,7 @@ from ztransport._errors import (
     ShuttingDown,
 )
 from ztransport._formats.addresses import parse as parse_address
-from ztransport._ztransport import Bell, Engine
+from ztransport._ztransport import Engine, Notifier
 from ztransport.config import (
     COUNT_MAX,
     DRAIN_TIMEOUT_SECONDS,
@@ -113,7 +113,7 @@ class Node(Rotating):
     _limits: Limits
     _drain_timeout: float
     _is_closed = False
-    _closed: Bell
+    _closed: Notifier
     _owner: Owner[Node] | None = None
     """The task that keeps the node open, if it was opened with ``await`` instead of a block."""
 
@@ -473,7 +473,7 @@ class Node(Rotating):
         self, address: str, pooled: bool, protocol: Protocol, server_name: str | None, pool: str
     ) -> Peer:
         await pause_if_due(self.engine)
-        peer = self._new_peer(_names.with_zone_index(address), pooled, protocol, server_name, pool)
+        peer = self._new_peer(_names.engine_form(address), pooled, protocol, server_name, pool)
         # Count this user before the wait, or one that resumes first could close the shared peer.
         peer._users = getattr(peer, "_users", 0) + 1
         try:
@@ -558,7 +558,7 @@ class Node(Rotating):
         try:
             self._shutdown.close(self)
         finally:
-            self._closed.ring()
+            self._closed.notify()
             for membership in tuple(self._memberships):
                 membership._node_closed()
             self.engine.settle()
@@ -621,7 +621,11 @@ async def _opened(
         node._reuse_port, node._has_grpc = reuse_port, "grpc" in settings["protocols"]
         node._dials_tls = tls is not None and settings["dial"] != "plaintext"
         node._accepts_plaintext = settings["accept"] != "tls"
-        node._limits, node._drain_timeout, node._closed = limits, drain_timeout, Bell(loop.engine)
+        node._limits, node._drain_timeout, node._closed = (
+            limits,
+            drain_timeout,
+            Notifier(loop.engine),
+        )
         if node._has_grpc:
             health.serve(node, node._health)
         node._expect_handlers(FIRST_HANDLER_SECONDS)

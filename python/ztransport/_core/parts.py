@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
 from ztransport._buffers import contiguous_view, is_buffer
 from ztransport._errors import ConfigurationError, LimitExceeded, ProtocolError
-from ztransport._ztransport import Bell
+from ztransport._ztransport import Notifier
 from ztransport.config import check_range
 
 if TYPE_CHECKING:
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
     from typing_extensions import Buffer
 
-    from ztransport._ztransport import Link
+    from ztransport._ztransport import PeerHandle
 
 Part = TypeVar("Part")
 
@@ -50,10 +50,10 @@ it, which reveals the mistake.
 class _Stream(Protocol):
     """What sending and receiving parts need of a `Stream`."""
 
-    _part_senders: deque[Bell]
+    _part_senders: deque[Notifier]
 
     @property
-    def peer(self) -> Link: ...
+    def peer(self) -> PeerHandle: ...
     @property
     def sent_count(self) -> int: ...
     async def send(self, payload: Buffer) -> None: ...
@@ -104,7 +104,7 @@ async def _exclusively(stream: _Stream) -> AsyncIterator[None]:
     """Serialise the `send_parts` calls on a stream, in the order in which they were made."""
     if not hasattr(stream, "_part_senders"):
         stream._part_senders = deque()
-    queue, turn = stream._part_senders, Bell(stream.peer._engine)
+    queue, turn = stream._part_senders, Notifier(stream.peer._engine)
     queue.append(turn)
     try:
         while queue[0] is not turn:
@@ -113,7 +113,7 @@ async def _exclusively(stream: _Stream) -> AsyncIterator[None]:
     finally:
         queue.remove(turn)
         if queue:
-            queue[0].ring()
+            queue[0].notify()
 
 
 def _chunks(views: list[memoryview]) -> Iterator[Buffer]:

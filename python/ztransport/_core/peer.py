@@ -11,7 +11,7 @@ from ztransport._backends import base as _loop
 from ztransport._core.sending import before_failing, pause_if_due, wait_in_queue
 from ztransport._core.stream import NO_PAYLOAD, Stream
 from ztransport._errors import Error
-from ztransport._ztransport import Link
+from ztransport._ztransport import PeerHandle
 from ztransport.config import REQUEST_TIMEOUT_SECONDS, check_seconds
 
 if TYPE_CHECKING:
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     """
 
 
-class Peer(Link):
+class Peer(PeerHandle):
     """The other side of a connection.
 
     A peer that was dialled with ``pooled=True`` reconnects automatically. Any other ends with its

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
     from typing_extensions import Buffer
 
-    from ztransport._ztransport import Bell, Link
+    from ztransport._ztransport import Notifier, PeerHandle
 
     Payload: TypeAlias = Buffer
 
@@ -69,8 +69,8 @@ class Stream(StreamCore):
         "_part_senders",
     )
 
-    _part_senders: deque[Bell]
-    _next_peer: Callable[[Error], Awaitable[Link]]
+    _part_senders: deque[Notifier]
+    _next_peer: Callable[[Error], Awaitable[PeerHandle]]
     """Set on streams that a `Group` opens: returns the peer at which a refused gRPC call is
     retried, or raises.
     """

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 from ztransport._errors import ConfigurationError, Error
 from ztransport._group.calls import ask
-from ztransport._ztransport import Bell
+from ztransport._ztransport import Notifier
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -53,7 +53,7 @@ class Broadcast:
         self._results: dict[str, bytes | Error] = {}
         self._replies = 0
         self._caller_error: Exception | None = None
-        self._progress = Bell(call.pool.node.engine)
+        self._progress = Notifier(call.pool.node.engine)
 
     async def run(self, tasks: Tasks, quorum: int | None) -> dict[str, bytes | Error]:
         """Return the results once ``quorum`` replicas have replied, or all requests have ended."""
@@ -84,4 +84,4 @@ class Broadcast:
             self._replies += isinstance(result, bytes)
         except Exception as error:  # The caller passed an invalid subject or metadata.
             self._caller_error = error
-        self._progress.ring()
+        self._progress.notify()

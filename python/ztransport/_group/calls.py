@@ -82,7 +82,7 @@ class Call:
     def __exit__(self, *_: object) -> None:
         self.pool.running -= 1
         if self.pool.is_closing:
-            self.pool.changed.ring()
+            self.pool.changed.notify()
 
     def left(self) -> float:
         """Return the seconds until the deadline."""

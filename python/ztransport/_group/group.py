@@ -190,7 +190,7 @@ class Group:
         finally:
             pool.running -= 1
             if self._pool.is_closing:
-                pool.changed.ring()
+                pool.changed.notify()
 
     async def request_all(
         self,

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final, Literal
 
 from ztransport._core.health import CHECK, NOT_SERVING
 from ztransport._errors import Closed, Error
-from ztransport._ztransport import Bell
+from ztransport._ztransport import Notifier
 
 if TYPE_CHECKING:
     from ztransport._core.node import Node
@@ -38,7 +38,7 @@ class Check:
         self.peer = peer
         self.is_outstanding = True
         self._node = node
-        self._ended = Bell(node.engine)
+        self._ended = Notifier(node.engine)
         self._waiter: Waiter | None = None
         self._found: Health | None = None
 
@@ -55,7 +55,7 @@ class Check:
             self._found = "serving" if self.is_outstanding and self.peer._takes_calls else None
         finally:
             self.is_outstanding, self._waiter = False, None
-            self._ended.ring()
+            self._ended.notify()
 
     def cancel(self) -> None:
         """Give up on the reply."""

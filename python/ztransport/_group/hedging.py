@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from ztransport._errors import DeadlineExceeded, Error, Rejected
 from ztransport._group.calls import Call, ask
-from ztransport._ztransport import Bell
+from ztransport._ztransport import Notifier
 
 if TYPE_CHECKING:
     from typing import TypeAlias
@@ -72,7 +72,7 @@ class Hedger:
         """
         self._scope_deadline = pool.node._driver.scope_deadline
         self._scan_at = math.inf
-        self._rescheduled = Bell(pool.node.engine)
+        self._rescheduled = Notifier(pool.node.engine)
         pool.tasks.start(self._run)
 
     def seconds_left(self, timeout: float | None) -> float:
@@ -87,7 +87,7 @@ class Hedger:
         self._attempts[waiter] = attempt
         if (due := attempt[0] + attempt[1] / 2) < self._scan_at:
             self._scan_at = due
-            self._rescheduled.ring()
+            self._rescheduled.notify()
 
     def has_backup(self, waiter: Waiter | None) -> bool:
         """Whether a duplicate of this request was sent to another peer."""

@@ -25,7 +25,7 @@ from ztransport._group import health
 from ztransport._group.balancer import Balancer
 from ztransport._group.replica import Replica, described
 from ztransport._group.retries import RetryBudget
-from ztransport._ztransport import Bell
+from ztransport._ztransport import Notifier
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator, Mapping
@@ -66,7 +66,7 @@ class Tasks:
     def __init__(self, node: Node) -> None:
         self._node = node
         self._count = 0
-        self._ended = Bell(node.engine)
+        self._ended = Notifier(node.engine)
 
     def start(self, function: Callable[..., Awaitable[None]], *arguments: Any) -> None:
         """Start a task, which must raise nothing but the `Closed` of a wait."""
@@ -78,7 +78,7 @@ class Tasks:
             finally:
                 self._count -= 1
                 if self._count == 0:
-                    self._ended.ring()
+                    self._ended.notify()
 
         self._count += 1
         self._node._begin(run)
@@ -118,7 +118,7 @@ class Pool:
         self.balancer: Balancer[Replica] = Balancer()
         self.budget = RetryBudget(self.now())
         self.tasks = Tasks(node)
-        self.changed = Bell(node.engine)
+        self.changed = Notifier(node.engine)
         """Wakes its waiters when a dial ends, the replicas or their health change, or the pool
         closes.
         """
@@ -128,8 +128,8 @@ class Pool:
         self.is_closing = False
         """Whether new calls are refused. Running ones continue until `is_closed`."""
         self.is_closed = False
-        self._closed = Bell(node.engine)
-        self._waits: dict[object, Bell] = {}
+        self._closed = Notifier(node.engine)
+        self._waits: dict[object, Notifier] = {}
         self._peers: WeakSet[Peer] = WeakSet()
         self._checked: list[Peer] = []
         """The connection of each probe or health check that is outstanding."""
@@ -142,9 +142,9 @@ class Pool:
                 self._remove(replica)
         for name, target in targets.items():
             if name not in self.replicas and not self.is_closed:
-                replica = self.replicas[name] = Replica(name, target, Bell(self.node.engine))
+                replica = self.replicas[name] = Replica(name, target, Notifier(self.node.engine))
                 self.tasks.start(self._keep_connected, replica)
-        self.changed.ring()
+        self.changed.notify()
 
     def _remove(self, replica: Replica) -> None:
         del self.replicas[replica.name]
@@ -165,13 +165,13 @@ class Pool:
         if self.is_closed:
             return
         self.is_closing = True
-        self.changed.ring()
-        idle = Bell(self.node.engine)
+        self.changed.notify()
+        idle = Notifier(self.node.engine)
 
         async def until_idle() -> None:
             while self._is_busy():
                 await self.wait(self.changed, POLL_SECONDS)
-            idle.ring()
+            idle.notify()
 
         if self._is_busy():
             self.tasks.start(until_idle)
@@ -202,8 +202,8 @@ class Pool:
         self.update({})
         for peer in list(self._peers):
             peer._close()
-        for bell in set(self._waits.values()):
-            bell.ring()
+        for notifier in set(self._waits.values()):
+            notifier.notify()
 
     _node_closed = close
 
@@ -211,16 +211,16 @@ class Pool:
         """Return the error of a call after `close`."""
         return Closed("this side closed the group or its node")
 
-    async def wait(self, bell: Bell, seconds: float = math.inf) -> bool:
-        """Wait until ``bell`` is notified or the pool closes; return `False` after ``seconds``.
+    async def wait(self, notifier: Notifier, seconds: float = math.inf) -> bool:
+        """Wait until ``notifier`` is notified or the pool closes; return `False` after ``seconds``.
 
         Raises `Closed` if the pool is closed already.
         """
         if self.is_closed:
             raise self.closed_error()
-        self._waits[token := object()] = bell
+        self._waits[token := object()] = notifier
         try:
-            return await self.node._driver.wait_bounded(bell.wait(), seconds, shield=False)
+            return await self.node._driver.wait_bounded(notifier.wait(), seconds, shield=False)
         finally:
             del self._waits[token]
 
@@ -369,7 +369,7 @@ class Pool:
         self.balancer.checked(replica, is_healthy=is_healthy, is_responsive=found != "silent")
         if found != replica.health:
             replica.health = found
-            self.changed.ring()
+            self.changed.notify()
             if not is_healthy:
                 replica.note_error(error := ConnectFailed(f"its health check finds it {found}"))
                 self._log_ejection(replica, error.cause)
@@ -387,7 +387,7 @@ class Pool:
             if (waiter := peer._opening()) is not None:
                 await waiter
             replica.spares.append(peer)
-            self.changed.ring()
+            self.changed.notify()
         except Error:
             await self.sleep(WIDEN_PAUSE_SECONDS)
         finally:
@@ -464,8 +464,8 @@ class Pool:
 
     def _end_pending(self, replica: Replica) -> None:
         replica.is_pending = False
-        replica.dialled.ring()
-        self.changed.ring()
+        replica.dialled.notify()
+        self.changed.notify()
 
     async def _serve(self, replica: Replica) -> bool:
         """Wait until the connection accepts no new calls. Returns whether it ended gracefully."""
@@ -489,10 +489,10 @@ class Pool:
             await self.wait(self._closed, POLL_SECONDS)
 
 
-async def _outlast(node: Node, bell: Bell, seconds: float) -> None:
-    """Wait for ``bell`` for at most ``seconds``, even if this task is cancelled."""
+async def _outlast(node: Node, notifier: Notifier, seconds: float) -> None:
+    """Wait for ``notifier`` for at most ``seconds``, even if this task is cancelled."""
     with suppress(Closed):
-        await node._driver.wait_bounded(bell.wait(), max(seconds, 0.0), shield=True)
+        await node._driver.wait_bounded(notifier.wait(), max(seconds, 0.0), shield=True)
 
 
 def pools_of(node: Node) -> list[Pool]:

@@ -12,7 +12,7 @@ from ztransport._group.statistics import GroupPeerStatistics
 
 if TYPE_CHECKING:
     from ztransport._core.peer import Peer
-    from ztransport._ztransport import Bell
+    from ztransport._ztransport import Notifier
 
 
 class Target(NamedTuple):
@@ -28,7 +28,7 @@ class Target(NamedTuple):
 class Replica(Endpoint):
     """One peer of a group, over all its connections."""
 
-    def __init__(self, name: str, target: Target, dialled: Bell) -> None:
+    def __init__(self, name: str, target: Target, dialled: Notifier) -> None:
         super().__init__(name)
         self.target = target
         self.peer: Peer | None = None

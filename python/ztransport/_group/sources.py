@@ -84,7 +84,7 @@ class Addresses:
 
     def __init__(self, addresses: list[str]) -> None:
         self.name = _label(addresses)
-        self._targets = {each: Target(resolver.with_zone_index(each)) for each in addresses}
+        self._targets = {each: Target(resolver.engine_form(each)) for each in addresses}
 
     def start(self, pool: Pool) -> None:
         """Give the pool its peers."""
@@ -120,7 +120,7 @@ class Names:
             await self._resolve(pool, name)
             self._unknown.discard(name)
             pool.source_error = "\n  ".join(self.errors.values())
-            pool.changed.ring()
+            pool.changed.notify()
             await pool.sleep(RESOLVE_SECONDS_MIN)
             replicas = [pool.replicas.get(address) for address in self.targets[name]]
             if replicas and all(each and each.is_connected for each in replicas):
@@ -173,9 +173,9 @@ class Members:
     async def _follow(self, pool: Pool) -> None:
         while not pool.is_closed and not self._cluster._ended:
             self._update(pool, self._selects)
-            await pool.wait(self._cluster._bell)
+            await pool.wait(self._cluster._notifier)
         self.is_known = True
-        pool.changed.ring()
+        pool.changed.notify()
 
     def _update(self, pool: Pool, where: Where) -> None:
         members, self.is_known = self._cluster.members, self._cluster._is_joined

@@ -198,7 +198,7 @@ class NativeCluster(membership.Cluster):
         encoded = membership.encoded(properties)
         self._core.update_properties(dict(encoded))
         self._roster.put(replace(self.own, properties=encoded))
-        self._bell.ring()
+        self._notifier.notify()
         return Done()
 
     async def leave(self) -> None:
@@ -285,7 +285,7 @@ class NativeCluster(membership.Cluster):
             self._report.log(logging.WARNING, _NAME_OMITTED, omitted_name)
         self._report_rotation()
         if end is None or self._ended:
-            self._bell.ring()
+            self._notifier.notify()
         else:
             self._end(self._reason(end))
 

@@ -13,10 +13,10 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, Literal
 from weakref import WeakSet
 
-from ztransport._backends.resolver import with_zone_index
+from ztransport._backends.resolver import engine_form
 from ztransport._backends.udp import host_port
 from ztransport._errors import Closed, ConfigurationError
-from ztransport._ztransport import Bell
+from ztransport._ztransport import Notifier
 from ztransport.cluster._broker_info import broker_info
 from ztransport.cluster._report import Report
 
@@ -339,9 +339,9 @@ class Cluster(ABC):
         self._report = Report(node)
         self._roster = Roster(own, node._note_member, self._report.event)
         self._has_joined = False
-        self._bell = Bell(node.engine)
+        self._notifier = Notifier(node.engine)
         self._ended = False
-        self._ended_signal = Bell(node.engine)
+        self._ended_signal = Notifier(node.engine)
         self._failure: Error | None = None
         node._memberships.add(self)
 
@@ -401,7 +401,7 @@ class Cluster(ABC):
 
     async def _changed(self) -> None:
         """Wait until a member has changed or the membership has ended."""
-        await self._bell.wait()
+        await self._notifier.wait()
 
     def _check_member(self) -> None:
         """If the membership has ended, raise its failure or `Closed`."""
@@ -416,8 +416,8 @@ class Cluster(ABC):
 
     def _end(self, failure: Error | None) -> None:
         self._ended, self._failure = True, failure
-        self._bell.ring()
-        self._ended_signal.ring()
+        self._notifier.notify()
+        self._ended_signal.notify()
 
     async def _until_ended(self, timeout: float) -> None:
         """Wait up to ``timeout`` seconds for the membership to end, even if cancelled."""
@@ -457,7 +457,7 @@ def seed_list(seeds: Sequence[str]) -> list[str]:
         raise ConfigurationError(f'seeds is a list such as ["host:port"], not {seeds!r}')
     for seed in given:
         host_port(seed)
-    return [with_zone_index(seed) for seed in given]
+    return [engine_form(seed) for seed in given]
 
 
 def key_bytes(key: object) -> bytes:

@@ -231,7 +231,7 @@ class ZeebeCluster(membership.Cluster):
         if machine.is_departed:
             self._end(None)
         elif changed:
-            self._bell.ring()
+            self._notifier.notify()
 
     def _on_timeout(self) -> None:
         self._machine.handle_timeout(time.monotonic())

@@ -6,7 +6,7 @@ import threading
 from collections import deque
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from ztransport._ztransport import Bell
+from ztransport._ztransport import Notifier
 
 if TYPE_CHECKING:
     from ztransport._core.stream import Stream
@@ -49,7 +49,7 @@ class Outbox:
         self._call: Any = call
         self._portal, self._streams = portal, streams
         self._items: deque[bytes | Job | End] = deque()
-        self.bell = Bell(call.peer._engine)
+        self.notifier = Notifier(call.peer._engine)
         if streams:
             self.changed = threading.Condition()
 
@@ -58,7 +58,7 @@ class Outbox:
         self._items.append(item)
         if not self._is_wakeup_pending:
             self._is_wakeup_pending = True
-            self._portal.soon(self.bell.ring)
+            self._portal.soon(self.notifier.notify)
 
     def write(self, payload: bytes) -> None:
         """From any thread: queue a message, and wait if too much is queued."""
@@ -72,7 +72,7 @@ class Outbox:
     async def send_all(self) -> End:
         """In the loop: send items as they are queued, and return the `End` item."""
         while True:
-            await (self._call.wait_room() if self._is_blocked else self.bell.wait())
+            await (self._call.wait_room() if self._is_blocked else self.notifier.wait())
             if (end := self.flush()) is not None:
                 return end
 
@@ -103,6 +103,6 @@ class Outbox:
         self.is_closed = True
         self._items.clear()
         if self._streams:
-            self.bell.ring()
+            self.notifier.notify()
             with self.changed:
                 self.changed.notify_all()

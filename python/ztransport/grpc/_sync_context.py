@@ -194,7 +194,7 @@ class SyncRequests:
 
     def _resume_task(self) -> None:
         if self._has_task:
-            self._outbox.bell.ring()
+            self._outbox.notifier.notify()
         elif not self._outbox.is_closed:
             self._has_task = True
             self._context._shared.portal.start_task(self._fetch)
@@ -203,7 +203,7 @@ class SyncRequests:
         batches = self._stream.batches()
         while not (self._has_ended or self._outbox.is_closed):
             if not self._wants_more:
-                await self._outbox.bell.wait()
+                await self._outbox.notifier.wait()
                 continue
             try:
                 batch = await anext(batches, None)

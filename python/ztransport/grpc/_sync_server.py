@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn, cast
 import grpc
 
 from ztransport._errors import ConfigurationError, Error, Rejected
-from ztransport._ztransport import Bell
+from ztransport._ztransport import Notifier
 from ztransport.config import check_seconds
 from ztransport.grpc import _context, _interceptors
 from ztransport.grpc._context import INTERNAL, UNKNOWN, ServicerFailure
@@ -165,7 +165,7 @@ class ThreadedServer(Server):
     async def _find_in_thread(
         self, call: Message | Stream, details: CallDetails, variables: contextvars.Context
     ) -> Any:
-        bell = Bell(call.peer._engine)
+        notifier = Notifier(call.peer._engine)
         found: list[Any] = []
 
         def find() -> None:
@@ -176,12 +176,12 @@ class ThreadedServer(Server):
                 found.append(error)
             except BaseException as error:
                 found.append(ServicerFailure(UNKNOWN, "Error in service handler!", error))
-            self._shared.portal.soon(bell.ring)
+            self._shared.portal.soon(notifier.notify)
 
         queued = Queued(find)
         self.serial.submit(queued.run)
         try:
-            await bell.wait()
+            await notifier.wait()
         finally:
             queued.job = lambda: None
         if isinstance(found[0], Rejected):

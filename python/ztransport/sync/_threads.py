@@ -12,7 +12,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from ztransport._backends.threads import result_in, start_thread
-from ztransport._ztransport import Bell, CallQueue
+from ztransport._ztransport import CallQueue, Notifier
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -36,7 +36,7 @@ class CallThreads:
     """
 
     def __init__(self, node: Node, count_max: int, on_long_wait: Callable[[], None]) -> None:
-        self._shortage = Bell(node.engine)
+        self._shortage = Notifier(node.engine)
         self.queue = CallQueue(node, self._shortage)
         self._context = contextvars.copy_context()
         self._spare = count_max

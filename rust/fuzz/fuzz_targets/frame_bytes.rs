@@ -138,7 +138,7 @@ fuzz_target!(|data: &[u8]| {
     let mut now = Time::ZERO;
     for arrived in bytes.chunks(usize::from(*piece).max(1) * 4) {
         inbox.extend_from_slice(arrived);
-        now = now.after_micros(50);
+        now = now.after_nanos(50_000);
         loop {
             let mut events = Vec::new();
             let consumed = connection.handle_input(now, &inbox, &mut events, EVENTS_MAX);

@@ -92,7 +92,7 @@ fuzz_target!(|data: &[u8]| {
     let (mut inbox, mut now) = (Vec::new(), Time::ZERO);
     for arrived in bytes.chunks(usize::from(*piece).max(1) * 4) {
         inbox.extend_from_slice(arrived);
-        now = now.after_micros(50);
+        now = now.after_nanos(50_000);
         loop {
             let mut events = Vec::new();
             let consumed = codec.handle_input(now, &inbox, &mut events, EVENTS_MAX);

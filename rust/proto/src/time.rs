@@ -36,13 +36,6 @@ impl Time {
         Self(self.0.saturating_add(nanos))
     }
 
-    /// The time `micros` microseconds later.
-    #[inline]
-    #[must_use]
-    pub const fn after_micros(self, micros: u64) -> Self {
-        self.after_nanos(micros.saturating_mul(1_000))
-    }
-
     /// The time `millis` milliseconds later.
     #[inline]
     #[must_use]
@@ -64,7 +57,7 @@ mod tests {
 
     #[test]
     fn timestamps_can_be_advanced_subtracted_and_compared() {
-        let time = Time::from_nanos(5).after_micros(1).after_millis(1);
+        let time = Time::from_nanos(5).after_nanos(1_000).after_millis(1);
         assert_eq!(time.as_nanos(), 1_001_005);
         assert_eq!(time.saturating_since(Time::from_nanos(5)), 1_001_000);
         assert_eq!(Time::ZERO.saturating_since(time), 0);

@@ -150,7 +150,7 @@ impl InThread {
         })?;
         match queued {
             Ok((Some(_thread), _cancelled)) => Ok(()),
-            Ok((None, _cancelled)) => queue.shortage.get().ring(py),
+            Ok((None, _cancelled)) => queue.shortage.get().notify(py),
             Err(call) => call.refuse(py),
         }
     }

@@ -26,7 +26,7 @@ const UP: u8 = 2;
 /// An opaque reference to a peer, for creating its handle or completing its name lookup.
 ///
 /// Only the extension creates these, so Python code cannot forge a peer.
-#[pyclass(frozen, module = "ztransport._ztransport", name = "Seed")]
+#[pyclass(frozen, module = "ztransport._ztransport")]
 pub(crate) struct PeerRef {
     pub(crate) engine: Py<Engine>,
     pub(crate) peer: PeerKey,
@@ -73,13 +73,7 @@ struct Details {
 }
 
 /// The handle of one peer, and the native base class of `Peer`.
-#[pyclass(
-    frozen,
-    subclass,
-    weakref,
-    module = "ztransport._ztransport",
-    name = "Link"
-)]
+#[pyclass(frozen, subclass, weakref, module = "ztransport._ztransport")]
 pub(crate) struct PeerHandle {
     pub(crate) engine: Py<Engine>,
     peer: PeerKey,

@@ -42,7 +42,7 @@ enum Kind {
 }
 
 /// The hooks through which the extension calls into its event loop, Trio or asyncio.
-#[pyclass(frozen, module = "ztransport._ztransport", name = "Host")]
+#[pyclass(frozen, module = "ztransport._ztransport")]
 pub(crate) struct Backend {
     kind: Kind,
     clock: Py<PyAny>,

@@ -5,8 +5,8 @@ use pyo3::prelude::*;
 use crate::runtime::core::{Engine, Waiter};
 use crate::runtime::guarded::Guarded;
 
-/// A notifier for any event loop: `ring` wakes all tasks that wait at that moment.
-#[pyclass(frozen, module = "ztransport._ztransport", name = "Bell")]
+/// A notifier for any event loop: `notify` wakes all tasks that wait at that moment.
+#[pyclass(frozen, module = "ztransport._ztransport")]
 pub(crate) struct Notifier {
     engine: Py<Engine>,
     waiting: Guarded<Vec<u64>>,
@@ -22,7 +22,7 @@ impl Notifier {
         }
     }
 
-    /// Return a waiter that completes at the next `ring`.
+    /// Return a waiter that completes at the next `notify`.
     fn wait(&self, py: Python<'_>) -> PyResult<Py<Waiter>> {
         Engine::park(self.engine.bind(py), |core, token| {
             core.waiters.enlist(&mut self.waiting.lock(), token);
@@ -30,7 +30,7 @@ impl Notifier {
     }
 
     /// Wake all waiting tasks.
-    pub(crate) fn ring(&self, py: Python<'_>) -> PyResult<()> {
+    pub(crate) fn notify(&self, py: Python<'_>) -> PyResult<()> {
         self.engine
             .get()
             .with(py, |core| core.wake(self.waiting.lock().drain(..)))
