@@ -40,8 +40,8 @@ from ztransport._errors import (
     WrongThread,
 )
 from ztransport._group.statistics import GroupPeerStatistics
-from ztransport.cluster._base import ClusterStatistics, Member, MemberEvent, RotationProgress
 from ztransport.cluster._broker_info import BrokerInfo, broker_info
+from ztransport.cluster._views import ClusterStatistics, Member, MemberEvent, RotationProgress
 from ztransport.config import ClusterSettings, Limits
 from ztransport.security import Identity, TLSConfig, TLSSession
 from ztransport.statistics import NodeStatistics, PeerStatistics

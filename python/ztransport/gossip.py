@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
     from typing import TypeAlias
 
-    from ztransport.cluster._base import MemberState
+    from ztransport.cluster._views import MemberState
 
 Kind = Literal["sealed", "hello", "hello_reply"]
 """The kind of a datagram: messages between members, a hello, or a hello reply."""

@@ -15,7 +15,7 @@ import ztransport as zt
 from ztransport import cli
 from ztransport.certs import create_authority
 from ztransport.cli import members
-from ztransport.cluster._base import Member
+from ztransport.cluster._views import Member
 
 KEY = bytes(range(32))
 

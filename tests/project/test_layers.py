@@ -1,5 +1,10 @@
-"""The Rust modules form layers. Cargo forbids cycles between crates, but not between modules."""
+"""The modules form layers.
 
+Cargo forbids cycles between crates, but not between modules. import-linter's contracts leave out
+imports for annotations, and those between a package and its own modules.
+"""
+
+import ast
 import graphlib
 import re
 
@@ -34,5 +39,30 @@ def imports(crate, depth):
 )
 def test_rust_modules_have_no_import_cycle(crate, depth):
     graph = imports(crate, depth)
+    assert any(graph.values())
+    graphlib.TopologicalSorter(graph).prepare()
+
+
+def python_imports(folder):
+    """Map each module of a folder's package to those that it imports, anywhere in its source."""
+    paths = {
+        ".".join(path.relative_to(folder).with_suffix("").parts).removesuffix(".__init__"): path
+        for path in folder.glob("ztransport*/**/*.py")
+    }
+    modules, graph = {*paths, "ztransport._ztransport"}, {module: set() for module in paths}
+    for module, path in paths.items():
+        for node in ast.walk(ast.parse(path.read_text())):
+            if isinstance(node, ast.Import):
+                graph[module] |= {alias.name for alias in node.names}
+            elif isinstance(node, ast.ImportFrom):
+                names = (f"{node.module}.{alias.name}" for alias in node.names)
+                graph[module] |= {name if name in modules else node.module for name in names}
+    return graph
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("folder", ["python", "bench"])
+def test_python_modules_have_no_import_cycle_even_for_annotations(folder):
+    graph = python_imports(tree.ROOT / folder)
     assert any(graph.values())
     graphlib.TopologicalSorter(graph).prepare()

@@ -37,7 +37,8 @@ if TYPE_CHECKING:
     from ztransport._core.peer import Metadata, Peer
     from ztransport._core.stream import Payload, Stream
     from ztransport._group.statistics import GroupPeerStatistics
-    from ztransport.cluster._base import Cluster, Member
+    from ztransport.cluster._base import Cluster
+    from ztransport.cluster._views import Member
 
 FIRST_DIAL_SECONDS: Final = 1.0
 """How long `open_group` waits for its first connection attempts to end."""

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from typing import TypeAlias
 
     from ztransport._group.pool import Pool
-    from ztransport.cluster._base import Member
+    from ztransport.cluster._views import Member
 
     Where: TypeAlias = Callable[[Member], object]
     Source: TypeAlias = "Addresses | Names | Members"

@@ -13,14 +13,15 @@ import trio
 import ztransport as zt
 from ztransport._formats import files as _files
 from ztransport.cli._terminal import printable
-from ztransport.cluster._base import _OBSERVER_PROPERTY
+from ztransport.cluster._views import _OBSERVER_PROPERTY
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
     from pathlib import Path
 
     from ztransport.cluster import ClusterProtocol, Sealing, Transport
-    from ztransport.cluster._base import Cluster, EventKind, Member
+    from ztransport.cluster._base import Cluster
+    from ztransport.cluster._views import EventKind, Member
 
 KEY_FILE_BYTES_MAX: Final = 4_096
 VALUE_CHARACTERS_MAX: Final = 32

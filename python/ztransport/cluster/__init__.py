@@ -13,13 +13,8 @@ from ztransport._core.stream import Done
 from ztransport._errors import Closed, ConfigurationError, Error
 from ztransport._ztransport import Membership
 from ztransport.cluster import _base as membership
-from ztransport.cluster._base import (
-    LEAVE_TIMEOUT_SECONDS,
-    ClusterStatistics,
-    KeyRotation,
-    Member,
-    RotationProgress,
-)
+from ztransport.cluster._base import LEAVE_TIMEOUT_SECONDS, KeyRotation
+from ztransport.cluster._views import ClusterStatistics, Member, RotationProgress
 from ztransport.cluster._zeebe import open_zeebe_cluster
 from ztransport.config import DAY_MS, ClusterSettings, check_range, check_seconds, check_type
 

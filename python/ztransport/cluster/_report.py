@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from ztransport._core.node import Node
-    from ztransport.cluster._base import MemberEvent, RotationProgress
+    from ztransport.cluster._views import MemberEvent, RotationProgress
 
 EVENTS: Final = {
     "joined": (logging.INFO, "%s: member %s at %s has joined"),

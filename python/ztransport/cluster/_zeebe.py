@@ -16,7 +16,8 @@ from ztransport._core.stream import Done
 from ztransport._errors import ConfigurationError, Error, NotSupported, Reject
 from ztransport._ztransport import ZeebeMembers
 from ztransport.cluster import _base as membership
-from ztransport.cluster._base import LEAVE_TIMEOUT_SECONDS, ClusterStatistics, KeyRotation, Member
+from ztransport.cluster._base import LEAVE_TIMEOUT_SECONDS, KeyRotation
+from ztransport.cluster._views import ClusterStatistics, Member
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Mapping, Sequence

@@ -11,14 +11,13 @@
 from __future__ import annotations
 
 import asyncio
-import enum
 import warnings
 from typing import TYPE_CHECKING, Any, Final, Never
 
 from ztransport._core import health
 from ztransport._errors import ConfigurationError
-from ztransport._ztransport import grpc_status
 from ztransport.grpc._credentials import ssl_server_credentials
+from ztransport.grpc._status import Status
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -48,36 +47,6 @@ _USE_SYNC_SERVER: Final = (
     "ztransport.grpc.server() replaces grpc.aio.server(). To replace grpc.server(), call"
     " ztransport.grpc.sync_server()"
 )
-
-
-class Status(enum.IntEnum):
-    """The gRPC status codes of a failed call (https://grpc.io/docs/guides/status-codes/).
-
-    A handler chooses one with ``raise Rejected(Status.NOT_FOUND, "no such order")``. Clients act on
-    the code: many retry calls that ended with ``UNAVAILABLE``.
-    """
-
-    CANCELLED = 1
-    UNKNOWN = 2
-    INVALID_ARGUMENT = 3
-    DEADLINE_EXCEEDED = 4
-    NOT_FOUND = 5
-    ALREADY_EXISTS = 6
-    PERMISSION_DENIED = 7
-    RESOURCE_EXHAUSTED = 8
-    FAILED_PRECONDITION = 9
-    ABORTED = 10
-    OUT_OF_RANGE = 11
-    UNIMPLEMENTED = 12
-    INTERNAL = 13
-    UNAVAILABLE = 14
-    DATA_LOSS = 15
-    UNAUTHENTICATED = 16
-
-    @classmethod
-    def of(cls, error: BaseException) -> Status:
-        """Return the status that a client gets when a handler raises ``error``."""
-        return cls(grpc_status(error))
 
 
 def server(

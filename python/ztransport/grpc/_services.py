@@ -17,7 +17,7 @@ from ztransport._core.stream import Stream
 from ztransport._errors import ConfigurationError, LimitExceeded, Rejected
 from ztransport._ztransport import sole_error
 from ztransport.config import COUNT_MAX, check_range
-from ztransport.grpc import Status, _interceptors, _sync_call
+from ztransport.grpc import _interceptors, _sync_call
 from ztransport.grpc._context import (
     Context,
     Requests,
@@ -29,6 +29,7 @@ from ztransport.grpc._context import (
 from ztransport.grpc._metadata import CallDetails, received
 from ztransport.grpc._method import Method
 from ztransport.grpc._shutdown import Orphans, Unstarted
+from ztransport.grpc._status import Status
 from ztransport.grpc._sync_context import SyncContext
 from ztransport.grpc._threads import Dispatcher, Portal, Queued, shared_pool
 

@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING
 
 from ztransport import cluster as on_loop
 from ztransport.cluster import _base as membership
-from ztransport.cluster._base import LEAVE_TIMEOUT_SECONDS, MemberEvent
+from ztransport.cluster._base import LEAVE_TIMEOUT_SECONDS
+from ztransport.cluster._views import MemberEvent
 from ztransport.sync._proxy import Handle, Iterating, Opened, SharedExitStack
 
 if TYPE_CHECKING:
@@ -15,7 +16,7 @@ if TYPE_CHECKING:
     from contextlib import AbstractAsyncContextManager
 
     from ztransport.cluster import ClusterProtocol, Sealing, Transport
-    from ztransport.cluster._base import ClusterStatistics, Member, RotationProgress
+    from ztransport.cluster._views import ClusterStatistics, Member, RotationProgress
     from ztransport.config import ClusterSettings
     from ztransport.sync._node import Node
 

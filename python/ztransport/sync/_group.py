@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from ztransport._core.stream import Payload
     from ztransport._errors import Error
     from ztransport._group.statistics import GroupPeerStatistics
-    from ztransport.cluster._base import Member
+    from ztransport.cluster._views import Member
     from ztransport.config import GroupProtocol
 
 
