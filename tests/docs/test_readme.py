@@ -7,10 +7,12 @@ from __future__ import annotations
 
 import json
 import re
+from dataclasses import asdict
 from pathlib import Path
 
 import pytest
 
+from tests.support.checks import Finding
 from ztransport_bench.analysis import record as records
 from ztransport_bench.comparisons import update_docs
 
@@ -19,6 +21,13 @@ PAGES = [update_docs.README, *(page.relative_to(ROOT) for page in ROOT.glob("doc
 TEXTS = {page: (ROOT / page).read_text(encoding="utf-8") for page in PAGES}
 MARK = re.compile(r"<!-- \w+: (\S+) -->")
 RECORDS = sorted({record for text in TEXTS.values() for record in MARK.findall(text)})
+
+
+def write_record(body: dict[str, object], **environment: object) -> None:
+    """Write a stress test's record to new.json, by default as if measured at a clean commit."""
+    found = records.create("stress", ["measure"], 0, body)
+    found["environment"] |= {"commit": "0123456789", "commit_is_dirty": False, **environment}
+    records.write(Path("new.json"), found)
 
 
 @pytest.mark.slow
@@ -56,7 +65,7 @@ def test_a_table_stored_in_a_record_replaces_only_the_text_between_its_marks(
 ) -> None:
     monkeypatch.chdir(tmp_path)
     tables = {"cost": "| a |\n|---|\n| 1 |\n\nOne run."}
-    records.write(Path("new.json"), records.create("stress", ["measure"], 0, {"tables": tables}))
+    write_record({"tables": tables})
     with pytest.raises(SystemExit, match="no page in docs has the mark '<!-- cost: "):
         update_docs.main(["new.json"])
 
@@ -66,3 +75,32 @@ def test_a_table_stored_in_a_record_replaces_only_the_text_between_its_marks(
     head, _, tail = page.read_text().partition(" Measured by `measure` at commit ")
     assert head == f"before\n<!-- cost: new.json -->\n{tables['cost']}"
     assert re.fullmatch(r".* with Python \S+ \(.*buil.*\)\.\n<!-- end of cost -->\nafter\n", tail)
+
+
+@pytest.mark.parametrize("environment", [{"commit_is_dirty": True}, {"commit": None}])
+def test_a_record_that_is_not_of_a_clean_commit_is_not_published(
+    environment: dict[str, object], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    write_record({"tables": {}}, **environment)
+    with pytest.raises(SystemExit, match="not of a clean commit"):
+        update_docs.main(["new.json"])
+
+
+def test_a_table_names_its_failed_checks_and_the_tests_that_may_have_left_out_rows(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("docs").mkdir()
+    Path("docs/page.md").write_text("<!-- cost: old.json --><!-- other: old.json -->")
+    findings = [Finding("delay", "2 s", "at most 1", False), Finding("", figures={"mark": "cost"})]
+    tests = [
+        {"test": "f.py::test_a[trio]", "outcome": "failed", "findings": [*map(asdict, findings)]},
+        {"test": "f.py::test_b", "outcome": "failed", "findings": []},
+        {"test": "f.py::test_c", "outcome": "passed", "findings": []},
+    ]
+    write_record({"tests": tests, "tables": {"cost": "One run.", "other": "One run."}})
+    (_, cost), (_, other) = update_docs.sections(Path("new.json"))
+    missed = "**Check failed (trio):** delay was 2 s, but must be at most 1."
+    assert f"One run. {missed} **Check failed:** `test_b`. Measured" in cost
+    assert "One run. **Check failed:** `test_b`. Measured" in other

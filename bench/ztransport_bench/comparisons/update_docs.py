@@ -2,7 +2,7 @@
 
 The record is a run's folder, or a comparison's JSON file. The text between two marks in README.md
 and docs is replaced, and the charts are redrawn. A test compares that text with the record that the
-first mark names.
+first mark names. A record must be of a clean commit, and a table whose check failed says so.
 """
 
 from __future__ import annotations
@@ -10,8 +10,9 @@ from __future__ import annotations
 import argparse
 import re
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
+from typing import Any
 
 from ztransport_bench.analysis import record as records
 from ztransport_bench.analysis import statistics
@@ -29,7 +30,6 @@ __all__ = [
     "grpc",
     "grpc_chart",
     "main",
-    "named_record",
     "ratios",
     "section",
     "sections",
@@ -137,6 +137,7 @@ def sections(record: Path) -> list[tuple[Path, str]]:
 
 
 def _sections_of_comparison(record: Path, found: records.Record) -> list[tuple[Path, str]]:
+    _check_commit(record, found["environment"])
     if "tables" in found:
         return [_stored_table(record, found, name) for name in found["tables"]]
     origin = f"Measured {readme.machine(found)}."
@@ -170,15 +171,45 @@ def _stored_table(record: Path, found: records.Record, name: str) -> tuple[Path,
     """
     build = found["environment"]["python_build"]
     origin = f"Measured by `{found['command']}` {readme.machine(found)} ({build})."
+    parts = [found["tables"][name], *_failed_checks(found, name), origin]
     for page in sorted(Path("docs").rglob("*.md")):
         if f"<!-- {name}: " in page.read_text(encoding="utf-8"):
-            return page, _marked(name, record, [f"{found['tables'][name]} {origin}"])
+            return page, _marked(name, record, [" ".join(parts)])
     raise SystemExit(f"no page in docs has the mark '<!-- {name}: RECORD -->' to write behind")
+
+
+def _failed_checks(found: records.Record, name: str) -> Iterator[str]:
+    """Yield a sentence for each failed test behind the table `name`.
+
+    A test that failed without reporting any table counts too, because its rows may be missing.
+    """
+    for test in found.get("tests", ()):
+        marks = {one["figures"].get("mark") for one in test["findings"]} - {None}
+        if test["outcome"] != "failed" or (marks and name not in marks):
+            continue
+        title = test["test"].rpartition("::")[2]
+        case = f" ({title.partition('[')[2].removesuffix(']')})" if "[" in title else ""
+        missed = [_missed(one) for one in test["findings"] if not one["met"]]
+        yield f"**Check failed{case}:** {'; '.join(missed) or f'`{title}`'}."
+
+
+def _missed(finding: Mapping[str, str]) -> str:
+    if not finding["bound"]:
+        return finding["what"]
+    return f"{finding['what']} was {finding['measured']}, but must be {finding['bound']}"
+
+
+def _check_commit(record: Path, environment: Mapping[str, Any]) -> None:
+    """Refuse a record that nobody can measure again from the Git history."""
+    if not environment.get("commit") or environment.get("commit_is_dirty"):
+        remedy = "commit or remove what `git status` lists, and measure again in the checkout"
+        raise SystemExit(f"{record} is not of a clean commit: {remedy}")
 
 
 def _sections_of_run(record: Path, summary: Summary) -> list[tuple[Path, str]]:
     if conditions.is_emulated(summary.manifest):
         raise SystemExit(f"{record} is of an emulated processor: measure on real hardware")
+    _check_commit(record, summary.manifest["environment"])
     return [
         (README, _marked("proxy", record, [readme.proxy_cost(summary)], "")),
         (README, costs(record, summary)),
@@ -203,14 +234,6 @@ def _marked(name: str, record: Path, lines: list[str], separator: str = "\n") ->
     With an empty `separator`, the result can stand inside a paragraph.
     """
     return separator.join([f"<!-- {name}: {record} -->", *lines, f"<!-- end of {name} -->"])
-
-
-def named_record(text: str, name: str) -> Path:
-    """Return the results path in a page's comment `<!-- name: PATH -->`. Exits if there is none."""
-    found = re.search(rf"<!-- {name}: (\S+) -->", text)
-    if found is None:
-        raise SystemExit(f"there is no mark '<!-- {name}: RECORD -->' to write behind")
-    return Path(found[1])
 
 
 def _write(page: Path, written: str) -> None:
