@@ -324,3 +324,29 @@ def test_closing_a_peer_delivers_its_reply_from_the_backlog_at_once(backend):
             store.is_slow = False
 
     backend.run(main)
+
+
+def test_the_backlog_is_served_after_a_handler_has_raised_into_the_event_loop():
+    store, errors = SlowStore(), []
+
+    def work(message):
+        store(message)
+        if len(store.stored) == 20:
+            raise asyncio.CancelledError
+
+    async def main():
+        asyncio.get_running_loop().set_exception_handler(lambda _, error: errors.append(error))
+        async with open_node(backend) as server:
+            server.handle("work", work)
+            # The sender leaves at once, so that no later event of its own causes a turn.
+            async with open_node(backend, None, drain_timeout=0) as client:
+                peer = await client.connect(server.address)
+                await peer.send_many("work", EVENTS[:22])
+                await until(backend, lambda: store.stored)
+            await until(backend, lambda: errors)
+            for _ in range(50):
+                await backend.checkpoint()
+            assert len(store.stored) == 22
+
+    (backend := AsyncioBackend()).run(main)
+    assert [type(error["exception"]) for error in errors] == [asyncio.CancelledError]

@@ -417,3 +417,30 @@ def test_a_request_starts_although_the_handlers_before_it_stay_suspended(backend
 
     backend.run(main)
     assert started == BURST
+
+
+@asyncio_backends
+def test_a_task_that_cannot_be_created_fails_only_its_own_message(backend):
+    events, seen, errors = [b"%d" % number for number in range(20)], [], []
+
+    def fail_once(loop, coroutine, **_):
+        loop.set_task_factory(None)
+        coroutine.close()
+        raise RuntimeError("no task")
+
+    async def note(message):
+        seen.append(message.payload)
+
+    async def main():
+        loop = asyncio.get_running_loop()
+        loop.set_exception_handler(lambda _, error: errors.append(error["exception"]))
+        async with pair(backend) as (server, peer):
+            server.handle("note", note)
+            loop.set_task_factory(fail_once)
+            await peer.send_many("note", events)
+            await peer.request("note", b"end")
+            assert seen == [*events[1:], b"end"]
+            assert server.statistics().unfinished == 1
+
+    backend.run(main)
+    assert [str(error) for error in errors] == ["no task"]

@@ -26,14 +26,15 @@ pub(crate) fn application_thread_turn(engine: &Bound<'_, Engine>) -> PyResult<bo
     let Some(mut batch) = batch else {
         return Ok(false);
     };
-    let polled = Turn::new(engine).run_native_batches(&mut batch);
+    let mut turn = Turn::new(engine);
+    let polled = turn.run_native_batches(&mut batch);
     let is_done = engine.get().with(py, |core| {
         core.batch = Some(batch);
         core.is_batch_due = matches!(polled, Ok(Poll::Work));
         core.flush();
         !needs_loop(core)
     })?;
-    Ok(matches!(polled?, Poll::Idle) && is_done)
+    Ok(matches!(turn.fatal.map_or(polled, Err)?, Poll::Idle) && is_done)
 }
 
 fn needs_loop(core: &mut Core) -> bool {

@@ -75,7 +75,7 @@ impl Turn<'_, '_> {
             if let Some(node) = node {
                 engine.with(py, |core| core.end_handler(node, is_one_way))?;
             }
-            delivered?;
+            self.defer_error(delivered);
             self.handler_began = Instant::now();
             self.is_behind |= self.handler_began >= self.slice_end;
         }

@@ -78,13 +78,18 @@ pub(crate) fn turn(engine: &Bound<'_, Engine>) -> PyResult<bool> {
     });
     let more = pool::end_turn(engine).and_then(|left| Ok(more? || left));
     backend.set_in_turn(false);
-    let has_backlog = engine.get().with(py, |core| {
+    let (has_more, error) = (matches!(more, Ok(true)), turn.fatal.take().or(more.err()));
+    let has_more = engine.get().with(py, |core| {
         core.batch = Some(batch);
         core.flush();
-        core.senders.has_backlog()
+        let has_more = has_more || core.senders.has_backlog();
+        // An exception replaces the result, so the descriptor must ask for the next turn.
+        if error.is_some() && (has_more || core.workers().has_more()) {
+            core.engine.wake();
+        }
+        has_more
     })?;
-    let more = more.map(|more| more || has_backlog);
-    turn.fatal.map_or(more, Err)
+    error.map_or(Ok(has_more), Err)
 }
 
 /// Delivers the peer events that are already queued, without I/O and without a turn's budget. During
@@ -145,30 +150,34 @@ impl Turn<'_, '_> {
     fn work(&mut self, batch: &mut Batch) -> PyResult<()> {
         for event in std::mem::take(&mut batch.peer_events) {
             let (peer, node) = (batch.peer, batch.node);
-            peer_events::handle(self.engine, peer, node, event, &mut batch.info)?;
+            let handled = peer_events::handle(self.engine, peer, node, event, &mut batch.info);
+            self.defer_error(handled);
         }
         // `begin` looks up the peer's handle, so it must follow the peer events above, which may
         // have created that handle.
         self.begin_slice();
         self.begin(batch)?;
         let mut events = std::mem::take(&mut batch.events);
-        let result = events.iter_mut().try_for_each(|event| match event {
-            Event::Send {
-                subject,
-                metadata,
-                payload,
-            } if self.run.is_active_for(*subject) => self.run.push(
-                self.py,
-                self.from,
-                self.peer_handle.as_ref(),
-                metadata.take(),
-                batch.bytes(payload),
-            ),
-            _ => self.handle(batch, std::mem::replace(event, Event::HandshakeComplete)),
-        });
+        for event in &mut events {
+            let delivered = match event {
+                Event::Send {
+                    subject,
+                    metadata,
+                    payload,
+                } if self.run.is_active_for(*subject) => self.run.push(
+                    self.py,
+                    self.from,
+                    self.peer_handle.as_ref(),
+                    metadata.take(),
+                    batch.bytes(payload),
+                ),
+                _ => self.handle(batch, std::mem::replace(event, Event::HandshakeComplete)),
+            };
+            self.defer_error(delivered);
+        }
         events.clear();
         batch.events = events;
-        result.and_then(|()| self.end_batch())
+        self.end_batch()
     }
 
     /// Prepares for the events of a batch: switches to its connection and peer, and records its new

@@ -54,8 +54,8 @@ pub(crate) struct Turn<'a, 'py> {
     pub(crate) is_behind: bool,
     /// Whether the node of the current batch is draining.
     pub(crate) is_draining: bool,
-    /// An exception from a handler, such as `KeyboardInterrupt`, that must be raised into the event
-    /// loop once the remaining events are delivered.
+    /// An exception from Python code, such as `KeyboardInterrupt`, that must be raised into the
+    /// event loop once the remaining events are delivered.
     pub(crate) fatal: Option<PyErr>,
 }
 
@@ -77,6 +77,15 @@ impl<'a, 'py> Turn<'a, 'py> {
             is_behind: false,
             is_draining: false,
             fatal: None,
+        }
+    }
+
+    /// Keeps the error from delivering one event for the end of the turn. Returning it now would
+    /// lose the events behind it, which the engine does not repeat.
+    #[inline]
+    pub(crate) fn defer_error(&mut self, delivered: PyResult<()>) {
+        if let Err(error) = delivered {
+            self.fatal.get_or_insert(error);
         }
     }
 
