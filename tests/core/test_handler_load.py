@@ -326,6 +326,35 @@ def test_closing_a_peer_delivers_its_reply_from_the_backlog_at_once(backend):
     backend.run(main)
 
 
+@every_backend
+def test_a_sender_gets_the_reason_of_a_reset_that_waits_in_the_backlog(backend):
+    store = SlowStore()
+
+    async def reject(stream):
+        await stream.peer.send_many("store", EVENTS)
+        await stream.send(b"last")
+        raise zt.Rejected(7, "no")
+
+    async def send_until_refused(stream):
+        while True:
+            await stream.send(b"row")
+            await backend.checkpoint()
+
+    async def main():
+        async with open_node(backend) as node:
+            node.handle("store", store)
+            node.handle_stream("reject", reject)
+            peer = await node.connect(node.address)
+            async with peer.open_stream("reject") as stream:
+                with pytest.raises(zt.Rejected):
+                    await send_until_refused(stream)
+                store.is_slow = False
+                assert await anext(stream) == b"last"
+                assert store.stored == EVENTS
+
+    backend.run(main)
+
+
 def test_the_backlog_is_served_after_a_handler_has_raised_into_the_event_loop():
     store, errors = SlowStore(), []
 

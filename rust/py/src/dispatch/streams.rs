@@ -110,6 +110,9 @@ pub(crate) fn handle(
         Event::StreamReset { id, code, text } => {
             let why = StreamError::Reset(code, convert::text(batch.bytes(&text)));
             let stream = forget(engine, (connection, id))?;
+            if let Some(stream) = stream.as_ref().filter(|_| is_behind) {
+                stream.get().state.lock().reset = Some(why.clone());
+            }
             apply(engine, behind, stream, |stream| {
                 stream.get().fail(stream.py(), why)
             })

@@ -448,7 +448,7 @@ impl StreamCore {
         let state = self.state.lock();
         state.ended
             || matches!(
-                state.failure,
+                state.failure.as_ref().or(state.reset.as_ref()),
                 Some(StreamError::Reset(FaultCode::Cancelled, _))
             )
     }

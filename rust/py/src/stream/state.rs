@@ -37,6 +37,9 @@ pub(crate) struct State {
     /// Whether the application has closed the stream. A message that arrives afterwards resets it.
     pub(crate) left: bool,
     pub(crate) failure: Option<StreamError>,
+    /// A reset that waits in the backlog. Senders get it at once, but it becomes the `failure` only
+    /// after the messages that came before it.
+    pub(crate) reset: Option<StreamError>,
     /// Whether `failure` has been raised to the application.
     pub(crate) is_failure_raised: bool,
     pub(crate) sent: u64,
@@ -165,6 +168,10 @@ impl State {
         match &self.failure {
             None if self.key.is_none() => Some(StreamError::NotOpen),
             None if self.finished => Some(StreamError::Finished),
+            None if self.reset.is_some() => {
+                self.is_failure_raised = true;
+                self.reset.clone()
+            }
             _ => self.report_failure(),
         }
     }
@@ -177,7 +184,7 @@ impl State {
 
     /// Returns the stream's failure, if any, and records that the application has seen it.
     pub(crate) fn report_failure(&mut self) -> Option<StreamError> {
-        self.is_failure_raised = self.failure.is_some();
+        self.is_failure_raised |= self.failure.is_some();
         self.failure.clone()
     }
 
