@@ -228,3 +228,73 @@ def test_a_drain_does_not_wait_for_a_request_that_was_cancelled_before_any_threa
         server.handle("work", lambda _: None)
         asyncio.run(call_and_cancel())
         assert server.drain(HANG_SECONDS)
+
+
+@pytest.mark.parametrize("how", ["cancelled", "returns", "twice"])
+def test_a_drain_that_a_handler_began_still_waits_for_the_last_other_handler(how):
+    async def main():
+        may_end, drains = backend.Event(), []
+
+        async def slow(_):
+            await may_end.wait()
+
+        async def stop(_):
+            count = 2 if how == "twice" else 1
+            drains.extend(asyncio.create_task(server.drain(HANG_SECONDS)) for _ in range(count))
+            if how == "cancelled":
+                asyncio.get_running_loop().call_soon(asyncio.current_task().cancel)
+            await asyncio.wait(drains, timeout=0.01 if how == "returns" else None)
+
+        async with pair(backend) as (server, peer):
+            server.handle("slow", slow)
+            server.handle("stop", stop)
+            await peer.send("slow", b"")
+            await peer.send("stop", b"")
+            while not drains:
+                await backend.checkpoint()
+            ended, _ = await asyncio.wait(drains, timeout=0.2)
+            may_end.set()
+            assert not ended
+            assert all(await asyncio.gather(*drains))
+
+    (backend := AsyncioBackend()).run(main)
+
+
+@every_backend
+@pytest.mark.parametrize("replies_first", [False, True])
+def test_a_handlers_drain_waits_for_deferred_replies_except_its_own(backend, replies_first):
+    async def main():
+        began, ended, deferred, outcomes = backend.Event(), backend.Event(), [], []
+
+        async def stop(message):
+            reply = message.defer()
+            if replies_first:
+                reply.send(b"stopping")
+            began.set()
+            outcomes.append(await server.drain(HANG_SECONDS))
+            if not replies_first:
+                reply.send(b"stopped")
+            else:
+                for _ in range(20):
+                    await backend.checkpoint()
+            ended.set()
+
+        async def call(subject):
+            assert await peer.request(subject, b"")
+
+        async with pair(backend) as (server, peer), backend.tasks() as tasks:
+            server.handle("later", lambda message: deferred.append(message.defer()))
+            server.handle("stop", stop)
+            tasks.start(lambda: call("later"))
+            while not deferred:
+                await backend.checkpoint()
+            tasks.start(lambda: call("stop"))
+            await began.wait()
+            for _ in range(200):
+                await backend.checkpoint()
+            assert not outcomes
+            deferred[0].send(b"late")
+            await ended.wait()
+        assert outcomes == [True]
+
+    backend.run(main)

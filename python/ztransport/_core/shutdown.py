@@ -31,7 +31,9 @@ _excused_from: ContextVar[NodeCore | None] = ContextVar("ztransport_excused_from
 
 
 @contextmanager
-def excluding_caller(node: NodeCore, call: Message | StreamCore | None) -> Iterator[None]:
+def excluding_caller(
+    node: NodeCore, call: Message | StreamCore | None, *, is_thread: bool = False
+) -> Iterator[None]:
     """Leave the handler of ``call`` out of the drain, and do not cancel it.
 
     Otherwise a handler that drains its own node would wait for itself.
@@ -39,13 +41,13 @@ def excluding_caller(node: NodeCore, call: Message | StreamCore | None) -> Itera
     if call is None:
         yield
         return
-    node._excuse(call, True)
+    node._excuse(call, is_thread)
     token = _excused_from.set(node)
     try:
         yield
     finally:
         _excused_from.reset(token)
-        node._excuse(call, False)
+        node._end_excuse(call)
 
 
 class Shutdown:

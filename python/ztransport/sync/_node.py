@@ -325,7 +325,7 @@ class Node(Opened[awaited.Node]):
         call = self._handling.call
 
         async def excluded(*arguments: object) -> Result:
-            with shutdown.excluding_caller(self._inner, call):
+            with shutdown.excluding_caller(self._inner, call, is_thread=True):
                 return await drain(*arguments)
 
         return excluded

@@ -22,7 +22,7 @@ use crate::peer::departed;
 use crate::peer::entry::{HandleRef, PeerEntry, new_peer_handle};
 use crate::peer::handle::PeerHandle;
 use crate::routing::context::Context;
-use crate::routing::node::NodeEntry;
+use crate::routing::node::{Excused, NodeEntry};
 use crate::routing::routes::Routes;
 use crate::runtime::core::{Engine, Waiter};
 use crate::runtime::node::NodeCore;
@@ -446,18 +446,33 @@ impl NodeCore {
         })
     }
 
-    /// Leaves the handler of a message or stream out of the drain, or includes it again.
-    fn _excuse(&self, call: &Bound<'_, PyAny>, is_excused: bool) -> PyResult<()> {
-        let key = match call.cast::<Message>() {
-            Ok(message) => message.get().request_key(),
-            Err(_) => call.cast::<StreamCore>()?.get().opened_as.get().copied(),
+    /// Leaves the handler of a message or stream out of the drain, until `_end_excuse` or its end.
+    fn _excuse(&self, call: &Bound<'_, PyAny>, is_thread: bool) -> PyResult<()> {
+        let (key, is_open) = match call.cast::<Message>() {
+            Ok(message) => (message.get().request_key(), message.get().awaits_reply()),
+            Err(_) => (
+                call.cast::<StreamCore>()?.get().opened_as.get().copied(),
+                true,
+            ),
+        };
+        let excused = Excused {
+            call: call.clone().unbind(),
+            // The engine only counts calls. For one that is answered, it would excuse another.
+            connection: key.filter(|_| is_open).map(|(connection, _)| connection),
+            drains: 1,
+            is_thread,
         };
         self.engine.get().with(call.py(), |core| {
-            core.excuse(self.key, call, is_excused);
-            if let Some((connection, _)) = key {
-                core.engine.excuse_call(self.key, connection, is_excused);
+            // The drain then closes the caller's connection, which must not cancel the handler.
+            if let Some(answered) = key.filter(|_| !is_open) {
+                core.workers().detach(answered);
             }
+            core.excuse(call.py(), self.key, excused);
         })
+    }
+
+    fn _end_excuse(&self, call: &Bound<'_, PyAny>) -> PyResult<()> {
+        (self.engine.get()).with(call.py(), |core| core.end_excuse(self.key, call))
     }
 
     /// Refuses queued and later calls as safe to retry, and cancels the tasks of handlers that are

@@ -8,7 +8,7 @@ use pyo3::prelude::*;
 use ztransport_engine::NodeKey;
 
 use crate::handlers::message::Message;
-use crate::routing::node::NodeEntry;
+use crate::routing::node::{Excused, NodeEntry};
 use crate::runtime::core::Core;
 
 impl Core {
@@ -46,19 +46,63 @@ impl Core {
         self.end_handler(message.node(), message.is_one_way());
     }
 
-    /// Leaves the handler of `call`, a message or a stream, out of its node's drain, or includes it
-    /// again. A handler that drains its own node would otherwise wait for itself.
-    pub(crate) fn excuse(&mut self, node: NodeKey, call: &Bound<'_, PyAny>, is_excused: bool) {
-        let is_one_way = (call.cast::<Message>()).is_ok_and(|message| message.get().is_one_way());
-        self.update_drain(node, |node| {
-            if is_excused {
-                node.excused.push(call.clone().unbind());
-                node.counters.handling -= i64::from(is_one_way);
-            } else if let Some(position) = node.excused.iter().position(|one| one.is(call)) {
-                node.excused.swap_remove(position);
-                node.counters.handling += i64::from(is_one_way);
-            }
+    /// Leaves a handler out of its node's drain. One that drains its own node would otherwise wait
+    /// for itself.
+    pub(crate) fn excuse(&mut self, py: Python<'_>, key: NodeKey, new: Excused) {
+        if let Some(known) = self.excused(key, &new.call) {
+            known.drains += 1;
+            return;
+        }
+        if let Some(connection) = new.connection {
+            self.engine.excuse_call(key, connection, true);
+        }
+        self.update_drain(key, |node| {
+            node.counters.handling -= i64::from(is_one_way(new.call.bind(py)));
+            node.excused.push(new);
         });
+    }
+
+    /// Undoes one [`excuse`](Core::excuse), unless the handler has ended meanwhile.
+    pub(crate) fn end_excuse(&mut self, key: NodeKey, call: &Bound<'_, PyAny>) {
+        match self.excused(key, call.as_unbound()) {
+            Some(excused) if excused.drains > 1 => excused.drains -= 1,
+            Some(_) => self.include(key, call),
+            None => {}
+        }
+    }
+
+    /// Ends the excuse of a task's handler before it stops being counted. Its drain may continue in
+    /// another task, and would otherwise overlook one of the other handlers.
+    #[inline]
+    pub(crate) fn end_task_excuse<'py>(
+        &mut self,
+        key: NodeKey,
+        call: impl FnOnce() -> Bound<'py, PyAny>,
+    ) {
+        if self.node(key).is_none_or(|node| node.excused.is_empty()) {
+            return;
+        }
+        let call = call();
+        if (self.excused(key, call.as_unbound())).is_some_and(|excused| !excused.is_thread) {
+            self.include(key, &call);
+        }
+    }
+
+    fn excused(&mut self, key: NodeKey, call: &Py<PyAny>) -> Option<&mut Excused> {
+        (self.node(key)?.excused.iter_mut()).find(|excused| excused.call.is(call))
+    }
+
+    /// Makes the drain wait for an excused handler again.
+    fn include(&mut self, key: NodeKey, call: &Bound<'_, PyAny>) {
+        let connection = self.excused(key, call.as_unbound());
+        let connection = connection.and_then(|excused| excused.connection);
+        self.update_drain(key, |node| {
+            node.excused.retain(|excused| !excused.call.is(call));
+            node.counters.handling += i64::from(is_one_way(call));
+        });
+        if let Some(connection) = connection {
+            self.engine.excuse_call(key, connection, false);
+        }
     }
 
     /// Applies `change` to a node's state, and updates the node's drain if one is in progress.
@@ -79,6 +123,10 @@ impl Core {
         }
         self.engine.hold_drain(key, is_handling);
     }
+}
+
+fn is_one_way(call: &Bound<'_, PyAny>) -> bool {
+    (call.cast::<Message>()).is_ok_and(|message| message.get().is_one_way())
 }
 
 /// Like [`Core::end_message`], for a handler that was cancelled or never started. A one-way message

@@ -1,8 +1,8 @@
 //! The `Message` that handlers receive, and its ways to reply: by result, deferred or forwarded.
 
 use std::borrow::Cow;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyString};
@@ -67,6 +67,8 @@ pub(crate) struct Message {
     payload: Py<PyBytes>,
     pub(crate) envelope: Envelope,
     state: AtomicU8,
+    /// Set by `defer`: whether that `Reply` was sent or dropped.
+    deferred: OnceLock<Arc<AtomicBool>>,
     /// Whether this one-way message still holds its sender's credit; see `take_credit`.
     has_credit: AtomicBool,
     pub(crate) is_cancelled: AtomicBool,
@@ -164,7 +166,12 @@ impl Message {
     fn defer(&self, py: Python<'_>) -> PyResult<Reply> {
         let request = self.request_key().ok_or_else(|| one_way(py))?;
         self.claim(py)?;
-        Ok(Reply::new(self.peer_handle.clone_ref(py), request))
+        let answered = Arc::clone(self.deferred.get_or_init(Arc::default));
+        Ok(Reply::new(
+            self.peer_handle.clone_ref(py),
+            request,
+            answered,
+        ))
     }
 
     /// Forward the message to another peer of the same event loop.
@@ -225,6 +232,7 @@ impl Message {
             payload,
             envelope,
             state: AtomicU8::new(OPEN),
+            deferred: OnceLock::new(),
             has_credit: AtomicBool::new(true),
             is_cancelled: AtomicBool::new(false),
         }
@@ -289,6 +297,14 @@ impl Message {
     /// Returns the request's connection and id; `None` for a one-way message.
     pub(crate) fn request_key(&self) -> Option<Key> {
         Some((self.envelope.from, self.envelope.request?))
+    }
+
+    /// Whether the application has yet to reply: it has neither done so nor forwarded the message.
+    pub(crate) fn awaits_reply(&self) -> bool {
+        match self.deferred.get() {
+            Some(answered) => !answered.load(Ordering::Relaxed),
+            None => self.state.load(Ordering::Relaxed) != CLAIMED,
+        }
     }
 
     /// Takes the exclusive right to reply. Raises `AlreadyAnswered` if it was taken before.

@@ -133,6 +133,11 @@ impl Workers {
         self.wanted.remove(&key)
     }
 
+    /// Lets the running handler of a request continue even if its caller cancels or disconnects.
+    pub(crate) fn detach(&mut self, request: Key) {
+        self.running.remove(&JobKey::Call(request));
+    }
+
     /// Records that a stream's peer is gone, so that the stream's handler can be cancelled.
     ///
     /// A running handler is checked two loop iterations later, by when every task that was about to

@@ -1,5 +1,6 @@
 //! Sends the reply or fault for a request, and defines the deferred `Reply`.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use pyo3::prelude::*;
@@ -20,7 +21,7 @@ use crate::runtime::core::{Dropped, Engine, in_destructor};
 pub(crate) struct Reply {
     peer_handle: Py<PeerHandle>,
     request: Key,
-    answered: AtomicBool,
+    answered: Arc<AtomicBool>,
 }
 
 #[pymethods]
@@ -43,11 +44,15 @@ impl Reply {
 }
 
 impl Reply {
-    pub(crate) fn new(peer_handle: Py<PeerHandle>, request: Key) -> Reply {
+    pub(crate) fn new(
+        peer_handle: Py<PeerHandle>,
+        request: Key,
+        answered: Arc<AtomicBool>,
+    ) -> Reply {
         Reply {
             peer_handle,
             request,
-            answered: AtomicBool::new(false),
+            answered,
         }
     }
 
@@ -61,7 +66,7 @@ impl Reply {
 
 impl Drop for Reply {
     fn drop(&mut self) {
-        if !*self.answered.get_mut() {
+        if !self.answered.swap(true, Ordering::Relaxed) {
             let peer_handle = self.peer_handle.get();
             let what = Dropped::Reply(peer_handle.node, self.request);
             in_destructor(|py| Engine::on_drop(peer_handle.engine.bind(py), what));

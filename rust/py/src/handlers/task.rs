@@ -97,6 +97,9 @@ impl Worker {
             if let Some(key) = cancelled_job {
                 core.reply_cancelled(key);
             }
+            if let Some(job) = &job {
+                core.end_task_excuse(self.node, || job.argument(py));
+            }
             (key.map(|key| core.end_job(key)), core.end_task(self))
         })?;
         // Drop the stored `cancel` callback to break a reference cycle: it refers to the task,
@@ -138,6 +141,7 @@ impl Worker {
         };
         let key = job.key();
         let _reference = self.engine.get().with(py, |core| {
+            core.end_task_excuse(self.node, || job.argument(py));
             job.end(py, core);
             core.end_job(key)
         })?;

@@ -3,10 +3,22 @@
 use std::sync::Arc;
 
 use pyo3::prelude::*;
-use ztransport_engine::{Engine, NodeKey};
+use ztransport_engine::{ConnectionKey, Engine, NodeKey};
 
 use crate::routing::routes::{Handler, Routes};
 use crate::statistics::Counters;
+
+/// A handler that waits for its own node's drain, which therefore does not wait for it.
+pub(crate) struct Excused {
+    /// The handler's message or stream.
+    pub(crate) call: Py<PyAny>,
+    /// The connection of a stream, or of a request that awaits the reply.
+    pub(crate) connection: Option<ConnectionKey>,
+    /// The number of drains that the handler waits for.
+    pub(crate) drains: usize,
+    /// Whether the handler runs in a thread, which may outlive its task.
+    pub(crate) is_thread: bool,
+}
 
 /// The binding's state for one node, which the engine stores with it.
 pub(crate) struct NodeEntry {
@@ -29,8 +41,7 @@ pub(crate) struct NodeEntry {
     pub(crate) drain_waiters: Vec<u64>,
     /// The number of handlers that are queued or running, in a task or a thread.
     pub(crate) handlers: i64,
-    /// The messages and streams of the handlers that wait for the node's drain themselves.
-    pub(crate) excused: Vec<Py<PyAny>>,
+    pub(crate) excused: Vec<Excused>,
     /// The callbacks that refuse calls which wait outside the binding, when the handlers stop.
     pub(crate) on_stop: Vec<Py<PyAny>>,
     /// The `CallQueue` of the node's handler threads. It is stored untyped because it belongs to a
