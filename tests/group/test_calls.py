@@ -368,16 +368,17 @@ async def test_no_call_fails_or_misses_a_peer_while_connections_are_replaced():
             await responders(group)
 
 
-async def test_a_groups_own_maximum_age_replaces_connections_and_moves_no_key():
-    limits = zt.Limits(connection_age_max_ms=200)
+@pytest.mark.parametrize("side", ["client", "servers"])
+async def test_a_maximum_age_replaces_connections_and_moves_no_key(side):
+    limits = {side: zt.Limits(connection_age_max_ms=200)}
     async with (
-        replicas(TRIO) as (_, *nodes),
-        open_node(TRIO, None, limits=limits) as client,
+        replicas(TRIO, limits=limits.get("servers")) as (_, *nodes),
+        open_node(TRIO, None, limits=limits.get("client")) as client,
         zt.open_group(client, [node.address for node in nodes]) as group,
     ):
         await until(lambda: len(group.peers) == 3)
         key = await key_of(group, nodes[0])
-        while nodes[0].statistics().accepted < 4:
+        while nodes[0].statistics().accepted < 6:
             assert await responders(group, key=key) == {"a"}
         assert sum(each.errors for each in group.statistics().values()) == 0
 

@@ -155,7 +155,7 @@ class Pool:
         if replica.check is not None:
             replica.check.cancel()
         if (peer := replica.peer) is not None:
-            (peer._retire if peer.is_up else peer._close)()
+            (peer._close if peer.is_away else peer._retire)()
 
     async def drain(self) -> None:
         """Refuse new calls, and wait for running calls and streams, even if this task is cancelled.
@@ -186,11 +186,10 @@ class Pool:
     def _is_used(self, peer: Peer, *, with_streams: bool = True) -> bool:
         """Whether a connection carries anything but the pool's own probe or health check."""
         try:
-            counted = peer.statistics()
+            calls, streams = peer._load
         except Error:
             return False
-        calls = counted.requests_in_flight + counted.pending_calls - self._checked.count(peer)
-        return calls > 0 or (with_streams and counted.streams_open > 0)
+        return calls > self._checked.count(peer) or (with_streams and streams > 0)
 
     def close(self) -> None:
         """Close all connections. Running calls fail, and queued one-way messages are delivered."""
@@ -485,7 +484,7 @@ class Pool:
 
     async def _release(self, peer: Peer) -> None:
         """Keep a retired connection open for its forwarded calls, which hold no reference to it."""
-        while peer.is_up and self._is_used(peer, with_streams=False):
+        while self._is_used(peer, with_streams=False):
             await self.wait(self._closed, POLL_SECONDS)
 
 

@@ -448,6 +448,23 @@ impl<O: Os> Engine<O> {
         refusal.map_or(Ok(()), Err)
     }
 
+    /// Returns the numbers of a peer's unfinished calls and of its open streams, over all its
+    /// connections. The forwarded one-way messages that are queued for it count as one call.
+    #[must_use]
+    pub fn peer_load(&self, peer: PeerKey) -> (u64, u64) {
+        let (turn, mut streams) = (&self.turn, 0);
+        let mut calls = turn.calls.waiting_count(peer) as u64;
+        calls += u64::from(turn.calls.has_queued_messages(peer));
+        let entry = turn.peers.get(peer).into_iter();
+        let keys = entry.flat_map(crate::peers::Peer::connections);
+        for codec in keys.filter_map(|key| turn.connections.get(key)?.codec.as_ref()) {
+            let counted = codec.statistics();
+            calls += counted.requests_in_flight;
+            streams += counted.streams_open;
+        }
+        (calls, streams)
+    }
+
     /// Whether a call or a forwarded message is queued for the peer.
     #[must_use]
     pub fn has_waiting(&self, peer: PeerKey) -> bool {

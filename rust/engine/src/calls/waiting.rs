@@ -81,6 +81,11 @@ impl Calls {
         self.waiting.get(&peer).is_some_and(is_used)
     }
 
+    /// Whether a forwarded one-way message is queued for this peer.
+    pub(crate) fn has_queued_messages(&self, peer: PeerKey) -> bool {
+        (self.waiting.get(&peer)).is_some_and(|queue| !queue.messages.is_empty())
+    }
+
     /// Returns the peers for which forwarded one-way messages are queued.
     pub(crate) fn peers_with_queued_messages(&self) -> impl Iterator<Item = PeerKey> {
         let waiting = self.waiting.iter();

@@ -18,7 +18,16 @@ use crate::keys::ConnectionKey;
 use crate::limits::{LINGER_BYTES_MAX, READ_BYTES_PER_TURN};
 use crate::os::{Os, Socket};
 
+// The dialer reads these two texts of GOAWAY, so they are part of the protocol (W-44).
 const REPLACED: &str = "the connection is being replaced";
+const EXPIRED: &str = "the certificate has expired";
+
+impl Graceful {
+    /// Whether the text of a GOAWAY says that its sender stays, and expects a new connection.
+    pub(crate) fn invites_successor(text: &[u8]) -> bool {
+        text == REPLACED.as_bytes() || text == EXPIRED.as_bytes()
+    }
+}
 
 impl<O: Os> Connections<O> {
     /// Starts a graceful shutdown by sending GOAWAY. The connection closes when its running calls
@@ -253,7 +262,7 @@ impl<O: Os> Connection<O> {
             Graceful::Expired => (
                 retiring,
                 CloseReason::Retired("certificate_expired"),
-                "the certificate has expired",
+                EXPIRED,
             ),
             Graceful::Drained => (
                 Shutdown::Draining,

@@ -44,6 +44,7 @@ pub struct DialOptions<'a> {
     /// when its connection is lost.
     pub is_pooled: bool,
     /// Whether an unpooled peer's connection is replaced at its maximum age, as a pooled one's is.
+    /// With ZT/1, that includes the other side's maximum age and the expiry of a certificate.
     pub is_renewed: bool,
     /// The name of the pool. Only `connect` calls that give the same name share a peer.
     pub pool: &'a str,
@@ -70,6 +71,10 @@ pub(super) struct Dial {
     pub(super) address: Address,
     pub(super) is_pooled: bool,
     pub(super) is_renewed: bool,
+    /// The node that a renewed peer stands for, once it has connected.
+    pub(super) node_id: Option<String>,
+    /// Whether a renewed peer's connection is retired, and its calls wait for the running attempt.
+    pub(super) awaits_successor: bool,
     pool: String,
     pub(super) protocol: Protocol,
     pub(super) server_name: Option<String>,
@@ -113,6 +118,8 @@ impl Dial {
             address,
             is_pooled: options.is_pooled,
             is_renewed: options.is_renewed,
+            node_id: None,
+            awaits_successor: false,
             pool: options.pool.to_owned(),
             protocol: options.protocol,
             server_name: options.server_name.map(str::to_owned),
@@ -319,6 +326,11 @@ impl Peers {
         key: PeerKey,
         failure: Failure,
     ) {
+        if (self.dial_mut(key)).is_some_and(|dial| std::mem::take(&mut dial.awaits_successor)) {
+            // The timer fails the queued calls, even if no connection has ended.
+            let now = connections.reactor.now();
+            connections.reactor.schedule(now, Owner::Peer(key));
+        }
         let will_redial = self.will_redial(connections, nodes, key);
         let Some(peer) = self.get_mut(key) else {
             return;
@@ -351,7 +363,7 @@ impl Peers {
     }
 
     /// Whether a peer is dialled again: a pooled one always, a renewed one while it takes calls.
-    pub(super) fn will_redial<O: Os>(
+    pub(crate) fn will_redial<O: Os>(
         &self,
         connections: &Connections<O>,
         nodes: &Nodes<O>,
@@ -361,11 +373,29 @@ impl Peers {
             return false;
         };
         let keeps = |dial: &Dial| {
-            (dial.is_pooled && dial.was_up) || (dial.is_renewed && peer.current.is_some())
+            (dial.is_pooled && dial.was_up)
+                || (dial.is_renewed && peer.current.is_some())
+                || dial.awaits_successor
         };
         peer.dial.as_ref().is_some_and(keeps)
             && peer.refusal(connections).is_none()
             && nodes.stage(peer.node) < Stage::Closing
+    }
+
+    /// Lets a renewed ZT/1 peer outlast `connection`, which is being retired, for one attempt to
+    /// dial its successor. [`Peers::replace`] must follow.
+    pub(crate) fn await_successor(&mut self, key: PeerKey, connection: ConnectionKey) {
+        let peer = self.get_mut(key);
+        let peer = peer.filter(|peer| peer.current == Some(connection));
+        if let Some(dial) = peer.and_then(|peer| peer.dial.as_mut())
+            && dial.is_renewed
+            && dial.protocol == Protocol::Zt
+        {
+            dial.awaits_successor = true;
+            if matches!(dial.attempt, Attempt::BackingOff(_)) {
+                dial.attempt = Attempt::Idle;
+            }
+        }
     }
 
     /// Waits a random time below a doubling bound before the next attempt ("full jitter"), so that
@@ -505,6 +535,7 @@ impl Peers {
         let Some(dial) = self.dial_mut(key) else {
             return;
         };
+        dial.awaits_successor = false;
         if let Attempt::Racing(race) = std::mem::replace(&mut dial.attempt, Attempt::Idle) {
             race.in_flight
                 .into_iter()

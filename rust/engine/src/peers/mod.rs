@@ -91,9 +91,10 @@ impl Peer {
         if self.is_closed {
             return Some(Refusal::NoPeer);
         }
-        let is_pooled = self.dial.as_ref().is_some_and(|dial| dial.is_pooled);
+        let stays =
+            (self.dial.as_ref()).is_some_and(|dial| dial.is_pooled || dial.awaits_successor);
         let conn = self.current.and_then(|current| connections.get(current));
-        let is_ending = !is_pooled && conn.is_some_and(Connection::is_ending);
+        let is_ending = !stays && conn.is_some_and(Connection::is_ending);
         (is_ending || self.final_event.is_some()).then_some(Refusal::Draining)
     }
 
@@ -326,6 +327,10 @@ impl Peers {
         if let Some(dial) = &mut peer.dial {
             (dial.was_up, dial.failures) = (true, 0);
             dial.last_failure = None;
+            if dial.is_renewed {
+                let hello = connections.get(next).and_then(Connection::hello);
+                dial.node_id = hello.map(|hello| hello.node_id.clone());
+            }
         }
         let Some(former) = peer.make_current(connections, next) else {
             return;
@@ -379,17 +384,10 @@ impl Peers {
 
     /// Whether the successor `next` of a renewed peer's connection has reached another node. Such a
     /// peer stands for one node, whereas a pooled one stands for an address.
-    pub(crate) fn is_another_node<O: Os>(
-        &self,
-        connections: &Connections<O>,
-        key: PeerKey,
-        next: &Connection<O>,
-    ) -> bool {
-        let is_renewed = |peer: &&Peer| peer.dial.as_ref().is_some_and(|dial| dial.is_renewed);
-        let current = self.get(key).ok().filter(is_renewed);
-        let current = current.and_then(|peer| connections.get(peer.current?));
-        let hellos = current.and_then(Connection::hello).zip(next.hello());
-        hellos.is_some_and(|(current, next)| current.node_id != next.node_id)
+    pub(crate) fn is_another_node<O: Os>(&self, key: PeerKey, next: &Connection<O>) -> bool {
+        let dial = self.get(key).ok().and_then(|peer| peer.dial.as_ref());
+        let names = (dial.and_then(|dial| dial.node_id.as_ref())).zip(next.hello());
+        names.is_some_and(|(known, next)| *known != next.node_id)
     }
 
     /// Updates a peer after one of its connections has ended: a replaced one, the current one, or
@@ -505,7 +503,7 @@ impl Peers {
         }
     }
 
-    /// Stops dialling a peer whose node has drained, and removes the peer if it has no connection.
+    /// Stops dialling a peer, and removes it if it has no connection.
     pub(crate) fn stop_dialling<O: Os>(
         &mut self,
         connections: &mut Connections<O>,

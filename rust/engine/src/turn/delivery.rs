@@ -72,8 +72,11 @@ impl<O: Os> Turn<O> {
             return;
         };
         if let Some(peer) = conn.peer
-            && self.peers.is_another_node(connections, peer, conn)
+            && self.peers.is_another_node(peer, conn)
         {
+            let text = "another node has taken over the peer's address";
+            let failure = Failure::new(FailureKind::ConnectFailed, text);
+            self.peers.stop_dialling(connections, peer, &failure);
             return self.distrust(peer);
         }
         nodes.note_established(conn, connections.reactor.now());

@@ -403,6 +403,7 @@ impl<O: Os> Turn<O> {
                 self.calls
                     .continue_round(connections, nodes, &self.peers, peer);
                 self.peers.due(connections, nodes, peer);
+                self.check_going_away(peer);
                 self.settle();
             }
             Owner::Listener(listener) => {

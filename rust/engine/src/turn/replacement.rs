@@ -2,9 +2,9 @@
 //!
 //! A connection is replaced when it reaches its maximum age, when the peer's certificate expires,
 //! or when the peer sends GOAWAY. Only the dialer can open the next connection, so an acceptor sends
-//! GOAWAY and leaves the rest to it. A pooled peer gets a successor in all three cases, and a
-//! renewed one at its maximum age. Any other peer is *going away*: it refuses new calls, finishes
-//! the running ones, and ends.
+//! GOAWAY and leaves the rest to it. A pooled peer gets a successor in all three cases. So does
+//! a renewed one, unless its server shuts down, or one attempt does not reach the same node. Any
+//! other peer is *going away*: it refuses new calls, finishes the running ones, and ends.
 //!
 //! The dialer makes before it breaks. After maximum age, the old connection stays in use until the
 //! new one has exchanged HELLO, so a failed dial costs nothing. If TLS refuses the new one, however,
@@ -44,6 +44,11 @@ impl<O: Os> Turn<O> {
         let (node, dialled) = (conn.node, conn.peer.filter(|_| conn.role == Role::Dialer));
         let has_goaway = conn.codec.as_ref().is_some_and(Codec::has_goaway);
         if is_expired {
+            if let Some(peer) = dialled
+                && self.peers.will_redial(connections, nodes, peer)
+            {
+                self.peers.await_successor(peer, connection);
+            }
             connections.shut_down(connection, Graceful::Expired);
         }
         let Some(peer) = dialled else {
@@ -63,8 +68,8 @@ impl<O: Os> Turn<O> {
     pub(super) fn distrust(&mut self, peer: PeerKey) {
         if let Some(current) = self.peers.get(peer).ok().and_then(|peer| peer.current) {
             self.connections.shut_down(current, Graceful::Distrusted);
-            self.check_going_away(peer);
         }
+        self.check_going_away(peer);
     }
 
     /// If a peer will take no new calls again, fails what is queued for it and reports
@@ -93,11 +98,15 @@ impl<O: Os> Turn<O> {
     /// Starts to dial a replacement if the batch contains a GOAWAY with which the peer began a
     /// shutdown.
     pub(super) fn note_goaway(&mut self, connection: ConnectionKey, batch: &Batch) {
-        let is_goaway = |event: &Event| matches!(event, Event::GoAway { .. });
-        if !batch.events.iter().any(is_goaway) {
-            return;
-        }
+        let text = batch.events.iter().find_map(|event| match event {
+            Event::GoAway { text, .. } => Some(batch.bytes(text)),
+            _ => None,
+        });
+        let Some(text) = text else { return };
         if self.connections.note_goaway(connection) {
+            if Graceful::invites_successor(text) {
+                self.peers.await_successor(batch.peer, connection);
+            }
             let (connections, nodes) = (&mut self.connections, &mut self.nodes);
             if !self.peers.rest(connections, nodes, batch.peer) {
                 (self.peers).replace(connections, nodes, batch.peer, connection);

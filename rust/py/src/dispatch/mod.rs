@@ -274,8 +274,7 @@ impl Turn<'_, '_> {
                 peer_events::complete(self.engine, token, Err(errors::expired(self.py)))
             }
             Event::Cancelled { id } => pool::cancel(self.engine, (self.from, id)),
-            Event::GoAway { .. } => (self.peer_handle.as_ref())
-                .map_or(Ok(()), |peer_handle| peer_handle.get().retire(self.py)),
+            Event::GoAway { .. } => peer_events::goaway(self.engine, batch.peer),
             Event::SubjectCredit { subject } => self.engine.get().with(self.py, |core| {
                 let tokens = core.senders.release_subject(batch.peer, subject);
                 core.wake(tokens);

@@ -258,7 +258,8 @@ fn lost(
         && needs_peers(engine, node)?
     {
         let is_planned = error.is_some_and(|error| *error.kind() == FailureKind::ShuttingDown)
-            && peer_handle.is_some_and(|handle| handle.get().is_grpc_server());
+            && peer_handle
+                .is_some_and(|handle| handle.get().is_grpc_server() || handle.get().is_unpooled());
         let arguments = (
             node_id,
             description,
@@ -346,6 +347,12 @@ fn gone(
         Some((owner, connection)) if owner == peer => order::in_order(engine, connection, wake),
         _ => wake(engine),
     }
+}
+
+/// Handles a GOAWAY, before the faults that follow it. A peer that gets a successor stays in use.
+pub(crate) fn goaway(engine: &Bound<'_, Engine>, peer: PeerKey) -> PyResult<()> {
+    let checked = (engine.get()).with(engine.py(), |core| core.engine.check_peer(peer))?;
+    checked.or_else(|_| going_away(engine, peer))
 }
 
 /// Handles a peer that takes no new calls again, but still finishes running ones.

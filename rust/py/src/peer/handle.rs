@@ -82,8 +82,7 @@ pub(crate) struct PeerHandle {
     /// The connection state: `DISCONNECTED`, `REPLACING` or `UP`. It is a single atomic because
     /// other threads may read it at any time.
     state: AtomicU8,
-    /// Whether the connection accepts no new calls and only finishes running ones, as after a
-    /// GOAWAY.
+    /// Whether the peer accepts no new calls again, and only finishes running ones.
     is_retiring: AtomicBool,
     /// Whether the peer has ever been connected.
     was_up: AtomicBool,
@@ -181,10 +180,10 @@ impl PeerHandle {
         self.state.load(Ordering::Acquire) == DISCONNECTED
     }
 
-    /// Whether the peer is connected and its connection accepts new calls.
+    /// Whether the peer accepts new calls. While its connection is being replaced, they wait.
     #[inline]
     pub(crate) fn accepts_calls(&self) -> bool {
-        self.is_up() && !self.is_retiring.load(Ordering::Relaxed)
+        !self.is_away() && !self.is_retiring.load(Ordering::Relaxed)
     }
 
     /// Marks the peer's connection as accepting no new calls, and wakes the tasks that wait for it
@@ -247,6 +246,11 @@ impl PeerHandle {
         self.closes_on_drop.store(true, Ordering::Relaxed);
     }
 
+    /// Whether the peer was dialled, and is not shared.
+    pub(crate) fn is_unpooled(&self) -> bool {
+        self.closes_on_drop.load(Ordering::Relaxed)
+    }
+
     /// Stores the peer's identity and addresses from its current connection; `None` keeps the
     /// previous ones.
     pub(crate) fn set_info(&self, info: Option<PeerInfo>) {
@@ -281,7 +285,6 @@ impl PeerHandle {
     }
 
     fn set_state(&self, state: u8) -> u8 {
-        self.is_retiring.store(false, Ordering::Relaxed);
         self.state.swap(state, Ordering::Release)
     }
 

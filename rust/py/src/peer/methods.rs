@@ -160,7 +160,7 @@ impl PeerHandle {
     /// connected but has stopped already, as after GOAWAY. If the connection has ended, it raises
     /// the reason.
     fn _retiring(&self, py: Python<'_>) -> PyResult<Option<Py<Waiter>>> {
-        if self.is_up() && !self.accepts_calls() {
+        if !self.is_away() && !self.accepts_calls() {
             return Ok(None);
         }
         let waiter = self._closing(py)?;
@@ -176,6 +176,12 @@ impl PeerHandle {
     #[getter]
     fn _takes_calls(&self) -> bool {
         self.accepts_calls()
+    }
+
+    /// The numbers of unfinished calls and of open streams, over all connections.
+    #[getter]
+    fn _load(&self, py: Python<'_>) -> PyResult<(u64, u64)> {
+        (self.engine.get()).with(py, |core| core.engine.peer_load(self.peer()))
     }
 
     #[getter]
