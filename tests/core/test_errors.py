@@ -15,6 +15,7 @@ import pytest
 import ztransport
 import ztransport as zt
 from tests.support.backends import Backend, every_backend, open_node, pair
+from tests.support.replicas import until
 from ztransport import broker, sync
 from ztransport.metrics import Collector
 
@@ -238,6 +239,8 @@ def test_would_block_distinguishes_missing_credit_from_a_missing_connection(
             with pytest.raises((backend.zt.ConnectionLost, backend.zt.ShuttingDown)) as caught:
                 await anext(stream)
             assert names_call(caught.value, "stream 'rows'", server)
+            # The stream's reset can arrive before the end of the connection.
+            await until(lambda: not peer.is_up)
             with pytest.raises(backend.zt.WouldBlock, match="there is no connection") as caught:
                 peer.send_nowait("order", b"")
             assert names_call(caught.value, "send 'order'", server)
