@@ -36,6 +36,8 @@ pub const OUTPUT_BYTES_MID_TURN: usize = SEAL_AHEAD_BYTES_MAX;
 /// frame cannot overtake encrypted bytes, so this bounds its delay. The value is two fragments of a
 /// large message, so that a write does not end with a small third TCP segment.
 pub const SEAL_AHEAD_BYTES_MAX: usize = 2 * FRAGMENT_BYTES_SENT;
+/// The allocator reuses the memory of blocks up to this size, instead of mapping each one anew.
+pub const HEAP_BLOCK_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// `TCP_NOTSENT_LOWAT`: unsent bytes in the kernel above which a socket is not writable.
 pub const NOT_SENT_LOW_WATER_BYTES: u32 = 128 * 1024;
 /// The maximum number of readiness events from one call of the poller.

@@ -19,7 +19,7 @@ use ztransport_proto::time::Time;
 
 use super::{Clock, Os, Ready, Socket, Source};
 use crate::error::{Failure, FailureKind};
-use crate::limits::{LISTEN_BACKLOG, NOT_SENT_LOW_WATER_BYTES, READY_MAX};
+use crate::limits::{HEAP_BLOCK_BYTES_MAX, LISTEN_BACKLOG, NOT_SENT_LOW_WATER_BYTES, READY_MAX};
 
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
 const KIND_SHIFT: u32 = 62;
@@ -50,6 +50,19 @@ fn unpack(data: epoll::EventData) -> Source {
     }
 }
 
+/// Stops glibc from returning the memory of each large message to the kernel, and faulting it in
+/// again for the next one.
+///
+/// glibc takes blocks up to the size of the largest mapped block freed so far from its heap,
+/// and keeps twice that much free memory (mallopt(3)). The read buffer then comes from the heap too.
+/// A mapped one starts 16 bytes into a page, where some processors copy at a third of their speed.
+/// The block is never touched, and thresholds that the user has set stay as they are.
+fn keep_freed_memory() {
+    let mut block = Vec::<u8>::new();
+    let reserved = block.try_reserve_exact(HEAP_BLOCK_BYTES_MAX);
+    drop(std::hint::black_box((block, reserved)));
+}
+
 /// Linux: TCP and Unix sockets, epoll, a timer descriptor.
 pub struct System {
     epoll: Arc<OwnedFd>,
@@ -57,6 +70,7 @@ pub struct System {
 
 impl System {
     pub(crate) fn new() -> io::Result<System> {
+        keep_freed_memory();
         let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
         Ok(System {
             epoll: Arc::new(epoll),
