@@ -22,6 +22,9 @@ pub const TURN_NANOS_MAX: u64 = 2_000_000;
 /// Age at which pending output is written without waiting for the end of the loop iteration, so
 /// that the peer can work on the first messages while the next are produced.
 pub const OUTPUT_AGE_NANOS_MAX: u64 = 80_000;
+/// The same age while only gRPC connections have pending output. A gRPC call takes several times as
+/// long as a ZT/1 request, so few replies would share a write otherwise.
+pub const GRPC_OUTPUT_AGE_NANOS_MAX: u64 = 250_000;
 /// Age at which pending gRPC requests are written without waiting for the end of the loop
 /// iteration. It exceeds `OUTPUT_AGE_NANOS_MAX` because the edge (the authenticating proxy) spends
 /// nearly that long on each call, and would otherwise write after every second call.

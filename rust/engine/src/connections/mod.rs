@@ -31,7 +31,10 @@ use state::{Phase, ReadHalf, WriteHalf};
 
 use crate::error::{Failure, Refusal};
 use crate::keys::{ConnectionKey, PeerKey};
-use crate::limits::{CONNECT_RETRY_NANOS, GRPC_REQUEST_AGE_NANOS_MAX, OUTPUT_AGE_NANOS_MAX};
+use crate::limits::{
+    CONNECT_RETRY_NANOS, GRPC_OUTPUT_AGE_NANOS_MAX, GRPC_REQUEST_AGE_NANOS_MAX,
+    OUTPUT_AGE_NANOS_MAX,
+};
 use crate::os::{Os, Owner, Reactor, Socket, Source};
 use crate::value::Value;
 
@@ -98,6 +101,8 @@ pub(crate) struct Connections<O: Os> {
     /// Connections with output, to be written at the end of the loop iteration.
     dirty: VecDeque<ConnectionKey>,
     dirty_since: Option<Time>,
+    /// Whether all of them are gRPC connections.
+    is_dirty_grpc: bool,
     flush_wanted: bool,
     /// Connections whose unparsed input from an earlier read may contain complete frames.
     backlog: VecDeque<ConnectionKey>,
@@ -118,6 +123,7 @@ impl<O: Os> Connections<O> {
             connections: Slab::new(),
             dirty: VecDeque::new(),
             dirty_since: None,
+            is_dirty_grpc: false,
             flush_wanted: false,
             backlog: VecDeque::new(),
             events: VecDeque::new(),
@@ -232,6 +238,7 @@ impl<O: Os> Connections<O> {
             return;
         }
         conn.dirty = true;
+        self.is_dirty_grpc = (self.is_dirty_grpc || self.dirty.is_empty()) && conn.is_grpc();
         if self.dirty.is_empty() {
             self.dirty_since = Some(self.reactor.now());
             self.flush_wanted = !self.reactor.is_in_turn();
@@ -436,9 +443,12 @@ impl<O: Os> Connections<O> {
         std::mem::take(&mut self.flush_wanted)
     }
 
-    /// Whether output has been pending for longer than `OUTPUT_AGE_NANOS_MAX`.
+    /// Whether output has been pending for longer than its protocol allows.
     pub(crate) fn has_aged_output(&self) -> bool {
-        self.has_output_older_than(OUTPUT_AGE_NANOS_MAX)
+        self.has_output_older_than(match self.is_dirty_grpc {
+            true => GRPC_OUTPUT_AGE_NANOS_MAX,
+            false => OUTPUT_AGE_NANOS_MAX,
+        })
     }
 
     /// Whether pending output has waited so long that it should be written now, given that a
