@@ -239,6 +239,34 @@ async def test_a_send_loop_yields_to_other_tasks_and_can_be_cancelled(sender: An
         assert peer.statistics().sent.sends.messages < SENT_MAX
 
 
+@pytest.mark.parametrize("by_deadline", [False, True])
+async def test_a_long_send_loop_notices_a_cancellation_within_its_time_slice(by_deadline) -> None:
+    async with pair(TrioBackend()) as (server, peer):
+        server.handle("events", lambda _: None)
+        with trio.CancelScope() as scope:
+            for _ in range(SENT_MAX):
+                await peer.send("events", b"x")
+            if by_deadline:
+                scope.deadline = trio.current_time()
+            else:
+                scope.cancel()
+            time.sleep(0.000_1)  # noqa: ASYNC251
+            for _ in range(20):  # The clock is read once in 16 messages.
+                await peer.send("events", b"x")
+        assert scope.cancelled_caught
+
+
+async def test_a_long_send_loop_yields_about_once_a_millisecond() -> None:
+    async with pair(TrioBackend()) as (server, peer):
+        server.handle("events", lambda _: None)
+        engine, yields, began = peer._engine, 0, time.monotonic()
+        while (seconds := time.monotonic() - began) < 0.05:
+            if (pause := engine.pause_if_due()) is not None:
+                yields += 1
+                await pause
+        assert yields <= 5 + seconds / 0.001
+
+
 async def test_a_stream_send_loop_yields_to_other_tasks_and_can_be_cancelled() -> None:
     async with pair(TrioBackend()) as (server, peer):
 

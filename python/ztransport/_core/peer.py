@@ -145,8 +145,8 @@ class Peer(PeerHandle):
         Returns when the message is queued, not when it has arrived. After ``timeout`` seconds it
         raises `DeadlineExceeded`. If it times out or is cancelled, it has sent nothing.
 
-        A task that sends continuously yields, and notices cancellation, every 0.1 ms under Trio and
-        every millisecond under asyncio.
+        A task that sends continuously yields at least every millisecond. Under Trio, it notices its
+        cancellation or deadline within 0.1 ms.
         """
         if timeout is not None:
             check_seconds("timeout", timeout)

@@ -262,6 +262,19 @@ impl Backend {
         self.seconds_left_in(effective_deadline.bind(task.py()), status, own)
     }
 
+    /// Whether a Trio cancel scope around the current task is cancelled or past its deadline.
+    #[cold]
+    pub(crate) fn is_cancelled(&self, py: Python<'_>) -> PyResult<bool> {
+        let Kind::Trio {
+            effective_deadline, ..
+        } = &self.kind
+        else {
+            return Ok(false);
+        };
+        let deadline: f64 = effective_deadline.call0(py)?.extract(py)?;
+        Ok(deadline < f64::INFINITY && deadline <= self.now(py)?)
+    }
+
     fn seconds_left_in(
         &self,
         effective_deadline: &Bound<'_, PyAny>,

@@ -28,7 +28,7 @@ use crate::runtime::interpreter_exit::{self, Busy};
 use crate::runtime::long_waits::Waits;
 use crate::runtime::pacer::Pacer;
 use crate::runtime::senders::{Flow, Senders};
-use crate::runtime::time_slice::{SLICE_NANOS, TRIO_SEND_SLICE_NANOS, TimeSlice};
+use crate::runtime::time_slice::TimeSlice;
 use crate::runtime::waiters::{Entry, Waiters};
 
 /// Incremented in the child after each fork. An engine that was created under another value belongs
@@ -357,14 +357,14 @@ impl Engine {
     pub(crate) fn may_send(&self, py: Python<'_>, bytes: usize, is_first: bool) -> PyResult<bool> {
         self.check_caller(py)?;
         if !self.backend().has_futures() {
-            return Ok(self.slice.admits(bytes, TRIO_SEND_SLICE_NANOS));
+            // If the check fails, the task yields, and Trio checks for itself.
+            let is_cancelled = || self.backend().is_cancelled(py).unwrap_or(true);
+            return Ok(self.slice.admits_unless(bytes, Some(is_cancelled)));
         }
         // Programs rely on the order in which asyncio runs its tasks, as in `gather(*sends)`. So a
         // task yields only before the first message of a call, and only if it has used up a whole
         // time slice itself, rather than following other tasks that did.
-        if !is_first
-            || self.backend().as_application_thread().is_some()
-            || self.slice.admits(bytes, SLICE_NANOS)
+        if !is_first || self.backend().as_application_thread().is_some() || self.slice.admits(bytes)
         {
             return Ok(true);
         }
@@ -375,7 +375,7 @@ impl Engine {
     /// Returns `false` if the task must yield to the event loop first.
     #[inline]
     pub(crate) fn may_receive(&self) -> bool {
-        self.backend().as_application_thread().is_some() || self.slice.admits(0, SLICE_NANOS)
+        self.backend().as_application_thread().is_some() || self.slice.admits(0)
     }
 
     /// Returns an awaitable that lets other tasks run, after which the task has a new time slice.

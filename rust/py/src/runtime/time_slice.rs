@@ -8,9 +8,12 @@ use rustix::time::{ClockId, clock_gettime};
 
 /// How long a task may send or receive before it must yield to the event loop. The loop iteration
 /// that follows costs a few percent of this time.
-pub(crate) const SLICE_NANOS: u64 = 1_000_000;
-/// The shorter time slice for sending under Trio, where programs expect `send` to be a checkpoint.
-pub(crate) const TRIO_SEND_SLICE_NANOS: u64 = 100_000;
+const SLICE_NANOS: u64 = 1_000_000;
+/// Trio programs expect `send` to be a checkpoint, so a sender looks for a cancellation this often.
+/// The first slices of a burst are as short, and then they double.
+const CHECKPOINT_NANOS: u64 = 100_000;
+/// A pause of this length ends a burst.
+const BURST_PAUSE_NANOS: u64 = 10_000_000;
 
 /// The precise clock is read once per this many messages, because a reading costs a tenth as much
 /// as a message. The cheap coarse clock is read every time, to catch tasks that compute between
@@ -31,6 +34,10 @@ pub(crate) struct TimeSlice {
     /// message.
     messages_left: AtomicU64,
     began_ns: AtomicU64,
+    /// When a sender under Trio last looked for a cancellation.
+    checked_ns: AtomicU64,
+    /// When the current burst of sending under Trio began.
+    burst_ns: AtomicU64,
     coarse_ns: AtomicU64,
     is_over: AtomicBool,
     /// The id of the task that began the slice, or 0 if that is not known.
@@ -58,7 +65,7 @@ impl TimeSlice {
         }
         self.renew();
         self.owner.store(task, Relaxed);
-        self.admits(0, SLICE_NANOS)
+        self.admits(0)
     }
 
     /// Whether the current task has used up its time slice, as last determined by `admits`.
@@ -69,7 +76,17 @@ impl TimeSlice {
     /// Counts a message against the slice. Returns `false` if the task must yield first. The first
     /// message of a slice is always admitted.
     #[inline]
-    pub(crate) fn admits(&self, bytes: usize, slice_ns: u64) -> bool {
+    pub(crate) fn admits(&self, bytes: usize) -> bool {
+        self.admits_unless(bytes, None::<fn() -> bool>)
+    }
+
+    /// Like `admits`, for a sender under Trio, whose slice ends early if it `is_cancelled`.
+    #[inline]
+    pub(crate) fn admits_unless(
+        &self,
+        bytes: usize,
+        is_cancelled: Option<impl FnOnce() -> bool>,
+    ) -> bool {
         let (left, coarse_ns) = (
             self.messages_left.load(Relaxed),
             now(ClockId::MonotonicCoarse),
@@ -88,9 +105,24 @@ impl TimeSlice {
         }
         self.messages_left.store(MESSAGES_PER_READ, Relaxed);
         self.coarse_ns.store(coarse_ns, Relaxed);
-        let is_over = now_ns - self.began_ns.load(Relaxed) >= slice_ns;
+        let is_over = self.is_over()
+            || now_ns - self.began_ns.load(Relaxed) >= SLICE_NANOS
+            || is_cancelled.is_some_and(|is_cancelled| self.ends_early(now_ns, is_cancelled));
         self.is_over.store(is_over, Relaxed);
         !is_over
+    }
+
+    /// Whether a Trio sender's slice has lasted as long as its burst had before, or is cancelled.
+    fn ends_early(&self, now_ns: u64, is_cancelled: impl FnOnce() -> bool) -> bool {
+        let (began_ns, checked_ns) = (self.began_ns.load(Relaxed), self.checked_ns.load(Relaxed));
+        if now_ns - checked_ns.max(began_ns) < CHECKPOINT_NANOS {
+            return false;
+        }
+        self.checked_ns.store(now_ns, Relaxed);
+        if now_ns - checked_ns >= BURST_PAUSE_NANOS {
+            self.burst_ns.store(began_ns, Relaxed);
+        }
+        now_ns - began_ns >= began_ns - self.burst_ns.load(Relaxed) || is_cancelled()
     }
 
     /// Makes slices run out at one in `one_in` messages, picked by `seed`, instead of by the clock.
