@@ -18,6 +18,7 @@ from __future__ import annotations
 import logging
 import math
 import os
+import sys
 import zlib
 from bisect import bisect_left, insort
 from contextlib import contextmanager
@@ -137,6 +138,11 @@ class Partition:
 
     def __len__(self) -> int:
         return len(self._messages)
+
+    @property
+    def _capacity(self) -> tuple[int, int]:
+        """The queue's bounds in messages and bytes, as integers even if they are infinite."""
+        return int(min(self._messages_max, sys.maxsize)), int(min(self._bytes_max, sys.maxsize))
 
     @property
     def subscribers_count(self) -> int:

@@ -828,9 +828,16 @@ impl<O: Os> Engine<O> {
         self.command_if_open(on, |codec| codec.advance_stream(id, progress));
     }
 
-    /// Sends the acknowledgements of all streams of a connection without delay.
+    /// Sends the acknowledgements of a connection's streams now, except lazy ones that may wait.
     pub fn flush_acknowledgements(&mut self, on: ConnectionKey) {
-        self.command_if_open(on, Codec::flush_acknowledgements);
+        let now = self.turn.connections.reactor.refresh_clock();
+        self.command_if_open(on, |codec| codec.flush_acknowledgements(now));
+    }
+
+    /// Permits the peer to acknowledge a stream lazily if a queue of `count_max` messages and
+    /// `bytes_max` bytes holds several of its windows, and withdraws the permission otherwise.
+    pub fn permit_lazy(&mut self, on: ConnectionKey, id: u64, count_max: u64, bytes_max: u64) {
+        self.command_if_open(on, |codec| codec.permit_lazy(id, count_max, bytes_max));
     }
 
     /// Acknowledges `count` more messages of a stream, and returns `bytes` bytes of flow-control

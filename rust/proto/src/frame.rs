@@ -93,6 +93,9 @@ pub const SKIPPABLE_MIN: u8 = 0x80;
 /// The skippable frame type that reports how many bytes its sender has received.
 pub const PROGRESS: u8 = 0xc0;
 
+/// The skippable frame type that permits a stream's reader to acknowledge lazily, or withdraws that.
+pub const LAZY: u8 = 0xc1;
+
 /// The 16-byte header of every frame (W-4).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {

@@ -12,6 +12,9 @@ pub const VERSION: u16 = 1;
 /// of acknowledging its messages (W-31).
 pub const BYTE_CREDIT: u64 = 1;
 
+/// The capability bit of a node that understands the frame LAZY (W-96).
+pub const LAZY_ACK: u64 = 2;
+
 /// The local node's identity and limits, which it advertises in HELLO.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
@@ -301,7 +304,7 @@ fn put_limits(body: &mut Vec<u8>, limits: &Limits) {
     put(body, tag::CONNECTION, &[&eight(limits.connection_bytes_max)]);
     put(body, tag::METADATA, &[&four(limits.metadata_bytes_max)]);
     put(body, tag::LIVENESS, &[&four(limits.liveness_timeout_ms)]);
-    put(body, tag::CAPABILITIES, &[&eight(BYTE_CREDIT)]);
+    put(body, tag::CAPABILITIES, &[&eight(BYTE_CREDIT | LAZY_ACK)]);
 }
 
 fn put_roles(body: &mut Vec<u8>, roles: &[String]) {

@@ -46,6 +46,10 @@ pub(crate) struct Stream {
     /// The number of the peer's CREDIT frames that acknowledged no new message. Too many of them
     /// count as flooding.
     pub(crate) bare_credits: u64,
+    /// Whether the peer permits us to acknowledge its messages lazily (W-96).
+    pub(crate) is_lazy: bool,
+    /// Whether we have permitted the peer to do so.
+    pub(crate) is_peer_lazy: bool,
 }
 
 /// Whether a stream's reader is waiting for a message, and whether that was reported to the sender

@@ -7,7 +7,7 @@ use super::Connection;
 use super::input::Frame;
 use crate::error::{Error, Reason};
 use crate::event::Event;
-use crate::flow_control::{ACKNOWLEDGEMENT_DELAY_MS, Flow, Total};
+use crate::flow_control::{ACKNOWLEDGEMENT_DELAY_MS, Flow, LAZY_DELAY_MS, Total};
 use crate::frame::{Header, Kind, credit_body, read_credit};
 use crate::stream::Demand;
 use crate::time::Time;
@@ -17,16 +17,54 @@ use crate::time::Time;
 pub(super) struct Reports {
     /// The subjects and streams whose batched credit must be sent if the peer asks with BLOCKED.
     pub(super) flows: BTreeSet<Flow>,
-    /// The ids of the streams whose acknowledgement is delayed for batching. All these
-    /// acknowledgements are sent by `due_at`.
-    counts: Vec<u64>,
-    pub(super) due_at: Option<Time>,
+    /// The streams whose acknowledgement is delayed briefly, for batching (W-38).
+    batched: Delayed,
+    /// The streams whose acknowledgement is delayed for longer, as their senders permit (W-96).
+    lazy: Delayed,
+    /// The number of the peer's LAZY frames, of which too many count as flooding.
+    pub(super) lazy_frames: u64,
     /// Whether the peer has asked for credit with a BLOCKED frame since we last sent CREDIT.
     peer_is_blocked: bool,
     /// The number of CREDIT frames sent. Each entitles the peer to one more BLOCKED frame that does
     /// not count as flooding; `blocked_frames` counts those that it has used.
     credits: u64,
     blocked_frames: u64,
+}
+
+impl Reports {
+    /// The time at which the next delayed acknowledgement must be sent.
+    pub(super) fn due_at(&self) -> Option<Time> {
+        self.batched
+            .due_at
+            .into_iter()
+            .chain(self.lazy.due_at)
+            .min()
+    }
+}
+
+/// The ids of streams that owe an acknowledgement, and the time by which all of them are sent.
+#[derive(Debug, Default)]
+struct Delayed {
+    ids: Vec<u64>,
+    due_at: Option<Time>,
+}
+
+impl Delayed {
+    fn push(&mut self, id: u64, due_at: Time) {
+        self.ids.push(id);
+        self.due_at.get_or_insert(due_at);
+    }
+
+    fn take(&mut self) -> Vec<u64> {
+        std::mem::take(self).ids
+    }
+
+    fn take_due(&mut self, now: Time) -> Vec<u64> {
+        match self.due_at.is_some_and(|at| at <= now) {
+            true => self.take(),
+            false => Vec::new(),
+        }
+    }
 }
 
 fn bad_credit() -> Error {
@@ -203,27 +241,31 @@ impl Connection {
     /// has read `bytes` more from it.
     ///
     /// CREDIT is sent immediately if half the flow-control window or everything received is
-    /// consumed. Otherwise finished messages are acknowledged after a short delay (W-32, W-38).
+    /// consumed. Otherwise finished messages are acknowledged after a short delay (W-32, W-38). A
+    /// lazy stream has a longer delay, also when everything is consumed (W-96).
     pub fn release_stream(&mut self, id: u64, count: u32, bytes: u64) {
-        let window = self.settings.limits.stream_window();
+        let (window, is_draining) = (self.settings.limits.stream_window(), self.is_draining());
         let Some(stream) = self.streams.get_mut(id) else {
             return;
         };
         let is_first = count > 0 && !stream.received.owes_count();
         stream.received.release(count.into(), bytes);
-        if stream.received.is_idle() || stream.received.is_due(window) {
+        let is_lazy = stream.is_lazy && !is_draining;
+        if (stream.received.is_idle() && !is_lazy) || stream.received.is_due(window) {
             self.flush_credit_stream(id);
         } else if is_first {
-            self.reports.counts.push(id);
-            let due_at = self.now.after_millis(ACKNOWLEDGEMENT_DELAY_MS);
-            self.reports.due_at.get_or_insert(due_at);
+            let (delayed, millis) = match is_lazy {
+                true => (&mut self.reports.lazy, LAZY_DELAY_MS),
+                false => (&mut self.reports.batched, ACKNOWLEDGEMENT_DELAY_MS),
+            };
+            delayed.push(id, self.now.after_millis(millis));
         }
         self.list_stream(id);
         self.respond_to_blocked();
     }
 
     /// Notes that the application is waiting for the next message of a stream, and sends pending
-    /// acknowledgements now.
+    /// acknowledgements now, unless they are lazy.
     ///
     /// A peer that has sent BLOCKED is also notified that the reader is waiting. It may then use
     /// the part of the connection's byte budget that is reserved for awaited messages.
@@ -235,7 +277,8 @@ impl Connection {
         if stream.demand == Demand::None && stream.received.is_taken() {
             stream.demand = Demand::Unreported;
         }
-        if stream.received.owes_count() || stream.received.peer_expects_credit(window) {
+        let is_owed = stream.received.owes_count() && !stream.is_lazy;
+        if is_owed || stream.received.peer_expects_credit(window) {
             self.flush_credit_stream(id);
         }
         self.list_stream(id);
@@ -289,15 +332,25 @@ impl Connection {
     }
 
     pub(super) fn report_overdue(&mut self) {
-        if self.reports.due_at.is_some_and(|at| at <= self.now) {
-            self.flush_acknowledgements();
+        let Reports { batched, lazy, .. } = &mut self.reports;
+        for id in [batched.take_due(self.now), lazy.take_due(self.now)].concat() {
+            self.flush_credit_stream(id);
         }
     }
 
+    /// Sends the batched stream acknowledgements, and the lazy ones that are due, for a reader that
+    /// may not let the timers run.
+    pub fn flush_acknowledgements(&mut self, now: Time) {
+        self.now = now;
+        for id in self.reports.batched.take() {
+            self.flush_credit_stream(id);
+        }
+        self.report_overdue();
+    }
+
     /// Sends all delayed stream acknowledgements now.
-    pub fn flush_acknowledgements(&mut self) {
-        self.reports.due_at = None;
-        for id in std::mem::take(&mut self.reports.counts) {
+    pub(super) fn report_streams(&mut self) {
+        for id in [self.reports.batched.take(), self.reports.lazy.take()].concat() {
             self.flush_credit_stream(id);
         }
     }

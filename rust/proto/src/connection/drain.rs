@@ -65,6 +65,7 @@ impl Connection {
         self.phase = Phase::GoAwaySent;
         self.output
             .put_control(Header::new(Kind::GoAway, 0, 0, 0), body);
+        self.report_streams();
         self.put_confirm();
     }
 
@@ -80,6 +81,7 @@ impl Connection {
         self.goaway_received = true;
         self.refusal.get_or_insert(SendError::GoingAway);
         self.report_subjects();
+        self.report_streams();
         events.push(Event::GoAway {
             code,
             text: frame.payload(2..frame.len()),
@@ -111,7 +113,7 @@ impl Connection {
     /// Sends all pending credit and acknowledgements, because the connection is about to close.
     pub fn prepare_close(&mut self) {
         self.report_subjects();
-        self.flush_acknowledgements();
+        self.report_streams();
     }
 
     pub(super) fn is_draining(&self) -> bool {

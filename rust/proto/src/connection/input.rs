@@ -8,7 +8,7 @@ use crate::assembly::Key;
 use crate::buffer::Reader;
 use crate::error::{Error, Reason};
 use crate::event::{Event, Payload, SendError};
-use crate::frame::{Header, Kind, LAST, PREFACE};
+use crate::frame::{Header, Kind, LAST, LAZY, PREFACE};
 use crate::limits::{
     FRAGMENT_BYTES_MAX, FRAME_BODY_BYTES_MAX, HEADER_BYTES, INPUT_BYTES_MAX, PREFACE_BYTES,
 };
@@ -304,6 +304,9 @@ impl Connection {
     fn handle_checked(&mut self, frame: Frame<'_>, events: &mut Vec<Event>) -> Result<(), Error> {
         let verdict = self.check_header(&frame.header)?;
         match (verdict, Kind::from_wire(frame.header.kind)) {
+            (Verdict::Skip, _) if (frame.header.kind, frame.len()) == (LAZY, 1) => {
+                self.handle_lazy(frame)
+            }
             (Verdict::Skip, _) => {
                 self.handle_skippable(frame);
                 self.charge_overhead()

@@ -33,6 +33,7 @@ mod credit;
 mod deliver;
 mod drain;
 mod input;
+mod lazy;
 mod message;
 mod postpone;
 mod progress;

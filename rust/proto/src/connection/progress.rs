@@ -34,7 +34,7 @@ impl Connection {
         }
     }
 
-    /// Handles a frame of a skippable type, of which only PROGRESS is defined (W-8).
+    /// Handles a frame of a skippable type other than LAZY: PROGRESS, or an unknown one (W-8).
     pub(super) fn handle_skippable(&mut self, frame: Frame<'_>) {
         let count = frame.body().try_into().map(u64::from_le_bytes);
         let (PROGRESS, Ok(count)) = (frame.header.kind, count) else {

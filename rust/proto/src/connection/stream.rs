@@ -95,6 +95,7 @@ impl Connection {
         if !stream.reset_sent {
             events.push(Event::StreamEnd { id });
         }
+        self.end_laziness(id);
         self.settle_stream(id);
         Ok(())
     }
@@ -254,6 +255,7 @@ impl Connection {
             .filter(|stream| stream.is_sending());
         let stream = stream.ok_or(SendError::Unknown)?;
         stream.finished = true;
+        stream.is_lazy = false;
         self.unblock(Flow::Stream(id));
         self.flush_credit_stream(id);
         if self.put_last(Kind::StreamEnd, id, Vec::new()) {

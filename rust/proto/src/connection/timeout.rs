@@ -99,7 +99,7 @@ impl Connection {
         } else {
             let deadlines = [
                 self.next_deadline(),
-                self.reports.due_at,
+                self.reports.due_at(),
                 self.blocking.retry_at,
             ];
             deadlines.into_iter().flatten().min()

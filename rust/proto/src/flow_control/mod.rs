@@ -57,6 +57,9 @@ const LEGACY_CREDIT_BYTES: u64 = 4 * 1024;
 /// The longest time for which a stream acknowledgement is delayed, in order to batch it with later
 /// ones (W-38).
 pub(crate) const ACKNOWLEDGEMENT_DELAY_MS: u64 = 25;
+/// The same for a stream whose sender permits lazy acknowledgements. W-96 allows 200 ms, so the
+/// timer may be a little late.
+pub(crate) const LAZY_DELAY_MS: u64 = 180;
 /// A sender that is blocked for at least this long is logged and counted.
 pub const LONG_WAIT_MS: u64 = 2_000;
 

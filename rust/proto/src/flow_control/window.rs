@@ -21,6 +21,15 @@ pub struct Window {
     pub has_byte_credit: bool,
 }
 
+impl Window {
+    /// The most messages and bytes that a receiver consumes before it sends CREDIT unprompted.
+    pub(crate) fn unreported_max(self) -> Total {
+        let bytes = self.bytes / 4;
+        let count = u64::from(self.count / 2).min(bytes / MESSAGE_OVERHEAD_BYTES);
+        Total { count, bytes }
+    }
+}
+
 impl Limits {
     /// The limit on the number and bytes of incoming Zeebe requests over all subjects. Zeebe's
     /// protocol has no flow control, so this limit is enforced locally and not advertised.

@@ -510,10 +510,18 @@ impl Codec {
         self.release_stream(id, count, progress.taken_bytes);
     }
 
-    /// Sends all delayed stream acknowledgements now.
-    pub fn flush_acknowledgements(&mut self) {
+    /// Sends the batched stream acknowledgements, and the lazy ones that are due.
+    pub fn flush_acknowledgements(&mut self, now: Time) {
         if let Some(codec) = self.zt() {
-            codec.flush_acknowledgements();
+            codec.flush_acknowledgements(now);
+        }
+    }
+
+    /// Permits a ZT/1 peer to acknowledge a stream lazily if a queue of `count_max` messages and
+    /// `bytes_max` bytes holds several of its windows, and withdraws the permission otherwise.
+    pub fn permit_lazy(&mut self, id: u64, count_max: u64, bytes_max: u64) {
+        if let Some(codec) = self.zt() {
+            codec.permit_lazy(id, count_max, bytes_max);
         }
     }
 

@@ -1,9 +1,9 @@
 //! Tests of stream acknowledgements, flow-control credit for a stream's bytes, and stream resets.
 
-use ztransport_proto::frame::{Kind, LAST, PREFACE, credit_body};
+use ztransport_proto::frame::{Kind, LAST, LAZY, PREFACE, credit_body};
 use ztransport_proto::{Body, Event, FaultCode, Limits, Role, Time};
 
-use crate::support::{End, Pair, frame, hello_frame, pattern, settings};
+use crate::support::{End, Pair, frame, hello_frame, pattern, raw_frame, settings};
 
 /// Makes the dialer open a stream and send messages of the given `sizes`. Returns the stream's id.
 fn upload(pair: &mut Pair, sizes: &[usize]) -> u64 {
@@ -94,7 +94,7 @@ fn w_39_streams_that_the_application_had_time_to_serve_may_be_reset_at_any_rate(
 #[test]
 fn w_31_an_older_peer_gets_no_credit_frame_that_frees_at_most_4_kib_and_no_message() {
     let mut hello = hello_frame(&settings("old", Limits::default()));
-    let field = hello.windows(5).position(|field| field == [12, 0, 8, 0, 1]);
+    let field = hello.windows(5).position(|field| field == [12, 0, 8, 0, 3]);
     hello[field.unwrap() + 4] = 0;
     let (mut end, id) = (
         End::new(Role::Acceptor, settings("new", Limits::default())),
@@ -124,7 +124,7 @@ fn w_31_an_older_peer_gets_no_credit_frame_that_frees_at_most_4_kib_and_no_messa
 fn w_39_avoidable_stream_resets_are_rate_limited_only_when_sent_to_an_older_peer() {
     for (capability, expected) in [(0, [200, 10]), (1, [5_000, 5_000])] {
         let mut hello = hello_frame(&settings("peer", Limits::default()));
-        let field = hello.windows(5).position(|field| field == [12, 0, 8, 0, 1]);
+        let field = hello.windows(5).position(|field| field == [12, 0, 8, 0, 3]);
         hello[field.unwrap() + 4] = capability;
         let own = settings("new", Limits::default());
         let mut dialer = End::new(Role::Dialer, own).connection;
@@ -136,4 +136,90 @@ fn w_39_avoidable_stream_resets_are_rate_limited_only_when_sent_to_an_older_peer
         });
         assert_eq!(allowed, expected);
     }
+}
+
+/// Returns a pair whose acceptor has finished the one message of a stream, and that stream. The
+/// dialer has offered lazy acknowledgements for a queue of this size.
+fn finished_one(count_max: u64, bytes_max: u64) -> (Pair, u64) {
+    let mut pair = Pair::with_subject(Limits::default());
+    let id = upload(&mut pair, &[1]);
+    pair.exchange();
+    pair.dialer.connection.permit_lazy(id, count_max, bytes_max);
+    pair.exchange();
+    pair.acceptor.connection.release_stream(id, 1, 1);
+    pair.acceptor.connection.await_stream(id);
+    pair.exchange();
+    (pair, id)
+}
+
+fn is_acknowledged(pair: &mut Pair) -> bool {
+    let events = pair.dialer.take_events();
+    (events.iter()).any(|event| matches!(event, Event::StreamAcknowledged { .. }))
+}
+
+#[test]
+fn w_96_a_lazy_stream_is_acknowledged_late_but_within_200_ms() {
+    let (mut pair, _) = finished_one(1 << 17, 64 << 20);
+    pair.advance(100);
+    assert!(!is_acknowledged(&mut pair));
+    pair.advance(100);
+    assert!(is_acknowledged(&mut pair));
+}
+
+#[test]
+fn w_96_a_stream_is_not_lazy_if_the_queue_is_small_in_messages_or_bytes() {
+    for (count_max, bytes_max) in [(10_000, 64 << 20), (1 << 17, 4 << 20)] {
+        assert!(is_acknowledged(&mut finished_one(count_max, bytes_max).0));
+    }
+}
+
+#[test]
+fn w_96_the_delay_ends_on_leaving_draining_and_withdrawal() {
+    let endings: [fn(&mut Pair, u64); 8] = [
+        |pair, id| pair.dialer.connection.permit_lazy(id, 0, 0),
+        |pair, id| pair.dialer.connection.stream_finish(id).unwrap(),
+        |pair, id| pair.acceptor.connection.stream_finish(id).unwrap(),
+        |pair, id| (pair.acceptor.connection).stream_reset(id, FaultCode::Cancelled, ""),
+        |pair, _| pair.dialer.connection.goaway(FaultCode::ShuttingDown, ""),
+        |pair, _| pair.acceptor.connection.goaway(FaultCode::ShuttingDown, ""),
+        |pair, _| pair.acceptor.connection.prepare_close(),
+        |pair, _| (pair.acceptor.connection).flush_acknowledgements(pair.now.after_millis(200)),
+    ];
+    for (number, end) in endings.into_iter().enumerate() {
+        let (mut pair, id) = finished_one(1 << 17, 64 << 20);
+        pair.acceptor.connection.flush_acknowledgements(pair.now);
+        pair.exchange();
+        assert!(!is_acknowledged(&mut pair));
+        end(&mut pair, id);
+        pair.exchange();
+        assert!(is_acknowledged(&mut pair), "ending {number}");
+    }
+}
+
+#[test]
+fn w_96_an_older_peer_is_sent_no_lazy_frame() {
+    let mut hello = hello_frame(&settings("old", Limits::default()));
+    let field = hello.windows(5).position(|field| field == [12, 0, 8, 0, 3]);
+    hello[field.unwrap() + 4] = 1;
+    let mut end = End::new(Role::Acceptor, settings("new", Limits::default()));
+    let input = [
+        PREFACE.to_vec(),
+        hello,
+        frame(Kind::Subject, 0, 1, 0, b"rows"),
+        frame(Kind::StreamOpen, LAST, 1, 0x1_0001, b""),
+    ];
+    end.read(Time::ZERO, &input.concat()).unwrap();
+    end.write(Time::ZERO);
+    end.connection.permit_lazy(0x1_0001, u64::MAX, u64::MAX);
+    assert_eq!(end.write(Time::ZERO), []);
+}
+
+#[test]
+fn w_96_lazy_frames_flood_only_beyond_two_for_each_stream() {
+    let mut pair = Pair::with_subject(Limits::default());
+    let ids = [(); 1_000].map(|()| upload(&mut pair, &[]));
+    pair.exchange();
+    let all = ids.map(|id| raw_frame(LAZY, 0, 0, id, &[1])).concat();
+    assert!(pair.dialer.read(pair.now, &all.repeat(2)).is_ok());
+    assert!(pair.dialer.read(pair.now, &all.repeat(2)).is_err());
 }

@@ -369,6 +369,18 @@ impl StreamCore {
             .with(py, |core| core.engine.flush_credit_stream(connection, id))
     }
 
+    /// Let the reader acknowledge lazily if a queue of this size holds several of its windows.
+    ///
+    /// With a smaller size, such as 0, the permission ends.
+    fn _permit_lazy(&self, py: Python<'_>, count_max: u64, bytes_max: u64) -> PyResult<()> {
+        let Some((on, id)) = self.state.lock().key else {
+            return Ok(());
+        };
+        (self.engine()).with(py, |core| {
+            core.engine.permit_lazy(on, id, count_max, bytes_max)
+        })
+    }
+
     /// Returns an awaitable that completes when there is a message to read, or the stream ends.
     fn _readable(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
         if !self.state.lock().chunks.is_empty() {

@@ -1,0 +1,58 @@
+//! Lazy acknowledgements: a stream's sender permits its reader to acknowledge later (W-96).
+//!
+//! A subscriber that keeps up would otherwise answer each message with a CREDIT frame, which costs
+//! both sides as much as the message did.
+
+use super::Connection;
+use super::input::Frame;
+use crate::error::Error;
+use crate::frame::{Header, Kind, LAZY};
+use crate::hello::LAZY_ACK;
+
+/// The sender's queue must hold this many times what a reader may consume without a CREDIT frame.
+/// A reader reports at half its window, so these are four windows.
+const REPORTS_PER_QUEUE_MIN: u64 = 8;
+
+impl Connection {
+    /// Permits the peer to acknowledge a stream lazily if a queue of `count_max` messages and
+    /// `bytes_max` bytes holds several of its windows, and withdraws the permission otherwise.
+    pub fn permit_lazy(&mut self, id: u64, count_max: u64, bytes_max: u64) {
+        let delayed = self.peer.stream_window().unreported_max();
+        let is_permitted = self.peer.capabilities & LAZY_ACK != 0
+            && count_max / REPORTS_PER_QUEUE_MIN >= delayed.count
+            && bytes_max / REPORTS_PER_QUEUE_MIN >= delayed.bytes;
+        if !self.is_closed()
+            && let Some(stream) = self.streams.get_mut(id)
+            && std::mem::replace(&mut stream.is_peer_lazy, is_permitted) != is_permitted
+        {
+            let header = Header {
+                kind: LAZY,
+                ..Header::new(Kind::Ping, 0, 0, id)
+            };
+            self.output.put_control(header, &[is_permitted.into()]);
+        }
+    }
+
+    pub(super) fn handle_lazy(&mut self, frame: Frame<'_>) -> Result<(), Error> {
+        let id = frame.header.id;
+        match self.streams.get_mut(id) {
+            Some(stream) if frame.body() == [1] => {
+                stream.is_lazy = stream.is_sending() && !stream.peer_ended;
+            }
+            _ => self.end_laziness(id),
+        }
+        self.reports.lazy_frames += 1;
+        match self.reports.lazy_frames <= 2 * self.streams.opened() {
+            true => Ok(()),
+            false => self.charge_overhead(),
+        }
+    }
+
+    /// Makes a lazy stream an ordinary one, and sends the acknowledgement that it owes.
+    pub(super) fn end_laziness(&mut self, id: u64) {
+        let stream = self.streams.get_mut(id);
+        if stream.is_some_and(|stream| std::mem::take(&mut stream.is_lazy)) {
+            self.flush_credit_stream(id);
+        }
+    }
+}
