@@ -64,7 +64,7 @@ STRESS_TESTS := $(sort $(patsubst tests/stress/%/,%,$(dir $(wildcard tests/stres
 STRESS_NAMES := $(STRESS_TESTS) explorer storm fuzz
 COMPARISONS := contenders grpc_calls grpc_servicers grpc_sync_servicers membership sim zeebe
 
-.PHONY: help prerequisites build develop test test-tools test-oldest test-all lint lint-tools audit docs rustdoc
+.PHONY: help prerequisites build pgo develop test test-tools test-oldest test-all lint lint-tools audit docs rustdoc
 .PHONY: bench notebook explore stress compare interop licences scanner grpc-clients wheels lock clean
 .PHONY: proxies edge-tools edge-interop simulators stress-all $(STRESS_NAMES:%=stress-%) $(COMPARISONS:%=compare-%)
 
@@ -102,6 +102,10 @@ $(CURRENT_STAMP): $(BUILD_SOURCES) | $(RUNTIME_STAMP)
 	@mv $@.begun $@
 
 build: $(VENV_STAMP) $(BUILD_STAMP) ## create .venv and install optimised builds of both packages
+
+# It lasts until the next change of the Rust sources.
+pgo: $(BUILD_STAMP) ## make the library's build profile-guided, which is faster (6 minutes)
+	$(BIN)/python -m scripts.pgo
 
 # Keeps an optimised build that is current. Otherwise it installs the development profile, which
 # compiles faster and shares its crates with the Rust tests.
@@ -232,7 +236,7 @@ $(CONTENDERS)/bin/nats-server: | $(CONTENDERS)/.installed
 	    cd $(CONTENDERS) && apt-get -qq download nats-server && dpkg-deb --extract nats-server_*.deb nats \
 	    && ln -sf ../nats/usr/sbin/nats-server bin/; fi
 
-wheels: prerequisites $(WHEEL_TOOLS)/.installed ## build wheels for x86-64 and ARM and run them; WHEELS_ARGS=--help
+wheels: prerequisites $(RUNTIME_STAMP) $(WHEEL_TOOLS)/.installed ## build wheels for x86-64 and ARM and run them; WHEELS_ARGS=--help
 	PATH="$(abspath $(WHEEL_TOOLS))/bin:$$PATH" python -m scripts.wheels $(WHEELS_ARGS)
 
 docs: $(VENV_STAMP) ## build the documentation

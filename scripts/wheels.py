@@ -17,6 +17,7 @@ import zipfile
 from collections.abc import Sequence
 from pathlib import Path
 
+from scripts import pgo
 from scripts.first_answer import ROOT, check_answer, run
 
 WORK, OUT = ROOT / "target" / "wheels-work", ROOT / "target" / "wheels"
@@ -33,14 +34,19 @@ class NotRun(Exception):
 
 
 def build(processor: str, pythons: Sequence[str]) -> None:
-    """Build both packages' wheels for one processor, with Zig's C compiler and linker."""
+    """Build both packages' wheels for one processor, with Zig's C compiler and linker.
+
+    The library's are profile-guided on this machine's own architecture, where they can be trained.
+    """
     target = f"{processor}-unknown-linux-gnu"
     if not Path(run("rustc", "--print", "target-libdir", "--target", target).strip()).is_dir():
         run("rustup", "target", "add", target)
     interpreters = [word for python in pythons for word in ("-i", f"python{python}")]
     command = ["build", "--release", "--locked", "--zig", "--compatibility", GLIBC]
-    run(TOOLS / "maturin", *command, "--target", target, *interpreters, "--out", OUT)
-    run(TOOLS / "maturin", *command, "--target", target, "--out", OUT, place=ROOT / "bench")
+    command += ["--target", target, "--out", str(OUT)]
+    guided = pgo.train() if processor == platform.machine() else None
+    run(TOOLS / "maturin", *command, *interpreters, variables=guided)
+    run(TOOLS / "maturin", *command, place=ROOT / "bench")
 
 
 def checked(wheel: Path) -> str:

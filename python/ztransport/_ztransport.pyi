@@ -61,7 +61,8 @@ def limit_defaults() -> dict[str, int]:
 def built_with() -> dict[str, str]:
     """Return the versions of rustls, aws-lc-rs, aws-lc-sys and rustc that built the extension.
 
-    The key ``profile`` is ``"release"`` or ``"debug"``.
+    The key ``profile`` is ``"release"`` or ``"debug"``, and ``pgo`` is ``"yes"`` for a
+    profile-guided build, else ``"no"``.
     """
 
 def grpc_status(error: BaseException) -> int:

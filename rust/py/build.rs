@@ -24,6 +24,11 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
     println!("cargo::rustc-env=BUILT_RUSTC={}", compiler()?);
     println!("cargo::rustc-env=BUILT_PROFILE={}", env::var("PROFILE")?);
+    let is_guided = env::var("CARGO_ENCODED_RUSTFLAGS")?.contains("profile-use");
+    println!(
+        "cargo::rustc-env=BUILT_PGO={}",
+        if is_guided { "yes" } else { "no" }
+    );
     println!("cargo::rerun-if-changed={}", path.display());
     println!("cargo::rerun-if-changed=build.rs");
     Ok(())

@@ -4,17 +4,19 @@ use pyo3::prelude::*;
 use pyo3::types::PyDict;
 
 /// Component names and their versions, which `build.rs` reads from `Cargo.lock` and the compiler.
-const BUILT_WITH: [(&str, &str); 5] = [
+const BUILT_WITH: [(&str, &str); 6] = [
     ("rustls", env!("BUILT_RUSTLS")),
     ("aws-lc-rs", env!("BUILT_AWS_LC_RS")),
     ("aws-lc-sys", env!("BUILT_AWS_LC_SYS")),
     ("rustc", env!("BUILT_RUSTC")),
     ("profile", env!("BUILT_PROFILE")),
+    ("pgo", env!("BUILT_PGO")),
 ];
 
 /// Return the versions of rustls, aws-lc-rs, aws-lc-sys and rustc that built the extension.
 ///
-/// The key ``profile`` is ``"release"`` or ``"debug"``.
+/// The key ``profile`` is ``"release"`` or ``"debug"``, and ``pgo`` is ``"yes"`` for a
+/// profile-guided build, else ``"no"``.
 #[pyfunction]
 pub(crate) fn built_with(py: Python<'_>) -> PyResult<Bound<'_, PyDict>> {
     let found = PyDict::new(py);
