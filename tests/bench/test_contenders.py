@@ -150,6 +150,15 @@ def test_speed_ratios_are_computed_round_by_round_against_the_fastest_other_tran
     assert "| 3.00 [3.00 – 4.00] | 0.33 [0.25 – 0.33] |" in squeezed(tables.details(found))
 
 
+def test_each_earlier_checkout_gets_its_own_columns() -> None:
+    now, peer = Cell("zt-trio", CALLS), Cell("picows", CALLS)
+    assert plan.earlier(now, 1) in plan.cells(["zt-trio"], [CALLS], before=2)
+    counts = {plan.earlier(now, 0): [100], plan.earlier(now, 1): [200], now: [400], peer: [100]}
+    table = re.sub(r" \[.*?\]", "", squeezed(tables.ratios(samples(counts))))
+    assert "| before 1 | before 2 | now |" in table
+    assert table.endswith("| 1.00 | 2.00 | 4.00 |")
+
+
 @pytest.mark.parametrize(("last_p99_us", "shown"), [(90.0, "80"), (None, "–")])
 def test_the_details_show_a_p99_only_if_every_round_has_one(
     last_p99_us: float | None, shown: str

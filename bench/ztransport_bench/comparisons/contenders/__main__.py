@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import argparse
+import json
 import math
 import secrets
+import subprocess
 import sys
 import time
 from collections.abc import Callable, Collection
@@ -17,6 +19,7 @@ from ztransport_bench.comparisons.contenders.processes import (
     PLAIN,
     TLS,
     open_stage,
+    python_of,
 )
 from ztransport_bench.comparisons.contenders.protocol import ALL_WORKS
 from ztransport_bench.comparisons.options import add_common
@@ -38,7 +41,12 @@ def _arguments(given: list[str]) -> argparse.Namespace:
         text = f"comma-separated, of {', '.join(known)}"
         selection.add_argument(flag, type=_names(known), default=default, metavar="A,B", help=text)
     selection.add_argument(
-        "--before", type=Path, metavar="CHECKOUT", help="compare with another, built checkout"
+        "--before",
+        type=Path,
+        action="append",
+        default=[],
+        metavar="CHECKOUT",
+        help="compare with another, built checkout; may be repeated",
     )
     measurement, _ = add_common(parser, seconds=0.3)
     measurement.add_argument("--seed", type=int, help="order of the windows (default: random)")
@@ -85,12 +93,22 @@ def _installed(options: argparse.Namespace) -> dict[str, str]:
     return found
 
 
+def _build_of(checkout: Path) -> object:
+    """Return the commit of a `--before` checkout, and how its extension was built."""
+    program = (
+        "import json; from ztransport_bench.host.environment import collect; found = collect(); "
+        "print(json.dumps({k: found[k] for k in ('commit', 'commit_is_dirty', 'built_with')}))"
+    )
+    command = [str(python_of(checkout)), "-I", "-c", program]
+    return json.loads(subprocess.run(command, capture_output=True, check=False).stdout or "null")
+
+
 def _measure(options: argparse.Namespace, given: list[str]) -> record.Record:
     seed = options.seed if options.seed is not None else secrets.randbits(32)
     versions = _installed(options)
     cells = [
         cell
-        for cell in plan.cells(versions, options.works, before=options.before is not None)
+        for cell in plan.cells(versions, options.works, before=len(options.before))
         if cell.security in options.security
         and (cell.placement in options.placements if options.placements else plan.is_usual(cell))
     ]
@@ -114,6 +132,7 @@ def _measure(options: argparse.Namespace, given: list[str]) -> record.Record:
         "window_s": {cell.work: ALL_WORKS[cell.work].window_s for cell in cells},
         "realtime": options.realtime,
         "versions": [version for version in versions.values() if version],
+        "builds_before": [_build_of(checkout) for checkout in options.before],
         "cells": rounds.stored({c: found for c, found in samples.items() if not c.is_before}),
         "cells_before": rounds.stored({c: found for c, found in samples.items() if c.is_before}),
     }

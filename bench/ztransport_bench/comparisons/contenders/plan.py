@@ -93,10 +93,10 @@ so that both see the same machine speed.
 """
 
 
-def cells(contenders: Iterable[str], asked: Iterable[str], *, before: bool = False) -> list[Cell]:
+def cells(contenders: Iterable[str], asked: Iterable[str], *, before: int = 0) -> list[Cell]:
     """List every combination of transport, workload, security and core placement to measure.
 
-    With `before`, ztransport's combinations appear a second time, for the earlier checkout.
+    ztransport's combinations appear again for each of `before` earlier checkouts.
     """
     found = [
         Cell(contender, work, security, placement)
@@ -105,8 +105,13 @@ def cells(contenders: Iterable[str], asked: Iterable[str], *, before: bool = Fal
         if work in CONTENDERS[contender].works
         for security, placement in _configurations(contender, work)
     ]
-    earlier = [replace(cell, is_before=True) for cell in found if cell.contender in OURS]
-    return found + earlier if before else found
+    ours = [cell for cell in found if cell.contender in OURS]
+    return found + [earlier(cell, checkout) for checkout in range(before) for cell in ours]
+
+
+def earlier(cell: Cell, checkout: int) -> Cell:
+    """Return the same configuration with the ztransport of a `--before` checkout."""
+    return replace(cell, is_before=True, checkout=checkout) if cell.contender in OURS else cell
 
 
 def is_usual(cell: Cell) -> bool:

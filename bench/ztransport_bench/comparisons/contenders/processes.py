@@ -40,7 +40,9 @@ class Cell:
     placement: str = CROSS
     protocol: str = "zt/1"
     is_before: bool = False
-    """Whether this configuration runs the ztransport of the `--before` checkout."""
+    """Whether this configuration runs the ztransport of a `--before` checkout."""
+    checkout: int = 0
+    """Which of several `--before` checkouts that is."""
 
     def __str__(self) -> str:
         return f"{self.contender} {self.work} {self.security} {self.placement}"
@@ -48,18 +50,24 @@ class Cell:
 
 @contextmanager
 def open_stage(
-    *, realtime: bool = False, before: Path | None = None, others: Path | None = None
+    *, realtime: bool = False, before: Sequence[Path] = (), others: Path | None = None
 ) -> Iterator[Stage]:
     """Yield the `Stage` that owns a comparison's processes, and terminate them afterwards.
 
-    `before` is a built checkout of an earlier ztransport, and `others` the virtual environment of
-    the other transports.
+    `before` are built checkouts of ztransport, and `others` is the virtual environment of the
+    other transports.
     """
-    python = None if before is None else before.resolve() / ".venv/bin/python"
-    if python is not None and not python.exists():
-        raise BenchError(f"{before} is not a built checkout: run `make build` there first")
+    pythons = [python_of(checkout) for checkout in before]
     with scratch_folder("contenders") as folder, ExitStack() as roles:
-        yield Stage(folder, roles, realtime=realtime, python_before=python, others=others)
+        yield Stage(folder, roles, realtime=realtime, pythons_before=pythons, others=others)
+
+
+def python_of(checkout: Path) -> Path:
+    """Return the interpreter of a built checkout. Raises BenchError if it has none."""
+    python = checkout.resolve() / ".venv/bin/python"
+    if not python.exists():
+        raise BenchError(f"{checkout} is not a built checkout: run `make build` there first")
+    return python
 
 
 class Stage:
@@ -71,7 +79,7 @@ class Stage:
         roles: ExitStack,
         *,
         realtime: bool,
-        python_before: Path | None,
+        pythons_before: Sequence[Path],
         others: Path | None,
     ) -> None:
         self.folder = folder
@@ -81,12 +89,12 @@ class Stage:
         self.secured = write_trust(folder, leaf.chain_pem, leaf.key_pem, authority.certificate_pem)
         self._roles = roles
         self._realtime = realtime
-        self._python_before = python_before
+        self._pythons_before = pythons_before
         self._others = others
         self._round = 0
         self._servers: dict[Cell, Role] = {}
         self._ports: dict[Role, int] = {}
-        self._drivers: dict[tuple[str, bool, int], Role] = {}
+        self._drivers: dict[tuple[str, bool, int, int], Role] = {}
 
     @contextmanager
     def opened(
@@ -127,9 +135,9 @@ class Stage:
 
         All processes are started before the first is awaited, so that they start up in parallel.
         """
-        taken, pairs = Counter[tuple[str, bool]](), {}
+        taken, pairs = Counter[tuple[str, bool, int]](), {}
         for cell in cells:
-            kind = cell.contender, cell.is_before
+            kind = cell.contender, cell.is_before, cell.checkout
             pairs[cell] = self._server(cell), self._driver(cell, taken[kind])
             taken[kind] += 1
         for cell, (server, driver) in pairs.items():
@@ -158,7 +166,7 @@ class Stage:
         return self._servers[key]
 
     def _driver(self, cell: Cell, number: int) -> Role:
-        key = (cell.contender, cell.is_before, number)
+        key = (cell.contender, cell.is_before, cell.checkout, number)
         core = self.server_core if cell.placement == SAME else self.client_core
         if key not in self._drivers:
             started = self._start("drive", cell, Config(), self.client_core)
@@ -171,7 +179,8 @@ class Stage:
         if cell.is_before:
             # Run the earlier checkout's ztransport under this checkout's benchmark code, so that
             # both versions do the same work.
-            python, variables = str(self._python_before), {"PYTHONPATH": str(self._harness())}
+            python = str(self._pythons_before[cell.checkout])
+            variables = {"PYTHONPATH": str(self._harness())}
         command = [python, "-m", ROLE, role, cell.contender, json.dumps(asdict(config))]
         title, errors = f"{cell.contender} ({role})", self.folder / f"{cell.contender}-{role}.err"
         return Role(title, command, errors, core=core, variables=variables)

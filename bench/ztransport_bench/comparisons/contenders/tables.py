@@ -13,7 +13,6 @@ from ztransport_bench.comparisons.contenders import protocol as works
 from ztransport_bench.comparisons.contenders import rounds
 from ztransport_bench.comparisons.contenders.plan import (
     CONTENDERS,
-    OURS,
     PEERS,
     PICOWS,
     SSL,
@@ -21,6 +20,7 @@ from ztransport_bench.comparisons.contenders.plan import (
     TRIO,
     UVLOOP,
     ZMQ,
+    earlier,
 )
 from ztransport_bench.comparisons.contenders.processes import CROSS, SAME, SLEEP, Cell
 from ztransport_bench.comparisons.contenders.protocol import ALL_WORKS, Sample
@@ -93,8 +93,8 @@ def _comparisons() -> Iterator[Comparison]:
 
 def samples_of(record: Record) -> Samples:
     """Load each configuration's samples from stored results, also the `--before` checkout's."""
-    earlier = rounds.loaded(record.get("cells_before", []), Cell)
-    before = {replace(cell, is_before=True): found for cell, found in earlier.items()}
+    stored = rounds.loaded(record.get("cells_before", []), Cell)
+    before = {replace(cell, is_before=True): found for cell, found in stored.items()}
     return rounds.loaded(record["cells"], Cell) | before
 
 
@@ -110,32 +110,41 @@ def speeds(samples: Samples) -> str:
     return report.table(["per second, encrypted", *COLUMNS.values()], rows)
 
 
+def _checkouts(samples: Samples) -> dict[int, str]:
+    """Return the title of each `--before` checkout, by its number."""
+    numbers = sorted({cell.checkout for cell in samples if cell.is_before})
+    return {one: "before" if len(numbers) == 1 else f"before {one + 1}" for one in numbers}
+
+
 def ratios(samples: Samples) -> str:
-    """Tabulate ztransport's ratios to its baselines, for the `--before` checkout too."""
-    has_before = any(cell.is_before for cell in samples)
+    """Tabulate ztransport's ratios to its baselines, for the `--before` checkouts too."""
+    checkouts = _checkouts(samples)
+
+    def of_each_build(cell: Cell) -> list[list[Sample]]:
+        cells = [*(earlier(cell, checkout) for checkout in checkouts), cell]
+        return [samples.get(one, []) for one in cells]
+
     rows = []
     for one in _comparisons():
         base = _best(samples, one.bases, one.figure)
         if base is None or one.cell not in samples:
             continue
         row = [one.title, one.base_title.format(CONTENDERS[base.contender].title.split(",")[0])]
-        for is_before in (True, False) if has_before else (False,):
-            over = samples.get(replace(one.cell, is_before=is_before), [])
-            under = samples.get(replace(base, is_before=is_before and base.contender in OURS), [])
+        for over, under in zip(of_each_build(one.cell), of_each_build(base), strict=True):
             row.append(ratio_text(rounds.ratio(over, under, one.figure)))
         rows.append(row)
     if (idle := Cell(TRIO, works.KEEPALIVE)) in samples:
-        both = [replace(idle, is_before=True), idle] if has_before else [idle]
-        shares = [_percent(samples.get(cell, [])) for cell in both]
+        shares = map(_percent, of_each_build(idle))
         rows.append(["10,000 idle connections, server's CPU time", "one core", *shares])
-    headers = ["work", "divided by", *(["before", "now"] if has_before else ["ratio"])]
+    headers = ["work", "divided by", *checkouts.values(), "now" if checkouts else "ratio"]
     return report.table(headers, rows) if rows else ""
 
 
 def details(samples: Samples) -> str:
     """Tabulate each configuration's rate, latency and CPU time, and any change since `--before`."""
-    has_before = any(cell.is_before for cell in samples)
+    checkouts = _checkouts(samples)
     headers = ["work", "contender", "rate", "p50 µs", "p99 µs", "CPU µs", "other"]
+    headers += [f"{figure} ÷ {title}" for title in checkouts.values() for figure in ("rate", "CPU")]
     rows = []
     for cell, found in samples.items():
         if cell.is_before:
@@ -148,12 +157,12 @@ def details(samples: Samples) -> str:
             f"{cpu_micros(found, 'client_cpu_s')} + {cpu_micros(found, 'server_cpu_s')}",
             extra(found),
         ]
-        if has_before:
-            before = samples.get(replace(cell, is_before=True), [])
+        for checkout in checkouts:
+            before = samples.get(replace(cell, is_before=True, checkout=checkout), [])
             row += [ratio_text(rounds.ratio(found, before, rounds.rate))]
             row += [ratio_text(rounds.ratio(before, found, rounds.per_cpu_second))]
         rows.append(row)
-    return report.table(headers + ["rate ÷ before", "CPU ÷ before"] * has_before, rows)
+    return report.table(headers, rows)
 
 
 def _best(samples: Samples, cells: Iterable[Cell], figure: rounds.Figure) -> Cell | None:
