@@ -334,8 +334,8 @@ async def test_a_login_counts_as_a_guess_only_if_its_password_was_checked(users,
 async def test_password_guesses_from_many_connections_do_not_starve_valid_logins(
     users, monkeypatch
 ):
-    monkeypatch.setattr(attempts, "INTERVAL_SECONDS", 3600.0)
     login, checked = Passwords(users), []
+    login._attempts = attempts.Attempts(interval=3600.0)
     is_right = login._is_right
     monkeypatch.setattr(login, "_is_right", lambda *both: checked.append(1) or is_right(*both))
 
