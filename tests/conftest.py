@@ -1,7 +1,8 @@
-"""Runs `async def` tests under Trio, registers the tests' plugins, and provides a CA."""
+"""Runs `async def` tests, registers the tests' plugins, and provides a CA."""
 
 from __future__ import annotations
 
+import asyncio
 import functools
 import inspect
 import signal
@@ -37,18 +38,32 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
-    """Run a coroutine test in a new Trio loop, with a timeout that turns a hang into a failure."""
+    """Run a coroutine test in a new event loop, with a timeout that turns a hang into a failure.
+
+    The loop is that of the test's argument `backend`, asyncio's under the marker `asyncio`, and
+    otherwise Trio's.
+    """
     if not inspect.iscoroutinefunction(pyfuncitem.obj):
         return None
     names = inspect.signature(pyfuncitem.obj).parameters
     arguments = {name: pyfuncitem.funcargs[name] for name in names}
     test = cast("Callable[[], Awaitable[object]]", functools.partial(pyfuncitem.obj, **arguments))
-    trio.run(_bounded, test)
+    if "backend" in arguments:
+        arguments["backend"].run(test)
+    elif pyfuncitem.get_closest_marker("asyncio"):
+        asyncio.run(_bounded_on_asyncio(test))
+    else:
+        trio.run(_bounded, test)
     return True
 
 
 async def _bounded(test: Callable[[], Awaitable[object]]) -> None:
     with trio.fail_after(TEST_TIMEOUT_S):
+        await test()
+
+
+async def _bounded_on_asyncio(test: Callable[[], Awaitable[object]]) -> None:
+    async with asyncio.timeout(TEST_TIMEOUT_S):
         await test()
 
 

@@ -82,77 +82,70 @@ async def until_members(cluster: Any, names: list[str]) -> None:
 
 
 @every_backend
-def test_a_member_that_is_killed_is_suspected_and_removed(backend: Backend) -> None:
-    async def main() -> None:
-        async with member(backend, "a", cluster=REAL_CLUSTER) as a:
-            settings = json.dumps(dataclasses.asdict(QUICK))
-            command = [sys.executable, "-c", VICTIM, a.own.address, settings]
-            with subprocess.Popen(command) as victim:  # noqa: ASYNC220
-                try:
-                    events = a.events()
-                    assert (await anext(events)).kind == "joined"
-                    victim.kill()
-                    kinds = [(await anext(events)).kind]
-                    while kinds[-1] != "failed":
-                        kinds.append((await anext(events)).kind)
-                finally:
-                    victim.kill()
-            assert kinds == ["suspected", "failed"]
-            assert [m.name for m in a.members] == ["a"]
-
-    backend.run(main)
+async def test_a_member_that_is_killed_is_suspected_and_removed(backend: Backend) -> None:
+    async with member(backend, "a", cluster=REAL_CLUSTER) as a:
+        settings = json.dumps(dataclasses.asdict(QUICK))
+        command = [sys.executable, "-c", VICTIM, a.own.address, settings]
+        with subprocess.Popen(command) as victim:  # noqa: ASYNC220
+            try:
+                events = a.events()
+                assert (await anext(events)).kind == "joined"
+                victim.kill()
+                kinds = [(await anext(events)).kind]
+                while kinds[-1] != "failed":
+                    kinds.append((await anext(events)).kind)
+            finally:
+                victim.kill()
+        assert kinds == ["suspected", "failed"]
+        assert [m.name for m in a.members] == ["a"]
 
 
 @every_backend
-def test_malformed_zeebe_membership_messages_are_refused_and_counted(backend: Backend) -> None:
-    async def main() -> None:
-        async with member(backend, "a") as a, open_node(backend, None, node_id="x") as outsider:
-            peer = await outsider.connect(a.own.address, protocol="zeebe")
-            for subject in ("probe", "probe-request", "sync"):
-                with pytest.raises(backend.zt.HandlerFailure, match="malformed"):
-                    await peer.request(f"atomix-membership-{subject}", b"\x26\xff\xff\xff\xff\x07")
-            claim = PREAMBLE.to_bytes(4, "big") + b"\x7f\xff\xff\xff"
-            host, _, port = a.own.address.rpartition(":")
-            with socket.socket(type=socket.SOCK_DGRAM) as sender:
-                for _ in range(200):
-                    sender.sendto(claim, (host, int(port)))
-            while a.statistics().dropped.get("malformed", 0) < 200:
-                await backend.checkpoint()
-            assert [m.name for m in a.members] == ["a"]
-
-    backend.run(main)
-
-
-@every_backend
-def test_a_zeebe_member_that_has_left_refuses_local_calls_and_other_members_requests(
+async def test_malformed_zeebe_membership_messages_are_refused_and_counted(
     backend: Backend,
 ) -> None:
-    async def main() -> None:
-        async with (
-            member(backend, "a") as a,
-            member(backend, "b", a.own.address) as b,
-            open_node(backend, None, node_id="x") as outsider,
-        ):
-            await b.converged()
-            events = b.events()
-            await b.leave()
-            assert [event.member.name async for event in events] == ["a"]
-            assert b.own.state == "left"
-            with pytest.raises(backend.zt.Closed):
-                b.update_properties({})
-            with pytest.raises(backend.zt.Closed):
-                await b.converged()
-            peer = await outsider.connect(b.own.address, protocol="zeebe")
-            with pytest.raises(backend.zt.HandlerFailure, match="has left"):
-                await peer.request("atomix-membership-sync", b"")
-            with pytest.raises(backend.zt.NotSupported):
-                a.rotate_key(bytes(32))
-
-    backend.run(main)
+    async with member(backend, "a") as a, open_node(backend, None, node_id="x") as outsider:
+        peer = await outsider.connect(a.own.address, protocol="zeebe")
+        for subject in ("probe", "probe-request", "sync"):
+            with pytest.raises(backend.zt.HandlerFailure, match="malformed"):
+                await peer.request(f"atomix-membership-{subject}", b"\x26\xff\xff\xff\xff\x07")
+        claim = PREAMBLE.to_bytes(4, "big") + b"\x7f\xff\xff\xff"
+        host, _, port = a.own.address.rpartition(":")
+        with socket.socket(type=socket.SOCK_DGRAM) as sender:
+            for _ in range(200):
+                sender.sendto(claim, (host, int(port)))
+        while a.statistics().dropped.get("malformed", 0) < 200:
+            await backend.checkpoint()
+        assert [m.name for m in a.members] == ["a"]
 
 
 @every_backend
-def test_invalid_zeebe_membership_arguments_are_rejected(backend: Backend) -> None:
+async def test_a_zeebe_member_that_has_left_refuses_local_calls_and_other_members_requests(
+    backend: Backend,
+) -> None:
+    async with (
+        member(backend, "a") as a,
+        member(backend, "b", a.own.address) as b,
+        open_node(backend, None, node_id="x") as outsider,
+    ):
+        await b.converged()
+        events = b.events()
+        await b.leave()
+        assert [event.member.name async for event in events] == ["a"]
+        assert b.own.state == "left"
+        with pytest.raises(backend.zt.Closed):
+            b.update_properties({})
+        with pytest.raises(backend.zt.Closed):
+            await b.converged()
+        peer = await outsider.connect(b.own.address, protocol="zeebe")
+        with pytest.raises(backend.zt.HandlerFailure, match="has left"):
+            await peer.request("atomix-membership-sync", b"")
+        with pytest.raises(backend.zt.NotSupported):
+            a.rotate_key(bytes(32))
+
+
+@every_backend
+async def test_invalid_zeebe_membership_arguments_are_rejected(backend: Backend) -> None:
     async def refused(match: str, address: str | None = "127.0.0.1:0", **chosen: Any) -> None:
         protocols = chosen.pop("protocols", BOTH)
         async with open_node(backend, address, node_id="a", protocols=protocols) as node:
@@ -160,35 +153,29 @@ def test_invalid_zeebe_membership_arguments_are_rejected(backend: Backend) -> No
                 async with backend.zt.open_cluster(node, protocol="zeebe", **chosen):
                     pass
 
-    async def main() -> None:
-        await refused("must listen", None)
-        await refused("accept its protocol", protocols=("zt/1",))
-        await refused("not sealed", key=bytes(32))
-        await refused("not sealed", sealing="cluster-key")
-        await refused("only over UDP", transport="tcp")
-        await refused("host:port", seeds=["nowhere"])
-        await refused("host:port", seeds=["host:65536"])
-        await refused("seeds is 65", seeds=["127.0.0.1:1"] * 65)
-        await refused("texts in UTF-8", properties={"a": b"\xff"})
-        await refused("too many properties", properties={str(n): "" for n in range(65)})
-        await refused("too large", properties={"a": "x" * 32_768})
-
-    backend.run(main)
+    await refused("must listen", None)
+    await refused("accept its protocol", protocols=("zt/1",))
+    await refused("not sealed", key=bytes(32))
+    await refused("not sealed", sealing="cluster-key")
+    await refused("only over UDP", transport="tcp")
+    await refused("host:port", seeds=["nowhere"])
+    await refused("host:port", seeds=["host:65536"])
+    await refused("seeds is 65", seeds=["127.0.0.1:1"] * 65)
+    await refused("texts in UTF-8", properties={"a": b"\xff"})
+    await refused("too many properties", properties={str(n): "" for n in range(65)})
+    await refused("too large", properties={"a": "x" * 32_768})
 
 
 @every_backend
-def test_a_udp_port_in_use_is_reported_with_the_remedy(backend: Backend) -> None:
-    async def main() -> None:
-        async with open_node(backend, node_id="a", protocols=BOTH) as node:
-            port = int(node.address.rpartition(":")[2])
-            match = f"the UDP port of the node's number, {port}: .*another port"
-            with socket.socket(type=socket.SOCK_DGRAM) as taken:
-                taken.bind(("127.0.0.1", port))
-                with pytest.raises(backend.zt.ConfigurationError, match=match):
-                    async with backend.zt.open_cluster(node, protocol="zeebe"):
-                        pass
-
-    backend.run(main)
+async def test_a_udp_port_in_use_is_reported_with_the_remedy(backend: Backend) -> None:
+    async with open_node(backend, node_id="a", protocols=BOTH) as node:
+        port = int(node.address.rpartition(":")[2])
+        match = f"the UDP port of the node's number, {port}: .*another port"
+        with socket.socket(type=socket.SOCK_DGRAM) as taken:
+            taken.bind(("127.0.0.1", port))
+            with pytest.raises(backend.zt.ConfigurationError, match=match):
+                async with backend.zt.open_cluster(node, protocol="zeebe"):
+                    pass
 
 
 @pytest.mark.parametrize("value", [b"", b"AAAA", b"not base 64", BROKER[:40]])

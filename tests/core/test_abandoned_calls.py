@@ -21,28 +21,25 @@ async def finish(stream: Any) -> None:
 
 @every_backend
 @pytest.mark.parametrize("go", [leave, finish])
-def test_an_idle_stream_handler_is_cancelled_when_its_client_disconnects(
+async def test_an_idle_stream_handler_is_cancelled_when_its_client_disconnects(
     backend: Backend, go: Any
 ) -> None:
-    async def main() -> None:
-        begun, ended = backend.Event(), backend.Event()
+    begun, ended = backend.Event(), backend.Event()
 
-        async def feed(_: Any) -> None:
-            begun.set()
-            try:
-                await backend.sleep_forever()
-            finally:
-                ended.set()
+    async def feed(_: Any) -> None:
+        begun.set()
+        try:
+            await backend.sleep_forever()
+        finally:
+            ended.set()
 
-        async with open_node(backend) as server, open_node(backend, None) as client:
-            server.handle_stream("feed", feed)
-            peer = await client.connect(server.address, pooled=False)
-            async with peer.open_stream("feed") as stream:
-                await begun.wait()
-                await go(stream)
-            await ended.wait()
-
-    backend.run(main)
+    async with open_node(backend) as server, open_node(backend, None) as client:
+        server.handle_stream("feed", feed)
+        peer = await client.connect(server.address, pooled=False)
+        async with peer.open_stream("feed") as stream:
+            await begun.wait()
+            await go(stream)
+        await ended.wait()
 
 
 async def clean_up(backend: Backend, stream: Any) -> None:
@@ -59,66 +56,60 @@ async def store(_: Backend, stream: Any) -> None:
 
 @every_backend
 @pytest.mark.parametrize("begin", [clean_up, store])
-def test_a_stream_handler_that_has_read_to_the_end_outlives_its_client(
+async def test_a_stream_handler_that_has_read_to_the_end_outlives_its_client(
     backend: Backend, begin: Any
 ) -> None:
-    async def main() -> None:
-        working, resume, done = backend.Event(), backend.Event(), backend.Event()
+    working, resume, done = backend.Event(), backend.Event(), backend.Event()
 
-        async def take(stream: Any) -> None:
-            await begin(backend, stream)
-            working.set()
-            await resume.wait()
-            done.set()
+    async def take(stream: Any) -> None:
+        await begin(backend, stream)
+        working.set()
+        await resume.wait()
+        done.set()
 
-        async with pair(backend) as (server, other), open_node(backend, None) as client:
-            server.handle_stream("orders", take)
-            server.handle("echo", lambda message: message.payload)
-            peer = await client.connect(server.address, pooled=False)
-            async with peer.open_stream("orders") as stream:
-                await stream.send(b"order")
-                if begin is store:
-                    stream.finish()
-                    await working.wait()
-                await peer.aclose()
-            await working.wait()
-            while len(server.peers) > 1:
-                await server.peers_changed()
-            for _ in range(10):
-                await other.request("echo", b"")
-            resume.set()
-            await done.wait()
-
-    backend.run(main)
+    async with pair(backend) as (server, other), open_node(backend, None) as client:
+        server.handle_stream("orders", take)
+        server.handle("echo", lambda message: message.payload)
+        peer = await client.connect(server.address, pooled=False)
+        async with peer.open_stream("orders") as stream:
+            await stream.send(b"order")
+            if begin is store:
+                stream.finish()
+                await working.wait()
+            await peer.aclose()
+        await working.wait()
+        while len(server.peers) > 1:
+            await server.peers_changed()
+        for _ in range(10):
+            await other.request("echo", b"")
+        resume.set()
+        await done.wait()
 
 
 @every_backend
 @pytest.mark.parametrize("is_async", [False, True])
-def test_cancelling_a_request_frees_its_slot_despite_a_deferred_reply(
+async def test_cancelling_a_request_frees_its_slot_despite_a_deferred_reply(
     backend: Backend, is_async: bool
 ) -> None:
-    async def main() -> None:
-        kept: list[Any] = []
+    kept: list[Any] = []
 
-        async def defer_and_wait(message: Any) -> None:
-            kept.append(message.defer())
-            await backend.sleep_forever()
+    async def defer_and_wait(message: Any) -> None:
+        kept.append(message.defer())
+        await backend.sleep_forever()
 
-        async with pair(backend) as (server, peer):
-            plain = lambda message: kept.append(message.defer())  # noqa: E731
-            server.handle("poll", defer_and_wait if is_async else plain)
-            server.handle("echo", lambda message: message.payload)
+    async with pair(backend) as (server, peer):
+        plain = lambda message: kept.append(message.defer())  # noqa: E731
+        server.handle("poll", defer_and_wait if is_async else plain)
+        server.handle("echo", lambda message: message.payload)
 
-            async def poll() -> None:
-                await peer.request("poll", b"")
+        async def poll() -> None:
+            await peer.request("poll", b"")
 
-            async with backend.tasks() as tasks:
-                cancel = tasks.start(poll)
-                while not kept:
-                    await backend.checkpoint()
-                cancel()
-            while peer.statistics().requests_in_flight:
-                await peer.request("echo", b"")
-            kept.pop().send(b"late")
-
-    backend.run(main)
+        async with backend.tasks() as tasks:
+            cancel = tasks.start(poll)
+            while not kept:
+                await backend.checkpoint()
+            cancel()
+        while peer.statistics().requests_in_flight:
+            await peer.request("echo", b"")
+        kept.pop().send(b"late")

@@ -121,39 +121,33 @@ NAMES = (".svc", "a..b", f"{'x' * 64}.example")
 
 @every_backend
 @pytest.mark.parametrize("host", NAMES)
-def test_an_unencodable_host_name_fails_to_connect_and_leaves_the_node_usable(
+async def test_an_unencodable_host_name_fails_to_connect_and_leaves_the_node_usable(
     backend: Backend, host: str
 ) -> None:
-    async def main() -> None:
-        async with open_node(backend) as node:
-            node.handle("echo", lambda message: message.payload)
-            with pytest.raises(backend.zt.ConnectFailed, match="is not known"):
-                await node.connect(f"{host}:80")
-            joining = backend.zt.open_cluster(node, seeds=[f"{host}:80"], sealing="none")
-            async with joining:
-                peer = await node.connect(node.address)
-                assert await peer.request("echo", b"on") == b"on"
-
-    backend.run(main)
+    async with open_node(backend) as node:
+        node.handle("echo", lambda message: message.payload)
+        with pytest.raises(backend.zt.ConnectFailed, match="is not known"):
+            await node.connect(f"{host}:80")
+        joining = backend.zt.open_cluster(node, seeds=[f"{host}:80"], sealing="none")
+        async with joining:
+            peer = await node.connect(node.address)
+            assert await peer.request("echo", b"on") == b"on"
 
 
 @every_backend
-def test_a_member_that_advertises_an_unencodable_host_name_breaks_no_other_member(
+async def test_a_member_that_advertises_an_unencodable_host_name_breaks_no_other_member(
     backend: Backend,
 ) -> None:
-    async def main() -> None:
-        async with member(backend, "a") as a:
-            a.node.handle("echo", lambda message: message.payload)
-            async with member(backend, "b", a.own.address, advertise="a..b:26502"):
-                await until(a, "joined", "b")
-                # Member b's host name cannot be encoded, so gossip datagrams to b count as unsent.
-                while not a.statistics().dropped.get("unsent"):
-                    await backend.checkpoint()
-                peer = await a.node.connect(a.node.address)
-                assert await peer.request("echo", b"on") == b"on"
-                a.update_properties({"still": "a member"})
-
-    backend.run(main)
+    async with member(backend, "a") as a:
+        a.node.handle("echo", lambda message: message.payload)
+        async with member(backend, "b", a.own.address, advertise="a..b:26502"):
+            await until(a, "joined", "b")
+            # Member b's host name cannot be encoded, so gossip datagrams to b count as unsent.
+            while not a.statistics().dropped.get("unsent"):
+                await backend.checkpoint()
+            peer = await a.node.connect(a.node.address)
+            assert await peer.request("echo", b"on") == b"on"
+            a.update_properties({"still": "a member"})
 
 
 class BothFamilies(trio.abc.HostnameResolver):
@@ -204,52 +198,46 @@ def use_slow_look_ups(backend: Backend, monkeypatch: pytest.MonkeyPatch) -> tupl
 
 
 @every_backend
-def test_resolving_a_listen_address_does_not_block_the_event_loop(
+async def test_resolving_a_listen_address_does_not_block_the_event_loop(
     backend: Backend, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def main() -> None:
-        lookup_started, resume = use_slow_look_ups(backend, monkeypatch)
-        async with open_node(backend) as node, backend.tasks() as tasks:
-            node.handle("echo", lambda message: message.payload)
-            peer = await node.connect(node.address)
-            opened = backend.Event()
+    lookup_started, resume = use_slow_look_ups(backend, monkeypatch)
+    async with open_node(backend) as node, backend.tasks() as tasks:
+        node.handle("echo", lambda message: message.payload)
+        peer = await node.connect(node.address)
+        opened = backend.Event()
 
-            async def open_by_name() -> None:
-                async with open_node(backend, "broker.test:0", node_id="b") as named:
-                    assert named.address.startswith("127.0.0.1:")
-                    opened.set()
+        async def open_by_name() -> None:
+            async with open_node(backend, "broker.test:0", node_id="b") as named:
+                assert named.address.startswith("127.0.0.1:")
+                opened.set()
 
-            tasks.start(open_by_name)
-            await lookup_started.wait()
-            assert await peer.request("echo", b"on") == b"on"
-            resume.set()
-            await opened.wait()
-
-    backend.run(main)
+        tasks.start(open_by_name)
+        await lookup_started.wait()
+        assert await peer.request("echo", b"on") == b"on"
+        resume.set()
+        await opened.wait()
 
 
 @every_backend
-def test_resolving_an_advertised_name_does_not_block_the_event_loop(
+async def test_resolving_an_advertised_name_does_not_block_the_event_loop(
     backend: Backend, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def main() -> None:
-        lookup_started, resume = use_slow_look_ups(backend, monkeypatch)
-        async with open_node(backend, advertise="localhost:9") as node, backend.tasks() as tasks:
-            node.handle("echo", lambda message: message.payload)
-            peer = await node.connect(node.address)
-            joined = backend.Event()
+    lookup_started, resume = use_slow_look_ups(backend, monkeypatch)
+    async with open_node(backend, advertise="localhost:9") as node, backend.tasks() as tasks:
+        node.handle("echo", lambda message: message.payload)
+        peer = await node.connect(node.address)
+        joined = backend.Event()
 
-            async def join() -> None:
-                async with zt.open_cluster(node, sealing="none", transport="tcp"):
-                    joined.set()
+        async def join() -> None:
+            async with zt.open_cluster(node, sealing="none", transport="tcp"):
+                joined.set()
 
-            tasks.start(join)
-            await lookup_started.wait()
-            assert await peer.request("echo", b"on") == b"on"
-            resume.set()
-            await joined.wait()
-
-    backend.run(main)
+        tasks.start(join)
+        await lookup_started.wait()
+        assert await peer.request("echo", b"on") == b"on"
+        resume.set()
+        await joined.wait()
 
 
 async def test_a_dial_waits_while_the_backlog_of_a_unix_socket_is_full(tmp_path_factory):

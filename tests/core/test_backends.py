@@ -76,38 +76,37 @@ asyncio_loops = pytest.mark.parametrize(
 
 
 @asyncio_loops
-def test_repeated_asyncio_cancellation_does_not_cut_a_drain_short(backend: AsyncioBackend) -> None:
-    async def main() -> None:
-        started, resume = asyncio.Event(), asyncio.Event()
-        listens: asyncio.Future[str] = asyncio.get_running_loop().create_future()
+async def test_repeated_asyncio_cancellation_does_not_cut_a_drain_short(
+    backend: AsyncioBackend,
+) -> None:
+    started, resume = asyncio.Event(), asyncio.Event()
+    listens: asyncio.Future[str] = asyncio.get_running_loop().create_future()
 
-        async def slow(_: Any) -> bytes:
-            started.set()
-            await resume.wait()
-            return b"done"
+    async def slow(_: Any) -> bytes:
+        started.set()
+        await resume.wait()
+        return b"done"
 
-        async def serve() -> None:
-            async with open_node(backend) as node:
-                node.handle("slow", slow)
-                listens.set_result(node.address)
-                await backend.sleep_forever()
+    async def serve() -> None:
+        async with open_node(backend) as node:
+            node.handle("slow", slow)
+            listens.set_result(node.address)
+            await backend.sleep_forever()
 
-        server = asyncio.create_task(serve())
-        async with open_node(backend, None, node_id="client") as client:
-            peer = await client.connect(await listens)
-            call = asyncio.create_task(peer.request("slow", b""))
-            await started.wait()
-            for _ in range(5):
-                server.cancel()
-                await asyncio.sleep(0)
-                await asyncio.sleep(0)
-            assert not server.done()
-            resume.set()
-            assert await call == b"done"
-        with pytest.raises(asyncio.CancelledError):
-            await server
-
-    backend.run(main)
+    server = asyncio.create_task(serve())
+    async with open_node(backend, None, node_id="client") as client:
+        peer = await client.connect(await listens)
+        call = asyncio.create_task(peer.request("slow", b""))
+        await started.wait()
+        for _ in range(5):
+            server.cancel()
+            await asyncio.sleep(0)
+            await asyncio.sleep(0)
+        assert not server.done()
+        resume.set()
+        assert await call == b"done"
+    with pytest.raises(asyncio.CancelledError):
+        await server
 
 
 @asyncio_loops
@@ -177,15 +176,12 @@ def test_an_event_loop_that_has_run_nodes_leaks_no_file_descriptors(backend: Bac
 
 @every_backend
 @pytest.mark.parametrize("module", [ztransport, ztransport.aio])
-def test_ztransport_and_ztransport_aio_both_work_on_every_backend(
+async def test_ztransport_and_ztransport_aio_both_work_on_every_backend(
     backend: Backend, module: ModuleType
 ) -> None:
-    async def main() -> None:
-        async with module.open_node("127.0.0.1:0", cluster="c", node_id="a", tls=None) as node:
-            node.handle("echo", lambda message: message.payload)
-            assert await (await node.connect(node.address)).request("echo", b"x") == b"x"
-
-    backend.run(main)
+    async with module.open_node("127.0.0.1:0", cluster="c", node_id="a", tls=None) as node:
+        node.handle("echo", lambda message: message.payload)
+        assert await (await node.connect(node.address)).request("echo", b"x") == b"x"
 
 
 def test_opening_a_node_outside_an_event_loop_names_the_supported_loops() -> None:
@@ -194,16 +190,14 @@ def test_opening_a_node_outside_an_event_loop_names_the_supported_loops() -> Non
         opening.__aenter__().send(None)
 
 
-def test_asyncios_loader_works_again_after_a_thread_could_not_start(monkeypatch):
+@pytest.mark.asyncio
+async def test_asyncios_loader_works_again_after_a_thread_could_not_start(monkeypatch):
     def refuse(*_):
         monkeypatch.undo()
         raise RuntimeError("can't start new thread")
 
-    async def main():
-        loader = Loader()
-        monkeypatch.setattr("_thread.start_new_thread", refuse)
-        with pytest.raises(RuntimeError, match="new thread"):
-            await loader.run(int)
-        assert await loader.run(lambda: 7) == 7
-
-    AsyncioBackend().run(main)
+    loader = Loader()
+    monkeypatch.setattr("_thread.start_new_thread", refuse)
+    with pytest.raises(RuntimeError, match="new thread"):
+        await loader.run(int)
+    assert await loader.run(lambda: 7) == 7

@@ -33,30 +33,29 @@ BUFFERS = {
 
 
 @every_backend
-def test_a_buffer_arrives_as_its_bytes_in_requests_replies_metadata_sends_and_streams(backend):
+async def test_a_buffer_arrives_as_its_bytes_in_requests_replies_metadata_sends_and_streams(
+    backend,
+):
     async def mirror(stream):
         await stream.send(stream.payload)
         await stream.send(await anext(stream))
 
-    async def main():
-        async with pair(backend) as (server, peer):
-            server.handle("echo", lambda message: message.payload + message.metadata["m"])
-            server.handle("get", lambda message: BUFFERS[message.payload.decode()])
-            server.handle_stream("mirror", mirror)
-            inbox = server.subscribe("note")
-            for name, buffer in BUFFERS.items():
-                wanted = memoryview(buffer).tobytes()
-                small = buffer if len(wanted) < 1_000 else b""
-                extra = memoryview(small).tobytes()
-                assert await peer.request("echo", buffer, metadata={"m": small}) == wanted + extra
-                assert await peer.request("get", name.encode()) == wanted
-                await peer.send("note", buffer)
-                assert (await anext(inbox)).payload == wanted
-                async with peer.open_stream("mirror", small) as stream:
-                    await stream.send(buffer)
-                    assert [each async for each in stream] == [extra, wanted]
-
-    backend.run(main)
+    async with pair(backend) as (server, peer):
+        server.handle("echo", lambda message: message.payload + message.metadata["m"])
+        server.handle("get", lambda message: BUFFERS[message.payload.decode()])
+        server.handle_stream("mirror", mirror)
+        inbox = server.subscribe("note")
+        for name, buffer in BUFFERS.items():
+            wanted = memoryview(buffer).tobytes()
+            small = buffer if len(wanted) < 1_000 else b""
+            extra = memoryview(small).tobytes()
+            assert await peer.request("echo", buffer, metadata={"m": small}) == wanted + extra
+            assert await peer.request("get", name.encode()) == wanted
+            await peer.send("note", buffer)
+            assert (await anext(inbox)).payload == wanted
+            async with peer.open_stream("mirror", small) as stream:
+                await stream.send(buffer)
+                assert [each async for each in stream] == [extra, wanted]
 
 
 @pytest.mark.parametrize(

@@ -43,7 +43,9 @@ def logged(caplog, monkeypatch):
 @every_backend
 @pytest.mark.parametrize("wraps", [False, True])
 @pytest.mark.parametrize("tenant", [b"ann", b"opener"])
-def test_a_sync_decorator_and_its_async_handler_share_context_variables(backend, wraps, tenant):
+async def test_a_sync_decorator_and_its_async_handler_share_context_variables(
+    backend, wraps, tenant
+):
     async def whose(token):
         await backend.checkpoint()
         seen = TENANT.get()
@@ -54,18 +56,15 @@ def test_a_sync_decorator_and_its_async_handler_share_context_variables(backend,
         assert TENANT.get() == b"opener"
         return whose(TENANT.set(message.payload))
 
-    async def main():
-        TENANT.set(b"opener")
-        async with pair(backend) as (server, peer):
-            server.handle("whose", functools.wraps(whose)(decorated) if wraps else decorated)
-            assert await peer.request("whose", tenant) == tenant
-            assert await peer.request_many("whose", [tenant] * 200) == [tenant] * 200
-
-    backend.run(main)
+    TENANT.set(b"opener")
+    async with pair(backend) as (server, peer):
+        server.handle("whose", functools.wraps(whose)(decorated) if wraps else decorated)
+        assert await peer.request("whose", tenant) == tenant
+        assert await peer.request_many("whose", [tenant] * 200) == [tenant] * 200
 
 
 @every_backend
-def test_a_wrapping_decorator_runs_in_the_task_of_its_handler(backend):
+async def test_a_wrapping_decorator_runs_in_the_task_of_its_handler(backend):
     current_task = trio.lowlevel.current_task if backend.name == "trio" else asyncio.current_task
 
     async def compare(task):
@@ -75,15 +74,13 @@ def test_a_wrapping_decorator_runs_in_the_task_of_its_handler(backend):
     def decorated(message):
         return b"cached" if message.payload else compare(current_task())
 
-    async def main():
-        async with pair(backend) as (server, peer):
-            server.handle("compare", decorated)
-            assert await peer.request_many("compare", [b"", b"hit"]) == [b"same", b"cached"]
-
-    backend.run(main)
+    async with pair(backend) as (server, peer):
+        server.handle("compare", decorated)
+        assert await peer.request_many("compare", [b"", b"hit"]) == [b"same", b"cached"]
 
 
-def test_context_variables_set_by_a_decorator_survive_a_custom_task_factory():
+@pytest.mark.asyncio
+async def test_context_variables_set_by_a_decorator_survive_a_custom_task_factory():
     async def whose():
         return TENANT.get()
 
@@ -91,14 +88,11 @@ def test_context_variables_set_by_a_decorator_survive_a_custom_task_factory():
         TENANT.set(message.payload)
         return whose()
 
-    async def main():
-        async with pair(AsyncioBackend()) as (server, peer):
-            server.handle("whose", decorated)
-            loop = asyncio.get_running_loop()
-            loop.set_task_factory(lambda loop, steps: asyncio.Task(steps, loop=loop))
-            assert await peer.request("whose", b"ann") == b"ann"
-
-    AsyncioBackend().run(main)
+    async with pair(AsyncioBackend()) as (server, peer):
+        server.handle("whose", decorated)
+        loop = asyncio.get_running_loop()
+        loop.set_task_factory(lambda loop, steps: asyncio.Task(steps, loop=loop))
+        assert await peer.request("whose", b"ann") == b"ann"
 
 
 def raises(message):
@@ -243,52 +237,45 @@ async def swap_user_on_stream(stream: Any) -> None:
 
 @every_backend
 @pytest.mark.parametrize("handler", [swap_user, swap_user_async])
-def test_each_handler_starts_with_the_context_variables_from_when_its_node_opened(
+async def test_each_handler_starts_with_the_context_variables_from_when_its_node_opened(
     backend: Backend, handler: Any
 ) -> None:
-    async def main() -> None:
-        service.set("orders")
-        async with pair(backend) as (server, peer):
-            service.set("what came later")
-            server.handle("who", handler)
-            for name in (b"alice", b"bob", b"", b""):
-                assert await peer.request("who", name) == b"orders nobody"
-            assert await peer.request_many("who", [b"alice"] * 100) == [b"orders nobody"] * 100
-        assert user.get() == "nobody"
-
-    backend.run(main)
+    service.set("orders")
+    async with pair(backend) as (server, peer):
+        service.set("what came later")
+        server.handle("who", handler)
+        for name in (b"alice", b"bob", b"", b""):
+            assert await peer.request("who", name) == b"orders nobody"
+        assert await peer.request_many("who", [b"alice"] * 100) == [b"orders nobody"] * 100
+    assert user.get() == "nobody"
 
 
 @every_backend
-def test_each_stream_handler_has_its_own_context_variables(backend: Backend) -> None:
-    async def main() -> None:
-        async with pair(backend) as (server, peer):
-            server.handle_stream("who", swap_user_on_stream)
-            for name in (b"alice", b"bob"):
-                async with peer.open_stream("who") as stream:
-                    await stream.send(name)
-                    assert await anext(stream) == b"nobody"
-                    await stream.send(b"")
-                    assert await anext(stream) == name
-
-    backend.run(main)
+async def test_each_stream_handler_has_its_own_context_variables(backend: Backend) -> None:
+    async with pair(backend) as (server, peer):
+        server.handle_stream("who", swap_user_on_stream)
+        for name in (b"alice", b"bob"):
+            async with peer.open_stream("who") as stream:
+                await stream.send(name)
+                assert await anext(stream) == b"nobody"
+                await stream.send(b"")
+                assert await anext(stream) == name
 
 
 @every_backend
 @pytest.mark.parametrize("handler", [swap_user, swap_user_async])
-def test_each_node_of_a_loop_has_its_own_context_variables(backend: Backend, handler: Any) -> None:
-    async def main() -> None:
-        service.set("first")
-        async with open_node(backend, node_id="a") as a:
-            service.set("second")
-            async with open_node(backend, node_id="b") as b:
-                for node in (a, b):
-                    node.handle("who", handler)
-                for _ in range(3):
-                    for node, expected in ((a, b"first nobody"), (b, b"second nobody")):
-                        peer = await node.connect(node.address)
-                        assert await peer.request("who", b"") == expected
-            peer = await a.connect(a.address)
-            assert await peer.request("who", b"") == b"first nobody"
-
-    backend.run(main)
+async def test_each_node_of_a_loop_has_its_own_context_variables(
+    backend: Backend, handler: Any
+) -> None:
+    service.set("first")
+    async with open_node(backend, node_id="a") as a:
+        service.set("second")
+        async with open_node(backend, node_id="b") as b:
+            for node in (a, b):
+                node.handle("who", handler)
+            for _ in range(3):
+                for node, expected in ((a, b"first nobody"), (b, b"second nobody")):
+                    peer = await node.connect(node.address)
+                    assert await peer.request("who", b"") == expected
+        peer = await a.connect(a.address)
+        assert await peer.request("who", b"") == b"first nobody"

@@ -52,27 +52,24 @@ def test_a_drain_waits_for_the_handlers_of_one_way_messages(backend, has_sender_
 
 
 @every_backend
-def test_a_one_way_handler_can_send_to_other_peers_during_the_drain(backend):
-    async def main():
-        began, may_continue = backend.Event(), backend.Event()
+async def test_a_one_way_handler_can_send_to_other_peers_during_the_drain(backend):
+    began, may_continue = backend.Event(), backend.Event()
 
-        async def store(message):
-            began.set()
-            await may_continue.wait()
-            await database.send("insert", message.payload)
+    async def store(message):
+        began.set()
+        await may_continue.wait()
+        await database.send("insert", message.payload)
 
-        async with open_node(backend) as other, pair(backend) as (server, peer):
-            inserted = other.subscribe("insert")
-            database = await server.connect(other.address)
-            server.handle("store", store)
-            await peer.send("store", b"event")
-            await began.wait()
-            server._drain()
-            may_continue.set()
-            assert await server.drain(HANG_SECONDS)
-            assert (await anext(inserted)).payload == b"event"
-
-    backend.run(main)
+    async with open_node(backend) as other, pair(backend) as (server, peer):
+        inserted = other.subscribe("insert")
+        database = await server.connect(other.address)
+        server.handle("store", store)
+        await peer.send("store", b"event")
+        await began.wait()
+        server._drain()
+        may_continue.set()
+        assert await server.drain(HANG_SECONDS)
+        assert (await anext(inserted)).payload == b"event"
 
 
 @every_backend

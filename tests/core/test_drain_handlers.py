@@ -24,30 +24,27 @@ def open_blocking(address="127.0.0.1:0", **settings):
 
 
 @every_backend
-def test_a_drain_waits_for_a_stream_handler_whose_client_has_left(backend):
-    async def main():
-        began, may_store, stored = backend.Event(), backend.Event(), []
+async def test_a_drain_waits_for_a_stream_handler_whose_client_has_left(backend):
+    began, may_store, stored = backend.Event(), backend.Event(), []
 
-        async def store(stream):
-            rows = [row async for row in stream]
-            began.set()
-            await may_store.wait()
-            for _ in range(100):
-                await backend.checkpoint()
-            stored.extend(rows)
+    async def store(stream):
+        rows = [row async for row in stream]
+        began.set()
+        await may_store.wait()
+        for _ in range(100):
+            await backend.checkpoint()
+        stored.extend(rows)
 
-        async with pair(backend) as (server, peer):
-            server.handle_stream("store", store)
-            async with peer.open_stream("store") as stream:
-                await stream.send(b"row")
-                stream.finish()
-                await began.wait()
-            await peer.aclose()
-            may_store.set()
-            assert await server.drain(HANG_SECONDS)
-            assert stored == [b"row"]
-
-    backend.run(main)
+    async with pair(backend) as (server, peer):
+        server.handle_stream("store", store)
+        async with peer.open_stream("store") as stream:
+            await stream.send(b"row")
+            stream.finish()
+            await began.wait()
+        await peer.aclose()
+        may_store.set()
+        assert await server.drain(HANG_SECONDS)
+        assert stored == [b"row"]
 
 
 @pytest.mark.parametrize("is_stream", [False, True])
@@ -79,7 +76,7 @@ def test_a_drain_waits_for_a_thread_whose_caller_has_left(is_stream):
 
 @every_backend
 @pytest.mark.parametrize("is_async", [False, True])
-def test_no_handler_starts_after_its_node_has_closed_and_the_rest_is_safe_to_retry(
+async def test_no_handler_starts_after_its_node_has_closed_and_the_rest_is_safe_to_retry(
     backend, is_async
 ):
     began, results = [], []
@@ -91,57 +88,51 @@ def test_no_handler_starts_after_its_node_has_closed_and_the_rest_is_safe_to_ret
     async def in_a_task(message):
         work(message)
 
-    async def main():
-        async with open_node(backend, None) as client, backend.tasks() as tasks:
-            async with open_node(backend, drain_timeout=0) as server:
-                server.handle("work", in_a_task if is_async else work)
-                peer = await client.connect(server.address)
+    async with open_node(backend, None) as client, backend.tasks() as tasks:
+        async with open_node(backend, drain_timeout=0) as server:
+            server.handle("work", in_a_task if is_async else work)
+            peer = await client.connect(server.address)
 
-                async def call():
-                    results.extend(await peer.request_many("work", [b"request"] * 30))
+            async def call():
+                results.extend(await peer.request_many("work", [b"request"] * 30))
 
-                tasks.start(call)
-                while not began or server.peers[0].statistics().received.requests.messages < 30:
-                    await backend.checkpoint()
-            count = len(began)
-            for _ in range(20):
+            tasks.start(call)
+            while not began or server.peers[0].statistics().received.requests.messages < 30:
                 await backend.checkpoint()
-        assert len(began) == count < 30
-        assert [(type(error), error.retry_safe) for error in results[count:]] == [
-            (zt.ShuttingDown, True)
-        ] * (30 - count)
-
-    backend.run(main)
+        count = len(began)
+        for _ in range(20):
+            await backend.checkpoint()
+    assert len(began) == count < 30
+    assert [(type(error), error.retry_safe) for error in results[count:]] == [
+        (zt.ShuttingDown, True)
+    ] * (30 - count)
 
 
 @every_backend
-def test_closing_a_node_cancels_its_handlers_and_no_others(backend):
-    async def main():
-        began, cancelled, may_end = backend.Event(), backend.Event(), backend.Event()
+async def test_closing_a_node_cancels_its_handlers_and_no_others(backend):
+    began, cancelled, may_end = backend.Event(), backend.Event(), backend.Event()
 
-        async def hang(_):
-            try:
-                began.set()
-                await backend.sleep_forever()
-            finally:
-                cancelled.set()
+    async def hang(_):
+        try:
+            began.set()
+            await backend.sleep_forever()
+        finally:
+            cancelled.set()
 
-        async def wait(_):
-            await may_end.wait()
+    async def wait(_):
+        await may_end.wait()
 
-        async with pair(backend) as (other, to_other):
-            other.handle("wait", wait)
-            await to_other.send("wait", b"")
-            async with pair(backend, drain_timeout=0) as (server, peer):
-                server.handle("hang", hang)
-                await peer.send("hang", b"")
-                await began.wait()
-            await cancelled.wait()
-            may_end.set()
-            assert await other.drain(HANG_SECONDS)
-            assert other.statistics().unfinished == 0
-
-    backend.run(main)
+    async with pair(backend) as (other, to_other):
+        other.handle("wait", wait)
+        await to_other.send("wait", b"")
+        async with pair(backend, drain_timeout=0) as (server, peer):
+            server.handle("hang", hang)
+            await peer.send("hang", b"")
+            await began.wait()
+        await cancelled.wait()
+        may_end.set()
+        assert await other.drain(HANG_SECONDS)
+        assert other.statistics().unfinished == 0
 
 
 @pytest.mark.parametrize("is_stream", [False, True])
@@ -179,21 +170,18 @@ def test_a_call_that_waits_for_a_thread_at_the_close_is_safe_to_retry(is_stream)
 
 
 @every_backend
-def test_a_handler_that_closes_its_node_is_not_cancelled(backend):
-    async def main():
-        ended = backend.Event()
+async def test_a_handler_that_closes_its_node_is_not_cancelled(backend):
+    ended = backend.Event()
 
-        async def stop(_):
-            await server.aclose()
-            await backend.checkpoint()
-            ended.set()
+    async def stop(_):
+        await server.aclose()
+        await backend.checkpoint()
+        ended.set()
 
-        async with pair(backend, drain_timeout=2 * HANG_SECONDS) as (server, peer):
-            server.handle("stop", stop)
-            await peer.send("stop", b"")
-            await ended.wait()
-
-    backend.run(main)
+    async with pair(backend, drain_timeout=2 * HANG_SECONDS) as (server, peer):
+        server.handle("stop", stop)
+        await peer.send("stop", b"")
+        await ended.wait()
 
 
 def test_a_one_way_message_whose_handler_is_cancelled_is_counted_and_logged_at_once(caplog):
@@ -262,39 +250,36 @@ def test_a_drain_that_a_handler_began_still_waits_for_the_last_other_handler(how
 
 @every_backend
 @pytest.mark.parametrize("replies_first", [False, True])
-def test_a_handlers_drain_waits_for_deferred_replies_except_its_own(backend, replies_first):
-    async def main():
-        began, ended, deferred, outcomes = backend.Event(), backend.Event(), [], []
+async def test_a_handlers_drain_waits_for_deferred_replies_except_its_own(backend, replies_first):
+    began, ended, deferred, outcomes = backend.Event(), backend.Event(), [], []
 
-        async def stop(message):
-            reply = message.defer()
-            if replies_first:
-                reply.send(b"stopping")
-            began.set()
-            outcomes.append(await server.drain(HANG_SECONDS))
-            if not replies_first:
-                reply.send(b"stopped")
-            else:
-                for _ in range(20):
-                    await backend.checkpoint()
-            ended.set()
-
-        async def call(subject):
-            assert await peer.request(subject, b"")
-
-        async with pair(backend) as (server, peer), backend.tasks() as tasks:
-            server.handle("later", lambda message: deferred.append(message.defer()))
-            server.handle("stop", stop)
-            tasks.start(lambda: call("later"))
-            while not deferred:
+    async def stop(message):
+        reply = message.defer()
+        if replies_first:
+            reply.send(b"stopping")
+        began.set()
+        outcomes.append(await server.drain(HANG_SECONDS))
+        if not replies_first:
+            reply.send(b"stopped")
+        else:
+            for _ in range(20):
                 await backend.checkpoint()
-            tasks.start(lambda: call("stop"))
-            await began.wait()
-            for _ in range(200):
-                await backend.checkpoint()
-            assert not outcomes
-            deferred[0].send(b"late")
-            await ended.wait()
-        assert outcomes == [True]
+        ended.set()
 
-    backend.run(main)
+    async def call(subject):
+        assert await peer.request(subject, b"")
+
+    async with pair(backend) as (server, peer), backend.tasks() as tasks:
+        server.handle("later", lambda message: deferred.append(message.defer()))
+        server.handle("stop", stop)
+        tasks.start(lambda: call("later"))
+        while not deferred:
+            await backend.checkpoint()
+        tasks.start(lambda: call("stop"))
+        await began.wait()
+        for _ in range(200):
+            await backend.checkpoint()
+        assert not outcomes
+        deferred[0].send(b"late")
+        await ended.wait()
+    assert outcomes == [True]

@@ -14,94 +14,84 @@ from ztransport._core import node as _node
 
 
 @every_backend
-def test_early_requests_and_streams_wait_for_handlers_to_be_registered(backend: Backend) -> None:
-    async def main() -> None:
-        async with pair(backend) as (server, peer), backend.tasks() as tasks:
-            replies = []
-
-            async def send_request() -> None:
-                replies.append(await peer.request("echo", b"early"))
-
-            async def read() -> None:
-                async with peer.open_stream("rows") as stream:
-                    replies.extend([row async for row in stream])
-
-            async def rows(stream: zt.Stream) -> None:
-                await stream.send(b"row")
-
-            for early in (send_request, read):
-                tasks.start(early)
-            while peer.statistics().requests_in_flight < 1 or not peer.statistics().streams_open:
-                await backend.checkpoint()
-            while server.peers[0].statistics().requests_running < 1:
-                await backend.checkpoint()
-            server.handle("echo", lambda message: message.payload)
-            server.handle_stream("rows", rows)
-            while len(replies) < 2:
-                await backend.checkpoint()
-            assert sorted(replies) == [b"early", b"row"]
-
-    backend.run(main)
-
-
-@every_backend
-def test_a_request_waiting_for_its_handler_keeps_waiting_when_another_subject_gets_one(
+async def test_early_requests_and_streams_wait_for_handlers_to_be_registered(
     backend: Backend,
 ) -> None:
-    async def main() -> None:
-        async with pair(backend) as (server, peer), backend.tasks() as tasks:
-            replies = []
+    async with pair(backend) as (server, peer), backend.tasks() as tasks:
+        replies = []
 
-            async def send_request() -> None:
-                replies.append(await peer.request("second", b"early"))
+        async def send_request() -> None:
+            replies.append(await peer.request("echo", b"early"))
 
-            tasks.start(send_request)
-            while not server.peers[0].statistics().requests_running:
-                await backend.checkpoint()
-            server.handle("first", lambda _: b"not this one")
+        async def read() -> None:
+            async with peer.open_stream("rows") as stream:
+                replies.extend([row async for row in stream])
+
+        async def rows(stream: zt.Stream) -> None:
+            await stream.send(b"row")
+
+        for early in (send_request, read):
+            tasks.start(early)
+        while peer.statistics().requests_in_flight < 1 or not peer.statistics().streams_open:
             await backend.checkpoint()
-            server.handle("second", lambda message: message.payload)
-            while not replies:
-                await backend.checkpoint()
-            assert replies == [b"early"]
-
-    backend.run(main)
+        while server.peers[0].statistics().requests_running < 1:
+            await backend.checkpoint()
+        server.handle("echo", lambda message: message.payload)
+        server.handle_stream("rows", rows)
+        while len(replies) < 2:
+            await backend.checkpoint()
+        assert sorted(replies) == [b"early", b"row"]
 
 
 @every_backend
-def test_requests_fail_with_no_handler_after_the_startup_grace_period(
+async def test_a_request_waiting_for_its_handler_keeps_waiting_when_another_subject_gets_one(
+    backend: Backend,
+) -> None:
+    async with pair(backend) as (server, peer), backend.tasks() as tasks:
+        replies = []
+
+        async def send_request() -> None:
+            replies.append(await peer.request("second", b"early"))
+
+        tasks.start(send_request)
+        while not server.peers[0].statistics().requests_running:
+            await backend.checkpoint()
+        server.handle("first", lambda _: b"not this one")
+        await backend.checkpoint()
+        server.handle("second", lambda message: message.payload)
+        while not replies:
+            await backend.checkpoint()
+        assert replies == [b"early"]
+
+
+@every_backend
+async def test_requests_fail_with_no_handler_after_the_startup_grace_period(
     backend: Backend, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def main() -> None:
-        monkeypatch.setattr(_node, "FIRST_HANDLER_SECONDS", 0.0)
-        async with pair(backend) as (server, peer):
-            with pytest.raises(zt.NoHandler, match="no handler for echo"):
-                await peer.request("echo", b"")
-            server.handle("other", lambda _: None)
-            with pytest.raises(zt.NoHandler, match="no handler for echo"):
-                await peer.request("echo", b"")
-
-    backend.run(main)
+    monkeypatch.setattr(_node, "FIRST_HANDLER_SECONDS", 0.0)
+    async with pair(backend) as (server, peer):
+        with pytest.raises(zt.NoHandler, match="no handler for echo"):
+            await peer.request("echo", b"")
+        server.handle("other", lambda _: None)
+        with pytest.raises(zt.NoHandler, match="no handler for echo"):
+            await peer.request("echo", b"")
 
 
 @every_backend
-def test_a_drain_fails_requests_that_still_wait_for_a_handler(backend: Backend) -> None:
-    async def main() -> None:
-        async with pair(backend) as (server, peer), backend.tasks() as tasks:
-            ended = backend.Event()
+async def test_a_drain_fails_requests_that_still_wait_for_a_handler(backend: Backend) -> None:
+    async with pair(backend) as (server, peer), backend.tasks() as tasks:
+        ended = backend.Event()
 
-            async def send_request() -> None:
-                with pytest.raises(zt.NoHandler):
-                    await peer.request("echo", b"", timeout=None)
-                ended.set()
+        async def send_request() -> None:
+            with pytest.raises(zt.NoHandler):
+                await peer.request("echo", b"", timeout=None)
+            ended.set()
 
-            tasks.start(send_request)
-            while not server.peers[0].statistics().requests_running:
-                await backend.checkpoint()
-            assert await server.drain(3_600)
-            await ended.wait()
-
-    backend.run(main)
+        tasks.start(send_request)
+        while not server.peers[0].statistics().requests_running:
+            await backend.checkpoint()
+        assert await server.drain(3_600)
+        await ended.wait()
 
 
 @every_backend

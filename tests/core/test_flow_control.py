@@ -86,24 +86,23 @@ async def test_a_stream_handler_that_leaves_input_unread_still_delivers_its_outp
 
 @every_backend
 @pytest.mark.parametrize(("size", "count"), [(100, 20_000), (4 << 20, 6)])
-def test_a_single_acknowledgement_may_cover_more_than_the_flow_control_window(backend, size, count):
+async def test_a_single_acknowledgement_may_cover_more_than_the_flow_control_window(
+    backend, size, count
+):
     async def store(stream):
         stream.acknowledge(sum([len(batch) async for batch in stream.batches(hold=True)]))
 
-    async def main():
-        async with pair(backend) as (server, peer):
-            server.handle_stream("store", store)
-            async with peer.open_stream("store") as stream:
-                await stream.send_many([bytes(size)] * count)
-                assert stream.acknowledged_count == 0
-                stream.finish()
-                await stream.acknowledged(count)
-
-    backend.run(main)
+    async with pair(backend) as (server, peer):
+        server.handle_stream("store", store)
+        async with peer.open_stream("store") as stream:
+            await stream.send_many([bytes(size)] * count)
+            assert stream.acknowledged_count == 0
+            stream.finish()
+            await stream.acknowledged(count)
 
 
 @every_backend
-def test_exceeding_handler_bytes_max_delays_new_handlers_but_not_running_ones(backend):
+async def test_exceeding_handler_bytes_max_delays_new_handlers_but_not_running_ones(backend):
     taken = {}
 
     async def store(stream):
@@ -112,48 +111,42 @@ def test_exceeding_handler_bytes_max_delays_new_handlers_but_not_running_ones(ba
             rows += batch
         stream.acknowledge(len(rows))
 
-    async def main():
-        async with pair(backend, limits=zt.Limits(handler_bytes_max=1_000)) as (server, peer):
-            server.handle_stream("store", store)
-            async with peer.open_stream("store", b"first") as first:
-                await first.send_many([MIB] * 2)
-                async with peer.open_stream("store", b"second") as second:
-                    await second.send(b"row")
-                    second.finish()
-                    await first.send_many([MIB] * 10)
-                    assert list(taken) == [b"first"]
-                    first.finish()
-                    await second.acknowledged(1)
-
-    backend.run(main)
+    async with pair(backend, limits=zt.Limits(handler_bytes_max=1_000)) as (server, peer):
+        server.handle_stream("store", store)
+        async with peer.open_stream("store", b"first") as first:
+            await first.send_many([MIB] * 2)
+            async with peer.open_stream("store", b"second") as second:
+                await second.send(b"row")
+                second.finish()
+                await first.send_many([MIB] * 10)
+                assert list(taken) == [b"first"]
+                first.finish()
+                await second.acknowledged(1)
 
 
 @every_backend
-def test_blocked_senders_resume_in_order_and_cancelled_ones_send_nothing(backend):
-    async def main():
-        async with pair(backend) as (server, peer), backend.tasks() as tasks:
-            messages, began, ended = server.subscribe("log"), [], []
+async def test_blocked_senders_resume_in_order_and_cancelled_ones_send_nothing(backend):
+    async with pair(backend) as (server, peer), backend.tasks() as tasks:
+        messages, began, ended = server.subscribe("log"), [], []
 
-            async def send(number):
-                began.append(number)
-                try:
-                    await peer.send("log", bytes([number]) * 30_000)
-                finally:
-                    ended.append(number)
+        async def send(number):
+            began.append(number)
+            try:
+                await peer.send("log", bytes([number]) * 30_000)
+            finally:
+                ended.append(number)
 
-            await peer.send("log", MIB)
-            cancels = []
-            for number in range(100):
-                cancels.append(tasks.start(partial(send, number)))
-                for _ in range(4):
-                    await backend.checkpoint()
-            for cancel in cancels[::2]:
-                cancel()
-            await until(backend, lambda: len(ended) == 50)
-            await anext(messages)
-            assert [(await anext(messages)).payload[0] for _ in range(50)] == began[1::2]
-
-    backend.run(main)
+        await peer.send("log", MIB)
+        cancels = []
+        for number in range(100):
+            cancels.append(tasks.start(partial(send, number)))
+            for _ in range(4):
+                await backend.checkpoint()
+        for cancel in cancels[::2]:
+            cancel()
+        await until(backend, lambda: len(ended) == 50)
+        await anext(messages)
+        assert [(await anext(messages)).payload[0] for _ in range(50)] == began[1::2]
 
 
 async def test_a_sender_waiting_for_flow_control_credit_is_woken_only_a_few_times():
@@ -173,61 +166,51 @@ async def test_a_sender_waiting_for_flow_control_credit_is_woken_only_a_few_time
 
 
 @every_backend
-def test_sends_on_more_subjects_than_subjects_max_are_all_delivered(backend):
-    async def main():
-        async with pair(backend, limits=zt.Limits(subjects_max=16)) as (server, peer):
-            seen = set()
-            server.handle_prefix("", lambda message: seen.add(message.subject))
-            async with backend.tasks() as tasks:
-                for number in range(500):
-                    tasks.start(partial(peer.send, str(number), b"x"))
-            await until(backend, lambda: len(seen) == 500)
-            assert seen == {str(number) for number in range(500)}
-
-    backend.run(main)
+async def test_sends_on_more_subjects_than_subjects_max_are_all_delivered(backend):
+    async with pair(backend, limits=zt.Limits(subjects_max=16)) as (server, peer):
+        seen = set()
+        server.handle_prefix("", lambda message: seen.add(message.subject))
+        async with backend.tasks() as tasks:
+            for number in range(500):
+                tasks.start(partial(peer.send, str(number), b"x"))
+        await until(backend, lambda: len(seen) == 500)
+        assert seen == {str(number) for number in range(500)}
 
 
 @every_backend
 @pytest.mark.parametrize(
     ("backlog", "limit"), [([MIB], "connection_bytes_max"), ([b""] * 256, "{}_window_count")]
 )
-def test_a_send_that_times_out_names_its_limit_and_has_sent_nothing(backend, backlog, limit):
+async def test_a_send_that_times_out_names_its_limit_and_has_sent_nothing(backend, backlog, limit):
     limits = zt.Limits(subject_window_count=256, stream_window_count=256)
-
-    async def main():
-        async with pair(backend, limits=limits) as (server, peer):
-            messages = server.subscribe("log")
-            server.handle_stream("unread", lambda _: backend.sleep_forever())
-            await peer.send_many("log", backlog)
-            with pytest.raises(zt.DeadlineExceeded, match=limit.format("subject")) as caught:
-                await peer.send("log", b"late", timeout=0.01)
-            assert caught.value.retry_safe
-            assert [(await anext(messages)).payload for _ in backlog] == backlog
-            await peer.send("log", b"next", timeout=math.inf)
-            assert (await anext(messages)).payload == b"next"
-            async with peer.open_stream("unread", timeout=0) as stream:
-                await stream.send_many(backlog)
-                with pytest.raises(zt.DeadlineExceeded, match=limit.format("stream")):
-                    await stream.send(b"late", timeout=0)
-                assert stream.sent_count == len(backlog)
-
-    backend.run(main)
+    async with pair(backend, limits=limits) as (server, peer):
+        messages = server.subscribe("log")
+        server.handle_stream("unread", lambda _: backend.sleep_forever())
+        await peer.send_many("log", backlog)
+        with pytest.raises(zt.DeadlineExceeded, match=limit.format("subject")) as caught:
+            await peer.send("log", b"late", timeout=0.01)
+        assert caught.value.retry_safe
+        assert [(await anext(messages)).payload for _ in backlog] == backlog
+        await peer.send("log", b"next", timeout=math.inf)
+        assert (await anext(messages)).payload == b"next"
+        async with peer.open_stream("unread", timeout=0) as stream:
+            await stream.send_many(backlog)
+            with pytest.raises(zt.DeadlineExceeded, match=limit.format("stream")):
+                await stream.send(b"late", timeout=0)
+            assert stream.sent_count == len(backlog)
 
 
 @every_backend
-def test_send_and_open_stream_time_out_while_waiting_for_a_connection(backend):
-    async def main():
-        async with open_node(backend, None) as client:
-            async with open_node(backend) as server:
-                peer = await client.connect(server.address)
-            with pytest.raises(zt.DeadlineExceeded, match="a connection"):
-                await peer.send("log", b"", timeout=0.01)
-            with pytest.raises(zt.DeadlineExceeded, match="a connection"):
-                await peer.open_stream("log", timeout=0.01).__aenter__()
-            with pytest.raises(zt.ConfigurationError, match="nan"):
-                await peer.send("log", b"", timeout=math.nan)
-
-    backend.run(main)
+async def test_send_and_open_stream_time_out_while_waiting_for_a_connection(backend):
+    async with open_node(backend, None) as client:
+        async with open_node(backend) as server:
+            peer = await client.connect(server.address)
+        with pytest.raises(zt.DeadlineExceeded, match="a connection"):
+            await peer.send("log", b"", timeout=0.01)
+        with pytest.raises(zt.DeadlineExceeded, match="a connection"):
+            await peer.open_stream("log", timeout=0.01).__aenter__()
+        with pytest.raises(zt.ConfigurationError, match="nan"):
+            await peer.send("log", b"", timeout=math.nan)
 
 
 def test_long_flow_control_waits_are_counted_and_logged_once_per_limit(caplog):
@@ -256,68 +239,58 @@ def test_long_flow_control_waits_are_counted_and_logged_once_per_limit(caplog):
 
 
 @every_backend
-def test_a_cpu_bound_task_still_flushes_its_messages_and_acknowledgements(backend):
+async def test_a_cpu_bound_task_still_flushes_its_messages_and_acknowledgements(backend):
     compute = partial(time.sleep, 0.02)
-
-    async def main():
-        async with pair(backend) as (server, peer):
-            server.subscribe("results")
-            server.handle_stream("jobs", lambda stream: stream.send_many([b"job"] * 9))
-            async with peer.open_stream("jobs") as jobs:
-                await anext(jobs)
-                written = [peer.statistics().bytes_sent]
-                for _ in range(3):
-                    compute()
-                    await peer.send("results", b"done")
-                    written.append(peer.statistics().bytes_sent)
-                    await anext(jobs)
-                    written.append(peer.statistics().bytes_sent)
-                assert len(set(written)) == len(written)
-            for _ in range(1_000):
-                peer.send_nowait("results", b"burst")
+    async with pair(backend) as (server, peer):
+        server.subscribe("results")
+        server.handle_stream("jobs", lambda stream: stream.send_many([b"job"] * 9))
+        async with peer.open_stream("jobs") as jobs:
+            await anext(jobs)
+            written = [peer.statistics().bytes_sent]
+            for _ in range(3):
+                compute()
+                await peer.send("results", b"done")
                 written.append(peer.statistics().bytes_sent)
-            assert len(set(written)) < 500
-
-    backend.run(main)
+                await anext(jobs)
+                written.append(peer.statistics().bytes_sent)
+            assert len(set(written)) == len(written)
+        for _ in range(1_000):
+            peer.send_nowait("results", b"burst")
+            written.append(peer.statistics().bytes_sent)
+        assert len(set(written)) < 500
 
 
 @every_backend
-def test_a_stream_handler_is_notified_when_its_node_starts_to_drain(backend):
+async def test_a_stream_handler_is_notified_when_its_node_starts_to_drain(backend):
     async def tail(stream):
         await stream.send(b"%r" % stream.is_draining)
         await stream.wait_draining()
         await stream.send(b"%r" % stream.is_draining)
 
-    async def main():
-        async with pair(backend) as (server, peer), backend.tasks() as tasks:
-            server.handle_stream("tail", tail)
-            async with peer.open_stream("tail") as stream:
-                assert await anext(stream) == b"False"
-                tasks.start(partial(server.drain, math.inf))
-                assert await roles.drained(stream) == [b"True"]
-
-    backend.run(main)
+    async with pair(backend) as (server, peer), backend.tasks() as tasks:
+        server.handle_stream("tail", tail)
+        async with peer.open_stream("tail") as stream:
+            assert await anext(stream) == b"False"
+            tasks.start(partial(server.drain, math.inf))
+            assert await roles.drained(stream) == [b"True"]
 
 
 @every_backend
-def test_a_second_reader_of_a_stream_is_refused_until_the_first_is_cancelled(backend):
+async def test_a_second_reader_of_a_stream_is_refused_until_the_first_is_cancelled(backend):
     async def echo(stream):
         await stream.send(await anext(stream))
 
-    async def main():
-        async with pair(backend) as (server, peer), backend.tasks() as tasks:
-            server.handle_stream("echo", echo)
-            async with peer.open_stream("echo") as stream:
-                cancel = tasks.start(stream.__anext__)
-                await backend.checkpoint()
-                await backend.checkpoint()
-                with pytest.raises(zt.ConfigurationError, match="one reader"):
-                    await anext(stream)
-                cancel()
-                await stream.send(b"x")
-                assert await anext(stream) == b"x"
-
-    backend.run(main)
+    async with pair(backend) as (server, peer), backend.tasks() as tasks:
+        server.handle_stream("echo", echo)
+        async with peer.open_stream("echo") as stream:
+            cancel = tasks.start(stream.__anext__)
+            await backend.checkpoint()
+            await backend.checkpoint()
+            with pytest.raises(zt.ConfigurationError, match="one reader"):
+                await anext(stream)
+            cancel()
+            await stream.send(b"x")
+            assert await anext(stream) == b"x"
 
 
 async def test_closing_a_subscription_twice_does_not_affect_a_newer_one_on_the_same_subject():
@@ -341,35 +314,32 @@ WINDOW = 64
 
 
 @every_backend
-def test_long_polls_on_one_subject_do_not_block_requests_on_another(backend: Backend) -> None:
-    async def main() -> None:
-        has_job = backend.Event()
+async def test_long_polls_on_one_subject_do_not_block_requests_on_another(backend: Backend) -> None:
+    has_job = backend.Event()
 
-        async def wait_for_job(_: Any) -> bytes:
-            await has_job.wait()
-            return b"job"
+    async def wait_for_job(_: Any) -> bytes:
+        await has_job.wait()
+        return b"job"
 
-        async with pair(backend, limits=backend.zt.Limits(request_window_count=WINDOW)) as (
-            server,
-            peer,
-        ):
-            server.handle("jobs", wait_for_job)
-            server.handle("health", lambda _: b"up")
-            jobs: list[bytes] = []
+    async with pair(backend, limits=backend.zt.Limits(request_window_count=WINDOW)) as (
+        server,
+        peer,
+    ):
+        server.handle("jobs", wait_for_job)
+        server.handle("health", lambda _: b"up")
+        jobs: list[bytes] = []
 
-            async def poll() -> None:
-                jobs.extend(await peer.request_many("jobs", [b""] * 3 * WINDOW, timeout=None))
+        async def poll() -> None:
+            jobs.extend(await peer.request_many("jobs", [b""] * 3 * WINDOW, timeout=None))
 
-            async with backend.tasks() as tasks:
-                tasks.start(poll)
-                while peer.statistics().requests_in_flight < WINDOW:
-                    await backend.checkpoint()
-                assert await peer.request("health", b"") == b"up"
-                assert await peer.request_many("health", [b""] * 100) == [b"up"] * 100
-                has_job.set()
-            assert jobs == [b"job"] * 3 * WINDOW
-
-    backend.run(main)
+        async with backend.tasks() as tasks:
+            tasks.start(poll)
+            while peer.statistics().requests_in_flight < WINDOW:
+                await backend.checkpoint()
+            assert await peer.request("health", b"") == b"up"
+            assert await peer.request_many("health", [b""] * 100) == [b"up"] * 100
+            has_job.set()
+        assert jobs == [b"job"] * 3 * WINDOW
 
 
 async def test_forwarding_from_a_subscription_passes_back_pressure_to_the_sender():

@@ -178,51 +178,45 @@ def test_a_request_that_is_cancelled_in_the_backlog_never_runs(backend):
 
 
 @every_backend
-def test_a_full_pool_holds_messages_back_and_refuses_requests(backend):
-    async def main():
-        began, stored, may_end = [], [], backend.Event()
+async def test_a_full_pool_holds_messages_back_and_refuses_requests(backend):
+    began, stored, may_end = [], [], backend.Event()
 
-        async def store(message):
-            began.append(message.payload)
-            await may_end.wait()
-            stored.append(message.payload)
+    async def store(message):
+        began.append(message.payload)
+        await may_end.wait()
+        stored.append(message.payload)
 
-        async def ping(_):
-            return b"pong"
+    async def ping(_):
+        return b"pong"
 
-        async with pair(backend) as (server, peer), other_peer(backend, server) as other:
-            server.engine._limit_tasks(64)
-            server.handle("store", store)
-            server.handle("ping", ping)
-            await peer.send_many("store", EVENTS)
-            await until(backend, lambda: len(began) == 64)
-            for caller, subject in ((peer, "ping"), (other, "store")):
-                with pytest.raises(zt.Overloaded) as refused:
-                    await caller.request(subject, b"")
-                assert refused.value.retry_safe
-            assert await other.request("ping", b"") == b"pong"
-            assert len(began) == 64
-            may_end.set()
-        assert began == EVENTS
-        assert len(stored) == len(EVENTS)
-
-    backend.run(main)
+    async with pair(backend) as (server, peer), other_peer(backend, server) as other:
+        server.engine._limit_tasks(64)
+        server.handle("store", store)
+        server.handle("ping", ping)
+        await peer.send_many("store", EVENTS)
+        await until(backend, lambda: len(began) == 64)
+        for caller, subject in ((peer, "ping"), (other, "store")):
+            with pytest.raises(zt.Overloaded) as refused:
+                await caller.request(subject, b"")
+            assert refused.value.retry_safe
+        assert await other.request("ping", b"") == b"pong"
+        assert len(began) == 64
+        may_end.set()
+    assert began == EVENTS
+    assert len(stored) == len(EVENTS)
 
 
 @every_backend
-def test_a_call_that_began_in_a_synchronous_handler_is_not_refused_as_safe_to_retry(backend):
-    async def main():
-        may_end = backend.Event()
-        async with pair(backend) as (server, peer):
-            server.engine._limit_tasks(1)
-            server.handle("wait", lambda _: may_end.wait())
-            await peer.send("wait", b"")
-            with pytest.raises(zt.Overloaded) as refused:
-                await peer.request("wait", b"")
-            assert not refused.value.retry_safe
-            may_end.set()
-
-    backend.run(main)
+async def test_a_call_that_began_in_a_synchronous_handler_is_not_refused_as_safe_to_retry(backend):
+    may_end = backend.Event()
+    async with pair(backend) as (server, peer):
+        server.engine._limit_tasks(1)
+        server.handle("wait", lambda _: may_end.wait())
+        await peer.send("wait", b"")
+        with pytest.raises(zt.Overloaded) as refused:
+            await peer.request("wait", b"")
+        assert not refused.value.retry_safe
+        may_end.set()
 
 
 @every_backend

@@ -78,32 +78,29 @@ def ledger_overloaded(_: zt.Message) -> None:
 @every_backend
 @pytest.mark.parametrize("relays", [False, True])
 @pytest.mark.parametrize("kind", [zt.Overloaded, zt.ConnectionLost])
-def test_a_failed_call_inside_a_handler_is_retry_safe_only_if_the_handler_forwards_the_error(
+async def test_a_failed_call_inside_a_handler_is_retry_safe_only_if_the_handler_forwards_the_error(
     backend: Backend,
     relays: bool,
     kind: type[zt.Error],
     tmp_path: Path,
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    async def main() -> None:
-        async with pair(backend) as (server, peer):
+    async with pair(backend) as (server, peer):
 
-            async def pay(_: zt.Message) -> None:
-                address = server.address if kind is zt.Overloaded else f"unix:{tmp_path}/none"
-                try:
-                    await (await server.connect(address)).request("ledger", b"")
-                except zt.Error as error:
-                    raise error.passed_on() if relays else error from None
+        async def pay(_: zt.Message) -> None:
+            address = server.address if kind is zt.Overloaded else f"unix:{tmp_path}/none"
+            try:
+                await (await server.connect(address)).request("ledger", b"")
+            except zt.Error as error:
+                raise error.passed_on() if relays else error from None
 
-            server.handle("pay", pay)
-            server.handle("ledger", ledger_overloaded)
-            with pytest.raises(kind) as raised:
-                await peer.request("pay", b"")
-            assert raised.value.retry_safe == relays
-            assert server.statistics().handler_failures == (not relays)
-        assert ("the handler of 'pay' failed" in caplog.text) != relays
-
-    backend.run(main)
+        server.handle("pay", pay)
+        server.handle("ledger", ledger_overloaded)
+        with pytest.raises(kind) as raised:
+            await peer.request("pay", b"")
+        assert raised.value.retry_safe == relays
+        assert server.statistics().handler_failures == (not relays)
+    assert ("the handler of 'pay' failed" in caplog.text) != relays
 
 
 @every_backend

@@ -224,39 +224,35 @@ def test_a_handler_that_reenters_the_event_loop_fails_with_a_remedy() -> None:
 
 
 @every_backend
-def test_a_pooled_peer_stays_open_until_its_last_async_with_block_exits(backend: Backend) -> None:
-    async def main() -> None:
-        async with (
-            open_node(backend) as server,
-            open_node(backend, None, node_id="client") as client,
-        ):
-            server.handle("echo", lambda message: message.payload)
-            async with await client.connect(server.address) as peer:
-                async with await client.connect(server.address) as same:
-                    assert same is peer
-                assert await peer.request("echo", b"on") == b"on"
-            with pytest.raises(zt.Closed):
-                await peer.request("echo", b"")
-
-    backend.run(main)
+async def test_a_pooled_peer_stays_open_until_its_last_async_with_block_exits(
+    backend: Backend,
+) -> None:
+    async with (
+        open_node(backend) as server,
+        open_node(backend, None, node_id="client") as client,
+    ):
+        server.handle("echo", lambda message: message.payload)
+        async with await client.connect(server.address) as peer:
+            async with await client.connect(server.address) as same:
+                assert same is peer
+            assert await peer.request("echo", b"on") == b"on"
+        with pytest.raises(zt.Closed):
+            await peer.request("echo", b"")
 
 
 @every_backend
-def test_a_pooled_peer_stays_open_for_the_tasks_that_waited_for_the_same_dial(backend):
-    async def main():
-        async def send_once():
-            async with await client.connect(server.address) as peer:
-                await peer.send("note", b"x")
+async def test_a_pooled_peer_stays_open_for_the_tasks_that_waited_for_the_same_dial(backend):
+    async def send_once():
+        async with await client.connect(server.address) as peer:
+            await peer.send("note", b"x")
 
-        async with open_node(backend) as server, open_node(backend, None) as client:
-            notes = server.subscribe("note")
-            async with backend.tasks() as tasks:
-                for _ in range(3):
-                    tasks.start(send_once)
-            assert [(await anext(notes)).payload for _ in range(3)] == [b"x"] * 3
-            assert not client.peers
-
-    backend.run(main)
+    async with open_node(backend) as server, open_node(backend, None) as client:
+        notes = server.subscribe("note")
+        async with backend.tasks() as tasks:
+            for _ in range(3):
+                tasks.start(send_once)
+        assert [(await anext(notes)).payload for _ in range(3)] == [b"x"] * 3
+        assert not client.peers
 
 
 def test_a_cancellation_swallowed_by_one_handler_does_not_affect_the_next(
@@ -294,25 +290,22 @@ def test_a_cancellation_swallowed_by_one_handler_does_not_affect_the_next(
 
 @every_backend
 @pytest.mark.parametrize(("size", "count"), [(40_000, 3), (5_000, 20)])
-def test_concurrent_uploads_that_finish_together_all_complete(
+async def test_concurrent_uploads_that_finish_together_all_complete(
     backend: Backend, size: int, count: int
 ) -> None:
     async def store(stream: zt.Stream) -> None:
         await roles.drained(stream)
 
-    async def main() -> None:
-        async with pair(backend) as (server, peer):
-            server.handle_stream("publish", store)
+    async with pair(backend) as (server, peer):
+        server.handle_stream("publish", store)
 
-            async def upload() -> None:
-                async with peer.open_stream("publish") as stream:
-                    await stream.send(bytes(size))
-                    stream.finish()
-                    assert await roles.drained(stream) == []
+        async def upload() -> None:
+            async with peer.open_stream("publish") as stream:
+                await stream.send(bytes(size))
+                stream.finish()
+                assert await roles.drained(stream) == []
 
-            for _ in range(20):
-                async with backend.tasks() as tasks:
-                    for _ in range(count):
-                        tasks.start(upload)
-
-    backend.run(main)
+        for _ in range(20):
+            async with backend.tasks() as tasks:
+                for _ in range(count):
+                    tasks.start(upload)

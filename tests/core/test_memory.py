@@ -129,21 +129,18 @@ async def unreachable(
 
 @every_backend
 @pytest.mark.parametrize("fail", [refused, timed_out, given_up, left_early, unreachable])
-def test_the_stack_frames_of_a_failed_call_are_freed_in_both_caller_and_handler(
+async def test_the_stack_frames_of_a_failed_call_are_freed_in_both_caller_and_handler(
     backend: Backend, fail: Failing
 ) -> None:
-    async def main() -> None:
-        marks: list[weakref.ref[Marker]] = []
-        async with pair(backend) as (server, peer):
-            server.handle("done", lambda _: None)
-            await fail(backend, server, peer, marks)
-            while [mark for mark in marks if mark() is not None]:
-                # A cancelled handler unwinds in its own task, so let the loop run.
-                await peer.request("done", b"")
-                gc.collect()
-        assert marks
-
-    backend.run(main)
+    marks: list[weakref.ref[Marker]] = []
+    async with pair(backend) as (server, peer):
+        server.handle("done", lambda _: None)
+        await fail(backend, server, peer, marks)
+        while [mark for mark in marks if mark() is not None]:
+            # A cancelled handler unwinds in its own task, so let the loop run.
+            await peer.request("done", b"")
+            gc.collect()
+    assert marks
 
 
 @every_backend
@@ -159,21 +156,18 @@ def test_an_event_loop_leaks_no_file_descriptors_after_a_failed_call(
 
 
 @every_backend
-def test_a_failed_request_releases_its_payload(backend: Backend) -> None:
-    async def main() -> None:
-        payload = bytes(100_000)
-        async with pair(backend) as (_, peer):
+async def test_a_failed_request_releases_its_payload(backend: Backend) -> None:
+    payload = bytes(100_000)
+    async with pair(backend) as (_, peer):
 
-            async def send_request(sent: bytes) -> None:
-                with pytest.raises(backend.zt.NoHandler):
-                    await peer.request("nobody handles it", sent)
+        async def send_request(sent: bytes) -> None:
+            with pytest.raises(backend.zt.NoHandler):
+                await peer.request("nobody handles it", sent)
 
-            before = sys.getrefcount(payload)
-            await send_request(payload)
-            gc.collect()
-            assert sys.getrefcount(payload) == before
-
-    backend.run(main)
+        before = sys.getrefcount(payload)
+        await send_request(payload)
+        gc.collect()
+        assert sys.getrefcount(payload) == before
 
 
 @every_backend

@@ -52,26 +52,22 @@ def test_a_sync_nodes_metrics_can_be_scraped_from_another_thread() -> None:
 
 
 @every_backend
-def test_prometheus_scrapes_a_node_over_http_while_its_loop_runs(backend: Backend) -> None:
+async def test_prometheus_scrapes_a_node_over_http_while_its_loop_runs(backend: Backend) -> None:
     in_thread: Callable[..., Awaitable[Any]]
     in_thread = trio.to_thread.run_sync if isinstance(backend, TrioBackend) else asyncio.to_thread
-
-    async def main() -> None:
-        async with pair(backend) as (node, peer):
-            node.handle("echo", lambda message: message.payload)
-            await peer.request("echo", b"")
-            registry = CollectorRegistry(auto_describe=True)
-            registry.register(Collector(node))
-            server, thread = start_http_server(0, "127.0.0.1", registry)
-            try:
-                samples = parsed(await in_thread(scrape, server.server_port))
-            finally:
-                await in_thread(server.shutdown)
-                server.server_close()
-                thread.join()
-            assert samples["ztransport_messages_total", "received", "requests", "server"] == 1
-
-    backend.run(main)
+    async with pair(backend) as (node, peer):
+        node.handle("echo", lambda message: message.payload)
+        await peer.request("echo", b"")
+        registry = CollectorRegistry(auto_describe=True)
+        registry.register(Collector(node))
+        server, thread = start_http_server(0, "127.0.0.1", registry)
+        try:
+            samples = parsed(await in_thread(scrape, server.server_port))
+        finally:
+            await in_thread(server.shutdown)
+            server.server_close()
+            thread.join()
+        assert samples["ztransport_messages_total", "received", "requests", "server"] == 1
 
 
 def scrape(port: int) -> str:

@@ -50,29 +50,28 @@ def random_units():
 
 
 @every_backend
-def test_any_list_of_buffers_from_send_parts_arrives_intact_between_ordinary_messages(backend):
-    async def main():
-        smallest = zt.Limits(message_bytes_max=64 << 10)
-        async with (
-            stream_ends(backend, limits=smallest) as (sender, receiver),
-            backend.tasks() as tasks,
-        ):
+async def test_any_list_of_buffers_from_send_parts_arrives_intact_between_ordinary_messages(
+    backend,
+):
+    smallest = zt.Limits(message_bytes_max=64 << 10)
+    async with (
+        stream_ends(backend, limits=smallest) as (sender, receiver),
+        backend.tasks() as tasks,
+    ):
 
-            async def send():
-                for unit in random_units():
-                    await sender.send_parts(unit)
-                    await sender.send(b"between")
-                sender.finish()
-
-            tasks.start(send)
+        async def send():
             for unit in random_units():
-                parts = await receiver.receive_parts(bytes_max=sum(map(len, unit)))
-                assert parts == unit
-                assert all(type(part) is bytearray for part in parts)
-                assert await anext(receiver) == b"between"
-            assert await receiver.receive_parts() is None
+                await sender.send_parts(unit)
+                await sender.send(b"between")
+            sender.finish()
 
-    backend.run(main)
+        tasks.start(send)
+        for unit in random_units():
+            parts = await receiver.receive_parts(bytes_max=sum(map(len, unit)))
+            assert parts == unit
+            assert all(type(part) is bytearray for part in parts)
+            assert await anext(receiver) == b"between"
+        assert await receiver.receive_parts() is None
 
 
 async def test_receive_parts_fills_the_arrays_that_allocate_returns():
@@ -151,21 +150,18 @@ async def test_malformed_input_to_receive_parts_raises_and_resets_the_stream(mes
 
 
 @every_backend
-def test_cancelling_send_parts_resets_the_stream(backend):
-    async def main():
-        async with stream_ends(backend) as (receiver, sender), backend.tasks() as tasks:
-            cancel = tasks.start(lambda: sender.send_parts([bytes(LARGE)]))
+async def test_cancelling_send_parts_resets_the_stream(backend):
+    async with stream_ends(backend) as (receiver, sender), backend.tasks() as tasks:
+        cancel = tasks.start(lambda: sender.send_parts([bytes(LARGE)]))
 
-            def allocate(size):
-                cancel()
-                return bytearray(size)
+        def allocate(size):
+            cancel()
+            return bytearray(size)
 
-            with pytest.raises(zt.Error):
-                await receiver.receive_parts(allocate=allocate)
-            assert sender.is_closed
-            assert receiver.is_closed
-
-    backend.run(main)
+        with pytest.raises(zt.Error):
+            await receiver.receive_parts(allocate=allocate)
+        assert sender.is_closed
+        assert receiver.is_closed
 
 
 async def test_cancelling_receive_parts_resets_the_stream_only_once_a_transfer_has_begun():
@@ -182,15 +178,12 @@ async def test_cancelling_receive_parts_resets_the_stream_only_once_a_transfer_h
 
 
 @every_backend
-def test_concurrent_send_parts_calls_do_not_interleave(backend):
-    async def main():
-        async with stream_ends(backend) as (sender, receiver), backend.tasks() as tasks:
-            units = [[bytes([number]) * size] for number, size in enumerate([3 << 20, 5] * 4)]
-            for unit in units:
-                tasks.start(lambda unit=unit: sender.send_parts(unit))
-            assert sorted([await receiver.receive_parts() for _ in units]) == units
-
-    backend.run(main)
+async def test_concurrent_send_parts_calls_do_not_interleave(backend):
+    async with stream_ends(backend) as (sender, receiver), backend.tasks() as tasks:
+        units = [[bytes([number]) * size] for number, size in enumerate([3 << 20, 5] * 4)]
+        for unit in units:
+            tasks.start(lambda unit=unit: sender.send_parts(unit))
+        assert sorted([await receiver.receive_parts() for _ in units]) == units
 
 
 async def test_an_ordinary_send_during_send_parts_fails_both_sender_and_receiver():

@@ -29,26 +29,23 @@ def test_pauses_double_within_the_limits_that_are_set(limits, bounds, monkeypatc
 
 
 @every_backend
-def test_closing_the_node_ends_the_pause_of_connect(backend, monkeypatch):
-    async def main():
-        pausing, pauses = backend.Event(), []
+async def test_closing_the_node_ends_the_pause_of_connect(backend, monkeypatch):
+    pausing, pauses = backend.Event(), []
 
-        def longest(_, bound):
-            pausing.set()
-            pauses.append(bound)
-            return bound
+    def longest(_, bound):
+        pausing.set()
+        pauses.append(bound)
+        return bound
 
-        async def connect():
-            with pytest.raises(zt.Closed):
-                await client.connect(gone.address, wait=float("inf"))
+    async def connect():
+        with pytest.raises(zt.Closed):
+            await client.connect(gone.address, wait=float("inf"))
 
-        monkeypatch.setattr(random, "uniform", longest)
-        limits = zt.Limits(redial_base_ms=HOUR_MS, redial_cap_ms=HOUR_MS)
-        async with open_node(backend) as gone:
-            pass
-        async with backend.tasks() as tasks, open_node(backend, None, limits=limits) as client:
-            tasks.start(connect)
-            await pausing.wait()
-        assert pauses == [3_600]
-
-    backend.run(main)
+    monkeypatch.setattr(random, "uniform", longest)
+    limits = zt.Limits(redial_base_ms=HOUR_MS, redial_cap_ms=HOUR_MS)
+    async with open_node(backend) as gone:
+        pass
+    async with backend.tasks() as tasks, open_node(backend, None, limits=limits) as client:
+        tasks.start(connect)
+        await pausing.wait()
+    assert pauses == [3_600]

@@ -77,7 +77,7 @@ def _request_without_reading(address: str, protocol: str) -> socket.socket:
 @every_backend
 @pytest.mark.parametrize("is_async", [False, True])
 @pytest.mark.parametrize("protocol", REQUEST_BYTES)
-def test_a_server_stops_handling_requests_of_a_client_that_reads_no_replies(
+async def test_a_server_stops_handling_requests_of_a_client_that_reads_no_replies(
     backend: Backend, protocol: str, is_async: bool
 ) -> None:
     begun = 0
@@ -90,20 +90,17 @@ def test_a_server_stops_handling_requests_of_a_client_that_reads_no_replies(
     async def page_in_a_task(message: Any) -> bytes:
         return page(message)
 
-    async def main() -> None:
-        async with (
-            open_node(backend, **SERVER) as server,
-            open_node(backend, node_id="other") as other,
-        ):
-            server.handle(PAGE, page_in_a_task if is_async else page)
-            server.handle("echo", lambda message: message.payload)
-            peer = await other.connect(server.address)
-            with _request_without_reading(server.address, protocol):
-                for _ in range(ITERATIONS):
-                    await peer.request("echo", b"")
-                assert 0 < begun <= STARTED_MAX
-
-    backend.run(main)
+    async with (
+        open_node(backend, **SERVER) as server,
+        open_node(backend, node_id="other") as other,
+    ):
+        server.handle(PAGE, page_in_a_task if is_async else page)
+        server.handle("echo", lambda message: message.payload)
+        peer = await other.connect(server.address)
+        with _request_without_reading(server.address, protocol):
+            for _ in range(ITERATIONS):
+                await peer.request("echo", b"")
+            assert 0 < begun <= STARTED_MAX
 
 
 async def _request_concurrently(address: str, protocol: Any) -> Any:
@@ -122,17 +119,16 @@ async def _request_concurrently(address: str, protocol: Any) -> Any:
 
 
 @pytest.mark.parametrize("protocol", SERVER["protocols"])
-def test_requests_delayed_by_reply_backpressure_are_all_answered(protocol: str) -> None:
-    async def main() -> None:
-        async with open_node(AsyncioBackend(), **SERVER) as server:
-            server.handle(PAGE, lambda _: LARGE_REPLY)
-            assert set(await _request_concurrently(server.address, protocol)) == {LARGE_REPLY}
-
-    AsyncioBackend().run(main)
+@pytest.mark.asyncio
+async def test_requests_delayed_by_reply_backpressure_are_all_answered(protocol: str) -> None:
+    async with open_node(AsyncioBackend(), **SERVER) as server:
+        server.handle(PAGE, lambda _: LARGE_REPLY)
+        assert set(await _request_concurrently(server.address, protocol)) == {LARGE_REPLY}
 
 
 @pytest.mark.parametrize("protocol", SERVER["protocols"])
-def test_a_burst_of_deferred_replies_all_reach_the_caller(protocol: str) -> None:
+@pytest.mark.asyncio
+async def test_a_burst_of_deferred_replies_all_reach_the_caller(protocol: str) -> None:
     replies: list[zt.Reply] = []
 
     def reply_to_all_at_last_request(message: zt.Message) -> None:
@@ -141,24 +137,18 @@ def test_a_burst_of_deferred_replies_all_reach_the_caller(protocol: str) -> None
             for reply in replies:
                 reply.send(LARGE_REPLY)
 
-    async def main() -> None:
-        async with open_node(AsyncioBackend(), **SERVER) as server:
-            server.handle(PAGE, reply_to_all_at_last_request)
-            ends = await _request_concurrently(server.address, protocol)
-        assert set(ends) == {LARGE_REPLY}
-
-    AsyncioBackend().run(main)
+    async with open_node(AsyncioBackend(), **SERVER) as server:
+        server.handle(PAGE, reply_to_all_at_last_request)
+        ends = await _request_concurrently(server.address, protocol)
+    assert set(ends) == {LARGE_REPLY}
 
 
-def test_a_caller_that_reads_nothing_is_disconnected_after_write_stall_ms() -> None:
+@pytest.mark.asyncio
+async def test_a_caller_that_reads_nothing_is_disconnected_after_write_stall_ms() -> None:
     limits = zt.Limits(write_stall_ms=50)
-
-    async def main() -> None:
-        async with open_node(AsyncioBackend(), limits=limits) as server, asyncio.timeout(8):
-            server.handle(PAGE, lambda _: LARGE_REPLY)
-            with _request_without_reading(server.address, "zt/1"):
-                while not server.statistics().closed:
-                    await server.peers_changed()
-            assert server.statistics().closed == {"slow_consumer": 1}
-
-    AsyncioBackend().run(main)
+    async with open_node(AsyncioBackend(), limits=limits) as server, asyncio.timeout(8):
+        server.handle(PAGE, lambda _: LARGE_REPLY)
+        with _request_without_reading(server.address, "zt/1"):
+            while not server.statistics().closed:
+                await server.peers_changed()
+        assert server.statistics().closed == {"slow_consumer": 1}

@@ -51,51 +51,45 @@ def slow_link(address):
 
 @every_backend
 @pytest.mark.parametrize("protocol", ["zt/1", "zeebe"])
-def test_a_drain_waits_until_the_kernel_has_sent_the_last_reply(backend, protocol):
-    async def main():
-        began = backend.Event()
+async def test_a_drain_waits_until_the_kernel_has_sent_the_last_reply(backend, protocol):
+    began = backend.Event()
 
-        def download(_):
-            server._drain()  # The reply thus follows GOAWAY, whose confirmation proves nothing.
-            began.set()
-            return REPLY
+    def download(_):
+        server._drain()  # The reply thus follows GOAWAY, whose confirmation proves nothing.
+        began.set()
+        return REPLY
 
-        async def call():
-            assert await peer.request("download", b"", timeout=HANG_SECONDS) == REPLY
+    async def call():
+        assert await peer.request("download", b"", timeout=HANG_SECONDS) == REPLY
 
-        async with (
-            open_node(backend, protocols=("zt/1", "zeebe")) as server,
-            open_node(backend, None, limits=CHATTY) as client,
-        ):
-            server.handle("download", download)
-            with slow_link(server.address) as address:
-                peer = await client.connect(address, protocol=protocol, pooled=False)
-                async with backend.tasks() as tasks:
-                    tasks.start(call)
-                    await began.wait()
-                    assert await server.drain(HANG_SECONDS)
-                    await server.aclose()
-
-    backend.run(main)
+    async with (
+        open_node(backend, protocols=("zt/1", "zeebe")) as server,
+        open_node(backend, None, limits=CHATTY) as client,
+    ):
+        server.handle("download", download)
+        with slow_link(server.address) as address:
+            peer = await client.connect(address, protocol=protocol, pooled=False)
+            async with backend.tasks() as tasks:
+                tasks.start(call)
+                await began.wait()
+                assert await server.drain(HANG_SECONDS)
+                await server.aclose()
 
 
 @every_backend
-def test_a_replaced_connection_stays_until_the_kernel_has_sent_the_last_reply(backend):
-    async def main():
-        async def download(_):
-            redials = peer.statistics().redials
-            while peer.statistics().redials == redials:
-                await backend.checkpoint()
-            return REPLY
+async def test_a_replaced_connection_stays_until_the_kernel_has_sent_the_last_reply(backend):
+    async def download(_):
+        redials = peer.statistics().redials
+        while peer.statistics().redials == redials:
+            await backend.checkpoint()
+        return REPLY
 
-        aged = zt.Limits(connection_age_max_ms=100, linger_ms=1)
-        async with (
-            open_node(backend, limits=aged) as server,
-            open_node(backend, None, limits=CHATTY) as client,
-        ):
-            server.handle("download", download)
-            with slow_link(server.address) as address:
-                async with await client.connect(address) as peer:
-                    assert await peer.request("download", b"", timeout=HANG_SECONDS) == REPLY
-
-    backend.run(main)
+    aged = zt.Limits(connection_age_max_ms=100, linger_ms=1)
+    async with (
+        open_node(backend, limits=aged) as server,
+        open_node(backend, None, limits=CHATTY) as client,
+    ):
+        server.handle("download", download)
+        with slow_link(server.address) as address:
+            async with await client.connect(address) as peer:
+                assert await peer.request("download", b"", timeout=HANG_SECONDS) == REPLY

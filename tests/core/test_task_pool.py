@@ -73,27 +73,24 @@ def test_a_burst_of_short_handlers_runs_in_order_in_few_tasks(backend, spawned):
 
 
 @every_backend
-def test_handlers_that_wait_for_each_other_all_run(backend):
-    async def main():
-        arrived, all_arrived = [], backend.Event()
+async def test_handlers_that_wait_for_each_other_all_run(backend):
+    arrived, all_arrived = [], backend.Event()
 
-        async def meet(message):
-            arrived.append(message.payload)
-            if len(arrived) == len(BURST):
-                all_arrived.set()
-            await all_arrived.wait()
-            return message.payload
+    async def meet(message):
+        arrived.append(message.payload)
+        if len(arrived) == len(BURST):
+            all_arrived.set()
+        await all_arrived.wait()
+        return message.payload
 
-        async with pair(backend) as (server, peer):
-            server.handle("meet", meet)
-            assert await peer.request_many("meet", BURST) == BURST
-
-    backend.run(main)
+    async with pair(backend) as (server, peer):
+        server.handle("meet", meet)
+        assert await peer.request_many("meet", BURST) == BURST
 
 
 @every_backend
 @pytest.mark.parametrize("suspends", [False, True])
-def test_each_request_of_a_burst_has_its_own_context_variables(backend, suspends):
+async def test_each_request_of_a_burst_has_its_own_context_variables(backend, suspends):
     async def swap(message):
         before = CALLER.get()
         if int(message.payload) % 3:
@@ -103,14 +100,11 @@ def test_each_request_of_a_burst_has_its_own_context_variables(backend, suspends
             assert CALLER.get() == message.payload
         return before
 
-    async def main():
-        CALLER.set(b"opener")
-        async with pair(backend) as (server, peer):
-            server.handle("swap", swap)
-            for _ in range(3):
-                assert set(await peer.request_many("swap", BURST)) == {b"opener"}
-
-    backend.run(main)
+    CALLER.set(b"opener")
+    async with pair(backend) as (server, peer):
+        server.handle("swap", swap)
+        for _ in range(3):
+            assert set(await peer.request_many("swap", BURST)) == {b"opener"}
 
 
 @pytest.mark.skipif(is_safe_mode(), reason="no task is reused")
@@ -171,33 +165,28 @@ async def test_a_trio_handler_in_a_reused_task_can_fail_time_out_and_use_threads
 
 @every_backend
 @pytest.mark.parametrize("sets_variable", [False, True])
-def test_a_failure_or_a_cancellation_ends_only_its_own_request(backend, sets_variable):
-    async def main():
-        cancelled = backend.Event()
+async def test_a_failure_or_a_cancellation_ends_only_its_own_request(backend, sets_variable):
+    cancelled = backend.Event()
 
-        async def choose(message):
-            if sets_variable:
-                CALLER.set(message.payload)
-            if message.payload == b"fail":
-                raise zt.Rejected(1, "no")
-            if message.payload == b"hang":
-                try:
-                    await backend.sleep_forever()
-                finally:
-                    cancelled.set()
-            return message.payload
+    async def choose(message):
+        if sets_variable:
+            CALLER.set(message.payload)
+        if message.payload == b"fail":
+            raise zt.Rejected(1, "no")
+        if message.payload == b"hang":
+            try:
+                await backend.sleep_forever()
+            finally:
+                cancelled.set()
+        return message.payload
 
-        async with pair(backend) as (server, peer):
-            server.handle("choose", choose)
-            replies = await peer.request_many(
-                "choose", [b"1", b"fail", b"2", b"hang", b"3"], timeout=1
-            )
-            assert replies[::2] == [b"1", b"2", b"3"]
-            assert [type(reply) for reply in replies[1::2]] == [zt.Rejected, zt.DeadlineExceeded]
-            await cancelled.wait()
-            assert await peer.request_many("choose", BURST) == BURST
-
-    backend.run(main)
+    async with pair(backend) as (server, peer):
+        server.handle("choose", choose)
+        replies = await peer.request_many("choose", [b"1", b"fail", b"2", b"hang", b"3"], timeout=1)
+        assert replies[::2] == [b"1", b"2", b"3"]
+        assert [type(reply) for reply in replies[1::2]] == [zt.Rejected, zt.DeadlineExceeded]
+        await cancelled.wait()
+        assert await peer.request_many("choose", BURST) == BURST
 
 
 def call_in_every_way(backend, handler, prepare=lambda: None):
@@ -342,31 +331,28 @@ def test_task_reuse_is_disabled_if_references_to_a_task_cannot_be_detected(
 
 @asyncio_backends
 @pytest.mark.parametrize("is_idle", [False, True])
-def test_a_message_is_still_handled_if_its_pool_task_is_cancelled_before_it_runs(backend, is_idle):
+async def test_a_message_is_still_handled_if_its_pool_task_is_cancelled_before_it_runs(
+    backend, is_idle
+):
     async def echo(message):
         return message.payload
 
-    async def main():
-        own = asyncio.current_task()
+    own = asyncio.current_task()
 
-        def cancel_others(_):
-            for task in asyncio.all_tasks() - {own}:
-                task.cancel()
+    def cancel_others(_):
+        for task in asyncio.all_tasks() - {own}:
+            task.cancel()
 
-        async with pair(backend) as (server, peer):
-            server.handle("echo", echo)
-            server.handle("cancel", cancel_others)
-            for _ in range(3 * is_idle):
-                await peer.request("echo", b"")
-            for _ in range(
-                10
-            ):  # All but the first message of a burst arrive in one loop iteration.
-                peer.send_nowait("echo", b"")
-                peer.send_nowait("cancel", b"")
-            assert await peer.request("echo", b"served") == b"served"
-            assert server.statistics().unfinished == 0
-
-    backend.run(main)
+    async with pair(backend) as (server, peer):
+        server.handle("echo", echo)
+        server.handle("cancel", cancel_others)
+        for _ in range(3 * is_idle):
+            await peer.request("echo", b"")
+        for _ in range(10):  # All but the first message of a burst arrive in one loop iteration.
+            peer.send_nowait("echo", b"")
+            peer.send_nowait("cancel", b"")
+        assert await peer.request("echo", b"served") == b"served"
+        assert server.statistics().unfinished == 0
 
 
 @every_backend

@@ -12,7 +12,7 @@ from tests.support.backends import Backend, every_backend, pair
 
 
 @every_backend
-def test_a_deferred_reply_dropped_in_another_thread_raises_handler_failure(
+async def test_a_deferred_reply_dropped_in_another_thread_raises_handler_failure(
     backend: Backend,
 ) -> None:
     def forget(message: zt.Message) -> None:
@@ -21,14 +21,11 @@ def test_a_deferred_reply_dropped_in_another_thread_raises_handler_failure(
         thread.start()
         thread.join()
 
-    async def main() -> None:
-        async with pair(backend) as (server, peer):
-            server.handle("work", forget)
-            with pytest.raises(zt.HandlerFailure):
-                await peer.request("work", b"", timeout=None)
-            assert server.statistics().unanswered == 1
-
-    backend.run(main)
+    async with pair(backend) as (server, peer):
+        server.handle("work", forget)
+        with pytest.raises(zt.HandlerFailure):
+            await peer.request("work", b"", timeout=None)
+        assert server.statistics().unanswered == 1
 
 
 @every_backend
@@ -69,25 +66,22 @@ def test_the_loop_keeps_running_while_another_thread_raises_wrong_thread(
 
 
 @every_backend
-def test_a_read_from_the_wrong_thread_consumes_no_message(backend: Backend) -> None:
-    async def main() -> None:
-        async with pair(backend) as (server, peer):
-            inbox = server.subscribe("events")
-            server.handle("done", lambda _: None)
-            await peer.send("events", b"first")
-            await peer.request("done", b"")
-            refused = []
+async def test_a_read_from_the_wrong_thread_consumes_no_message(backend: Backend) -> None:
+    async with pair(backend) as (server, peer):
+        inbox = server.subscribe("events")
+        server.handle("done", lambda _: None)
+        await peer.send("events", b"first")
+        await peer.request("done", b"")
+        refused = []
 
-            def steal() -> None:
-                try:
-                    inbox._messages()
-                except backend.zt.WrongThread as error:
-                    refused.append(error)
+        def steal() -> None:
+            try:
+                inbox._messages()
+            except backend.zt.WrongThread as error:
+                refused.append(error)
 
-            thread = threading.Thread(target=steal)
-            thread.start()
-            thread.join()
-            assert len(refused) == 1
-            assert [message.payload for message in await anext(inbox.batches())] == [b"first"]
-
-    backend.run(main)
+        thread = threading.Thread(target=steal)
+        thread.start()
+        thread.join()
+        assert len(refused) == 1
+        assert [message.payload for message in await anext(inbox.batches())] == [b"first"]

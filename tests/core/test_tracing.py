@@ -125,7 +125,7 @@ def test_no_trace_context_is_sent_after_uninstrument() -> None:
 
 @every_backend
 @pytest.mark.parametrize("is_async", [False, True])
-def test_a_handler_sees_only_its_own_callers_baggage(backend, is_async, recorded):
+async def test_a_handler_sees_only_its_own_callers_baggage(backend, is_async, recorded):
     def tenant(_):
         return (baggage.get_baggage("tenant") or "").encode()
 
@@ -133,15 +133,12 @@ def test_a_handler_sees_only_its_own_callers_baggage(backend, is_async, recorded
         await backend.checkpoint()
         return tenant(message)
 
-    async def main():
-        async with pair(backend) as (server, peer):
-            server.handle("tenant", later if is_async else tenant)
-            token = context.attach(baggage.set_baggage("tenant", "blue"))
-            assert await peer.request("tenant", b"") == b"blue"
-            context.detach(token)
-            assert await peer.request("tenant", b"") == b""
-
-    backend.run(main)
+    async with pair(backend) as (server, peer):
+        server.handle("tenant", later if is_async else tenant)
+        token = context.attach(baggage.set_baggage("tenant", "blue"))
+        assert await peer.request("tenant", b"") == b"blue"
+        context.detach(token)
+        assert await peer.request("tenant", b"") == b""
 
 
 @pytest.mark.parametrize("grouped", [False, True])

@@ -86,18 +86,16 @@ def test_a_trio_that_ignores_the_io_hook_uses_the_fallback_poller(monkeypatch):
     FACE.run(lambda: exercise(hooked=False))
 
 
-def test_trio_guest_mode_uses_the_fallback_poller():
-    async def host():
-        loop, done = asyncio.get_running_loop(), asyncio.Future()
-        trio.lowlevel.start_guest_run(
-            lambda: exercise(hooked=False),
-            run_sync_soon_threadsafe=loop.call_soon_threadsafe,
-            done_callback=done.set_result,
-            host_uses_signal_set_wakeup_fd=True,
-        )
-        (await done).unwrap()
-
-    asyncio.run(host())
+@pytest.mark.asyncio
+async def test_trio_guest_mode_uses_the_fallback_poller():
+    loop, done = asyncio.get_running_loop(), asyncio.Future()
+    trio.lowlevel.start_guest_run(
+        lambda: exercise(hooked=False),
+        run_sync_soon_threadsafe=loop.call_soon_threadsafe,
+        done_callback=done.set_result,
+        host_uses_signal_set_wakeup_fd=True,
+    )
+    (await done).unwrap()
 
 
 def test_a_trio_cancel_scope_wins_over_a_request_timeout_that_expires_at_the_same_time():

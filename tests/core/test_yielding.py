@@ -100,69 +100,60 @@ LOOPS = {
 
 @every_backend
 @pytest.mark.parametrize("prepare", LOOPS.values(), ids=LOOPS)
-def test_a_loop_of_api_calls_that_never_block_can_be_cancelled(backend, prepare):
-    async def main():
-        began, steps = backend.Event(), 0
+async def test_a_loop_of_api_calls_that_never_block_can_be_cancelled(backend, prepare):
+    began, steps = backend.Event(), 0
 
-        async def loop():
-            nonlocal steps
-            began.set()
-            while steps < len(BACKLOG):
-                await step()
-                steps += 1
-                time.sleep(WORK_SECONDS)  # noqa: ASYNC251
+    async def loop():
+        nonlocal steps
+        began.set()
+        while steps < len(BACKLOG):
+            await step()
+            steps += 1
+            time.sleep(WORK_SECONDS)  # noqa: ASYNC251
 
-        async with pair(backend, drain_timeout=0) as (server, peer):
-            server.handle("ping", lambda _: None)
-            step = await prepare(server, peer)
-            async with backend.tasks() as tasks:
-                cancel = tasks.start(loop)
-                await began.wait()
-                cancel()
-        assert steps <= 4
-
-    backend.run(main)
+    async with pair(backend, drain_timeout=0) as (server, peer):
+        server.handle("ping", lambda _: None)
+        step = await prepare(server, peer)
+        async with backend.tasks() as tasks:
+            cancel = tasks.start(loop)
+            await began.wait()
+            cancel()
+    assert steps <= 4
 
 
 @every_backend
 @pytest.mark.parametrize("prepare", [subscription, stream])
-def test_a_reader_cancelled_while_yielding_loses_no_message(backend, prepare):
-    async def main():
-        read = []
+async def test_a_reader_cancelled_while_yielding_loses_no_message(backend, prepare):
+    read = []
 
-        async def loop():
-            began.set()
-            while len(read) < 10:
-                item = await step()
-                read.append(getattr(item, "payload", item))
-                time.sleep(WORK_SECONDS)  # noqa: ASYNC251
+    async def loop():
+        began.set()
+        while len(read) < 10:
+            item = await step()
+            read.append(getattr(item, "payload", item))
+            time.sleep(WORK_SECONDS)  # noqa: ASYNC251
 
-        async with pair(backend, drain_timeout=0) as (server, peer):
-            server.handle("ping", lambda _: None)
-            step = await prepare(server, peer)
-            while len(read) < 10:
-                began = backend.Event()
-                async with backend.tasks() as tasks:
-                    cancel = tasks.start(loop)
-                    await began.wait()
-                    cancel()
-        assert read == BACKLOG[:10]
-
-    backend.run(main)
+    async with pair(backend, drain_timeout=0) as (server, peer):
+        server.handle("ping", lambda _: None)
+        step = await prepare(server, peer)
+        while len(read) < 10:
+            began = backend.Event()
+            async with backend.tasks() as tasks:
+                cancel = tasks.start(loop)
+                await began.wait()
+                cancel()
+    assert read == BACKLOG[:10]
 
 
 @pytest.mark.parametrize("backend", [AsyncioBackend(), UvloopBackend()], ids=["std", "uv"])
-def test_asyncio_tasks_that_each_send_once_keep_their_order(backend):
-    async def main():
-        async def send(number):
-            time.sleep(0.0005)  # noqa: ASYNC251
-            await peer.send_many("events", BACKLOG[number : number + 2])
+async def test_asyncio_tasks_that_each_send_once_keep_their_order(backend):
+    async def send(number):
+        time.sleep(0.0005)  # noqa: ASYNC251
+        await peer.send_many("events", BACKLOG[number : number + 2])
 
-        async with pair(backend) as (server, peer), server.subscribe("events") as events:
-            await asyncio.gather(*map(send, range(0, len(BACKLOG), 2)))
-            assert [(await anext(events)).payload for _ in BACKLOG] == BACKLOG
-
-    backend.run(main)
+    async with pair(backend) as (server, peer), server.subscribe("events") as events:
+        await asyncio.gather(*map(send, range(0, len(BACKLOG), 2)))
+        assert [(await anext(events)).payload for _ in BACKLOG] == BACKLOG
 
 
 @pytest.mark.parametrize("kind", ["request", "batch", "group"])

@@ -38,149 +38,131 @@ async def pair(backend: Backend, **settings: Any) -> AsyncIterator[tuple[Any, An
 
 @every_backend
 @pytest.mark.parametrize("compression", ["none", "gzip", "snappy"])
-def test_zeebe_requests_work_up_to_the_size_limit_with_every_compression(
+async def test_zeebe_requests_work_up_to_the_size_limit_with_every_compression(
     backend: Backend, compression: str
 ) -> None:
-    async def main() -> None:
-        async with pair(backend, zeebe_compression=compression) as (server, peer):
-            server.handle("echo", lambda message: message.payload)
-            for size in (0, 1, 20_000, 4 << 20):
-                payload = seeded_bytes(size)
-                assert await peer.request("echo", payload) == payload
-            replies = await peer.request_many("echo", [b"%d" % n for n in range(1_000)])
-            assert replies == [b"%d" % n for n in range(1_000)]
-            with pytest.raises(backend.zt.LimitExceeded):
-                await peer.request("echo", bytes((4 << 20) + 1))
-
-    backend.run(main)
+    async with pair(backend, zeebe_compression=compression) as (server, peer):
+        server.handle("echo", lambda message: message.payload)
+        for size in (0, 1, 20_000, 4 << 20):
+            payload = seeded_bytes(size)
+            assert await peer.request("echo", payload) == payload
+        replies = await peer.request_many("echo", [b"%d" % n for n in range(1_000)])
+        assert replies == [b"%d" % n for n in range(1_000)]
+        with pytest.raises(backend.zt.LimitExceeded):
+            await peer.request("echo", bytes((4 << 20) + 1))
 
 
 @every_backend
-def test_one_listener_serves_both_zt1_and_zeebe(backend: Backend) -> None:
-    async def main() -> None:
-        async with pair(backend) as (server, peer):
-            seen = []
+async def test_one_listener_serves_both_zt1_and_zeebe(backend: Backend) -> None:
+    async with pair(backend) as (server, peer):
+        seen = []
 
-            def who(message: Any) -> bytes:
-                seen.append((message.peer.protocol, message.peer.advertised_address))
-                return b""
+        def who(message: Any) -> bytes:
+            seen.append((message.peer.protocol, message.peer.advertised_address))
+            return b""
 
-            server.handle("who", who)
-            async with open_node(backend, "127.0.0.1:0", node_id="third") as third:
-                native = await third.connect(server.address)
-                foreign = await third.connect(server.address, protocol="zeebe")
-                assert foreign is await third.connect(server.address, protocol="zeebe")
-                assert (native.protocol, foreign.protocol) == ("zt/1", "zeebe")
-                await native.request("who", b"")
-                await foreign.request("who", b"")
-                assert seen == [("zt/1", third.address), ("zeebe", third.address)]
-            await peer.request("who", b"")
-            assert seen[2] == ("zeebe", None)
-
-    backend.run(main)
+        server.handle("who", who)
+        async with open_node(backend, "127.0.0.1:0", node_id="third") as third:
+            native = await third.connect(server.address)
+            foreign = await third.connect(server.address, protocol="zeebe")
+            assert foreign is await third.connect(server.address, protocol="zeebe")
+            assert (native.protocol, foreign.protocol) == ("zt/1", "zeebe")
+            await native.request("who", b"")
+            await foreign.request("who", b"")
+            assert seen == [("zt/1", third.address), ("zeebe", third.address)]
+        await peer.request("who", b"")
+        assert seen[2] == ("zeebe", None)
 
 
 @every_backend
-def test_zeebe_request_failures_raise_typed_errors(backend: Backend) -> None:
-    async def main() -> None:
-        async with pair(backend) as (server, peer):
+async def test_zeebe_request_failures_raise_typed_errors(backend: Backend) -> None:
+    async with pair(backend) as (server, peer):
 
-            def reject(message: Any) -> bytes:
-                raise backend.zt.Reject(7, "not today")
+        def reject(message: Any) -> bytes:
+            raise backend.zt.Reject(7, "not today")
 
-            async def never(message: Any) -> bytes:
-                await backend.sleep_forever()
-                return b""
+        async def never(message: Any) -> bytes:
+            await backend.sleep_forever()
+            return b""
 
-            server.handle("reject", reject)
-            server.handle("never", never)
-            server.handle("echo", lambda message: message.payload)
-            with pytest.raises(backend.zt.NoHandler, match="no handler for nobody") as missing:
-                await peer.request("nobody", b"")
-            assert missing.value.retry_safe
-            with pytest.raises(backend.zt.HandlerFailure, match="0x1007: not today"):
-                await peer.request("reject", b"")
-            with pytest.raises(backend.zt.DeadlineExceeded):
-                await peer.request("never", b"", timeout=0.05)
-            assert await peer.request("echo", b"goes on") == b"goes on"
-
-    backend.run(main)
+        server.handle("reject", reject)
+        server.handle("never", never)
+        server.handle("echo", lambda message: message.payload)
+        with pytest.raises(backend.zt.NoHandler, match="no handler for nobody") as missing:
+            await peer.request("nobody", b"")
+        assert missing.value.retry_safe
+        with pytest.raises(backend.zt.HandlerFailure, match="0x1007: not today"):
+            await peer.request("reject", b"")
+        with pytest.raises(backend.zt.DeadlineExceeded):
+            await peer.request("never", b"", timeout=0.05)
+        assert await peer.request("echo", b"goes on") == b"goes on"
 
 
 @every_backend
-def test_metadata_streams_and_reverse_requests_are_not_supported_over_zeebe(
+async def test_metadata_streams_and_reverse_requests_are_not_supported_over_zeebe(
     backend: Backend,
 ) -> None:
-    async def main() -> None:
-        async with pair(backend) as (server, peer):
-            peers = []
+    async with pair(backend) as (server, peer):
+        peers = []
 
-            def keep(message: Any) -> bytes:
-                peers.append(message.peer)
-                return b""
+        def keep(message: Any) -> bytes:
+            peers.append(message.peer)
+            return b""
 
-            server.handle("keep", keep)
-            await peer.request("keep", b"")
-            with pytest.raises(backend.zt.NotSupported, match="metadata"):
-                await peer.request("keep", b"", metadata={"key": b"value"})
-            with pytest.raises(backend.zt.NotSupported, match="streams"):
-                async with peer.open_stream("keep"):
-                    pass
-            with pytest.raises(backend.zt.NotSupported, match="dial it"):
-                await peers[0].request("keep", b"")
-
-    backend.run(main)
-
-
-@every_backend
-def test_one_way_messages_reach_a_subscription_or_a_handler(backend: Backend) -> None:
-    async def main() -> None:
-        async with pair(backend) as (server, peer):
-            handled: list[bytes] = []
-            server.handle("handled", lambda message: handled.append(message.payload))
-            server.handle("echo", lambda message: message.payload)
-            subscription = server.subscribe("log")
-            await peer.send("handled", b"x")
-            expected = [b"%d" % number for number in range(5_000)]
-            await peer.send_many("log", expected)
-            got: list[bytes] = []
-            async for messages in subscription.batches():
-                got += [message.payload for message in messages]
-                if len(got) == len(expected):
-                    break
-            assert got == expected
-            assert await peer.request("echo", b"behind") == b"behind"
-            assert handled == [b"x"]
-
-    backend.run(main)
-
-
-@every_backend
-def test_a_slow_subscription_blocks_a_zeebe_sender(backend: Backend) -> None:
-    async def main() -> None:
-        limits = backend.zt.Limits(
-            message_bytes_max=65_536, zeebe_message_bytes_max=65_536, connection_bytes_max=4 << 20
-        )
-        async with pair(backend, limits=limits) as (server, peer):
-            subscription = server.subscribe("log")
-            sent = 0
-            try:
-                while True:
-                    peer.send_nowait("log", bytes(60_000))
-                    sent += 1
-                    await backend.checkpoint()
-            except backend.zt.WouldBlock:
+        server.handle("keep", keep)
+        await peer.request("keep", b"")
+        with pytest.raises(backend.zt.NotSupported, match="metadata"):
+            await peer.request("keep", b"", metadata={"key": b"value"})
+        with pytest.raises(backend.zt.NotSupported, match="streams"):
+            async with peer.open_stream("keep"):
                 pass
-            assert subscription.buffered_bytes <= limits.connection_bytes_max / 4
-            taken = 0
-            async for messages in subscription.batches():
-                taken += len(messages)
-                if taken == sent:
-                    break
-            await peer.wait_room("log")
-            peer.send_nowait("log", b"again")
+        with pytest.raises(backend.zt.NotSupported, match="dial it"):
+            await peers[0].request("keep", b"")
 
-    backend.run(main)
+
+@every_backend
+async def test_one_way_messages_reach_a_subscription_or_a_handler(backend: Backend) -> None:
+    async with pair(backend) as (server, peer):
+        handled: list[bytes] = []
+        server.handle("handled", lambda message: handled.append(message.payload))
+        server.handle("echo", lambda message: message.payload)
+        subscription = server.subscribe("log")
+        await peer.send("handled", b"x")
+        expected = [b"%d" % number for number in range(5_000)]
+        await peer.send_many("log", expected)
+        got: list[bytes] = []
+        async for messages in subscription.batches():
+            got += [message.payload for message in messages]
+            if len(got) == len(expected):
+                break
+        assert got == expected
+        assert await peer.request("echo", b"behind") == b"behind"
+        assert handled == [b"x"]
+
+
+@every_backend
+async def test_a_slow_subscription_blocks_a_zeebe_sender(backend: Backend) -> None:
+    limits = backend.zt.Limits(
+        message_bytes_max=65_536, zeebe_message_bytes_max=65_536, connection_bytes_max=4 << 20
+    )
+    async with pair(backend, limits=limits) as (server, peer):
+        subscription = server.subscribe("log")
+        sent = 0
+        try:
+            while True:
+                peer.send_nowait("log", bytes(60_000))
+                sent += 1
+                await backend.checkpoint()
+        except backend.zt.WouldBlock:
+            pass
+        assert subscription.buffered_bytes <= limits.connection_bytes_max / 4
+        taken = 0
+        async for messages in subscription.batches():
+            taken += len(messages)
+            if taken == sent:
+                break
+        await peer.wait_room("log")
+        peer.send_nowait("log", b"again")
 
 
 @every_backend
@@ -215,48 +197,42 @@ def test_zeebe_works_over_tls_without_alpn(backend: Backend, authority: Authorit
 
 
 @every_backend
-def test_a_zeebe_dialer_detects_tls_protocol_and_cluster_mismatches(
+async def test_a_zeebe_dialer_detects_tls_protocol_and_cluster_mismatches(
     backend: Backend, authority: Authority
 ) -> None:
 
-    async def main() -> None:
-        leaf = authority.issue(["127.0.0.1"])
-        tls = ztransport.TLSConfig(certificate_chain=leaf.chain_pem, private_key=leaf.key_pem)
-        async with (
-            open_node(backend, protocols=BOTH) as plain,
-            open_node(backend, protocols=BOTH, tls=tls) as secure,
-            open_node(backend) as native,
-            open_node(backend, protocols=BOTH, cluster="other") as other,
-            open_node(backend, None) as client,
-            open_node(backend, None, tls=tls) as secure_client,
-        ):
-            with pytest.raises(backend.zt.TLSPeer):
-                await client.connect(secure.address, protocol="zeebe")
-            with pytest.raises(backend.zt.TLSError):
-                await secure_client.connect(plain.address, protocol="zeebe")
-            for node in (native, other):
-                with pytest.raises(backend.zt.WrongCluster):
-                    await client.connect(node.address, protocol="zeebe")
-                assert node.statistics().closed["bad_preface"] == 1
-
-    backend.run(main)
+    leaf = authority.issue(["127.0.0.1"])
+    tls = ztransport.TLSConfig(certificate_chain=leaf.chain_pem, private_key=leaf.key_pem)
+    async with (
+        open_node(backend, protocols=BOTH) as plain,
+        open_node(backend, protocols=BOTH, tls=tls) as secure,
+        open_node(backend) as native,
+        open_node(backend, protocols=BOTH, cluster="other") as other,
+        open_node(backend, None) as client,
+        open_node(backend, None, tls=tls) as secure_client,
+    ):
+        with pytest.raises(backend.zt.TLSPeer):
+            await client.connect(secure.address, protocol="zeebe")
+        with pytest.raises(backend.zt.TLSError):
+            await secure_client.connect(plain.address, protocol="zeebe")
+        for node in (native, other):
+            with pytest.raises(backend.zt.WrongCluster):
+                await client.connect(node.address, protocol="zeebe")
+            assert node.statistics().closed["bad_preface"] == 1
 
 
 @pytest.mark.parametrize("backend", BACKENDS[:1], ids=["trio"])
-def test_invalid_protocol_and_compression_names_are_rejected(backend: Backend) -> None:
-    async def main() -> None:
-        for wrong in ({"protocols": ("zeebe",)}, {"protocols": ("zt/1", "amqp")}):
-            with pytest.raises(backend.zt.ConfigurationError, match="zt/1"):
-                async with open_node(backend, **wrong):
-                    pass
-        with pytest.raises(backend.zt.ConfigurationError, match="snappy"):
-            async with open_node(backend, zeebe_compression="zstd"):
+async def test_invalid_protocol_and_compression_names_are_rejected(backend: Backend) -> None:
+    for wrong in ({"protocols": ("zeebe",)}, {"protocols": ("zt/1", "amqp")}):
+        with pytest.raises(backend.zt.ConfigurationError, match="zt/1"):
+            async with open_node(backend, **wrong):
                 pass
-        async with open_node(backend, None) as node:
-            with pytest.raises(backend.zt.ConfigurationError, match="zeebe"):
-                await node.connect("127.0.0.1:1", protocol="amqp")
-
-    backend.run(main)
+    with pytest.raises(backend.zt.ConfigurationError, match="snappy"):
+        async with open_node(backend, zeebe_compression="zstd"):
+            pass
+    async with open_node(backend, None) as node:
+        with pytest.raises(backend.zt.ConfigurationError, match="zeebe"):
+            await node.connect("127.0.0.1:1", protocol="amqp")
 
 
 @pytest.mark.parametrize("pieces", [1, 2, 3, 5])

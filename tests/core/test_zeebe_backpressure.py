@@ -36,57 +36,47 @@ def _send(address: str) -> socket.socket:
 
 @every_backend
 @pytest.mark.parametrize("taken_before", [0, 1])
-def test_a_subscription_gets_every_message_received_before_a_connection_reset(
+async def test_a_subscription_gets_every_message_received_before_a_connection_reset(
     backend: Backend, taken_before: int
 ) -> None:
-    async def main() -> None:
-        async with _server(backend) as server, server.subscribe("events") as events:
-            with _send(server.address):
-                got = [await anext(events) for _ in range(taken_before)]
-            got += [await anext(events) for _ in SENT[taken_before:]]
-            assert [message.payload for message in got] == SENT
-
-    backend.run(main)
+    async with _server(backend) as server, server.subscribe("events") as events:
+        with _send(server.address):
+            got = [await anext(events) for _ in range(taken_before)]
+        got += [await anext(events) for _ in SENT[taken_before:]]
+        assert [message.payload for message in got] == SENT
 
 
 @every_backend
-def test_a_handler_gets_every_message_although_its_replies_cannot_be_written(
+async def test_a_handler_gets_every_message_although_its_replies_cannot_be_written(
     backend: Backend,
 ) -> None:
     got: list[bytes] = []
-
-    async def main() -> None:
-        async with _server(backend) as server:
-            server.handle("events", lambda message: got.append(message.payload))
-            _send(server.address).close()
-            while not got or server.peers:
-                await backend.checkpoint()
-            assert got == SENT
-
-    backend.run(main)
+    async with _server(backend) as server:
+        server.handle("events", lambda message: got.append(message.payload))
+        _send(server.address).close()
+        while not got or server.peers:
+            await backend.checkpoint()
+        assert got == SENT
 
 
 @every_backend
-def test_stuck_handlers_are_cancelled_when_their_backpressured_zeebe_sender_is_gone(
+async def test_stuck_handlers_are_cancelled_when_their_backpressured_zeebe_sender_is_gone(
     backend: Backend,
 ) -> None:
-    async def main() -> None:
-        cancelled = backend.Event()
+    cancelled = backend.Event()
 
-        async def stuck(_: zt.Message) -> None:
-            try:
-                await backend.sleep_forever()
-            finally:
-                cancelled.set()
+    async def stuck(_: zt.Message) -> None:
+        try:
+            await backend.sleep_forever()
+        finally:
+            cancelled.set()
 
-        async with _server(backend, ping_interval_ms=50, liveness_timeout_ms=200) as server:
-            server.handle("events", stuck)
-            with _send(server.address):
-                while not server.peers:
-                    await backend.checkpoint()
-            await cancelled.wait()
-
-    backend.run(main)
+    async with _server(backend, ping_interval_ms=50, liveness_timeout_ms=200) as server:
+        server.handle("events", stuck)
+        with _send(server.address):
+            while not server.peers:
+                await backend.checkpoint()
+        await cancelled.wait()
 
 
 @every_backend
@@ -107,47 +97,40 @@ def test_a_drain_timeout_logs_zeebe_messages_that_may_be_lost(
 
 
 @every_backend
-def test_async_handlers_finish_after_their_zeebe_sender_shuts_down_gracefully(
+async def test_async_handlers_finish_after_their_zeebe_sender_shuts_down_gracefully(
     backend: Backend,
 ) -> None:
     got: list[bytes] = []
+    has_left = backend.Event()
 
-    async def main() -> None:
-        has_left = backend.Event()
+    async def store(message: zt.Message) -> None:
+        await has_left.wait()
+        for _ in range(10 + 10 * int(message.payload)):
+            await backend.checkpoint()
+        got.append(message.payload)
 
-        async def store(message: zt.Message) -> None:
-            await has_left.wait()
-            for _ in range(10 + 10 * int(message.payload)):
-                await backend.checkpoint()
-            got.append(message.payload)
-
-        async with _server(backend) as server:
-            server.handle("events", store)
-            async with open_node(backend, None) as client:
-                peer = await client.connect(server.address, protocol="zeebe")
-                await peer.send_many("events", SENT[:20])
-            has_left.set()
-            while server.peers:
-                await backend.checkpoint()
-        assert sorted(got) == sorted(SENT[:20])
-
-    backend.run(main)
+    async with _server(backend) as server:
+        server.handle("events", store)
+        async with open_node(backend, None) as client:
+            peer = await client.connect(server.address, protocol="zeebe")
+            await peer.send_many("events", SENT[:20])
+        has_left.set()
+        while server.peers:
+            await backend.checkpoint()
+    assert sorted(got) == sorted(SENT[:20])
 
 
 @every_backend
-def test_a_stuck_handler_keeps_a_closed_zeebe_connection_only_until_retire_timeout(
+async def test_a_stuck_handler_keeps_a_closed_zeebe_connection_only_until_retire_timeout(
     backend: Backend,
 ) -> None:
     async def stuck(_: zt.Message) -> None:
         await backend.sleep_forever()
 
-    async def main() -> None:
-        async with _server(backend, retire_timeout_ms=100) as server:
-            server.handle("events", stuck)
-            async with open_node(backend, None) as client:
-                peer = await client.connect(server.address, protocol="zeebe")
-                await peer.send("events", b"")
-            while server.peers:
-                await server.peers_changed()
-
-    backend.run(main)
+    async with _server(backend, retire_timeout_ms=100) as server:
+        server.handle("events", stuck)
+        async with open_node(backend, None) as client:
+            peer = await client.connect(server.address, protocol="zeebe")
+            await peer.send("events", b"")
+        while server.peers:
+            await server.peers_changed()

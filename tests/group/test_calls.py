@@ -29,36 +29,28 @@ def raising(error, calls=None):
 
 
 @every_backend
-def test_requests_go_to_the_least_busy_peer_unless_their_key_selects_a_peer(backend):
-    async def main():
-        async with replicas(backend) as (group, a, _, _), backend.tasks() as tasks:
-            assert await responders(group, 3) == {"a", "b", "c"}
-            a.handle("hold", lambda _: backend.sleep_forever())
-            key = await key_of(group, a)
-            cancel = tasks.start(lambda: group.request("hold", b"", key=key))
-            await until(lambda: group.statistics()[a.address].calls_in_flight)
-            assert await responders(group) == {"b", "c"}
-            assert (
-                await responders(group, key=key)
-                == await responders(group, key=key.encode())
-                == {"a"}
-            )
-            cancel()
-
-    backend.run(main)
+async def test_requests_go_to_the_least_busy_peer_unless_their_key_selects_a_peer(backend):
+    async with replicas(backend) as (group, a, _, _), backend.tasks() as tasks:
+        assert await responders(group, 3) == {"a", "b", "c"}
+        a.handle("hold", lambda _: backend.sleep_forever())
+        key = await key_of(group, a)
+        cancel = tasks.start(lambda: group.request("hold", b"", key=key))
+        await until(lambda: group.statistics()[a.address].calls_in_flight)
+        assert await responders(group) == {"b", "c"}
+        assert (
+            await responders(group, key=key) == await responders(group, key=key.encode()) == {"a"}
+        )
+        cancel()
 
 
 @every_backend
-def test_overloaded_is_retried_on_another_peer_and_repeated_refusals_eject_the_peer(backend):
-    async def main():
-        async with replicas(backend) as (group, a, _, _):
-            a.handle("who", raising(zt.Overloaded))
-            assert await responders(group, 60) == {"b", "c"}
-            counted = group.statistics()[a.address]
-            assert (counted.state, counted.retries) == ("ejected", counted.calls)
-            assert counted.calls < 10
-
-    backend.run(main)
+async def test_overloaded_is_retried_on_another_peer_and_repeated_refusals_eject_the_peer(backend):
+    async with replicas(backend) as (group, a, _, _):
+        a.handle("who", raising(zt.Overloaded))
+        assert await responders(group, 60) == {"b", "c"}
+        counted = group.statistics()[a.address]
+        assert (counted.state, counted.retries) == ("ejected", counted.calls)
+        assert counted.calls < 10
 
 
 async def test_no_handler_retries_cost_no_retry_budget_and_eject_no_peer():
@@ -145,25 +137,22 @@ async def test_a_groups_only_peer_is_retried_after_a_pause():
 
 @every_backend
 @pytest.mark.parametrize("idempotent", [False, True])
-def test_only_an_idempotent_request_survives_a_lost_connection(backend, idempotent):
-    async def main():
-        async with replicas(backend) as (group, a, _, _), backend.tasks() as tasks:
-            key = await key_of(group, a)
+async def test_only_an_idempotent_request_survives_a_lost_connection(backend, idempotent):
+    async with replicas(backend) as (group, a, _, _), backend.tasks() as tasks:
+        key = await key_of(group, a)
 
-            async def crash(_):
-                tasks.start(a.aclose)
-                await backend.sleep_forever()
+        async def crash(_):
+            tasks.start(a.aclose)
+            await backend.sleep_forever()
 
-            a.handle("who", crash)
-            if idempotent:
-                assert await responders(group, 1, key=key, idempotent=True) <= {"b", "c"}
-            else:
-                with pytest.raises(zt.ShuttingDown) as raised:
-                    await group.request("who", b"", key=key)
-                assert not raised.value.retry_safe
-            assert await responders(group) == {"b", "c"}
-
-    backend.run(main)
+        a.handle("who", crash)
+        if idempotent:
+            assert await responders(group, 1, key=key, idempotent=True) <= {"b", "c"}
+        else:
+            with pytest.raises(zt.ShuttingDown) as raised:
+                await group.request("who", b"", key=key)
+            assert not raised.value.retry_safe
+        assert await responders(group) == {"b", "c"}
 
 
 async def test_an_error_is_not_retry_safe_if_an_earlier_attempt_may_have_run():
@@ -177,73 +166,66 @@ async def test_an_error_is_not_retry_safe_if_an_earlier_attempt_may_have_run():
 
 
 @every_backend
-def test_a_peer_that_times_out_is_ejected_and_later_readmitted(backend):
-    async def main():
-        async with replicas(backend) as (group, a, _, _):
-            key = await key_of(group, a)
-            a.handle("who", lambda _: backend.sleep_forever())
-            with pytest.raises(zt.DeadlineExceeded):
-                await group.request("who", b"", key=key, timeout=0.02)
-            assert group.statistics()[a.address].state == "ejected"
-            named(a)
-            while "a" not in await responders(group):
-                pass
-            assert await responders(group, 3) == {"a", "b", "c"}
-
-    backend.run(main)
+async def test_a_peer_that_times_out_is_ejected_and_later_readmitted(backend):
+    async with replicas(backend) as (group, a, _, _):
+        key = await key_of(group, a)
+        a.handle("who", lambda _: backend.sleep_forever())
+        with pytest.raises(zt.DeadlineExceeded):
+            await group.request("who", b"", key=key, timeout=0.02)
+        assert group.statistics()[a.address].state == "ejected"
+        named(a)
+        while "a" not in await responders(group):
+            pass
+        assert await responders(group, 3) == {"a", "b", "c"}
 
 
 @every_backend
 @pytest.mark.parametrize("expected", [b"b", zt.Rejected], ids=["reply", "rejection"])
-def test_a_hedged_second_attempt_answers_for_a_silent_peer_and_cancels_the_first(backend, expected):
-    async def main():
-        async with replicas(backend, "ab") as (group, a, b):
-            key, cancelled = await key_of(group, a), backend.Event()
+async def test_a_hedged_second_attempt_answers_for_a_silent_peer_and_cancels_the_first(
+    backend, expected
+):
+    async with replicas(backend, "ab") as (group, a, b):
+        key, cancelled = await key_of(group, a), backend.Event()
 
-            async def hang(_):
-                try:
-                    await backend.sleep_forever()
-                finally:
-                    cancelled.set()
-
-            a.handle("who", hang)
-            if expected is zt.Rejected:
-                b.handle("who", raising(lambda: zt.Rejected(404)))
+        async def hang(_):
             try:
-                outcome = await group.request("who", b"", key=key, idempotent=True, timeout=1)
-            except zt.Rejected as error:
-                outcome = type(error)
-            assert outcome == expected
-            await cancelled.wait()
-            assert group.statistics()[a.address].state == "ejected"
+                await backend.sleep_forever()
+            finally:
+                cancelled.set()
 
-    backend.run(main)
+        a.handle("who", hang)
+        if expected is zt.Rejected:
+            b.handle("who", raising(lambda: zt.Rejected(404)))
+        try:
+            outcome = await group.request("who", b"", key=key, idempotent=True, timeout=1)
+        except zt.Rejected as error:
+            outcome = type(error)
+        assert outcome == expected
+        await cancelled.wait()
+        assert group.statistics()[a.address].state == "ejected"
 
 
 @every_backend
-def test_a_slow_first_attempt_can_still_win_and_cancels_the_hedged_second_attempt(backend):
-    async def main():
-        async with replicas(backend, "ab") as (group, a, b):
-            key, began, cancelled = await key_of(group, a), backend.Event(), backend.Event()
+async def test_a_slow_first_attempt_can_still_win_and_cancels_the_hedged_second_attempt(backend):
+    async with replicas(backend, "ab") as (group, a, b):
+        key, began, cancelled = await key_of(group, a), backend.Event(), backend.Event()
 
-            async def slow(_):
-                await began.wait()
-                return b"a"
+        async def slow(_):
+            await began.wait()
+            return b"a"
 
-            async def backup(_):
-                began.set()
-                try:
-                    await backend.sleep_forever()
-                finally:
-                    cancelled.set()
+        async def backup(_):
+            began.set()
+            try:
+                await backend.sleep_forever()
+            finally:
+                cancelled.set()
 
-            a.handle("who", slow)
-            b.handle("who", backup)
-            assert await responders(group, 1, key=key, idempotent=True, timeout=1) == {"a"}
-            await cancelled.wait()
-            assert {each.state for each in group.statistics().values()} == {"healthy"}
-
-    backend.run(main)
+        a.handle("who", slow)
+        b.handle("who", backup)
+        assert await responders(group, 1, key=key, idempotent=True, timeout=1) == {"a"}
+        await cancelled.wait()
+        assert {each.state for each in group.statistics().values()} == {"healthy"}
 
 
 @pytest.mark.skipif(not hasattr(trio.Cancelled, "source"), reason="needs Trio 0.31")
@@ -277,21 +259,18 @@ async def test_an_idempotent_request_gets_its_second_attempt_before_a_cancel_sco
 
 
 @every_backend
-def test_peer_for_returns_the_peer_that_a_key_selects_or_says_why_there_is_none(backend):
-    async def main():
-        async with replicas(backend) as (group, *nodes):
-            for key in map(str, range(10)):
-                assert {group.peer_for(key).node_id} == await responders(group, 1, key=key)
-            for node in nodes:
-                await node.aclose()
-            await until(lambda: not group.peers)
-            with pytest.raises(zt.ConnectFailed, match=nodes[0].address) as raised:
-                group.peer_for(b"key")
-            assert raised.value.retry_safe
-        with pytest.raises(zt.Closed):
+async def test_peer_for_returns_the_peer_that_a_key_selects_or_says_why_there_is_none(backend):
+    async with replicas(backend) as (group, *nodes):
+        for key in map(str, range(10)):
+            assert {group.peer_for(key).node_id} == await responders(group, 1, key=key)
+        for node in nodes:
+            await node.aclose()
+        await until(lambda: not group.peers)
+        with pytest.raises(zt.ConnectFailed, match=nodes[0].address) as raised:
             group.peer_for(b"key")
-
-    backend.run(main)
+        assert raised.value.retry_safe
+    with pytest.raises(zt.Closed):
+        group.peer_for(b"key")
 
 
 async def test_a_request_forwarded_to_a_groups_peer_survives_the_drain_of_that_peer():
@@ -328,36 +307,33 @@ def test_group_timeouts_follow_a_mock_clock():
 
 
 @every_backend
-def test_a_draining_peer_finishes_its_calls_and_gets_no_new_ones(backend):
-    async def main():
-        async with replicas(backend) as (group, a, _, _), backend.tasks() as tasks:
-            key, began, may_end, replies = (
-                await key_of(group, a),
-                backend.Event(),
-                backend.Event(),
-                [],
-            )
+async def test_a_draining_peer_finishes_its_calls_and_gets_no_new_ones(backend):
+    async with replicas(backend) as (group, a, _, _), backend.tasks() as tasks:
+        key, began, may_end, replies = (
+            await key_of(group, a),
+            backend.Event(),
+            backend.Event(),
+            [],
+        )
 
-            async def long(_):
-                began.set()
-                await may_end.wait()
-                return b"done"
+        async def long(_):
+            began.set()
+            await may_end.wait()
+            return b"done"
 
-            async def call():
-                replies.append(await group.request("long", b"", key=key))
+        async def call():
+            replies.append(await group.request("long", b"", key=key))
 
-            a.handle("long", long)
-            tasks.start(call)
-            await began.wait()
-            tasks.start(a.drain)
-            while await responders(group, 1, key=key) == {"a"}:
-                pass
-            assert await responders(group) == {"b", "c"}
-            may_end.set()
-            await until(lambda: replies)
-            assert replies == [b"done"]
-
-    backend.run(main)
+        a.handle("long", long)
+        tasks.start(call)
+        await began.wait()
+        tasks.start(a.drain)
+        while await responders(group, 1, key=key) == {"a"}:
+            pass
+        assert await responders(group) == {"b", "c"}
+        may_end.set()
+        await until(lambda: replies)
+        assert replies == [b"done"]
 
 
 async def test_no_call_fails_or_misses_a_peer_while_connections_are_replaced():
@@ -398,88 +374,76 @@ async def test_a_group_redials_no_sooner_than_its_nodes_limits_allow():
 
 
 @every_backend
-def test_request_all_returns_each_peers_reply_or_error_under_the_peers_name(backend):
-    async def main():
-        async with replicas(backend) as (group, a, b, c):
-            b.handle("who", raising(lambda: zt.Rejected(409)))
-            await c.aclose()
-            results = await group.request_all("who", b"", quorum=2)
-            assert results.pop(a.address) == b"a"
-            kinds = {name: type(error) for name, error in results.items()}
-            assert kinds[b.address] is zt.Rejected
-            assert issubclass(kinds[c.address], ConnectionError)
-
-    backend.run(main)
+async def test_request_all_returns_each_peers_reply_or_error_under_the_peers_name(backend):
+    async with replicas(backend) as (group, a, b, c):
+        b.handle("who", raising(lambda: zt.Rejected(409)))
+        await c.aclose()
+        results = await group.request_all("who", b"", quorum=2)
+        assert results.pop(a.address) == b"a"
+        kinds = {name: type(error) for name, error in results.items()}
+        assert kinds[b.address] is zt.Rejected
+        assert issubclass(kinds[c.address], ConnectionError)
 
 
 @every_backend
-def test_request_all_finishes_the_calls_beyond_its_quorum_even_if_the_group_closes(backend):
-    async def main():
-        async with replicas(backend) as (group, a, b, c), backend.tasks() as tasks:
-            may_end, stored = backend.Event(), []
+async def test_request_all_finishes_the_calls_beyond_its_quorum_even_if_the_group_closes(backend):
+    async with replicas(backend) as (group, a, b, c), backend.tasks() as tasks:
+        may_end, stored = backend.Event(), []
 
-            async def slow(message):
-                await may_end.wait()
-                stored.append(message.payload)
+        async def slow(message):
+            await may_end.wait()
+            stored.append(message.payload)
 
-            c.handle("who", slow)
-            payload = np.ones(2, "u2")
-            assert await group.request_all("who", payload, quorum=2) == {
-                a.address: b"a",
-                b.address: b"b",
-            }
-            payload[:] = 0
-            tasks.start(group.aclose)
-            await responders(group)
-            may_end.set()
-            await until(lambda: not group.peers)
-            assert stored == [b"\1\0\1\0"]
-
-    backend.run(main)
+        c.handle("who", slow)
+        payload = np.ones(2, "u2")
+        assert await group.request_all("who", payload, quorum=2) == {
+            a.address: b"a",
+            b.address: b"b",
+        }
+        payload[:] = 0
+        tasks.start(group.aclose)
+        await responders(group)
+        may_end.set()
+        await until(lambda: not group.peers)
+        assert stored == [b"\1\0\1\0"]
 
 
 @every_backend
-def test_group_sends_are_balanced_routed_by_key_or_broadcast(backend):
-    async def main():
-        async with replicas(backend) as (group, *nodes):
-            got = Counter()
-            for node in nodes:
-                node.handle("note", lambda m, name=node.node_id: got.update([(name, m.payload)]))
-            key = await key_of(group, nodes[1])
-            for _ in range(6):
-                await group.send("note", b"any")
-            for _ in range(3):
-                await group.send("note", b"key", key=key)
-            assert await group.send_all("note", b"all") == {node.address: None for node in nodes}
-            await until(lambda: got.total() == 12)
-            spread = {(name, b"any"): 2 for name in "abc"} | {(name, b"all"): 1 for name in "abc"}
-            assert got == {**spread, ("b", b"key"): 3}
-
-    backend.run(main)
+async def test_group_sends_are_balanced_routed_by_key_or_broadcast(backend):
+    async with replicas(backend) as (group, *nodes):
+        got = Counter()
+        for node in nodes:
+            node.handle("note", lambda m, name=node.node_id: got.update([(name, m.payload)]))
+        key = await key_of(group, nodes[1])
+        for _ in range(6):
+            await group.send("note", b"any")
+        for _ in range(3):
+            await group.send("note", b"key", key=key)
+        assert await group.send_all("note", b"all") == {node.address: None for node in nodes}
+        await until(lambda: got.total() == 12)
+        spread = {(name, b"any"): 2 for name in "abc"} | {(name, b"all"): 1 for name in "abc"}
+        assert got == {**spread, ("b", b"key"): 3}
 
 
 @every_backend
-def test_a_peer_without_credit_does_not_block_sends_to_other_peers(backend):
-    async def main():
-        async with replicas(backend, "ab") as (group, a, b):
-            key, unread, got = await key_of(group, a), a.subscribe("note", buffer_bytes_max=0), []
-            b.handle("note", lambda message: got.append(len(message.payload)))
+async def test_a_peer_without_credit_does_not_block_sends_to_other_peers(backend):
+    async with replicas(backend, "ab") as (group, a, b):
+        key, unread, got = await key_of(group, a), a.subscribe("note", buffer_bytes_max=0), []
+        b.handle("note", lambda message: got.append(len(message.payload)))
+        for _ in range(200):
+            await group.send("note", bytes(50_000))
+        with pytest.raises(zt.DeadlineExceeded) as raised:  # noqa: PT012
             for _ in range(200):
-                await group.send("note", bytes(50_000))
-            with pytest.raises(zt.DeadlineExceeded) as raised:  # noqa: PT012
-                for _ in range(200):
-                    await group.peers[a.address].send("note", bytes(50_000), timeout=0.05)
-            results = await group.send_all("note", bytes(50_001), timeout=0.05)
-            assert results[b.address] is None
-            assert isinstance(results[a.address], zt.DeadlineExceeded)
-            with pytest.raises(zt.DeadlineExceeded) as raised:
-                await group.send("note", bytes(50_000), key=key, timeout=0.05)
-            assert raised.value.retry_safe
-            await until(lambda: 50_001 in got)
-            assert len(got) > 150
-            unread.close()
-
-    backend.run(main)
+                await group.peers[a.address].send("note", bytes(50_000), timeout=0.05)
+        results = await group.send_all("note", bytes(50_001), timeout=0.05)
+        assert results[b.address] is None
+        assert isinstance(results[a.address], zt.DeadlineExceeded)
+        with pytest.raises(zt.DeadlineExceeded) as raised:
+            await group.send("note", bytes(50_000), key=key, timeout=0.05)
+        assert raised.value.retry_safe
+        await until(lambda: 50_001 in got)
+        assert len(got) > 150
+        unread.close()
 
 
 @every_backend
@@ -520,27 +484,22 @@ async def test_a_busy_task_sends_to_all_peers_with_credit_before_it_waits_for_on
 
 
 @every_backend
-def test_new_streams_go_to_the_peer_with_the_fewest_open_streams(backend):
-    async def main():
-        async with replicas(backend) as (group, *nodes), AsyncExitStack() as stack:
+async def test_new_streams_go_to_the_peer_with_the_fewest_open_streams(backend):
+    async with replicas(backend) as (group, *nodes), AsyncExitStack() as stack:
 
-            async def greet(stream, name):
-                await stream.send(name + stream.payload)
-                await anext(stream, None)
+        async def greet(stream, name):
+            await stream.send(name + stream.payload)
+            await anext(stream, None)
 
-            for node in nodes:
-                node.handle_stream("feed", lambda s, name=node.node_id: greet(s, name.encode()))
-            key = await key_of(group, nodes[0])
-            for _ in range(2):
-                stack.callback((stream := await group.open_stream("feed", key=key)).close)
-                assert await anext(stream) == b"a"
-            opened = [
-                await stack.enter_async_context(group.open_stream("feed", b"!")) for _ in "1234"
-            ]
-            assert Counter([await anext(each) for each in opened]) == {b"b!": 2, b"c!": 2}
-            assert await responders(group) == {"a", "b", "c"}
-
-    backend.run(main)
+        for node in nodes:
+            node.handle_stream("feed", lambda s, name=node.node_id: greet(s, name.encode()))
+        key = await key_of(group, nodes[0])
+        for _ in range(2):
+            stack.callback((stream := await group.open_stream("feed", key=key)).close)
+            assert await anext(stream) == b"a"
+        opened = [await stack.enter_async_context(group.open_stream("feed", b"!")) for _ in "1234"]
+        assert Counter([await anext(each) for each in opened]) == {b"b!": 2, b"c!": 2}
+        assert await responders(group) == {"a", "b", "c"}
 
 
 async def test_streams_that_busy_tasks_open_at_once_are_spread_evenly():
@@ -565,26 +524,23 @@ async def test_streams_that_busy_tasks_open_at_once_are_spread_evenly():
 
 
 @every_backend
-def test_invalid_arguments_raise_in_the_caller_and_eject_no_peer(backend):
-    async def main():
-        async with replicas(backend) as (group, *_):
-            for call in (group.request, group.request_all, group.send, group.send_all):
-                with pytest.raises(zt.ConfigurationError, match="a subject has"):
-                    await call("", b"")
-                with pytest.raises(zt.ConfigurationError, match="timeout"):
-                    await call("who", b"", timeout=float("nan"))
-                with pytest.raises(TypeError, match="encode it"):
-                    await call("who", "text")
-                with pytest.raises(TypeError, match="metadata"):
-                    await call("who", b"", metadata={"a": 1})
-            with pytest.raises(TypeError, match=r"key=str\(value\)"):
-                await group.request("who", b"", key=7)
-            with pytest.raises(zt.ConfigurationError, match="quorum"):
-                await group.request_all("who", b"", quorum=0)
-            counted = group.statistics().values()
-            assert {(each.state, each.calls_in_flight) for each in counted} == {("healthy", 0)}
-
-    backend.run(main)
+async def test_invalid_arguments_raise_in_the_caller_and_eject_no_peer(backend):
+    async with replicas(backend) as (group, *_):
+        for call in (group.request, group.request_all, group.send, group.send_all):
+            with pytest.raises(zt.ConfigurationError, match="a subject has"):
+                await call("", b"")
+            with pytest.raises(zt.ConfigurationError, match="timeout"):
+                await call("who", b"", timeout=float("nan"))
+            with pytest.raises(TypeError, match="encode it"):
+                await call("who", "text")
+            with pytest.raises(TypeError, match="metadata"):
+                await call("who", b"", metadata={"a": 1})
+        with pytest.raises(TypeError, match=r"key=str\(value\)"):
+            await group.request("who", b"", key=7)
+        with pytest.raises(zt.ConfigurationError, match="quorum"):
+            await group.request_all("who", b"", quorum=0)
+        counted = group.statistics().values()
+        assert {(each.state, each.calls_in_flight) for each in counted} == {("healthy", 0)}
 
 
 async def test_an_error_from_a_group_call_inside_a_handler_is_not_retry_safe_for_its_caller():

@@ -50,34 +50,31 @@ def serve_slowly(backend, node):
 
 @every_backend
 @pytest.mark.parametrize("kind", CALLS)
-def test_a_groups_block_refuses_new_calls_and_lets_running_ones_finish(backend, kind):
-    async def main():
-        async with (
-            open_node(backend) as server,
-            open_node(backend, None, drain_timeout=3_600) as client,
-            backend.tasks() as tasks,
-        ):
-            (began, may_end), is_leaving = serve_slowly(backend, server), backend.Event()
+async def test_a_groups_block_refuses_new_calls_and_lets_running_ones_finish(backend, kind):
+    async with (
+        open_node(backend) as server,
+        open_node(backend, None, drain_timeout=3_600) as client,
+        backend.tasks() as tasks,
+    ):
+        (began, may_end), is_leaving = serve_slowly(backend, server), backend.Event()
 
-            async def call():
-                assert await CALLS[kind](group) == b"done"
+        async def call():
+            assert await CALLS[kind](group) == b"done"
 
-            async def call_late():
-                await is_leaving.wait()
-                for late in CALLS.values():
-                    with pytest.raises(zt.Closed):
-                        await late(group)
-                may_end.set()
+        async def call_late():
+            await is_leaving.wait()
+            for late in CALLS.values():
+                with pytest.raises(zt.Closed):
+                    await late(group)
+            may_end.set()
 
-            async with zt.open_group(client, [server.address]) as group:
-                await until(lambda: group.peers)
-                tasks.start(call)
-                tasks.start(call_late)
-                await began.wait()
-                is_leaving.set()
-            assert may_end.is_set()
-
-    backend.run(main)
+        async with zt.open_group(client, [server.address]) as group:
+            await until(lambda: group.peers)
+            tasks.start(call)
+            tasks.start(call_late)
+            await began.wait()
+            is_leaving.set()
+        assert may_end.is_set()
 
 
 async def test_a_groups_block_waits_for_running_calls_even_if_it_is_cancelled():
@@ -100,87 +97,78 @@ async def test_a_groups_block_waits_for_running_calls_even_if_it_is_cancelled():
     ("kind", "ending"),
     [*product(["request", "stream"], ["aclose", "block", "node"]), ("request_all", "node")],
 )
-def test_closing_a_group_or_the_end_of_drain_timeout_fails_running_calls(backend, kind, ending):
-    async def main():
-        seconds = 3_600 if ending == "aclose" else 0
-        async with (
-            open_node(backend, drain_timeout=0) as server,
-            open_node(backend, None, drain_timeout=seconds) as client,
-            backend.tasks() as tasks,
-            AsyncExitStack() as block,
-        ):
-            began, _ = serve_slowly(backend, server)
-
-            async def close():
-                await began.wait()
-                await {"aclose": group, "block": block, "node": client}[ending].aclose()
-
-            group = await block.enter_async_context(zt.open_group(client, [server.address]))
-            await until(lambda: group.peers)
-            tasks.start(close)
-            try:
-                outcome = await CALLS[kind](group)
-            except zt.Error as error:
-                outcome = error
-            assert isinstance(outcome, zt.ConnectionLost | zt.ShuttingDown)
-
-    backend.run(main)
-
-
-@every_backend
-def test_a_call_that_waits_for_a_connection_does_not_delay_the_end_of_the_block(backend):
-    async def main():
-        async with (
-            open_node(backend, None, drain_timeout=3_600) as client,
-            backend.tasks() as tasks,
-        ):
-            began = backend.Event()
-
-            async def call():
-                began.set()
-                with pytest.raises(zt.Closed):
-                    await group.request("work", b"", timeout=None)
-
-            async with zt.open_group(client, ["unix:/nowhere"]) as group:
-                tasks.start(call)
-                await began.wait()
-
-    backend.run(main)
-
-
-@every_backend
-def test_a_drain_inside_the_block_lets_handlers_use_the_group_and_then_refuses_calls(
-    backend, caplog
+async def test_closing_a_group_or_the_end_of_drain_timeout_fails_running_calls(
+    backend, kind, ending
 ):
-    async def main():
-        async with (
-            replicas(backend, "ab") as (_, a, b),
-            open_node(backend, node_id="front") as front,
-            zt.open_group(front, [a.address, b.address]) as group,
-            backend.tasks() as tasks,
-        ):
-            began = backend.Event()
+    seconds = 3_600 if ending == "aclose" else 0
+    async with (
+        open_node(backend, drain_timeout=0) as server,
+        open_node(backend, None, drain_timeout=seconds) as client,
+        backend.tasks() as tasks,
+        AsyncExitStack() as block,
+    ):
+        began, _ = serve_slowly(backend, server)
 
-            async def order(_):
-                began.set()
-                await until(lambda: front._is_draining)
-                await group.peer_for("key").aclose()
-                await until(lambda: len(group.peers) == 2)
-                return b"%d" % len(await responders(group))
+        async def close():
+            await began.wait()
+            await {"aclose": group, "block": block, "node": client}[ending].aclose()
 
-            async def call():
-                assert (
-                    await (await a.connect(front.address, pooled=False)).request("o", b"") == b"2"
-                )
+        group = await block.enter_async_context(zt.open_group(client, [server.address]))
+        await until(lambda: group.peers)
+        tasks.start(close)
+        try:
+            outcome = await CALLS[kind](group)
+        except zt.Error as error:
+            outcome = error
+        assert isinstance(outcome, zt.ConnectionLost | zt.ShuttingDown)
 
-            front.handle("o", order)
-            await until(lambda: len(group.peers) == 2)
+
+@every_backend
+async def test_a_call_that_waits_for_a_connection_does_not_delay_the_end_of_the_block(backend):
+    async with (
+        open_node(backend, None, drain_timeout=3_600) as client,
+        backend.tasks() as tasks,
+    ):
+        began = backend.Event()
+
+        async def call():
+            began.set()
+            with pytest.raises(zt.Closed):
+                await group.request("work", b"", timeout=None)
+
+        async with zt.open_group(client, ["unix:/nowhere"]) as group:
             tasks.start(call)
             await began.wait()
-            assert await front.drain()
-            with pytest.raises(zt.ShuttingDown) as raised:
-                await group.request("who", b"", timeout=None)
-            assert raised.value.retry_safe
-            assert not caplog.records
 
-    backend.run(main)
+
+@every_backend
+async def test_a_drain_inside_the_block_lets_handlers_use_the_group_and_then_refuses_calls(
+    backend, caplog
+):
+    async with (
+        replicas(backend, "ab") as (_, a, b),
+        open_node(backend, node_id="front") as front,
+        zt.open_group(front, [a.address, b.address]) as group,
+        backend.tasks() as tasks,
+    ):
+        began = backend.Event()
+
+        async def order(_):
+            began.set()
+            await until(lambda: front._is_draining)
+            await group.peer_for("key").aclose()
+            await until(lambda: len(group.peers) == 2)
+            return b"%d" % len(await responders(group))
+
+        async def call():
+            assert await (await a.connect(front.address, pooled=False)).request("o", b"") == b"2"
+
+        front.handle("o", order)
+        await until(lambda: len(group.peers) == 2)
+        tasks.start(call)
+        await began.wait()
+        assert await front.drain()
+        with pytest.raises(zt.ShuttingDown) as raised:
+            await group.request("who", b"", timeout=None)
+        assert raised.value.retry_safe
+        assert not caplog.records

@@ -45,97 +45,84 @@ async def numbers(subscription, count):
 
 
 @every_backend
-def test_forwarded_requests_survive_the_replicas_replacement_of_its_connection(backend):
-    async def main():
-        async with (
-            open_node(backend, limits=AGED) as server,
-            relay(backend, server) as (_, group, peer),
-        ):
-            server.handle("work", lambda message: message.payload)
-            first, payloads = group.peer_for("key"), [b"%d" % number for number in range(20)]
-            while server.statistics().accepted < 5:
-                assert await peer.request_many("work", payloads, timeout=None) == payloads
-            assert group.peer_for("key") is first
-
-    backend.run(main)
+async def test_forwarded_requests_survive_the_replicas_replacement_of_its_connection(backend):
+    async with (
+        open_node(backend, limits=AGED) as server,
+        relay(backend, server) as (_, group, peer),
+    ):
+        server.handle("work", lambda message: message.payload)
+        first, payloads = group.peer_for("key"), [b"%d" % number for number in range(20)]
+        while server.statistics().accepted < 5:
+            assert await peer.request_many("work", payloads, timeout=None) == payloads
+        assert group.peer_for("key") is first
 
 
 @every_backend
-def test_forwarded_messages_that_wait_for_credit_move_to_the_next_connection(backend):
-    async def main():
-        async with (
-            open_node(backend, limits=AGED) as server,
-            relay(backend, server) as (front, _, peer),
-            backend.tasks() as tasks,
-        ):
-            subscription, accepted = server.subscribe("work"), server.statistics().accepted
-            tasks.start(lambda: peer.send_many("work", [b"%8d" % n + LARGE for n in range(200)]))
-            await until(lambda: server.statistics().accepted > accepted + 2)
-            assert front.statistics().undelivered == 0
-            assert await numbers(subscription, 200) == list(range(200))
-
-    backend.run(main)
+async def test_forwarded_messages_that_wait_for_credit_move_to_the_next_connection(backend):
+    async with (
+        open_node(backend, limits=AGED) as server,
+        relay(backend, server) as (front, _, peer),
+        backend.tasks() as tasks,
+    ):
+        subscription, accepted = server.subscribe("work"), server.statistics().accepted
+        tasks.start(lambda: peer.send_many("work", [b"%8d" % n + LARGE for n in range(200)]))
+        await until(lambda: server.statistics().accepted > accepted + 2)
+        assert front.statistics().undelivered == 0
+        assert await numbers(subscription, 200) == list(range(200))
 
 
 @every_backend
 @pytest.mark.parametrize("cause", ["block", "source"])
-def test_a_group_keeps_a_connection_for_forwarded_messages_that_wait_for_credit(backend, cause):
-    async def main():
-        async with (
-            open_node(backend) as server,
-            relay(backend, server) as (front, group, peer),
-            backend.tasks() as tasks,
-        ):
-            subscription = server.subscribe("work")
-            count = await overfill(front, group, peer)
-            if cause == "block":
-                tasks.start(lambda: group.__aexit__(None, None, None))
-            else:
-                group._pool.update({})
-            await running().sleep(0.05)
-            assert front.statistics().undelivered == 0
-            assert await numbers(subscription, count) == list(range(count))
-
-    backend.run(main)
+async def test_a_group_keeps_a_connection_for_forwarded_messages_that_wait_for_credit(
+    backend, cause
+):
+    async with (
+        open_node(backend) as server,
+        relay(backend, server) as (front, group, peer),
+        backend.tasks() as tasks,
+    ):
+        subscription = server.subscribe("work")
+        count = await overfill(front, group, peer)
+        if cause == "block":
+            tasks.start(lambda: group.__aexit__(None, None, None))
+        else:
+            group._pool.update({})
+        await running().sleep(0.05)
+        assert front.statistics().undelivered == 0
+        assert await numbers(subscription, count) == list(range(count))
 
 
 @every_backend
 @pytest.mark.parametrize("successor", [None, "newcomer"])
-def test_a_groups_peer_ends_if_the_replaced_connection_gets_no_successor(backend, successor):
-    async def main():
-        async with (
-            open_node(backend, limits=AGED) as server,
-            relay(backend, server) as (_, group, _),
-        ):
-            peer = group.peer_for("key")
-            server.stop_listening()
-            address = server.address if successor else None
-            async with open_node(backend, address, node_id="newcomer"):
-                await peer.wait_closed()
-            assert peer.node_id == server.node_id
-
-    backend.run(main)
+async def test_a_groups_peer_ends_if_the_replaced_connection_gets_no_successor(backend, successor):
+    async with (
+        open_node(backend, limits=AGED) as server,
+        relay(backend, server) as (_, group, _),
+    ):
+        peer = group.peer_for("key")
+        server.stop_listening()
+        address = server.address if successor else None
+        async with open_node(backend, address, node_id="newcomer"):
+            await peer.wait_closed()
+        assert peer.node_id == server.node_id
 
 
 @every_backend
-def test_a_groups_block_waits_for_a_stream_on_a_replaced_connection(backend):
+async def test_a_groups_block_waits_for_a_stream_on_a_replaced_connection(backend):
     async def echo(stream):
         async for message in stream:
             await stream.send(message)
 
-    async def main():
-        async with (
-            open_node(backend, limits=AGED) as server,
-            relay(backend, server) as (_, group, _),
-            backend.tasks() as tasks,
-        ):
-            server.handle_stream("echo", echo)
-            async with group.open_stream("echo", timeout=None) as stream:
-                accepted = server.statistics().accepted
-                await until(lambda: server.statistics().accepted > accepted + 1)
-                tasks.start(lambda: group.__aexit__(None, None, None))
-                await running().sleep(0.05)
-                await stream.send(b"still open")
-                assert await anext(stream) == b"still open"
-
-    backend.run(main)
+    async with (
+        open_node(backend, limits=AGED) as server,
+        relay(backend, server) as (_, group, _),
+        backend.tasks() as tasks,
+    ):
+        server.handle_stream("echo", echo)
+        async with group.open_stream("echo", timeout=None) as stream:
+            accepted = server.statistics().accepted
+            await until(lambda: server.statistics().accepted > accepted + 1)
+            tasks.start(lambda: group.__aexit__(None, None, None))
+            await running().sleep(0.05)
+            await stream.send(b"still open")
+            assert await anext(stream) == b"still open"

@@ -99,33 +99,30 @@ async def test_resolved_addresses_are_verified_against_the_host_name(dns, author
 
 
 @every_backend
-def test_a_group_follows_the_cluster_members_that_match_its_where_filter(backend, caplog):
-    async def main():
-        async with AsyncExitStack() as stack:
-            seeds = []
+async def test_a_group_follows_the_cluster_members_that_match_its_where_filter(backend, caplog):
+    async with AsyncExitStack() as stack:
+        seeds = []
 
-            async def join(name, **properties):
-                node = named(await stack.enter_async_context(open_node(backend, node_id=name)))
-                joining = zt.open_cluster(node, seeds=seeds, sealing="none", properties=properties)
-                cluster = await stack.enter_async_context(joining)
-                seeds.append(node.address)
-                return cluster
+        async def join(name, **properties):
+            node = named(await stack.enter_async_context(open_node(backend, node_id=name)))
+            joining = zt.open_cluster(node, seeds=seeds, sealing="none", properties=properties)
+            cluster = await stack.enter_async_context(joining)
+            seeds.append(node.address)
+            return cluster
 
-            own = await join("own", role="store")
-            where = lambda member: member.properties["role"] == b"store"  # noqa: E731
-            async with zt.open_group(own.node, own, where=where) as group:
-                assert await responders(group) == {"own"}
-                await join("no-role")
-                late, web = await join("late", role="store"), await join("web", role="web")
-                await until(lambda: len(own.members) == 4 and set(group.peers) == {"own", "late"})
-                web.update_properties({"role": "store"})
-                await late.leave()
-                await until(lambda: set(group.statistics()) == set(group.peers) == {"own", "web"})
-                assert caplog.text.count("where failed for 'no-role'") == 1
-            with pytest.raises(KeyError):
-                await zt.open_group(own.node, own, where=where)
-
-    backend.run(main)
+        own = await join("own", role="store")
+        where = lambda member: member.properties["role"] == b"store"  # noqa: E731
+        async with zt.open_group(own.node, own, where=where) as group:
+            assert await responders(group) == {"own"}
+            await join("no-role")
+            late, web = await join("late", role="store"), await join("web", role="web")
+            await until(lambda: len(own.members) == 4 and set(group.peers) == {"own", "late"})
+            web.update_properties({"role": "store"})
+            await late.leave()
+            await until(lambda: set(group.statistics()) == set(group.peers) == {"own", "web"})
+            assert caplog.text.count("where failed for 'no-role'") == 1
+        with pytest.raises(KeyError):
+            await zt.open_group(own.node, own, where=where)
 
 
 @every_backend
@@ -186,41 +183,35 @@ async def test_a_connection_is_not_used_before_its_name_is_checked(monkeypatch):
 
 
 @every_backend
-def test_calls_without_a_usable_peer_wait_and_then_report_each_peers_error(backend):
-    async def main():
-        async with (
-            open_node(backend, cluster="other") as other,
-            open_node(backend) as down,
-            open_node(backend, None) as client,
-        ):
-            down.stop_listening()
-            async with zt.open_group(client, [other.address, down.address]) as group:
-                reasons = f"{other.address}: WrongCluster.*\n.*{down.address}: ConnectFailed"
-                calls = group.request, group.request_all, group.send, group.send_all
-                for call in (*calls, group.open_stream):
-                    with pytest.raises(zt.DeadlineExceeded, match=reasons) as raised:
-                        await call("who", b"", timeout=0.01)
-                    assert raised.value.retry_safe
-                async with backend.tasks() as tasks:
-                    tasks.start(lambda: named(down).listen(down.address))
-                    assert await responders(group, 1, timeout=None) == {"n"}
-
-    backend.run(main)
+async def test_calls_without_a_usable_peer_wait_and_then_report_each_peers_error(backend):
+    async with (
+        open_node(backend, cluster="other") as other,
+        open_node(backend) as down,
+        open_node(backend, None) as client,
+    ):
+        down.stop_listening()
+        async with zt.open_group(client, [other.address, down.address]) as group:
+            reasons = f"{other.address}: WrongCluster.*\n.*{down.address}: ConnectFailed"
+            calls = group.request, group.request_all, group.send, group.send_all
+            for call in (*calls, group.open_stream):
+                with pytest.raises(zt.DeadlineExceeded, match=reasons) as raised:
+                    await call("who", b"", timeout=0.01)
+                assert raised.value.retry_safe
+            async with backend.tasks() as tasks:
+                tasks.start(lambda: named(down).listen(down.address))
+                assert await responders(group, 1, timeout=None) == {"n"}
 
 
 @every_backend
 @pytest.mark.parametrize("closed", ["group", "node"])
-def test_closing_a_group_or_its_node_fails_waiting_calls(backend, closed):
-    async def main():
-        async with open_node(backend, None) as client, backend.tasks() as tasks:
-            group = await zt.open_group(client, ["unix:/nowhere"])
-            tasks.start(group.aclose if closed == "group" else client.aclose)
-            for _ in range(2):
-                with pytest.raises(zt.Closed):
-                    await group.request("who", b"", timeout=None)
-            await group.aclose()
-
-    backend.run(main)
+async def test_closing_a_group_or_its_node_fails_waiting_calls(backend, closed):
+    async with open_node(backend, None) as client, backend.tasks() as tasks:
+        group = await zt.open_group(client, ["unix:/nowhere"])
+        tasks.start(group.aclose if closed == "group" else client.aclose)
+        for _ in range(2):
+            with pytest.raises(zt.Closed):
+                await group.request("who", b"", timeout=None)
+        await group.aclose()
 
 
 def test_closing_a_group_leaves_no_task_or_connection_even_during_a_hanging_dial():

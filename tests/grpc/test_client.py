@@ -62,25 +62,21 @@ def test_a_request_has_metadata_a_status_and_trailers(backend, upstream):
 
 
 @every_backend
-def test_a_stream_delivers_its_messages_before_its_status(backend, upstream):
+async def test_a_stream_delivers_its_messages_before_its_status(backend, upstream):
     upstream.methods["Echo"] = with_metadata
-
-    async def main():
-        async with client(upstream.address, backend) as peer:
-            async with peer.open_stream(ECHO) as stream:
-                assert await stream.wait_headers() == HEADERS
-                await stream.send(b"one")
-                assert await anext(stream) == b"one"
-                stream.finish()
-                assert ([each async for each in stream], stream.trailers) == ([], TRAILERS)
-            async with peer.open_stream(ECHO, b"first") as stream:
-                await stream.send(b"fail")
-                assert await anext(stream) == b"first"
-                with pytest.raises(zt.Rejected) as raised:
-                    await anext(stream)
-            assert (raised.value.code, raised.value.trailers) == (Status.NOT_FOUND, TRAILERS)
-
-    backend.run(main)
+    async with client(upstream.address, backend) as peer:
+        async with peer.open_stream(ECHO) as stream:
+            assert await stream.wait_headers() == HEADERS
+            await stream.send(b"one")
+            assert await anext(stream) == b"one"
+            stream.finish()
+            assert ([each async for each in stream], stream.trailers) == ([], TRAILERS)
+        async with peer.open_stream(ECHO, b"first") as stream:
+            await stream.send(b"fail")
+            assert await anext(stream) == b"first"
+            with pytest.raises(zt.Rejected) as raised:
+                await anext(stream)
+        assert (raised.value.code, raised.value.trailers) == (Status.NOT_FOUND, TRAILERS)
 
 
 def test_the_sync_api_makes_grpc_requests_and_streams(upstream):

@@ -50,13 +50,11 @@ def test_an_invalid_value_or_unsupported_security_option_is_rejected_by_name(opt
 
 
 @pytest.mark.parametrize("make", [grpc.aio.server, zt.grpc.server])
-def test_the_first_value_of_a_repeated_option_counts(make):
-    async def main():
-        options = [("grpc.max_receive_message_length", size) for size in (10, 1_000)]
-        async with started(make=make, options=options) as (_, call):
-            assert await call(bytes(100)).code() == Code.RESOURCE_EXHAUSTED
-
-    asyncio.run(main())
+@pytest.mark.asyncio
+async def test_the_first_value_of_a_repeated_option_counts(make):
+    options = [("grpc.max_receive_message_length", size) for size in (10, 1_000)]
+    async with started(make=make, options=options) as (_, call):
+        assert await call(bytes(100)).code() == Code.RESOURCE_EXHAUSTED
 
 
 def test_a_maximum_connection_age_has_an_unlimited_grace_unless_one_is_given():
@@ -92,64 +90,55 @@ def test_a_call_that_waits_in_an_interceptor_at_a_stop_is_unavailable_and_never_
     assert not ran
 
 
-def test_the_legacy_max_message_length_option_sets_the_receive_limit():
-    async def main():
-        async with started(options=[("grpc.max_message_length", 5 << 20)]) as (_, call):
-            assert await call(bytes((5 << 20) + 1)).code() == Code.RESOURCE_EXHAUSTED
-            assert "larger than max" in await call(bytes(5 << 20)).details()  # Client's limit.
-
-    asyncio.run(main())
+@pytest.mark.asyncio
+async def test_the_legacy_max_message_length_option_sets_the_receive_limit():
+    async with started(options=[("grpc.max_message_length", 5 << 20)]) as (_, call):
+        assert await call(bytes((5 << 20) + 1)).code() == Code.RESOURCE_EXHAUSTED
+        assert "larger than max" in await call(bytes(5 << 20)).details()  # Client's limit.
 
 
 @pytest.mark.parametrize("limit", [2_000, 60_000])
-def test_max_metadata_size_option_limits_request_metadata(limit):
-    async def main():
-        async with started(options=[("grpc.max_metadata_size", limit)]) as (_, call):
-            assert await call(b"", metadata=[("k", "v" * (limit - 500))]).code() == Code.OK
-            assert await call(b"", metadata=[("k", "v" * limit)]).code() == Code.RESOURCE_EXHAUSTED
-
-    asyncio.run(main())
+@pytest.mark.asyncio
+async def test_max_metadata_size_option_limits_request_metadata(limit):
+    async with started(options=[("grpc.max_metadata_size", limit)]) as (_, call):
+        assert await call(b"", metadata=[("k", "v" * (limit - 500))]).code() == Code.OK
+        assert await call(b"", metadata=[("k", "v" * limit)]).code() == Code.RESOURCE_EXHAUSTED
 
 
-def test_a_disabled_compression_algorithm_is_refused():
-    async def main():
-        options = [("grpc.compression_enabled_algorithms_bitset", 0b011)]
-        async with started(options=options) as (_, call):
-            assert await call(bytes(999), compression=grpc.Compression.Deflate) == bytes(999)
-            refused = call(bytes(999), compression=grpc.Compression.Gzip)
-            assert await refused.code() == Code.UNIMPLEMENTED
-
-    asyncio.run(main())
+@pytest.mark.asyncio
+async def test_a_disabled_compression_algorithm_is_refused():
+    options = [("grpc.compression_enabled_algorithms_bitset", 0b011)]
+    async with started(options=options) as (_, call):
+        assert await call(bytes(999), compression=grpc.Compression.Deflate) == bytes(999)
+        refused = call(bytes(999), compression=grpc.Compression.Gzip)
+        assert await refused.code() == Code.UNIMPLEMENTED
 
 
-def test_an_idle_connection_is_replaced_without_failing_a_call():
+@pytest.mark.asyncio
+async def test_an_idle_connection_is_replaced_without_failing_a_call():
     async def slow(request, context):
         await asyncio.sleep(0.2)
         return context.peer().encode()
 
-    async def main():
-        async with started(slow, options=[("grpc.max_connection_idle_ms", 100)]) as (server, call):
-            first = await call(b"")
-            async with asyncio.timeout(TIMEOUT_S):
-                while any(node.peer_count for node in server.nodes):
-                    await server.nodes[0].peers_changed()
-            assert await call(b"", timeout=TIMEOUT_S) != first
-
-    asyncio.run(main())
+    async with started(slow, options=[("grpc.max_connection_idle_ms", 100)]) as (server, call):
+        first = await call(b"")
+        async with asyncio.timeout(TIMEOUT_S):
+            while any(node.peer_count for node in server.nodes):
+                await server.nodes[0].peers_changed()
+        assert await call(b"", timeout=TIMEOUT_S) != first
 
 
 @pytest.mark.parametrize("direction", ["receive", "send"])
 @pytest.mark.parametrize("limit", [100, 100_000])
-def test_max_message_length_options_are_enforced_exactly(direction, limit):
-    async def main():
-        async with started(options=[(f"grpc.max_{direction}_message_length", limit)]) as (_, call):
-            assert await call(bytes(limit)) == bytes(limit)
-            assert await call(bytes(limit + 1)).code() == Code.RESOURCE_EXHAUSTED
-
-    asyncio.run(main())
+@pytest.mark.asyncio
+async def test_max_message_length_options_are_enforced_exactly(direction, limit):
+    async with started(options=[(f"grpc.max_{direction}_message_length", limit)]) as (_, call):
+        assert await call(bytes(limit)) == bytes(limit)
+        assert await call(bytes(limit + 1)).code() == Code.RESOURCE_EXHAUSTED
 
 
-def test_options_allow_a_40_mib_request_and_limit_concurrent_streams():
+@pytest.mark.asyncio
+async def test_options_allow_a_40_mib_request_and_limit_concurrent_streams():
     options = [
         ("grpc.max_receive_message_length", -1),
         ("grpc.max_concurrent_streams", 2),
@@ -166,16 +155,14 @@ def test_options_allow_a_40_mib_request_and_limit_concurrent_streams():
         running.pop()
         return response
 
-    async def main():
-        async with started(measure, options=options) as (_, call):
-            assert await call(bytes(40 << 20)) == b"41943040 1"
-            assert max(await asyncio.gather(*(call(b"") for _ in range(10)))) <= b"0 2"
-
-    asyncio.run(main())
+    async with started(measure, options=options) as (_, call):
+        assert await call(bytes(40 << 20)) == b"41943040 1"
+        assert max(await asyncio.gather(*(call(b"") for _ in range(10)))) <= b"0 2"
 
 
 @pytest.mark.parametrize("compression", [grpc.Compression.Gzip, grpc.Compression.Deflate])
-def test_responses_are_compressed_unless_the_servicer_disables_it(compression):
+@pytest.mark.asyncio
+async def test_responses_are_compressed_unless_the_servicer_disables_it(compression):
     async def zeros(request, context):
         if request == b"skip":
             context.disable_next_message_compression()
@@ -183,56 +170,52 @@ def test_responses_are_compressed_unless_the_servicer_disables_it(compression):
             context.set_compression(grpc.Compression.NoCompression)
         return bytes(100_000)
 
-    async def main():
-        async with started(zeros, compression=compression) as (server, call):
-            for request, thousands in ((b"", 0), (b"skip", 100), (b"none", 200)):
-                assert await call(request, compression=compression) == bytes(100_000)
-                assert 0 < server.nodes[0].statistics().bytes_sent - thousands * 1_000 < 3_000
-
-    asyncio.run(main())
+    async with started(zeros, compression=compression) as (server, call):
+        for request, thousands in ((b"", 0), (b"skip", 100), (b"none", 200)):
+            assert await call(request, compression=compression) == bytes(100_000)
+            assert 0 < server.nodes[0].statistics().bytes_sent - thousands * 1_000 < 3_000
 
 
 @pytest.mark.parametrize("make", [grpc.aio.server, zt.grpc.server])
-def test_stop_lets_calls_finish_within_the_grace_period(make):
-    async def main():
-        begun, release = asyncio.Event(), asyncio.Event()
+@pytest.mark.asyncio
+async def test_stop_lets_calls_finish_within_the_grace_period(make):
+    begun, release = asyncio.Event(), asyncio.Event()
 
-        async def wait(request, _):
-            begun.set()
-            await release.wait()
-            return request
+    async def wait(request, _):
+        begun.set()
+        await release.wait()
+        return request
 
-        async with started(wait, make) as (server, call):
-            running = call(b"done")
-            await begun.wait()
-            stopping = asyncio.create_task(server.stop(600))
-            assert await server.wait_for_termination(0.05) is True
-            release.set()
-            assert await running == b"done"
-            await stopping
-            assert await server.wait_for_termination(TIMEOUT_S) is False
-
-    asyncio.run(main())
+    async with started(wait, make) as (server, call):
+        running = call(b"done")
+        await begun.wait()
+        stopping = asyncio.create_task(server.stop(600))
+        assert await server.wait_for_termination(0.05) is True
+        release.set()
+        assert await running == b"done"
+        await stopping
+        assert await server.wait_for_termination(TIMEOUT_S) is False
 
 
-def test_a_second_stop_shortens_the_grace_period_and_aborts_calls():
-    async def main():
-        begun = asyncio.Event()
+@pytest.mark.asyncio
+async def test_a_second_stop_shortens_the_grace_period_and_aborts_calls():
+    begun = asyncio.Event()
 
-        async def wait(*_):
-            begun.set()
-            await asyncio.Event().wait()
+    async def wait(*_):
+        begun.set()
+        await asyncio.Event().wait()
 
-        async with started(wait) as (server, call):
-            running = call(b"")
-            await begun.wait()
-            await asyncio.gather(server.stop(600), server.stop(0.01))
-            assert await running.code() == Code.ABORTED
-
-    asyncio.run(main())
+    async with started(wait) as (server, call):
+        running = call(b"")
+        await begun.wait()
+        await asyncio.gather(server.stop(600), server.stop(0.01))
+        assert await running.code() == Code.ABORTED
 
 
-def test_one_server_serves_tls_plaintext_and_unix_sockets_at_once(authority, tmp_path_factory):
+@pytest.mark.asyncio
+async def test_one_server_serves_tls_plaintext_and_unix_sockets_at_once(
+    authority, tmp_path_factory
+):
     trust, own = authority.certificate_pem, authority.issue(["worker-1"])
     tls = config(authority.issue(LOOPBACK), trust=(trust,), client_auth="required")
     path = tmp_path_factory.mktemp("u") / "s"
@@ -241,27 +224,24 @@ def test_one_server_serves_tls_plaintext_and_unix_sockets_at_once(authority, tmp
         kind = context.auth_context()["transport_security_type"]
         return b" ".join([*kind, *(context.peer_identities() or ()), context.peer()[:4].encode()])
 
-    async def main():
-        server = zt.grpc.server(handlers=[service(Who=who)])
-        secure = server.add_secure_port("127.0.0.1:0", tls)
-        plain = server.add_insecure_port("127.0.0.1:0")
-        server.add_insecure_port(f"unix://{path}")
-        server.add_insecure_port(f"unix-abstract:{path}")
-        await server.start()
-        credentials = grpc.ssl_channel_credentials(trust, own.key_pem, own.chain_pem)
-        for channel, expected in (
-            (grpc.aio.secure_channel(f"127.0.0.1:{secure}", credentials), b"ssl worker-1 ipv4"),
-            (grpc.aio.insecure_channel(f"127.0.0.1:{plain}"), b"insecure ipv4"),
-            (grpc.aio.insecure_channel(f"unix:{path}"), b"insecure unix"),
-            (grpc.aio.insecure_channel(f"unix-abstract:{path}"), b"insecure unix"),
-        ):
-            async with channel:
-                assert await channel.unary_unary("/t.T/Who")(b"", timeout=TIMEOUT_S) == expected
-        async with grpc.aio.insecure_channel(f"127.0.0.1:{secure}") as channel:
-            assert await channel.unary_unary("/t.T/Who")(b"").code() == Code.UNAVAILABLE
-        await server.stop(None)
-
-    asyncio.run(main())
+    server = zt.grpc.server(handlers=[service(Who=who)])
+    secure = server.add_secure_port("127.0.0.1:0", tls)
+    plain = server.add_insecure_port("127.0.0.1:0")
+    server.add_insecure_port(f"unix://{path}")
+    server.add_insecure_port(f"unix-abstract:{path}")
+    await server.start()
+    credentials = grpc.ssl_channel_credentials(trust, own.key_pem, own.chain_pem)
+    for channel, expected in (
+        (grpc.aio.secure_channel(f"127.0.0.1:{secure}", credentials), b"ssl worker-1 ipv4"),
+        (grpc.aio.insecure_channel(f"127.0.0.1:{plain}"), b"insecure ipv4"),
+        (grpc.aio.insecure_channel(f"unix:{path}"), b"insecure unix"),
+        (grpc.aio.insecure_channel(f"unix-abstract:{path}"), b"insecure unix"),
+    ):
+        async with channel:
+            assert await channel.unary_unary("/t.T/Who")(b"", timeout=TIMEOUT_S) == expected
+    async with grpc.aio.insecure_channel(f"127.0.0.1:{secure}") as channel:
+        assert await channel.unary_unary("/t.T/Who")(b"").code() == Code.UNAVAILABLE
+    await server.stop(None)
 
 
 def test_a_port_in_use_raises_runtime_error_as_in_grpcio():
@@ -280,17 +260,15 @@ def test_a_port_without_a_host_listens_on_all_addresses(monkeypatch, address):
 
 
 @pytest.mark.parametrize("make", [grpc.aio.server, zt.grpc.server])
-def test_a_port_listens_as_soon_as_it_is_added(make):
-    async def main():
-        server = make(options=[("grpc.so_reuseport", 0)])
-        port = server.add_insecure_port("127.0.0.1:0")
-        socket.create_connection(("127.0.0.1", port)).close()
-        with pytest.raises(RuntimeError, match="Failed to bind"):
-            server.add_insecure_port(f"127.0.0.1:{port}")
-        await server.start()
-        await server.stop(None)
-
-    asyncio.run(main())
+@pytest.mark.asyncio
+async def test_a_port_listens_as_soon_as_it_is_added(make):
+    server = make(options=[("grpc.so_reuseport", 0)])
+    port = server.add_insecure_port("127.0.0.1:0")
+    socket.create_connection(("127.0.0.1", port)).close()
+    with pytest.raises(RuntimeError, match="Failed to bind"):
+        server.add_insecure_port(f"127.0.0.1:{port}")
+    await server.start()
+    await server.stop(None)
 
 
 def test_either_wildcard_address_listens_on_both_ip_families(monkeypatch):
@@ -301,27 +279,25 @@ def test_either_wildcard_address_listens_on_both_ip_families(monkeypatch):
         assert ([one.address for one in listeners], port) == (["[::]:7"], 7)
 
 
-def test_stop_does_not_wait_for_a_servicer_that_ignores_its_cancellation():
-    async def main():
-        begun, release = asyncio.Event(), asyncio.Event()
+@pytest.mark.asyncio
+async def test_stop_does_not_wait_for_a_servicer_that_ignores_its_cancellation():
+    begun, release = asyncio.Event(), asyncio.Event()
 
-        async def stubborn(request, _):
-            begun.set()
-            while not release.is_set():
-                with suppress(asyncio.CancelledError):
-                    await release.wait()
-            return request
+    async def stubborn(request, _):
+        begun.set()
+        while not release.is_set():
+            with suppress(asyncio.CancelledError):
+                await release.wait()
+        return request
 
-        async with started(stubborn) as (server, call):
-            running = call(b"")
-            await begun.wait()
-            try:
-                await asyncio.wait_for(server.stop(0.01), TIMEOUT_S)
-                assert await running.code() == Code.ABORTED
-            finally:
-                release.set()
-
-    asyncio.run(main())
+    async with started(stubborn) as (server, call):
+        running = call(b"")
+        await begun.wait()
+        try:
+            await asyncio.wait_for(server.stop(0.01), TIMEOUT_S)
+            assert await running.code() == Code.ABORTED
+        finally:
+            release.set()
 
 
 def test_expose_errors_false_logs_the_exception_and_hides_its_text(caplog):

@@ -171,21 +171,17 @@ async def opened(backend, kind, address):
 @every_backend
 @every_caller
 @pytest.mark.parametrize("case", CASES)
-def test_each_interop_case_passes_and_leaves_the_connection_usable(backend, kind, case, address):
-    async def main():
-        async with opened(backend, kind, address) as caller:
-            await case(caller)
-            await empty_unary(caller)
-
-    backend.run(main)
+async def test_each_interop_case_passes_and_leaves_the_connection_usable(
+    backend, kind, case, address
+):
+    async with opened(backend, kind, address) as caller:
+        await case(caller)
+        await empty_unary(caller)
 
 
 @every_backend
 @every_caller
-def test_channel_soak_passes_with_a_new_connection_per_call(backend, kind, address):
-    async def main():
-        for _ in range(10):
-            async with opened(backend, kind, address) as caller:
-                await large_unary(caller)
-
-    backend.run(main)
+async def test_channel_soak_passes_with_a_new_connection_per_call(backend, kind, address):
+    for _ in range(10):
+        async with opened(backend, kind, address) as caller:
+            await large_unary(caller)

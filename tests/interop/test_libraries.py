@@ -39,7 +39,7 @@ async def call_each(peer, subject):
 
 
 @pytest.mark.parametrize("backend", [AsyncioBackend(), UvloopBackend()], ids=["std", "uv"])
-def test_a_task_scoped_sqlalchemy_session_does_not_commit_a_failed_calls_rows_with_the_next(
+async def test_a_task_scoped_sqlalchemy_session_does_not_commit_a_failed_calls_rows_with_the_next(
     backend, tmp_path
 ):
     class Base(sqlalchemy.orm.DeclarativeBase):
@@ -49,30 +49,27 @@ def test_a_task_scoped_sqlalchemy_session_does_not_commit_a_failed_calls_rows_wi
         __tablename__ = "orders"
         item = sqlalchemy.Column(sqlalchemy.String, primary_key=True)
 
-    async def main():
-        engine = create_async_engine(f"sqlite+aiosqlite:///{tmp_path}/orders.db")
-        session = async_scoped_session(async_sessionmaker(engine), asyncio.current_task)
+    engine = create_async_engine(f"sqlite+aiosqlite:///{tmp_path}/orders.db")
+    session = async_scoped_session(async_sessionmaker(engine), asyncio.current_task)
 
-        async def order(message):
-            session.add(Order(item=message.payload.decode()))
-            if message.payload.startswith(b"gold"):
-                raise zt.Rejected(403, "not for sale")
-            await session.commit()
+    async def order(message):
+        session.add(Order(item=message.payload.decode()))
+        if message.payload.startswith(b"gold"):
+            raise zt.Rejected(403, "not for sale")
+        await session.commit()
 
-        async with engine.begin() as connection:
-            await connection.run_sync(Base.metadata.create_all)
-        async with pair(backend) as (server, peer):
-            server.handle("order", order)
-            for number in range(3):
-                with pytest.raises(zt.Rejected):
-                    await peer.request("order", b"gold %d" % number)
-                await peer.request("order", b"tea %d" % number)
-        async with engine.connect() as connection:
-            items = list(await connection.scalars(sqlalchemy.select(Order.item)))
-        await engine.dispose()
-        assert sorted(items) == ["tea 0", "tea 1", "tea 2"]
-
-    backend.run(main)
+    async with engine.begin() as connection:
+        await connection.run_sync(Base.metadata.create_all)
+    async with pair(backend) as (server, peer):
+        server.handle("order", order)
+        for number in range(3):
+            with pytest.raises(zt.Rejected):
+                await peer.request("order", b"gold %d" % number)
+            await peer.request("order", b"tea %d" % number)
+    async with engine.connect() as connection:
+        items = list(await connection.scalars(sqlalchemy.select(Order.item)))
+    await engine.dispose()
+    assert sorted(items) == ["tea 0", "tea 1", "tea 2"]
 
 
 @every_backend
@@ -107,7 +104,7 @@ def test_structlog_context_is_per_call_and_reaches_its_failure_log(backend, capl
 
 
 @every_backend
-def test_anyio_cancel_scopes_task_groups_and_limiters_are_not_shared_between_calls(backend):
+async def test_anyio_cancel_scopes_task_groups_and_limiters_are_not_shared_between_calls(backend):
     async def reject():
         raise zt.Rejected(404, "not on the menu")
 
@@ -115,24 +112,21 @@ def test_anyio_cancel_scopes_task_groups_and_limiters_are_not_shared_between_cal
         async with anyio.create_task_group() as group:
             group.start_soon(reject)
 
-    async def main():
-        limiter = anyio.CapacityLimiter(len(USERS))
+    limiter = anyio.CapacityLimiter(len(USERS))
 
-        async def borrow(message):
-            await limiter.acquire()  # Raises if an earlier call ran in this same task.
-            with anyio.move_on_after(0) as scope:
-                await anyio.sleep_forever()
-            assert scope.cancelled_caught
-            return message.payload
+    async def borrow(message):
+        await limiter.acquire()  # Raises if an earlier call ran in this same task.
+        with anyio.move_on_after(0) as scope:
+            await anyio.sleep_forever()
+        assert scope.cancelled_caught
+        return message.payload
 
-        async with pair(backend) as (server, peer):
-            server.handle("borrow", borrow)
-            server.handle("group", in_group)
-            assert await call_each(peer, "borrow") == USERS
-            with pytest.raises(zt.Rejected):
-                await peer.request("group", b"")
-
-    backend.run(main)
+    async with pair(backend) as (server, peer):
+        server.handle("borrow", borrow)
+        server.handle("group", in_group)
+        assert await call_each(peer, "borrow") == USERS
+        with pytest.raises(zt.Rejected):
+            await peer.request("group", b"")
 
 
 @pytest.fixture

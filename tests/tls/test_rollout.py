@@ -96,97 +96,85 @@ async def rolling_restart(
 
 
 @every_backend
-def test_a_mesh_rolls_from_plaintext_to_tls_and_back_without_a_failed_call(
+async def test_a_mesh_rolls_from_plaintext_to_tls_and_back_without_a_failed_call(
     backend: Backend, tls: ztransport.TLSConfig, tmp_path: Path
 ) -> None:
-    async def main() -> None:
-        mesh = [Member(backend, name, tmp_path, tls) for name in ("a", "b", "c")]
-        async with backend.tasks() as node_tasks:
-            for member in mesh:
-                await member.restart(node_tasks, PLAINTEXT)
-            for member in mesh:
-                await member.call_all([other for other in mesh if other is not member], b"x")
-            assert mesh[0].plaintext_connections == {"b": 2, "c": 2}
-            for modes in (*STEPS, *STEPS[-2::-1], PLAINTEXT):
-                assert await rolling_restart(backend, node_tasks, mesh, modes) > 0
-                if modes["dial"] == "tls":
-                    assert [member.plaintext_connections for member in mesh] == [{}, {}, {}]
-                else:
-                    assert all(member.plaintext_connections for member in mesh)
-            for member in mesh:
-                await member.stop()
-
-    backend.run(main)
+    mesh = [Member(backend, name, tmp_path, tls) for name in ("a", "b", "c")]
+    async with backend.tasks() as node_tasks:
+        for member in mesh:
+            await member.restart(node_tasks, PLAINTEXT)
+        for member in mesh:
+            await member.call_all([other for other in mesh if other is not member], b"x")
+        assert mesh[0].plaintext_connections == {"b": 2, "c": 2}
+        for modes in (*STEPS, *STEPS[-2::-1], PLAINTEXT):
+            assert await rolling_restart(backend, node_tasks, mesh, modes) > 0
+            if modes["dial"] == "tls":
+                assert [member.plaintext_connections for member in mesh] == [{}, {}, {}]
+            else:
+                assert all(member.plaintext_connections for member in mesh)
+        for member in mesh:
+            await member.stop()
 
 
 @every_backend
-def test_a_permissive_listener_accepts_tls_and_plaintext_and_counts_plaintext_connections(
+async def test_a_permissive_listener_accepts_tls_and_plaintext_and_counts_plaintext_connections(
     backend: Backend, tls: ztransport.TLSConfig
 ) -> None:
-    async def main() -> None:
-        async with (
-            open_node(backend, tls=tls, accept="permissive", protocols=("zt/1", "zeebe")) as server,
-            open_node(backend, None, node_id="old") as old,
-            open_node(backend, None, node_id="new", tls=tls) as new,
-        ):
-            server.handle("echo", lambda message: message.payload)
-            for node, protocol in [(old, "zt/1"), (new, "zt/1"), (old, "zeebe"), (new, "zeebe")]:
-                peer = await node.connect(server.address, protocol=protocol)
-                assert await peer.request("echo", b"x") == b"x"
-                assert (peer.tls is None) == (node is old)
-            plaintext_connections = server.statistics().plaintext_connections
-            assert plaintext_connections.pop("old") == 1
-            assert [
-                (name.split(":")[0], count) for name, count in plaintext_connections.items()
-            ] == [("127.0.0.1", 1)]
-            assert new.statistics().plaintext_connections == {}
-
-    backend.run(main)
+    async with (
+        open_node(backend, tls=tls, accept="permissive", protocols=("zt/1", "zeebe")) as server,
+        open_node(backend, None, node_id="old") as old,
+        open_node(backend, None, node_id="new", tls=tls) as new,
+    ):
+        server.handle("echo", lambda message: message.payload)
+        for node, protocol in [(old, "zt/1"), (new, "zt/1"), (old, "zeebe"), (new, "zeebe")]:
+            peer = await node.connect(server.address, protocol=protocol)
+            assert await peer.request("echo", b"x") == b"x"
+            assert (peer.tls is None) == (node is old)
+        plaintext_connections = server.statistics().plaintext_connections
+        assert plaintext_connections.pop("old") == 1
+        assert [(name.split(":")[0], count) for name, count in plaintext_connections.items()] == [
+            ("127.0.0.1", 1)
+        ]
+        assert new.statistics().plaintext_connections == {}
 
 
 @every_backend
-def test_a_tls_dialer_never_falls_back_to_plaintext(
+async def test_a_tls_dialer_never_falls_back_to_plaintext(
     backend: Backend, tls: ztransport.TLSConfig
 ) -> None:
-    async def main() -> None:
-        async with (
-            open_node(backend, tls=tls, accept="plaintext") as server,
-            open_node(backend, None, tls=tls) as client,
-        ):
-            with pytest.raises(backend.zt.PlaintextPeer):
-                await client.connect(server.address)
-            assert client.statistics().dialled == server.statistics().accepted == 1
-
-    backend.run(main)
+    async with (
+        open_node(backend, tls=tls, accept="plaintext") as server,
+        open_node(backend, None, tls=tls) as client,
+    ):
+        with pytest.raises(backend.zt.PlaintextPeer):
+            await client.connect(server.address)
+        assert client.statistics().dialled == server.statistics().accepted == 1
 
 
 @every_backend
-def test_a_plaintext_peer_has_no_identity_and_cannot_claim_an_authenticated_node_id(
+async def test_a_plaintext_peer_has_no_identity_and_cannot_claim_an_authenticated_node_id(
     backend: Backend, tls: ztransport.TLSConfig
 ) -> None:
-    async def main() -> None:
-        restricted = replace(tls, allowed_identities=("localhost",))
-        async with (
-            open_node(backend, tls=restricted, accept="permissive") as server,
-            open_node(backend, None) as client,
-        ):
-            with pytest.raises(backend.zt.IdentityNotAllowed):
-                await client.connect(server.address)
-        async with (
-            open_node(backend, tls=tls, accept="permissive") as server,
-            open_node(backend, None, node_id="broker", tls=tls) as broker,
-            open_node(backend, None, node_id="broker") as thief,
-        ):
-            seen: list[Any] = []
-            server.handle("who", lambda message: seen.append(message.peer.identity))
-            await (await thief.connect(server.address)).request("who", b"")
-            await (await broker.connect(server.address)).request("who", b"")
-            assert seen[0] is None
-            assert seen[1].dns == ("localhost",)
-            with pytest.raises(backend.zt.IdentityNotAllowed):
-                await thief.connect(server.address, pooled=False)
-
-    backend.run(main)
+    restricted = replace(tls, allowed_identities=("localhost",))
+    async with (
+        open_node(backend, tls=restricted, accept="permissive") as server,
+        open_node(backend, None) as client,
+    ):
+        with pytest.raises(backend.zt.IdentityNotAllowed):
+            await client.connect(server.address)
+    async with (
+        open_node(backend, tls=tls, accept="permissive") as server,
+        open_node(backend, None, node_id="broker", tls=tls) as broker,
+        open_node(backend, None, node_id="broker") as thief,
+    ):
+        seen: list[Any] = []
+        server.handle("who", lambda message: seen.append(message.peer.identity))
+        await (await thief.connect(server.address)).request("who", b"")
+        await (await broker.connect(server.address)).request("who", b"")
+        assert seen[0] is None
+        assert seen[1].dns == ("localhost",)
+        with pytest.raises(backend.zt.IdentityNotAllowed):
+            await thief.connect(server.address, pooled=False)
 
 
 @every_backend
@@ -200,30 +188,24 @@ def test_a_plaintext_peer_has_no_identity_and_cannot_claim_an_authenticated_node
         ({"dial": "permissive"}, True, "dial is plaintext or tls"),
     ],
 )
-def test_invalid_values_of_open_nodes_accept_and_dial_arguments_are_rejected(
+async def test_invalid_values_of_open_nodes_accept_and_dial_arguments_are_rejected(
     backend: Backend, tls: ztransport.TLSConfig, modes: dict[str, str], with_tls: bool, words: str
 ) -> None:
-    async def main() -> None:
-        with pytest.raises(backend.zt.ConfigurationError, match=words):
-            async with open_node(backend, tls=tls if with_tls else None, **modes):
-                raise AssertionError("it opened")
-
-    backend.run(main)
+    with pytest.raises(backend.zt.ConfigurationError, match=words):
+        async with open_node(backend, tls=tls if with_tls else None, **modes):
+            raise AssertionError("it opened")
 
 
 @every_backend
-def test_open_node_accept_and_dial_arguments_override_the_tls_config(
+async def test_open_node_accept_and_dial_arguments_override_the_tls_config(
     backend: Backend, tls: ztransport.TLSConfig
 ) -> None:
-    async def main() -> None:
-        chosen = replace(tls, accept="permissive", dial="plaintext")
-        async with open_node(backend, tls=chosen) as server, open_node(backend, None) as old:
-            assert (await old.connect(server.address)).tls is None
-            assert (await server.connect(server.address)).tls is None
-            async with open_node(backend, None, tls=chosen, dial="tls") as new:
-                assert (await new.connect(server.address)).tls is not None
-
-    backend.run(main)
+    chosen = replace(tls, accept="permissive", dial="plaintext")
+    async with open_node(backend, tls=chosen) as server, open_node(backend, None) as old:
+        assert (await old.connect(server.address)).tls is None
+        assert (await server.connect(server.address)).tls is None
+        async with open_node(backend, None, tls=chosen, dial="tls") as new:
+            assert (await new.connect(server.address)).tls is not None
 
 
 def test_zeebe_settings_can_choose_tls_or_plaintext_for_accepting_and_for_dialling(

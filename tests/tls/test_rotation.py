@@ -52,56 +52,48 @@ async def until(backend: Backend, node: Any, count: str, value: int) -> None:
 
 
 @every_backend
-def test_replaced_certificate_files_apply_to_new_handshakes_only(
+async def test_replaced_certificate_files_apply_to_new_handshakes_only(
     backend: Backend, authority: Authority, tmp_path: Path
 ) -> None:
     mount = mounted(tmp_path, issue(authority, 10), authority.certificate_pem)
-
-    async def main() -> None:
-        trusting = ztransport.TLSConfig(trust=(authority.certificate_pem,))
-        async with (
-            open_node(backend, tls=mount.tls()) as server,
-            open_node(backend, None, tls=trusting) as client,
-        ):
-            server.handle("echo", lambda message: message.payload)
-            old = await client.connect(server.address)
-            assert await served_certificate_days(client, server) == 10
-            mount.put(issue(authority, 20), authority.certificate_pem)
-            await until(backend, server, "tls_reloads", 1)
-            assert await served_certificate_days(client, server) == 20
-            assert days_left(old) == 10
-            assert await old.request("echo", b"still here") == b"still here"
-
-    backend.run(main)
+    trusting = ztransport.TLSConfig(trust=(authority.certificate_pem,))
+    async with (
+        open_node(backend, tls=mount.tls()) as server,
+        open_node(backend, None, tls=trusting) as client,
+    ):
+        server.handle("echo", lambda message: message.payload)
+        old = await client.connect(server.address)
+        assert await served_certificate_days(client, server) == 10
+        mount.put(issue(authority, 20), authority.certificate_pem)
+        await until(backend, server, "tls_reloads", 1)
+        assert await served_certificate_days(client, server) == 20
+        assert days_left(old) == 10
+        assert await old.request("echo", b"still here") == b"still here"
 
 
 @every_backend
-def test_a_ca_can_be_rotated_by_adding_the_new_one_and_removing_the_old(
+async def test_a_ca_can_be_rotated_by_adding_the_new_one_and_removing_the_old(
     backend: Backend, tmp_path: Path
 ) -> None:
     first, second = create_authority("first"), create_authority("second")
     both = first.certificate_pem + second.certificate_pem
     a = mounted(tmp_path / "a", issue(first, 10), first.certificate_pem)
     b = mounted(tmp_path / "b", issue(first, 10), first.certificate_pem)
-
-    async def main() -> None:
-        async with (
-            open_node(backend, tls=a.tls(client_auth="required")) as server,
-            open_node(backend, None, tls=b.tls()) as client,
-        ):
-            steps = [(first, both, 10), (second, both, 20), (second, second.certificate_pem, 30)]
-            for issuer, trust, days in steps:
-                for mount, node in ((a, server), (b, client)):
-                    mount.put(issue(issuer, days), trust)
-                    await node.reload_tls()
-                    assert await served_certificate_days(client, server) in {days - 10, days, 10}
-                assert await served_certificate_days(client, server) == days
-            b.put(issue(first, 40), both)
-            await client.reload_tls()
-            with pytest.raises(ztransport.UntrustedIssuer):
-                await served_certificate_days(client, server)
-
-    backend.run(main)
+    async with (
+        open_node(backend, tls=a.tls(client_auth="required")) as server,
+        open_node(backend, None, tls=b.tls()) as client,
+    ):
+        steps = [(first, both, 10), (second, both, 20), (second, second.certificate_pem, 30)]
+        for issuer, trust, days in steps:
+            for mount, node in ((a, server), (b, client)):
+                mount.put(issue(issuer, days), trust)
+                await node.reload_tls()
+                assert await served_certificate_days(client, server) in {days - 10, days, 10}
+            assert await served_certificate_days(client, server) == days
+        b.put(issue(first, 40), both)
+        await client.reload_tls()
+        with pytest.raises(ztransport.UntrustedIssuer):
+            await served_certificate_days(client, server)
 
 
 @every_backend
@@ -136,37 +128,30 @@ def test_a_failed_tls_reload_keeps_the_previous_certificate(
 
 
 @every_backend
-def test_reload_tls_calls_the_certificate_and_key_callbacks_again(
+async def test_reload_tls_calls_the_certificate_and_key_callbacks_again(
     backend: Backend, authority: Authority
 ) -> None:
     held = {"leaf": issue(authority, 10)}
-
-    async def main() -> None:
-        tls = ztransport.TLSConfig(
-            certificate_chain=lambda: held["leaf"].chain_pem,
-            private_key=lambda: held["leaf"].key_pem,
-        )
-        async with open_node(backend, tls=tls) as node:
-            assert await served_certificate_days(node, node) == 10
-            held["leaf"] = issue(authority, 20)
+    tls = ztransport.TLSConfig(
+        certificate_chain=lambda: held["leaf"].chain_pem,
+        private_key=lambda: held["leaf"].key_pem,
+    )
+    async with open_node(backend, tls=tls) as node:
+        assert await served_certificate_days(node, node) == 10
+        held["leaf"] = issue(authority, 20)
+        await node.reload_tls()
+        assert await served_certificate_days(node, node) == 20
+        del held["leaf"]
+        with pytest.raises(KeyError):
             await node.reload_tls()
-            assert await served_certificate_days(node, node) == 20
-            del held["leaf"]
-            with pytest.raises(KeyError):
-                await node.reload_tls()
-            assert await served_certificate_days(node, node) == 20
-
-    backend.run(main)
+        assert await served_certificate_days(node, node) == 20
 
 
 @every_backend
-def test_reload_tls_is_an_error_on_a_plaintext_node(backend: Backend) -> None:
-    async def main() -> None:
-        async with open_node(backend) as node:
-            with pytest.raises(backend.zt.ConfigurationError, match="without TLS"):
-                await node.reload_tls()
-
-    backend.run(main)
+async def test_reload_tls_is_an_error_on_a_plaintext_node(backend: Backend) -> None:
+    async with open_node(backend) as node:
+        with pytest.raises(backend.zt.ConfigurationError, match="without TLS"):
+            await node.reload_tls()
 
 
 @every_backend
@@ -207,86 +192,79 @@ def test_a_new_crl_closes_the_connections_of_revoked_peers(
 
 
 @every_backend
-def test_connections_that_reach_their_maximum_age_are_replaced_without_failing_a_call(
+async def test_connections_that_reach_their_maximum_age_are_replaced_without_failing_a_call(
     backend: Backend, authority: Authority
 ) -> None:
-    async def main() -> None:
-        limits = ztransport.Limits(connection_age_max_ms=50)
-        leaf = issue(authority, 10)
-        tls = ztransport.TLSConfig(certificate_chain=leaf.chain_pem, private_key=leaf.key_pem)
-        async with (
-            open_node(backend, tls=tls) as server,
-            open_node(backend, None, tls=tls, limits=limits) as client,
-        ):
-            held = backend.Event()
+    limits = ztransport.Limits(connection_age_max_ms=50)
+    leaf = issue(authority, 10)
+    tls = ztransport.TLSConfig(certificate_chain=leaf.chain_pem, private_key=leaf.key_pem)
+    async with (
+        open_node(backend, tls=tls) as server,
+        open_node(backend, None, tls=tls, limits=limits) as client,
+    ):
+        held = backend.Event()
 
-            async def slow(message: Any) -> bytes:
-                await held.wait()
-                return bytes(message.payload)
+        async def slow(message: Any) -> bytes:
+            await held.wait()
+            return bytes(message.payload)
 
-            server.handle("slow", slow)
-            server.handle("echo", lambda message: message.payload)
-            peer = await client.connect(server.address)
-            replies = []
+        server.handle("slow", slow)
+        server.handle("echo", lambda message: message.payload)
+        peer = await client.connect(server.address)
+        replies = []
 
-            async def request_slowly() -> None:
-                replies.append(await peer.request("slow", b"old", timeout=None))
+        async def request_slowly() -> None:
+            replies.append(await peer.request("slow", b"old", timeout=None))
 
-            async with backend.tasks() as tasks:
-                tasks.start(request_slowly)
-                calls = 0
-                while peer.statistics().redials < 3:
-                    calls += 1
-                    assert await peer.request("echo", b"x") == b"x"
-                assert calls >= 3
-                held.set()
-            assert replies == [b"old"]
-            assert await client.connect(server.address) is peer
-
-    backend.run(main)
+        async with backend.tasks() as tasks:
+            tasks.start(request_slowly)
+            calls = 0
+            while peer.statistics().redials < 3:
+                calls += 1
+                assert await peer.request("echo", b"x") == b"x"
+            assert calls >= 3
+            held.set()
+        assert replies == [b"old"]
+        assert await client.connect(server.address) is peer
 
 
 @every_backend
-def test_streams_and_message_order_survive_connection_replacement(
+async def test_streams_and_message_order_survive_connection_replacement(
     backend: Backend, authority: Authority
 ) -> None:
     """A stream stays on its original connection; one-way messages move to the new one."""
+    limits = ztransport.Limits(connection_age_max_ms=50)
+    leaf = issue(authority, 10)
+    tls = ztransport.TLSConfig(certificate_chain=leaf.chain_pem, private_key=leaf.key_pem)
+    async with (
+        open_node(backend, tls=tls) as server,
+        open_node(backend, None, tls=tls, limits=limits) as client,
+    ):
 
-    async def main() -> None:
-        limits = ztransport.Limits(connection_age_max_ms=50)
-        leaf = issue(authority, 10)
-        tls = ztransport.TLSConfig(certificate_chain=leaf.chain_pem, private_key=leaf.key_pem)
-        async with (
-            open_node(backend, tls=tls) as server,
-            open_node(backend, None, tls=tls, limits=limits) as client,
-        ):
+        async def echo(stream: Any) -> None:
+            async for payload in stream:
+                await stream.send(payload)
 
-            async def echo(stream: Any) -> None:
-                async for payload in stream:
-                    await stream.send(payload)
-
-            server.handle_stream("echo", echo)
-            server.handle("ping", lambda message: message.payload)
-            subscription = server.subscribe("numbers")
-            peer = await client.connect(server.address)
-            async with peer.open_stream("echo") as stream:
-                await stream.send(b"before")
-                sent = 0
-                while peer.statistics().redials < 2:
-                    await peer.send("numbers", b"%d" % sent)
-                    sent += 1
-                    await peer.request("ping", b"")
-                await stream.send(b"after")
-                await stream.finish()
-                assert [bytes(one) async for one in stream] == [b"before", b"after"]
-            got: list[bytes] = []
-            async for messages in subscription.batches():
-                got.extend(message.payload for message in messages)
-                if len(got) == sent:
-                    break
-            assert got == [b"%d" % number for number in range(sent)]
-
-    backend.run(main)
+        server.handle_stream("echo", echo)
+        server.handle("ping", lambda message: message.payload)
+        subscription = server.subscribe("numbers")
+        peer = await client.connect(server.address)
+        async with peer.open_stream("echo") as stream:
+            await stream.send(b"before")
+            sent = 0
+            while peer.statistics().redials < 2:
+                await peer.send("numbers", b"%d" % sent)
+                sent += 1
+                await peer.request("ping", b"")
+            await stream.send(b"after")
+            await stream.finish()
+            assert [bytes(one) async for one in stream] == [b"before", b"after"]
+        got: list[bytes] = []
+        async for messages in subscription.batches():
+            got.extend(message.payload for message in messages)
+            if len(got) == sent:
+                break
+        assert got == [b"%d" % number for number in range(sent)]
 
 
 def test_tls_file_watcher_reports_each_replacement_or_deletion_once(

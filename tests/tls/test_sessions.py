@@ -28,28 +28,25 @@ def tls_node(
 
 
 @every_backend
-def test_a_default_tls_session_carries_requests_and_reports_its_parameters(
+async def test_a_default_tls_session_carries_requests_and_reports_its_parameters(
     backend: Backend, authority: Authority
 ) -> None:
-    async def main() -> None:
-        server_tls = config(authority.issue(LOOPBACK))
-        client_tls = ztransport.TLSConfig(trust=(authority.certificate_pem,))
-        async with (
-            tls_node(backend, server_tls) as server,
-            tls_node(backend, client_tls, None) as client,
-        ):
-            server.handle("echo", lambda message: message.payload)
-            peer = await client.connect(server.address)
-            for size in (0, 1, 16_384, 1 << 20):
-                assert await peer.request("echo", bytes(size)) == bytes(size)
-            assert (peer.tls.version, peer.tls.alpn) == ("TLSv1.3", "zt/1")
-            assert peer.tls.cipher_suite == "TLS_AES_128_GCM_SHA256"
-            assert peer.tls.group == "X25519MLKEM768"
-            assert peer.tls.certificate_not_after > datetime.datetime.now(datetime.UTC)
-            assert "localhost" in peer.identity.dns
-            assert "127.0.0.1" in peer.identity.ip
-
-    backend.run(main)
+    server_tls = config(authority.issue(LOOPBACK))
+    client_tls = ztransport.TLSConfig(trust=(authority.certificate_pem,))
+    async with (
+        tls_node(backend, server_tls) as server,
+        tls_node(backend, client_tls, None) as client,
+    ):
+        server.handle("echo", lambda message: message.payload)
+        peer = await client.connect(server.address)
+        for size in (0, 1, 16_384, 1 << 20):
+            assert await peer.request("echo", bytes(size)) == bytes(size)
+        assert (peer.tls.version, peer.tls.alpn) == ("TLSv1.3", "zt/1")
+        assert peer.tls.cipher_suite == "TLS_AES_128_GCM_SHA256"
+        assert peer.tls.group == "X25519MLKEM768"
+        assert peer.tls.certificate_not_after > datetime.datetime.now(datetime.UTC)
+        assert "localhost" in peer.identity.dns
+        assert "127.0.0.1" in peer.identity.ip
 
 
 @every_backend
@@ -72,7 +69,7 @@ def test_tls_credentials_can_be_loaded_from_files(
 
 
 @every_backend
-def test_loading_a_private_key_does_not_block_the_event_loop(
+async def test_loading_a_private_key_does_not_block_the_event_loop(
     backend: Backend, authority: Authority
 ) -> None:
     leaf, opening, opened = authority.issue(LOOPBACK), threading.Event(), threading.Event()
@@ -84,38 +81,32 @@ def test_loading_a_private_key_does_not_block_the_event_loop(
 
     tls = ztransport.TLSConfig(certificate_chain=leaf.chain_pem, private_key=key)
 
-    async def main() -> None:
-        async def open_one() -> None:
-            async with tls_node(backend, tls) as node:
-                assert node.address
+    async def open_one() -> None:
+        async with tls_node(backend, tls) as node:
+            assert node.address
 
-        async with backend.tasks() as tasks:
-            tasks.start(open_one)
-            while not opening.is_set():
-                await backend.checkpoint()
-            opened.set()
-
-    backend.run(main)
+    async with backend.tasks() as tasks:
+        tasks.start(open_one)
+        while not opening.is_set():
+            await backend.checkpoint()
+        opened.set()
 
 
 @every_backend
-def test_mutual_tls_gives_handlers_the_clients_identity(
+async def test_mutual_tls_gives_handlers_the_clients_identity(
     backend: Backend, authority: Authority
 ) -> None:
-    async def main() -> None:
-        seen: list[Any] = []
-        server_tls = config(authority.issue(LOOPBACK), client_auth="required")
-        client_tls = config(authority.issue(["client.example"]))
-        async with (
-            tls_node(backend, server_tls) as server,
-            tls_node(backend, client_tls, None) as client,
-        ):
-            server.handle("who", lambda message: seen.append(message.peer.identity))
-            peer = await client.connect(server.address)
-            await peer.request("who", b"")
-        assert [identity.dns for identity in seen] == [("client.example",)]
-
-    backend.run(main)
+    seen: list[Any] = []
+    server_tls = config(authority.issue(LOOPBACK), client_auth="required")
+    client_tls = config(authority.issue(["client.example"]))
+    async with (
+        tls_node(backend, server_tls) as server,
+        tls_node(backend, client_tls, None) as client,
+    ):
+        server.handle("who", lambda message: seen.append(message.peer.identity))
+        peer = await client.connect(server.address)
+        await peer.request("who", b"")
+    assert [identity.dns for identity in seen] == [("client.example",)]
 
 
 @every_backend
@@ -142,22 +133,19 @@ def test_a_node_can_use_different_certificates_as_client_and_as_server(
 
 
 @every_backend
-def test_a_dialer_without_certificate_has_no_identity(
+async def test_a_dialer_without_certificate_has_no_identity(
     backend: Backend, authority: Authority
 ) -> None:
-    async def main() -> None:
-        seen: list[Any] = []
-        server_tls = config(authority.issue(LOOPBACK), client_auth="optional")
-        client_tls = ztransport.TLSConfig(trust=(authority.certificate_pem,))
-        async with (
-            tls_node(backend, server_tls) as server,
-            tls_node(backend, client_tls, None) as client,
-        ):
-            server.handle("who", lambda message: seen.append(message.peer.identity))
-            await (await client.connect(server.address)).request("who", b"")
-        assert seen == [None]
-
-    backend.run(main)
+    seen: list[Any] = []
+    server_tls = config(authority.issue(LOOPBACK), client_auth="optional")
+    client_tls = ztransport.TLSConfig(trust=(authority.certificate_pem,))
+    async with (
+        tls_node(backend, server_tls) as server,
+        tls_node(backend, client_tls, None) as client,
+    ):
+        server.handle("who", lambda message: seen.append(message.peer.identity))
+        await (await client.connect(server.address)).request("who", b"")
+    assert seen == [None]
 
 
 async def assert_refused(
@@ -206,7 +194,7 @@ async def assert_openssl_listener_refused(
 
 
 @every_backend
-def test_each_handshake_failure_raises_its_own_exception_type(
+async def test_each_handshake_failure_raises_its_own_exception_type(
     backend: Backend, authority: Authority
 ) -> None:
     zt = backend.zt
@@ -219,73 +207,59 @@ def test_each_handshake_failure_raises_its_own_exception_type(
     early = authority.issue(LOOPBACK, not_before=now + day, not_after=now + 2 * day)
     misnamed = config(authority.issue(["elsewhere.example"]))
     strict = config(authority.issue(LOOPBACK), client_auth="required")
-
-    async def main() -> None:
-        await assert_refused(backend, good, other_ca, zt.UntrustedIssuer)
-        await assert_openssl_listener_refused(backend, expired, trusting, zt.CertificateExpired)
-        await assert_openssl_listener_refused(backend, early, trusting, zt.CertificateNotYetValid)
-        await assert_refused(backend, misnamed, trusting, zt.NameMismatch)
-        await assert_refused(backend, strict, trusting, zt.ClientCertificateRequired)
-        await assert_refused(backend, None, trusting, zt.PlaintextPeer)
-        await assert_refused(backend, good, None, zt.TLSPeer)
-
-    backend.run(main)
+    await assert_refused(backend, good, other_ca, zt.UntrustedIssuer)
+    await assert_openssl_listener_refused(backend, expired, trusting, zt.CertificateExpired)
+    await assert_openssl_listener_refused(backend, early, trusting, zt.CertificateNotYetValid)
+    await assert_refused(backend, misnamed, trusting, zt.NameMismatch)
+    await assert_refused(backend, strict, trusting, zt.ClientCertificateRequired)
+    await assert_refused(backend, None, trusting, zt.PlaintextPeer)
+    await assert_refused(backend, good, None, zt.TLSPeer)
 
 
 @every_backend
-def test_verify_hostname_false_accepts_a_certificate_for_another_name(
+async def test_verify_hostname_false_accepts_a_certificate_for_another_name(
     backend: Backend, authority: Authority
 ) -> None:
-    async def main() -> None:
-        misnamed = config(authority.issue(["elsewhere.example"]))
-        tls = ztransport.TLSConfig(trust=(authority.certificate_pem,), verify_hostname=False)
-        async with tls_node(backend, misnamed) as server, tls_node(backend, tls, None) as client:
-            assert (await client.connect(server.address)).is_up
-
-    backend.run(main)
+    misnamed = config(authority.issue(["elsewhere.example"]))
+    tls = ztransport.TLSConfig(trust=(authority.certificate_pem,), verify_hostname=False)
+    async with tls_node(backend, misnamed) as server, tls_node(backend, tls, None) as client:
+        assert (await client.connect(server.address)).is_up
 
 
 @every_backend
-def test_server_name_overrides_the_name_that_the_certificate_must_match(
+async def test_server_name_overrides_the_name_that_the_certificate_must_match(
     backend: Backend, authority: Authority
 ) -> None:
     """`server_name` is needed when a server is reached through a tunnel or a forwarded port."""
     trusting = ztransport.TLSConfig(trust=(authority.certificate_pem,))
-
-    async def main() -> None:
-        async with (
-            tls_node(backend, config(authority.issue(["broker-0.svc"]))) as server,
-            tls_node(backend, trusting, None) as client,
-            open_node(backend, None, cluster=CLUSTER, tls=None) as plain,
-        ):
-            peer = await client.connect(server.address, server_name="broker-0.svc")
-            assert peer.identity.dns == ("broker-0.svc",)
-            assert peer is await client.connect(server.address, server_name="broker-0.svc")
-            for name in (None, "broker-1.svc"):
-                with pytest.raises(ztransport.NameMismatch):
-                    await client.connect(server.address, server_name=name)
-            with pytest.raises(ztransport.ConfigurationError, match="needs TLS"):
-                await plain.connect(server.address, server_name="broker-0.svc")
-
-    backend.run(main)
+    async with (
+        tls_node(backend, config(authority.issue(["broker-0.svc"]))) as server,
+        tls_node(backend, trusting, None) as client,
+        open_node(backend, None, cluster=CLUSTER, tls=None) as plain,
+    ):
+        peer = await client.connect(server.address, server_name="broker-0.svc")
+        assert peer.identity.dns == ("broker-0.svc",)
+        assert peer is await client.connect(server.address, server_name="broker-0.svc")
+        for name in (None, "broker-1.svc"):
+            with pytest.raises(ztransport.NameMismatch):
+                await client.connect(server.address, server_name=name)
+        with pytest.raises(ztransport.ConfigurationError, match="needs TLS"):
+            await plain.connect(server.address, server_name="broker-0.svc")
 
 
 @every_backend
-def test_the_configured_cipher_suite_and_key_exchange_group_are_negotiated(
+async def test_the_configured_cipher_suite_and_key_exchange_group_are_negotiated(
     backend: Backend, authority: Authority
 ) -> None:
-    async def main() -> None:
-        tls = config(
-            authority.issue(LOOPBACK),
-            cipher_suites=("TLS_CHACHA20_POLY1305_SHA256",),
-            groups=("x25519",),
-        )
-        async with tls_node(backend, tls) as node:
-            peer = await node.connect(node.address)
-            assert peer.tls.cipher_suite == "TLS_CHACHA20_POLY1305_SHA256"
-            assert peer.tls.group == "X25519"
-
-    backend.run(main)
+    tls = config(
+        authority.issue(LOOPBACK),
+        cipher_suites=("TLS_CHACHA20_POLY1305_SHA256",),
+        groups=("x25519",),
+    )
+    async with tls_node(backend, tls) as node:
+        peer = await node.connect(node.address)
+        assert peer.tls.cipher_suite == "TLS_CHACHA20_POLY1305_SHA256"
+        assert peer.tls.group == "X25519"
 
 
 @pytest.mark.parametrize(
