@@ -377,7 +377,7 @@ impl StreamCore {
             return Ok(());
         };
         (self.engine()).with(py, |core| {
-            core.engine.permit_lazy(on, id, count_max, bytes_max)
+            core.engine.permit_lazy(on, id, count_max, bytes_max);
         })
     }
 
