@@ -116,8 +116,19 @@ def ratios(record: Path) -> str:
         f"`ztransport bench contenders --show {record}` prints every cell, with "
         "latencies and CPU time."
     )
-    current = tables.samples_of({"cells": found["cells"]})
-    return _marked("ratios", record, [tables.ratios(current), "", origin])
+    guided = _guided_cells(found)
+    current = tables.samples_of({"cells": found["cells"], "cells_before": guided})
+    titles = ("profile-guided", "plain build") if guided else ()
+    return _marked("ratios", record, [tables.ratios(current, titles), "", origin])
+
+
+def _guided_cells(found: records.Record) -> list[dict[str, Any]]:
+    """Return the cells of a `--before` checkout that is a profile-guided build of the same code."""
+    same = {key: found["environment"][key] for key in ("commit", "commit_is_dirty")}
+    for number, build in enumerate(found.get("builds_before", [])):
+        if build and build["built_with"].get("pgo") == "yes" and same.items() <= build.items():
+            return [cell for cell in found["cells_before"] if cell["checkout"] == number]
+    return []
 
 
 def sections(record: Path) -> list[tuple[Path, str]]:

@@ -116,8 +116,11 @@ def _checkouts(samples: Samples) -> dict[int, str]:
     return {one: "before" if len(numbers) == 1 else f"before {one + 1}" for one in numbers}
 
 
-def ratios(samples: Samples) -> str:
-    """Tabulate ztransport's ratios to its baselines, for the `--before` checkouts too."""
+def ratios(samples: Samples, titles: Sequence[str] = ()) -> str:
+    """Tabulate ztransport's ratios to its baselines, for the `--before` checkouts too.
+
+    `titles` replace the default ones of the builds' columns.
+    """
     checkouts = _checkouts(samples)
 
     def of_each_build(cell: Cell) -> list[list[Sample]]:
@@ -136,8 +139,8 @@ def ratios(samples: Samples) -> str:
     if (idle := Cell(TRIO, works.KEEPALIVE)) in samples:
         shares = map(_percent, of_each_build(idle))
         rows.append(["10,000 idle connections, server's CPU time", "one core", *shares])
-    headers = ["work", "divided by", *checkouts.values(), "now" if checkouts else "ratio"]
-    return report.table(headers, rows) if rows else ""
+    titles = titles or [*checkouts.values(), "now" if checkouts else "ratio"]
+    return report.table(["work", "divided by", *titles], rows) if rows else ""
 
 
 def details(samples: Samples) -> str:
