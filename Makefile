@@ -104,7 +104,7 @@ $(CURRENT_STAMP): $(BUILD_SOURCES) | $(RUNTIME_STAMP)
 build: $(VENV_STAMP) $(BUILD_STAMP) ## create .venv and install optimised builds of both packages
 
 # It lasts until the next change of the Rust sources.
-pgo: $(BUILD_STAMP) ## make the library's build profile-guided, which is faster (6 minutes)
+pgo: $(BUILD_STAMP) ## make the library's build profile-guided, which is faster (12 minutes)
 	$(BIN)/python -m scripts.pgo
 
 # Keeps an optimised build that is current. Otherwise it installs the development profile, which

@@ -18,7 +18,7 @@ import tempfile
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 import trio
 
@@ -121,7 +121,7 @@ def add_handlers(loop: Loop, node: zt.Node) -> None:
 
 async def serve(loop: Loop, options: dict[str, Any]) -> None:
     """Print the node's address, and serve until an empty message arrives on ``events``."""
-    protocols = ("zt/1", "grpc", "zeebe")
+    protocols: Final = ("zt/1", "grpc", "zeebe")
     async with zt.open_node("127.0.0.1:0", protocols=protocols, **options) as node:
         add_handlers(loop, node)
         add_servicer(node)

@@ -37,10 +37,10 @@ impl Engine {
     /// polling, and `None` polls only while single messages alternate with a peer. With `lock`,
     /// other threads may use the engine while the event loop sleeps.
     #[new]
-    #[pyo3(signature = (host, spin_us, lock = None))]
+    #[pyo3(signature = (backend, spin_us, lock = None))]
     fn new(
         py: Python<'_>,
-        host: Py<Backend>,
+        backend: Py<Backend>,
         spin_us: Option<u32>,
         lock: Option<Py<LoopLock>>,
     ) -> PyResult<Engine> {
@@ -52,10 +52,11 @@ impl Engine {
         let made = engine::Engine::new(EngineSettings { idle });
         let made = made.map_err(|failure| errors::failure(py, &failure, None))?;
         if let Some(lock) = lock {
-            host.get()
+            backend
+                .get()
                 .share_with(ApplicationThreads::new(lock, made.descriptor())?);
         }
-        Ok(Engine::wrap(made, host))
+        Ok(Engine::wrap(made, backend))
     }
 
     /// Return the descriptor that is readable whenever `turn` has work.

@@ -16,8 +16,8 @@ use crate::{convert, errors};
 #[pymethods]
 impl PeerHandle {
     #[new]
-    fn new(seed: &Bound<'_, PeerRef>) -> PeerHandle {
-        PeerHandle::of(seed)
+    fn new(peer_ref: &Bound<'_, PeerRef>) -> PeerHandle {
+        PeerHandle::of(peer_ref)
     }
 
     /// Sends a request, and returns the waiter for its reply.
