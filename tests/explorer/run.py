@@ -319,11 +319,11 @@ class Run:
         self.offer(f"expire-{name}", drain(0))
         return block
 
-    async def race(self, calls, *, excuses=Tolerance.NONE):
+    async def race(self, calls, *, excuses=Tolerance.NONE, then=None):
         """Run the calls concurrently and disturb them. All must end, and leave nothing open.
 
         ``excuses`` is what any disturbance of a node excuses: a peer that is not redialled refuses
-        further calls, for example.
+        further calls, for example. ``then()`` follows the calls, even if one never began.
         """
         self.offer("cut", functools.partial(self.backend.in_loop, self._cut))
         self.offer("kill-all", self._kill_all)
@@ -336,8 +336,15 @@ class Run:
             await start.wait()
             await call()
 
-        for name, call in calls.items():
-            task = self.spawn(name, functools.partial(started, call))
+        async def finish():
+            for task in tasks:
+                await task.ended.wait()
+            then()
+
+        tasks = [self.spawn(name, functools.partial(started, call)) for name, call in calls.items()]
+        if then:
+            self.spawn("the end of the calls", finish)
+        for task in tasks:
             if task.cancel and f"cancel-{task.name}" not in self.disturbances:
                 self.offer(f"cancel-{task.name}", task.cancel, Tolerance.NONE)
         self._counter = itertools.count(1)

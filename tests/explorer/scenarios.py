@@ -133,20 +133,17 @@ async def parts(run):
     peer = await dial(run, await client(run), server)
     key = run.ledger.entry("stream").key
     stream = await peer.open_stream(PARTS, metadata={"key": key}).__aenter__()
-    senders = [None] * 3
 
     async def send_parts():
-        try:
-            with suppress(zt.Error):  # A cancelled sender resets the stream for all.
-                await stream.send_parts([run.ledger.entry("unit of parts").key, *[LARGE] * 3])
-        finally:
-            senders.pop()
-            if not senders:
-                with suppress(zt.Error):
-                    stream.finish()
-                stream.close()
+        with suppress(zt.Error):  # A cancelled sender resets the stream for all.
+            await stream.send_parts([run.ledger.entry("unit of parts").key, *[LARGE] * 3])
 
-    await run.race(several("send_parts", len(senders), send_parts))
+    def close():
+        with suppress(zt.Error):
+            stream.finish()
+        stream.close()
+
+    await run.race(several("send_parts", 3, send_parts), then=close)
 
 
 @scenario()
