@@ -87,7 +87,10 @@ async def test_other_callers_cannot_hold_a_drain_open(backend):
         await may_reply.wait()
 
     async def repeat(name):
-        with pytest.raises(zt.ShuttingDown) as caught:  # noqa: PT012
+        # A task that is between two calls may get its next turn only after the drain has ended.
+        is_looping = name in {"poll", "report"}
+        expected = (zt.ShuttingDown, zt.Closed) if is_looping else zt.ShuttingDown
+        with pytest.raises(expected) as caught:  # noqa: PT012
             while True:
                 if name == "report":
                     await other.send(name, b"")

@@ -92,7 +92,7 @@ def test_a_table_names_its_failed_checks_and_the_tests_that_may_have_left_out_ro
 ) -> None:
     monkeypatch.chdir(tmp_path)
     Path("docs").mkdir()
-    Path("docs/page.md").write_text("<!-- cost: old.json --><!-- other: old.json -->")
+    Path("docs", "page.md").write_text("<!-- cost: old.json --><!-- other: old.json -->")
     findings = [Finding("delay", "2 s", "at most 1", False), Finding("", figures={"mark": "cost"})]
     tests = [
         {"test": "f.py::test_a[trio]", "outcome": "failed", "findings": [*map(asdict, findings)]},
