@@ -234,15 +234,11 @@ async def _drive_fanout(config: Config, node: Any, address: str) -> Sample:
         subscribers = [await opened("subscribe") for _ in range(SUBSCRIBERS)]
         for subscriber in subscribers:
             await anext(subscriber)
-        count = 1
 
         async def publish() -> None:
-            nonlocal count
-            count += 1
             await publisher.send(payload)
             for subscriber in subscribers:
                 await anext(subscriber)
-                subscriber.acknowledge(count)
 
         return await measure_calls(config, partial(repeat, publish), SUBSCRIBERS)
 
