@@ -64,8 +64,8 @@ class Asyncio:
         self._tasks = set()
 
     def run(self, main, step, _seed):
-        with _after_each_callback(step):
-            asyncio.run(main())
+        with asyncio.Runner() as runner, _after_each_callback(runner.get_loop(), step):
+            runner.run(main())
 
     def spawn(self, function, ended):
         self._tasks.add(task := asyncio.create_task(function()))
@@ -79,12 +79,14 @@ class Asyncio:
         function()
 
 
-def _after_each_callback(step):
+def _after_each_callback(loop, step):
     run = asyncio.Handle._run
 
     def run_and_step(handle):
         run(handle)
-        ready = handle._loop._ready
+        if handle._loop is not loop:
+            return  # The loop of `ztransport.sync` outlives its runs, and has a thread of its own.
+        ready = loop._ready
         count = len(ready)
         step()
         ready.rotate(len(ready) - count)  # What a disturbance has woken runs next.
@@ -104,7 +106,7 @@ class Threads:
 
     def run(self, main, step, _seed):
         self.api = Blocking(zt.sync, step)
-        with _after_each_callback(step):
+        with _after_each_callback(self._loop._loop, step):
             _complete(main())
 
     async def sleep(self, seconds):
