@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import socket
 from collections.abc import Iterator
 from contextlib import nullcontext
 from pathlib import Path
@@ -55,3 +56,13 @@ def test_calls_that_end_in_a_grpc_error_are_not_counted(url: str, tmp_path: Path
     load = h2load.Load(f"{url}/Missing", [os.getpid()], connections=1, in_flight=1)
     with pytest.raises(BenchError, match="answered"):
         h2load.Harness(tmp_path, rounds=1).compare({h2load.Cell("missing", "node"): load})
+
+
+def test_a_handshake_that_never_ends_fails_the_comparison_instead_of_hanging(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(h2load, "STOP_S", 0.1)
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        load = h2load.Load(f"https://127.0.0.1:{silent.getsockname()[1]}/a.B/Echo", [os.getpid()])
+        with pytest.raises(BenchError, match="did not stop"):
+            h2load.Harness(tmp_path, rounds=1).compare({h2load.Cell("silent", "socket"): load})

@@ -40,6 +40,7 @@ LATENCIES_MIN = 20
 can be off by one latency at both its start and its end.
 """
 WINDOW_S_MAX = 5.0
+STOP_S, ATTEMPTS = 5.0, 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,6 +134,16 @@ class Harness:
         return min(WINDOW_S_MAX, seconds * needed / max(count, 1))
 
     def _window(self, cell: Cell, load: Load, seconds: float) -> Sample:
+        for _ in range(ATTEMPTS):
+            if (sample := self._attempt(cell, load, seconds)) is not None:
+                return sample
+        raise BenchError(f"{cell}: h2load did not stop, as when a handshake outlasts the window")
+
+    def _attempt(self, cell: Cell, load: Load, seconds: float) -> Sample | None:
+        """Measure one window. Returns `None` if h2load does not stop at its end.
+
+        Before version 1.69, h2load never stops a connection whose handshake outlasts the window.
+        """
         command = self._command(load, seconds)
         with closing(Role("h2load", command, self.folder / "h2load.err")) as running:
 
@@ -146,6 +157,8 @@ class Harness:
             began, before = time.perf_counter(), sum(map(environment.cpu_ns, load.pids))
             until("Main benchmark duration is over")
             ended, after = time.perf_counter(), sum(map(environment.cpu_ns, load.pids))
+            if running.wait(STOP_S) is None:
+                return None
             count = _responses(cell, load, until(") data"))
         cpu_s = (after - before) / 1e9
         return Sample(count, count * load.response_bytes, ended - began, server_cpu_s=cpu_s)
