@@ -24,6 +24,7 @@ from ztransport_bench.comparisons.contenders.plan import (
 )
 from ztransport_bench.comparisons.contenders.processes import CROSS, SAME, SLEEP, Cell
 from ztransport_bench.comparisons.contenders.protocol import ALL_WORKS, Sample
+from ztransport_bench.report import words
 
 Samples = dict[Cell, list[Sample]]
 NONE = "–"
@@ -193,7 +194,7 @@ def ratio_text(found: Estimate | None) -> str:
     """Format a ratio with its confidence interval."""
     if found is None:
         return NONE
-    digits = 3 if found.median < 0.1 else 2
+    digits = 3 if found.median < 0.1 else 2 if found.median < 10 else 1
     return f"{found.median:.{digits}f} [{found.low:.{digits}f} – {found.high:.{digits}f}]"
 
 
@@ -210,9 +211,10 @@ def _median(samples: list[Sample], figure: rounds.Figure, digits: int) -> str:
 
 def cpu_micros(samples: list[Sample], name: str) -> str:
     """Format the median CPU µs per message; `name` is the client's or the server's CPU field."""
-    return _median(
-        samples, lambda one: one.count and (getattr(one, name) or 0) * 1e6 / one.count, 2
+    found = rounds.level(
+        samples, lambda one: one.count and (getattr(one, name) or 0) * 1e6 / one.count
     )
+    return NONE if found is None else words.supported(found).replace(",", "")
 
 
 def extra(samples: list[Sample]) -> str:
