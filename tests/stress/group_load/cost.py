@@ -1,16 +1,17 @@
 """The client's CPU time for a request through a group, relative to `Peer.request`."""
 
 import asyncio
-import statistics
-import time
-from contextlib import ExitStack
+from contextlib import ExitStack, asynccontextmanager
+from functools import partial
+from itertools import cycle, islice
 
 import ztransport as zt
-from tests.support import children
+from tests.support import children, client_cpu
 from tests.support.checks import markdown
+from ztransport_bench.comparisons.contenders import tables
 
-IN_FLIGHT, CALLS_EACH, ROUNDS = 64, 40, 30
-RATIO_MAX = 1.5
+RATIO_MAX = {"trio": 1.5, "asyncio": 1.5, "uvloop": 1.8}
+"""A group adds about the same time on each loop, and a direct request is cheapest on uvloop."""
 SETTINGS = {"cluster": "cost", "node_id": "n", "tls": None, "idle": "sleep"}
 PAYLOAD = bytes(64)
 
@@ -25,59 +26,29 @@ def serve(pipe):
     asyncio.run(main())
 
 
-def callers(peers, group):
-    keys = [b"order-%d" % number for number in range(IN_FLIGHT)]
-
-    async def direct(number):
-        peer = peers[number % len(peers)]
-        for _ in range(CALLS_EACH):
-            await peer.request("echo", PAYLOAD)
-
-    async def plain(_number):
-        for _ in range(CALLS_EACH):
-            await group.request("echo", PAYLOAD)
-
-    async def keyed(number):
-        for _ in range(CALLS_EACH):
-            await group.request("echo", PAYLOAD, key=keys[number])
-
-    async def idempotent(_number):
-        for _ in range(CALLS_EACH):
-            await group.request("echo", PAYLOAD, idempotent=True)
-
-    return {"peer": direct, "group": plain, "key": keyed, "idempotent": idempotent}
+@asynccontextmanager
+async def open_ways(addresses):
+    async with zt.open_node(None, **SETTINGS) as node, zt.open_group(node, addresses) as group:
+        keys = [b"order-%d" % number for number in range(client_cpu.IN_FLIGHT)]
+        peers = islice(cycle([await node.connect(one) for one in addresses]), len(keys))
+        yield {
+            "peer": [lambda peer=peer: peer.request("echo", PAYLOAD) for peer in peers],
+            "group": [lambda: group.request("echo", PAYLOAD)] * len(keys),
+            "key": [lambda key=key: group.request("echo", PAYLOAD, key=key) for key in keys],
+            "idempotent": [lambda: group.request("echo", PAYLOAD, idempotent=True)] * len(keys),
+        }
 
 
-def measure(backend, addresses):
-    """Return the CPU seconds of each way of calling, in short interleaved windows."""
-    seconds = {}
-
-    async def main():
-        async with zt.open_node(None, **SETTINGS) as node, zt.open_group(node, addresses) as group:
-            ways = callers([await node.connect(address) for address in addresses], group)
-            for name, way in [*ways.items()] * ROUNDS:
-                before = time.process_time()
-                async with backend.tasks() as tasks:
-                    for number in range(IN_FLIGHT):
-                        tasks.start(lambda way=way, number=number: way(number))
-                seconds.setdefault(name, []).append(time.process_time() - before)
-
-    backend.run(main)
-    return seconds
-
-
-def check(backend, checks):
+def check(loop, checks):
     with ExitStack() as stack:
-        seconds = measure(backend, [children.start(stack, serve)[2] for _ in range(3)])
-    direct = seconds["peer"]
-    ratios = [
-        statistics.median(a / b for a, b in zip(seconds[name], direct, strict=True))
-        for name in ("group", "key", "idempotent")
-    ]
-    checks.at_most("group", ratios[0], RATIO_MAX, "times the CPU time of peer.request")
-    micros = statistics.median(direct) / IN_FLIGHT / CALLS_EACH * 1e6
+        addresses = [children.start(stack, serve)[2] for _ in range(3)]
+        samples = client_cpu.compare(loop, partial(open_ways, addresses))
+    direct, *through_group = samples.values()
+    ratios = [client_cpu.ratio(found, direct) for found in through_group]
+    checks.at_most("group", ratios[0].median, RATIO_MAX[loop], "times a direct request's CPU time")
     table = markdown(
         ["Loop", "`peer.request`, µs", "Group ÷ peer", "With `key`", "With `idempotent=True`"],
-        [backend.name, *(f"{figure:.2f}" for figure in (micros, *ratios))],
+        [loop, tables.cpu_micros(direct, "client_cpu_s"), *map(tables.ratio_text, ratios)],
     )
-    checks.table("group_cost", table, f"Medians of {ROUNDS} rounds.", cpu_seconds=seconds)
+    caption = f"Medians of {client_cpu.ROUNDS} rounds."
+    checks.table("group_cost", table, caption, samples=client_cpu.stored(samples))

@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from tests.stress.group_load import cost, failover, memory
-from tests.support.backends import every_backend
+from tests.support.client_cpu import LOOPS
 
 pytestmark = pytest.mark.stress
 
@@ -24,9 +24,9 @@ def test_a_load_balancing_group_fails_over_from_killed_restarted_and_frozen_repl
 
 
 @pytest.mark.part("cost")
-@every_backend
-def test_a_load_balanced_request_costs_at_most_1_5_times_the_cpu_of_a_direct_one(backend, checks):
-    cost.check(backend, checks)
+@pytest.mark.parametrize("loop", LOOPS)
+def test_a_load_balanced_request_costs_little_more_cpu_time_than_a_direct_one(loop, checks):
+    cost.check(loop, checks)
 
 
 @pytest.mark.part("memory")
