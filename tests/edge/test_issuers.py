@@ -61,9 +61,9 @@ def key_server(status):
             server.shutdown()
 
 
-def bearer(issuer, audience="a", kind="at+jwt"):
+def bearer(issuer, audience="a", kind="at+jwt", **more):
     claims = {"iss": issuer, "aud": audience, "client_id": "deployer", "exp": time.time() + 600}
-    return "Bearer " + jwt.encode({"alg": "ES256", "typ": kind, "kid": "1"}, claims, KEY)
+    return "Bearer " + jwt.encode({"alg": "ES256", "typ": kind, "kid": "1"}, claims | more, KEY)
 
 
 def from_command_line(*words):
@@ -127,6 +127,52 @@ async def test_an_issuer_that_is_given_twice_keeps_its_two_sets_of_options_apart
         assert await logins._prove(Shown(bearer(OWN, audience, good).encode(), None))
         with pytest.raises(zt.Rejected, match="the token's typ is"):
             await logins._prove(Shown(bearer(OWN, audience, bad).encode(), None))
+
+
+def providers_of(line):
+    words = {"A": f"--issuer={OWN}", "B": f"--issuer={PARTNER}"}
+    return from_command_line(*(words.get(word, word) for word in line.split()))
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "A {} --audience=a A --audience=b",
+        "A --audience=a A {} --audience=b",
+        "A --audience=a A --audience=b {}",
+        "--jwks-url=file:other A {} --audience=a B --audience=c A --audience=b",
+    ],
+)
+async def test_both_sets_of_an_issuer_find_the_keys_that_one_of_them_names(jwks, line, caplog):
+    logins = providers_of(line.format(f"--jwks-url={jwks}"))
+    for audience in "ab":
+        assert await logins._prove(Shown(bearer(OWN, audience).encode(), None))
+    assert not caplog.messages
+
+
+def test_key_options_reach_only_the_sets_of_their_issuer_that_have_none_of_their_own():
+    keys = "--issuer-trust=ca --issuer-allow-http --issuer-timeout=9 --token-algorithm=ES384"
+    logins = providers_of(f"A {keys} --audience=a A --issuer-timeout=7 --audience=b B --audience=c")
+    assert [
+        (bool(one._trust), one._allow_http, one._timeout, one._algorithms[0].name)
+        for one in logins._providers
+    ] == [(True, True, 9, "ES384"), (True, True, 7, "ES384"), (False, False, 5, "ES256")]
+
+
+async def test_a_required_claim_at_the_end_binds_both_sets_of_its_issuer(jwks):
+    logins = providers_of(f"--jwks-url={jwks} A --audience=a A --audience=b --required-claim=x=y")
+    for audience in "ab":
+        assert await logins._prove(Shown(bearer(OWN, audience, x="y").encode(), None))
+        with pytest.raises(zt.Rejected, match="its claim x lacks"):
+            await logins._prove(Shown(bearer(OWN, audience).encode(), None))
+
+
+async def test_a_token_type_at_the_end_is_for_the_last_set_of_its_issuer_alone(jwks, caplog):
+    logins = providers_of(f"--jwks-url={jwks} A --audience=a A --audience=b --token-type=jwt")
+    assert f"--token-type applies only to some audiences of {OWN}" in caplog.text
+    assert await logins._prove(Shown(bearer(OWN, "b", "jwt").encode(), None))
+    with pytest.raises(zt.Rejected, match="the token's typ is"):
+        await logins._prove(Shown(bearer(OWN, "a", "jwt").encode(), None))
 
 
 def test_an_issuer_that_is_repeated_without_options_counts_once():

@@ -1,7 +1,8 @@
 """Assigns the options on the command line to each of several ``--issuer`` providers.
 
 Options before the first ``--issuer``, variables and files apply to all. Each provider's own options
-follow its ``--issuer``. An issuer given twice, each time with an audience, has two option sets.
+follow its ``--issuer``. An issuer given twice, each time with an audience, has two option sets,
+which share what describes the provider's keys.
 """
 
 from __future__ import annotations
@@ -19,6 +20,15 @@ Options: TypeAlias = list[tuple[str, object]]
 
 AUDIENCES: Final = ("audience", "without_audience")
 
+_KEYS: Final = (
+    "jwks_url",
+    "issuer_trust",
+    "issuer_allow_http",
+    "issuer_timeout",
+    "token_algorithm",
+)
+"""Options that describe a provider's signing keys, which are the same for all its audiences."""
+
 _FORM: Final = "write --issuer A --audience a --issuer B --audience b"
 
 _logger = logging.getLogger("ztransport")
@@ -34,6 +44,8 @@ def each_issuer(settings: Settings) -> list[Settings]:
     _check(settings, shared, groups)
     for options in (shared, *groups):
         settings.warn_of_repeats(options)
+    groups = [_completed(own, groups) for own in groups]
+    _warn_of_differences(settings, groups)
     return [_for_one(settings, shared, own) for own in groups]
 
 
@@ -65,11 +77,11 @@ def _check(settings: Settings, shared: Options, groups: list[Options]) -> None:
     if not all(map(_has_audience, groups)):
         raise ConfigurationError(f"each of several issuers needs its own audience: {_FORM}")
     for own in groups:
-        end = max(place for place, (name, _) in enumerate(own) if name in AUDIENCES)
-        for name in dict(own[end + 1 :]):
+        for name in dict(_after_audience(own)):
             # An option after an issuer's --audience could be meant for that issuer, for the next or
             # for all. It is unambiguous only if every issuer has its own value of it.
-            if all(name in dict(options) for options in groups):
+            having = {options[0] for options in groups if name in dict(options)}
+            if all(options[0] in having for options in groups):
                 continue
             flag = settings.table[name].flag
             remedy = "put it before that issuer's --audience, or before the first --issuer"
@@ -80,6 +92,32 @@ def _check(settings: Settings, shared: Options, groups: list[Options]) -> None:
             _logger.warning(
                 "%s between two issuers applies only to %s: %s", flag, own[0][1], remedy
             )
+
+
+def _after_audience(options: Options) -> Options:
+    end = max(place for place, (name, _) in enumerate(options) if name in AUDIENCES)
+    return options[end + 1 :]
+
+
+def _completed(own: Options, groups: list[Options]) -> Options:
+    """Add the options of its issuer's other sets that a set lacks, and that cannot be theirs alone.
+
+    Besides `_KEYS`, those are required claims at the end of the command line. They could be meant
+    for the last set or for all, and the second reading fails closed.
+    """
+    found = [one for other in groups if other[0] == own[0] for one in other if one[0] in _KEYS]
+    if groups[-1][0] == own[0]:
+        found += [one for one in _after_audience(groups[-1]) if one[0] == "required_claim"]
+    return [*own, *(one for one in found if one[0] not in dict(own))]
+
+
+def _warn_of_differences(settings: Settings, groups: list[Options]) -> None:
+    """Warn about each option that only some sets of an issuer have: it may be meant for all."""
+    for issuer, name in dict.fromkeys((own[0], name) for own in groups for name, _ in own):
+        is_missing = any(own[0] == issuer and name not in dict(own) for own in groups)
+        if is_missing and name not in AUDIENCES:
+            text = "%s applies only to some audiences of %s: repeat it if the others need it"
+            _logger.warning(text, settings.table[name].flag, issuer[1])
 
 
 def _for_one(settings: Settings, shared: Options, own: Options) -> Settings:
