@@ -165,6 +165,20 @@ def test_rules_from_a_pipe_stay_in_force_after_sighup() -> None:
     assert rules.allows(WORKER, f"{GATEWAY}/CompleteJob", "pay")
 
 
+def test_rules_from_a_named_pipe_stay_in_force_until_a_file_replaces_it(tmp_path: Path) -> None:
+    os.mkfifo(path := tmp_path / "rules")
+    # An open reader keeps the pipe's content after its writer has closed it.
+    with os.fdopen(os.open(path, os.O_RDONLY | os.O_NONBLOCK)):
+        path.write_text(TABLE)
+        rules = Access(path)
+    watched.reload_all()
+    assert rules.allows(WORKER, f"{GATEWAY}/CompleteJob", "pay")
+    path.unlink()
+    path.touch()
+    watched.reload_all()
+    assert not rules.allows(WORKER, f"{GATEWAY}/CompleteJob", "pay")
+
+
 def test_star_is_the_only_wildcard_in_rule_patterns() -> None:
     def may(name: str, call: str, resource: str) -> bool:
         rule = Rule(callers=("ci[1]",), calls=("CompleteJob",), resources=("paid?*",))

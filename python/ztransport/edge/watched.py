@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import math
+import os
 import threading
 import time
 from collections import Counter
@@ -101,9 +102,8 @@ class Watched(Generic[Content]):
         self._retry_at = self._overdue_at = math.inf
         self._problem = ""
         self.content = read(path)
-        self._is_spent = path.is_fifo() and not path.resolve().exists()
-        """Whether this is an unnamed pipe, as of a shell's ``<(…)``, which would now read as empty.
-        """
+        self._was_pipe = path.is_fifo()
+        """Whether the content came from a pipe, as of a shell's ``<(…)``, which is now empty."""
         self._run = _current_run()
         with _all_lock:
             _all.add(self)
@@ -126,7 +126,7 @@ class Watched(Generic[Content]):
 
     def _reload(self, seen: Stamp | None, now: float) -> bool:
         self._overdue_at = math.inf
-        if self._is_spent:
+        if self._was_pipe and not os.path.isfile(self.path):  # noqa: PTH113 it never raises
             return False
         try:
             content = self._read(self.path)
