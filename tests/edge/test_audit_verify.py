@@ -135,19 +135,21 @@ def test_a_public_key_can_verify_an_audit_log_but_cannot_sign_one(folder, key):
     assert run("verify", folder, "--key", public).startswith("unchanged: 2 lines")
 
 
-@pytest.mark.parametrize("changed", [".", "worker-1", "worker-2", "archive/2030"])
+@pytest.mark.parametrize("changed", [".", "worker-1", "worker-2", "archive/2030", "archive/link"])
 def test_audit_verify_checks_every_log_in_and_below_its_folder(folder, key, changed):
     trio.run(write, folder, 2)
     for name, worker in ("worker-1", 1), ("worker-2", 2), ("archive/2030", None):
         trio.run(partial(write, folder.parent / "next", 2, worker=worker))
         shutil.move(folder.parent / "next", folder / name)
+    trio.run(write, folder.parent / "cold", 2)
+    (folder / "archive/link").symlink_to(folder.parent / "cold")
     command = ("verify", folder, "--key", key.verifier)
-    assert run(*command).count("unchanged: 2 lines") == 4
+    assert run(*command).count("unchanged: 2 lines") == 5
     file = folder / changed / "000001.jsonl"
     file.write_bytes(file.read_bytes().replace(b"SUCCESS", b"FAILURE"))
     with pytest.raises(LogChanged):
         run(*command)
-    if changed != "archive/2030":
+    if not changed.startswith("archive"):
         file.unlink()
         with pytest.raises(zt.ConfigurationError, match="holds no audit log"):
             run(*command)

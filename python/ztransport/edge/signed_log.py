@@ -148,7 +148,8 @@ def logs_in(folder: Path) -> list[Path]:
     has_own = bool(files_of(folder)) or any(map(_is_numbered, folder.glob("*.checkpoint")))
     if not (has_own or workers):
         return []
-    found = {path.parent for path in folder.rglob("*.jsonl") if _is_numbered(path)}
+    # `rglob` lists a symbolic link to a folder, such as an archive, but does not enter it.
+    found = {path for path in folder.rglob("*") if path.is_dir() and files_of(path)}
     return [folder] * has_own + workers + sorted(found - {folder, *workers})
 
 
