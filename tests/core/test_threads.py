@@ -85,3 +85,26 @@ async def test_a_read_from_the_wrong_thread_consumes_no_message(backend: Backend
         thread.join()
         assert len(refused) == 1
         assert [message.payload for message in await anext(inbox.batches())] == [b"first"]
+
+
+@every_backend
+async def test_a_reply_from_the_wrong_thread_can_still_be_sent(backend: Backend) -> None:
+    refused = []
+
+    def attempt(reply: zt.Reply) -> None:
+        for answer in (lambda: reply.send(b"thread"), lambda: reply.fault(1)):
+            with pytest.raises(zt.WrongThread):
+                answer()
+            refused.append(answer)
+
+    def work(message: zt.Message) -> None:
+        reply = message.defer()
+        thread = threading.Thread(target=attempt, args=(reply,))
+        thread.start()
+        thread.join()
+        reply.send(b"loop")
+
+    async with pair(backend) as (server, peer):
+        server.handle("work", work)
+        assert await peer.request("work", b"", timeout=None) == b"loop"
+    assert len(refused) == 2

@@ -56,7 +56,9 @@ impl Reply {
         }
     }
 
+    /// Takes the right to reply. A thread that may not use the engine must not use it up.
     fn claim(&self, py: Python<'_>) -> PyResult<()> {
+        self.peer_handle.get().engine.get().check_caller(py)?;
         match self.answered.swap(true, Ordering::Relaxed) {
             false => Ok(()),
             true => Err(already_answered(py)),
