@@ -198,8 +198,11 @@ class Engine:
         """
     def pause_if_due(self) -> Awaitable[None] | None:
         """Return an awaitable that yields to the event loop if the task's time slice is used up."""
-    def settle(self) -> None:
-        """Deliver the failures that closing a peer or node has caused, however many there are."""
+    def settle(self, *, polls: bool = False) -> None:
+        """Deliver the failures that closing a peer or node has caused, however many there are.
+
+        If it ``polls``, a turn follows. Only the event loop may call `turn` itself.
+        """
     def renew_slice(self) -> None:
         """Start a new time slice for the current task, after it has yielded."""
     def _limit_tasks(self, count: int) -> None: ...

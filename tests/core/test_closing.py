@@ -168,3 +168,35 @@ async def test_an_oversized_opening_payload_is_refused_before_it_is_copied(backe
         peer = await node.connect(node.address, protocol=protocol)
         with mmap.mmap(-1, 8 << 20) as buffer, pytest.raises(zt.LimitExceeded):
             peer.open_stream("a.B/C", buffer)
+
+
+@every_backend
+@pytest.mark.parametrize("is_async", [False, True])
+async def test_closing_a_node_does_not_stall_the_handlers_of_another(backend, is_async):
+    started, began, release = [], backend.Event(), backend.Event()
+
+    def note(message):
+        started.append(message)
+        began.set()
+
+    async def wait(message):
+        note(message)
+        await release.wait()
+
+    async with pair(backend) as (server, peer):
+        server.handle("work", wait if is_async else note)
+        server.handle("echo", lambda _: b"")
+        await peer.request("echo", b"")
+        async with open_node(backend, None) as other:
+            await other.drain()  # Its close now delivers the burst without yielding first.
+            await steps(backend)
+            await peer.send_many("work", [b""] * 8)
+            server.engine.flush()
+            server.engine.expire_slices(0, 1)
+        await began.wait()
+        # Loop iterations are counted, because any timer of the engine would end a stall.
+        for _ in range(100):
+            await backend.checkpoint()
+        count = len(started)
+        release.set()
+    assert count == 8

@@ -561,8 +561,8 @@ class Node(Rotating):
             self._closed.notify()
             for membership in tuple(self._memberships):
                 membership._node_closed()
-            self.engine.settle()
-            self.engine.turn()  # The loop's other nodes notice the close in this step too.
+            # With a turn, the loop's other nodes notice the close in this step too.
+            self.engine.settle(polls=True)
 
 
 def _subject(name: str) -> str:

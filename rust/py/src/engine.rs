@@ -91,8 +91,11 @@ impl Engine {
     }
 
     /// Deliver the failures that closing a peer or node has caused, however many there are.
-    fn settle(slf: &Bound<'_, Self>) -> PyResult<()> {
-        dispatch::settle(slf)
+    ///
+    /// If it ``polls``, a turn follows. Only the event loop may call `turn` itself.
+    #[pyo3(signature = (*, polls = false))]
+    fn settle(slf: &Bound<'_, Self>, polls: bool) -> PyResult<()> {
+        dispatch::settle(slf, polls)
     }
 
     /// Write the output that calls have queued since `turn` last ran.

@@ -92,13 +92,23 @@ pub(crate) fn turn(engine: &Bound<'_, Engine>) -> PyResult<bool> {
     error.map_or(Ok(has_more), Err)
 }
 
-/// Delivers the peer events that are already queued, without I/O and without a turn's budget. During
-/// a turn it does nothing, because they must not overtake the messages that are being delivered.
-pub(crate) fn settle(engine: &Bound<'_, Engine>) -> PyResult<()> {
+/// Runs a turn that the event loop has not asked for. The loop does not see its result, so the
+/// descriptor must ask for the next turn.
+fn extra_turn(engine: &Bound<'_, Engine>) -> PyResult<()> {
+    match turn(engine)? {
+        true => engine.get().with(engine.py(), |core| core.engine.wake()),
+        false => Ok(()),
+    }
+}
+
+/// Delivers the peer events that are already queued, without I/O and without a turn's budget, and
+/// then runs a turn if it `polls`. During a turn it does nothing, because they must not overtake the
+/// messages that are being delivered.
+pub(crate) fn settle(engine: &Bound<'_, Engine>, polls: bool) -> PyResult<()> {
     let (py, own) = (engine.py(), engine.get());
     match own.with(py, |core| core.batch.is_some().then_some(core.is_batch_due))? {
         None => return Ok(()),
-        Some(true) => turn(engine).map(drop)?,
+        Some(true) => extra_turn(engine)?,
         Some(false) => {}
     }
     let mut batch = Batch::new();
@@ -107,7 +117,11 @@ pub(crate) fn settle(engine: &Bound<'_, Engine>) -> PyResult<()> {
             peer_events::handle(engine, batch.peer, batch.node, event, &mut None)?;
         }
     }
-    order::deliver_ended(engine)
+    order::deliver_ended(engine)?;
+    match polls {
+        true => extra_turn(engine),
+        false => Ok(()),
+    }
 }
 
 /// Fails with `NotSupported` all waits that tasks have begun since the engine started delivering
