@@ -1,6 +1,7 @@
 """Closing a stream, peer, node or engine ends every wait that it owns."""
 
 import mmap
+from contextlib import closing, suppress
 from functools import partial
 
 import pytest
@@ -200,3 +201,37 @@ async def test_closing_a_node_does_not_stall_the_handlers_of_another(backend, is
         count = len(started)
         release.set()
     assert count == 8
+
+
+@every_backend
+@pytest.mark.parametrize("is_handler", [False, True])
+@pytest.mark.parametrize("has_failed", [False, True])
+def test_close_ignores_an_exception_from_before_the_stream(backend, is_handler, has_failed):
+    counts, ended = [], backend.Event()
+
+    async def read(stream):
+        stream.finish()
+        await anext(stream)
+        with suppress(OSError), closing(stream):
+            if has_failed:
+                raise OSError
+
+    async def write(stream):
+        await stream.send(b"x")
+        with suppress(zt.HandlerFailure):
+            await stream.acknowledged(1)
+        counts.append(stream.acknowledged_count)
+        stream.close()
+        ended.set()
+
+    async def main():
+        async with pair(backend) as (server, peer):
+            server.handle_stream("s", read if is_handler else write)
+            await (write if is_handler else read)(await peer.open_stream("s"))
+            await ended.wait()
+
+    try:
+        int("")
+    except ValueError:
+        backend.run(main)
+    assert counts == [0 if has_failed else 1]

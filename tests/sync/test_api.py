@@ -11,6 +11,7 @@ import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
 from typing import Any
 
 import pytest
@@ -343,6 +344,7 @@ node.connect({node.address!r}).send("last words", b"bye")
 def test_workers_of_a_forking_server_open_their_own_node() -> None:
     program = f"""{OPEN}
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
 
 def work():
     for use in (lambda: peer.request("echo", b"1"), node.statistics, node.close):
@@ -474,3 +476,28 @@ def test_the_timeout_of_a_send_covers_opening_its_stream():
             client.peers_changed()
         with pytest.raises(zt.DeadlineExceeded):
             peer.open_stream("s").send(b"", timeout=0.01)
+
+
+@pytest.mark.parametrize("has_failed", [False, True])
+def test_close_ignores_an_exception_from_before_the_stream(
+    node: zt.Node, peer: zt.Peer, has_failed: bool
+) -> None:
+    counts: queue.Queue[int] = queue.Queue()
+
+    @node.handle_stream("s")
+    def write(stream: zt.Stream) -> None:
+        stream.send(b"x")
+        with suppress(zt.HandlerFailure):
+            stream.acknowledged(1)
+        counts.put(stream.acknowledged_count)
+
+    try:
+        int("")
+    except ValueError:
+        stream = peer.open_stream("s")
+        stream.finish()
+        next(stream)
+        with suppress(OSError), closing(stream):
+            if has_failed:
+                raise OSError from None
+    assert counts.get(timeout=HANG_SECONDS) == (0 if has_failed else 1)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import inspect
+import sys
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from ztransport._buffers import is_buffer
@@ -33,6 +34,7 @@ def wrap_stream_handler(handler: StreamHandler) -> Callable[[Stream], Awaitable[
     _check_callable(handler)
 
     async def serve(stream: Stream) -> None:
+        stream._outer_error = sys.exception()
         result: Any = handler(stream)
         if result is not None and (inspect.isawaitable(result) or not is_buffer(result)):
             result = await result

@@ -66,6 +66,7 @@ class Stream(StreamCore):
         "_next_peer",
         "_on_acknowledged",
         "_open_timeout",
+        "_outer_error",
         "_part_senders",
     )
 
@@ -73,6 +74,11 @@ class Stream(StreamCore):
     _next_peer: Callable[[Error], Awaitable[PeerHandle]]
     """Set on streams that a `Group` opens: returns the peer at which a refused gRPC call is
     retried, or raises.
+    """
+
+    _outer_error: BaseException | None
+    """The exception that was already being handled when the stream was opened, perhaps around the
+    whole event loop. It is no failure of the stream's user.
     """
 
     def _opened_within(self, timeout: float | None) -> Self:
@@ -88,6 +94,8 @@ class Stream(StreamCore):
     async def _enter(self, *, may_yield: bool) -> Self:
         """Open the stream. Without ``may_yield``, other tasks run only if it has to wait."""
         peer = self.peer
+        if not self._is_opened:
+            self._outer_error = sys.exception()
         if may_yield:
             await pause_if_due(peer._engine)
         if peer._is_grpc_server:
@@ -136,7 +144,11 @@ class Stream(StreamCore):
         traceback: TracebackType | None,
     ) -> None:
         """Close the stream, and reset it if it is incomplete."""
-        if kind is not None:
+        self._end(has_failed=kind is not None)
+
+    def _end(self, *, has_failed: bool) -> None:
+        self._outer_error = None  # Its traceback may refer to the stream.
+        if has_failed:
             self._abort()
         self._leave()
 
@@ -287,11 +299,11 @@ class Stream(StreamCore):
     def close(self) -> None:
         """Close the stream as the end of its block does, also during exception handling.
 
+        An exception that was already being handled when the stream was opened does not count.
         It never waits. Call `finish` first, or messages that are still under way may be lost.
         """
-        if sys.exception() is not None:
-            self._abort()
-        self._leave()
+        error, outer = sys.exception(), getattr(self, "_outer_error", None)
+        self._end(has_failed=error is not None and error is not outer)
 
     async def aclose(self) -> None:
         """Call `close`."""

@@ -139,7 +139,12 @@ class Stream(Block[awaited.Stream]):
     Without a block, the stream opens when it is first used, and stays open until `close`.
     """
 
-    __slots__ = ()
+    __slots__ = ("_outer_error",)
+
+    def __init__(self, inner: awaited.Stream, loop: BackgroundLoop) -> None:
+        super().__init__(inner, loop)
+        # An exception that is already being handled is no failure of the stream's user.
+        self._outer_error = sys.exception()
 
     def __enter__(self) -> Self:
         """Open the stream at the peer, waiting for a connection if there is none."""
@@ -154,6 +159,7 @@ class Stream(Block[awaited.Stream]):
         return self._inner
 
     def _leave(self, error: BaseException | None) -> None:
+        self._outer_error = None  # Its traceback may refer to the stream.
         kind = None if error is None else type(error)
         self._loop.do_close(self._inner.__aexit__, kind, error, None)
 
@@ -393,9 +399,11 @@ class Stream(Block[awaited.Stream]):
     def close(self) -> None:
         """Close the stream as the end of its block does, also during exception handling.
 
+        An exception that was already being handled when the stream was opened does not count.
         It never waits. Call `finish` first, or messages that are still under way may be lost.
         """
-        self._leave(sys.exception())
+        error = sys.exception()
+        self._leave(None if error is self._outer_error else error)
 
 
 class Subscription(Block[awaited.Subscription]):
