@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -96,6 +97,30 @@ async def test_members_prints_one_line_per_membership_change_if_stdout_is_not_a_
         ["joined", "a", address],
         ["left", "a", address],
     ]
+
+
+async def test_the_members_command_leaves_at_sigterm() -> None:
+    # Nobody is declared dead because the machine is busy.
+    patient = zt.ClusterSettings(failure_timeout_ms=600_000)
+    opened = zt.open_node("127.0.0.1:0", cluster="tests", node_id="a", tls=None)
+    async with opened as node, zt.open_cluster(node, sealing="none", settings=patient) as cluster:
+        events = cluster.events()
+        command = [sys.executable, "-m", "ztransport", "members", node.address]
+        command += ["--cluster=tests", "--sealing=none"]
+        watching = await trio.lowlevel.open_process(command, stdout=subprocess.PIPE)
+        assert watching.stdout is not None
+        try:
+            output = b""
+            while b"joined\ta\t" not in output:
+                output += await watching.stdout.receive_some()
+            watching.terminate()
+            assert await watching.wait() == -signal.SIGTERM
+        finally:
+            watching.kill()
+            await watching.wait()
+            await watching.stdout.aclose()
+        while (await anext(events)).kind != "left":
+            pass
 
 
 @pytest.mark.parametrize("protocol", ["zt/1", "zeebe"])

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import secrets
+import signal
 import sys
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, Literal
 
@@ -16,7 +17,7 @@ from ztransport.cli._terminal import printable
 from ztransport.cluster._views import _OBSERVER_PROPERTY
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Awaitable, Callable, Iterable
     from pathlib import Path
 
     from ztransport.cluster import ClusterProtocol, Sealing, Transport
@@ -28,6 +29,8 @@ VALUE_CHARACTERS_MAX: Final = 32
 ADDRESS_CHARACTERS_MAX: Final = 260
 """The length of the longest host name with a colon and a port."""
 ANSWER_SECONDS_MAX: Final = 10.0
+EXIT_SECONDS_MAX: Final = 10
+"""The time from a signal until the process ends, even if its output is blocked."""
 HEADERS: Final = ("NAME", "ADDRESS", "STATE", "LIFE", "INC", "PROPERTIES")
 View = Literal["table", "changes", "once"]
 """The output mode: a live table, one line per change, or the table once."""
@@ -154,7 +157,7 @@ async def _wait_for_convergence(cluster: Cluster, observer: Observer) -> None:
     if len(cluster.members) == 1:
         places = " or ".join(observer.seeds)
         text = f"no member has answered at {places}: check the address, --cluster, the key"
-        options = "--key-epoch, --protocol and --transport"
+        options = "--key-epoch, --protocol, --transport and --listen"
         raise zt.ConnectFailed(f"{text}, {options}; members ignore a mismatch")
 
 
@@ -189,4 +192,26 @@ def run(observer: Observer, *, once: bool) -> None:
         sys.stdout.write(f"{HOME_AND_CLEAR}{text}\n" if view == "table" else f"{text}\n")
         sys.stdout.flush()
 
-    trio.run(lambda: watch(observer, show, view))
+    if received := trio.run(_until_signal, lambda: watch(observer, show, view)):
+        signal.raise_signal(received)  # The exit status names the signal.
+
+
+async def _until_signal(work: Callable[[], Awaitable[None]]) -> int | None:
+    """Run ``work``, and cancel it at SIGTERM or SIGHUP so that it leaves. Return the signal.
+
+    Trio's signal receiver would not notice a signal while a write to standard output blocks.
+    """
+    token, received = trio.lowlevel.current_trio_token(), None
+
+    def stop(number: int, _frame: object) -> None:
+        nonlocal received
+        received = number
+        signal.alarm(EXIT_SECONDS_MAX)
+        token.run_sync_soon(scope.cancel)
+
+    with trio.CancelScope() as scope, ExitStack() as handlers:
+        for number in (signal.SIGTERM, signal.SIGHUP):
+            if signal.getsignal(number) == signal.SIG_DFL:  # `nohup` ignores SIGHUP
+                handlers.callback(signal.signal, number, signal.signal(number, stop))
+        await work()
+    return received
