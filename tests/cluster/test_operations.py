@@ -139,6 +139,28 @@ async def test_a_member_that_rotates_before_its_seed_is_up_joins_with_the_old_ke
             await rotation
 
 
+async def test_a_member_that_cannot_join_catches_up_on_several_rotations():
+    newest = bytes([9]) * 32
+    async with member("a", key=newest, key_epoch=2) as a, member("b", a) as b:
+        await b.rotate_key(NEW)
+        await b.rotate_key(newest)
+        await until(lambda: names(a) == names(b) == ["a", "b"])
+        assert b.statistics().rotation.epoch == 2
+
+
+async def test_a_rotation_that_ended_before_the_join_resumes_and_reports_a_wrong_key(caplog):
+    async with open_node("a") as node, member("b", seeds=[node.address]) as b:
+        await b.rotate_key(WRONG)
+        await until(lambda: metric(b, "key_rotations_total") == 1)
+        async with join(node) as a:
+            await until(lambda: len(a.members) == len(b.members) == 2)
+            rotation = a.rotate_key(NEW)
+            await until(lambda: lines(caplog, "b", logging.WARNING))
+            await b.rotate_key(NEW)
+            await rotation
+            assert (b.statistics().rotation.epoch, metric(b, "key_rotations_total")) == (1, 1)
+
+
 @pytest.mark.slow
 async def test_a_rotation_passes_over_the_members_command_which_exits_and_says_why(tmp_path):
     (tmp_path / "key").write_bytes(OLD)

@@ -212,7 +212,8 @@ class NativeCluster(membership.Cluster):
 
         Call it on every member, in any order. Distribute the key over a channel that does not
         depend on the old one. The old key is discarded when all members have the same new one;
-        await the result to wait for that. Repeating the call changes nothing.
+        await the result to wait for that. Repeating the call changes nothing. A member that cannot
+        join waits only two seconds, so that it can catch up on further rotations.
 
         If members were given different keys, they list each other as `KeyRotation.laggards`: call
         it again with the right key where it was wrong. Otherwise it raises `ConfigurationError`
@@ -285,8 +286,9 @@ class NativeCluster(membership.Cluster):
             self._end(self._reason(end))
 
     def _report_rotation(self) -> None:
-        if self._report.pending_epoch is not None and (progress := self._core.rotation()):
-            self._report.rotation_changed(RotationProgress(*progress), self._core.mismatched())
+        if reported := self._core.rotation():
+            progress, mismatched = RotationProgress(*reported), self._core.mismatched()
+            self._report.rotation_changed(progress, mismatched, has_joined=self._has_joined)
 
     def _reason(self, end: str) -> Error | None:
         if end == "left":

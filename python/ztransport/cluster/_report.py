@@ -23,6 +23,11 @@ MISMATCH: Final = (
     "%s: the key rotation to epoch %d is blocked, and the old key stays: the new key differs from "
     "that of %s; call rotate_key with the right key on each member that has a wrong one"
 )
+FINISHED: Final = "%s: the key rotation to epoch %d has finished, and the old key is discarded"
+PROVISIONAL: Final = (
+    "%s: the key rotation to epoch %d counts as finished, because no seed has admitted this "
+    "member; it resumes if one has only the old key"
+)
 
 
 class Report:
@@ -36,6 +41,7 @@ class Report:
         """The number of key rotations that have finished on this member."""
         self.pending_epoch: int | None = None
         """The epoch of the rotation that has begun here and not finished."""
+        self._finished_epoch: int | None = None
         self._mismatched: set[str] = set()
 
     def log(self, level: int, text: str, *arguments: object) -> None:
@@ -62,16 +68,21 @@ class Report:
         self._mismatched.clear()
         self.log(logging.INFO, "%s: a key rotation to epoch %d has begun", epoch)
 
-    def rotation_changed(self, progress: RotationProgress, mismatched: list[str]) -> None:
-        """Report the end of the pending rotation, or further members that have another key."""
+    def rotation_changed(
+        self, progress: RotationProgress, mismatched: list[str], *, has_joined: bool
+    ) -> None:
+        """Report that a rotation has ended or resumed, or further members that have another key."""
         epoch = progress.epoch
+        if progress.is_running and self.pending_epoch is None:
+            self.pending_epoch = epoch
+            self.log(logging.INFO, "%s: the key rotation to epoch %d has resumed", epoch)
         if epoch != self.pending_epoch:
             return
         if not progress.is_running:
             self.pending_epoch = None
-            self.rotations += 1
-            text = "%s: the key rotation to epoch %d has finished, and the old key is discarded"
-            self.log(logging.INFO, text, epoch)
+            self.rotations += epoch != self._finished_epoch
+            self._finished_epoch = epoch
+            self.log(logging.INFO, FINISHED if has_joined else PROVISIONAL, epoch)
         elif not self._mismatched.issuperset(mismatched):
             self.log(logging.WARNING, MISMATCH, epoch, ", ".join(sorted(mismatched)))
         self._mismatched = set(mismatched)

@@ -61,6 +61,13 @@ impl Join {
         self.next
     }
 
+    /// Makes the next attempt of an unfinished join due now.
+    pub(super) fn expedite(&mut self, now: Time) {
+        if !self.joined && !self.seeds.is_empty() {
+            self.next = now;
+        }
+    }
+
     pub(super) fn record_hello(&mut self, counter: u64, to: Address) {
         if self.hellos.len() >= HELLOS_MAX {
             self.hellos.pop_front();

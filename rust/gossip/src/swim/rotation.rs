@@ -19,6 +19,8 @@ pub use progress::Rotation;
 /// The time for which a joiner whose key is being retired waits for the next one. A program that
 /// restarts during a rollout installs that key right after it has begun to join.
 const NEXT_KEY_WAIT_MS: u64 = 1_000;
+/// The time for which a joiner's rotation waits for a seed's reply, before the next may begin.
+const SEED_WAIT_MS: u64 = 2_000;
 /// Maximum number of members that are asked for their description in one probe interval.
 const DESCRIPTION_REQUESTS_MAX: usize = 32;
 
@@ -29,11 +31,21 @@ pub(super) struct KeyRetirement {
     retire_at: Option<Time>,
     /// The time at which a joiner stops, because its only key was refused.
     give_up_at: Option<Time>,
+    /// The time at which a joiner's rotation becomes provisional.
+    provisional_at: Option<Time>,
+    /// Whether no seed has admitted this joiner with either key. The cluster may be several
+    /// rotations ahead, so the rotation counts as finished and the next may begin. The seeds may
+    /// also just be down, so the old key stays, and the rotation resumes if a laggard appears (G-64).
+    is_provisional: bool,
+    /// Whether a provisional rotation has had a laggard, and is now reported like any other. It
+    /// still admits the next key, which the driver may have accepted a moment earlier.
+    has_resumed: bool,
 }
 
 impl KeyRetirement {
     pub(super) fn deadline(&self) -> Option<Time> {
-        self.retire_at.into_iter().chain(self.give_up_at).min()
+        let timers = [self.retire_at, self.give_up_at, self.provisional_at];
+        timers.into_iter().flatten().min()
     }
 }
 
@@ -61,8 +73,8 @@ impl Node {
     /// progress replaces the newest; [`Rotation::is_correctable`] says when that is safe.
     ///
     /// # Errors
-    /// [`Misuse`] in plaintext, after leaving, for the next epoch during a rotation, and for any
-    /// other epoch.
+    /// [`Misuse`] in plaintext, after leaving, for the next epoch during a rotation that is not
+    /// provisional, and for any other epoch.
     pub fn install_key(
         &mut self,
         now: Time,
@@ -76,6 +88,9 @@ impl Node {
         if (epoch, fingerprint) == (self.keyring.newest(), self.keyring.fingerprint()) {
             return Ok(());
         }
+        if self.key_retirement.is_provisional && epoch == self.keyring.newest().wrapping_add(1) {
+            self.keyring.retire();
+        }
         self.keyring.install(epoch, key)?;
         // Cached sender keys are found by epoch, and may be those of a replaced key.
         for sender in self.senders.values_mut() {
@@ -85,6 +100,7 @@ impl Node {
         // Members that have only the new key were ignored until now, so run anti-entropy soon to
         // learn of them.
         self.sync.expedite();
+        self.join.expedite(now);
         self.update_description(now, |profile| {
             (profile.installed, profile.ready) = (epoch, epoch.wrapping_sub(1));
             profile.fingerprint = profile.fingerprint.and(fingerprint);
@@ -93,7 +109,9 @@ impl Node {
         Ok(())
     }
 
-    fn is_rotating(&self) -> bool {
+    /// Whether this member holds an old cluster key alongside the newest.
+    #[must_use]
+    pub fn is_rotating(&self) -> bool {
         self.keyring.oldest() != self.keyring.newest()
     }
 
@@ -170,6 +188,7 @@ impl Node {
         if self.is_alone() && epoch == self.keyring.newest() {
             let give_up_at = now.after_millis(NEXT_KEY_WAIT_MS);
             self.key_retirement.give_up_at.get_or_insert(give_up_at);
+            self.key_retirement.is_provisional = true;
         }
     }
 
@@ -180,9 +199,15 @@ impl Node {
         if !self.is_rotating() || self.leaving {
             return;
         }
+        if self.is_alone() && !self.key_retirement.is_provisional {
+            let at = now.after_millis(SEED_WAIT_MS);
+            self.key_retirement.provisional_at.get_or_insert(at);
+        }
         self.request_descriptions();
         let rotation = self.rotation();
         let epoch = rotation.epoch;
+        let retirement = &mut self.key_retirement;
+        retirement.has_resumed |= retirement.is_provisional && rotation.in_progress;
         // A joiner that knows nobody yet cannot tell whether the others have its key (G-64).
         let all_installed = rotation.installed == rotation.present
             && rotation.mismatched.is_empty()
@@ -259,6 +284,9 @@ impl Node {
         let timers = &mut self.key_retirement;
         let gives_up = timers.give_up_at.take_if(|at| *at <= now).is_some();
         let retires = timers.retire_at.take_if(|at| *at <= now).is_some();
+        if timers.provisional_at.take_if(|at| *at <= now).is_some() && self.is_alone() {
+            self.key_retirement.is_provisional = true;
+        }
         if gives_up && self.is_alone() {
             self.end(EventKind::KeyRetired);
         }

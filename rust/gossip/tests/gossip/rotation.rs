@@ -376,7 +376,88 @@ fn g_64_a_joiner_keeps_the_old_key_until_its_seed_replies() {
         .nodes
         .push(Node::new(Settings::default(), &identity(1, key(1)), cluster.now).unwrap());
     cluster.run(3_000);
-    assert_eq!(*cluster.nodes[0].rotation().laggards, ["member 1".into()]);
+    let rotation = cluster.nodes[0].rotation();
+    assert!(rotation.in_progress, "the provisional rotation resumes");
+    assert_eq!(*rotation.laggards, ["member 1".into()]);
+    give(&mut cluster, &[RIGHT; 2]);
+    for _ in 0..1_000 {
+        cluster.run(10);
+        let joiner = &cluster.nodes[0];
+        assert_eq!(joiner.rotation().in_progress, joiner.is_rotating());
+    }
+    assert!(!cluster.nodes[0].is_rotating());
+}
+
+/// Installs keys in turn on the last member, each when its previous rotation has finished.
+fn catch_up(cluster: &mut TestCluster, keys: &[(u8, [u8; 32])]) {
+    let last = cluster.nodes.len() - 1;
+    for (epoch, key) in keys {
+        let result = cluster.nodes[last].install_key(cluster.now, *epoch, key);
+        result.expect("the next key");
+        assert!(cluster.nodes[last].rotation().in_progress);
+        let has_finished = (0..500).any(|_| {
+            cluster.run(10);
+            !cluster.nodes[last].rotation().in_progress
+        });
+        assert!(has_finished, "the rotation to epoch {epoch} ends");
+    }
+}
+
+const LATER_KEYS: [(u8, [u8; 32]); 3] = [(1, RIGHT), (2, [4; 32]), (3, [5; 32])];
+
+/// A member that starts with `LATER_KEYS[index]`.
+fn ahead(number: u8, index: usize, now: Time) -> Node {
+    let (epoch, key) = LATER_KEYS[index];
+    let cipher = Cipher::default();
+    let identity = identity(number, Sealing::ClusterKey { epoch, key, cipher });
+    Node::new(Settings::default(), &identity, now).expect("a member")
+}
+
+#[test]
+fn g_64_a_joiner_catches_up_on_several_rotations() {
+    let mut cluster = formed(vec![ahead(1, 2, Time::ZERO), ahead(2, 2, Time::ZERO)]);
+    start_joining(&mut cluster, 3, key(1));
+    catch_up(&mut cluster, &LATER_KEYS);
+    assert!(cluster.nodes[2].is_joined() && !cluster.nodes[2].is_rotating());
+    assert_rotated(&cluster);
+}
+
+#[test]
+fn g_64_a_joiner_catches_up_although_its_seed_refuses_a_key_on_the_way() {
+    let mut cluster = formed(vec![ahead(1, 0, Time::ZERO)]);
+    let (epoch, next) = LATER_KEYS[1];
+    let result = cluster.nodes[0].install_key(cluster.now, epoch, &next);
+    result.expect("the next key");
+    start_joining(&mut cluster, 2, key(1));
+    catch_up(&mut cluster, &LATER_KEYS[..2]);
+    cluster.run(5_000);
+    assert_rotated(&cluster);
+}
+
+#[test]
+fn g_64_a_provisional_rotation_stays_finished_if_the_seed_has_the_new_key() {
+    let mut cluster = TestCluster::of(vec![]);
+    start_joining(&mut cluster, 2, key(1));
+    catch_up(&mut cluster, &LATER_KEYS[..1]);
+    cluster.nodes.push(ahead(1, 0, cluster.now));
+    for _ in 0..500 {
+        cluster.run(10);
+        assert!(!cluster.nodes[0].rotation().in_progress);
+    }
+    assert!(cluster.nodes[0].is_joined() && !cluster.nodes[0].is_rotating());
+}
+
+#[test]
+fn g_64_a_joiner_that_is_two_keys_ahead_is_admitted_as_its_seed_follows() {
+    let mut cluster = TestCluster::of(vec![]);
+    start_joining(&mut cluster, 2, key(1));
+    catch_up(&mut cluster, &LATER_KEYS[..2]);
+    let mut seed = Node::new(Settings::default(), &identity(1, key(1)), cluster.now).unwrap();
+    seed.join(cluster.now, &[]).unwrap();
+    cluster.nodes.push(seed);
+    catch_up(&mut cluster, &LATER_KEYS[..2]);
+    cluster.run(5_000);
+    assert_rotated(&cluster);
 }
 
 #[test]

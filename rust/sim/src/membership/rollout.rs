@@ -77,8 +77,9 @@ impl Rollout {
     pub(super) fn check_finished(&self, world: &World) -> Result<(), Violation> {
         let newest = Some(fingerprint(&cluster_key(self.epoch)));
         for index in world.up() {
-            let rotation = world.nodes[index as usize].member.rotation();
-            if rotation.in_progress || rotation.fingerprint != newest {
+            let member = &world.nodes[index as usize].member;
+            let rotation = member.rotation();
+            if member.is_rotating() || rotation.fingerprint != newest {
                 return Err(format!("node {index} has not rotated: {rotation:?}"));
             }
         }

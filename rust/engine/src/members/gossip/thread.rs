@@ -295,7 +295,7 @@ impl GossipLoop {
             .rotation
             .as_ref()
             .is_none_or(|rotation| rotation.in_progress);
-        if !node.is_sealed() || !(changed || runs) {
+        if !node.is_sealed() || !(changed || runs || node.is_rotating()) {
             return false;
         }
         let rotation = Some(node.rotation());

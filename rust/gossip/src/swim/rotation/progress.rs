@@ -15,7 +15,8 @@ pub struct Rotation {
     pub epoch: u8,
     /// The fingerprint of that key; `None` in plaintext.
     pub fingerprint: Option<u64>,
-    /// Whether the rotation is in progress here: the old key is still installed.
+    /// Whether the rotation is in progress here: the old key is still installed. A joiner's
+    /// provisional rotation is in progress only once it has a laggard (G-64).
     pub in_progress: bool,
     /// Whether the newest key may be replaced, because it may be wrong: another member has a
     /// different one, or this member has not been able to join.
@@ -59,19 +60,22 @@ impl Node {
                 }
             }
         }
-        let in_progress = self.is_rotating();
+        let is_rotating = self.is_rotating();
         // If most members had another key and are gone, this one probably has the wrong key, and
         // must stay correctable. Half of them suffice if they may still run, or else both halves
         // of a partition would discard the only key that they share (G-63).
-        if in_progress && different_gone.len() + usize::from(may_be_cut_off) > present as usize {
+        if is_rotating && different_gone.len() + usize::from(may_be_cut_off) > present as usize {
             different.append(&mut different_gone);
         }
         let may_be_wrong = !different.is_empty() || self.is_alone();
+        let retirement = &self.key_retirement;
+        let has_laggards = !different.is_empty() || !missing.is_empty();
+        let seems_finished = retirement.is_provisional && !retirement.has_resumed && !has_laggards;
         Rotation {
             epoch,
             fingerprint: self.keyring.fingerprint(),
-            in_progress,
-            is_correctable: in_progress && may_be_wrong && self.key_retirement.retire_at.is_none(),
+            in_progress: is_rotating && !seems_finished,
+            is_correctable: is_rotating && may_be_wrong && retirement.retire_at.is_none(),
             present,
             installed,
             ready,
