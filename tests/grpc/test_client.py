@@ -1,6 +1,7 @@
 """A node as the client of a grpcio server."""
 
 import functools
+import gzip
 import threading
 from contextlib import asynccontextmanager
 
@@ -322,6 +323,31 @@ async def test_a_call_that_a_goaway_ends_has_its_code_and_reason(is_stream, code
             with pytest.raises(kind, match=f"GOAWAY {name}: my_reason") as raised:
                 await call()
     assert not raised.value.retry_safe
+
+
+@pytest.mark.parametrize(("code", "text"), [(0, b""), (2, b"connection idle")])
+async def test_compressed_messages_can_be_read_after_their_server_has_closed(code, text):
+    # The messages fit the window, but expand beyond what an unread stream may hold.
+    rows = [bytes([number]) * 60_000 for number in range(40)]
+    limits = zt.Limits(message_bytes_max=1 << 16, grpc_stream_window_bytes=1 << 16)
+
+    def respond(request):
+        if request.connection > 1:
+            return request.echo()
+        body = b"".join(b"\1" + len(row).to_bytes(4) + row for row in map(gzip.compress, rows))
+        return Last(
+            headers(request.stream, GRPC_HEAD | {b"grpc-encoding": b"gzip"})
+            + frame(DATA, request.stream, body)
+            + headers(request.stream, {b"grpc-status": b"0"}, END_STREAM)
+            + request.goaway(is_processed=True, code=code, text=text)
+        )
+
+    with scripted(respond) as (address, _):
+        async with client(address, limits=limits) as peer, peer.open_stream(ECHO, b"x") as stream:
+            stream.finish()
+            await stream.wait_headers()
+            assert await peer.request(ECHO, b"y", timeout=30) == b"y"
+            assert [each async for each in stream] == rows
 
 
 async def test_the_goaway_with_which_grpcio_closes_an_idle_connection_is_no_warning(caplog):

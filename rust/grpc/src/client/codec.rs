@@ -72,8 +72,9 @@ impl ExternalCodec for Connection {
     }
 
     fn poll_timeout(&self) -> Option<Time> {
-        let has_work =
-            !self.pending_events.is_empty() || !self.woken.is_empty() || self.error.is_some();
+        let has_work = !self.pending_events.is_empty()
+            || !self.woken.is_empty()
+            || self.error.is_some() && !self.is_awaiting_readers();
         Some(match has_work {
             true => Time::ZERO,
             false => self.next_deadline(),
@@ -103,7 +104,11 @@ impl ExternalCodec for Connection {
     }
 
     fn is_full(&self) -> bool {
-        self.http.is_some() && !self.pipe.buffers().input.is_empty()
+        match self.http {
+            Some(_) => !self.pipe.buffers().input.is_empty(),
+            // Leave the end of input unread, because it would close the connection.
+            None => self.is_awaiting_readers(),
+        }
     }
 
     fn protocol(&self) -> &'static str {
@@ -293,6 +298,11 @@ impl Connection {
         if !self.is_established {
             let detail = "it does not answer the HTTP/2 preface";
             return Err(Error::new(Reason::NoHello, detail));
+        }
+        if self.http.is_none() && self.is_going_away {
+            // The server has finished, and owes no reply.
+            self.liveness.received(now);
+            return Ok(());
         }
         if self.liveness.is_probing() {
             return Err(Error::new(Reason::Silent, "the server does not respond"));

@@ -177,7 +177,21 @@ impl Connection {
         self.turns.expire(now);
         self.notify_capacity();
         events.append(&mut self.pending_events);
+        if self.error.is_some() && self.is_awaiting_readers() {
+            return Ok(());
+        }
         self.error.take().map_or(Ok(()), Err)
+    }
+
+    /// Whether HTTP/2 has ended after a GOAWAY, and only streams are left whose messages have
+    /// arrived but are not decompressed yet. The connection must outlive the server's close for them.
+    pub(super) fn is_awaiting_readers(&self) -> bool {
+        let (window_bytes, limits) = (self.window_bytes as usize, &self.settings.limits);
+        self.http.is_none()
+            && self.is_going_away
+            && !self.calls.is_empty()
+            && (self.calls.values())
+                .all(|call| call.is_paused(window_bytes, limits.message_bytes_max))
     }
 
     fn receive(&mut self, now: Time, id: u32, events: &mut Vec<Event>) {
