@@ -66,6 +66,15 @@ def test_a_maximum_connection_age_has_an_unlimited_grace_unless_one_is_given():
     assert _options.parse([], None).limits.retire_timeout_ms == zt.Limits().retire_timeout_ms
 
 
+@pytest.mark.parametrize(("calls", "streams"), [(2, 1_024), (2_000, 2_000), (-1, 1 << 15)])
+@pytest.mark.asyncio
+async def test_max_concurrent_streams_raises_the_default_limit_on_running_streams(calls, streams):
+    options = [("grpc.max_concurrent_streams", calls)]
+    assert _options.parse(options, zt.Limits(streams_max=7)).limits.streams_max == 7
+    async with started(options=options) as (server, call):
+        assert (await call(b"x"), server.nodes[0]._limits.streams_max) == (b"x", streams)
+
+
 def test_a_call_that_waits_in_an_interceptor_at_a_stop_is_unavailable_and_never_runs():
     ran, reached = [], asyncio.Event()
 

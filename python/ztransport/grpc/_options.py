@@ -23,6 +23,7 @@ MESSAGES_PER_CONNECTION: Final = 4
 
 METADATA_BYTES_MAX: Final = 16 << 20
 MILLISECONDS_MAX: Final = (1 << 31) - 1
+STREAMS_MAX: Final = 1 << 15
 
 KEEPALIVE_TIME_MS: Final = 60_000
 KEEPALIVE_TIMEOUT_MS: Final = 20_000
@@ -87,6 +88,9 @@ def parse(options: Iterable[tuple[Any, Any]], limits: Limits | None) -> Options:
     for option, (field, least, most) in LIMITS.items():
         if (value := _take(given, option, least, most)) is not None:
             fields[field] = value
+    # In grpcio, all the calls that grpc.max_concurrent_streams admits may be running streams.
+    if fields.get("grpc_calls_max", 0) > limits.streams_max == Limits.streams_max:
+        fields["streams_max"] = min(fields["grpc_calls_max"], STREAMS_MAX)
     if (former := given.pop("grpc.max_message_length", None)) is not None:
         given.setdefault("grpc.max_receive_message_length", former)
     received = _take(given, "grpc.max_receive_message_length", 0, MESSAGE_BYTES_MAX)
