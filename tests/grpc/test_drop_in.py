@@ -57,6 +57,16 @@ async def test_the_first_value_of_a_repeated_option_counts(make):
         assert await call(bytes(100)).code() == Code.RESOURCE_EXHAUSTED
 
 
+@pytest.mark.parametrize("make", [grpc.aio.server, zt.grpc.server])
+@pytest.mark.asyncio
+async def test_an_async_method_without_a_serializer_may_return_text(make):
+    async def greet(*_):
+        return "café"
+
+    async with started(greet, make) as (_, call):
+        assert await call(b"") == "café".encode()
+
+
 def test_a_maximum_connection_age_has_an_unlimited_grace_unless_one_is_given():
     age, grace = ("grpc.max_connection_age_ms", 1_000), ("grpc.max_connection_age_grace_ms", 5)
     limits = _options.parse([age], None).limits

@@ -49,7 +49,8 @@ class Method:
         )
         pool = getattr(self.behavior, "experimental_thread_pool", None)
         self.pool = pool if isinstance(pool, ThreadPoolExecutor) else None
-        self.serialize: Callable[[Any], bytes] = handler.response_serializer or _unchanged
+        default = _encoded if self.is_async else _unchanged
+        self.serialize: Callable[[Any], bytes] = handler.response_serializer or default
         self.deserialize: Callable[[bytes], Any] = handler.request_deserializer or bytes
         if request_bytes_max is not None:
             self.deserialize = functools.partial(_bounded, request_bytes_max, self.deserialize)
@@ -57,6 +58,11 @@ class Method:
 
 def _unchanged(response: bytes | None) -> bytes:
     return b"" if response is None else response
+
+
+def _encoded(response: bytes | str | None) -> bytes:
+    """Without a serializer, grpc.aio sends text as UTF-8, whereas ``grpc.server`` refuses it."""
+    return response.encode() if isinstance(response, str) else _unchanged(response)
 
 
 def _bounded(limit: int, deserialize: Callable[[bytes], Any], payload: bytes) -> Any:
