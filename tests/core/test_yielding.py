@@ -4,6 +4,7 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from operator import methodcaller
 from typing import Any
 
 import pytest
@@ -89,12 +90,34 @@ def failing(call):
     return prepare
 
 
+def refused_by_group(call, *, is_closed=True):
+    async def prepare(server, _):
+        group = await zt.open_group(server, [server.address])
+        if is_closed:
+            await group.aclose()
+
+        async def step():
+            with pytest.raises(zt.Closed if is_closed else zt.LimitExceeded):
+                await call(group)
+
+        return step
+
+    return prepare
+
+
 LOOPS = {
     **{one.__name__: one for one in (subscription, stream, send, send_many, stream_send)},
     **{one.__name__: one for one in (open_stream, wait_room, connect)},
     "failing request": failing(lambda peer: peer.request("ping", b"")),
     "failing requests": failing(lambda peer: peer.request_many("ping", [b""])),
     "failing send": failing(lambda peer: peer.send("ping", b"")),
+    **{
+        f"closed group's {name}": refused_by_group(methodcaller(name, "ping", b""))
+        for name in ("request", "request_all", "send", "send_all", "open_stream")
+    },
+    "oversized group request": refused_by_group(
+        lambda group: group.request("ping", bytes(5 << 20)), is_closed=False
+    ),
 }
 
 

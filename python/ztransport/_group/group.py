@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final, get_args
 from ztransport._backends import base as _loop
 from ztransport._core.node import Node
 from ztransport._core.opening import Opening
-from ztransport._core.sending import pause_if_due
+from ztransport._core.sending import before_failing, pause_if_due
 from ztransport._core.stream import NO_PAYLOAD
 from ztransport._errors import ConfigurationError, Error
 from ztransport._group.broadcast import Broadcast
@@ -143,6 +143,7 @@ class Group:
         payload = payload if type(payload) is bytes else frozen(pool, payload)
         key = key if key is None or type(key) is bytes else _key_bytes(key)
         if pool.is_closing:
+            await before_failing(pool.node.engine)
             raise self._call(subject, key, None).final(pool.closed_error())
         pool.budget.calls += 1
         now = pool.now()
@@ -188,6 +189,9 @@ class Group:
                     if idempotent:
                         self._hedger.forget(waiter)
                 replica = None
+        except Error:
+            await before_failing(pool.node.engine)
+            raise
         finally:
             pool.running -= 1
             if self._pool.is_closing:
@@ -213,11 +217,15 @@ class Group:
         """
         if quorum is not None:
             check_range("quorum", quorum, 1, COUNT_MAX)
-        with self._call(subject, None, timeout) as call:
-            kept = list(metadata) if isinstance(metadata, Sequence) else metadata and {**metadata}
-            broadcast = Broadcast(call, frozen(self._pool, payload), kept)
-            await call.wait_for_connection()
-            return await broadcast.run(self._broadcasts, quorum)
+        kept = list(metadata) if isinstance(metadata, Sequence) else metadata and {**metadata}
+        try:
+            with self._call(subject, None, timeout) as call:
+                broadcast = Broadcast(call, frozen(self._pool, payload), kept)
+                await call.wait_for_connection()
+                return await broadcast.run(self._broadcasts, quorum)
+        except Error:
+            await before_failing(self._pool.node.engine)
+            raise
 
     async def send(
         self,
@@ -233,8 +241,12 @@ class Group:
         Returns when the message is queued. It is never sent again, so it is lost if that peer
         fails. After ``timeout`` seconds it raises `DeadlineExceeded` and has sent nothing.
         """
-        with self._call(subject, key, timeout) as call:
-            await send_to_one(call, payload, metadata)
+        try:
+            with self._call(subject, key, timeout) as call:
+                await send_to_one(call, payload, metadata)
+        except Error:
+            await before_failing(self._pool.node.engine)
+            raise
 
     async def send_all(
         self,
@@ -249,8 +261,12 @@ class Group:
         Returns by name `None` where the message was queued, and otherwise the `Error`. A peer
         without credit does not delay the message to those that have some.
         """
-        with self._call(subject, None, timeout) as call:
-            return await send_to_all(call, payload, metadata)
+        try:
+            with self._call(subject, None, timeout) as call:
+                return await send_to_all(call, payload, metadata)
+        except Error:
+            await before_failing(self._pool.node.engine)
+            raise
 
     def open_stream(
         self,
@@ -285,10 +301,14 @@ class Group:
 
         async def opened() -> Stream:
             now = self._pool.now()
-            with StreamCall(self._pool, subject, _hashed(key), now, timeout) as call:
-                await pause_if_due(self._pool.node.engine)
-                deadline = math.inf if call_timeout is None else now + call_timeout
-                return await open_stream(call, body, metadata, deadline)
+            try:
+                with StreamCall(self._pool, subject, _hashed(key), now, timeout) as call:
+                    await pause_if_due(self._pool.node.engine)
+                    deadline = math.inf if call_timeout is None else now + call_timeout
+                    return await open_stream(call, body, metadata, deadline)
+            except Error:
+                await before_failing(self._pool.node.engine)
+                raise
 
         return Opening(opened)
 
