@@ -3,6 +3,7 @@
 import itertools
 import random
 import struct
+import time
 import tracemalloc
 from contextlib import asynccontextmanager
 
@@ -12,7 +13,7 @@ import trio
 
 import ztransport as zt
 from tests.support.backends import TrioBackend, every_backend, pair, seeded_bytes
-from ztransport._core.parts import CHUNK_BYTES, END, HEAD, MAGIC, PARTS_MAX
+from ztransport._core.parts import CHUNK_BYTES, END, HEAD, MAGIC, PARTS_MAX, PAUSE_PARTS
 
 TRIO = TrioBackend()
 LARGE = 40 << 20
@@ -175,6 +176,23 @@ async def test_cancelling_receive_parts_resets_the_stream_only_once_a_transfer_h
         assert receiver.is_closed
         with pytest.raises(zt.Error):
             await anext(sender)
+
+
+async def test_receiving_many_empty_parts_can_be_cancelled():
+    sizes = []
+
+    def allocate(size):
+        if not sizes:
+            scope.cancel()
+            time.sleep(0.012)  # This outlasts the task's time slice.
+        sizes.append(size)
+        return b""
+
+    async with stream_ends() as (sender, receiver):
+        await sender.send_parts([b""] * (PAUSE_PARTS + 1))
+        with trio.CancelScope() as scope:
+            await receiver.receive_parts(allocate=allocate)
+    assert len(sizes) == PAUSE_PARTS
 
 
 @every_backend

@@ -9,6 +9,7 @@ from itertools import chain, islice
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
 from ztransport._buffers import contiguous_view, is_buffer
+from ztransport._core.sending import pause_if_due
 from ztransport._errors import ConfigurationError, LimitExceeded, ProtocolError
 from ztransport._ztransport import Notifier
 from ztransport.config import check_range
@@ -32,6 +33,11 @@ PARTS_MAX: Final = 1 << 20
 FREE_PARTS_MAX: Final = 1 << 16
 """A receiver always accepts this many buffers in one `send_parts` call. Beyond it, their number may
 not exceed ``bytes_max``, because empty buffers cost memory too.
+"""
+
+PAUSE_PARTS: Final = 1 << 13
+"""A receiver may yield after this many buffers, because empty ones never make it wait. One message
+announces fewer, so a cancellation cannot interrupt a unit that it holds whole.
 """
 
 MAGIC: Final = b"ZTP\x01"
@@ -164,6 +170,8 @@ async def receive(
             else:
                 parts.append(part := allocate(size))
                 await reader.fill(_target(part, size))
+            if len(parts) % PAUSE_PARTS == 0:
+                await pause_if_due(stream.peer._engine)
         await reader.finish()
     except BaseException as error:
         if isinstance(error, LimitExceeded | ProtocolError):
