@@ -11,6 +11,7 @@ from tests.support.backends import TrioBackend, open_node
 from tests.support.scripted_http2 import Request, scripted
 from tests.support.upstreams import Upstream, until
 from ztransport._group import health
+from ztransport._group.calls import StreamCall
 
 ECHO = "a.B/Echo"
 
@@ -129,6 +130,46 @@ async def test_a_stream_whose_connection_ends_just_before_it_opens_is_opened_aga
             monkeypatch.setattr(zt.Stream, "_enter", enter_after_the_end)
             assert await as_stream(group) == b"ab"
     assert [each.connection for each in requests] == [2]
+
+
+async def test_a_refused_stream_moves_on_if_its_next_connection_has_just_ended(monkeypatch):
+    async def choose_an_ended_one(call):
+        monkeypatch.undo()
+        replica = await call.next_replica()
+        replica.peer._close()
+        return replica
+
+    with scripted(first_then_echo(unprocessed_goaway)) as (address, requests):
+        async with opened("group", address) as group, group.open_stream(ECHO, b"x") as stream:
+            monkeypatch.setattr(StreamCall, "next_replica", choose_an_ended_one)
+            stream.finish()
+            assert [each async for each in stream] == [b"x"]
+    assert len(requests) == 2
+
+
+async def test_a_refused_stream_moves_on_if_it_waits_at_a_server_that_sends_goaway():
+    has_moved = threading.Event()
+
+    def leave_later(request):
+        has_moved.wait(60)
+        return request.goaway(is_processed=True) + request.echo()
+
+    one_call_at_a_time = (3).to_bytes(2) + (1).to_bytes(4)
+    with (
+        scripted(first_then_echo(leave_later), one_call_at_a_time) as (full, running),
+        scripted(first_then_echo(unprocessed_goaway)) as (refusing, _),
+    ):
+        async with opened("group", full, refusing) as group, trio.open_nursery() as tasks:
+            await until(lambda: len(group.peers) == 2)
+            keys = (str(number) for number in range(1_000))
+            key = next(each for each in keys if group.peer_for(each) is group.peers[refusing])
+            tasks.start_soon(as_request, group.peers[full])
+            await until(lambda: running)
+            async with group.open_stream(ECHO, b"x", key=key) as stream:
+                stream.finish()
+                await until(lambda: group.statistics()[full].calls)
+                has_moved.set()
+                assert [each async for each in stream] == [b"x"]
 
 
 async def test_waiting_for_headers_does_not_disturb_the_retry_of_a_refused_stream():

@@ -112,14 +112,21 @@ class Stream(StreamCore):
 
     async def _reopen(self, error: Error) -> None:
         try:
-            if hasattr(self, "_next_peer"):
+            while hasattr(self, "_next_peer"):
                 self._move_to(await self._next_peer(error))
-            if not self._open_again():
-                deadline = self.deadline
-                left = None if deadline is None else max(0.0, deadline - _loop.running().now())
-                await wait_in_queue(self._opening_ticket(), self._open_again, left)
+                try:
+                    return await self._open_in_time()
+                except Error as refusal:  # That connection may end before the call starts too.
+                    error = refusal.with_traceback(None)
+            await self._open_in_time()
         except Error as final:
             self._give_up(final)
+
+    async def _open_in_time(self) -> None:
+        if not self._open_again():
+            deadline = self.deadline
+            left = None if deadline is None else max(0.0, deadline - _loop.running().now())
+            await wait_in_queue(self._opening_ticket(), self._open_again, left)
 
     async def wait_headers(self) -> tuple[tuple[str, bytes], ...]:
         """Wait for a gRPC server's `headers`, and return them. Call it in the task that reads.

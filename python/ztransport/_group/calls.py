@@ -308,7 +308,10 @@ async def open_stream(
             raise error
         replica = await call.next_replica()
         replica.calls += 1
-        return pool.usable(replica)
+        # If this connection has just ended, it refuses the stream, which then asks again.
+        peer = replica.connection()
+        assert peer is not None
+        return peer
 
     while True:
         replica = await call.next_replica()
