@@ -344,7 +344,6 @@ node.connect({node.address!r}).send("last words", b"bye")
 def test_workers_of_a_forking_server_open_their_own_node() -> None:
     program = f"""{OPEN}
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, suppress
 
 def work():
     for use in (lambda: peer.request("echo", b"1"), node.statistics, node.close):
