@@ -94,6 +94,8 @@ pub(crate) struct Connection<O: Os> {
     /// The time at which the peer's certificate expires; `None` unless the TLS settings end
     /// connections at that time.
     pub(super) expire_at: Option<Time>,
+    /// Whether one of these two times has passed.
+    pub(super) has_aged: bool,
     /// The latest time for a GOAWAY that is deferred while our requests run.
     pub(super) goaway_at: Option<Time>,
     pub(super) lingered_bytes: usize,
@@ -156,6 +158,7 @@ impl<O: Os> Connection<O> {
             wake_at: None,
             retire_at: None,
             expire_at: None,
+            has_aged: false,
             goaway_at: None,
             lingered_bytes: 0,
             gossip_subject: None,

@@ -284,19 +284,32 @@ impl<O: Os> Connection<O> {
         if is_failure || self.close_reason.is_none() {
             self.close_reason = Some(reason);
         }
-        if !is_failure && self.codec.as_ref().is_some_and(Codec::has_received_goaway) {
+        // A dialer that has sent GOAWAY may go on calling, and only ours makes it move.
+        let must_announce = is_failure || (self.has_aged && self.role == Role::Acceptor);
+        if !must_announce && self.codec.as_ref().is_some_and(Codec::has_received_goaway) {
             self.shutdown = self.shutdown.max(Shutdown::ByPeer);
-            return;
+            return self.limit_peers_shutdown(now);
         }
         // Half the timeout is left for the peer to confirm the one-way messages sent meanwhile.
         let is_deferred = may_defer && !self.is_shutting_down() && self.may_be_called_back();
         self.goaway_at = is_deferred.then(|| now.after_millis(timeout_ms / 2));
         self.shutdown = self.shutdown.max(state);
-        let end = now.after_millis(timeout_ms);
-        self.phase_deadline = Some(self.phase_deadline.map_or(end, |earlier| earlier.min(end)));
+        self.close_by(now.after_millis(timeout_ms));
         if let Some(codec) = self.codec.as_mut().filter(|_| !is_deferred) {
             codec.goaway(code, text);
         }
+    }
+
+    /// Sets a deadline for a shutdown that the peer has begun, once the connection has aged.
+    /// Otherwise a peer that is no longer trusted could stay by sending GOAWAY.
+    pub(super) fn limit_peers_shutdown(&mut self, now: Time) {
+        if self.has_aged && self.shutdown == Shutdown::ByPeer {
+            self.close_by(now.after_millis(self.limits.retire_timeout_ms));
+        }
+    }
+
+    fn close_by(&mut self, end: Time) {
+        self.phase_deadline = Some(self.phase_deadline.map_or(end, |earlier| earlier.min(end)));
     }
 
     /// Replaces the symptom of a connection's end, such as a reset, with the GOAWAY in which a gRPC

@@ -33,7 +33,8 @@ impl<O: Os> Connections<O> {
             return self.phase_timed_out(key.slot as usize);
         }
         if has_passed(conn.retire_at) || has_passed(conn.expire_at) {
-            conn.retire_at = None;
+            (conn.retire_at, conn.has_aged) = (None, true);
+            conn.limit_peers_shutdown(now);
             let is_expired = conn.expire_at.take_if(|end| *end <= now).is_some();
             if conn.phase == Phase::Open && !conn.is_shutting_down() {
                 let connection = key;

@@ -310,6 +310,50 @@ fn a_connection_outlives_the_peers_certificate_without_close_at_expiry() {
     assert!(sides[1].peer_events().is_empty());
 }
 
+/// The client's drain never ends, and its GOAWAY does not keep it from calling.
+#[test]
+fn a_draining_dialer_is_moved_to_a_new_connection_at_the_acceptors_maximum_age() {
+    let server = Side::with("server", None, Limits::default(), aged(100));
+    let mut sides = [server, Side::new("client", None)];
+    let address = sides[0].engine.listen(sides[0].node, "127.0.0.1:0");
+    let (node, engine) = (sides[1].node, &mut sides[1].engine);
+    engine.hold_drain(node, true);
+    engine.drain_node(node);
+    let peer = engine.connect(node, &address.unwrap(), &DialOptions::POOLED);
+    let (peer, mut token) = (peer.unwrap(), 0);
+    send_request(&mut sides[1], peer, token);
+    drive(&mut sides, |sides| {
+        sides[0].echo();
+        if replied_tokens(&sides[1]).contains(&token) {
+            token += 1;
+            send_request(&mut sides[1], peer, token);
+        }
+        let is_up = |event: &&&PeerEvent| matches!(event, PeerEvent::Up);
+        sides[1].peer_events().iter().filter(is_up).count() >= 3
+    });
+    let failed = |event: &&PeerEvent| matches!(event, PeerEvent::Failed { .. });
+    assert!(!sides[1].peer_events().iter().any(failed));
+}
+
+/// The old server's drain never ends, so only the client can close their connection.
+#[test]
+fn a_draining_acceptor_does_not_outlast_the_dialers_maximum_age() {
+    let connection_limits = ConnectionLimits {
+        retire_timeout_ms: 20,
+        ..aged(200)
+    };
+    let client = Side::with("client", None, Limits::default(), connection_limits);
+    let ([mut old, client], peer) = connected(Side::new("old", None), client, "127.0.0.1:0");
+    let address = client.engine.peer_info(peer).unwrap().address;
+    old.engine.hold_drain(old.node, true);
+    old.engine.drain_node(old.node);
+    let mut new = Side::new("new", None);
+    new.engine.listen(new.node, &address).unwrap();
+    drive(&mut [old, client, new], |sides| {
+        sides[0].engine.connections(sides[0].node).is_empty()
+    });
+}
+
 /// The server never replies, so only `retire_timeout_ms` ends the replaced connection.
 #[test]
 fn calls_still_running_on_a_replaced_connection_fail_after_retire_timeout_ms() {
