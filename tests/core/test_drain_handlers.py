@@ -249,17 +249,20 @@ def test_a_drain_that_a_handler_began_still_waits_for_the_last_other_handler(how
 
 
 @every_backend
-@pytest.mark.parametrize("replies_first", [False, True])
-async def test_a_handlers_drain_waits_for_deferred_replies_except_its_own(backend, replies_first):
+@pytest.mark.parametrize("protocol", ["zt/1", "zeebe", "grpc"])
+@pytest.mark.parametrize("replies", ["before", "during", "after"])
+async def test_a_handlers_drain_waits_for_deferred_replies_except_its_own(
+    backend, replies, protocol
+):
     began, ended, deferred, outcomes = backend.Event(), backend.Event(), [], []
 
     async def stop(message):
-        reply = message.defer()
-        if replies_first:
+        deferred.append(reply := message.defer())
+        if replies == "before":
             reply.send(b"stopping")
         began.set()
         outcomes.append(await server.drain(HANG_SECONDS))
-        if not replies_first:
+        if replies == "after":
             reply.send(b"stopped")
         else:
             for _ in range(20):
@@ -269,14 +272,21 @@ async def test_a_handlers_drain_waits_for_deferred_replies_except_its_own(backen
     async def call(subject):
         assert await peer.request(subject, b"")
 
-    async with pair(backend) as (server, peer), backend.tasks() as tasks:
-        server.handle("later", lambda message: deferred.append(message.defer()))
-        server.handle("stop", stop)
-        tasks.start(lambda: call("later"))
+    async with (
+        open_node(backend, protocols=("zt/1", "zeebe", "grpc")) as server,
+        open_node(backend, None) as client,
+        backend.tasks() as tasks,
+    ):
+        server.handle("a.B/Later", lambda message: deferred.append(message.defer()))
+        server.handle("a.B/Stop", stop)
+        peer = await client.connect(server.address, protocol=protocol)
+        tasks.start(lambda: call("a.B/Later"))
         while not deferred:
             await backend.checkpoint()
-        tasks.start(lambda: call("stop"))
+        tasks.start(lambda: call("a.B/Stop"))
         await began.wait()
+        if replies == "during":
+            deferred[1].send(b"stopping")
         for _ in range(200):
             await backend.checkpoint()
         assert not outcomes

@@ -18,7 +18,7 @@ use crate::batch::{Batch, Poll};
 use crate::calls::{Forward, Request};
 use crate::connections::Connection;
 use crate::error::{Failure, Refusal};
-use crate::keys::{CallKey, ConnectionKey, NodeKey, PeerKey};
+use crate::keys::{CallKey, ConnectionKey, InboundKey, NodeKey, PeerKey};
 use crate::members::{Member, MembershipSettings};
 use crate::node::{NodeSettings, NodeStatistics, PeerInfo, PeerStatistics};
 use crate::os::{IdleStrategy, Os, Owner, Reactor, System};
@@ -351,13 +351,13 @@ impl<O: Os> Engine<O> {
         });
     }
 
-    /// While `is_excused`, a node's drain does not wait for one inbound request or stream on
-    /// `connection`, because its handler waits for the drain. The connection outlasts that call.
-    pub fn excuse_call(&mut self, node: NodeKey, connection: ConnectionKey, is_excused: bool) {
+    /// While `is_excused`, a node's drain does not wait for `call`, because its handler waits for
+    /// the drain. The connection outlasts that call.
+    pub fn excuse_call(&mut self, node: NodeKey, call: InboundKey, is_excused: bool) {
         self.turn.update_drain(node, |drain| {
             if is_excused {
-                drain.excused.push(connection);
-            } else if let Some(index) = drain.excused.iter().position(|key| *key == connection) {
+                drain.excused.push(call);
+            } else if let Some(index) = drain.excused.iter().position(|key| *key == call) {
                 drain.excused.swap_remove(index);
             }
             is_excused

@@ -30,6 +30,17 @@ pub struct NodeKey {
     pub(crate) serial: u32,
 }
 
+/// A request or stream that a peer has begun.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct InboundKey {
+    /// The connection that it arrived on.
+    pub connection: ConnectionKey,
+    /// Its id on that connection.
+    pub id: u64,
+    /// Whether it is a stream. ZT/1 numbers requests and streams separately.
+    pub is_stream: bool,
+}
+
 /// An outgoing request that is queued or awaits its reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CallKey {

@@ -73,7 +73,7 @@ pub use batch::{Batch, PeerEvent, Poll};
 pub use calls::Forward;
 pub use engine::{Engine, EngineSettings};
 pub use error::{Failure, FailureKind, Refusal};
-pub use keys::{CallKey, ConnectionKey, NodeKey, PeerKey};
+pub use keys::{CallKey, ConnectionKey, InboundKey, NodeKey, PeerKey};
 pub use limits::ConnectionLimits;
 pub use members::{
     End, GOSSIP_SUBJECT, Member, MemberChanges, MemberRecord, MemberStatus, MembershipSettings,

@@ -243,6 +243,10 @@ impl ExternalCodec for Connection {
         (self.calls.get(&(id as u32))).is_some_and(|call| call.is_running())
     }
 
+    fn is_open(&self, id: u64) -> bool {
+        (self.calls.get(&(id as u32))).is_some_and(|call| call.stage != Stage::Finishing)
+    }
+
     fn reply(&mut self, id: u64, body: Body<'_>) -> Result<(), SendError> {
         let length = self.check_size(&body)?;
         if let Some(call) = self.pending_request(id)? {

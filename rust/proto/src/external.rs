@@ -167,6 +167,11 @@ pub trait ExternalCodec: fmt::Debug + Send {
         false
     }
 
+    /// Whether the peer's call `id` is still open, even if it was cancelled.
+    fn is_open(&self, _id: u64) -> bool {
+        false
+    }
+
     /// Replies to an incoming request.
     fn reply(&mut self, _id: u64, _body: Body<'_>) -> Result<(), SendError> {
         Err(SendError::Unknown)

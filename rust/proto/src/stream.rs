@@ -214,6 +214,10 @@ impl Streams {
         id >> SLOT_BITS <= self.side(id).counter
     }
 
+    pub(crate) fn contains(&self, id: u64) -> bool {
+        self.side(id).get(id).is_some()
+    }
+
     #[inline]
     pub(crate) fn get_mut(&mut self, id: u64) -> Option<&mut Stream> {
         self.side_mut(id).get_mut(id).map(|slot| &mut slot.stream)

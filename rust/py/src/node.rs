@@ -5,7 +5,9 @@ use std::sync::atomic::Ordering;
 
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
-use ztransport_engine::{Accept, DialOptions, Dialling, NodeSettings, Protocol, ZeebeSettings};
+use ztransport_engine::{
+    Accept, DialOptions, Dialling, InboundKey, NodeSettings, Protocol, ZeebeSettings,
+};
 use ztransport_grpc::Pattern::{Exact, Prefix};
 use ztransport_grpc::{Kind, Policy};
 use ztransport_proto::zeebe::Compression;
@@ -457,17 +459,17 @@ impl NodeCore {
         };
         let excused = Excused {
             call: call.clone().unbind(),
-            // The engine only counts calls. For one that is answered, it would excuse another.
-            connection: key.filter(|_| is_open).map(|(connection, _)| connection),
+            inbound: key.filter(|_| is_open).map(|(connection, id)| InboundKey {
+                connection,
+                id,
+                is_stream: call.is_instance_of::<StreamCore>(),
+            }),
             drains: 1,
             is_thread,
         };
         self.engine.get().with(call.py(), |core| {
-            // The drain then closes the caller's connection, which must not cancel the handler.
-            if let Some(answered) = key.filter(|_| !is_open) {
-                core.workers().detach(answered);
-            }
             core.excuse(call.py(), self.key, excused);
+            core.detach_answered(call.py(), self.key);
         })
     }
 

@@ -15,7 +15,7 @@ use ztransport_proto::time::Time;
 use super::filter::Filter;
 use super::state::{CloseReason, Phase, ReadHalf, Shutdown, WriteHalf};
 use crate::error::{Failure, FailureKind};
-use crate::keys::{ConnectionKey, PeerKey};
+use crate::keys::{ConnectionKey, InboundKey, PeerKey};
 use crate::limits::{
     CONNECTION_AGE_SPREAD_PERCENT, ConnectionLimits, OUTPUT_BYTES_MID_TURN, READ_BYTES_PER_TURN,
     SEAL_AHEAD_BYTES_MAX,
@@ -555,6 +555,11 @@ impl<O: Os> Connection<O> {
             .unwrap_or_default();
         let others = counted.requests_in_flight + counted.streams_open;
         (counted.requests_running, counted.requests_running + others)
+    }
+
+    /// Whether [`open_calls`](Self::open_calls) counts this request or stream of the peer.
+    pub(crate) fn is_open(&self, call: &InboundKey) -> bool {
+        (self.codec.as_ref()).is_some_and(|codec| codec.is_open(call.id, call.is_stream))
     }
 
     /// Like `is_settled`, except that calls may be open.

@@ -2,7 +2,7 @@
 
 use ztransport_proto::time::Time;
 
-use crate::keys::{ConnectionKey, PeerKey};
+use crate::keys::{ConnectionKey, InboundKey, PeerKey};
 
 /// What a node may still begin. Until `Closing`, new work from a peer returns it to `Serving`,
 /// because that work may have crossed the node's GOAWAY.
@@ -30,8 +30,8 @@ pub(crate) struct Drain {
     pub(crate) is_held: bool,
     /// Whether the application has stopped waiting, so that the node serves no longer.
     pub(crate) has_timed_out: bool,
-    /// The connection of each call whose handler waits for this drain.
-    pub(crate) excused: Vec<ConnectionKey>,
+    /// The calls whose handlers wait for this drain. Some may have ended.
+    pub(crate) excused: Vec<InboundKey>,
     /// The serial number of the last request before the drain. Those after it are *late*.
     pub(crate) last_early_call: u32,
     /// The streams that the node has opened during the drain. Some may have ended.
@@ -48,9 +48,8 @@ impl Drain {
         }
     }
 
-    /// Returns the number of a connection's calls that the drain does not wait for.
-    pub(crate) fn excused_on(&self, connection: ConnectionKey) -> u64 {
-        let own = self.excused.iter().filter(|key| **key == connection);
-        own.count() as u64
+    /// Returns those of a connection's calls that the drain does not wait for.
+    pub(crate) fn excused_on(&self, key: ConnectionKey) -> impl Iterator<Item = &InboundKey> {
+        (self.excused.iter()).filter(move |call| call.connection == key)
     }
 }

@@ -134,7 +134,7 @@ impl<O: Os> Nodes<O> {
 
     /// Whether a connection has a call whose handler waits for its node's drain.
     pub(crate) fn is_excused(&self, slot: u32, connection: ConnectionKey) -> bool {
-        (self.get(slot)).is_some_and(|node| node.drain.excused_on(connection) > 0)
+        (self.get(slot)).is_some_and(|node| node.drain.excused_on(connection).next().is_some())
     }
 
     /// Records that an accepted connection is about to get a successor.

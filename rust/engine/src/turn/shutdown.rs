@@ -110,10 +110,15 @@ impl<O: Os> Turn<O> {
             false => Stage::Serving,
         };
         let stage_of = |conn: &Connection<O>| {
-            let ((requests, all), excused) = (conn.open_calls(), drain.excused_on(conn.key));
+            let (requests, all) = conn.open_calls();
+            let excused = || drain.excused_on(conn.key).filter(|call| conn.is_open(call));
+            let has_requests = requests > excused().filter(|call| !call.is_stream).count() as u64;
             // The application may flush between two synchronous handlers of one batch.
             let is_delivering = drain.stage == Stage::Serving && self.delivering == Some(conn.key);
-            match (requests > excused || is_delivering, all > excused) {
+            match (
+                has_requests || is_delivering,
+                all > excused().count() as u64,
+            ) {
                 (true, _) => busy,
                 (false, true) => Stage::Finishing,
                 (false, false) => Stage::Confirming,

@@ -230,6 +230,15 @@ impl Connection {
         self.incoming.status(id) == Status::Running
     }
 
+    /// Whether the peer's request or stream `id` is still open, even if it was cancelled.
+    #[must_use]
+    pub fn is_open(&self, id: u64, is_stream: bool) -> bool {
+        match is_stream {
+            true => self.streams.contains(id),
+            false => self.incoming.status(id) != Status::Free,
+        }
+    }
+
     /// After the connection is lost, removes the requests that await a reply. Returns the token of
     /// each and whether it is safe to retry, which it is if no byte of the request was sent.
     pub fn take_outstanding(&mut self) -> Vec<(u64, Retry)> {

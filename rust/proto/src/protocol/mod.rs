@@ -388,6 +388,12 @@ impl Codec {
         per_protocol!(self, codec => codec.is_awaited(id), codec.state() != State::Closed, codec.is_awaited(id))
     }
 
+    /// Whether the peer's request or stream `id` is still open, even if it was cancelled.
+    #[must_use]
+    pub fn is_open(&self, id: u64, is_stream: bool) -> bool {
+        per_protocol!(self, codec => codec.is_open(id, is_stream), codec.is_open(id), codec.is_open(id))
+    }
+
     /// Replies to an incoming request.
     #[inline]
     pub fn reply(&mut self, id: u64, body: Body<'_>) -> Result<(), SendError> {

@@ -191,6 +191,12 @@ impl Connection {
         self.outgoing.len()
     }
 
+    /// Whether the peer's request `id` has no reply yet.
+    #[must_use]
+    pub fn is_open(&self, id: u64) -> bool {
+        self.incoming.find(id).is_some()
+    }
+
     /// After the connection is lost, removes the requests that await a reply. Returns the token of
     /// each and whether it is safe to retry.
     pub fn take_outstanding(&mut self) -> Vec<(u64, Retry)> {

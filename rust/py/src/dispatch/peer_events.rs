@@ -41,7 +41,10 @@ pub(crate) fn handle(
             connection,
             error,
             value,
-        } => ended(engine, peer, connection, error.as_ref(), value),
+        } => {
+            (engine.get()).with(py, |core| core.detach_answered(py, node))?;
+            ended(engine, peer, connection, error.as_ref(), value)
+        }
         PeerEvent::LongWait { subject, limit } => long_waits::report(engine, peer, &subject, limit),
         PeerEvent::SendReady => wake_senders(engine, peer),
         PeerEvent::GoingAway => going_away(engine, peer),

@@ -53,8 +53,8 @@ impl Core {
             known.drains += 1;
             return;
         }
-        if let Some(connection) = new.connection {
-            self.engine.excuse_call(key, connection, true);
+        if let Some(inbound) = new.inbound {
+            self.engine.excuse_call(key, inbound, true);
         }
         self.update_drain(key, |node| {
             node.counters.handling -= i64::from(is_one_way(new.call.bind(py)));
@@ -88,20 +88,32 @@ impl Core {
         }
     }
 
+    /// Lets the excused handlers whose requests are answered outlive their callers' connections,
+    /// because their own drain closes those.
+    pub(crate) fn detach_answered(&mut self, py: Python<'_>, key: NodeKey) {
+        let Some(node) = self.node(key) else { return };
+        let answered = node.excused.iter().filter_map(|excused| {
+            let message = excused.call.bind(py).cast::<Message>().ok()?.get();
+            message.request_key().filter(|_| !message.awaits_reply())
+        });
+        for request in answered.collect::<Vec<_>>() {
+            self.workers().detach(request);
+        }
+    }
+
     fn excused(&mut self, key: NodeKey, call: &Py<PyAny>) -> Option<&mut Excused> {
         (self.node(key)?.excused.iter_mut()).find(|excused| excused.call.is(call))
     }
 
     /// Makes the drain wait for an excused handler again.
     fn include(&mut self, key: NodeKey, call: &Bound<'_, PyAny>) {
-        let connection = self.excused(key, call.as_unbound());
-        let connection = connection.and_then(|excused| excused.connection);
+        let inbound = (self.excused(key, call.as_unbound())).and_then(|excused| excused.inbound);
         self.update_drain(key, |node| {
             node.excused.retain(|excused| !excused.call.is(call));
             node.counters.handling += i64::from(is_one_way(call));
         });
-        if let Some(connection) = connection {
-            self.engine.excuse_call(key, connection, false);
+        if let Some(inbound) = inbound {
+            self.engine.excuse_call(key, inbound, false);
         }
     }
 

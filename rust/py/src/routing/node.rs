@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use pyo3::prelude::*;
-use ztransport_engine::{ConnectionKey, Engine, NodeKey};
+use ztransport_engine::{Engine, InboundKey, NodeKey};
 
 use crate::routing::routes::{Handler, Routes};
 use crate::statistics::Counters;
@@ -12,8 +12,8 @@ use crate::statistics::Counters;
 pub(crate) struct Excused {
     /// The handler's message or stream.
     pub(crate) call: Py<PyAny>,
-    /// The connection of a stream, or of a request that awaits the reply.
-    pub(crate) connection: Option<ConnectionKey>,
+    /// The key of a stream, or of a request that awaits the reply.
+    pub(crate) inbound: Option<InboundKey>,
     /// The number of drains that the handler waits for.
     pub(crate) drains: usize,
     /// Whether the handler runs in a thread, which may outlive its task.
