@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import select
@@ -25,6 +26,23 @@ with processes.scratch_folder("test") as folder:
     program = processes.Program("sleeper", ["sleep", "600"], folder / "errors")
     print(json.dumps([program.pid, str(folder)]), flush=True)
     sys.stdin.read()
+"""
+INTERRUPTED = """\
+import contextlib, os, signal, subprocess, threading, time
+from pathlib import Path
+from ztransport_bench.host import processes
+class Interrupted(subprocess.Popen):
+    def __init__(self, command, **options):
+        super().__init__(command, **options)
+        if command[0] == "sleep":
+            print(self.pid, flush=True)
+            signal.pthread_kill(threading.main_thread().ident, signal.SIGINT)
+subprocess.Popen = Interrupted
+signal.signal(signal.SIGINT, signal.default_int_handler)
+with contextlib.suppress(KeyboardInterrupt):
+    processes.Program("sleeper", ["sleep", "600"], Path(os.devnull))
+    while True:
+        time.sleep(0.01)
 """
 EXIT_S_MAX = 30
 
@@ -93,6 +111,14 @@ def test_a_killed_run_leaves_neither_processes_nor_folders() -> None:
         wait_ended(descriptor)
     assert len(reaper) == 1
     assert not Path(folder).exists()
+
+
+def test_an_interrupt_while_a_child_starts_does_not_leave_it_running() -> None:
+    done = subprocess.run(
+        [sys.executable, "-c", INTERRUPTED], capture_output=True, text=True, check=True
+    )
+    with contextlib.suppress(ProcessLookupError):
+        wait_ended(os.pidfd_open(int(done.stdout)))
 
 
 def children(pid: int) -> set[int]:

@@ -19,6 +19,7 @@ import tempfile
 import threading
 import time
 from collections.abc import Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 from types import MappingProxyType
@@ -72,19 +73,17 @@ class Program:
     ) -> None:
         self.title = title
         self._errors = errors
-        way = subprocess.PIPE if pipes else subprocess.DEVNULL
         _raise_descriptor_limit()
-        with errors.open("a") as stderr, _on_core(core):
-            self._process = subprocess.Popen(
-                list(command),
-                stdin=way,
-                stdout=way,
-                stderr=stderr,
-                text=True,
-                start_new_session=True,
-                env={**os.environ, **variables},
-            )
-        _notify_reaper(f"+group {self.pid}")
+        # Only the main thread gets KeyboardInterrupt. In another, it cannot fall between the start
+        # of the process and its registration with the reaper.
+        with ThreadPoolExecutor(1) as thread:
+            start = thread.submit(_start, command, errors, core, variables, pipes=pipes)
+            try:
+                self._process = start.result()
+            except KeyboardInterrupt:
+                self._process = start.result()
+                self.close()
+                raise
 
     @property
     def pid(self) -> int:
@@ -296,16 +295,30 @@ def reap() -> None:
             _reapers.pop().communicate()
 
 
-@contextmanager
-def _on_core(core: int | None) -> Iterator[None]:
-    """Pin this thread to a core temporarily, so that children started meanwhile inherit it."""
-    before = os.sched_getaffinity(0)
+def _start(
+    command: Sequence[str],
+    errors: Path,
+    core: int | None,
+    variables: Mapping[str, str],
+    *,
+    pipes: bool,
+) -> subprocess.Popen[str]:
+    """Pin the calling thread to `core`, start a process that inherits that, and register it."""
+    way = subprocess.PIPE if pipes else subprocess.DEVNULL
     if core is not None:
         os.sched_setaffinity(0, {core})
-    try:
-        yield
-    finally:
-        os.sched_setaffinity(0, before)
+    with errors.open("a") as stderr:
+        process = subprocess.Popen(
+            list(command),
+            stdin=way,
+            stdout=way,
+            stderr=stderr,
+            text=True,
+            start_new_session=True,
+            env={**os.environ, **variables},
+        )
+    _notify_reaper(f"+group {process.pid}")
+    return process
 
 
 def _raise_descriptor_limit() -> None:
