@@ -159,6 +159,34 @@ def test_compare_fails_on_unfinished_messages_unless_the_variant_was_overloaded_
     assert "nginx" not in faults
 
 
+@pytest.mark.parametrize(
+    ("rate", "error", "fault"),
+    [
+        (9_900, "UNAVAILABLE", "has 30 failed messages"),
+        (9_900, "Unanswered", "has 30 unfinished messages"),
+        (120_000, "UNAVAILABLE", "has 30 failed messages"),
+        (120_000, "Unanswered", None),
+    ],
+)
+def test_compare_fails_on_messages_lost_at_a_rate_of_its_own_unless_it_is_an_overload(
+    record, tmp_path, rate, error, fault
+):
+    after = open_run(swept(tmp_path / "run", rates=[rate]))
+    for one in after.windows:
+        one["errors"] = {error: 5} if one["variant"] == "tls" and one["rate_asked"] else {}
+    found = [one.partition(" (")[0] for one in compare.of(open_run(record), after).faults]
+    assert found == ([f"TLS in the process {fault}"] if fault else [])
+
+
+def test_a_loss_that_too_few_blocks_cannot_confirm_asks_to_measure_again():
+    runs = run_of(), run_of(cost=2)
+    for run in runs:
+        del run.windows[4:]
+        run.windows[-1]["count"] *= 2
+    found = compare.of(*runs)
+    assert (found.regressions, len(found.doubts)) == ([], 1)
+
+
 def test_compare_fails_if_the_new_run_has_no_windows(record):
     before = open_run(record)
     assert compare.of(before, replace(before, windows=[])).faults == [f"{WORKLOADS[1]} is missing"]

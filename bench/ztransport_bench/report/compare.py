@@ -54,9 +54,14 @@ class Change:
 
     def is_worse_than(self, threshold: float) -> bool:
         """Whether B is significantly worse than A, by more than the fraction `threshold`."""
-        return (
-            self.ratio.excludes_one and self._loss(self.ratio.median) > threshold + self.allowance
-        )
+        return self.ratio.excludes_one and self._exceeds(threshold)
+
+    def _may_be_worse_than(self, threshold: float) -> bool:
+        """Whether a loss beyond `threshold` is significant, or has too few blocks to tell."""
+        return self._exceeds(threshold) and (self.ratio.excludes_one or not self.ratio.has_verdict)
+
+    def _exceeds(self, threshold: float) -> bool:
+        return self._loss(self.ratio.median) > threshold + self.allowance
 
     def is_confirmed(self, threshold: float, among: int) -> bool:
         """Whether a loss also shows without the correction for drift, and is more than chance.
@@ -216,6 +221,7 @@ def of(a: Run, b: Run, threshold: str | float = 10, metrics: Sequence[str] = ())
     faults = [
         *_unmeasured(*summaries),
         *(one for pair in pairs for one in _faults(pair, gated, share)),
+        *_faults_at_other_rates(*summaries, share),
     ]
     is_other_run = not changes and not {*_variants(a)} & {*_variants(b)}
     if (missing := sorted(gated - present)) and (is_other_run or not faults):
@@ -228,7 +234,7 @@ def of(a: Run, b: Run, threshold: str | float = 10, metrics: Sequence[str] = ())
     method = obstacle or _drift(pairs)
     names, faults = (_name(a), _name(b)), list(dict.fromkeys(faults))
     regressions = [one for one in worse if one.is_confirmed(share, len(judged))]
-    doubts = [one for one in worse if one not in regressions]
+    doubts = [one for one in judged if one._may_be_worse_than(share) and one not in regressions]
     return RunComparison(summaries, names, changes, regressions, share, faults, method, doubts)
 
 
@@ -343,6 +349,25 @@ def _faults(sides: Sequence[_Side], gated: set[str], threshold: float) -> Iterat
         after = sides[1].scene.of(before.variant)
         if fault := _fault(before, after, gated & {*_metrics(scene)}, threshold):
             yield f"{words.way(before.variant)} {fault}"
+
+
+def _faults_at_other_rates(a: Summary, b: Summary, threshold: float) -> Iterator[str]:
+    """Report the messages that run B lost at rates that run A did not offer.
+
+    Without --rate, each run derives its rates from its own throughput. Such a rate is held against
+    A's next higher one; above A's highest, overload is no fault.
+    """
+    for scene in (one for one in b.scenes if one.load == "open"):
+        rates = sweep.sweep_of(a, scene.workload).rates
+        if not rates or any(one.rate == scene.rate for one in rates):
+            continue
+        higher = [one for one in rates if (one.rate or 0) > (scene.rate or 0)]
+        for before in filter(coverage.answers, (higher or rates[-1:])[0].costs):
+            after = scene.of(before.variant)
+            if after is None or (after.is_overloaded and not higher):
+                continue
+            if loss := _lost_messages(before, after, threshold):
+                yield f"{words.way(before.variant)} {loss}"
 
 
 def _fault(before: Costs, after: Costs | None, gated: set[str], threshold: float) -> str | None:
