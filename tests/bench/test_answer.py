@@ -10,13 +10,15 @@ import pytest
 
 from tests.support.bench_runs import SWEPT, WORKLOADS, encoded, manifest, swept, window
 from ztransport_bench import load, results
-from ztransport_bench.analysis import statistics
+from ztransport_bench.analysis import metrics, statistics
 from ztransport_bench.analysis.intervals import Estimate
 from ztransport_bench.analysis.record import Run, open_run
 from ztransport_bench.comparisons import update_docs
 from ztransport_bench.host.cpu import unmeasured
 from ztransport_bench.plan import variants, workloads
 from ztransport_bench.report import answer, budget, export, words
+
+GENERATOR_BOUND = {"client_busy_share": 0.99, "server_busy_share": 0.3, "cpu_us": {"generator": 5}}
 
 
 @pytest.fixture(scope="module")
@@ -331,6 +333,69 @@ def test_a_rate_above_every_variants_capacity_recommends_a_number_of_servers(tmp
     assert budget.recommendation(load(path).summary()).endswith(
         "so plan for 3 or more. Ruled out: TLS in the process (overloaded)."
     )
+
+
+@pytest.mark.parametrize(
+    ("closed", "overloaded", "text"),
+    [
+        ({"count": 20_000, "in_flight": 1}, {}, "reached 190,000/s, so plan for 2 or more."),
+        (
+            GENERATOR_BOUND,
+            GENERATOR_BOUND,
+            "second. Ruled out: TLS in the process (the load generator fell behind).",
+        ),
+    ],
+)
+def test_the_number_of_servers_rests_on_a_load_that_exhausted_one(
+    tmp_path, closed, overloaded, text
+):
+    run = open_run(swept(tmp_path / "run", {"tls": 5.0}, rates=[300_000]))
+    run.windows[:] = [one | (overloaded if one["rate_asked"] else closed) for one in run.windows]
+    assert text in budget.recommendation(statistics.summarise(run))
+
+
+@pytest.mark.parametrize(
+    "costs",
+    [
+        {"plain-twin-1": 4.0, "tls": 5.0, "proxy-mtls:nginx": 10.0},
+        {"mtls": 5.0, "proxy-tls:nginx": 10.0},
+    ],
+)
+def test_the_cheapest_variant_is_recommended_even_if_plaintext_was_not_measured(tmp_path, costs):
+    text = budget.recommendation(load(swept(tmp_path / "run", costs, rates=[10_000])).summary())
+    assert text.startswith(("Use TLS in the process. ", "Use mutual TLS in the process. "))
+
+
+@pytest.mark.parametrize("rates", [[10_000], []])
+@pytest.mark.parametrize(("direct", "is_ruled_out"), [(0.0, True), (0.88, False)])
+def test_a_variant_that_rejects_what_another_serves_is_not_recommended(
+    tmp_path, rates, direct, is_ruled_out
+):
+    run = open_run(swept(tmp_path / "run", {"tls": 5.0, "proxy-tls:nginx": 2.0}, rates=rates))
+    for one in run.windows:
+        one["rejected"] = round(one["count"] * (direct if one["variant"] == "tls" else 0.9))
+    text = budget.recommendation(statistics.summarise(run))
+    assert text.startswith("Use TLS in the process." if is_ruled_out else "Use TLS at nginx.")
+    assert ("Ruled out: TLS at nginx (rejects 90 %)." in text) == is_ruled_out
+
+
+def test_the_summary_does_not_deny_unfinished_messages_at_a_rate_that_it_omits(record):
+    run = open_run(record)
+    for one in run.windows:
+        one["errors"] = {"Unsent": 9} if one["rate_asked"] == 110_000 else {}
+    caption = answer.of(statistics.summarise(run)).caption
+    assert caption.startswith("None rejected, failed or unfinished, except at other rates")
+
+
+@pytest.mark.parametrize(
+    ("load", "seconds", "failed"), [("closed", 1e-4, 16), ("closed", 0.04, 0), ("open", 1e-4, 0)]
+)
+def test_a_window_that_sent_nothing_has_failed_only_if_its_closed_loop_ended_early(
+    load, seconds, failed
+):
+    empty = window("tls", load=load, count=0, reasons=["nothing was completed"])
+    empty |= {"in_flight": 16, "seconds": seconds, "seconds_asked": 0.03}
+    assert metrics.outcomes([empty])["failed"] == failed
 
 
 def test_report_p99_applies_a_latency_budget_to_a_stored_run(record):

@@ -120,8 +120,15 @@ def outcomes(windows: Sequence[Record]) -> dict[str, Any]:
 
 
 def _was_not_measured(window: Record) -> bool:
-    """Whether a window has no result at all, as when the load generator could not connect."""
-    return not (window["count"] or window["seconds"] or window.get("errors"))
+    """Whether a window has no result at all, as when the load generator could not connect.
+
+    A closed loop that lost its connections in the warm-up sends nothing, and ends early. One that
+    lasts its time without sending had a stalled load generator, and an open loop had no arrivals.
+    """
+    if window["count"] or window.get("errors"):
+        return False
+    is_early = window["load"] == "closed" and window["seconds"] < window.get("seconds_asked", 0)
+    return is_early or not window["seconds"]
 
 
 def _planned(window: Record) -> int:

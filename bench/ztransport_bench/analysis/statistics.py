@@ -69,6 +69,7 @@ METRICS = {"open": (CPU, SERVER_CPU, P50, P99), "closed": (CPU, SERVER_CPU, THRO
 
 TOTAL, FLOOR, TWIN = "total", "noise floor", "second twin"
 HOP, CRYPTO, PROXIED, HEADLINE = "hop", "crypto", "proxied crypto", "headline"
+WITHOUT_BASELINE = "without baseline"
 
 BLOCK_SHARE_MIN = 0.5
 """The fraction of a variant's blocks (repetitions) that must be usable. Of the default twelve, that
@@ -317,6 +318,8 @@ def _pairs(variants: Sequence[str], baseline: str) -> Iterator[tuple[str, str, s
     """Yield (kind, numerator, denominator) for each pair of measured variants to compare."""
     own = {TWIN_1: FLOOR, TWIN_2: TWIN}
     pairs = [(own.get(name, TOTAL), name, baseline) for name in variants if name != baseline]
+    if baseline not in variants:  # any two variants are then compared through the first
+        pairs += [(WITHOUT_BASELINE, name, variants[0]) for name in variants[1:]]
     pairs += [(CRYPTO, name, PLAIN) for name in (TLS, MTLS)]
     for name in variants:
         proxy = name.partition(":")[2]

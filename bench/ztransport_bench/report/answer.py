@@ -149,7 +149,10 @@ def _outcomes(summary: Summary, shown: Sequence[Scene]) -> Iterator[str]:
             named = "; ".join(f"{count:,} with {way}" for way, count in own.items())
             yield f"{name.capitalize()}: {named}."
     if rows and not any(lost.values()):
-        yield "None rejected, failed or unfinished."
+        every = (one for scene in summary.scenes for one in scene.costs)
+        has_others = any(one.unfinished or one.rejected for one in every)
+        others = ", except at other rates: see --verbose" * has_others
+        yield f"None rejected, failed or unfinished{others}."
 
 
 def _precision(scene: Scene) -> Iterator[str]:

@@ -1,8 +1,8 @@
 """The recommendation: which encrypted variant carries a rate within a latency budget, and why.
 
-A variant that fails, is overloaded or saturates its core is never offered. It meets a budget only
-if the whole interval of its p99 does. Among the rest, the paired comparison of the server side's
-CPU time decides. TLS and mutual TLS in the process are one answer.
+A variant that fails, is overloaded, saturates its core or rejects what another serves is never
+offered. It meets a budget only if the whole interval of its p99 does. Among the rest, the paired
+comparison of the server side's CPU time decides. TLS and mutual TLS in the process are one answer.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ import numpy as np
 
 from ztransport_bench.analysis import intervals, metrics, validity
 from ztransport_bench.analysis import statistics as st
-from ztransport_bench.analysis.statistics import Comparison, Costs, Summary
+from ztransport_bench.analysis.statistics import Comparison, Costs, Scene, Summary
 from ztransport_bench.plan.variants import EDGE, TWINS, VARIANTS
 from ztransport_bench.report import words
 from ztransport_bench.report.sweep import MANY_CLIENTS, Sweep, main_sweep, paired
@@ -74,10 +74,9 @@ def at_rate(summary: Summary, rate: float) -> list[Point]:
             columns = zip(_figures(low), _figures(high), strict=True)
             rates = [one.rate or 0 for one in ends]
             figures = (float(np.interp(rate, rates, two)) for two in columns)
+            fault = _fault(sweep, high, rate) or _rejects_more(ends[-1], variant)
             has_failed = _has_failed(summary, variant, rates[-1])
-            points.append(
-                Point(variant, FAILED if has_failed else _fault(sweep, high, rate), *figures)
-            )
+            points.append(Point(variant, FAILED if has_failed else fault, *figures))
     return points
 
 
@@ -106,8 +105,28 @@ def _fault(sweep: Sweep, costs: Costs, rate: float) -> str | None:
     # to show in one short measurement.
     capacity = sweep.throughput(costs.variant) if sweep.is_capacity else None
     if costs.is_overloaded or costs.unfinished or (capacity and rate > capacity):
-        return OVERLOADED
+        is_generator = costs.generator_is_saturated and not costs.server_is_saturated
+        return "the load generator fell behind" if is_generator else OVERLOADED
     return SATURATED if costs.server_is_saturated else None
+
+
+def _rejects_more(scene: Scene | None, variant: str) -> str | None:
+    """Describe a variant's rejections if another variant serves clearly more of the same load.
+
+    Rejections count as replies, so a proxy that sheds load would otherwise look fast.
+    """
+    if scene is None or (own := scene.of(variant)) is None:
+        return None
+    # Two shares of n messages differ by 2 / sqrt(n) in under 1 % of all samples.
+    margin = intervals.TIE_SHARE + 2 / math.sqrt(max(1, own.offered))
+    served = (one for one in scene.costs if one.completed and not (one.failed or one.unfinished))
+    if any(_rejected(own) > _rejected(one) + margin for one in served):
+        return f"rejects {words.percent(_rejected(own))}"
+    return None
+
+
+def _rejected(costs: Costs) -> float:
+    return costs.rejected / max(1, costs.offered)
 
 
 def _by_throughput(summary: Summary, rate: float) -> list[Point]:
@@ -118,7 +137,8 @@ def _by_throughput(summary: Summary, rate: float) -> list[Point]:
             points.append(Point(variant, FAILED))
         elif most := sweep.throughput(variant):
             is_full = rate >= validity.SATURATED_SHARE * most
-            points.append(Point(variant, f"reached {words.count(most)}/s" if is_full else None))
+            fault = f"reached {words.count(most)}/s" if is_full else None
+            points.append(Point(variant, fault or _rejects_more(sweep.closed, variant)))
     return points
 
 
@@ -245,22 +265,31 @@ def _share(sweep: Sweep, variant: str, rate: float) -> str | None:
     costs, most = sweep.in_closed_loop(variant), sweep.throughput(variant)
     if not costs or not most or not 0 < rate <= most:
         return None
-    # Unless the server's side was the bottleneck, its capacity exceeds the measured throughput.
-    is_bound = any(one in str(costs.limited_by) for one in (metrics.GENERATOR, metrics.IN_FLIGHT))
     if (percent := 100 * rate / most) < 1:
         return "under 1 % of its capacity"
-    return f"{'at most' if is_bound else 'about'} {percent:.0f} % of its capacity"
+    return f"{'about' if _is_server_bound(costs) else 'at most'} {percent:.0f} % of its capacity"
+
+
+def _is_server_bound(costs: Costs) -> bool:
+    """Whether the server's side was the bottleneck; if not, its capacity exceeds the throughput."""
+    if costs.limited_by is None:  # an open loop
+        return costs.server_is_saturated
+    return not any(one in costs.limited_by for one in (metrics.GENERATOR, metrics.IN_FLIGHT))
 
 
 def _no_choice(sweep: Sweep, encrypted: Sequence[Point], rate: float, load: str) -> str:
     if not encrypted:
         return "No recommendation: no encrypted variant was measured."
-    best = max(encrypted, key=lambda one: sweep.throughput(one.variant) or 0)
-    capacity = sweep.throughput(best.variant)
-    if not capacity or capacity >= rate or not all(one.fault for one in encrypted):
+    # An overloaded open loop may achieve more than a closed loop with few messages in flight.
+    scenes = filter(None, (sweep.closed, *sweep.rates))
+    rows = [own for scene in scenes for one in encrypted if (own := scene.of(one.variant))]
+    reached = ((one.throughput.median, one.variant) for one in rows if one.throughput)
+    capacity, best = max(reached, default=(0.0, ""))
+    is_known = any(_is_server_bound(one) for one in rows if one.variant == best)
+    if not is_known or capacity >= rate or not all(one.fault for one in encrypted):
         return f"No encrypted variant is shown to carry {load}."
     return (
-        f"No encrypted variant carries {load}. One server with {words.way(best.variant)} reached "
+        f"No encrypted variant carries {load}. One server with {words.way(best)} reached "
         f"{words.count(capacity)}/s, so plan for {math.ceil(rate / capacity):,} or more."
     )
 
@@ -282,7 +311,7 @@ def _why(point: Point, status: str) -> str:
 
 def _rejections(sweep: Sweep) -> Iterator[str]:
     rows = sweep.stated.costs if sweep.stated else []
-    if share := max((one.rejected / max(1, one.offered) for one in rows), default=0):
+    if share := max(map(_rejected, rows), default=0):
         yield f"Up to {words.percent(share)} of the replies were rejections."
 
 

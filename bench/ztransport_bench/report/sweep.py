@@ -141,7 +141,7 @@ def paired(scene: Scene | None, own: str, other: str, metric: str) -> Comparison
         return found
     if found := scene.between(other, own, metric):
         return replace(found, over=own, base=other, ratio=found.ratio.raised(-1))
-    for third in (scene.baseline, st.TLS):
+    for third in (scene.baseline, st.TLS, scene.costs[0].variant):
         over, base = (scene.between(one, third, metric) for one in (own, other))
         if over and base:
             ratio = intervals.quotient(over.ratio, base.ratio)

@@ -18,7 +18,6 @@ GROWTH_MIN, OWN_GROWTH_MIN, DECLINE = 1.1, 1.3, 0.95
 """Thresholds for the throughput ratio after raising the concurrency by one step: a real gain for
 all variants together, a real gain for a single variant, and a real loss for a single variant.
 A single variant must reach its threshold in every round.
-A single variant must reach its threshold in every round.
 """
 GAIN_MIN = 1.05
 """The least gain, for all variants together, that makes a last step the peak."""
