@@ -1,5 +1,7 @@
 """Rules and the audit log in front of a Zeebe gateway."""
 
+import threading
+
 import grpc
 import pytest
 import trio
@@ -201,6 +203,43 @@ async def test_token_expiry_aborts_a_forwarded_call_but_lets_job_streams_reconne
         jobs = client.streaming()
         assert (await in_thread(client.refusal, "a.B/Pay"))[0] == Code.ABORTED
         assert await in_thread(failing, jobs) == Code.UNAVAILABLE
+
+
+async def test_token_expiry_lets_a_stream_resume_that_has_had_a_reply(upstream):
+    class Accepting:
+        async def authenticate(self, _):
+            return Proven(WORKER)
+
+    def watch(_, context):
+        ended = threading.Event()
+        context.add_callback(ended.set)
+        yield b"first"
+        ended.wait()
+
+    upstream.methods["Watch"] = watch
+    async with edge(upstream.address, authentication=Authentication([Accepting()])) as (_, client):
+        call = client.channel.unary_stream("/a.B/Watch")(b"")
+        assert await in_thread(next, call) == b"first"
+        (guard,) = revocation._watched()
+        guard.until = trio.current_time()
+        assert await in_thread(failing, call) == Code.UNAVAILABLE
+
+
+async def test_a_forwarded_call_that_is_revoked_is_audited_as_unknown_not_as_denied(
+    upstream, folder, tmp_path
+):
+    (rules := tmp_path / "rules").write_text('[[allow]]\ncallers = "worker"\ncalls = "*/*"')
+    upstream.methods["Pay"] = upstream.hang
+    upstream.methods["Burn"] = lambda _, context: context.abort(Code.PERMISSION_DENIED, "no")
+    chosen = {"access": Access(rules), "authentication": as_worker}
+    async with opened(folder) as log, edge(upstream.address, audit=log, **chosen) as (_, client):
+        await in_thread(client.refusal, "a.B/Burn")
+        call = client.channel.unary_unary("/a.B/Pay").future(b"")
+        await until(lambda: "Pay" in upstream.names)
+        rules.write_text("# none")
+        assert await in_thread(call.code) == Code.PERMISSION_DENIED
+    ends = [(line["operation"], line["result"]) for line in lines_of(folder) if line["status"]]
+    assert ends == [("a.B/Burn", "DENIED"), ("a.B/Pay", "UNKNOWN")]
 
 
 async def test_no_job_is_delivered_without_an_audit_line(upstream, folder):

@@ -425,7 +425,9 @@ def _result(call: Call, status: Status, *, was_started: bool) -> str:
     is_stream = call.stream is not None and (call.is_retry_safe or call.has_replies)
     if is_stream and status in (Status.CANCELLED, Status.DEADLINE_EXCEEDED):
         return "CLOSED"
-    if was_started and status in UNCERTAIN:
-        return "UNKNOWN"
     is_denied = status in DENIED and call.details.get("reason") != REFUSED
+    # An upstream's own denial has no reason. One with a reason has cut off a running call.
+    is_revoked = is_denied and "reason" in call.details and not is_stream
+    if was_started and (status in UNCERTAIN or is_revoked):
+        return "UNKNOWN"
     return "DENIED" if is_denied else "FAILED"

@@ -65,7 +65,8 @@ class Guard:
         if isinstance(error, Rejected):
             call.details["reason"] = error.text
         if isinstance(error, Rejected) and error.code == Status.UNAVAILABLE:
-            raise error if call.is_retry_safe else Rejected(Status.ABORTED, error.text)
+            may_return = call.is_retry_safe or call.has_replies
+            raise error if may_return else Rejected(Status.ABORTED, error.text)
         raise error
 
     def poll(self, renewals: trio.Nursery, limiter: trio.CapacityLimiter, now: float) -> None:
