@@ -99,6 +99,20 @@ def test_audit_verify_reports_archived_log_files_and_unrelated_files_in_the_fold
     assert "not part of the log: 000001.checkpoint, old.txt" in run(*command, "--first-file", 2)
 
 
+async def test_a_log_verifies_while_its_next_file_has_no_checkpoint_yet(folder, key):
+    async with connected_peer() as peer, opened(folder) as log:
+        await log(call_of(peer), succeed)
+        await log.save()
+        (following := folder / "000002.jsonl").touch()
+        assert verify(folder, key.verifier).signed == 1
+        following.write_text("{}\n")
+        with pytest.raises(LogChanged, match="is missing"):
+            verify(folder, key.verifier)
+        following.write_text("")
+    with pytest.raises(LogChanged, match="is missing"):  # no edge does that to a closed log
+        verify(folder, key.verifier)
+
+
 def test_a_line_appended_to_a_closed_audit_log_makes_reopening_fail(folder):
     trio.run(write, folder, 2)
     with (folder / "000001.jsonl").open("a") as file:

@@ -319,6 +319,9 @@ def verify(
     names = sorted(folder.iterdir()) if folder.is_dir() else []
     if not (files := files_of(folder)):
         raise ConfigurationError(f"{folder} holds no audit log: name its folder, or a file of it")
+    if _is_last_being_created(files, key):
+        _, created = files.popitem()
+        names = [path for path in names if path.stem != created.stem]
     _check_complete(folder, files, first_file or (1 if kept and names else min(files)))
     summary = Summary(first_file=min(files), others=list(_others(names, files)))
     # Read the newest file first. If an edge is still writing, each older file is then already
@@ -343,6 +346,19 @@ def verify(
         if not _follows(logs[number], note):
             raise LogChanged(f"{files[number]} has an older checkpoint than {kept}, or added lines")
     return summary
+
+
+def _is_last_being_created(files: dict[int, Path], key: VerifierKey) -> bool:
+    """Whether an edge has created the last file, but not yet signed its first checkpoint.
+
+    The edge closes the file before it only afterwards, so that one's checkpoint is read first.
+    """
+    last = max(files)
+    if last - 1 not in files:
+        return False
+    state = key.read_note(checkpoint_path(files[last - 1])).state
+    is_open = state is not None and not state.is_closed
+    return is_open and not files[last].stat().st_size and not checkpoint_path(files[last]).exists()
 
 
 def _check_complete(folder: Path, files: dict[int, Path], first: int) -> None:
