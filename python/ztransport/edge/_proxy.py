@@ -132,8 +132,9 @@ def _last_hop(header: bytes, proxies: tuple[str, ...]) -> str:
             host = ipaddress.ip_address(with_port[1] or with_port[2] if with_port else hop)
         except ValueError:
             break
-        found = str(host).partition("%")[0]
-        if not any(host in network for network in networks):
+        plain = getattr(host, "ipv4_mapped", None) or host  # a dual-stack proxy maps IPv4 to IPv6
+        found = str(plain).partition("%")[0]
+        if not any(host in network or plain in network for network in networks):
             break
     return found
 
