@@ -99,3 +99,8 @@ def test_an_upstream_needs_an_allowed_identity_unless_its_host_name_is_verified(
 def test_a_plaintext_edge_has_no_trust_for_upstreams_to_inherit():
     with pytest.raises(zt.ConfigurationError, match="needs --upstream-trust"):
         upstream_tls(plaintext=True, upstream_certificate_chain="a", upstream_private_key="b")
+
+
+def test_a_server_name_for_upstreams_without_tls_is_reported(caplog):
+    assert upstream_tls(plaintext=True, upstream_server_name="zeebe.example") is None
+    assert "--upstream-server-name has no effect" in caplog.text

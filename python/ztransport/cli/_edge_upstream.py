@@ -50,9 +50,15 @@ UPSTREAM: Final = under(
 
 def upstream_arguments(settings: Settings, tls: zt.TLSConfig | None, dial: str) -> dict[str, Any]:
     """Return keyword arguments for `open_upstream_edge`; ``tls`` is that of the listener."""
+    upstream_tls = _tls(settings, tls, dial)
+    if upstream_tls is None and settings["upstream_server_name"]:
+        _logger.warning(
+            "--upstream-server-name has no effect, as upstreams are dialled without TLS: "
+            "give --upstream-trust, and not --dial plaintext"
+        )
     return {
         "upstreams": settings["upstream"],
-        "upstream_tls": _tls(settings, tls, dial),
+        "upstream_tls": upstream_tls,
         "server_name": settings["upstream_server_name"],
         "upstream_authorization": settings["upstream_authorization"],
         "forward_credentials": settings["forward_credentials"],
