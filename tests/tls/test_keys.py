@@ -112,6 +112,13 @@ def test_a_pkcs12_store_can_supply_both_the_private_key_and_the_certificate_chai
     zt.TLSConfig(**both, private_key_password=PASSWORD).load()  # type: ignore[arg-type]
 
 
+@needs_openssl
+def test_a_pkcs12_store_without_a_certificate_is_no_chain(p256: Pair, tmp_path: Path) -> None:
+    store = export(p256, tmp_path, "-nocerts", "-passout", "pass:")
+    with pytest.raises(zt.ConfigurationError, match="without a certificate"):
+        zt.TLSConfig(certificate_chain=store, private_key=store).load()
+
+
 def test_corrupted_pkcs12_stores_load_or_raise_configuration_error(p256: Pair) -> None:
     seal = PrivateFormat.PKCS12.encryption_builder().kdf_rounds(1)
     seal = seal.key_cert_algorithm(pkcs12.PBES.PBESv2SHA256AndAES256CBC)

@@ -11,6 +11,7 @@ use crate::private_key::{check_not_java_store, is_pkcs12};
 use crate::source::Content;
 
 const CRL_LABEL: &str = "X509 CRL";
+const EMPTY_STORE: &str = "is a PKCS#12 store without a certificate; export it with the chain";
 
 /// Reads all certificates of `source`, in order. Fails if there is none.
 pub(crate) fn read(
@@ -19,7 +20,11 @@ pub(crate) fn read(
     password: Option<&Password>,
 ) -> Result<Vec<CertificateDer<'static>>, Error> {
     let content = Content::read(source, option)?;
-    parse(&content.bytes, password).map_err(|reason| content.error(reason))
+    let found = parse(&content.bytes, password).map_err(|reason| content.error(reason))?;
+    match found.is_empty() {
+        true => Err(content.error(EMPTY_STORE)),
+        false => Ok(found),
+    }
 }
 
 /// Reads the certificates of `source` as DER, accepting the same formats as `certificate_chain`.
