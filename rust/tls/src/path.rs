@@ -213,9 +213,8 @@ impl Trust {
         check_issuer(&ca.certificate)?;
         check_ca(self.profile, &ca.certificate, &[], presented)?;
         leaf.check_validity(presented.now)?;
-        if !self.crls.is_empty() && self.crls.of(&[&ca.certificate]).is_empty() {
-            return Err(revocation::unknown_status(leaf));
-        }
+        self.crls
+            .check_coverage(leaf, &ca.certificate, presented.now)?;
         let issuers = VerifiedIssuers {
             intermediates: Vec::new(),
             ca: Some(ca),
@@ -280,10 +279,7 @@ fn describe(error: &PathError, leaf: &Certificate) -> Error {
         PathError::CertNotValidYet { .. } => dated(ErrorKind::CertificateNotYetValid),
         PathError::CertRevoked => revocation::revoked(leaf),
         PathError::UnknownRevocationStatus => revocation::unknown_status(leaf),
-        PathError::CrlExpired { .. } => {
-            let detail = format!("the revocation list of {} is out of date", leaf.issuer());
-            Error::with_detail(ErrorKind::BadCertificate, detail)
-        }
+        PathError::CrlExpired { .. } => revocation::out_of_date(leaf),
         PathError::RequiredEkuNotFoundContext(_) => Error::with_detail(
             ErrorKind::WrongKeyUsage,
             "its extended key usage lacks the role",

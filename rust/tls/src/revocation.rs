@@ -27,6 +27,8 @@ use crate::signed::is_signed_by;
 use crate::source::Content;
 
 const CRLS_OPTION: &str = "crl_paths";
+const MALFORMED: &str =
+    "holds a list that is malformed or of version 1; openssl ca writes version 2 with crlnumber";
 
 /// The CRLs of one node.
 #[derive(Debug)]
@@ -43,6 +45,7 @@ struct Crl {
     content: CertRevocationList<'static>,
     signer: Signer,
     this_update: Duration,
+    next_update: Duration,
 }
 
 /// The CA that signed a CRL. Its name is not enough, because a renewed CA keeps the old name.
@@ -98,6 +101,20 @@ impl Crls {
             .collect()
     }
 
+    /// Fails if there are CRLs, but the newest of `issuer` is missing or out of date.
+    pub(crate) fn check_coverage(
+        &self,
+        leaf: &Certificate,
+        issuer: &Certificate,
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        match self.crls.iter().find(|crl| self.is_issued_by(crl, issuer)) {
+            None if !self.is_empty() => Err(unknown_status(leaf)),
+            Some(crl) if crl.next_update.as_secs() <= now.as_secs() => Err(out_of_date(leaf)),
+            _ => Ok(()),
+        }
+    }
+
     /// Fails if a CRL of its issuer revokes `certificate`. Without the `issuer` certificate, CRLs
     /// are matched by name only.
     pub(crate) fn check(
@@ -150,6 +167,12 @@ pub(crate) fn unknown_status(leaf: &Certificate) -> Error {
     Error::with_detail(ErrorKind::BadCertificate, detail)
 }
 
+pub(crate) fn out_of_date(leaf: &Certificate) -> Error {
+    let detail = format!("the revocation list of {} is out of date", leaf.issuer());
+    Error::with_detail(ErrorKind::BadCertificate, detail)
+        .with_remedy("fetch the next list into the verifier's crl_paths")
+}
+
 /// Whether `serial` is on the CRL. webpki compares encoded serial numbers, which may have a leading
 /// zero byte to stay positive, so both forms are tried.
 fn is_listed(crl: &CertRevocationList<'_>, serial: &[u8]) -> bool {
@@ -164,9 +187,9 @@ fn read(
     now: UnixTime,
 ) -> Result<(Crl, Option<String>), String> {
     let parsed: CertificateList =
-        CertificateList::from_der(&der).map_err(|_| "holds a malformed list".to_owned())?;
+        CertificateList::from_der(&der).map_err(|_| MALFORMED.to_owned())?;
     let fields = &parsed.tbs_cert_list;
-    check_next_update(fields.next_update.as_ref(), now)?;
+    let next_update = check_next_update(fields.next_update.as_ref(), now)?;
     let content = OwnedCertRevocationList::from_der(&der).map_err(|error| unusable(&error))?;
     let named: Vec<_> = anchors.cas_named(&fields.issuer).collect();
     let signed = |ca: &&&Certificate| is_signed_by(&der, ca.key(), algorithms);
@@ -186,6 +209,7 @@ fn read(
     let crl = Crl {
         content: content.into(),
         this_update: fields.this_update.to_unix_duration(),
+        next_update,
         signer: match signer {
             Some(signer) => Signer::Known(signer.key().clone()),
             None => Signer::Unknown(der),
@@ -194,13 +218,13 @@ fn read(
     Ok((crl, warning))
 }
 
-fn check_next_update(next_update: Option<&Time>, now: UnixTime) -> Result<(), String> {
+fn check_next_update(next_update: Option<&Time>, now: UnixTime) -> Result<Duration, String> {
     match next_update {
         None => Err("holds a list without a nextUpdate time".to_owned()),
         Some(end) if end.to_unix_duration().as_secs() < now.as_secs() => Err(format!(
             "holds a list that expired at {end}; fetch the next one"
         )),
-        Some(_) => Ok(()),
+        Some(end) => Ok(end.to_unix_duration()),
     }
 }
 

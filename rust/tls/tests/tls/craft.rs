@@ -49,6 +49,11 @@ pub(crate) fn replaced(pem: &str, index: usize, field: &[u8], issuer: &impl Sign
     pem::encode(&pem::Pem::new("CERTIFICATE", forged))
 }
 
+/// Returns the certificate `pem` as X.509 version 1, which has no version field and no extensions.
+pub(crate) fn version_1(pem: &str, issuer: &impl SigningKey) -> String {
+    replaced(&replaced(pem, PUBLIC_KEY + 1, &[], issuer), 0, &[], issuer)
+}
+
 /// Splits the content of a constructed DER element into its children, each with its header.
 fn elements(mut body: &[u8]) -> Vec<&[u8]> {
     let mut found = Vec::new();

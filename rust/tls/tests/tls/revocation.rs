@@ -6,8 +6,9 @@ use rcgen::{
     CertificateParams, CertificateRevocationListParams, CrlDistributionPoint,
     CrlIssuingDistributionPoint, KeyIdMethod, RevokedCertParams, SerialNumber, date_time_ymd,
 };
-use ztransport_tls::{ClientAuth, ErrorKind, Material, Options, Source};
+use ztransport_tls::{ClientAuth, ErrorKind, Material, Options, Profile, Source};
 
+use crate::craft;
 use crate::pair::Pair;
 use crate::pki::{Ca, Node, load, manual_clock};
 
@@ -138,18 +139,28 @@ fn leaf_of_a_revoked_intermediate_is_refused() {
 #[test]
 fn handshake_fails_once_the_crl_has_expired() {
     let ca = Ca::new("ca");
-    let (clock, now) = manual_clock(1_000_000_000);
-    let mut verifier = verifying(&ca.issue(), vec![ca.revoke(&crl((2001, 2002)))]);
-    verifier.clock = clock;
-    let material = load(&verifier);
-    let subject = ca.issue_with(serial(GOOD)).material();
-    Pair::established(&material, &subject);
-    now.store(1_100_000_000, Ordering::Relaxed);
-    let mut pair = Pair::new(&material, &subject);
-    pair.exchange();
-    let error = pair.dialer.error.unwrap();
-    assert_eq!(*error.kind(), ErrorKind::BadCertificate);
-    assert!(error.to_string().contains("out of date"), "{error}");
+    let mut old = ca.issue_with(serial(GOOD));
+    old.chain = craft::version_1(&old.leaf, ca.key()) + &ca.pem();
+    for (subject, profile) in [
+        (ca.issue_with(serial(GOOD)), Profile::Standard),
+        (old, Profile::Zeebe),
+    ] {
+        let (clock, now) = manual_clock(1_000_000_000);
+        let mut verifier = verifying(&ca.issue(), vec![ca.revoke(&crl((2001, 2002)))]);
+        (verifier.clock, verifier.profile) = (clock, profile);
+        let material = load(&verifier);
+        let subject = load(&Options {
+            profile,
+            ..subject.options()
+        });
+        Pair::established(&material, &subject);
+        now.store(1_100_000_000, Ordering::Relaxed);
+        let mut pair = Pair::new(&material, &subject);
+        pair.exchange();
+        let error = pair.dialer.error.unwrap();
+        assert_eq!(*error.kind(), ErrorKind::BadCertificate);
+        assert!(error.to_string().contains("out of date"), "{error}");
+    }
 }
 
 #[test]
