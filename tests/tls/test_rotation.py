@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import trio
 
 import ztransport
 from tests.stress.rolling_updates.cluster import MEMBERS, Cluster
@@ -323,6 +324,25 @@ def test_a_password_file_that_a_function_names_is_watched(
     assert (rotation.files, rotation.look()) == ((password,), None)
     password.write_text("the second")
     assert rotation.look() is not None
+
+
+async def test_a_cancelled_reload_hides_no_change_from_the_watcher(
+    authority: Authority, tmp_path: Path
+) -> None:
+    class CancelledAfterLoading:
+        async def run(self, load: Any) -> None:
+            load()
+            scope.cancel()
+            await trio.sleep_forever()
+
+    (trust := tmp_path / "trust").write_bytes(authority.certificate_pem)
+    rotation = Rotation(ztransport.TLSConfig(trust=(lambda: trust,)))
+    rotation.load()
+    trust.write_bytes(2 * authority.certificate_pem)
+    with trio.CancelScope() as scope:
+        await rotation.reload(rotation.load, CancelledAfterLoading(), None)
+    assert rotation.look() is not None
+    assert rotation.look() is None
 
 
 ALL_CONNECTIONS = 2 * (len(MEMBERS) - 1)

@@ -111,6 +111,11 @@ class Rotation:
                 self._refused = reason
                 _logger.warning("%s keeps its certificates, key and trust: %s", owner, reason)
             raise
+        except BaseException:
+            # A cancelled load still runs, and marks the files that functions name as seen.
+            if any(function.file for function in self._functions):
+                self._retry_at = -math.inf
+            raise
         self.material, self._refused = material, None
         _logger.info(
             "%s: certificates, key and trust were loaded again; %d connections of revoked "
@@ -196,7 +201,8 @@ class Rotating(NodeCore):
         They apply to incoming and outgoing connections from the next handshake on. Open connections
         continue, unless their certificate is now revoked: those end with `CertificateRevoked`.
         Functions in the `TLSConfig` are called again, in a worker thread. Changed files are
-        reloaded automatically, without this call. If it is cancelled, it has no effect.
+        reloaded automatically, without this call. If it is cancelled, it has no effect, but the
+        node repeats it if a function has returned a file's path.
 
         Raises `ConfigurationError` as opening the node would, or the exception from such a
         function. The old settings then stay in use, and the failure is logged and counted.
