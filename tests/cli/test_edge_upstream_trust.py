@@ -7,6 +7,7 @@ from cryptography.hazmat.primitives.serialization import pkcs12
 
 import ztransport as zt
 from ztransport import certs
+from ztransport._core.tls_reload import Rotation
 from ztransport.cli._edge_upstream import UPSTREAM, upstream_arguments
 from ztransport.cli._node import node_arguments, node_table
 from ztransport.cli._settings import Settings
@@ -59,15 +60,19 @@ def test_a_client_certificate_for_upstreams_changes_neither_trust_nor_revocation
     assert (is_trusted(tls, good), is_trusted(tls, revoked)) == (True, False)
 
 
-def test_a_reload_takes_the_trust_for_upstreams_from_the_listeners_new_key_store(
-    authority, tmp_path, monkeypatch
+@pytest.mark.parametrize("names", [["private_key"], ["private_key", "certificate_chain"]])
+def test_the_trust_for_upstreams_follows_the_listeners_key_store(
+    names, authority, tmp_path, monkeypatch
 ):
     monkeypatch.setenv("STORE_PASSWORD", "secret")
     (store := tmp_path / "store").write_bytes(key_store(authority.issue(["edge"])))
     chain, key = map(str, authority.issue(["edge"]).write(tmp_path, "client"))
-    options = {"private_key": str(store), "private_key_password": "env:STORE_PASSWORD"}
+    options = dict.fromkeys(names, str(store)) | {"private_key_password": "env:STORE_PASSWORD"}
     tls = upstream_tls(**options, upstream_certificate_chain=chain, upstream_private_key=key)
-    store.write_bytes(key_store((new := certs.create_authority("new")).issue(["edge"])))
+    (rotation := Rotation(tls)).load()
+    (tmp_path / "next").write_bytes(key_store((new := certs.create_authority("new")).issue(["e"])))
+    (tmp_path / "next").replace(store)
+    assert rotation.look() is not None
     assert [is_trusted(tls, one.issue(["gateway"])) for one in (authority, new)] == [False, True]
 
 

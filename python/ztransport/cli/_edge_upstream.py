@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import ssl
+from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -16,6 +17,7 @@ from ztransport.security import read_password
 if TYPE_CHECKING:
     from collections.abc import Iterator
     from os import PathLike
+    from pathlib import Path
 
     from ztransport.cli._settings import Settings
 
@@ -48,6 +50,16 @@ UPSTREAM: Final = under(
 )
 
 
+@dataclass(frozen=True, kw_only=True)
+class _UpstreamTLS(zt.TLSConfig):
+    """The settings for upstreams, whose trust may come from files of the listener."""
+
+    _listener_files: tuple[Path, ...] = ()
+
+    def files(self) -> tuple[Path, ...]:
+        return (*super().files(), *self._listener_files)
+
+
 def upstream_arguments(settings: Settings, tls: zt.TLSConfig | None, dial: str) -> dict[str, Any]:
     """Return keyword arguments for `open_upstream_edge`; ``tls`` is that of the listener."""
     upstream_tls = _tls(settings, tls, dial)
@@ -75,7 +87,7 @@ def _tls(settings: Settings, shared: zt.TLSConfig | None, dial: str) -> zt.TLSCo
         return shared
     chosen = _trust(settings, shared, own[0])
     chosen["crl_paths"] = (*(settings["upstream_crl"] or ()), *chosen.get("crl_paths", ()))
-    return zt.TLSConfig(
+    return _UpstreamTLS(
         client_certificate_chain_path=settings["upstream_certificate_chain"],
         client_private_key_path=settings["upstream_private_key"],
         private_key_password=settings["upstream_private_key_password"],
@@ -99,9 +111,10 @@ def _trust(settings: Settings, shared: zt.TLSConfig | None, cause: str) -> dict[
             f"{cause} with --plaintext needs --upstream-trust: give the upstreams' CA, or system"
         )
     trust: list[object] = [one for one in shared.trust if one != "chain"]
+    chosen: dict[str, Any] = {"trust": trust, "allowed_identities": _identities(shared)}
     if "chain" in shared.trust:  # which would now mean the chain for upstreams
         trust += _own_chains(shared)
-    chosen = {"trust": trust, "allowed_identities": _identities(shared)}
+        chosen["_listener_files"] = shared.files()
     return chosen | {name: getattr(shared, name) for name in _RESTRICTIONS}
 
 
@@ -115,13 +128,11 @@ def _identities(tls: zt.TLSConfig) -> tuple[str, ...]:
 def _own_chains(tls: zt.TLSConfig) -> Iterator[object]:
     """Yield the listener's certificate chains as items of ``trust``."""
     for prefix in ("", "client_"):
-        if chain := tls._own(f"{prefix}certificate_chain"):
-            yield chain
-        elif store := tls._own(f"{prefix}private_key"):
-            yield partial(_chain_in, store, tls)  # a function, so that each reload reads it again
+        if chain := tls._own(f"{prefix}certificate_chain") or tls._own(f"{prefix}private_key"):
+            yield partial(_chain_in, chain, tls)  # a function, so that each reload reads it again
 
 
-def _chain_in(store: bytes | str | PathLike[str], tls: zt.TLSConfig) -> bytes:
-    """Return the certificates of a PKCS#12 file, which the listener's password opens, as PEM."""
-    found = Material.read_certificates(store, read_password(tls.private_key_password))
+def _chain_in(source: bytes | str | PathLike[str], tls: zt.TLSConfig) -> bytes:
+    """Return a chain as PEM. It may be in a PKCS#12 file, which the listener's password opens."""
+    found = Material.read_certificates(source, read_password(tls.private_key_password))
     return "".join(map(ssl.DER_cert_to_PEM_cert, found)).encode()
