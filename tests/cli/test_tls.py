@@ -6,6 +6,7 @@ import datetime
 import json
 import subprocess
 import sys
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -19,7 +20,7 @@ import ztransport as zt
 from tests.support.commands import problems, run
 from tests.support.openssl import needs_openssl, shell
 from ztransport import cli
-from ztransport.certs import Authority, create_authority
+from ztransport.certs import Authority, create_authority, load_authority
 
 TIMEOUT_S = 60
 
@@ -148,6 +149,36 @@ def test_tls_check_opens_an_encrypted_key_only_with_its_password(
     assert run(*files, "--password", "env:ZT_TEST_PASSWORD").exit_code == 0
     assert run(*files).exit_code == 1
     assert isinstance(run(*files, "--password", "secret").exception, zt.ConfigurationError)
+
+
+@needs_openssl
+async def test_tls_check_reads_trust_as_a_node_does(pki: Path) -> None:
+    shell("echo secret > password", pki)
+    shell("openssl pkcs12 -export -nokeys -in ca.pem -out ca.p12 -passout pass:secret", pki)
+    authority, both = load_authority(pki), pki / "both.pem"
+    both.write_bytes(authority.certificate_pem + authority.revoke([]))
+    store = ["--trust", pki / "ca.p12", "--password", f"file:{pki / 'password'}"]
+    for options in (store, ["--trust", both, "--crl", both]):
+        result = run("tls", "check", pki / "a.chain.pem", pki / "a.key.pem", *options)
+        assert result.exit_code == 0, result.output
+    tls = replace(config(pki, "a"), client_auth="none")
+    async with zt.open_node("127.0.0.1:0", cluster="c", node_id="a", tls=tls) as node:
+        assert (await checked(node.address, *store)).exit_code == 0
+
+
+@needs_openssl
+def test_tls_check_accepts_sha_1_only_in_a_root(pki: Path) -> None:
+    shell("openssl x509 -in ca.pem -signkey ca.key -sha1 -days 99 -out old.pem", pki)
+    shell("openssl x509 -in a.chain.pem | cat - old.pem > chain.pem", pki)
+    assert run("tls", "check", pki / "chain.pem", "--trust", pki / "old.pem").exit_code == 0
+    assert "is signed with SHA1" in run("tls", "check", pki / "old.pem").stdout
+
+
+@needs_openssl
+def test_tls_check_reports_an_unknown_algorithm(tmp_path: Path) -> None:
+    key = "-newkey ec -pkeyopt ec_paramgen_curve:prime239v1 -nodes -keyout a.key"
+    shell(f"openssl req -x509 {key} -subj /CN=a -out a.pem", tmp_path)
+    assert "of an unknown kind" in run("tls", "check", tmp_path / "a.pem").stdout
 
 
 async def checked(address: str, *options: str | Path) -> Result:

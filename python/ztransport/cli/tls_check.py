@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, get_args
 
 import trio
 from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID as Usages
 
@@ -85,6 +86,17 @@ class Choices:
     crl_paths: tuple[str | Path, ...] = ()
     allowed_identities: tuple[str, ...] = ()
 
+    def _config(self, trust: Trust, **changes: Any) -> zt.TLSConfig:
+        """Return the settings of a node with these options, so that each check uses them all."""
+        settings: dict[str, Any] = {
+            "profile": self.profile,
+            "private_key_password": self.password,
+            "verify_hostname": self.verify_hostname,
+            "crl_paths": self.crl_paths,
+            "allowed_identities": self.allowed_identities,
+        }
+        return zt.TLSConfig(trust=trust, **settings | changes)
+
 
 def check(targets: Sequence[str], choices: Choices) -> list[Finding]:
     """Check one listener, if the only target is ``host:port``, or else files."""
@@ -125,12 +137,7 @@ def _verify(path: Path, choices: Choices) -> Iterator[Finding]:
         issuers = chain[1:] if not named or "chain" in choices.trust else []
         if trust := (*named, *issuers):
             anybody = ("spiffe://**",) if choices.profile == "spiffe" else ()
-            peer = zt.TLSConfig(
-                trust=trust,
-                profile=choices.profile,
-                allowed_identities=choices.allowed_identities or anybody,
-                crl_paths=choices.crl_paths,
-            )
+            peer = choices._config(trust, allowed_identities=choices.allowed_identities or anybody)
             peer.load().verify_chain(chain)
         elif choices.crl_paths or choices.allowed_identities:
             yield Finding("error", str(path), "has no issuer to verify it with", "give --trust")
@@ -191,7 +198,7 @@ def _check_certificate(
     name = found.subject.rfc4514_string() or "without a subject"
     yield Finding("info", subject, f"{name}, until {found.not_valid_after_utc:%Y-%m-%d %H:%M} UTC")
     lenient: Severity = "warning" if profile == "zeebe" else "error"
-    if (problem := _weakness(found)) is not None:
+    if (problem := _weakness(found, number)) is not None:
         yield Finding(lenient, subject, problem, "make a new ECDSA P-256 key and certificate")
     if found.version is not x509.Version.v3:
         remedy = "issue it with a subjectAltName (openssl x509 -req -extfile)"
@@ -206,13 +213,15 @@ def _check_certificate(
         yield Finding("warning", subject, "can issue nothing: it has no CA:TRUE", remedy)
 
 
-def _weakness(found: x509.Certificate) -> str | None:
+def _weakness(found: x509.Certificate, number: int) -> str | None:
     try:
         key: Any = found.public_key()
-    except (ValueError, NotImplementedError, x509.UnsupportedGeneralNameType):
-        return "has a key of an unknown kind"
-    digest = found.signature_hash_algorithm
-    if digest is not None and digest.name in ("md5", "sha1"):
+        digest = found.signature_hash_algorithm
+    except (ValueError, NotImplementedError, UnsupportedAlgorithm, x509.UnsupportedGeneralNameType):
+        return "has a key or signature of an unknown kind"
+    # Nobody verifies the signature of a root.
+    is_root = number > 0 and found.subject == found.issuer
+    if digest is not None and digest.name in ("md5", "sha1") and not is_root:
         return f"is signed with {digest.name.upper()}"
     if isinstance(key, rsa.RSAPublicKey):
         exponent = key.public_numbers().e
@@ -292,12 +301,10 @@ def _load(chains: Sequence[Path], keys: Sequence[Path], choices: Choices) -> Ite
         yield Finding("error", several, "are not one chain and one key", remedy)
         return
     try:
-        config = zt.TLSConfig(
+        config = choices._config(
+            choices.trust or ("chain",),
             certificate_chain_path=chains[0] if chains else None,
             private_key_path=keys[0],
-            private_key_password=choices.password,
-            trust=choices.trust or ("chain",),
-            profile=choices.profile,
         )
         warnings = config.load().warnings
     except zt.ConfigurationError as error:
@@ -318,13 +325,7 @@ def check_listener(address: str, choices: Choices) -> list[Finding]:
 
     The connection ends after the handshake, without a request.
     """
-    config = zt.TLSConfig(
-        trust=choices.trust or ("system",),
-        profile=choices.profile,
-        verify_hostname=choices.verify_hostname,
-        crl_paths=choices.crl_paths,
-        allowed_identities=choices.allowed_identities,
-    )
+    config = choices._config(choices.trust or ("system",))
     shown = list(_check_presented_certificate(address, choices.profile))
     plaintext = trio.run(_check_plaintext, address) if shown else []
     return [*shown, trio.run(_check_dial, address, config), *plaintext]
