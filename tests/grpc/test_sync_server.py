@@ -63,6 +63,13 @@ def test_stop_returns_an_event_and_lets_calls_finish(kind):
         assert server.stop(600).is_set()
 
 
+def test_an_oversized_mutable_response_of_a_stream_is_resource_exhausted():
+    method = grpc.unary_stream_rpc_method_handler(lambda *_: [bytearray(101)])
+    options = [("grpc.max_send_message_length", 100)]
+    with offering("sync_server", method, options=options) as channel:
+        assert unary(channel).code() == Code.RESOURCE_EXHAUSTED
+
+
 def test_stop_without_grace_aborts_and_does_not_wait_for_threads():
     begun, release, called_back = threading.Event(), threading.Event(), threading.Event()
 

@@ -84,7 +84,7 @@ class Outbox:
             item = items[0]
             if isinstance(item, End):
                 return item
-            if not isinstance(item, bytes):
+            if callable(item):
                 item()
             elif self._call.send_many_nowait([item]):
                 sent += len(item) + MESSAGE_OVERHEAD_BYTES
