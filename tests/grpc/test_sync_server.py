@@ -40,6 +40,25 @@ def started(kind, method, pool=None, interceptors=()):
             server.stop(None)
 
 
+@pytest.mark.asyncio
+async def test_a_client_whose_loop_is_blocked_during_a_restart_calls_the_next_server():
+    with ThreadPoolExecutor(2) as pool:
+        old, new = (zt.grpc.sync_server(pool, [service(M=echo)]) for _ in range(2))
+        address = f"127.0.0.1:{old.add_insecure_port('127.0.0.1:0')}"
+        try:
+            old.start()
+            async with zt.open_node(None, cluster="c", node_id="a", tls=None) as node:
+                peer = await node.connect(address, protocol="grpc")
+                assert await peer.request("t.T/M", b"old", timeout=TIMEOUT_S) == b"old"
+                new.add_insecure_port(address)
+                new.start()
+                assert old.stop(600).wait(TIMEOUT_S)
+                assert await peer.request("t.T/M", b"new", timeout=TIMEOUT_S) == b"new"
+        finally:
+            old.stop(None)
+            new.stop(None)
+
+
 @on_both
 def test_stop_returns_an_event_and_lets_calls_finish(kind):
     begun, release = threading.Event(), threading.Event()

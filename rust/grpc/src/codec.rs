@@ -18,7 +18,6 @@ use ztransport_proto::time::Time;
 use crate::call::{Call, Stage};
 use crate::connection::{Connection, Http};
 use crate::frames::PREFACE;
-use crate::limits::GOAWAY_TIMEOUT_MS;
 use crate::message::Encoding;
 use crate::metadata;
 use crate::server::Server;
@@ -97,6 +96,9 @@ impl ExternalCodec for Connection {
         self.set_time(now);
         self.check_keepalive()?;
         self.check_idle();
+        if self.is_goaway_overdue() {
+            self.end_abruptly(Http2Reason::NO_ERROR);
+        }
         self.register_new_calls(events);
         while let Some(id) = self.deadlines.pop_due(now) {
             self.handle_call_timer(id as u32, was_stalled, events);
@@ -109,6 +111,7 @@ impl ExternalCodec for Connection {
             || !self.pending_events.is_empty()
             || !self.woken.is_empty()
             || self.startable().is_some()
+            || self.is_goaway_overdue()
             || self.memory.admission.grantable().is_some();
         Some(if has_work {
             Time::ZERO
@@ -120,7 +123,7 @@ impl ExternalCodec for Connection {
     fn poll_output(&mut self, now: Time) -> &[u8] {
         if self.pending_output.is_empty() {
             self.flush_counters(now);
-            self.track_idle(now);
+            self.start_timers(now);
             self.resize_windows();
             for id in std::mem::take(&mut self.headers_due) {
                 if let Ok(call) = self.running(id.into()) {
@@ -164,7 +167,7 @@ impl ExternalCodec for Connection {
         match self.http {
             Http::Handshake(_) => State::Handshaking,
             Http::Closed => State::Closed,
-            Http::Open(_) if self.goaway_until.is_some() || self.has_ended => State::Draining,
+            Http::Open(_) if self.is_going_away || self.has_ended => State::Draining,
             Http::Open(_) => State::Open,
         }
     }
@@ -179,9 +182,7 @@ impl ExternalCodec for Connection {
 
     fn is_drained(&self) -> bool {
         let is_quiet = match &self.http {
-            Http::Open(http) => {
-                !http.has_streams() && self.goaway_until.is_none_or(|until| until <= self.now)
-            }
+            Http::Open(http) => !http.has_streams() && !self.is_going_away,
             Http::Handshake(_) | Http::Closed => true,
         };
         is_quiet && self.calls.is_empty() && self.output_bytes() == 0
@@ -211,10 +212,9 @@ impl ExternalCodec for Connection {
     /// Starts a graceful shutdown with GOAWAY. The fault code and text are ignored, because `h2`
     /// cannot attach them to that frame.
     fn goaway(&mut self, _: FaultCode, _: &str) {
-        if self.goaway_until.is_some() {
+        if std::mem::replace(&mut self.is_going_away, true) {
             return;
         }
-        self.goaway_until = Some(self.now.after_millis(GOAWAY_TIMEOUT_MS));
         self.is_dirty = true;
         if let Http::Open(http) = &mut self.http {
             http.graceful_shutdown();

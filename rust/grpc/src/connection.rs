@@ -78,8 +78,10 @@ pub(crate) struct Connection {
     pub(crate) frames: FrameScanner,
     pub(crate) guard: Guard,
     pub(crate) statistics: Statistics,
-    /// The time at which a graceful shutdown stops waiting for the client to acknowledge GOAWAY;
-    /// `None` until the shutdown starts.
+    /// Whether a graceful shutdown has started.
+    pub(crate) is_going_away: bool,
+    /// The time at which that shutdown stops waiting for the client to acknowledge GOAWAY; `None`
+    /// until the frame is sent.
     pub(crate) goaway_until: Option<Time>,
     pub(crate) has_ended: bool,
 }
@@ -128,6 +130,7 @@ impl Connection {
             frames: FrameScanner::new(),
             guard,
             statistics: Statistics::default(),
+            is_going_away: false,
             goaway_until: None,
             has_ended: false,
             settings,

@@ -1,14 +1,15 @@
-//! A server connection's keepalive pings, liveness timeout and idle timeout.
+//! A server connection's keepalive pings, and its timeouts for liveness, idleness and GOAWAY.
 
 use std::task::{Context, Waker};
 
-use h2::{Ping, Reason as Http2Reason};
+use h2::Ping;
 use ztransport_proto::error::{Error, Reason};
 use ztransport_proto::external::ExternalCodec;
 use ztransport_proto::fault::FaultCode;
 use ztransport_proto::time::Time;
 
 use crate::connection::{Connection, Http};
+use crate::limits::GOAWAY_TIMEOUT_MS;
 
 impl Connection {
     /// Pings a silent client, and ends the connection if it stays silent.
@@ -32,17 +33,20 @@ impl Connection {
         Ok(())
     }
 
-    /// Starts the idle timer if the connection has no call left. A handler's reply comes without
-    /// the current time, so this runs when the output is collected.
-    pub(crate) fn track_idle(&mut self, now: Time) {
+    /// Starts the timers for idleness and for GOAWAY. A handler's reply and the start of a shutdown
+    /// come without the current time, so this runs when the output is collected.
+    pub(crate) fn start_timers(&mut self, now: Time) {
         if self.calls.is_empty() {
             self.guard.idle_since.get_or_insert(now);
+        }
+        if self.is_going_away {
+            (self.goaway_until).get_or_insert(now.after_millis(GOAWAY_TIMEOUT_MS));
         }
     }
 
     /// The time at which the idle timeout sends GOAWAY; `None` once it was sent.
     pub(crate) fn idle_at(&self) -> Option<Time> {
-        self.idle_until().filter(|_| self.goaway_until.is_none())
+        self.idle_until().filter(|_| !self.is_going_away)
     }
 
     fn idle_until(&self) -> Option<Time> {
@@ -50,14 +54,20 @@ impl Connection {
         Some(self.guard.idle_since?.after_millis(timeout.into()))
     }
 
-    /// Sends GOAWAY at the idle timeout, and closes the connection if the client ignores it.
+    /// Sends GOAWAY at the idle timeout.
     pub(crate) fn check_idle(&mut self) {
         if self.idle_until().is_some_and(|until| until <= self.now) {
             self.goaway(FaultCode::ShuttingDown, "");
-            if self.is_drained() {
-                self.end_abruptly(Http2Reason::NO_ERROR);
-            }
         }
+    }
+
+    /// Whether all calls have ended, and the client has not acknowledged GOAWAY in time. The final
+    /// GOAWAY is then sent anyway: only its stream id tells the client that later calls never ran.
+    pub(crate) fn is_goaway_overdue(&self) -> bool {
+        self.goaway_until.is_some_and(|until| until <= self.now)
+            && matches!(&self.http, Http::Open(http) if !http.has_streams())
+            && self.calls.is_empty()
+            && self.output_bytes() == 0
     }
 
     pub(crate) fn keepalive_at(&self) -> Time {

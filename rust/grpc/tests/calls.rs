@@ -166,6 +166,41 @@ fn a_connection_is_closed_when_it_has_had_no_call_for_the_idle_timeout() {
 }
 
 #[test]
+fn a_connection_that_was_quiet_serves_a_call_that_crosses_its_goaway() {
+    let mut harness = Harness::new(false);
+    harness.frames();
+    harness.now = harness.now.after_millis(30_000);
+    harness.codec.goaway(FaultCode::ShuttingDown, "");
+    assert!(harness.frames().contains(&(GOAWAY, 0)));
+    harness.advance(999);
+    assert!(harness.frames().is_empty() && !harness.codec.is_drained());
+    harness.upload(1, 0, 0, END_STREAM);
+    assert!(harness.codec.is_awaited(1));
+}
+
+#[test]
+fn a_client_that_does_not_acknowledge_goaway_gets_the_final_one_before_the_close() {
+    for has_call in [false, true] {
+        let mut harness = Harness::new(false);
+        if has_call {
+            harness.upload(1, 0, 0, END_STREAM);
+        }
+        harness.codec.goaway(FaultCode::ShuttingDown, "");
+        assert!(harness.frames().contains(&(GOAWAY, 0)));
+        harness.advance(1_000);
+        if has_call {
+            harness.codec.reply(1, Body::Borrowed(b"")).unwrap();
+            assert_eq!(harness.frames().last(), Some(&(HEADERS, 1)));
+            assert!(!harness.codec.is_drained());
+            assert_eq!(harness.codec.poll_timeout(), Some(Time::ZERO));
+            harness.advance(0);
+        }
+        assert_eq!(harness.frames(), [(GOAWAY, 0)]);
+        assert!(harness.codec.is_drained());
+    }
+}
+
+#[test]
 fn oversized_response_is_refused_and_the_call_stays_open() {
     for is_stream in [false, true] {
         let mut harness = Harness::new(is_stream);
