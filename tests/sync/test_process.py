@@ -12,8 +12,19 @@ from tests.support.backends import HANG_SECONDS
 pytestmark = pytest.mark.slow
 
 HEAD = """
-import atexit, multiprocessing, signal, sys, threading, time
+import atexit, multiprocessing, signal, socket, sys, threading, time
+
+late = []  # These run after the package's own exit handlers.
+atexit.register(lambda: [function() for function in late])
+
 import ztransport.sync as zt
+
+def interrupt_after(name):
+    '''Raise in this thread when the built-in ``name`` next returns, as a signal handler may.'''
+    def profile(_frame, event, function):
+        if event == "c_return" and function.__name__ == name:
+            raise KeyboardInterrupt
+    sys.setprofile(profile)
 
 def open_node():
     return zt.open_node(None, cluster="c", node_id="client", tls=None)
@@ -82,6 +93,51 @@ def test_a_signal_in_another_thread_interrupts_every_wait_of_the_main_thread(run
             thread.join()
     """
     assert run(program, str(callers)).split() == ["read", "request", "loop", "turn"]
+
+
+def test_a_read_that_is_interrupted_as_it_takes_its_turn_blocks_no_other_reader(run):
+    program = """
+        node = zt.open_node("127.0.0.1:0", cluster="c", node_id="n", tls=None)
+        events, peer = node.subscribe("events"), node.connect(node.address)
+        try:
+            interrupt_after("acquire")
+            next(events)
+        except KeyboardInterrupt:
+            pass
+
+        def send_once_waiting(_frame, event, function):
+            if event == "c_call" and function.__name__ == "acquire":
+                sys.setprofile(None)
+                peer.send("events", b"read")
+
+        def read():
+            sys.setprofile(send_once_waiting)
+            print(next(events).payload.decode())
+
+        (reader := threading.Thread(target=read)).start()
+        reader.join()
+    """
+    assert run(program) == "read\n"
+
+
+def test_a_call_that_is_interrupted_as_it_wakes_the_loop_is_cancelled(run):
+    program = """
+        node = zt.open_node("127.0.0.1:0", cluster="c", node_id="n", tls=None)
+
+        @node.handle_stream("echo")
+        def echo(stream):
+            stream.send_parts(stream.receive_parts())
+
+        with node.connect(node.address).open_stream("echo") as stream:
+            try:
+                interrupt_after("send")
+                stream.receive_parts()
+            except KeyboardInterrupt:
+                stream.send_parts([b"kept"])
+            stream.finish()
+            print(stream.receive_parts()[0].decode())
+    """
+    assert run(program) == "kept\n"
 
 
 def test_host_names_resolve_after_the_main_thread_has_ended(run):
@@ -163,6 +219,43 @@ def test_exit_waits_for_a_close_in_progress_unless_ctrl_c_has_interrupted_it(run
                 pass
     """
     assert run(program, closer) == printed
+
+
+def test_a_late_exit_handler_may_wait_for_a_thread_whose_call_began_before_the_exit(run):
+    program = """
+        resolving, resume = threading.Event(), threading.Event()
+
+        def getaddrinfo(*_):
+            resolving.set()
+            resume.wait()
+            raise socket.gaierror(socket.EAI_NONAME, "unknown")
+
+        def work():
+            try:
+                zt.open_node("localhost:0", cluster="c", node_id="n", tls=None)
+            except zt.Error:
+                print("ended")
+
+        socket.getaddrinfo = getaddrinfo
+        (thread := threading.Thread(target=work, daemon=True)).start()
+        resolving.wait()
+        late += [resume.set, thread.join]
+    """
+    assert run(program) == "ended\n"
+
+
+@pytest.mark.skipif(sys.version_info[:2] == (3, 12), reason="it starts no threads at exit")
+def test_a_late_exit_handler_may_open_a_node_whose_messages_are_delivered(run, server):
+    program = """
+        def send(payload):
+            open_node().connect(sys.argv[1]).send("events", payload)
+
+        send(b"first")
+        late.append(lambda: send(b"last"))
+    """
+    with server.subscribe("events") as events, zt.timeout(HANG_SECONDS):
+        run(program)
+        assert {next(events).payload for _ in range(2)} == {b"first", b"last"}
 
 
 def test_the_finalizer_of_a_global_may_close_what_the_exit_has_closed(run):

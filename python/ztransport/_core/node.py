@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import atexit
 import functools
 import inspect
 import logging
@@ -32,6 +31,7 @@ from ztransport._errors import (
     NoHandler,
     ShuttingDown,
 )
+from ztransport._exit import after_exit_handlers
 from ztransport._formats.addresses import parse as parse_address
 from ztransport._ztransport import Engine, Notifier
 from ztransport.config import (
@@ -89,7 +89,7 @@ _Function = TypeVar("_Function")
 _LATER: Final[Any] = ...
 """The default for ``handler``, which marks the use of a registration method as a decorator."""
 
-atexit.register(Engine.end_threads)
+after_exit_handlers(Engine.end_threads)
 
 
 class Node(Rotating):

@@ -24,6 +24,7 @@ from ztransport._errors import (
     UsedAfterFork,
     WrongThread,
 )
+from ztransport._exit import after_exit_handlers
 from ztransport._ztransport import LoopLock
 from ztransport.config import check_seconds
 from ztransport.sync._child_exit import call_at_child_exit
@@ -174,8 +175,8 @@ class BackgroundLoop:
         self._check_caller()
         ended: Ended = queue.SimpleQueue()
         started = functools.partial(function, *arguments, **named)
-        self._loop.call_soon_threadsafe(self._start, ended, started, _limit.ends_at)
         try:
+            self._loop.call_soon_threadsafe(self._start, ended, started, _limit.ends_at)
             task = _get(ended)
         except BaseException:
             self._loop.call_soon_threadsafe(self._cancel, ended)
@@ -239,14 +240,19 @@ class BackgroundLoop:
         self._is_forked = True
 
     def stop(self) -> None:
-        """Close all open nodes, and end the loop's thread."""
+        """Close all open nodes, and refuse later calls."""
         try:
             self.run(self._close_all)
         finally:
             self._is_stopped = True
-            self._loop.call_soon_threadsafe(self._loop.stop)
-            self._thread.join(STOP_TIMEOUT_SECONDS)
+            # The loop must go on with the calls that it has accepted: an exit handler may wait for
+            # their threads.
+            after_exit_handlers(self._end_thread)
             self.log.flush()
+
+    def _end_thread(self) -> None:
+        self._loop.call_soon_threadsafe(self._loop.stop)
+        self._thread.join(STOP_TIMEOUT_SECONDS)
 
     def _is_inside(self) -> bool:
         """Whether this thread is the loop's or holds its lock, and so must not wait for it."""
@@ -313,7 +319,7 @@ def wait_slice() -> float | None:
     return SIGNAL_INTERVAL_SECONDS if is_main else None
 
 
-def acquire(lock: threading.Lock) -> None:
+def acquire(lock: threading.RLock) -> None:
     """Take a lock within the enclosing `timeout` block, and stay responsive to signals."""
     while not lock.acquire(blocking=False):
         if (seconds := time_left(wait_slice())) == 0:
@@ -381,3 +387,4 @@ os.register_at_fork(
     before=_start_lock.acquire, after_in_parent=_start_lock.release, after_in_child=_reset_in_child
 )
 atexit.register(_stop)
+after_exit_handlers(_stop)  # A later exit handler may open a node, which starts another loop.

@@ -417,7 +417,7 @@ class Subscription(Block[awaited.Subscription]):
 
     def __init__(self, inner: awaited.Subscription, loop: BackgroundLoop) -> None:
         super().__init__(inner, loop)
-        self._turn, self._loop_turn = threading.Lock(), asyncio.Lock()
+        self._turn, self._loop_turn = threading.RLock(), asyncio.Lock()
         self._messages = self._reading(inner._next, inner.messages())
 
     def _reading(

@@ -150,7 +150,7 @@ class Reading(Generic[Item]):
         take: Callable[[], Item | None],
         readable: Callable[[], Awaitable[object]],
         through_loop: Iterator[Item],
-        turn: threading.Lock | None = None,
+        turn: threading.RLock | None = None,
     ) -> None:
         self._engine = engine
         self._take = take
@@ -173,13 +173,19 @@ class Reading(Generic[Item]):
         return next(self._through_loop) if item is NotImplemented else item
 
     def _wait(self) -> Item:
-        if (turn := self._turn) is not None:
-            acquire(turn)
+        turn = self._turn
         try:
+            if turn is not None:
+                acquire(turn)
             item: Item | None = self._engine.read(self._take, self._readable, time_left())
         finally:
             if turn is not None:
-                turn.release()
+                # A signal handler may raise just before or after the lock is taken: only the lock
+                # knows whether this thread owns it. One could also raise inside `suppress`.
+                try:  # noqa: SIM105
+                    turn.release()
+                except RuntimeError:
+                    pass
         if item is None:
             raise expired()
         return next(self._through_loop) if item is NotImplemented else item
