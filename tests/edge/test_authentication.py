@@ -73,6 +73,7 @@ async def test_invalid_tokens_are_refused_as_unauthenticated(idp: IdentityProvid
         forged(idp, own, client_id=None): "names nobody",
         forged(idp, own, client_id="ada\nbob"): "names nobody",
         forged(idp, own, cnf={"jkt": "a"}): "no certificate",
+        forged(idp, own, nbf="now"): "not for this edge",
         forged(idp, ECKey.generate_key("P-256", {"kid": "first"})): "signature is wrong",
     }
     async with edge(Authentication([tokens(idp)])) as dial:

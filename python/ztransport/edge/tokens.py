@@ -239,7 +239,8 @@ class Tokens:
         except ExpiredTokenError:
             raise refused(EXPIRED) from None
         except ClaimError as error:
-            if error.claim not in {"iat", "nbf"}:
+            is_start = error.claim in {"iat", "nbf"}
+            if not (is_start and isinstance(claims[error.claim], int | float)):
                 raise refused(f"the token is not for this edge ({error.description})") from None
             # UNAVAILABLE, not UNAUTHENTICATED: the token will become valid, and some clients never
             # retry after UNAUTHENTICATED.
