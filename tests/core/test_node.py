@@ -592,3 +592,14 @@ async def test_a_timeout_that_would_fail_every_connection_is_refused(name):
     with pytest.raises(ztransport.ConfigurationError, match=f"{name} is 0.*at least 1"):
         async with open_node(TrioBackend(), limits=ztransport.Limits(**{name: 0})):
             pass
+
+
+async def test_a_node_that_admits_no_connection_can_dial_but_not_listen():
+    limits = ztransport.Limits(connections_max=0)
+    async with (
+        open_node(TrioBackend(), "127.0.0.1:0", node_id="server") as server,
+        open_node(TrioBackend(), None, limits=limits) as node,
+    ):
+        assert (await node.connect(server.address)).is_up
+        with pytest.raises(ztransport.ConfigurationError, match=r"connections_max is 0.*least 1"):
+            await node.listen("127.0.0.1:0")

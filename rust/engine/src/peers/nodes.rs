@@ -232,8 +232,8 @@ impl<O: Os> Nodes<O> {
     /// Listens on `address` and returns it with the port that was bound.
     ///
     /// # Errors
-    /// `AddressInUse`; `Configuration` if the address is unusable or the node lacks a certificate
-    /// for TLS.
+    /// `AddressInUse`; `Configuration` if the address is unusable, the node lacks a certificate for
+    /// TLS, or `connections_max` is 0.
     pub(crate) fn listen(
         &mut self,
         reactor: &Reactor<O>,
@@ -249,7 +249,7 @@ impl<O: Os> Nodes<O> {
     /// Adopts a listening socket, and returns its address.
     ///
     /// # Errors
-    /// `Configuration` if the node lacks a certificate for TLS.
+    /// `Configuration` if the node lacks a certificate for TLS, or `connections_max` is 0.
     pub(crate) fn accept_from(
         &mut self,
         reactor: &Reactor<O>,
@@ -275,6 +275,11 @@ impl<O: Os> Nodes<O> {
     fn check_can_listen(&self, slot: u32) -> Result<(), Failure> {
         if self.stage(slot) != Stage::Open {
             return Err(Failure::draining().with_remedy("open a new node to listen again"));
+        }
+        // A node that only dials may have this limit at 0.
+        if self.nodes[slot as usize].limits.connections_max == 0 {
+            let text = "connections_max is 0, so no peer could connect: choose at least 1";
+            return Err(Failure::new(FailureKind::Configuration, text));
         }
         let settings = &self.nodes[slot as usize].settings;
         let needs_chain = settings.accepts() != Accept::Plaintext;
