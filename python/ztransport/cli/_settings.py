@@ -19,6 +19,7 @@ from ztransport._checks import as_text
 from ztransport._errors import ConfigurationError, redacted
 from ztransport._formats.files import check_path, read_toml
 from ztransport.cli import _values
+from ztransport.security import is_pem
 from ztransport.zeebe_settings import FALSEHOODS
 
 if TYPE_CHECKING:
@@ -280,6 +281,8 @@ def _of_variable(setting: Setting, text: str) -> str | list[str]:
     text = text.rstrip("\r\n") if setting.kind is _values.PASSWORD else text.strip()
     if not setting.many or (setting.kind is _values.FILE and os.path.isfile(text)):  # noqa: PTH113
         return text  # a file's name may hold commas, so do not split it
+    if is_pem(text):
+        text = re.sub(r"(?m)^[ \t]*#.*\n?", "", text)  # a comment's commas separate nothing
     return [item.strip() for item in text.split(",")]
 
 
