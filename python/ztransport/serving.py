@@ -11,6 +11,7 @@ import importlib
 import json
 import logging
 import os
+import select
 import signal
 import sys
 from contextlib import asynccontextmanager
@@ -143,10 +144,21 @@ async def _ended(line: object, on_printed: Callable[[], None], *, with_stdin: bo
 
 
 async def _until_stdin_ends(scope: trio.CancelScope) -> None:
-    # Avoid `sys.stdin`: an abandoned thread that holds its lock would block the interpreter's exit.
-    while await trio.to_thread.run_sync(os.read, STDIN, STDIN_BYTES, abandon_on_cancel=True):
+    while await trio.to_thread.run_sync(_discard_input, abandon_on_cancel=True):
         pass
     scope.cancel()
+
+
+def _discard_input() -> bool:
+    """Wait for standard input and discard it. Return whether more can follow."""
+    # Avoid `sys.stdin`: an abandoned thread that holds its lock would block the interpreter's exit.
+    try:
+        return bool(os.read(STDIN, STDIN_BYTES))
+    except BlockingIOError:  # another user of the pipe or terminal has made it non-blocking
+        select.select((STDIN,), (), ())
+        return True
+    except OSError:  # such as a socket that was reset, or the unreadable input of `nohup`
+        return False
 
 
 def run(

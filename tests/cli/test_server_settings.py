@@ -69,6 +69,12 @@ def test_options_override_environment_variables_which_override_config_files(monk
     }
 
 
+def test_a_comma_in_a_pem_comment_does_not_split_a_variable(monkeypatch):
+    pem = Path("ca.pem").read_text().strip()
+    monkeypatch.setenv("ZTRANSPORT_TRUST", f"# Issuer: CN=Dev CA, O=Example\n{pem},system")
+    assert Settings(node_table("a"), {})["trust"] == (pem, "system")
+
+
 @pytest.mark.parametrize("size", ["8M", "8MiB", "8192k", "8,388,608", "8.388608MB"])
 def test_a_server_reads_a_size_as_the_benchmark_does(size):
     arguments = node_arguments(
@@ -211,6 +217,17 @@ async def request(*arguments):
     return await trio.run_process(
         command, stdin=b"\xff\n", capture_stdout=True, capture_stderr=True, check=False
     )
+
+
+@pytest.mark.parametrize(("rest", "code", "lines"), [("x >&-", 0, 0), ("- <&-", 2, 1)])
+async def test_a_request_needs_no_output_and_reports_a_closed_input(rest, code, lines):
+    async with zt.open_node("127.0.0.1:0", cluster="shop", node_id="n", tls=None) as node:
+        node.handle("echo", lambda message: message.payload)
+        command = [sys.executable, "-m", "ztransport.cli", "request", "--cluster=shop"]
+        command += ["--plaintext", "--timeout=60", "--hello-timeout-ms=60s", node.address, "echo"]
+        shell = ["bash", "-c", f'exec "$@" {rest}', "bash", *command]
+        done = await trio.run_process(shell, capture_stderr=True, check=False)
+    assert (done.returncode, done.stderr.count(b"ztransport request: ")) == (code, lines)
 
 
 async def test_a_payload_after_two_dashes_is_not_read_as_an_option():

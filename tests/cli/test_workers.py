@@ -1,5 +1,6 @@
 """Several processes on one port: ``reuse_port`` and ``--workers``."""
 
+import json
 import os
 import signal
 import socket
@@ -7,6 +8,7 @@ import subprocess
 import sys
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -15,6 +17,7 @@ import ztransport as zt
 from tests.support import roles
 from tests.support.servers import PLAINTEXT, running_server
 from tests.support.servers import refused as refused
+from ztransport import serving
 
 SECONDS = 60
 WORKERS = (*PLAINTEXT, "--workers", "2")
@@ -157,6 +160,59 @@ def test_workers_run_with_a_closed_input_or_an_ignored_sigchld(script):
         process.terminate()
         _, errors = process.communicate(timeout=SECONDS)
         assert process.returncode == 0, errors
+
+
+@pytest.mark.parametrize("workers", ["1", "2"])
+def test_an_unreadable_input_counts_as_closed(workers):
+    options = (*PLAINTEXT, "--workers", workers, "--broker=unix:missing", "--end-with-stdin")
+    with gateway_in_shell('exec "$@" 0>/dev/null', *options) as process:
+        _, errors = process.communicate(timeout=SECONDS)
+        assert process.returncode == 0, errors
+
+
+def test_a_non_blocking_input_is_awaited_until_it_ends(monkeypatch):
+    reader, writer = os.pipe()
+    os.set_blocking(reader, False)
+    monkeypatch.setattr(serving, "STDIN", reader)
+    monkeypatch.setattr(serving, "select", SimpleNamespace(select=lambda *_: os.close(writer)))
+    assert [serving._discard_input(), serving._discard_input()] == [True, False]
+    os.close(reader)
+
+
+SLOW_REPLACEMENT = """
+import os, signal, sys, trio
+from ztransport import gateway
+
+def run(*arguments, run=trio.run):
+    if os.path.exists(sys.argv[1]):
+        os.write(2, b"starting %d\\n" % os.getpid())
+        signal.alarm(120)
+        signal.pause()
+    run(*arguments)
+
+trio.run = run
+gateway.main(sys.argv[2:])
+"""
+
+
+@pytest.mark.slow
+def test_a_shutdown_is_graceful_although_sigterm_ends_a_starting_replacement(tmp_path):
+    command = [sys.executable, "-c", SLOW_REPLACEMENT, tmp_path / "slow", *WORKERS]
+    command += ["--broker=unix:missing", f"--drain-timeout={SECONDS}"]
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
+    with subprocess.Popen(command, **pipes) as process:
+        try:
+            workers = json.loads(process.stdout.readline())["workers"]
+            (tmp_path / "slow").touch()
+            os.kill(workers[0], signal.SIGKILL)
+            line = next(line for line in process.stderr if line.startswith("starting "))
+            process.terminate()
+            # The other worker's exit shows that the shutdown has begun.
+            trio.run(roles.until, lambda: workers[1] not in children(process))
+            os.kill(int(line.split()[1]), signal.SIGTERM)
+            assert process.wait(SECONDS) == 0
+        finally:
+            process.kill()
 
 
 @pytest.mark.slow

@@ -73,9 +73,9 @@ def run_with_settings(
         elif settings.zeebe_files:
             raise ConfigurationError("--config is TOML here: only broker and gateway read YAML")
         settings.check_required()
+        _open_standard_streams()
         with ExitStack() as stack:
             if "listen" in settings.table:
-                _open_standard_streams()
                 _raise_open_files_limit()
                 # SIGHUP means reload. Ignore it while the server starts or drains, when no handler
                 # is installed and it would end the process.

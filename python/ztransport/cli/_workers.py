@@ -25,6 +25,7 @@ from ztransport.cli._output import Output
 from ztransport.cli._settings import Setting, Worker
 from ztransport.cli._values import COUNT, HOST_AND_PORT
 from ztransport.config import check_range
+from ztransport.serving import _discard_input
 
 if TYPE_CHECKING:
     from ztransport.cli._settings import Settings
@@ -184,13 +185,12 @@ class _Supervisor:
         due = min(self._kill_at, *(worker.start_at for worker in self._workers))
         timeout = None if due == math.inf else min(max(0.0, due - time.monotonic()), 3_600)
         for key, _ in self._selector.select(timeout):
-            data = os.read(key.fd, READ_BYTES)
             if key.data is not None:
-                self._read(key.data, data)
+                self._read(key.data, os.read(key.fd, READ_BYTES))
             elif key.fileobj is self._signals:
-                for number in data:
+                for number in os.read(key.fd, READ_BYTES):
                     self._handle(number)
-            elif not data:
+            elif not _discard_input():
                 self._selector.unregister(STDIN)
                 self._stop(self._drain_seconds + EXIT_SECONDS)
         if self._kill_at <= time.monotonic():
@@ -241,7 +241,10 @@ class _Supervisor:
         if self._is_stopping or not self._is_announced:
             if code < 0:
                 _logger.warning("worker %d (pid %d) ended with %s", worker.number, pid, how)
-            self._exit_code = self._exit_code or (code if code >= 0 else 1)
+            # A replacement that is still starting has no signal handlers, so the signal that stops
+            # the other workers gracefully ends it at once. That is no failure of the shutdown.
+            if worker.is_ready or not self._is_announced:
+                self._exit_code = self._exit_code or (code if code >= 0 else 1)
             self._stop(self._drain_seconds + EXIT_SECONDS)
             return
         now = time.monotonic()

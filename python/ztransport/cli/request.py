@@ -52,6 +52,8 @@ async def _request(
 
 
 def _stdin(bytes_max: int) -> bytes:
+    if sys.__stdin__ is None:
+        raise zt.ConfigurationError("standard input is closed: give the message as an argument")
     message = sys.stdin.buffer.read(min(bytes_max, 1 << 30) + 1)
     if len(message) > bytes_max:
         text = f"standard input has more than {bytes_max} bytes: raise --message-bytes-max"
