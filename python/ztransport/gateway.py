@@ -169,6 +169,8 @@ async def _forward(source: zt.Stream, sink: zt.Stream) -> None:
         async with serving.tasks() as tasks:
             tasks.start_soon(_acknowledge, source, sink)
             await source.forward(sink)
+            # The end must not overtake acknowledgements that the other direction has yet to relay.
+            sink.acknowledge(source.acknowledged_count)
             sink.finish()
             await sink.acknowledged(sink.sent_count)
             tasks.cancel_scope.cancel()

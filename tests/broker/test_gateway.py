@@ -159,6 +159,27 @@ async def test_a_full_queue_error_passes_the_gateway_with_the_exact_acknowledged
             await peer.request("publish", b"x", metadata={"topic": b"jobs"})
 
 
+async def test_the_end_of_a_stream_does_not_overtake_its_acknowledgements(monkeypatch) -> None:
+    async def wait_for_its_turn(*_: zt.Stream) -> None:
+        await trio.sleep_forever()
+
+    monkeypatch.setattr("ztransport.gateway._acknowledge", wait_for_its_turn)
+    async with behind_a_gateway() as (broker, peer):
+
+        async def take_one(stream: zt.Stream) -> None:
+            await anext(stream)
+            stream.acknowledge(1)
+            stream.finish()
+            await roles.drained(stream)
+
+        broker.remove_stream_handler("publish")
+        broker.handle_stream("publish", take_one)
+        async with peer.open_stream("publish", b"jobs") as stream:
+            await stream.send(b"job")
+            assert await roles.drained(stream) == []
+            assert stream.acknowledged_count == 1
+
+
 async def test_an_unreachable_broker_fails_only_its_own_partitions() -> None:
     async with (
         roles.broker() as broker,
