@@ -45,7 +45,8 @@ from ztransport.config import DRAIN_TIMEOUT_SECONDS
 from ztransport.topics import SUBSCRIBER_KEY, Topics
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterator, Sequence
+    from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+    from contextlib import AbstractContextManager
     from typing import Unpack
 
     from ztransport.config import NodeSettings
@@ -178,27 +179,25 @@ class Broker:
 
     async def _subscribe(self, stream: zt.Stream) -> None:
         self._refuse_when_draining()
-        using = self.topics.using(stream.payload, stream.metadata)
-        with (
-            using as partition,
-            _one_of(self._subscribers),
-            self._subscribed(stream, partition) as subscription,
-            self._acknowledging_lazily(stream, partition),
-        ):
-            start = subscription.offset
-            epoch = self.topics.epoch if "with_epoch" in stream.metadata else b""
-
-            def release(count: int) -> None:
-                # Subtract one: the stream's first message held the starting offset, not a queued
-                # message.
-                partition.acknowledge(subscription, start + count - 1)
-
-            with stream.on_acknowledged(release):
-                await stream.send(OFFSET.pack(start) + epoch)
-                async with serving.tasks() as tasks:
-                    tasks.start_soon(_until_finished, stream, tasks.cancel_scope)
-                    tasks.start_soon(self._watch, stream, partition, subscription)
-                    await self._push(stream, partition, start)
+        with self.topics.using(stream.payload, stream.metadata) as partition:
+            with (
+                _one_of(self._subscribers),
+                self._subscribed(stream, partition) as subscription,
+                self._acknowledging_lazily(stream, partition),
+            ):
+                start = subscription.offset
+                epoch = self.topics.epoch if "with_epoch" in stream.metadata else b""
+                with _releasing(stream, start, partition.acknowledge, subscription):
+                    await stream.send(OFFSET.pack(start) + epoch)
+                    async with serving.tasks() as tasks:
+                        tasks.start_soon(_until_finished, stream, tasks.cancel_scope)
+                        tasks.start_soon(self._watch, stream, partition, subscription)
+                        await self._push(stream, partition, start)
+            # The subscriber has finished, or a drain is over. It still reads what is under way, and
+            # must not get that again.
+            stream.finish()
+            with _releasing(stream, start, partition._acknowledge_late, subscription):  # noqa: SLF001
+                await stream.acknowledged(stream.sent_count)
 
     @contextmanager
     def _subscribed(self, stream: zt.Stream, partition: Partition) -> Iterator[Subscription]:
@@ -277,6 +276,17 @@ class Broker:
                 await partition.wait_delivered()
         for subscriber in self._subscribers:
             subscriber.cancel()
+
+
+def _releasing(
+    stream: zt.Stream,
+    start: int,
+    acknowledge: Callable[[Subscription, int], None],
+    subscription: Subscription,
+) -> AbstractContextManager[None]:
+    """Pass a subscriber's acknowledgements on as offsets, inside a ``with`` block."""
+    # Subtract one: the stream's first message held the starting offset, not a queued message.
+    return stream.on_acknowledged(lambda count: acknowledge(subscription, start + count - 1))
 
 
 async def _until_finished(stream: zt.Stream, scope: trio.CancelScope) -> None:

@@ -185,7 +185,7 @@ class Partition:
 
     def _fitting(self, batch: Sequence[bytes]) -> tuple[int, int]:
         """Return the number and the bytes of the first messages for which there is space."""
-        count = min(len(batch), self._messages_max - len(self._messages))
+        count = int(min(len(batch), self._messages_max - len(self._messages)))
         size = sum(map(len, islice(batch, count)))
         while size > self._bytes_max - self._bytes:
             count -= 1
@@ -297,9 +297,12 @@ class Partition:
 
     def _remove_place(self, place: Subscription) -> None:
         self._absent.pop(place).cancel()
+        self._unlist(place)
+        self._forget_name(place)
+
+    def _unlist(self, place: Subscription) -> None:
         first = bisect_left(self._places, place.offset, key=_OFFSET)
         del self._places[self._places.index(place, first)]
-        self._forget_name(place)
 
     def _release_place(self, place: Subscription, reason: str) -> None:
         """Stop keeping messages for a disconnected subscriber, and log how many it will miss."""
@@ -333,6 +336,17 @@ class Partition:
         if not self._holding_oldest:
             self._advance()
             self._release()
+
+    def _acknowledge_late(self, subscription: Subscription, offset: int) -> None:
+        """Like `acknowledge`, for a subscription that has ended."""
+        if subscription in self._absent:
+            self._unlist(subscription)
+            subscription.offset = offset
+            insort(self._places, subscription, key=_OFFSET)
+        if not self._subscriptions:
+            self._consumed = max(self._consumed, offset)
+            self._advance()
+        self._release()
 
     def _advance(self) -> None:
         """Find the oldest message that a connected subscriber needs.

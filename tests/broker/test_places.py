@@ -228,3 +228,37 @@ async def test_two_subscribers_miss_nothing_through_twenty_gateway_kills():
                 last = [b"%d" % next(numbers) for _ in range(50)]
                 assert broker.topics.partition(b"jobs", {}).append(last) == 50
                 acknowledged.update(last)
+
+
+@pytest.mark.parametrize("is_direct", [True, False])
+@pytest.mark.parametrize("ending", ["finish", "drain"])
+async def test_what_a_subscriber_reads_after_its_subscription_has_ended_is_not_delivered_again(
+    is_direct, ending
+):
+    async with roles.broker() as broker, roles.gateway(broker.node.address) as gateway:
+        partition = broker.topics.partition(b"jobs", {})
+        partition.append(FIVE)
+        async with roles.client((broker if is_direct else gateway).node.address) as peer:
+            stream, _ = await subscribed(peer)
+            if ending == "finish":
+                stream.finish()
+            else:
+                await broker.drain(0)
+            await roles.until(lambda: stream.is_peer_finished)
+            assert (partition.subscribers_count, len(partition)) == (0, 5)
+            assert await roles.drained(stream) == FIVE
+            await roles.until(lambda: len(partition) == 0)
+
+
+def test_a_late_acknowledgement_releases_nothing_that_another_subscriber_needs():
+    partition = Partition(10, 10, 10)
+    partition.append(FIVE)
+    with partition.subscribe("behind"):
+        with partition.subscribe("ahead") as ahead:
+            pass
+        partition._acknowledge_late(ahead, 2)
+        assert (partition.begin, partition.is_consumed) == (0, False)
+    partition._acknowledge_late(ahead, 5)
+    assert (partition.begin, partition.is_consumed) == (0, True)
+    with partition.subscribe("behind") as behind, partition.subscribe("ahead") as ahead:
+        assert (behind.offset, ahead.offset) == (0, 5)

@@ -90,3 +90,9 @@ async def test_a_message_larger_than_the_whole_queue_does_not_make_the_queue_ful
         await trio.testing.wait_all_tasks_blocked()
         assert nursery.child_tasks
         assert partition.append([bytes(BYTES_MAX)]) == 0
+
+
+def test_a_bound_may_be_written_as_a_float() -> None:
+    bound: Any = 1e1
+    partition = Partition(bound, BYTES_MAX, SUBSCRIPTIONS_MAX)
+    assert [partition.append([b""] * 6) for _ in range(3)] == [6, 4, 0]
