@@ -7,7 +7,7 @@ use crate::pair::{
     Ca, Observed, Side, certificates, connected, new_ca, replied_tokens, send_request,
 };
 use crate::pair::{FixedClock, drive, leaf, material};
-use ztransport_engine::{ConnectionLimits, DialOptions, FailureKind, PeerEvent};
+use ztransport_engine::{ConnectionLimits, DialOptions, FailureKind, PeerEvent, PeerKey};
 use ztransport_proto::Limits;
 use ztransport_proto::event::{Body, Event};
 use ztransport_tls as tls;
@@ -165,6 +165,21 @@ fn aged(age_ms: u64) -> ConnectionLimits {
     }
 }
 
+/// Sends requests one after another, numbered from `token`, until the client has seen three
+/// connections come up.
+fn call_across_three_connections(sides: &mut [Side], peer: PeerKey, mut token: u64) {
+    send_request(&mut sides[1], peer, token);
+    drive(sides, |sides| {
+        sides[0].echo();
+        if replied_tokens(&sides[1]).contains(&token) {
+            token += 1;
+            send_request(&mut sides[1], peer, token);
+        }
+        let is_up = |event: &&&PeerEvent| matches!(event, PeerEvent::Up);
+        sides[1].peer_events().iter().filter(is_up).count() >= 3
+    });
+}
+
 /// Checks that no call fails across three connection replacements, including a call that stays open
 /// on the first connection throughout.
 fn replaced_without_a_failure(server: Side, client: Side) -> [Side; 2] {
@@ -178,18 +193,7 @@ fn replaced_without_a_failure(server: Side, client: Side) -> [Side; 2] {
         first = request.map(|index| sides[0].seen.remove(index));
         first.is_some()
     });
-    let (mut token, mut replaced) = (1, 0);
-    send_request(&mut sides[1], peer, token);
-    drive(&mut sides, |sides| {
-        sides[0].echo();
-        if replied_tokens(&sides[1]).contains(&token) {
-            token += 1;
-            send_request(&mut sides[1], peer, token);
-        }
-        let taken = |n: &&&PeerEvent| matches!(n, PeerEvent::Up);
-        replaced = sides[1].peer_events().iter().filter(taken).count();
-        replaced >= 3
-    });
+    call_across_three_connections(&mut sides, peer, 1);
     let Some(Observed::Event(caller, Event::Request { id, .. }, _)) = first else {
         panic!("the first to arrive was {first:?}");
     };
@@ -320,17 +324,7 @@ fn a_draining_dialer_is_moved_to_a_new_connection_at_the_acceptors_maximum_age()
     engine.hold_drain(node, true);
     engine.drain_node(node);
     let peer = engine.connect(node, &address.unwrap(), &DialOptions::POOLED);
-    let (peer, mut token) = (peer.unwrap(), 0);
-    send_request(&mut sides[1], peer, token);
-    drive(&mut sides, |sides| {
-        sides[0].echo();
-        if replied_tokens(&sides[1]).contains(&token) {
-            token += 1;
-            send_request(&mut sides[1], peer, token);
-        }
-        let is_up = |event: &&&PeerEvent| matches!(event, PeerEvent::Up);
-        sides[1].peer_events().iter().filter(is_up).count() >= 3
-    });
+    call_across_three_connections(&mut sides, peer.unwrap(), 0);
     let failed = |event: &&PeerEvent| matches!(event, PeerEvent::Failed { .. });
     assert!(!sides[1].peer_events().iter().any(failed));
 }
