@@ -5,7 +5,10 @@ from __future__ import annotations
 import math
 from typing import Any
 
+from tests.support.tree import ROOT
+from ztransport_bench.analysis import record, record_file
 from ztransport_bench.comparisons.sim import plan, table
+from ztransport_bench.comparisons.sim.overview import overview
 from ztransport_bench.comparisons.sim.reference import reference
 
 
@@ -78,3 +81,17 @@ def test_the_table_marks_an_unhealed_partition_and_excess_memory_as_missed_targe
     lines = table.table(found).splitlines()
     shown = [line for line in lines if "halves agree" in line or "memory" in line]
     assert [line.split("|")[5].strip() for line in shown] == ["NO", "NO"]
+
+
+def test_a_record_without_the_cpu_starvation_experiment_has_no_verdict_on_it() -> None:
+    found = {"cells": [], "traces": {"release": "a", "debug": "a"}, "missing": []}
+    assert [row.experiment for row in table.rows(found)] == ["trace of both builds"]
+
+
+def test_the_published_table_names_missed_targets_of_its_own_experiments_only(monkeypatch) -> None:
+    monkeypatch.setattr(table, "SECTIONS", (table._load,))
+    found = record.read(next((ROOT / record_file.KEPT).glob("gossip-sim-*.json")))
+    found["cells"].append(cell("speed", {"node_seconds_per_processor_second": 1.0}))
+    assert "Check failed" not in overview(found)
+    table.select(found, "idle")[-1]["results"]["bytes_per_member_second"]["max"] = 151.0
+    assert overview(found).endswith("max 151 B/s, but must be ≤ 150 B/s.")

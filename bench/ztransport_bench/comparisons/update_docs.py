@@ -21,6 +21,7 @@ from ztransport_bench.analysis.statistics import Summary
 from ztransport_bench.comparisons import readme
 from ztransport_bench.comparisons.contenders import tables
 from ztransport_bench.comparisons.membership import table as membership_table
+from ztransport_bench.comparisons.sim import overview as sim_overview
 from ztransport_bench.comparisons.zeebe import table as zeebe_table
 from ztransport_bench.report import answer, claims, conditions, grid_text, grids
 from ztransport_bench.report.sweep import grpc_scene, main_sweep, sweep_of
@@ -172,6 +173,9 @@ def _sections_of_comparison(record: Path, found: records.Record) -> list[tuple[P
         case "membership":
             lines = [membership_table.overview(found), "", origin]
             return [(COMPARISONS, _marked("membership", record, lines))]
+        case "gossip-sim":
+            lines = [sim_overview.overview(found), "", origin]
+            return [(COMPARISONS, _marked("simulation", record, lines))]
     raise SystemExit(f"no page shows a record of the kind {found['kind']!r}")
 
 

@@ -176,7 +176,8 @@ def _starved(found: record.Record) -> Iterator[Row]:
     bar = f"≤ {STARVED_BAD_RUNS_MAX} of {STARVED_RUNS:,} runs"
     held = bad <= STARVED_BAD_RUNS_MAX and runs == STARVED_RUNS
     at = f"N = 50 and 200, {cells} cells"
-    yield Row("starved grid", at, bar, f"{bad} of {runs:,} runs with a false death", held)
+    if runs:
+        yield Row("starved grid", at, bar, f"{bad} of {runs:,} runs with a false death", held)
     for nodes in (plan.STARVED_LARGE, plan.STARVED_LARGEST):
         cells, bad, runs = _sums(found, "default", (nodes,))
         if runs:
@@ -185,8 +186,9 @@ def _starved(found: record.Record) -> Iterator[Row]:
     # Show plain SWIM's count without a target: it declares so few live members dead in this
     # experiment that a ratio to it would be meaningless.
     cells, bad, runs = _sums(found, "plain", (50,))
-    shown = f"{bad} of {runs:,} runs with a false death"
-    yield Row("… of plain SWIM", f"N = 50, {cells} cells", "", shown)
+    if runs:
+        shown = f"{bad} of {runs:,} runs with a false death"
+        yield Row("… of plain SWIM", f"N = 50, {cells} cells", "", shown)
 
 
 def _joining(found: record.Record) -> Iterator[Row]:
@@ -288,8 +290,13 @@ SECTIONS: tuple[Callable[[record.Record], Iterator[Row]], ...] = (
 )
 
 
+def rows(found: record.Record) -> list[Row]:
+    """Return the rows of the experiments that a record holds."""
+    return [row for section in SECTIONS for row in section(found)]
+
+
 def table(found: record.Record) -> str:
     """Format a record as a Markdown table, followed by its missing experiments."""
-    rows = [row.cells() for section in SECTIONS for row in section(found)]
+    cells = [row.cells() for row in rows(found)]
     missing = [f"missing: {command}" for command in found["missing"]]
-    return "\n".join([report.table(HEADERS, rows), *missing])
+    return "\n".join([report.table(HEADERS, cells), *missing])
