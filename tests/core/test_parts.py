@@ -239,8 +239,9 @@ async def test_invalid_parts_are_rejected_before_anything_is_sent(parts, kind, t
 async def test_the_allocate_callback_must_return_a_writable_buffer_of_the_exact_size(allocate):
     async with stream_ends() as (sender, receiver):
         await sender.send_parts([b"abc"])
-        with pytest.raises(zt.ConfigurationError, match="writable.* exactly 3 bytes"):
+        with pytest.raises(zt.ConfigurationError, match="writable.* exactly 3 bytes") as raised:
             await receiver.receive_parts(allocate=allocate)
+        assert not raised.value.retry_safe
 
 
 @pytest.mark.parametrize("announced", [header(1, LARGE, LARGE), header(PARTS_MAX, 0)])

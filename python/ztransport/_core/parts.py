@@ -186,7 +186,8 @@ def _target(part: Any, size: int) -> memoryview:
     view = contiguous_view(part, "allocate returns") if is_buffer(part) else None
     if view is None or view.nbytes != size or (size and (view.readonly or not view.c_contiguous)):
         wanted = f"a writable, C-contiguous buffer of exactly {size} bytes"
-        raise ConfigurationError(f"allocate({size}) must return {wanted}, such as a bytearray")
+        text = f"allocate({size}) must return {wanted}, such as a bytearray"
+        raise ConfigurationError(text, "unknown")
     return view
 
 
