@@ -484,6 +484,29 @@ async def test_a_busy_task_sends_to_all_peers_with_credit_before_it_waits_for_on
 
 
 @every_backend
+@pytest.mark.parametrize("reader", [0, 1])
+async def test_send_all_reaches_a_peer_that_regains_credit_while_another_is_stalled(
+    backend, reader
+):
+    large = bytes(1 << 20)  # One unread message fills a subject's first window.
+
+    def waiting():
+        return sum(each.calls_in_flight for each in group.statistics().values())
+
+    async with replicas(backend, "ab") as (group, *nodes), backend.tasks() as tasks:
+        notes = [node.subscribe("note") for node in nodes]
+        assert set((await group.send_all("note", large, timeout=None)).values()) == {None}
+        cancel = tasks.start(lambda: group.send_all("note", large + b"!", timeout=None))
+        await until(waiting)
+        assert [len((await anext(notes[reader])).payload) - len(large) for _ in "12"] == [0, 1]
+        cancel()
+        await until(lambda: not waiting())
+        assert group.statistics()[nodes[1 - reader].address].calls == 1
+        for each in notes:
+            each.close()
+
+
+@every_backend
 async def test_new_streams_go_to_the_peer_with_the_fewest_open_streams(backend):
     async with replicas(backend) as (group, *nodes), AsyncExitStack() as stack:
 

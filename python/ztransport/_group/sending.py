@@ -49,7 +49,7 @@ async def send_to_one(call: Call, payload: Payload, metadata: Metadata | None) -
 async def send_to_all(
     call: Call, payload: Payload, metadata: Metadata | None
 ) -> dict[str, Error | None]:
-    """Send to the peers that have credit, and then wait for each of the others."""
+    """Send to the peers that have credit, and then wait for the others."""
     await pause_if_due(call.pool.node.engine)
     await call.wait_for_connection()
     results: dict[str, Error | None] = {}
@@ -58,14 +58,38 @@ async def send_to_all(
         with suppress(Error):
             _send_nowait(call, replica, payload, metadata)
             results[replica.name] = None
+    if len(results) < len(replicas):
+        rest = [each for each in replicas if each.name not in results]
+        results |= await _send_to_each(call, rest, payload, metadata)
+    return results
+
+
+async def _send_to_each(
+    call: Call, replicas: list[Replica], payload: Payload, metadata: Metadata | None
+) -> dict[str, Error | None]:
+    """Wait at all ``replicas`` concurrently, so that a stalled one holds up no other."""
+    results: dict[str, Error | None] = {}
+    unsent = iter(replicas)
+    caller_errors: list[Exception] = []
 
     async def send(replica: Replica) -> None:
         await _send(call, replica, payload, metadata, call.left())
 
-    for replica in replicas:
-        if replica.name not in results:
-            attempt = functools.partial(send, replica)
-            results[replica.name] = await at_replica(call, replica, attempt)
+    async def send_unsent() -> None:
+        try:
+            for replica in unsent:
+                attempt = functools.partial(send, replica)
+                results[replica.name] = await at_replica(call, replica, attempt)
+        except Exception as error:  # An invalid argument, which must not become an exception group.
+            caller_errors.append(error)
+
+    # A replica that is down fails without waiting, and so needs no task.
+    if (waits := sum(each.is_connected or each.is_pending for each in replicas)) > 1:
+        await call.pool.node._driver.run_copies(send_unsent, waits)
+    else:
+        await send_unsent()
+    if caller_errors:
+        raise caller_errors.pop()
     return results
 
 
