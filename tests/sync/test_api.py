@@ -477,6 +477,28 @@ def test_the_timeout_of_a_send_covers_opening_its_stream():
             peer.open_stream("s").send(b"", timeout=0.01)
 
 
+def test_a_nowait_send_opens_its_stream_only_if_that_needs_no_wait(tmp_path):
+    address, names = f"unix:{tmp_path}/s", {"cluster": "c", "node_id": "n", "tls": None}
+    with zt.open_node(None, **names) as client, zt.open_node(None, **names) as successor:
+        with zt.open_node(address, **names):
+            peer = client.connect(address)
+        while client.peer_count:
+            client.peers_changed()
+        stream = peer.open_stream("s")
+        with pytest.raises(zt.WouldBlock):
+            stream.send_nowait(b"refused")
+        assert stream.send_many_nowait([b"refused"]) == 0
+
+        successor.handle_stream("s", lambda served: served.send_many(list(served)))
+        successor.listen(address)
+        stream.wait_room()
+        for each in (stream, peer.open_stream("s")):
+            each.send_nowait(b"sent")
+            each.finish()
+            assert list(each) == [b"sent"]
+            each.close()
+
+
 @pytest.mark.parametrize("has_failed", [False, True])
 def test_close_ignores_an_exception_from_before_the_stream(
     node: zt.Node, peer: zt.Peer, has_failed: bool

@@ -184,6 +184,70 @@ def test_a_multiprocessing_child_delivers_its_last_messages(run, server, method,
         assert [int(next(events).payload) for _ in range(500)] == list(range(500))
 
 
+def test_a_forked_child_with_a_thread_exits_although_its_parent_has_a_node_too(run):
+    program = """
+        def send_last(peer):
+            threading.main_thread().join()
+            print(peer.request("echo", b"answered", timeout=None).decode(), flush=True)
+
+        def child():
+            threading.Thread(target=send_last, args=(open_node().connect(sys.argv[1]),)).start()
+
+        import multiprocessing.util, warnings
+
+        warnings.simplefilter("ignore", DeprecationWarning)  # The parent forks with threads.
+        node = open_node()
+        process = multiprocessing.get_context("fork").Process(target=child, daemon=True)
+        process.start()
+        process.join()
+        sys.exit(process.exitcode)
+    """
+    assert run(program) == "answered\n"
+
+
+def test_a_forked_worker_does_not_inherit_a_timeout_block(run):
+    program = """
+        def child():
+            with open_node() as node:
+                print(node.connect(sys.argv[1]).request("echo", b"answered", timeout=None).decode())
+
+        with zt.timeout(0):
+            (process := multiprocessing.get_context("fork").Process(target=child)).start()
+        process.join()
+        sys.exit(process.exitcode)
+    """
+    assert run(program) == "answered\n"
+
+
+def test_no_deadline_outlasts_a_timeout_block_wherever_a_signal_interrupts_it(run):
+    program = """
+        import itertools
+        from ztransport.sync._loop import OwnTimeout, time_left
+
+        def interrupt_at(step):
+            steps = itertools.count()
+
+            def profile(_frame, event, _function):
+                if event in {"call", "c_return"} and next(steps) == step:
+                    raise KeyboardInterrupt
+
+            sys.setprofile(profile)
+
+        for step in itertools.count():
+            try:
+                interrupt_at(step)
+                with zt.timeout(600), zt.timeout(60), OwnTimeout(None):
+                    pass
+                sys.setprofile(None)
+                break
+            except KeyboardInterrupt:
+                pass
+            assert time_left() is None, step
+        print(step > 0)
+    """
+    assert run(program) == "True\n"
+
+
 @pytest.mark.parametrize(
     ("closer", "printed"), [("thread", "finished\n"), ("SIGTERM", "finished\n"), ("SIGINT", "")]
 )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 import threading
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -13,6 +13,8 @@ PRIORITY: Final = -1_000
 """The exit priority of our `multiprocessing` finalizer. It is low so that it runs last, as other
 finalizers may still send messages.
 """
+
+_finalizers: dict[Callable[[], None], Any] = {}
 
 
 def call_at_child_exit(function: Callable[[], None]) -> None:
@@ -24,7 +26,11 @@ def call_at_child_exit(function: Callable[[], None]) -> None:
         return
 
     def register(function: Callable[[], None]) -> None:
-        util.Finalize(None, _finalize, (function,), exitpriority=PRIORITY)
+        # A child registers for its parent and for itself. Keep one finalizer, because two would
+        # each start a thread that waits for the other's.
+        if function in _finalizers:
+            _finalizers[function].cancel()
+        _finalizers[function] = util.Finalize(None, _finalize, (function,), exitpriority=PRIORITY)
 
     register(function)
     # Register again after a fork: a fork server's child clears its finalizers after it has imported

@@ -9,7 +9,7 @@ from ztransport._core.stream import NO_PAYLOAD
 from ztransport._group.group import FOR_OPENING, check_node
 from ztransport.config import REQUEST_TIMEOUT_SECONDS
 from ztransport.sync._cluster import Cluster
-from ztransport.sync._loop import own_timeout
+from ztransport.sync._loop import OwnTimeout
 from ztransport.sync._node import Node
 from ztransport.sync._peer import Peer, Stream
 from ztransport.sync._proxy import Block
@@ -91,7 +91,7 @@ class Group(Block[awaited.Group]):
 
         Raises what `Peer.request` does. The error is `retry_safe` only if no attempt has run.
         """
-        with own_timeout(timeout) as left:
+        with OwnTimeout(timeout) as left:
             return self._loop.run(
                 self._inner.request,
                 subject,
@@ -117,7 +117,7 @@ class Group(Block[awaited.Group]):
         it returns all results and does not raise: count the replies.
         """
         request_all = self._inner.request_all
-        with own_timeout(timeout) as left:
+        with OwnTimeout(timeout) as left:
             return self._loop.run(
                 request_all, subject, payload, quorum=quorum, timeout=left, metadata=metadata
             )
@@ -136,7 +136,7 @@ class Group(Block[awaited.Group]):
         Returns when the message is queued. It is never sent again, so it is lost if that peer
         fails. After ``timeout`` seconds it raises `DeadlineExceeded` and has sent nothing.
         """
-        with own_timeout(timeout) as left:
+        with OwnTimeout(timeout) as left:
             send = self._inner.send
             self._loop.do(send, subject, payload, key=key, timeout=left, metadata=metadata)
 
@@ -153,7 +153,7 @@ class Group(Block[awaited.Group]):
         Returns by name `None` where the message was queued, and otherwise the `Error`. A peer
         without credit does not delay the message to those that have some.
         """
-        with own_timeout(timeout) as left:
+        with OwnTimeout(timeout) as left:
             send_all = self._inner.send_all
             return self._loop.run(send_all, subject, payload, timeout=left, metadata=metadata)
 
@@ -171,7 +171,7 @@ class Group(Block[awaited.Group]):
         Use it in a ``with`` block, or close it explicitly.
         """
         seconds = None if timeout is FOR_OPENING else timeout
-        with own_timeout(timeout) as left:
+        with OwnTimeout(timeout) as left:
             open_stream = self._inner._open_stream
             inner = self._loop.run(open_stream, subject, payload, key, left, seconds, metadata)
         return Stream(inner, self._loop)

@@ -53,9 +53,19 @@ Parameters = ParamSpec("Parameters")
 
 
 class _Limit(threading.local):
-    """This thread's deadline, on the monotonic clock."""
+    """The deadlines of this thread's `timeout` blocks, on the monotonic clock.
 
-    ends_at: float | None = None
+    Each block removes its own, so blocks may end in any order. One that a signal interrupts as it
+    begins or ends is finalized later, and must not bring back the deadline of another.
+    """
+
+    def __init__(self) -> None:
+        self.deadlines: list[float] = []
+
+    @property
+    def ends_at(self) -> float | None:
+        """The earliest deadline."""
+        return min(self.deadlines) if self.deadlines else None
 
 
 _limit = _Limit()
@@ -65,26 +75,27 @@ _limit = _Limit()
 def timeout(seconds: float) -> Iterator[None]:
     """Make blocking calls in the block raise `DeadlineExceeded` once ``seconds`` have passed.
 
-    It applies to this thread's calls. An inner block cannot extend an outer one::
+    It applies to this thread's calls, and not in a child that it forks. An inner block cannot
+    extend an outer one::
 
         with zt.timeout(5.0):
             message = next(subscription)
     """
     if check_seconds("a timeout", seconds) < 0:
         raise ConfigurationError(f"a timeout is a number of seconds from 0, not {seconds!r}")
-    outer, ends_at = _limit.ends_at, time.monotonic() + seconds
-    _limit.ends_at = ends_at if outer is None else min(outer, ends_at)
+    deadlines, ends_at = _limit.deadlines, time.monotonic() + seconds
     try:
+        deadlines.append(ends_at)
         yield
     finally:
-        _limit.ends_at = outer
+        deadlines.remove(ends_at)
 
 
 def time_left(seconds: float | None = None) -> float | None:
     """Return ``seconds``, or less if the enclosing `timeout` block ends earlier."""
-    if (ends_at := _limit.ends_at) is None:
+    if not (deadlines := _limit.deadlines):
         return seconds
-    left = max(0.0, ends_at - time.monotonic())
+    left = max(0.0, min(deadlines) - time.monotonic())
     return left if seconds is None else min(seconds, left)
 
 
@@ -93,20 +104,25 @@ def expired() -> DeadlineExceeded:
     return DeadlineExceeded("the enclosing `timeout` block has expired")
 
 
-@contextmanager
-def own_timeout(seconds: float | None) -> Iterator[float | None]:
-    """Yield the timeout for a call that has a ``timeout`` argument of its own.
+class OwnTimeout:
+    """A block that gives the timeout for a call with a ``timeout`` argument of its own.
 
     That is ``seconds``, or less if an enclosing `timeout` block ends earlier. The block's deadline
     is suspended meanwhile, so that the call raises its own error, which names the subject and the
-    peer.
+    peer. An interrupted generator would restore it later, perhaps in another thread.
     """
-    seconds = time_left(seconds)
-    ends_at, _limit.ends_at = _limit.ends_at, None
-    try:
-        yield seconds
-    finally:
-        _limit.ends_at = ends_at
+
+    __slots__ = ("_deadlines", "_seconds")
+
+    def __init__(self, seconds: float | None) -> None:
+        self._seconds = time_left(seconds)
+
+    def __enter__(self) -> float | None:
+        self._deadlines, _limit.deadlines = _limit.deadlines, []
+        return self._seconds
+
+    def __exit__(self, *_: object) -> None:
+        _limit.deadlines = self._deadlines
 
 
 class _Selector(selectors.DefaultSelector):
@@ -373,6 +389,8 @@ def shared_loop() -> BackgroundLoop:
 
 
 def _reset_in_child() -> None:
+    # A pool's worker never leaves the `timeout` block in which it was forked.
+    _limit.deadlines = []
     while _loops:
         _loops.pop().forked()
     _start_lock.release()

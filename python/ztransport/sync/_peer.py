@@ -8,15 +8,15 @@ import inspect
 import sys
 import threading
 from collections.abc import Iterator
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from typing import TYPE_CHECKING, Any, Final, TypeVar, overload
 
 import ztransport as awaited
 from ztransport._core.parts import PARTS_BYTES_MAX
 from ztransport._core.stream import NO_PAYLOAD
-from ztransport._errors import Error
+from ztransport._errors import DeadlineExceeded, Error, WouldBlock
 from ztransport.config import REQUEST_TIMEOUT_SECONDS, check_seconds
-from ztransport.sync._loop import own_timeout, time_left
+from ztransport.sync._loop import OwnTimeout, time_left
 from ztransport.sync._loop import timeout as time_limit
 from ztransport.sync._proxy import Block, Handle, Iterating, Reading
 
@@ -157,6 +157,15 @@ class Stream(Block[awaited.Stream]):
         if not self._inner._is_opened:
             self._loop.do(self._inner._enter, may_yield=False)
         return self._inner
+
+    def _open_nowait(self) -> bool:
+        """Open the stream unless that would wait, and return whether it may be used."""
+        if self._inner._is_opened:
+            return True
+        with suppress(DeadlineExceeded), time_limit(0):
+            self._loop.do(self._inner._enter, may_yield=False)
+            return True
+        return False
 
     def _leave(self, error: BaseException | None) -> None:
         self._outer_error = None  # Its traceback may refer to the stream.
@@ -323,7 +332,7 @@ class Stream(Block[awaited.Stream]):
             with nullcontext() if timeout is None else time_limit(max(timeout, 0.0)):
                 self._loop.do(inner._enter, may_yield=False)
         if inner.peer._engine.call(inner._send, payload) is not True:
-            with own_timeout(timeout) as left:
+            with OwnTimeout(timeout) as left:
                 self._loop.do(inner.send, payload, timeout=left)
 
     def send_many(self, payloads: Iterable[Payload]) -> None:
@@ -359,14 +368,16 @@ class Stream(Block[awaited.Stream]):
 
     def send_nowait(self, payload: Payload) -> None:
         """Send a message without waiting. Without credit, it raises `WouldBlock` instead."""
-        self._loop.do(self._opened.send_nowait, payload)
+        if not self._open_nowait():
+            raise WouldBlock("the stream has no connection or credit to open: call wait_room")
+        self._loop.do(self._inner.send_nowait, payload)
 
     def send_many_nowait(self, payloads: list[Payload]) -> int:
         """Send messages in order while there is credit, and return how many were sent.
 
         If some are left, `wait_room` waits for more credit.
         """
-        return self._loop.call(self._opened.send_many_nowait, payloads)
+        return self._loop.call(self._inner.send_many_nowait, payloads) if self._open_nowait() else 0
 
     def wait_room(self) -> None:
         """Wait until there is credit again after a send that would have blocked."""
@@ -504,7 +515,7 @@ class Peer(Block[awaited.Peer]):
                 raise
             if reply is not NotImplemented:
                 return reply
-        with own_timeout(timeout) as left:
+        with OwnTimeout(timeout) as left:
             return self._loop.run(inner.request, subject, payload, timeout=left, metadata=metadata)
 
     def request_many(
@@ -517,7 +528,7 @@ class Peer(Block[awaited.Peer]):
     ) -> list[bytes | Error]:
         """Send concurrent requests and return the replies in order, each `bytes` or an `Error`."""
         listed = list(payloads)
-        with own_timeout(timeout) as left:
+        with OwnTimeout(timeout) as left:
             return self._loop.run(
                 self._inner.request_many, subject, listed, timeout=left, metadata=metadata
             )
@@ -542,7 +553,7 @@ class Peer(Block[awaited.Peer]):
             awaited.Peer.request is not _UNTRACED
             or inner._engine.call(inner._send, subject, payload, metadata) is not True
         ):
-            with own_timeout(timeout) as left:
+            with OwnTimeout(timeout) as left:
                 self._loop.do(inner.send, subject, payload, metadata=metadata, timeout=left)
 
     def send_nowait(self, subject: str, payload: Payload, metadata: Metadata | None = None) -> None:
