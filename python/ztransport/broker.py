@@ -41,6 +41,7 @@ import trio
 
 import ztransport as zt
 from ztransport import serving
+from ztransport._departures import Departures
 from ztransport.config import DRAIN_TIMEOUT_SECONDS
 from ztransport.topics import SUBSCRIBER_KEY, Topics
 
@@ -139,6 +140,9 @@ class Broker:
         self._subscribers: set[trio.CancelScope] = set()
         self._lazy_streams: set[zt.Stream] = set()
         self._feeds: WeakValueDictionary[Partition, _Feed] = WeakValueDictionary()
+        self._departures: WeakValueDictionary[tuple[Partition, str | None], Departures] = (
+            WeakValueDictionary()
+        )
         node.handle("publish", self._publish_one)
         node.handle_stream("publish", self._publish)
         node.handle_stream("subscribe", self._subscribe)
@@ -179,10 +183,16 @@ class Broker:
 
     async def _subscribe(self, stream: zt.Stream) -> None:
         self._refuse_when_draining()
+        relayed = stream.metadata.get(SUBSCRIBER_KEY, b"").decode(errors="replace")
+        name = relayed or stream.peer.node_id
         with self.topics.using(stream.payload, stream.metadata) as partition:
+            departures = self._departures.setdefault((partition, name), Departures())
+            await departures.wait()
+            self._refuse_when_draining()
             with (
+                departures.of(stream),
                 _one_of(self._subscribers),
-                self._subscribed(stream, partition) as subscription,
+                self._subscribed(stream, partition, name) as subscription,
                 self._acknowledging_lazily(stream, partition),
             ):
                 start = subscription.offset
@@ -200,10 +210,10 @@ class Broker:
                 await stream.acknowledged(stream.sent_count)
 
     @contextmanager
-    def _subscribed(self, stream: zt.Stream, partition: Partition) -> Iterator[Subscription]:
+    def _subscribed(
+        self, stream: zt.Stream, partition: Partition, name: str | None
+    ) -> Iterator[Subscription]:
         """Subscribe during the block. A subscriber that did not close its stream can resume."""
-        relayed = stream.metadata.get(SUBSCRIBER_KEY, b"").decode(errors="replace")
-        name = relayed or stream.peer.node_id
         with partition.subscribe(name, self._subscriber_grace) as subscription:
             try:
                 yield subscription

@@ -40,6 +40,7 @@ import trio
 import ztransport as zt
 from ztransport import serving
 from ztransport._core.redial import Backoff
+from ztransport._departures import Departures
 from ztransport.config import DRAIN_TIMEOUT_SECONDS
 from ztransport.topics import SUBSCRIBER_KEY, partition_of
 
@@ -199,6 +200,7 @@ class _Upstream:
         self._dialled = trio.Event()
         self._streams_count = 0
         self._ended = trio.lowlevel.ParkingLot()
+        self._departures = Departures()
         self._was_used = True
         self._peer: zt.Peer | None = None
 
@@ -208,10 +210,12 @@ class _Upstream:
         try:
             async with AsyncExitStack() as stack:
                 stack.push_async_exit(onward := await self._open(stream))
+                if is_subscription := stream.subject == "subscribe":
+                    stack.enter_context(self._departures.of(stream))
                 try:
                     yield onward
                 except BaseException:
-                    if stream.subject == "subscribe":
+                    if is_subscription:
                         await _end_subscription(stream, onward)
                     raise
         finally:
@@ -226,6 +230,7 @@ class _Upstream:
                 raise zt.ConnectFailed(f"the broker at {self._address} is unreachable")
             metadata = stream.metadata
             if stream.subject == "subscribe":
+                await self._departures.wait()
                 metadata = {**metadata, SUBSCRIBER_KEY: (stream.peer.node_id or "").encode()}
             return await self._peer.open_stream(stream.subject, stream.payload, metadata=metadata)
         raise zt.Overloaded("the broker did not accept the stream in time")

@@ -262,3 +262,32 @@ def test_a_late_acknowledgement_releases_nothing_that_another_subscriber_needs()
     assert (partition.begin, partition.is_consumed) == (0, True)
     with partition.subscribe("behind") as behind, partition.subscribe("ahead") as ahead:
         assert (behind.offset, ahead.offset) == (0, 5)
+
+
+@pytest.mark.parametrize("is_direct", [True, False])
+@pytest.mark.parametrize("has_failed", [True, False])
+async def test_a_subscriber_that_returns_at_once_gets_no_acknowledged_message_again(
+    is_direct, has_failed
+):
+    async with roles.broker() as broker, roles.gateway(broker.node.address) as gateway:
+        broker.topics.partition(b"jobs", {}).append([b"job"] * 100)
+        async with roles.client((broker if is_direct else gateway).node.address) as peer:
+            for acknowledged in range(30):
+                with suppress(KeyError):
+                    async with peer.open_stream("subscribe", b"jobs") as stream:
+                        assert await roles.offset_of(stream) == acknowledged
+                        await roles.take(stream, 2)
+                        if has_failed:
+                            raise KeyError
+
+
+@pytest.mark.parametrize("is_direct", [True, False])
+async def test_a_finished_subscription_that_is_unread_delays_no_new_one(is_direct):
+    async with roles.broker() as broker, roles.gateway(broker.node.address) as gateway:
+        broker.topics.partition(b"jobs", {}).append(FIVE)
+        async with roles.client((broker if is_direct else gateway).node.address) as peer:
+            unread, _ = await subscribed(peer)
+            unread.finish()
+            await roles.until(lambda: unread.is_peer_finished)
+            _, offset = await subscribed(peer)
+            assert offset == 0
