@@ -15,6 +15,7 @@ from ztransport.broker import OFFSET
 from ztransport.topics import Partition, Topics
 
 FIVE = [b"%d" % number for number in range(5)]
+ROUND_SECONDS = 60
 
 
 async def subscribed(peer):
@@ -187,7 +188,16 @@ async def test_a_brokers_epoch_id_changes_only_when_its_message_offsets_restart_
 
 
 @pytest.mark.slow
-async def test_two_subscribers_miss_nothing_through_twenty_gateway_kills():
+def test_two_subscribers_miss_nothing_through_twenty_gateway_kills():
+    # Each round starts a process, so on a loaded machine each needs its own timeout.
+    async def main():
+        with trio.fail_after(ROUND_SECONDS) as timeout:
+            await kill_twenty_gateways(timeout)
+
+    trio.run(main)
+
+
+async def kill_twenty_gateways(timeout):
     acknowledged, received = set(), {"billing": set(), "shipping": set()}
     numbers = itertools.count()
 
@@ -210,6 +220,7 @@ async def test_two_subscribers_miss_nothing_through_twenty_gateway_kills():
     async with roles.broker() as broker:
         options = *PLAINTEXT, "--broker", broker.node.address
         for kill in range(21):
+            timeout.deadline = trio.current_time() + ROUND_SECONDS
             async with (
                 trio.open_nursery() as tasks,
                 running_server("gateway", *options) as (_, ready),
