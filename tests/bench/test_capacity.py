@@ -1,16 +1,18 @@
 """The capacity search and the window lengths, on model servers with known throughput curves."""
 
+import itertools
 import random
 from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
 
-from ztransport_bench.plan import workloads
+from ztransport_bench.plan import payloads, workloads
 from ztransport_bench.plan.handler import Handler
 from ztransport_bench.plan.settings import Settings, profile_of
 from ztransport_bench.run import calibration, capacity
 from ztransport_bench.run.calibration import Calibration, Calibrator
+from ztransport_bench.run.schedule import Schedule
 
 DEFAULT = workloads.profile("quick")
 WORK = profile_of(Settings(size=128)).custom
@@ -120,6 +122,47 @@ def test_closed_loop_windows_are_longer_if_commands_to_remote_hosts_are_slow():
 def test_an_open_loop_window_lasts_half_a_second_or_five_times_the_latency_if_longer():
     assert calibration.open_window_s(QUICK, 1_000, 1e-4) == 0.5
     assert calibration.open_window_s(QUICK, 1_000, 0.4) == 2
+
+
+def window_lengths(work, waits_s, mean_s=0.002):
+    """Calibrate on a server whose last replies take `waits_s`, and a single message 0.1 ms."""
+    waits_s = itertools.cycle(waits_s)
+
+    def measure(asked):
+        is_single = asked.work.in_flight == 1
+        seconds = asked.seconds + (0 if is_single else next(waits_s))
+        count = 10_000 * seconds
+        said = {"completed": count, "seconds": seconds, "in_flight_mean": count / seconds * mean_s}
+        return SimpleNamespace(measured=SimpleNamespace(said=said | {"errors": {}}))
+
+    profile = replace(QUICK, custom=work).resolved({})
+    found = Calibrator(SimpleNamespace(measure=measure), profile, work).calibrate()
+    schedule = Schedule(profile, {work.name: found}, {work.name: [2_000]}, seed=1)
+    places = (one for one in schedule.places() if one.cell.variant == "plain")
+    lengths = {one.cell.load: schedule.asked(one, 1e5).seconds for one in places}
+    return lengths["closed"], lengths["open"]
+
+
+@pytest.mark.parametrize(
+    ("waits_s", "mean_s", "lengths"),
+    [([0.1], 0.002, (2, 2)), ([0, 0, 1], 0.002, (0.015, 0.5)), ([0.3], 0.16, (0.015, 0.5))],
+    ids=["tail", "stall", "queue"],
+)
+def test_windows_grow_with_a_handlers_latency_tail_but_not_for_a_stall_or_a_queue(
+    waits_s, mean_s, lengths
+):
+    work = replace(WORK, handler=Handler("m:f", ()))
+    assert window_lengths(work, waits_s, mean_s) == pytest.approx(lengths)
+
+
+def test_late_replies_of_the_built_in_echo_lengthen_no_window():
+    assert window_lengths(WORK, [0.1]) == pytest.approx((0.03, 0.5))
+
+
+def test_an_open_loop_window_ends_before_a_payload_functions_bodies_run_out():
+    work = replace(WORK, payload_bytes=1 << 20, bodies=payloads.Bodies(function=Handler("m:f", ())))
+    seconds = calibration.open_window_s(replace(QUICK, custom=work), 1_000, 1e-4)
+    assert 0 < (seconds + QUICK.warm_up_s) * 1_000 * work.payload_bytes < payloads.BYTES_MAX
 
 
 @pytest.mark.parametrize("name", ["request-128", "connect-128"])

@@ -5,18 +5,18 @@ from __future__ import annotations
 import math
 import time
 from dataclasses import dataclass, replace
-from statistics import geometric_mean
+from statistics import geometric_mean, median
 
 from ztransport_bench.analysis import metrics, statuses, validity
 from ztransport_bench.host import environment
 from ztransport_bench.host.errors import BenchError
-from ztransport_bench.plan import variants
+from ztransport_bench.plan import payloads, variants
 from ztransport_bench.plan.settings import CUSTOM, SERVERS
 from ztransport_bench.plan.targets import GRPC
 from ztransport_bench.plan.workloads import SENDS_MIN, Profile, Workload
 from ztransport_bench.run import capacity
 from ztransport_bench.run.capacity import BACKLOG_S, Capacity
-from ztransport_bench.run.driver import IN_FLIGHT_MAX, KEPT_WARM_UP_SHARE, Asked
+from ztransport_bench.run.driver import IN_FLIGHT_MAX, KEPT_WARM_UP_SHARE, Asked, Result
 from ztransport_bench.run.session import Session
 
 __all__ = [
@@ -47,6 +47,8 @@ LATENCIES, LATENCIES_MIN, GROWN_S_MAX = 20, 5, 4.0
 server idles for one latency of it. If that exceeds `GROWN_S_MAX` seconds, the measurement is
 shortened, but not below `LATENCIES_MIN` latencies.
 """
+TAIL_S_MIN = 0.005
+"""A workload has a latency tail if a window's last reply takes this much longer than the mean."""
 SEARCH_S, SEARCH_ROUNDS_MAX = 0.15, 4
 """For the search for peak throughput: the time per variant and concurrency level, and the most
 measurements that this time is divided into.
@@ -69,6 +71,10 @@ them all at once, so they must fit into the listen backlog.
 LATENCY_FACTOR = 4
 SENDS_MAX = 16e6
 """The most messages that the load generator can schedule in one open-loop measurement."""
+BODIES_SHARE = 0.5
+"""The part of the room for a payload function's bodies that an open loop plans to use. The rest is
+for the warm-up, and for the variation of arrivals and sizes.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,6 +93,11 @@ class Calibration:
     """The time that starting and ending one measurement takes, which is largest if the hosts are
     controlled through Dask.
     """
+    tail_s: float = 0.0
+    """How long a window waits for its last reply, if a few messages are far slower than the rest.
+
+    In a short window that wait would read as a low throughput, or as overload.
+    """
 
 
 class Calibrator:
@@ -97,7 +108,7 @@ class Calibrator:
         self._variants = {one.name: one for one in profile.variants_of(work.name)}
         self._names = list(self._variants)
         self._failure = "it does not answer"
-        self._overhead_s = math.inf
+        self._overhead_s, self._tail_s = math.inf, 0.0
 
     def calibrate(self) -> Calibration:
         """Measure the latency, and find the concurrency for peak throughput unless it is fixed."""
@@ -113,6 +124,9 @@ class Calibrator:
         ):  # the second probe of the first variant reuses its connection
             raise self._cannot_carry()
         latency_s = 1 / min(filter(None, probed))
+        # The built-in echo has no slow messages, so a late reply there is only noise.
+        with_user_code = self._names if self._profile.targets else [first] if work.handler else []
+        self._tail_s = max((self._tail_of(one, latency_s) for one in with_user_code), default=0.0)
         found = Capacity({first: work.in_flight}, is_plateau=False)
         if not work.window_is_fixed:
             found = self._search(latency_s)
@@ -122,7 +136,16 @@ class Calibrator:
             name: found.in_flight.get(name, found.in_flight[first]) for name in self._names
         }
         blocked_s = work.handler.blocked_s if work.handler else 0.0
-        return Calibration(latency_s, in_flight, found.is_plateau, blocked_s, self._overhead_s)
+        return Calibration(
+            latency_s, in_flight, found.is_plateau, blocked_s, self._overhead_s, self._tail_s
+        )
+
+    def _tail_of(self, name: str, latency_s: float) -> float:
+        """Measure a variant's `Calibration.tail_s`, as a median that one stall cannot raise."""
+        work = replace(self._work, connections=1, publishers=1, window=self._work.in_flight)
+        work = work.with_in_flight(start_of_search(work))
+        results = (self._closed(name, work, WINDOW_S) for _ in range(PROBES))
+        return median(_tail_s(one, latency_s) for one in results)
 
     def peak(self, found: Calibration) -> float:
         """Measure the first variant's closed-loop throughput, on which offered rates are based.
@@ -186,9 +209,8 @@ class Calibrator:
 
     def _search_among(self, names: list[str], latency_s: float) -> Capacity:
         work = self._work
-        seconds = max(
-            min(WINDOW_S, self._profile.closed_s), LATENCIES_MIN * latency_s, self._overhead_s
-        )
+        grown_s = LATENCIES_MIN * max(latency_s, self._tail_s)
+        seconds = max(min(WINDOW_S, self._profile.closed_s), grown_s, self._overhead_s)
         rounds = min(SEARCH_ROUNDS_MAX, max(1, round(SEARCH_S / seconds)))
         return capacity.search(
             names,
@@ -199,6 +221,11 @@ class Calibrator:
         )
 
     def _rate(self, name: str, work: Workload, seconds: float) -> float | None:
+        if (result := self._closed(name, work, seconds)) is None:
+            return None
+        return float(result["completed"] / result["seconds"] / work.deliveries)
+
+    def _closed(self, name: str, work: Workload, seconds: float) -> Result | None:
         warm_up_s, begun = min(seconds, self._profile.warm_up_s), time.monotonic()
         outcome = self._session.measure(
             Asked(self._variants[name], work, None, seconds, warm_up_s, keeps_connections=True)
@@ -210,11 +237,22 @@ class Calibrator:
         result = outcome.measured.said
         measuring_s = result["seconds"] + KEPT_WARM_UP_SHARE * seconds
         self._overhead_s = min(self._overhead_s, max(0.0, time.monotonic() - begun - measuring_s))
-        return float(result["completed"] / result["seconds"] / work.deliveries)
+        return result
 
     def _cannot_carry(self) -> BenchError:
         name, what = self._names[0], self._work.title
         return BenchError(f"{name} cannot carry {what}: {self._failure}; choose less load")
+
+
+def _tail_s(result: Result | None, latency_s: float) -> float:
+    """Return a closed loop's wait for its last reply; 0 if the mean latency explains it."""
+    if result is None or not result["completed"]:
+        return 0.0
+    wait_s = float(result["seconds"] - WINDOW_S)
+    mean_s = result["in_flight_mean"] * result["seconds"] / result["completed"]  # Little's law
+    # If the messages queue, the last one takes up to twice the mean while the server is busy.
+    explained_s = 2 * mean_s if mean_s > 2 * latency_s else mean_s
+    return wait_s if wait_s - explained_s >= TAIL_S_MIN else 0.0
 
 
 def start_of_search(work: Workload) -> int:
@@ -252,8 +290,7 @@ def title(work: Workload, found: Calibration) -> str:
 
 def closed_windows(profile: Profile, name: str, found: Calibration) -> tuple[float, int]:
     """Return a closed-loop measurement's seconds, and how many a variant gets per repetition."""
-    total_s, latency_s = profile.closed_s_of(name), found.latency_s
-    grown_s = min(LATENCIES * latency_s, max(GROWN_S_MAX, LATENCIES_MIN * latency_s))
+    total_s, grown_s = profile.closed_s_of(name), _grown_s(max(found.latency_s, found.tail_s))
     work = profile.work(name)
     has_few = work.handler or (work.window_is_fixed and work.in_flight <= FEW_IN_FLIGHT)
     short_s = max(SHORT_WINDOW_S if has_few else WINDOW_S, 2 * found.overhead_s)
@@ -261,9 +298,22 @@ def closed_windows(profile: Profile, name: str, found: Calibration) -> tuple[flo
     return seconds, max(1, round(total_s / seconds))
 
 
-def open_window_s(profile: Profile, rate: float, latency_s: float) -> float:
+def _grown_s(wait_s: float) -> float:
+    """Return the length of a window in which a final wait of `wait_s` hardly matters."""
+    return min(LATENCIES * wait_s, max(GROWN_S_MAX, LATENCIES_MIN * wait_s))
+
+
+def open_window_s(profile: Profile, rate: float, latency_s: float, tail_s: float = 0.0) -> float:
     """Return the length in seconds of one open-loop measurement at this rate."""
-    return min(max(profile.open_s, LATENCIES_MIN * latency_s), SENDS_MAX / rate)
+    seconds = max(profile.open_s, LATENCIES_MIN * latency_s, _grown_s(tail_s))
+    return min(seconds, _sends_max(profile.custom) / rate)
+
+
+def _sends_max(work: Workload | None) -> float:
+    """Return the most messages to plan for an open loop, which must not run out of bodies."""
+    if work and work.bodies and work.bodies.function:
+        return min(SENDS_MAX, BODIES_SHARE * payloads.BYTES_MAX / max(1, work.payload_bytes))
+    return SENDS_MAX
 
 
 def sweep(profile: Profile, work: Workload, peak: float) -> list[float]:

@@ -69,7 +69,8 @@ class Schedule:
     def expected_s(self, cell: Cell) -> float:
         """The seconds that a measurement takes, with warm-up and the wait for the last reply."""
         found = self._calibrations[cell.workload]
-        return self._seconds(cell) * (1 + KEPT_WARM_UP_SHARE) + found.latency_s + found.overhead_s
+        wait_s = max(found.latency_s, found.tail_s)
+        return self._seconds(cell) * (1 + KEPT_WARM_UP_SHARE) + wait_s + found.overhead_s
 
     def asked(self, place: Place, peak: float) -> Asked:
         """Specify the measurement at `place`. `peak` is its variant's closed-loop throughput."""
@@ -96,7 +97,7 @@ class Schedule:
 
     def _seconds(self, cell: Cell) -> float:
         if cell.rate is not None:
-            latency_s = self._calibrations[cell.workload].latency_s
-            return calibration.open_window_s(self._profile, cell.rate, latency_s)
+            own = self._calibrations[cell.workload]
+            return calibration.open_window_s(self._profile, cell.rate, own.latency_s, own.tail_s)
         seconds = self._closed(cell.workload)[0]
         return min(seconds, REFERENCE_S_MAX) if cell.variant == variants.REFERENCE.name else seconds
