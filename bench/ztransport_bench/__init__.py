@@ -61,7 +61,9 @@ def _shown(name: str, value: object) -> str:
     """Format a setting for the recorded command line, hiding payloads, metadata and targets."""
     if isinstance(value, bytes) or name in ("metadata", "target"):
         return "..."
-    return getattr(value, "__qualname__", None) or repr(value)
+    if callable(value):  # the repr of a partial or an object can show the secrets that it holds
+        return str(getattr(value, "__qualname__", type(value).__qualname__))
+    return repr(value)
 
 
 def load(path: Path | str) -> Runs:

@@ -1,5 +1,6 @@
 """The user's own workload, from the command line, a TOML file and Python, on real processes."""
 
+import functools
 import json
 import re
 import runpy
@@ -149,6 +150,12 @@ def test_every_file_of_a_folder_is_sent_and_no_metadata_value_is_recorded():
     assert done.returncode == 0, done.stderr
     assert set(Path("inserted").read_text().split()) == {"a", "deep/bb"}
     assert not [file for file in Path("run").iterdir() if "s3cret" in file.read_text()]
+
+
+def test_the_record_does_not_show_the_arguments_bound_to_a_handler():
+    handler = functools.partial(lambda _, password: password.encode(), password="s3cret")
+    runs = ztransport_bench.measure(handler=handler, in_flight=1, **SHORT | {"variant": "plain"})
+    assert not [file for file in runs.run.path.iterdir() if "s3cret" in file.read_text()]
 
 
 @pytest.mark.parametrize("handler", ["shop.api.orders:handle", "shop/api/orders.py:handle"])
