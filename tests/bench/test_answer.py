@@ -425,3 +425,9 @@ def test_figures_of_an_emulated_processor_are_not_published(tmp_path):
     path = swept(tmp_path / "run", blocks=1, environment={"machine": {"is_emulated": True}})
     with pytest.raises(SystemExit, match="emulated processor"):
         update_docs.main([str(path)])
+
+
+def test_a_p99_without_an_interval_asks_for_blocks_rather_than_samples(record):
+    run = open_run(record)
+    run.windows[:] = [one for one in run.windows if one["block"] < 5]
+    assert "(too few blocks for p99)" in budget.recommendation(statistics.summarise(run), p99_s=1)

@@ -303,7 +303,8 @@ def _others(points: Sequence[Point], p99_s: float | None) -> Iterator[str]:
 
 def _why(point: Point, status: str) -> str:
     if point.fault or math.isnan(point.p99_high_us):
-        return point.fault or "too few samples for p99"
+        lacking = "samples" if math.isnan(point.p99_us) else "blocks"
+        return point.fault or f"too few {lacking} for p99"
     if status == MISSES:
         return f"p99 {words.duration(point.p99_us)}"
     return f"p99 up to {words.duration(point.p99_high_us)}"
