@@ -14,7 +14,7 @@ import os
 import select
 import signal
 import sys
-from contextlib import asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, get_args
 
@@ -32,6 +32,13 @@ __all__ = ["ended", "options", "run", "run_command", "tasks", "tls_of"]
 MISTAKE = 2
 STDIN = 0
 STDIN_BYTES = 4_096
+
+_REPEAT_SECONDS = 0.05
+"""The delay from a signal to the drain, during which further signals count as the same request.
+
+Wrappers such as ``timeout`` signal both a process and its group, and a second signal would abort
+the drain.
+"""
 
 
 @asynccontextmanager
@@ -132,15 +139,21 @@ async def ended(address: str, *, with_stdin: bool, **more: object) -> None:
 
 
 async def _ended(line: object, on_printed: Callable[[], None], *, with_stdin: bool) -> None:
-    async with trio.open_nursery() as nursery:
-        with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
-            sys.stdout.write(json.dumps(line) + "\n")
-            sys.stdout.flush()
-            on_printed()
+    token, signalled = trio.lowlevel.current_trio_token(), trio.Event()
+    # Trio's signal receiver would raise a repeated signal again when it is closed.
+    with ExitStack() as handlers:
+        for number in (signal.SIGTERM, signal.SIGINT):
+            before = signal.signal(number, lambda *_: token.run_sync_soon(signalled.set))
+            handlers.callback(signal.signal, number, before)
+        sys.stdout.write(json.dumps(line) + "\n")
+        sys.stdout.flush()
+        on_printed()
+        async with trio.open_nursery() as nursery:
             if with_stdin:
                 nursery.start_soon(_until_stdin_ends, nursery.cancel_scope)
-            async for _ in signals:
-                nursery.cancel_scope.cancel()
+            await signalled.wait()
+            await trio.sleep(_REPEAT_SECONDS)
+            nursery.cancel_scope.cancel()
 
 
 async def _until_stdin_ends(scope: trio.CancelScope) -> None:

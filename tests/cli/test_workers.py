@@ -7,11 +7,13 @@ import socket
 import subprocess
 import sys
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 import trio
+import trio.testing
 
 import ztransport as zt
 from tests.support import roles
@@ -177,6 +179,49 @@ def test_a_non_blocking_input_is_awaited_until_it_ends(monkeypatch):
     monkeypatch.setattr(serving, "select", SimpleNamespace(select=lambda *_: os.close(writer)))
     assert [serving._discard_input(), serving._discard_input()] == [True, False]
     os.close(reader)
+
+
+def test_signals_in_quick_succession_are_one_request_to_drain():
+    unhandled, clock = [], trio.testing.MockClock()
+
+    async def main():
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(partial(serving.ended, "a:1", with_stdin=False))
+            for _ in range(2):
+                await trio.testing.wait_all_tasks_blocked()
+                signal.raise_signal(signal.SIGTERM)
+            clock.autojump_threshold = 0
+        assert not unhandled
+        signal.raise_signal(signal.SIGTERM)
+        assert unhandled == [signal.SIGTERM]
+
+    before = signal.signal(signal.SIGTERM, lambda number, _: unhandled.append(number))
+    try:
+        trio.run(main, clock=clock)
+    finally:
+        signal.signal(signal.SIGTERM, before)
+
+
+def test_signals_in_quick_succession_do_not_kill_the_workers():
+    with gateway_in_shell('exec "$@"', *WORKERS, "--broker=unix:missing") as process:
+        assert '"workers"' in process.stdout.readline()
+        process.send_signal(signal.SIGSTOP)  # so that both signals arrive at the same moment
+        os.waitpid(process.pid, os.WUNTRACED)
+        for number in (signal.SIGTERM, signal.SIGINT, signal.SIGCONT):
+            process.send_signal(number)
+        _, errors = process.communicate(timeout=SECONDS)
+        assert process.returncode == 0, errors
+
+
+def test_a_signal_during_the_shutdown_kills_the_workers():
+    options = (*WORKERS, "--broker=unix:missing", "--drain-timeout=inf")
+    with gateway_in_shell('exec "$@"', *options) as process:
+        stuck, other = json.loads(process.stdout.readline())["workers"]
+        os.kill(stuck, signal.SIGSTOP)
+        process.terminate()
+        trio.run(roles.until, lambda: other not in children(process))
+        process.terminate()
+        assert process.wait(SECONDS) == 1
 
 
 SLOW_REPLACEMENT = """

@@ -15,7 +15,7 @@ import signal
 import socket
 import sys
 import time
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -25,7 +25,7 @@ from ztransport.cli._output import Output
 from ztransport.cli._settings import Setting, Worker
 from ztransport.cli._values import COUNT, HOST_AND_PORT
 from ztransport.config import check_range
-from ztransport.serving import _discard_input
+from ztransport.serving import _REPEAT_SECONDS, _discard_input
 
 if TYPE_CHECKING:
     from ztransport.cli._settings import Settings
@@ -188,8 +188,7 @@ class _Supervisor:
             if key.data is not None:
                 self._read(key.data, os.read(key.fd, READ_BYTES))
             elif key.fileobj is self._signals:
-                for number in os.read(key.fd, READ_BYTES):
-                    self._handle(number)
+                self._handle(set(os.read(key.fd, READ_BYTES)))
             elif not _discard_input():
                 self._selector.unregister(STDIN)
                 self._stop(self._drain_seconds + EXIT_SECONDS)
@@ -197,11 +196,16 @@ class _Supervisor:
             self._kill_at = math.inf
             self._signal_all(signal.SIGKILL)
 
-    def _handle(self, number: int) -> None:
-        if number == signal.SIGHUP:
-            self._signal_all(number)
-        else:  # a second signal kills the workers at once, as it does a single process
-            self._stop(0.0 if self._is_stopping else self._drain_seconds + EXIT_SECONDS)
+    def _handle(self, numbers: set[int]) -> None:
+        if numbers == {signal.SIGHUP}:
+            self._signal_all(signal.SIGHUP)
+        elif self._is_stopping:
+            self._stop(0.0)  # a second signal kills the workers, as it does a single process
+        else:
+            time.sleep(_REPEAT_SECONDS)
+            with suppress(BlockingIOError):  # discard the repeats of the signal
+                self._signals.recv(READ_BYTES, socket.MSG_DONTWAIT)
+            self._stop(self._drain_seconds + EXIT_SECONDS)
 
     def _signal_all(self, number: int) -> None:
         for worker in self._workers:
