@@ -5,15 +5,18 @@ The command `ztransport request` serves as the client.
 
 import dataclasses
 import http.client
+import os
 import resource
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import trio
 
 import ztransport as zt
 from tests.support.servers import PLAINTEXT, refused, running_server
+from ztransport.cli import request as request_command
 from ztransport.cli._abbreviations import written_out
 from ztransport.cli._command import run_with_settings
 from ztransport.cli._node import TLS, node_arguments, node_table
@@ -228,6 +231,36 @@ async def test_a_request_needs_no_output_and_reports_a_closed_input(rest, code, 
         shell = ["bash", "-c", f'exec "$@" {rest}', "bash", *command]
         done = await trio.run_process(shell, capture_stderr=True, check=False)
     assert (done.returncode, done.stderr.count(b"ztransport request: ")) == (code, lines)
+
+
+def test_a_request_reads_all_of_a_non_blocking_input(monkeypatch):
+    def finish_input(*_):
+        os.write(writer, b"second")
+        os.close(writer)
+
+    reader, writer = os.pipe()
+    os.set_blocking(reader, False)
+    os.write(writer, b"first ")
+    monkeypatch.setattr(request_command, "select", SimpleNamespace(select=finish_input))
+    with open(reader) as stdin, monkeypatch.context() as patch:  # noqa: PTH123
+        patch.setattr(sys, "stdin", stdin)
+        patch.setattr(sys, "__stdin__", stdin)
+        assert request_command._stdin(100) == b"first second"
+
+
+def test_a_request_writes_all_of_its_reply_to_a_non_blocking_output(monkeypatch):
+    def read_output(*_):
+        received.extend(os.read(reader, len(reply)))
+
+    reply, received = bytes(range(256)) * 8_192, bytearray()
+    reader, writer = os.pipe()
+    os.set_blocking(writer, False)
+    monkeypatch.setattr(request_command, "select", SimpleNamespace(select=read_output))
+    with open(writer, "w") as stdout, monkeypatch.context() as patch:  # noqa: PTH123
+        patch.setattr(sys, "stdout", stdout)
+        request_command._print(reply)
+    with open(reader, "rb") as rest:  # noqa: PTH123
+        assert received + rest.read() == reply
 
 
 async def test_a_payload_after_two_dashes_is_not_read_as_an_option():

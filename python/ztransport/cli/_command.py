@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import inspect
 import logging
-import os
 import resource
 import signal
 import sys
@@ -73,7 +72,6 @@ def run_with_settings(
         elif settings.zeebe_files:
             raise ConfigurationError("--config is TOML here: only broker and gateway read YAML")
         settings.check_required()
-        _open_standard_streams()
         with ExitStack() as stack:
             if "listen" in settings.table:
                 _raise_open_files_limit()
@@ -95,13 +93,6 @@ def run_with_settings(
     logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s")
     given = written_out(name, table, sys.argv[1:] if arguments is None else arguments)
     _run.run(app, f"ztransport {name}", given)
-
-
-def _open_standard_streams() -> None:
-    """Open closed standard streams on ``/dev/null``, so that no socket gets their descriptors."""
-    for name in ("stdin", "stdout", "stderr"):
-        if getattr(sys, name) is None:
-            setattr(sys, name, open(os.devnull, "r+", encoding="utf-8"))  # noqa: PTH123, SIM115
 
 
 def _raise_open_files_limit() -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 from typing import TYPE_CHECKING, Final, NoReturn
 
@@ -32,6 +33,7 @@ def new_app() -> typer.Typer:
 
 def run(app: typer.Typer, program: str, arguments: Sequence[str] | None) -> None:
     """Run an application. Return if the command succeeds, and exit the process otherwise."""
+    _open_standard_streams()
     try:
         code = app(arguments, prog_name=program, standalone_mode=False)
     except ModuleNotFoundError as error:
@@ -51,6 +53,13 @@ def run(app: typer.Typer, program: str, arguments: Sequence[str] | None) -> None
         leave(f"{program}: interrupted", code)
     if code:
         sys.exit(code)
+
+
+def _open_standard_streams() -> None:
+    """Open closed standard streams on ``/dev/null``, so that no socket gets their descriptors."""
+    for name in ("stdin", "stdout", "stderr"):
+        if getattr(sys, name) is None:
+            setattr(sys, name, open(os.devnull, "r+", encoding="utf-8"))  # noqa: PTH123, SIM115
 
 
 def leave(line: str, code: int) -> NoReturn:

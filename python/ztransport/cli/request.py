@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import os
+import select
 import sys
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import trio
 import typer
@@ -29,6 +30,8 @@ REQUEST: Final = under(
 
 _COMMON: Final = {*NODE_COMMON, "timeout", "metadata"} - {"node_id"}
 
+_READ_BYTES: Final = 1 << 20
+
 
 async def _request(
     settings: Settings,
@@ -46,19 +49,42 @@ async def _request(
     except zt.Error as error:
         leave(f"ztransport request: {type(error).__name__}: {error}", FAILED)
     if sys.stdout.isatty():
-        typer.echo("\n".join(map(printable, reply.decode(errors="replace").splitlines())))
-    else:
-        typer.echo(reply, nl=False)
+        text = "\n".join(map(printable, reply.decode(errors="replace").splitlines()))
+        reply = f"{text}\n".encode(sys.stdout.encoding, "replace")
+    _print(reply)
+
+
+def _unbuffered(stream: Any) -> Any:
+    """Return a standard stream's raw file, whose reads and writes may be partial.
+
+    They return `None` instead of waiting if another user of the pipe or terminal has made it
+    non-blocking.
+    """
+    return getattr(stream.buffer, "raw", stream.buffer)
+
+
+def _print(reply: bytes) -> None:
+    output, rest = _unbuffered(sys.stdout), memoryview(reply)
+    while rest:
+        if (count := output.write(rest)) is None:
+            select.select((), (output,), ())
+        else:
+            rest = rest[count:]
 
 
 def _stdin(bytes_max: int) -> bytes:
     if sys.__stdin__ is None:
         raise zt.ConfigurationError("standard input is closed: give the message as an argument")
-    message = sys.stdin.buffer.read(min(bytes_max, 1 << 30) + 1)
-    if len(message) > bytes_max:
-        text = f"standard input has more than {bytes_max} bytes: raise --message-bytes-max"
-        raise zt.ConfigurationError(text)
-    return message
+    source, message = _unbuffered(sys.stdin), bytearray()
+    while len(message) <= min(bytes_max, 1 << 30):
+        if (piece := source.read(_READ_BYTES)) is None:
+            select.select((source,), (), ())
+        elif piece:
+            message += piece
+        else:
+            return bytes(message)
+    text = f"standard input has more than {bytes_max} bytes: raise --message-bytes-max"
+    raise zt.ConfigurationError(text)
 
 
 async def _call(
