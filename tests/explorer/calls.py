@@ -101,6 +101,17 @@ async def send(run, target, subject=TASK, count=6, *, padding=None, is_ordered=T
             entry.refusal, entry.is_sent = "", True
 
 
+async def send_all(run, group, addresses, count=6):
+    """Send messages that hold one entry's key for each of ``addresses``."""
+    for _ in range(count):
+        entries = {address: run.ledger.entry("one-way message") for address in addresses}
+        message = b" ".join([*(each.key for each in entries.values()), LARGE * run.is_tiny])
+        with run.ledger.calling(run.ledger.entry("send_all")):
+            for name, error in (await group.send_all("all", message, timeout=LONG_SECONDS)).items():
+                entries[name].is_sent = error is None
+                entries[name].refusal = "" if error is None else "send_all reported an error"
+
+
 async def converse(run, target, count=2, *, may_break=False):
     with run.ledger.calling(run.ledger.entry("stream"), may_break=may_break) as entry:
         async with target.open_stream(ECHO, metadata={"key": entry.key}) as stream:

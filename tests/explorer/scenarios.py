@@ -261,7 +261,18 @@ async def forwarding(run):
 @scenario()
 async def groups(run):
     """A group of two replicas makes each kind of call."""
-    addresses = [(await run.node(name, serve)).address for name in ("first", "second")]
+    names = ("first", "second")
+
+    async def replica(run, node):
+        def take_own(message):
+            keys = message.payload.split()
+            with run.ledger.working(node, keys[names.index(node.node_id)]):
+                pass
+
+        await serve(run, node)
+        node.handle("all", take_own)
+
+    addresses = [(await run.node(name, replica)).address for name in names]
     node = await client(run)
     group = (await run.hold("group", lambda _: run.backend.api.open_group(node, addresses))).value
 
@@ -276,6 +287,7 @@ async def groups(run):
             "send": partial(send, run, group, is_ordered=False),
             "converse": partial(converse, run, group),
             "broadcast": broadcast,
+            "send_all": partial(calls.send_all, run, group, addresses),
         }
     )
 
