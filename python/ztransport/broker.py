@@ -338,6 +338,7 @@ async def open_broker(
     keeps its place for ``subscriber_grace``. Times are in seconds. Exiting the block takes at most
     twice ``drain_timeout``.
     """
+    serving._require_trio()  # noqa: SLF001
     if not credit_timeout >= 0:
         raise zt.ConfigurationError("credit_timeout is a number of seconds, 0 or more")
     if not subscriber_grace >= 0:

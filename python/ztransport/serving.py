@@ -41,6 +41,13 @@ the drain.
 """
 
 
+def _require_trio() -> None:
+    if sniffio.current_async_library() != "trio":
+        raise zt.NotSupported(
+            "brokers, gateways and edges need Trio: use trio.run, not asyncio.run"
+        )
+
+
 @asynccontextmanager
 async def tasks() -> AsyncIterator[trio.Nursery]:
     """Open a nursery that raises its first exception itself, instead of an exception group.
@@ -50,10 +57,7 @@ async def tasks() -> AsyncIterator[trio.Nursery]:
 
     Raises `NotSupported` under asyncio.
     """
-    if sniffio.current_async_library() != "trio":
-        raise zt.NotSupported(
-            "brokers, gateways and edges need Trio: use trio.run, not asyncio.run"
-        )
+    _require_trio()
     own: Exception | None = None
     try:
         async with trio.open_nursery() as nursery:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 import trio
 import trio.testing
@@ -10,7 +12,7 @@ from trio.testing import MockClock
 import ztransport as zt
 from tests.support import roles
 from ztransport._core.stream import Batches
-from ztransport.broker import OFFSET
+from ztransport.broker import OFFSET, open_broker
 from ztransport.topics import Topics
 
 FIVE = [b"%d" % number for number in range(5)]
@@ -426,3 +428,9 @@ def test_fully_consumed_topics_are_freed_and_offsets_keep_increasing() -> None:
             partition.append([b"1"])
             partition.acknowledge(subscription, partition.end)
         assert list(topics) == []
+
+
+def test_a_broker_under_asyncio_is_refused_before_it_serves():
+    opening = open_broker(None, cluster="c", node_id="b", tls=None)
+    with pytest.raises(zt.NotSupported, match="need Trio"):
+        asyncio.run(opening.__aenter__())
