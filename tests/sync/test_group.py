@@ -1,6 +1,7 @@
 """Groups, multipart messages and listener lifetimes in the blocking API."""
 
 import errno
+import itertools
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -95,6 +96,8 @@ def test_sync_streams_carry_lists_of_buffers_with_send_parts_and_receive_parts(n
     array = np.arange(1_000_000.0)
     with zt.open_group(nodes[1], [nodes[0].address]) as group:
         with group.open_stream("double") as stream:
+            with pytest.raises(zt.LimitExceeded, match="split it"):
+                stream.send_parts(itertools.repeat(b""))
             stream.send_parts([array, array[:3]])
             assert stream.receive_parts() == [(2 * array).tobytes(), (2 * array[:3]).tobytes()]
             assert not stream.is_closed

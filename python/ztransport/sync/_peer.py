@@ -9,10 +9,11 @@ import sys
 import threading
 from collections.abc import Iterator
 from contextlib import nullcontext, suppress
+from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, TypeVar, overload
 
 import ztransport as awaited
-from ztransport._core.parts import PARTS_BYTES_MAX
+from ztransport._core.parts import PARTS_BYTES_MAX, PARTS_MAX
 from ztransport._core.stream import NO_PAYLOAD
 from ztransport._errors import DeadlineExceeded, Error, WouldBlock
 from ztransport.config import REQUEST_TIMEOUT_SECONDS, check_seconds
@@ -346,7 +347,7 @@ class Stream(Block[awaited.Stream]):
         """
         # Consume a generator in the calling thread, because it may block and must not stall the
         # background loop.
-        listed = list(parts) if isinstance(parts, Iterator) else parts
+        listed = list(islice(parts, PARTS_MAX + 1)) if isinstance(parts, Iterator) else parts
         self._loop.run(self._opened.send_parts, listed)
 
     @overload
