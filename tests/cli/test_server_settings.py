@@ -95,6 +95,7 @@ def test_a_server_reads_a_size_as_the_benchmark_does(size):
         ("--linger-ms=0.5", "whole number"),
         ("--connections-max=1e99", "too large"),
         ("--metrics=9600", "HOST:PORT"),
+        ("--metrics=a..b:0", "--metrics a..b:0: not a host name"),
         ("--advertise=a.example:99999", "HOST:PORT"),
         ("--message-bytes-max=4.096", "can mean 4.096 or 4096"),
         ("--advertise=https://a.example", "HOST:PORT"),

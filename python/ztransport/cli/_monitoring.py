@@ -91,8 +91,9 @@ def monitoring(address: tuple[str, int], service: Service) -> Iterator[str]:
     host, port = address
     try:
         server = _Server(host, port)
-    except OSError as error:
-        text = f"--metrics {host}:{port}: {error.strerror}: choose another address"
+    except (OSError, UnicodeError) as error:
+        reason = error.strerror if isinstance(error, OSError) else "not a host name"
+        text = f"--metrics {host}:{port}: {reason}: choose another address"
         raise ConfigurationError(text) from None
     with server:
         server.set_app(_Application(service))
