@@ -133,7 +133,7 @@ class Log:
     ) -> None:
         """Log a lost connection that is redialled: now, or after ``next_ms``.
 
-        An end that a gRPC server has planned is routine, and no warning.
+        A planned end, such as one at the maximum age, is routine, and no warning.
         """
         if is_planned:
             self.left(node, peer, reason)

@@ -42,6 +42,29 @@ async def test_a_handler_can_call_back_while_its_caller_replaces_the_connection(
 
 
 @every_backend
+async def test_a_client_does_not_warn_when_its_server_replaces_the_connection(backend, caplog):
+    async with open_node(backend, limits=AGED) as server, open_node(backend, None) as client:
+        server.handle("echo", lambda message: message.payload)
+        peer = await client.connect(server.address)
+        while peer.statistics().redials < 3:
+            await peer.request("echo", b"", timeout=None)
+        assert not [message for message in caplog.messages if "and redials" in message]
+
+
+@every_backend
+async def test_a_call_that_outlasts_its_servers_retire_timeout_names_that_limit(backend):
+    async def endless(_):
+        await backend.Event().wait()
+
+    limits = zt.Limits(connection_age_max_ms=50, retire_timeout_ms=50, linger_ms=60_000)
+    async with open_node(backend, limits=limits) as server, open_node(backend, None) as client:
+        server.handle("endless", endless)
+        peer = await client.connect(server.address)
+        with pytest.raises(zt.ShuttingDown, match=r"replacing the connection.*retire_timeout_ms"):
+            await peer.request("endless", b"", timeout=None)
+
+
+@every_backend
 async def test_an_inbound_peer_that_shuts_down_refuses_new_work_at_once(backend):
     began = backend.Event()
 

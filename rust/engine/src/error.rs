@@ -6,6 +6,8 @@ use ztransport_proto::error as proto;
 use ztransport_proto::event::SendError;
 use ztransport_tls as tls;
 
+const REPLACED: &str = "the peer is replacing the connection";
+
 /// The kind of a [`Failure`]: one variant for each thing a caller handles differently.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -127,6 +129,18 @@ impl Failure {
 
     pub(crate) fn draining() -> Failure {
         Failure::new(FailureKind::ShuttingDown, "this node is draining")
+    }
+
+    /// Builds the failure for a connection that the peer retires while it keeps serving.
+    pub(crate) fn replaced() -> Failure {
+        Failure::new(FailureKind::ShuttingDown, REPLACED)
+            .with_remedy("running calls must end within its retire_timeout_ms")
+    }
+
+    /// Whether the peer has retired the connection, and expects a successor.
+    #[must_use]
+    pub fn is_replacement(&self) -> bool {
+        self.cause() == REPLACED
     }
 
     /// Whether one side's TLS settings do not admit the other.

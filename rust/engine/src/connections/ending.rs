@@ -37,13 +37,16 @@ impl<O: Os> Connections<O> {
     }
 
     /// Records the peer's GOAWAY. Returns `true` if the peer began the shutdown, and not this side.
-    pub(crate) fn note_goaway(&mut self, key: ConnectionKey) -> bool {
+    pub(crate) fn note_goaway(&mut self, key: ConnectionKey, invites_successor: bool) -> bool {
         let is_first = self.with(key, |conn, _| {
             let codec = conn.codec.as_ref();
             let is_first = conn.shutdown < Shutdown::Draining
                 && codec.is_some_and(|codec| codec.state() == State::Draining);
             if is_first {
-                let failure = Failure::new(FailureKind::ShuttingDown, "the peer is shutting down");
+                let failure = match invites_successor {
+                    true => Failure::replaced(),
+                    false => Failure::new(FailureKind::ShuttingDown, "the peer is shutting down"),
+                };
                 conn.close_reason = Some(CloseReason::Failed(failure));
             }
             is_first

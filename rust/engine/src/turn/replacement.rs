@@ -103,8 +103,9 @@ impl<O: Os> Turn<O> {
             _ => None,
         });
         let Some(text) = text else { return };
-        if self.connections.note_goaway(connection) {
-            if Graceful::invites_successor(text) {
+        let invites_successor = Graceful::invites_successor(text);
+        if self.connections.note_goaway(connection, invites_successor) {
+            if invites_successor {
                 self.peers.await_successor(batch.peer, connection);
             }
             let (connections, nodes) = (&mut self.connections, &mut self.nodes);

@@ -260,9 +260,12 @@ fn lost(
     if let Some((node_id, description)) = wake_peer_waiters(engine, node, peer_handle.as_ref())?
         && needs_peers(engine, node)?
     {
-        let is_planned = error.is_some_and(|error| *error.kind() == FailureKind::ShuttingDown)
-            && peer_handle
-                .is_some_and(|handle| handle.get().is_grpc_server() || handle.get().is_unpooled());
+        let is_shutdown_routine = peer_handle
+            .is_some_and(|handle| handle.get().is_grpc_server() || handle.get().is_unpooled());
+        let is_planned = error.is_some_and(|error| {
+            error.is_replacement()
+                || (is_shutdown_routine && *error.kind() == FailureKind::ShuttingDown)
+        });
         let arguments = (
             node_id,
             description,
