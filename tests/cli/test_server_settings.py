@@ -19,6 +19,7 @@ from tests.support.servers import PLAINTEXT, refused, running_server
 from ztransport.cli import request as request_command
 from ztransport.cli._abbreviations import written_out
 from ztransport.cli._command import run_with_settings
+from ztransport.cli._monitoring import monitoring
 from ztransport.cli._node import TLS, node_arguments, node_table
 from ztransport.cli._server import BROKERS
 from ztransport.cli._settings import Settings
@@ -95,7 +96,6 @@ def test_a_server_reads_a_size_as_the_benchmark_does(size):
         ("--linger-ms=0.5", "whole number"),
         ("--connections-max=1e99", "too large"),
         ("--metrics=9600", "HOST:PORT"),
-        ("--metrics=a..b:0", "--metrics a..b:0: not a host name"),
         ("--advertise=a.example:99999", "HOST:PORT"),
         ("--message-bytes-max=4.096", "can mean 4.096 or 4096"),
         ("--advertise=https://a.example", "HOST:PORT"),
@@ -108,6 +108,11 @@ def test_a_server_reads_a_size_as_the_benchmark_does(size):
 def test_an_invalid_option_gives_a_one_line_error_without_secrets(refused, option, expected):
     words = refused("broker", *PLAINTEXT, option)
     assert (expected in words, words.count("\n"), "hunter2" in words) == (True, 1, False), words
+
+
+def test_a_malformed_host_of_the_metrics_gives_an_error_that_names_the_option():
+    with pytest.raises(zt.ConfigurationError, match=r"--metrics a\.\.b:0: not a host name"):
+        monitoring(("a..b", 0), None).__enter__()
 
 
 @pytest.mark.parametrize(
