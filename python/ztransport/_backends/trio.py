@@ -507,9 +507,11 @@ def _run_in(context: Context, steps: Coroutine[Any, Any, Result]) -> Generator[A
         return result
 
 
+@enable_ki_protection
 def _sleep_publicly(waiter: Waiter) -> Generator[Any, Any, None]:
     """Await a waiter using only Trio's public API, for safe mode."""
 
+    @enable_ki_protection
     async def sleep() -> None:
         await wait_task_rescheduled(waiter)
         waiter.check()

@@ -159,9 +159,9 @@ impl Engine {
 
     /// Return an awaitable that yields to the event loop if the task's time slice is used up.
     fn pause_if_due(slf: &Bound<'_, Self>) -> PyResult<Option<Py<PyAny>>> {
-        // An error from `may_send` (wrong thread or process) is ignored, because the caller's next
-        // use of the engine raises it.
-        let is_due = slf.get().may_send(slf.py(), 0, true).is_ok_and(|may| !may);
+        // A wrong thread or process is ignored, because the caller's next use of the engine raises.
+        let (py, own) = (slf.py(), slf.get());
+        let is_due = own.check_caller(py).is_ok() && !own.may_send(py, 0, true)?;
         is_due.then(|| Engine::pause(slf)).transpose()
     }
 

@@ -298,7 +298,10 @@ impl Core {
     fn wake_idle(&mut self, node: NodeKey) -> Option<Py<Worker>> {
         let idle = Workers::of(&mut self.workers).idle.get_mut(&node)?;
         let mut latest_first = std::iter::from_fn(|| idle.pop());
-        let (token, worker) = latest_first.find(|(token, _)| self.waiters.get(*token).is_some())?;
+        // A task that Ctrl-C has ended just before it slept has left its waiter behind.
+        let (token, worker) = latest_first.find(|(token, worker)| {
+            self.waiters.get(*token).is_some() && !worker.get().state.lock().has_ended
+        })?;
         self.wake([token]);
         Some(worker)
     }

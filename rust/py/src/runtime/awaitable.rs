@@ -11,9 +11,12 @@ use crate::runtime::core::Waiter;
 #[pymethods]
 impl Waiter {
     fn __await__(slf: Bound<'_, Self>) -> PyResult<Bound<'_, PyAny>> {
-        match slf.get().engine.get().backend().public_sleep() {
-            Some(sleep) => sleep.bind(slf.py()).call1((&slf,)),
-            None => Ok(slf.into_any()),
+        let own = slf.get();
+        match own.engine.get().backend().public_sleep() {
+            Some(sleep) if !own.began.swap(true, Ordering::Relaxed) => {
+                sleep.bind(slf.py()).call1((&slf,))
+            }
+            _ => Ok(slf.into_any()),
         }
     }
 
@@ -27,14 +30,15 @@ impl Waiter {
     /// the `await`, or raises if the awaited operation has failed.
     fn __next__(slf: &Bound<'_, Self>) -> PyResult<Option<Py<PyAny>>> {
         let own = slf.get();
-        if own.began.swap(true, Ordering::Relaxed) {
+        if own.began.load(Ordering::Relaxed) {
             return own.check();
         }
-        own.engine
-            .get()
-            .backend()
-            .suspend(slf.as_any(), &own.sleeper)
-            .map(Some)
+        // Creating Trio's trap runs Python code, where Ctrl-C may still prevent the sleep.
+        let trap = (own.engine.get().backend()).suspend(slf.as_any(), &own.sleeper)?;
+        match own.began.swap(true, Ordering::Relaxed) {
+            true => own.check(),
+            false => Ok(Some(trap)),
+        }
     }
 
     /// Raise the cancellation in ``outcome``, with which Trio resumes a cancelled task.

@@ -357,9 +357,14 @@ impl Engine {
     pub(crate) fn may_send(&self, py: Python<'_>, bytes: usize, is_first: bool) -> PyResult<bool> {
         self.check_caller(py)?;
         if !self.backend().has_futures() {
-            // If the check fails, the task yields, and Trio checks for itself.
-            let is_cancelled = || self.backend().is_cancelled(py).unwrap_or(true);
-            return Ok(self.slice.admits_unless(bytes, Some(is_cancelled)));
+            // The check runs Python code, so its error may be a Ctrl-C, which must not get lost.
+            let mut checked = Ok(false);
+            let is_cancelled = || {
+                checked = self.backend().is_cancelled(py);
+                matches!(checked, Ok(true))
+            };
+            let is_admitted = self.slice.admits_unless(bytes, Some(is_cancelled));
+            return checked.map(|_| is_admitted);
         }
         // Programs rely on the order in which asyncio runs its tasks, as in `gather(*sends)`. So a
         // task yields only before the first message of a call, and only if it has used up a whole
@@ -421,6 +426,9 @@ impl Engine {
         let Some(first) = self.with(py, |core| core.waiters.waiter(py, token))? else {
             return Ok(());
         };
+        if first.get().is_unawaited() {
+            return Ok(());
+        }
         // A cancelled asyncio task removes its waiter only when it next runs, so the waiter may be
         // stale. Its future shows whether it was cancelled.
         let sleeper = first.get().sleeper.bind(py);
@@ -546,7 +554,7 @@ pub(crate) struct Waiter {
     pub(super) token: u64,
     pub(super) sleeper: Py<PyAny>,
     pub(super) outcome: Guarded<Option<PyResult<Py<PyAny>>>>,
-    /// Whether the task has already yielded to its event loop in this `await`.
+    /// Whether the task has already yielded to its event loop in this `await`, or no longer needs to.
     pub(super) began: AtomicBool,
 }
 
@@ -567,7 +575,18 @@ impl Waiter {
     #[inline]
     pub(crate) fn resume(&self, py: Python<'_>, outcome: PyResult<Py<PyAny>>) -> PyResult<()> {
         *self.outcome.lock() = Some(outcome);
+        if self.is_unawaited() {
+            self.began.store(true, Ordering::Relaxed);
+            return Ok(());
+        }
         self.engine.get().backend().resume(self.sleeper.bind(py))
+    }
+
+    /// Whether this waiter's Trio task has not gone to sleep on it. After a Ctrl-C just before the
+    /// `await` it never does, and rescheduling it would end another wait, or crash Trio.
+    #[inline]
+    fn is_unawaited(&self) -> bool {
+        !self.began.load(Ordering::Relaxed) && !self.engine.get().backend().has_futures()
     }
 }
 
