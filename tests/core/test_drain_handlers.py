@@ -17,6 +17,7 @@ from tests.support.backends import (
     open_node,
     pair,
 )
+from ztransport._backends import asyncio as on_asyncio
 
 
 def open_blocking(address="127.0.0.1:0", **settings):
@@ -293,3 +294,57 @@ async def test_a_handlers_drain_waits_for_deferred_replies_except_its_own(
         deferred[0].send(b"late")
         await ended.wait()
     assert outcomes == [True]
+
+
+@pytest.mark.parametrize("kind", ["send", "request", "open_stream"])
+def test_closing_the_last_node_lets_a_cancelled_handler_clean_up(kind, monkeypatch):
+    monkeypatch.setattr(on_asyncio, "CLEANUP_SECONDS", HANG_SECONDS)
+    cleaned = []
+
+    async def main():
+        began = asyncio.Event()
+
+        async def handler(_):
+            try:
+                began.set()
+                await asyncio.Event().wait()
+            finally:
+                for _ in range(100):
+                    await asyncio.sleep(0)
+                cleaned.append(kind)
+
+        async with pair(AsyncioBackend(), drain_timeout=0) as (server, peer):
+            server.handle("work", handler)
+            server.handle_stream("work", handler)
+            call = asyncio.ensure_future(getattr(peer, kind)("work", b""))
+            await began.wait()
+            await server.aclose()
+        await asyncio.gather(call, return_exceptions=True)
+
+    AsyncioBackend().run(main)
+    assert cleaned == [kind]
+
+
+def test_closing_the_last_node_ends_a_handler_whose_cleanup_hangs(monkeypatch):
+    monkeypatch.setattr(on_asyncio, "CLEANUP_SECONDS", 0.01)
+    tasks = []
+
+    async def main():
+        began = asyncio.Event()
+
+        async def handler(_):
+            tasks.append(asyncio.current_task())
+            try:
+                began.set()
+                await asyncio.Event().wait()
+            finally:
+                await asyncio.Event().wait()
+
+        async with pair(AsyncioBackend(), drain_timeout=0) as (server, peer):
+            server.handle("work", handler)
+            await peer.send("work", b"")
+            await began.wait()
+            await server.aclose()
+        assert tasks[0].cancelled()
+
+    AsyncioBackend().run(main)

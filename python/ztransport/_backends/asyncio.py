@@ -8,7 +8,7 @@ import functools
 import math
 import socket
 from concurrent.futures import Future
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 from weakref import WeakKeyDictionary
 
 from ztransport._backends import resolver as _names
@@ -30,6 +30,9 @@ if TYPE_CHECKING:
     from ztransport.config import IdleStrategy
 
 Loaded = TypeVar("Loaded")
+
+CLEANUP_SECONDS: Final = 5.0
+"""How long the close of the last node waits for cancelled handlers before it cancels them again."""
 
 sleep = asyncio.sleep
 
@@ -272,7 +275,13 @@ class Loop:
     async def stop(self) -> None:
         """Cancel the tasks, and drop the engine's references to Python objects."""
         self._loop.remove_reader(self.engine.fileno())
-        for task in self._tasks:
+        # A second cancellation would interrupt a handler's cleanup, such as a rollback.
+        cleaning = {task for task in self._tasks if task.cancelling()}
+        cleaning.difference_update(with_awaiters(_current_task()))
+        for task in self._tasks.keys() - cleaning:
+            task.cancel()
+        await outlast(cleaning, CLEANUP_SECONDS)
+        for task in cleaning:
             task.cancel()
         await outlast(set(self._tasks))
         self.log.tell_rest()

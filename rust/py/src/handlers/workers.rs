@@ -272,23 +272,18 @@ impl Worker {
         self.state.lock().job.as_ref().map(|job| job.argument(py))
     }
 
-    /// Cancels the task because its node has stopped. A task that is already cancelled is left to
-    /// finish its cleanup.
+    /// Cancels the task because its node has stopped.
     pub(crate) fn stop(&self, py: Python<'_>) -> PyResult<()> {
-        let was_cancelled = self.state.with(|state| {
-            state.is_stopped |= !state.cancelled;
-            state.cancelled
-        });
-        if was_cancelled {
-            Ok(())
-        } else {
-            self.cancel(py)
-        }
+        (self.state).with(|state| state.is_stopped |= !state.cancelled);
+        self.cancel(py)
     }
 
+    /// Cancels the task. One that is already cancelled is left to finish its cleanup.
     fn cancel(&self, py: Python<'_>) -> PyResult<()> {
         let cancel = self.state.with(|state| {
-            state.cancelled = true;
+            if std::mem::replace(&mut state.cancelled, true) {
+                return None;
+            }
             if let Some(Job::Message(message)) = &state.job {
                 message.get().is_cancelled.store(true, Ordering::Relaxed);
             }
