@@ -350,12 +350,15 @@ def test_a_sender_gets_the_reason_of_a_reset_that_waits_in_the_backlog(backend):
 
 
 def test_the_backlog_is_served_after_a_handler_has_raised_into_the_event_loop():
+    class Abort(BaseException):
+        pass
+
     store, errors = SlowStore(), []
 
     def work(message):
         store(message)
         if len(store.stored) == 20:
-            raise asyncio.CancelledError
+            raise Abort
 
     async def main():
         asyncio.get_running_loop().set_exception_handler(lambda _, error: errors.append(error))
@@ -372,4 +375,4 @@ def test_the_backlog_is_served_after_a_handler_has_raised_into_the_event_loop():
             assert len(store.stored) == 22
 
     (backend := AsyncioBackend()).run(main)
-    assert [type(error["exception"]) for error in errors] == [asyncio.CancelledError]
+    assert [type(error["exception"]) for error in errors] == [Abort]

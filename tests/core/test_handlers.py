@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import functools
 from typing import Any
 
@@ -205,3 +206,31 @@ async def test_a_stream_handler_may_be_a_synchronous_function(backend: Backend) 
         for subject in ("async", "returns", "plain"):
             async with peer.open_stream(subject) as rows:
                 assert [row async for row in rows] == [b"row"]
+
+
+@every_backend
+@pytest.mark.parametrize(("text", "start"), [(ValueError("no id"), "no id"), ("no \udc80", "no ")])
+async def test_a_rejection_reaches_its_caller_whatever_its_text_is(
+    backend: Backend, text: Any, start: str
+) -> None:
+    def reject(_: zt.Message) -> None:
+        raise zt.Rejected(400, text)
+
+    async with pair(backend) as (server, peer):
+        server.handle("reject", reject)
+        with pytest.raises(zt.Rejected) as raised:
+            await peer.request("reject", b"")
+        assert raised.value.code == 400
+        assert raised.value.text.startswith(start)
+
+
+@every_backend
+async def test_a_synchronous_handler_that_reads_a_cancelled_future_fails(backend: Backend) -> None:
+    def read(_: zt.Message) -> None:
+        raise asyncio.CancelledError
+
+    async with pair(backend) as (server, peer):
+        server.handle("read", read)
+        with pytest.raises(zt.HandlerFailure):
+            await peer.request("read", b"")
+        assert server.statistics().handler_failures == 1

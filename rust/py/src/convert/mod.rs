@@ -195,10 +195,12 @@ pub(crate) fn timeout(seconds: f64) -> Option<Duration> {
         .then(|| Duration::from_secs_f64(seconds.max(TIMEOUT_SECONDS_MIN)))
 }
 
-/// Copies as much of an error's text as a peer could receive.
+/// Copies as much of an error's text as a peer could receive. Any other object, such as a caught
+/// exception, is converted with `str`, and surrogates are replaced.
 pub(crate) fn error_text(text: &Bound<'_, PyAny>) -> PyResult<String> {
+    let text = (text.cast::<PyString>().cloned()).or_else(|_| text.str())?;
     let start = text.get_item(PySlice::new(text.py(), 0, TEXT_CHARS_MAX, 1))?;
-    start.extract()
+    Ok(start.str()?.to_string_lossy().into_owned())
 }
 
 /// Decodes text from a peer. The protocol requires UTF-8, but invalid bytes are replaced, not

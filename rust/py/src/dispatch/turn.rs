@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use pyo3::exceptions::PyException;
+use pyo3::exceptions::asyncio::CancelledError;
 use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
@@ -228,7 +229,7 @@ impl<'a, 'py> Turn<'a, 'py> {
                 return self.after_handler(route).map(|()| false);
             }
             Ok(result) => outcome::reply_in(&context, message, &result)?,
-            Err(error) if error.is_instance_of::<PyException>(self.py) => {
+            Err(error) if is_failure(self.py, &error) => {
                 outcome::reply_error_in(&context, message, error)?;
             }
             Err(error) => {
@@ -269,4 +270,11 @@ impl<'a, 'py> Turn<'a, 'py> {
         let took = (&route.subject, took_ns / 1_000_000);
         self.engine.get().backend().log(self.py, "slow", took)
     }
+}
+
+/// Whether an exception is a failure of a synchronous handler, and no request to exit. Such a
+/// handler cannot be cancelled, so a `CancelledError` is the result of a future that it has read.
+#[cold]
+fn is_failure(py: Python<'_>, error: &PyErr) -> bool {
+    error.is_instance_of::<PyException>(py) || error.is_instance_of::<CancelledError>(py)
 }
