@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 Loaded = TypeVar("Loaded")
 
-CLEANUP_SECONDS: Final = 5.0
+CLEANUP_SECONDS: Final = 1.0
 """How long the close of the last node waits for cancelled handlers before it cancels them again."""
 
 sleep = asyncio.sleep
