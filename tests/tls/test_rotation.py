@@ -285,6 +285,22 @@ def test_tls_file_watcher_reports_each_replacement_or_deletion_once(
     assert rotation.look() is None
 
 
+def test_a_link_that_is_swapped_back_right_after_a_reload_is_loaded_again(
+    authority: Authority, tmp_path: Path
+) -> None:
+    mount = mounted(tmp_path, issue(authority, 10), authority.certificate_pem)
+    link = tmp_path / "..data"
+    rotation, original = Rotation(mount.tls()), link.readlink()
+    first = rotation.load()
+    mount.put(issue(authority, 20), authority.certificate_pem)
+    assert rotation.load().expiries != first.expiries
+    link.unlink()
+    link.symlink_to(original)
+    restored = rotation.look()
+    assert restored is not None
+    assert (restored.expiries, rotation.look()) == (first.expiries, None)
+
+
 @pytest.mark.parametrize("is_new_file", [False, True])
 def test_a_function_that_writes_its_file_does_not_cause_reloads_without_end(
     authority: Authority, tmp_path: Path, is_new_file: bool

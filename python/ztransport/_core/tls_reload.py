@@ -78,6 +78,9 @@ class Rotation:
 
         Raises the errors of `TLSConfig.load`.
         """
+        # If the files were swapped back before the next check, they would look unchanged.
+        if self._stamps() != self._seen:
+            self._seen = []
         for function in self._functions:
             function.is_due = True
         return self._wrapped.load()
