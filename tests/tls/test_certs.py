@@ -73,3 +73,9 @@ def test_written_certificate_files_load_and_the_key_has_mode_600(
 
 def test_a_leafs_repr_omits_its_private_key(authority: certs.Authority) -> None:
     assert "PRIVATE" not in repr(authority.issue(["localhost"]))
+
+
+def test_a_der_certificate_with_dashes_in_its_name_is_not_mistaken_for_pem(tmp_path: Path) -> None:
+    pem = certs.create_authority("----- test -----").certificate_pem
+    (file := tmp_path / "ca.der").write_bytes(ssl.PEM_cert_to_DER_cert(pem.decode()))
+    assert certs.read_certificates(file) == [x509.load_pem_x509_certificate(pem)]

@@ -5,6 +5,8 @@
 //! key.
 
 use base64ct::{Base64, Encoding};
+use x509_cert::der::asn1::AnyRef;
+use x509_cert::der::{Decode, Tag, Tagged};
 use zeroize::Zeroizing;
 
 const BEGIN: &str = "-----BEGIN ";
@@ -20,11 +22,11 @@ pub(crate) struct Section {
     pub(crate) der: Zeroizing<Vec<u8>>,
 }
 
-/// Whether `bytes` look like PEM, not DER.
+/// Whether `bytes` look like PEM, not DER. A name in DER may contain dashes too.
 pub(crate) fn is_pem(bytes: &[u8]) -> bool {
-    bytes
-        .windows(DASHES.len())
-        .any(|window| window == DASHES.as_bytes())
+    let mut windows = bytes.windows(DASHES.len());
+    windows.any(|window| window == DASHES.as_bytes())
+        && !AnyRef::from_der(bytes).is_ok_and(|whole| whole.tag() == Tag::Sequence)
 }
 
 /// Parses all sections, in order. Text between them is ignored.
