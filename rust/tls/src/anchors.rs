@@ -17,7 +17,7 @@ use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateDer, TrustAnchor};
 use x509_cert::name::Name;
 
-use crate::certificate::{Certificate, subject_of};
+use crate::certificate::{Certificate, Presented, subject_of};
 use crate::certificates;
 use crate::config::{Options, Profile, TrustSource};
 use crate::error::Error;
@@ -30,7 +30,7 @@ const TRUST_OPTION: &str = "trust";
 /// A trusted CA certificate.
 #[derive(Debug)]
 pub(crate) struct Ca {
-    der: CertificateDer<'static>,
+    pub(crate) der: CertificateDer<'static>,
     pub(crate) certificate: Certificate,
     /// Whether this CA's certificate had expired at load time. If so, the trusted CAs that it
     /// issued become trust anchors themselves.
@@ -205,15 +205,32 @@ impl Anchors {
         all.filter(|ca| chain.iter().any(|one| one.names_issuer(ca)))
     }
 
-    /// The trusted CA that signed `leaf` directly, if any.
-    pub(crate) fn issuer_of(
+    /// The trusted CAs above a presented leaf, from the one that signed it up to a trust anchor.
+    /// Empty if no trusted CA signed it. Of a CA and its renewal, one that is valid now is chosen.
+    pub(crate) fn above(
         &self,
-        der: &[u8],
-        leaf: &Certificate,
+        presented: &Presented<'_>,
         algorithms: &WebPkiSupportedAlgorithms,
-    ) -> Option<&Arc<Ca>> {
-        let all = self.cas.iter();
-        all.clone().find(|one| one.issued(der, leaf, algorithms))
+    ) -> Vec<&Arc<Ca>> {
+        let now = presented.now;
+        let (mut der, mut certificate) = (presented.der.as_ref(), &presented.leaf);
+        let (mut path, mut candidates) = (Vec::new(), &self.cas[..]);
+        loop {
+            let all = candidates.iter().enumerate();
+            let mut signers = all.filter(|(_, ca)| ca.issued(der, certificate, algorithms));
+            let first = signers.next();
+            let mut signers = first.into_iter().chain(signers);
+            let valid = signers.find(|(_, ca)| ca.certificate.check_validity(now).is_ok());
+            let Some((index, ca)) = valid.or(first) else {
+                return path;
+            };
+            path.push(ca);
+            if index < self.roots.len() {
+                return path;
+            }
+            // `cas` lists a CA after its issuer, so a cycle cannot be followed.
+            (der, certificate, candidates) = (&ca.der, &ca.certificate, &self.cas[..index]);
+        }
     }
 
     /// Whether `leaf` equals a trusted certificate byte for byte.

@@ -36,6 +36,13 @@ pub(crate) struct VerifiedIssuers {
 }
 
 impl VerifiedIssuers {
+    /// The issuers on a path of trusted CAs, which begins with the leaf's issuer.
+    fn of(mut path: Vec<&Arc<Ca>>) -> Self {
+        let ca = path.pop().cloned();
+        let intermediates = path.iter().map(|one| one.der.clone()).collect();
+        Self { intermediates, ca }
+    }
+
     /// Fails if a CRL revokes any certificate on the path, including the final CA.
     pub(crate) fn check(&self, leaf: &Certificate, crls: &Crls) -> Result<(), Error> {
         let intermediates = self
@@ -66,19 +73,9 @@ impl Trust {
 
     fn check_pinned(&self, presented: &Presented<'_>) -> Result<VerifiedIssuers, Error> {
         presented.leaf.check_validity(presented.now)?;
-        let issuers = VerifiedIssuers {
-            intermediates: Vec::new(),
-            ca: self.issuer_of(presented),
-        };
+        let issuers = VerifiedIssuers::of(self.anchors.above(presented, &self.algorithms));
         issuers.check(&presented.leaf, &self.crls)?;
         Ok(issuers)
-    }
-
-    /// The trusted CA that signed the leaf directly, if any.
-    fn issuer_of(&self, presented: &Presented<'_>) -> Option<Arc<Ca>> {
-        self.anchors
-            .issuer_of(presented.der, &presented.leaf, &self.algorithms)
-            .cloned()
     }
 
     /// Builds a valid certification path. webpki finds candidates with correct signatures and
@@ -209,16 +206,14 @@ impl Trust {
         if !matches!(self.profile, Profile::Zeebe | Profile::Grpcio) {
             return Err(ErrorKind::CertificateVersion.into());
         }
-        let ca = self.issuer_of(presented).ok_or_else(|| untrusted(leaf))?;
+        let above = self.anchors.above(presented, &self.algorithms);
+        let ca = above.first().ok_or_else(|| untrusted(leaf))?;
         check_issuer(&ca.certificate)?;
         check_ca(self.profile, &ca.certificate, &[], presented)?;
         leaf.check_validity(presented.now)?;
         self.crls
             .check_coverage(leaf, &ca.certificate, presented.now)?;
-        let issuers = VerifiedIssuers {
-            intermediates: Vec::new(),
-            ca: Some(ca),
-        };
+        let issuers = VerifiedIssuers::of(above);
         issuers.check(leaf, &self.crls)?;
         Ok(issuers)
     }

@@ -1,12 +1,14 @@
 //! Certification paths through trusted intermediates, renewed CAs and unused certificates.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use rcgen::{BasicConstraints, CertificateParams, GeneralSubtree, IsCa, NameConstraints};
-use ztransport_tls::{ErrorKind, Material, Options, Source, TrustSource};
+use ztransport_tls::{ErrorKind, Material, Options, Profile, Source, TrustSource};
 
+use crate::craft;
 use crate::pair::Pair;
-use crate::pki::{Ca, Node, bytes, dialer_options, expired, load};
+use crate::pki::{Ca, Node, bytes, dialer_options, expired, load, manual_clock};
 use crate::revocation::{GOOD, REVOKED, current, serial};
 
 /// A client that trusts `cas`, in this order, and has a CRL from each of `crl_issuers`.
@@ -111,6 +113,56 @@ fn renewed_root_is_trusted_alongside_its_expired_certificate() {
         "{:?}",
         alone.warnings()
     );
+}
+
+/// The error that `dialer` raises for a server with a version 1 leaf of `ca`, if any.
+fn rejection_of_version_1(dialer: &Arc<Material>, ca: &Ca) -> Option<ErrorKind> {
+    let mut node = ca.issue_with(serial(GOOD));
+    node.chain = craft::version_1(&node.leaf, ca.key());
+    let listener = load(&Options {
+        profile: Profile::Zeebe,
+        ..node.options()
+    });
+    let mut pair = Pair::new(dialer, &listener);
+    pair.exchange();
+    pair.dialer.kind().cloned()
+}
+
+#[test]
+fn version_1_leaf_stays_trusted_when_a_renewed_roots_old_certificate_expires() {
+    let old = Ca::new_with("root", expired);
+    let new = old.renewed("root", |_| {});
+    for trust in [old.pem() + &new.pem(), new.pem() + &old.pem()] {
+        // The old certificate is valid in 1999.
+        let (clock, now) = manual_clock(930_000_000);
+        let dialer = load(&Options {
+            clock,
+            profile: Profile::Grpcio,
+            verify_hostname: false,
+            ..dialer_options(TrustSource::Source(bytes(&trust)))
+        });
+        now.store(1_000_000_000, Ordering::Relaxed);
+        assert_eq!(rejection_of_version_1(&dialer, &new), None);
+    }
+}
+
+#[test]
+fn version_1_or_pinned_leaf_is_refused_if_any_trusted_ca_above_it_is_revoked() {
+    let root = Ca::new("root");
+    for (number, expected) in [(GOOD, None), (REVOKED, Some(ErrorKind::CertificateRevoked))] {
+        let policy = root.intermediate("policy", serial(number));
+        let issuing = policy.intermediate("issuing", serial(GOOD));
+        let pinned = issuing.issue_with(serial(GOOD));
+        let cas = [&issuing, &root, &policy];
+        let trust = cas.map(Ca::pem).concat() + &pinned.leaf;
+        let dialer = load(&Options {
+            profile: Profile::Zeebe,
+            revocation_lists: cas.map(|one| one.revoke(&current())).into(),
+            ..dialer_options(TrustSource::Source(bytes(&trust)))
+        });
+        assert_eq!(rejection_of_version_1(&dialer, &issuing), expected);
+        assert_eq!(rejection(&dialer, &pinned), expected);
+    }
 }
 
 #[test]
