@@ -6,6 +6,7 @@ import copy
 import logging
 import os
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from pathlib import Path
@@ -295,7 +296,9 @@ def read_password(given: Password | None, name: str = "private_key_password") ->
         raise ConfigurationError(f"{name} is a string, bytes, a path or a function")
     if given.startswith("env:"):
         return _variable(name, given.removeprefix("env:"))
-    return given.encode()
+    with suppress(UnicodeEncodeError):  # It holds the password, so it must not become a context.
+        return given.encode(errors="surrogateescape")  # as `os.environ` and `sys.argv` decode
+    raise ConfigurationError(f"{name} is not valid Unicode: give it as bytes")
 
 
 def _password_file(given: Password | None) -> Path | None:

@@ -20,6 +20,7 @@ import ztransport as zt
 from tests.support.key_formats.forms import PASSWORD, Pair, pair, sealed_by_pbes2
 from tests.support.openssl import needs_openssl, openssl
 from ztransport import certs
+from ztransport.security import read_password
 
 
 @pytest.fixture(scope="module")
@@ -294,3 +295,10 @@ def test_an_unsupported_algorithm_is_not_called_a_wrong_password(p256, tmp_path)
     store = export(p256, tmp_path, "-nomac", "-keypbe", "aes-256-cbc", "-passout", password)
     store = store.replace(bytes.fromhex("2a864886f70d0209"), bytes.fromhex("2a864886f70d0207"))
     assert "older than SHA-2" in refusal(p256, store, PASSWORD)
+
+
+def test_a_password_with_surrogates_is_its_original_bytes_or_an_error_without_it() -> None:
+    assert read_password(b"caf\xe9".decode(errors="surrogateescape")) == b"caf\xe9"
+    with pytest.raises(zt.ConfigurationError, match="give it as bytes") as raised:
+        read_password("secret\ud800")
+    assert raised.value.__context__ is None
