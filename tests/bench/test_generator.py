@@ -192,6 +192,22 @@ async def test_messages_sent_during_the_warm_up_are_not_counted() -> None:
         assert 20 < calls <= 220  # The warm-up's 200 sends are skipped if still late at its end.
 
 
+async def test_a_connection_lost_in_the_warm_up_counts_as_an_error_of_the_window() -> None:
+    first: list[zt.Peer] = []
+
+    async def drop_one(message: zt.Message) -> bytes:
+        first.append(message.peer)
+        if message.peer is first[0]:
+            await message.peer.aclose()
+        return message.payload
+
+    async with echo(drop_one) as node, generator() as running:
+        options = {"connections": 2, "window": 1, "calls_max": 10, "seconds": ENDLESS_S}
+        result = await running.measure(node.address, warm_up_s=ENDLESS_S, **options)
+        assert result["completed"] == 10
+        assert "ConnectionLost" in result["errors"]
+
+
 @pytest.mark.parametrize(
     ("error", "name"),
     [(zt.Overloaded("no room"), "Overloaded"), (ValueError("a bug"), "HandlerFailure")],

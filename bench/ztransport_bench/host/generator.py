@@ -32,7 +32,7 @@ operations have ended, and then ``{"event": "result", …}`` with these keys:
 - ``errors`` by exception name, gRPC ``statuses`` other than OK by name, and ``first_error`` with
   its name and text. Further error names are ``WrongReply``, ``Unsent`` (still held back two seconds
   after the end) and ``Unanswered`` (pending seven seconds after the last send; the request timeout
-  is five).
+  is five). Without ``redials``, the warm-up's errors count too, except overload and statuses.
 - ``seconds`` from begin to end, ``in_flight_capped``, ``in_flight_mean`` (by Little's law), and the
   ``negotiated`` TLS parameters.
 - ``histograms`` of nanoseconds, in base64 for `histograms.Histogram`: ``response`` from the

@@ -22,11 +22,13 @@ use crate::connect::Connects;
 use crate::event_loop::{CALLS_MAX, EventLoop};
 use crate::histogram::{self, Histogram};
 use crate::measure;
+use crate::names;
 use crate::pattern::{Negotiated, Pattern};
 use crate::publish::PubSub;
 use crate::request::Requests;
 use crate::schedule;
 use crate::spec::{Kind, Load, Spec};
+use crate::tally::Tally;
 use crate::window::{Schedule, Window};
 
 /// Maximum length of an input line, in bytes.
@@ -136,12 +138,15 @@ fn measure_window(
         None => (Clients::dial(&spec)?, spec.warm_up_s),
     };
     clients.pattern.begin(&spec);
-    clients.warm_up(&spec, &mut bodies, warm_up_s)?;
+    let failures = clients.warm_up(&spec, &mut bodies, warm_up_s)?;
     write_line(output, &Output::Begin)?;
     if spec.gated && input.skip_until(b'\n')? == 0 {
         return Ok(());
     }
     let mut window = window(&spec, schedule, spec.seconds);
+    for (name, count) in failures {
+        window.tally.failed(name, count);
+    }
     let ended = clients.run(&mut bodies, &mut window)?;
     write_line(output, &Output::End)?;
     if spec.gated && input.skip_until(b'\n')? == 0 {
@@ -208,13 +213,19 @@ impl Clients {
     }
 
     /// Runs the load for `seconds` without recording it, and waits until nothing is in flight.
-    fn warm_up(&mut self, spec: &Spec, bodies: &mut Bodies, seconds: f64) -> Result<(), String> {
+    /// Returns the failures that count against the measurement.
+    fn warm_up(
+        &mut self,
+        spec: &Spec,
+        bodies: &mut Bodies,
+        seconds: f64,
+    ) -> Result<Vec<(&'static str, u64)>, String> {
         let sends = match spec.load {
             Load::Closed {} => 1.0,
             Load::Open { rate, .. } => rate * seconds,
         };
         if seconds == 0.0 || sends < 1.0 {
-            return Ok(());
+            return Ok(Vec::new());
         }
         let mut window = window(spec, schedule(spec, seconds)?, seconds).without_overrun();
         bodies.allow(seconds / (seconds + spec.seconds));
@@ -223,7 +234,7 @@ impl Clients {
         // Abort if the warm-up sent requests and none succeeded, unless every failure was a gRPC
         // status: a server that replies with error statuses can still be measured.
         if window.tally.completed > 0 || window.tally.sent == 0 || window.tally.is_clean() {
-            return Ok(());
+            return Ok(lasting_failures(spec, &window.tally));
         }
         let errors = serde_json::to_string(window.tally.errors());
         let errors = errors.map_err(|error| error.to_string())?;
@@ -233,6 +244,16 @@ impl Clients {
     fn run(&mut self, bodies: &mut Bodies, window: &mut Window) -> Result<u64, String> {
         measure::run(&mut self.event_loop, self.pattern.as_mut(), bodies, window)
     }
+}
+
+/// The errors of a warm-up that may have cost a connection, which the measurement then lacks.
+/// Overload and gRPC statuses cost none, and neither does a loss if the generator dials again.
+fn lasting_failures(spec: &Spec, tally: &Tally) -> Vec<(&'static str, u64)> {
+    let is_passing = |name| names::OVERLOAD.contains(&name) || tally.statuses.contains_key(name);
+    let errors = tally.errors().iter().map(|(&name, &count)| (name, count));
+    errors
+        .filter(|&(name, _)| !spec.redials && !is_passing(name))
+        .collect()
 }
 
 fn window(spec: &Spec, schedule: Schedule, seconds: f64) -> Window {

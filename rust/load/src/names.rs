@@ -99,3 +99,5 @@ pub(crate) const UNSENT: &str = "Unsent";
 /// The error name for an operation that was sent, but had neither completed nor failed when the
 /// measurement ended.
 pub(crate) const NO_REPLY: &str = "Unanswered";
+/// The errors of operations that are offered faster than the server handles them.
+pub(crate) const OVERLOAD: [&str; 4] = [UNSENT, NO_REPLY, EXPIRED, "Overloaded"];

@@ -80,7 +80,7 @@ pub(crate) struct Spec {
     protocol: WireProtocol,
     /// Whether a lost or retired connection is redialled, as real clients do.
     #[serde(default)]
-    redials: bool,
+    pub(crate) redials: bool,
     secured: Security,
     #[serde(default = "default_true")]
     require_alpn: bool,
