@@ -155,6 +155,21 @@ def test_windows_grow_with_a_handlers_latency_tail_but_not_for_a_stall_or_a_queu
     assert window_lengths(work, waits_s, mean_s) == pytest.approx(lengths)
 
 
+def test_the_probes_for_a_latency_tail_last_20_latencies():
+    work, lengths = replace(WORK, handler=Handler("m:f", ()), window_is_fixed=True), set()
+
+    def measure(asked):  # every call takes 20 ms
+        if (count := asked.work.in_flight) > 1:
+            lengths.add(round(asked.seconds, 3))
+        said = {"completed": count * asked.seconds / 0.02, "seconds": asked.seconds}
+        said |= {"in_flight_mean": count, "errors": {}}
+        return SimpleNamespace(measured=SimpleNamespace(said=said))
+
+    profile = replace(QUICK, custom=work).resolved({})
+    found = Calibrator(SimpleNamespace(measure=measure), profile, work).calibrate()
+    assert (lengths, found.tail_s) == ({0.4}, 0)
+
+
 def test_late_replies_of_the_built_in_echo_lengthen_no_window():
     assert window_lengths(WORK, [0.1]) == pytest.approx((0.03, 0.5))
 

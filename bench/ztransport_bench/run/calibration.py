@@ -144,8 +144,9 @@ class Calibrator:
         """Measure a variant's `Calibration.tail_s`, as a median that one stall cannot raise."""
         work = replace(self._work, connections=1, publishers=1, window=self._work.in_flight)
         work = work.with_in_flight(start_of_search(work))
-        results = (self._closed(name, work, WINDOW_S) for _ in range(PROBES))
-        return median(_tail_s(one, latency_s) for one in results)
+        seconds = max(WINDOW_S, _grown_s(latency_s))  # enough calls to meet a rare slow one
+        results = (self._closed(name, work, seconds) for _ in range(PROBES))
+        return median(_tail_s(one, seconds, latency_s) for one in results)
 
     def peak(self, found: Calibration) -> float:
         """Measure the first variant's closed-loop throughput, on which offered rates are based.
@@ -244,11 +245,11 @@ class Calibrator:
         return BenchError(f"{name} cannot carry {what}: {self._failure}; choose less load")
 
 
-def _tail_s(result: Result | None, latency_s: float) -> float:
+def _tail_s(result: Result | None, seconds: float, latency_s: float) -> float:
     """Return a closed loop's wait for its last reply; 0 if the mean latency explains it."""
     if result is None or not result["completed"]:
         return 0.0
-    wait_s = float(result["seconds"] - WINDOW_S)
+    wait_s = float(result["seconds"] - seconds)
     mean_s = result["in_flight_mean"] * result["seconds"] / result["completed"]  # Little's law
     # If the messages queue, the last one takes up to twice the mean while the server is busy.
     explained_s = 2 * mean_s if mean_s > 2 * latency_s else mean_s
