@@ -283,3 +283,17 @@ def test_waiting_for_the_last_replies_over_a_slow_network_does_not_lower_the_rep
     (costs,) = scene_of([distant]).costs
     assert costs.throughput.median == pytest.approx(50_000, rel=0.001)
     assert not costs.is_overloaded
+
+
+@pytest.mark.parametrize(
+    ("latencies_ms", "rate", "is_overloaded"),
+    [([1] * 997 + [600] * 3, 50_000, False), ([n / 2 for n in range(1, 1_001)], 33_333, True)],
+    ids=["rare slow calls", "backlog"],
+)
+def test_a_late_end_is_overload_only_if_the_latency_shows_a_backlog(
+    latencies_ms, rate, is_overloaded
+):
+    late = window(latencies_ns=[round(1e6 * one) for one in latencies_ms])
+    (costs,) = scene_of([late | {"seconds": 1.5, "seconds_asked": 1.0}]).costs
+    assert costs.throughput.median == pytest.approx(rate, rel=0.002)
+    assert costs.is_overloaded == is_overloaded

@@ -91,16 +91,23 @@ def _duration(window: Record) -> float:
     seconds, planned_s = float(window["seconds"] or math.inf), window.get("seconds_asked")
     if window["load"] == "closed" or planned_s is None:
         return seconds
-    return (
-        max(float(planned_s), seconds - _fastest_s(window))
-        if seconds > 1.01 * planned_s
-        else seconds
-    )
+    if seconds <= 1.01 * planned_s:
+        return seconds
+    return max(float(planned_s), _backlog_end_s(window, planned_s))
 
 
-def _fastest_s(window: Record) -> float:
-    times = histograms.decoded(window, "service")
-    return times.value_at(0) / 1e9 if times else 0.0
+def _backlog_end_s(window: Record, planned_s: float) -> float:
+    """The seconds until an open loop's backlog was cleared, without the wait for rare slow calls.
+
+    A backlog raises the latency steadily, so the p99 shows how far it had grown by the end.
+    """
+    seconds = float(window["seconds"])
+    if response := histograms.decoded(window, "response"):
+        p99_s, slowest_s = (ns / 1e9 for ns in response.curve([SHARES[P99], 1]))
+        if seconds <= planned_s + slowest_s:  # a reply explains the wait
+            seconds = min(seconds, planned_s + p99_s / SHARES[P99])
+    service = histograms.decoded(window, "service")
+    return seconds - (service.value_at(0) / 1e9 if service else 0.0)
 
 
 def outcomes(windows: Sequence[Record]) -> dict[str, Any]:
@@ -223,7 +230,6 @@ def _is_overloaded(window: Record, manifest: Record) -> bool:
     if validity.OVERLOAD_ERRORS & window.get("errors", {}).keys():
         return True
     planned_s = window.get("seconds_asked") or manifest["scenario"].get("open_s")
-    allowed = (1 + LAG_SHARE_MAX) * (
-        planned_s or window.get("sent", 0) / window["rate_asked"] or math.inf
-    )
-    return bool(window["seconds"] > allowed and window["seconds"] - _fastest_s(window) > allowed)
+    planned_s = planned_s or window.get("sent", 0) / window["rate_asked"] or math.inf
+    allowed = (1 + LAG_SHARE_MAX) * planned_s
+    return bool(window["seconds"] > allowed and _backlog_end_s(window, planned_s) > allowed)
