@@ -101,7 +101,7 @@ def handshake_flood(case: Case) -> None:
     quiet = case.quiet["calls"] / case.quiet["seconds"]
     case.control.take_window()
     floods = [case.stage.flood(case.tls, FLOOD_S) for _ in range(FLOODERS)]
-    done = [flood.reply() for flood in floods]
+    done = [flood.answer() for flood in floods]
     during = case.control.take_window()
     kept = during["calls"] / during["seconds"] / quiet
     completed = sum(one["completed"] for one in done) / FLOOD_S
