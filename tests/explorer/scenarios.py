@@ -228,7 +228,9 @@ async def chain(run, connect):
     back = await run.node("back", serve)
     middle = await run.node("middle", relay)
     target = await connect(await client(run), middle.address)
-    one_way = partial(send, run, target, count=2, is_ordered=False)
+    # All nodes share one pool. If the middle's handlers took every task of a tiny one, a request
+    # that the backend has admitted would wait for them, and they for the backend.
+    one_way = partial(send, run, target, count=1 if run.is_tiny else 2, is_ordered=False)
     await run.race({**several("request", 2, partial(request, run, target)), "send": one_way})
 
 
