@@ -2,6 +2,7 @@
 
 import asyncio
 import queue
+import socket
 import threading
 import time
 
@@ -348,3 +349,29 @@ def test_closing_the_last_node_ends_a_handler_whose_cleanup_hangs(monkeypatch):
         assert tasks[0].cancelled()
 
     AsyncioBackend().run(main)
+
+
+@pytest.mark.parametrize("is_waiting", [False, True])
+def test_a_threads_group_call_stops_waiting_for_a_connection_at_the_drains_timeout(is_waiting):
+    began, may_call, errors = threading.Event(), threading.Event(), queue.Queue()
+
+    def relay(_):
+        began.set()
+        may_call.wait(HANG_SECONDS)
+        try:
+            group.request("onward", b"", timeout=HANG_SECONDS)
+        except zt.Error as error:
+            errors.put(error)
+
+    with socket.socket() as unreachable, open_blocking() as server, open_blocking(None) as client:
+        unreachable.bind(("127.0.0.1", 0))
+        group = ztransport.sync.open_group(server, [f"127.0.0.1:{unreachable.getsockname()[1]}"])
+        server.handle("relay", relay)
+        client.connect(server.address).send("relay", b"")
+        assert began.wait(HANG_SECONDS)
+        if is_waiting:
+            may_call.set()
+        assert not server.drain(0.05)
+        may_call.set()
+        error = errors.get(timeout=2 * HANG_SECONDS)
+        assert (type(error), error.retry_safe) == (zt.ShuttingDown, True)

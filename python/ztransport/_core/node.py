@@ -453,7 +453,7 @@ class Node(Rotating):
         check_seconds("wait", wait)
 
         def failed(error: Error, pause: float) -> None:
-            if not isinstance(error, UNREACHABLE) or self._is_drained:
+            if not isinstance(error, UNREACHABLE) or self._has_stopped_calling:
                 raise error
             reason = error.cause or error.text
             self._log.unreached(self.node_id, address, reason, round(1_000 * pause), logging.INFO)
@@ -519,6 +519,11 @@ class Node(Rotating):
         check_seconds("timeout", timeout)
         with shutdown.excluding_caller(self, self._own_call()):
             return await self._shutdown.drain(self, timeout)
+
+    @property
+    def _has_stopped_calling(self) -> bool:
+        """Whether a drain has ended or timed out, so that no connection is worth waiting for."""
+        return self._shutdown.has_timed_out or self._is_drained
 
     def _own_call(self) -> Message | StreamCore | None:
         """Return the message or stream whose handler runs, or waits for, the current task."""

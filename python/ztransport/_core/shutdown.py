@@ -57,6 +57,7 @@ class Shutdown:
         self._driver, self._log = driver, log
         self._aborts = 0
         """How often a timeout or the close has cut work short."""
+        self.has_timed_out = False
         self._final: NodeStatistics | None = None
         self._logged: dict[str, int] = {}
 
@@ -95,6 +96,7 @@ class Shutdown:
 
     def _abort(self, node: NodeCore) -> None:
         self._aborts += node._running_handlers() > 0
+        self.has_timed_out = True
         node._stop_handlers()
         node._time_out_drain()
 

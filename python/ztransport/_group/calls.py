@@ -125,7 +125,7 @@ class Call:
         while pool.balancer.is_empty:
             if pool.is_closing:
                 raise self.final(pool.closed_error())
-            if pool.node._is_drained:
+            if pool.node._has_stopped_calling:
                 raise self.final(ShuttingDown("this node was drained"))
             if not await pool.wait(pool.changed, self.left()):
                 raise self.final(pool.no_peer())

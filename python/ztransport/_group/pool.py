@@ -413,7 +413,7 @@ class Pool:
             replica.note_error(error)
             replica.peer = None
             self._end_pending(replica)
-            if self.node._is_drained:
+            if self.node._has_stopped_calling:
                 raise self.closed_error()
             self._log_failed_dial(replica, place, error, pause)
 
