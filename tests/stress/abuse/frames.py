@@ -27,8 +27,9 @@ GRACE_SLACK_S = 2.0
 NO_OP_COUNT = 1_000_000
 NO_OP_BATCH = 10_000
 CPU_S_MAX = 1.0
-UNFINISHED = 60
-UNFINISHED_TOTAL_BYTES = 256 * 1024
+# Their first fragments keep the connection below its minimum rate for the grace period.
+UNFINISHED = 8
+UNFINISHED_TOTAL_BYTES = 1024 * 1024
 GARBAGE = 300
 GARBAGE_BYTES = 4_096
 RESERVED_FLAG = 0x80
