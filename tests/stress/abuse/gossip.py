@@ -28,6 +28,8 @@ DATAGRAM_BYTES = 1_200
 OVERFLOW_ROUNDS_MAX = 64
 # The CPU time that dropping a datagram may cost, including the kernel's receive path.
 DROP_US_MAX = 10.0
+# Long datagrams come more slowly than the member drops them, so each also costs it a wake-up.
+WAKE_AND_DROP_US_MAX = 25.0
 HEADER_BYTES = 18
 
 
@@ -99,7 +101,8 @@ def random_datagrams(case: Case) -> None:
     spent, after = cpu_s(victim) - cpu, status(victim)
     count = sum(after["dropped"].values()) - sum(before["dropped"].values())
     case.checks.note(f"{count:,} of {LENGTHS_MAX + 1:,} reached the socket and were dropped")
-    case.checks.at_most("per dropped datagram", 1e6 * spent / max(count, 1), DROP_US_MAX, "µs CPU")
+    cost = 1e6 * spent / max(count, 1)
+    case.checks.at_most("per dropped datagram", cost, WAKE_AND_DROP_US_MAX, "µs CPU")
     _check_unharmed(case, members)
 
 
