@@ -31,6 +31,7 @@ P99_ERROR_MAX = 0.10
 SERVICE_P99_MS_MAX = 20.0
 
 DELAY_US, DELAY_ERROR_MAX = 200, 0.15
+SHORT_US, LONG_US = DELAY_US, 2 * DELAY_US
 SLOWED_WINDOWS, SLOWED_WINDOW_S = 9, 0.5
 
 
@@ -111,19 +112,19 @@ def theory_ms(stopped_s: float) -> float:
 def slowed() -> list[Finding]:
     """Check that the benchmark measures a known delay that a TCP relay adds to each request.
 
-    The cores are kept busy: on a virtual machine, a core wakes more slowly the longer it has slept,
-    which would add to the delay.
+    It compares two delays, because any delay also costs the relay a wake-up. The cores are kept
+    busy: on a virtual machine, a core wakes more slowly the longer it has slept.
     """
     with Session([PLAIN], {"broker"}) as session:
         session.restart(0)
         stack, ports = session.stack(PLAIN), Ports()
         broker = stack.entries["broker"]
-        legs = {delay: Leg(ports.take(), broker) for delay in (0, DELAY_US)}
+        legs = {delay: Leg(ports.take(), broker) for delay in (SHORT_US, LONG_US)}
         core = session.placement["server_proxy"]
         found: dict[int, list[float]] = {delay: [] for delay in legs}
         with (
-            _relay(0, legs[0], session.hosts.broker.files, core),
-            _relay(DELAY_US, legs[DELAY_US], session.hosts.broker.files, core),
+            _relay(SHORT_US, legs[SHORT_US], session.hosts.broker.files, core),
+            _relay(LONG_US, legs[LONG_US], session.hosts.broker.files, core),
             in_background(IDLER, sorted(set(session.placement.values()))),
         ):
             for number in range(SLOWED_WINDOWS):
@@ -133,7 +134,7 @@ def slowed() -> list[Finding]:
                     asked = Asked(PLAIN, PING, RATE, SLOWED_WINDOW_S, 0.1, seed=number)
                     one = measured(session.measure(asked))
                     found[delay].append(quantile_us(one, "response", 0.5))
-    pairs = zip(found[DELAY_US], found[0], strict=True)
+    pairs = zip(found[LONG_US], found[SHORT_US], strict=True)
     more_us = statistics.median(slow - fast for slow, fast in pairs)
     return [
         Finding(
