@@ -7,6 +7,8 @@ from contextlib import nullcontext
 from dataclasses import asdict
 
 import anyio
+import sniffio
+import trio
 from anyio.from_thread import start_blocking_portal
 
 from ztransport_bench.comparisons import windows
@@ -46,8 +48,11 @@ def stored(samples: dict[str, list[Sample]]) -> dict[str, list[dict]]:
 
 
 async def _window(calls, seconds: float) -> Sample:
+    # Under Trio, anyio's tasks cost more than half a request each time they resume.
+    is_trio = sniffio.current_async_library() == "trio"
+
     async def run(phase: windows.Phase) -> None:
-        async with anyio.create_task_group() as tasks:
+        async with trio.open_nursery() if is_trio else anyio.create_task_group() as tasks:
             for call in calls:
                 tasks.start_soon(windows.repeat, call, phase)
 
