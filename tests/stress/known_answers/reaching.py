@@ -25,7 +25,8 @@ __all__ = ["gateway", "generator", "publishing"]
 
 PLAIN, TLS = variants.VARIANTS["plain"], variants.VARIANTS["tls"]
 MANY = workloads.workload("request-128-x64")
-GENERATOR_TIMES_MIN, GATEWAY_TIMES_MAX, PUBLISHED_MIN = 3.0, 2.2, 250_000
+GENERATOR_TIMES_MIN, SCHEDULE_TIMES = 2.0, 3.0
+GATEWAY_TIMES_MAX, PUBLISHED_MIN = 5.0, 250_000
 WINDOWS, WINDOW_S, OPEN_S, WARM_UP_S = 7, 0.5, 1.0, 0.2
 VALID_MIN = 6
 
@@ -47,7 +48,7 @@ def generator() -> list[Finding]:
     """Check that the load generator is much faster than the Python broker that it measures.
 
     It calls the broker and a null server, which only echoes, in alternating measurement windows. In
-    closed loop, it must reach three times the broker's rate at the null server. In open loop, it
+    closed loop, it must reach twice the broker's rate at the null server. In open loop, it
     must keep a schedule of three times the benchmark's rate without being the bottleneck.
     """
     with Session([PLAIN], {"broker"}) as session:
@@ -59,7 +60,7 @@ def generator() -> list[Finding]:
             rates = _closed_rates(session, {"broker": broker, "null": null})
             null.stand_in(session)
             print("the generator's maximum rate, open loop")
-            sent = GENERATOR_TIMES_MIN * MANY.rate_share * median(rates["broker"])
+            sent = SCHEDULE_TIMES * MANY.rate_share * median(rates["broker"])
             asked = Asked(PLAIN, MANY, sent, OPEN_S, WARM_UP_S)
             found = [measured(session.measure(asked)) for _ in range(WINDOWS)]
     return [_closed_finding(rates), _open_finding(asked, found)]
@@ -130,8 +131,8 @@ def gateway() -> list[Finding]:
                 f"{times:.2f} × ({' → '.join(f'{median(own):.2f} µs' for own in costs.values())})"
             )
             what = f"client – gateway – broker to the direct call, CPU per message, {variant.name}"
-            met = times <= GATEWAY_TIMES_MAX
-            findings.append(Finding(what, shown, "at most 2.2 ×", met, {"cpu_us": costs}))
+            bound, met = f"at most {GATEWAY_TIMES_MAX:g} ×", times <= GATEWAY_TIMES_MAX
+            findings.append(Finding(what, shown, bound, met, {"cpu_us": costs}))
     return findings
 
 

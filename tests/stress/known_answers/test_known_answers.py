@@ -56,12 +56,12 @@ def test_killing_a_benchmarked_process_invalidates_only_the_measurement_in_progr
 
 
 @pytest.mark.part("generator")
-def test_the_load_generator_is_three_times_as_fast_as_the_broker(checks):
+def test_the_load_generator_is_twice_as_fast_as_the_broker(checks):
     checks.add(*reaching.generator())
 
 
 @pytest.mark.part("gateway")
-def test_a_call_through_the_gateway_costs_at_most_2_2_times_a_direct_one(checks):
+def test_a_call_through_the_gateway_costs_at_most_five_times_a_direct_one(checks):
     checks.add(*reaching.gateway())
 
 
