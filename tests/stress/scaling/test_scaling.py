@@ -140,9 +140,14 @@ async def cpu_seconds(load, count):
     ):
         peer = await client.connect(server.address)
         gc.collect()
-        began = time.process_time()
-        await load(server, peer, count)
-        return time.process_time() - began
+        # Only a large load would reach the threshold of a full collection, and pay for it.
+        gc.disable()
+        try:
+            began = time.process_time()
+            await load(server, peer, count)
+            return time.process_time() - began
+        finally:
+            gc.enable()
 
 
 def ratio(run, load, count):
