@@ -54,7 +54,7 @@ def test_injected_cpu_cost_is_detected_and_identical_variants_rarely_differ() ->
     )
     assert len(burn) == len(twin) == burning.REPEATS
     assert all(one.ratio.blocks == 12 for one in burn)
-    assert sum(one.is_resolved for one in burn) >= burning.FOUND_MIN, f"seed {SEED}"
+    assert sum(one.is_resolved for one in burn) >= 36, f"seed {SEED}"
     assert sum(one.is_resolved for one in twin) <= burning.CALLED_DIFFERENT_MAX, f"seed {SEED}"
 
 
