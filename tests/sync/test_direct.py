@@ -237,7 +237,8 @@ import ztransport.sync as zt
 with zt.open_node("127.0.0.1:0", cluster="c", node_id="n", tls=None) as node:
     node.handle("echo", lambda message: message.payload)
     node.connect(node.address).request_many("echo", 8 * [b""])
-    threads = [thread for thread in threading.enumerate() if thread.name == "ztransport-handler"]
+    started = [thread for thread in threading.enumerate() if thread.is_alive()]
+    threads = [thread for thread in started if thread.name == "ztransport-handler"]
 assert threads
 for thread in threads:
     thread.join()

@@ -116,6 +116,7 @@ def test_a_read_that_is_interrupted_as_it_takes_its_turn_blocks_no_other_reader(
 
         (reader := threading.Thread(target=read)).start()
         reader.join()
+        peer.close()  # At exit it would redial its own node, and warn.
     """
     assert run(program) == "read\n"
 
@@ -128,7 +129,7 @@ def test_a_call_that_is_interrupted_as_it_wakes_the_loop_is_cancelled(run):
         def echo(stream):
             stream.send_parts(stream.receive_parts())
 
-        with node.connect(node.address).open_stream("echo") as stream:
+        with node.connect(node.address) as peer, peer.open_stream("echo") as stream:
             try:
                 interrupt_after("send")
                 stream.receive_parts()
