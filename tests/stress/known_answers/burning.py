@@ -28,7 +28,7 @@ __all__ = ["burned", "ratio", "repeats"]
 
 BURN_SHARE = 0.05
 GENERATIONS, BLOCKS_PER_GENERATION = 40, 3
-REPEATS, GENERATIONS_PER_REPEAT = 40, 5
+REPEATS, GENERATIONS_PER_REPEAT = 40, 4
 CALLED_DIFFERENT_MAX = 3
 FOUND_MIN = 30
 WINDOW_S, WARM_UP_S, CALIBRATION_S = 0.2, 0.05, 0.5
@@ -43,8 +43,8 @@ COMPARED = [PLAIN, *(variants.VARIANTS[name] for name in variants.TWINS), BURNED
 def burned() -> list[Finding]:
     """Benchmark a plaintext broker, identical copies of it, and one that wastes 5 % more CPU.
 
-    Many short runs are resampled from the measurement windows of one long run. Each has 15 blocks,
-    one fewer than the default run. A block measures each broker once; three share processes.
+    Many short runs are resampled from the measurement windows of one long run. Each has 12 blocks,
+    in which every broker is measured once: three from each of four starts of all processes.
     """
     os.environ[burner.VARIABLE] = "0"
     with Session(COMPARED, {"broker"}) as session:
@@ -70,7 +70,7 @@ def burned() -> list[Finding]:
     }
     return [
         Finding(
-            "5 % of CPU planted: found in repeats of 15 blocks",
+            "5 % of CPU planted: found in repeats of 12 blocks",
             f"{found} of {REPEATS}, median {share:+.1%}",
             f"at least {FOUND_MIN}",
             found >= FOUND_MIN,
