@@ -6,8 +6,6 @@ use ztransport_proto::error as proto;
 use ztransport_proto::event::SendError;
 use ztransport_tls as tls;
 
-const REPLACED: &str = "the peer is replacing the connection";
-
 /// The kind of a [`Failure`]: one variant for each thing a caller handles differently.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -56,6 +54,7 @@ pub struct Failure {
     cause: Box<str>,
     remedy: &'static str,
     errno: Option<i32>,
+    is_replacement: bool,
 }
 
 impl Failure {
@@ -67,6 +66,7 @@ impl Failure {
             cause: cause.into().into(),
             remedy: "",
             errno: None,
+            is_replacement: false,
         }
     }
 
@@ -133,14 +133,18 @@ impl Failure {
 
     /// Builds the failure for a connection that the peer retires while it keeps serving.
     pub(crate) fn replaced() -> Failure {
-        Failure::new(FailureKind::ShuttingDown, REPLACED)
-            .with_remedy("running calls must end within its retire_timeout_ms")
+        let cause = "the peer is replacing the connection";
+        Failure {
+            is_replacement: true,
+            remedy: "running calls must end within its retire_timeout_ms",
+            ..Failure::new(FailureKind::ShuttingDown, cause)
+        }
     }
 
     /// Whether the peer has retired the connection, and expects a successor.
     #[must_use]
     pub fn is_replacement(&self) -> bool {
-        self.cause() == REPLACED
+        self.is_replacement
     }
 
     /// Whether one side's TLS settings do not admit the other.
