@@ -93,9 +93,9 @@ def timeout(seconds: float) -> Iterator[None]:
 
 def time_left(seconds: float | None = None) -> float | None:
     """Return ``seconds``, or less if the enclosing `timeout` block ends earlier."""
-    if not (deadlines := _limit.deadlines):
+    if (ends_at := _limit.ends_at) is None:
         return seconds
-    left = max(0.0, min(deadlines) - time.monotonic())
+    left = max(0.0, ends_at - time.monotonic())
     return left if seconds is None else min(seconds, left)
 
 
