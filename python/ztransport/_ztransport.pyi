@@ -198,6 +198,8 @@ class Engine:
         """
     def pause_if_due(self) -> Awaitable[None] | None:
         """Return an awaitable that yields to the event loop if the task's time slice is used up."""
+    def seconds_left(self, timeout: float | None) -> float:
+        """Return ``timeout``, or less if a Trio cancel scope around this task expires earlier."""
     def settle(self, *, polls: bool = False) -> None:
         """Deliver the failures that closing a peer or node has caused, however many there are.
 

@@ -79,11 +79,6 @@ async def _pause(engine: Engine) -> None:
     engine.renew_slice()
 
 
-def scope_deadline() -> float:
-    """Return infinity: asyncio does not reveal the timeouts around a task."""
-    return math.inf
-
-
 async def raise_if_cancelled() -> None:
     """Do nothing: asyncio itself raises a pending cancellation, even if the wait has just ended."""
 

@@ -111,9 +111,6 @@ class Driver(Protocol):
         With ``shield``, it keeps waiting even if this task is cancelled.
         """
 
-    def scope_deadline(self) -> float:
-        """Return the earliest deadline of the Trio cancel scopes around this task, or infinity."""
-
     async def raise_if_cancelled(self) -> None:
         """Raise a pending cancellation, so that it takes precedence over a call's own error."""
 

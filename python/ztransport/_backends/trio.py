@@ -51,7 +51,6 @@ Result = TypeVar("Result")
 
 now = trio.current_time
 sleep = trio.sleep
-scope_deadline = trio.current_effective_deadline
 
 
 def is_real_time() -> bool:

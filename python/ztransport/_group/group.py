@@ -161,7 +161,7 @@ class Group:
                 try:
                     waiter = begin(pool, replica, subject, payload, timeout, metadata)
                     if idempotent:
-                        left = self._hedger.seconds_left(timeout)
+                        left = pool.node.engine.seconds_left(timeout)
                         attempt = now, left, replica, peer, subject, key, payload, metadata
                         self._hedger.watch(waiter, attempt)
                     await (waiter.future or waiter)  # asyncio awaits its own futures fastest.

@@ -70,17 +70,9 @@ class Hedger:
         """The requests that have been unanswered for half of their timeout, moved here from
         ``_attempts``.
         """
-        self._scope_deadline = pool.node._driver.scope_deadline
         self._scan_at = math.inf
         self._rescheduled = Notifier(pool.node.engine)
         pool.tasks.start(self._run)
-
-    def seconds_left(self, timeout: float | None) -> float:
-        """Return a request's timeout, or the time that Trio's cancel scopes leave it if less."""
-        left = math.inf if timeout is None else timeout
-        if (deadline := self._scope_deadline()) == math.inf:
-            return left
-        return min(left, max(deadline - self._pool.node._driver.now(), 0.0))
 
     def watch(self, waiter: Waiter, attempt: Attempt) -> None:
         """Schedule a duplicate of this request for when half of its timeout has passed."""

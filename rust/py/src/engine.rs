@@ -165,6 +165,11 @@ impl Engine {
         is_due.then(|| Engine::pause(slf)).transpose()
     }
 
+    /// Return ``timeout``, or less if a Trio cancel scope around this task expires earlier.
+    fn seconds_left(&self, py: Python<'_>, timeout: Option<f64>) -> PyResult<f64> {
+        Ok(self.backend().seconds_left_here(py, timeout)?.max(0.0))
+    }
+
     /// Start a new time slice for the current task, after it has yielded.
     fn renew_slice(&self, py: Python<'_>) -> PyResult<()> {
         self.slice.renew();

@@ -262,6 +262,16 @@ impl Backend {
         self.seconds_left_in(effective_deadline.bind(task.py()), status, own)
     }
 
+    /// Like [`Backend::seconds_left`], for the current task.
+    pub(crate) fn seconds_left_here(&self, py: Python<'_>, timeout: Option<f64>) -> PyResult<f64> {
+        match &self.kind {
+            Kind::Trio { current_task, .. } => {
+                self.seconds_left(&current_task.bind(py).call0()?, timeout)
+            }
+            Kind::Asyncio { .. } => Ok(timeout.unwrap_or(f64::INFINITY)),
+        }
+    }
+
     /// Whether a Trio cancel scope around the current task is cancelled or past its deadline.
     #[cold]
     pub(crate) fn is_cancelled(&self, py: Python<'_>) -> PyResult<bool> {
