@@ -203,7 +203,7 @@ simulators:
 	cargo build --locked --quiet -p ztransport-sim
 	cargo build --release --locked --quiet -p ztransport-sim
 
-proxies: $(VENV_STAMP)
+proxies: develop
 	@$(BIN)/python scripts/proxies.py
 
 edge-tools: proxies
