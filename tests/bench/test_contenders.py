@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.tree import ROOT
-from ztransport_bench.analysis import record
+from ztransport_bench.analysis import bootstrap, record
 from ztransport_bench.comparisons.contenders import frames, plan, rounds, tables
 from ztransport_bench.comparisons.contenders.__main__ import ENVIRONMENT, main
 from ztransport_bench.comparisons.contenders.processes import SPIN, Cell
@@ -145,9 +145,22 @@ def test_speed_ratios_are_computed_round_by_round_against_the_fastest_other_tran
             Cell("grpc", CALLS): [10, 99, 10],
         }
     )
-    row = "| 64 in flight, Trio | rate of picows | 1.00 [0.50 – 1.00] | 3.00 [2.00 – 3.00] |"
+    row = "| 64 in flight, Trio | rate of picows | 1.0 [0.5 – 1.0] | 3.0 [2.0 – 3.0] |"
     assert squeezed(tables.ratios(found)).splitlines()[2:] == [row]
-    assert "| 3.00 [3.00 – 4.00] | 0.33 [0.25 – 0.33] |" in squeezed(tables.details(found))
+    assert "| 3.0 [3.0 – 4.0] | 0.33 [0.25 – 0.33] |" in squeezed(tables.details(found))
+
+
+@pytest.mark.parametrize(
+    ("rates", "shown"),
+    [
+        ([43_310, 45_000, 48_000, 49_400, 55_000, 59_800], "49 k [44 k – 57 k]"),
+        ([1_712, 1_716, 1_721, 1_723, 1_726, 1_734], "1.72 k [1.71 k – 1.73 k]"),
+        ([327, 406, 524], "410 [330 – 520]"),
+    ],
+    ids=["wide", "narrow", "too few rounds"],
+)
+def test_a_rate_and_its_bounds_have_the_digits_that_the_rounds_support(rates, shown) -> None:
+    assert tables.rate_text(bootstrap.level(dict(enumerate(rates)), 1)) == shown
 
 
 def test_each_earlier_checkout_gets_its_own_columns() -> None:
@@ -156,7 +169,7 @@ def test_each_earlier_checkout_gets_its_own_columns() -> None:
     counts = {plan.earlier(now, 0): [100], plan.earlier(now, 1): [200], now: [400], peer: [100]}
     table = re.sub(r" \[.*?\]", "", squeezed(tables.ratios(samples(counts))))
     assert "| before 1 | before 2 | now |" in table
-    assert table.endswith("| 1.00 | 2.00 | 4.00 |")
+    assert table.endswith("| 1.0 | 2.0 | 4.0 |")
 
 
 @pytest.mark.parametrize(("last_p99_us", "shown"), [(90.0, "80"), (None, "–")])
@@ -177,8 +190,8 @@ def test_the_speed_table_marks_the_fastest_in_bold_even_if_it_is_another_transpo
         }
     )
     assert squeezed(tables.speeds(found)).splitlines()[2:] == [
-        "| **ztransport** on Trio | **20.0** | – | 10.0 | – |",
-        "| zenoh | 10.0 | – | **30.0** | – |",
+        "| **ztransport** on Trio | **20** | – | 10 | – |",
+        "| zenoh | 10 | – | **30** | – |",
     ]
 
 

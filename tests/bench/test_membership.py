@@ -63,5 +63,5 @@ def test_the_table_shows_both_membership_libraries_and_lists_missing_measurement
     versions = {"ztransport": "0", "kinship": "0.4.0"}
     text = table.table({"versions": versions, "cells": [ours, theirs], "missing": ["a cell"]})
     line = next(line for line in text.splitlines() if "kill -9 to failed, p50" in line)
-    assert [part.strip() for part in line.split("|")[3:6]] == ["10.00 s", "8.00 s", "0.80"]
+    assert [part.strip() for part in line.split("|")[3:6]] == ["10 s", "8.0 s", "0.80"]
     assert text.endswith("missing: a cell")

@@ -65,7 +65,8 @@ def _median(values: Floats, seed: int) -> Estimate:
     else:
         medians = np.median(values[_draws(seed, len(values))], axis=1)
         low, high = map(float, np.percentile(medians, [LOW_PERCENT, HIGH_PERCENT]))
-    return Estimate(float(np.median(values)), low, high, len(values))
+    # Each repetition of a comparison starts new processes, so it is a generation.
+    return Estimate(float(np.median(values)), low, high, len(values), generations=len(values))
 
 
 @functools.lru_cache(maxsize=8)
@@ -74,4 +75,5 @@ def _draws(seed: int, count: int) -> npt.NDArray[np.int64]:
 
 
 def _exponential(logs: Estimate) -> Estimate:
-    return Estimate(math.exp(logs.median), math.exp(logs.low), math.exp(logs.high), logs.blocks)
+    median, low, high = map(math.exp, (logs.median, logs.low, logs.high))
+    return Estimate(median, low, high, logs.blocks, logs.generations)

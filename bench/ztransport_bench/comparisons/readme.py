@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from ztransport_bench import report
 from ztransport_bench.analysis import statistics as st
+from ztransport_bench.analysis.intervals import Estimate
 from ztransport_bench.analysis.record import Record
 from ztransport_bench.analysis.statistics import Summary
 from ztransport_bench.comparisons.contenders import protocol as works
@@ -14,22 +14,23 @@ from ztransport_bench.comparisons.contenders.plan import PEERS, TRIO, UVLOOP
 from ztransport_bench.comparisons.contenders.processes import SLEEP, TLS, Cell
 from ztransport_bench.comparisons.zeebe import plan as zeebe
 from ztransport_bench.report import claims, words
+from ztransport_bench.report.markdown import quantities
 from ztransport_bench.report.sweep import MANY_CLIENTS, main_sweep, paired
 
 
 def request_rates(record: Record) -> str:
     """The rate of pipelined requests: ours, the fastest other transport's, and grpc.aio's."""
     samples = tables.samples_of(record)
-    others = _rates_of_others(samples, works.CALLS)
-    best = max(others, key=others.__getitem__)
+    others = {name: samples[cell] for name in PEERS if (cell := Cell(name, works.CALLS)) in samples}
+    best = max(others, key=lambda name: _level(others[name]).median)
     own = _rate(samples[Cell(UVLOOP, works.CALLS)])
     text = (
-        f"Two processes on uvloop complete {report.quantity(own)} encrypted requests a second, "
+        f"Two processes on uvloop complete {own} encrypted requests a second, "
         f"with 64 in flight. The fastest of {len(others)} other Python transports, "
-        f"{_name(best)}, completes {report.quantity(others[best])}"
+        f"{_name(best)}, completes {_rate(others[best])}"
     )
     if "grpc" in others and best != "grpc":
-        return f"{text}, and grpc.aio {report.quantity(others['grpc'])}."
+        return f"{text}, and grpc.aio {_rate(others['grpc'])}."
     return f"{text}."
 
 
@@ -37,8 +38,7 @@ def rates_without_polling(record: Record) -> str:
     """The rate of sequential requests when ztransport does not busy-poll."""
     samples = tables.samples_of(record)
     uvloop, trio = (
-        report.quantity(_rate(samples[Cell(name, works.PING, placement=SLEEP)]))
-        for name in (UVLOOP, TRIO)
+        _rate(samples[Cell(name, works.PING, placement=SLEEP)]) for name in (UVLOOP, TRIO)
     )
     return (
         "The lead with one request in flight comes from busy polling: with "
@@ -64,8 +64,7 @@ def zeebe_rates(record: Record) -> str:
     """The rate of pipelined requests over Zeebe's protocol: ours and Zeebe's own."""
     samples = rounds.loaded(record["cells"], zeebe.Cell)
     own, real = (
-        report.quantity(_rate(samples[zeebe.Cell(name, works.CALLS, TLS)]))
-        for name in ("codec-uvloop", zeebe.REAL)
+        _rate(samples[zeebe.Cell(name, works.CALLS, TLS)]) for name in ("codec-uvloop", zeebe.REAL)
     )
     return (
         f"Over TLS with 64 in flight, two nodes on uvloop complete {own} of its requests a second, "
@@ -83,13 +82,12 @@ def machine(record: Any) -> str:
     )
 
 
-def _rates_of_others(samples: tables.Samples, work: str) -> dict[str, float]:
-    return {name: _rate(samples[cell]) for name in PEERS if (cell := Cell(name, work)) in samples}
+def _level(samples: list[works.Sample]) -> Estimate:
+    return rounds.level(samples, rounds.rate) or Estimate(0, 0, 0, 0)
 
 
-def _rate(samples: list[works.Sample]) -> float:
-    found = rounds.level(samples, rounds.rate)
-    return found.median if found else 0.0
+def _rate(samples: list[works.Sample]) -> str:
+    return quantities(_level(samples))[0]
 
 
 def _name(contender: str) -> str:

@@ -10,7 +10,8 @@ from rich.console import Console
 from rich.table import Table
 
 from ztransport.cli._terminal import printable
-from ztransport_bench.report.words import Grid
+from ztransport_bench.analysis.intervals import Estimate
+from ztransport_bench.report.words import Grid, supported_interval
 
 __all__ = ["grid_text", "quantity", "table", "whole"]
 
@@ -52,10 +53,18 @@ def quantity(value: float | None, unit: str = "") -> str:
     """Format a number with three digits and an SI prefix: 260400 becomes "260 k"."""
     if value is None:
         return NONE
-    for size, prefix in ((1e9, " G"), (1e6, " M"), (1e3, " k")):
-        if value >= size:
-            return f"{_three_digits(value / size)}{prefix}{unit}"
-    return f"{_three_digits(value)}{' ' if unit else ''}{unit}"
+    size, prefix = _prefix(value)
+    return f"{_three_digits(value / size)} {prefix}{unit}".rstrip()
+
+
+def quantities(one: Estimate) -> list[str]:
+    """Format an estimate and its bounds with an SI prefix, and the digits that they support."""
+    size, prefix = _prefix(one.median)
+    return [f"{text} {prefix}".rstrip() for text in supported_interval(one.scaled(1 / size))]
+
+
+def _prefix(value: float) -> tuple[float, str]:
+    return next((one for one in ((1e9, "G"), (1e6, "M"), (1e3, "k")) if value >= one[0]), (1, ""))
 
 
 def whole(value: float | None) -> str:

@@ -39,6 +39,7 @@ __all__ = [
     "statuses",
     "supported",
     "supported_duration",
+    "supported_interval",
     "title",
     "way",
     "wrapped",
@@ -229,12 +230,16 @@ def supported(one: Estimate | None, digits_max: int = 3) -> str:
 
     That is at least one significant digit, and two if there is no interval to rely on.
     """
-    if one is None:
-        return UNKNOWN
+    return UNKNOWN if one is None else supported_interval(one, 1, digits_max)[0]
+
+
+def supported_interval(one: Estimate, digits_min: int = 2, digits_max: int = 3) -> list[str]:
+    """Format an estimate and its two bounds like `supported`, all down to the same place."""
     first = math.floor(math.log10(abs(one.median) or 1))
     last = math.floor(math.log10(_reach(one) or 1e-9)) if one.has_verdict else first - 1
-    decimals = -min(first, max(last, first + 1 - digits_max))
-    return f"{round(one.median, decimals):,.{max(0, decimals)}f}"
+    decimals = -min(first + 1 - digits_min, max(last, first + 1 - digits_max))
+    values = (one.median, one.low, one.high)
+    return [f"{round(value, decimals):,.{max(0, decimals)}f}" for value in values]
 
 
 def supported_duration(us: Estimate | None) -> str:

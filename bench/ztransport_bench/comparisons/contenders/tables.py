@@ -25,6 +25,7 @@ from ztransport_bench.comparisons.contenders.plan import (
 from ztransport_bench.comparisons.contenders.processes import CROSS, SAME, SLEEP, Cell
 from ztransport_bench.comparisons.contenders.protocol import ALL_WORKS, Sample
 from ztransport_bench.report import words
+from ztransport_bench.report.markdown import quantities
 
 Samples = dict[Cell, list[Sample]]
 NONE = "–"
@@ -179,29 +180,23 @@ def _rate(samples: Samples, cell: Cell, *, interval: bool = False) -> str:
     work = ALL_WORKS[cell.work]
     scale = work.payload_bytes if work.is_bulk else 1
     found = rounds.level(samples.get(cell, []), lambda sample: rounds.rate(sample) * scale)
-    return rate_text(found) if interval or found is None else report.quantity(found.median)
+    return rate_text(found) if interval or found is None else quantities(found)[0]
 
 
 def rate_text(found: Estimate | None) -> str:
     """Format a rate with its confidence interval."""
-    if found is None:
-        return NONE
-    middle, low, high = map(report.quantity, (found.median, found.low, found.high))
-    return f"{middle} [{low} – {high}]"
+    return NONE if found is None else "{} [{} – {}]".format(*quantities(found))
 
 
 def ratio_text(found: Estimate | None) -> str:
     """Format a ratio with its confidence interval."""
-    if found is None:
-        return NONE
-    digits = 3 if found.median < 0.1 else 2 if found.median < 10 else 1
-    return f"{found.median:.{digits}f} [{found.low:.{digits}f} – {found.high:.{digits}f}]"
+    return NONE if found is None else "{} [{} – {}]".format(*words.supported_interval(found))
 
 
 def _percent(samples: list[Sample]) -> str:
     if (found := rounds.level(samples, rounds.server_percent)) is None:
         return NONE
-    return f"{found.median:.1f} % [{found.low:.1f} – {found.high:.1f}]"
+    return "{} % [{} – {}]".format(*words.supported_interval(found))
 
 
 def _median(samples: list[Sample], figure: rounds.Figure, digits: int) -> str:

@@ -17,7 +17,9 @@ RATIO_DIGITS = 2
 def _seconds(value: float | None) -> str:
     if value is None:
         return "-"
-    return f"{value * 1e3:.1f} ms" if value < 1 else f"{value:.2f} s"
+    # One run of ten kills supports no more than two digits.
+    value = float(f"{value:.2g}")
+    return f"{value * 1e3:g} ms" if value < 1 else f"{value:.{value < 10:d}f} s"
 
 
 def _plain(value: float | None) -> str:

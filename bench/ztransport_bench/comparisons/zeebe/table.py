@@ -11,7 +11,9 @@ from ztransport_bench.comparisons.contenders import rounds
 from ztransport_bench.comparisons.contenders.processes import TLS
 from ztransport_bench.comparisons.contenders.protocol import Sample
 from ztransport_bench.comparisons.zeebe.plan import OWN, REAL, SECURITIES, TITLES, WORKS, Cell
-from ztransport_bench.report import quantity, table
+from ztransport_bench.report import table
+from ztransport_bench.report.markdown import quantities
+from ztransport_bench.report.words import supported_interval
 
 MARK = "bench/zeebe"
 """The name in the two HTML comments between which a page keeps the generated tables."""
@@ -92,7 +94,7 @@ def _figures(samples: dict[Cell, list[Sample]], security: str) -> str:
 def _figure(samples: list[Sample]) -> str:
     if (found := rounds.level(samples, rounds.rate)) is None:
         return "–"
-    rate = quantity(found.median)
+    rate = quantities(found)[0]
     p99 = _median(samples, "p99_us") if rounds.has_p99(samples) else "–"
     return f"{rate} ({_median(samples, 'p50_us')} / {p99})"
 
@@ -129,4 +131,4 @@ def _works(samples: dict[Cell, list[Sample]], security: str) -> list[tuple[str, 
 def _median(samples: list[Sample], name: str) -> str:
     """Format a latency percentile's median over the repetitions; a dash with too few calls."""
     found = rounds.level(samples, attrgetter(name))
-    return "–" if found is None else f"{found.median:,.0f}"
+    return "–" if found is None else supported_interval(found)[0]
