@@ -262,8 +262,10 @@ class HelloReply:
     status: int
     """The result.
 
-    0: join. 1: the generation has ended; start a new one. 2: the key is retired; use the next. 3:
-    the replying member has the same name.
+    - 0: the sender may join.
+    - 1: the sender's generation has ended, so it must start a new one.
+    - 2: the sender's key is retired, so it must use the next.
+    - 3: the replying member has the same name as the sender.
     """
     generation: int
     """The highest generation that the replying member knows for the sender's name under another

@@ -77,7 +77,7 @@ def write(directory: Path, pems: dict[str, bytes], cipher_suite: str = CIPHER_SU
 
 
 def issue(directory: Path) -> Files:
-    """Issue a certificate and write it. Raises OSError."""
+    """Create the run's CA and one leaf for all its processes, as PEM files. Raises OSError."""
     return write(directory, new_pems())
 
 

@@ -278,6 +278,8 @@ class Node(Opened[awaited.Node]):
         With ``pooled``, the same address returns the same peer, which reconnects automatically.
         While it reconnects it is returned immediately, and calls wait until their timeouts.
 
+        ``pool``, ``protocol`` and ``server_name`` are those of `ztransport.Node.connect`.
+
         Raises `ConnectFailed`, `WrongCluster`, `HandshakeTimeout` or another `TLSError`.
         """
         inner = self._loop.run(
