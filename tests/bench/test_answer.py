@@ -221,6 +221,11 @@ def test_a_figure_has_only_the_digits_that_its_interval_supports(low, value, hig
     assert words.supported(Estimate(value, low, high, 6, 6)) == shown
 
 
+def test_a_manifold_change_has_only_the_digits_that_its_interval_supports():
+    shown = words.found(Estimate(16.32, 14.41, 18.6, 6, 6), "difference")
+    assert shown == "+1,500 % (+1,300 to +1,800 %)"
+
+
 def test_a_variant_that_saturates_its_core_at_the_rate_is_not_recommended():
     def saturated(one):
         return one | {"server_busy_share": 0.97} if one["variant"] in ("tls", "mtls") else one

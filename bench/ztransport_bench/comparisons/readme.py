@@ -15,7 +15,9 @@ from ztransport_bench.comparisons.contenders.processes import SLEEP, TLS, Cell
 from ztransport_bench.comparisons.zeebe import plan as zeebe
 from ztransport_bench.report import claims, words
 from ztransport_bench.report.markdown import quantities
-from ztransport_bench.report.sweep import MANY_CLIENTS, main_sweep, paired
+from ztransport_bench.report.sweep import main_sweep, paired, sweep_of
+
+PIPELINED = "request-128-x64"
 
 
 def request_rates(record: Record) -> str:
@@ -41,20 +43,22 @@ def rates_without_polling(record: Record) -> str:
         _rate(samples[Cell(name, works.PING, placement=SLEEP)]) for name in (UVLOOP, TRIO)
     )
     return (
-        "The lead with one request in flight comes from busy polling: with "
-        f'`idle="sleep"`, the rate is {uvloop} on uvloop and {trio} on Trio.'
+        "With one request in flight, ztransport gains from busy polling: with "
+        f'`idle="sleep"`, its rate is {uvloop} on uvloop and {trio} on Trio.'
     )
 
 
 def proxy_cost(summary: Summary) -> str:
     """Return a sentence comparing in-process TLS with TLS at a proxy, or else with plaintext."""
-    sweep = main_sweep(summary)
+    # The README's other figures are of this workload.
+    pipelined = sweep_of(summary, PIPELINED)
+    sweep = pipelined if pipelined.closed else main_sweep(summary)
     proxy = sweep.proxies[0]
     found = paired(sweep.closed, st.TLS, proxy, st.THROUGHPUT) if proxy else None
     if proxy is None or found is None or not found.is_resolved:
         return claims.sentences(sweep, ())[:2][-1]
     return (
-        f"With {'64 clients' if sweep.workload == MANY_CLIENTS else sweep.title}, TLS in the "
+        f"With {'64 in flight' if sweep is pipelined else sweep.title}, TLS in the "
         f"process serves {words.supported(found.ratio, 2)} times as many requests as "
         f"{words.way(proxy)}{' on the same core' * sweep.proxy_shares_core}."
     )

@@ -9,6 +9,7 @@ from typing import Any
 import matplotlib as mpl
 from matplotlib.axes import Axes
 from matplotlib.figure import Figure
+from matplotlib.patches import Patch
 from matplotlib.ticker import EngFormatter, FixedLocator, FuncFormatter, LogLocator, NullLocator
 
 from ztransport_bench.analysis import statistics as st
@@ -139,7 +140,7 @@ def _latency_axis(panel: Axes, curves: Curves, label: str) -> None:
 
 def throughput(sweep: Sweep, most: float | None = None) -> Figure:
     """Plot closed-loop throughput with intervals. `most` fixes the end of the axis."""
-    figure = _bars(sweep.closed, lambda one: one.throughput, words.count, "messages/s")
+    figure = _bars(sweep.closed, lambda one: one.throughput, words.supported, "messages/s")
     figure.axes[0].set_xlim(0, most and most * 1.05)
     figure.axes[0].xaxis.set_major_formatter(EngFormatter(sep=""))
     return figure
@@ -148,7 +149,7 @@ def throughput(sweep: Sweep, most: float | None = None) -> Figure:
 def _bars(
     scene: Scene | None,
     value: Callable[[Costs], Estimate | None],
-    show: Callable[[float], str],
+    show: Callable[[Estimate], str],
     label: str,
 ) -> Figure:
     """Draw a bar chart of `value`, with one bar and confidence interval for each variant."""
@@ -160,7 +161,7 @@ def _bars(
         for place, (variant, found) in enumerate(known):
             panel.barh(place, found.median, 0.36, color=_colour(variant))
             panel.plot([found.low, found.high], [place, place], color=INK, linewidth=1.5)
-            text = f"{words.way(variant)}: {show(found.median)}"
+            text = f"{words.way(variant)}: {show(found)}"
             panel.annotate(text, (0, place + 0.26), (3, 0), textcoords="offset points")
         panel.set(xlabel=label, yticks=[], ylim=(-0.4, len(known) - 0.2 if known else 1))
         panel.set_xlim(0, None)
@@ -171,15 +172,18 @@ def _bars(
 def cpu_per_call(scene: Scene) -> Figure:
     """Plot the CPU time per call, split between the server and its proxy or edge."""
     label = "CPU µs per call on the server's side"
-    figure = _bars(scene, lambda one: one.server_cpu_us, "{:.1f} µs".format, label)
+    figure = _bars(
+        scene, lambda one: one.server_cpu_us, lambda us: f"{words.supported(us)} µs", label
+    )
     known = [one for one in scene.costs if one.server_cpu_us][::-1]
     own = [one.role_cpu_us.get("broker", 0.0) for one in known]
     front = [one.role_cpu_us.get("server_proxy", 0.0) for one in known]
     with mpl.rc_context(STYLE):
-        hatch: dict[str, Any] = {"fill": False, "hatch": "////", "edgecolor": INK, "linewidth": 0}
-        figure.axes[0].barh(range(len(known)), front, 0.36, own, label="proxy or edge", **hatch)
+        hatch: dict[str, Any] = {"hatch": "///", "edgecolor": "white", "linewidth": 0}
+        figure.axes[0].barh(range(len(known)), front, 0.36, own, fill=False, **hatch)
         if any(front):
-            figure.axes[0].legend(loc="upper right", frameon=False)
+            key = Patch(facecolor=INK, label="proxy or edge", **hatch)
+            figure.axes[0].legend(handles=[key], loc="upper right", frameon=False)
     return figure
 
 
@@ -190,7 +194,7 @@ def latency(sweep: Sweep, share: float = 0.99) -> Figure:
         return _bars(
             sweep.rates[0],
             lambda one: one.p50_us if share == 0.5 else one.p99_us,
-            words.duration,
+            words.supported_duration,
             label,
         )
     with mpl.rc_context(STYLE):
@@ -204,7 +208,7 @@ def cores(sweep: Sweep) -> Figure:
     """The cores that the server's side uses, against the offered rate; at a single rate as bars."""
     if len(sweep.rates) == 1:
         label = f"server cores at {sweep.rates[0].rate:,.0f} messages/s"
-        return _bars(sweep.rates[0], _cores, "{:.2f}".format, label)
+        return _bars(sweep.rates[0], _cores, "{0.median:.2f}".format, label)
     with mpl.rc_context(STYLE):
         figure, panel = _against_rate(sweep, _by_rate(sweep, lambda costs: costs.server_cores))
         panel.set(ylabel="server cores", ylim=(0, None))

@@ -66,20 +66,16 @@ def _of_targets(sweep: Sweep, at_rate: Sequence[str]) -> list[str]:
 
 def of_grpc(scene: Scene) -> str:
     """Compare the server-side CPU per gRPC call for TLS in the process and in front of it."""
-    parts = [
-        f"{words.way(one.over).removeprefix('TLS ')} {one.ratio.median:.1f} times as much "
-        + (
-            f"({one.ratio.low:.1f} to {one.ratio.high:.1f})"
-            if one.finding == intervals.DIFFERENCE
-            else f"({one.finding})"
-        )
-        for one in scene.find(st.HEADLINE, st.SERVER_CPU)
-    ]
+    parts = []
+    for one in scene.find(st.HEADLINE, st.SERVER_CPU):
+        times, low, high = words.supported_interval(one.ratio, digits_max=2)
+        bounds = f"{low} to {high}" if one.finding == intervals.DIFFERENCE else one.finding
+        parts.append(f"{words.way(one.over).removeprefix('TLS ')} {times} times as much ({bounds})")
     if not parts or (own := scene.of(st.TLS)) is None or own.server_cpu_us is None:
         return ""
     return (
-        f"With TLS in the process, a call takes {own.server_cpu_us.median:.1f} µs of CPU on the "
-        f"server's side; with TLS {', '.join(parts)}."
+        f"With TLS in the process, a call takes {words.supported(own.server_cpu_us)} µs of CPU "
+        f"on the server's side; with TLS {', '.join(parts)}."
     )
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from ztransport_bench.analysis import statistics as st
+from ztransport_bench.analysis.intervals import Estimate
 from ztransport_bench.analysis.statistics import Costs, Scene
 from ztransport_bench.report import words
 from ztransport_bench.report.words import UNKNOWN, Grid
@@ -40,10 +41,11 @@ def throughput(scene: Scene | None, variants: Sequence[str]) -> Grid:
 
 def grpc(scene: Scene) -> Grid:
     """Tabulate each gRPC variant's capacity and its server-side CPU time per call."""
-    cpu = [_role("broker", "server µs"), _role("server_proxy", "proxy µs")]
+    rate: Column = "calls/s", lambda one: _two_digits(one.throughput)
+    cpu = [_share("server µs", "broker"), _share("proxy µs", "server_proxy")]
     both = "CPU of both vs plaintext", _change(scene, st.SERVER_CPU)[1]
-    (_, rate), change, limit, _ = _closed(scene)
-    columns = [("calls/s", rate), change, limit, *cpu, both, *_outcomes(scene)]
+    _, change, limit, _ = _closed(scene)
+    columns = [rate, change, limit, *cpu, both, *_outcomes(scene)]
     return _grid("variant", scene, [one.variant for one in scene.costs], columns)
 
 
@@ -166,8 +168,23 @@ def _bytes() -> Column:
     return "MB/s", lambda one: words.count(one.bytes_per_second and one.bytes_per_second / 1e6)
 
 
-def _role(role: str, title: str = "") -> Column:
-    return title or ROLE_TITLES[role], lambda one: _figure(one.role_cpu_us.get(role))
+def _role(role: str) -> Column:
+    return ROLE_TITLES[role], lambda one: _figure(one.role_cpu_us.get(role))
+
+
+def _share(title: str, role: str) -> Column:
+    """A role's part of the server side's CPU time, as precise as the whole."""
+
+    def show(one: Costs) -> str:
+        whole, part = one.server_cpu_us, one.role_cpu_us.get(role)
+        return _two_digits(whole.scaled(part / whole.median) if whole and part else None)
+
+    return title, show
+
+
+def _two_digits(one: Estimate | None) -> str:
+    """Format with at least two digits, which keeps close figures of one column in order."""
+    return UNKNOWN if one is None else words.supported_interval(one)[0]
 
 
 def _rate(one: Costs) -> str:

@@ -40,7 +40,7 @@ STYLE: dict[Any, Any] = {
     "axes.spines.right": False,
     "axes.titlesize": 10,
     "axes.titlelocation": "left",
-    "hatch.linewidth": 0.6,
+    "hatch.linewidth": 1.2,
     "svg.fonttype": "none",
     "text.parse_math": False,
 }

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import textwrap
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from typing import NamedTuple
 
 from ztransport.cli._terminal import printable
@@ -201,6 +202,10 @@ def found(ratio: Estimate, finding: str) -> str:
     """Format a ratio with its interval, as a difference, a tie or inconclusive."""
     if finding == intervals.TIE:
         return f"tie {bounds(ratio)}"
+    if finding == intervals.DIFFERENCE and ratio.low >= 2:
+        # Whole percents of a manifold change would be more digits than its interval supports.
+        added = replace(ratio, median=ratio.median - 1, low=ratio.low - 1, high=ratio.high - 1)
+        return "+{} % (+{} to +{} %)".format(*supported_interval(added.scaled(100)))
     if finding == intervals.DIFFERENCE:
         return f"{signed(ratio.median)} {bounds(ratio)}"
     return f"{signed(ratio.median)} {finding} {bounds(ratio) if ratio.has_verdict else ''}".strip()

@@ -6,7 +6,6 @@ bar is the median of the repetitions, and its whisker spans the lowest to the hi
 
 from __future__ import annotations
 
-import statistics
 import sys
 from pathlib import Path
 from typing import Any
@@ -14,12 +13,13 @@ from typing import Any
 import matplotlib as mpl
 from matplotlib.figure import Figure
 
-from ztransport_bench import report
-from ztransport_bench.analysis import record
+from ztransport_bench.analysis import bootstrap, record
 from ztransport_bench.comparisons.contenders.plan import CONTENDERS
 from ztransport_bench.comparisons.contenders.processes import CROSS, TLS
 from ztransport_bench.comparisons.contenders.protocol import ALL_WORKS, BULK_1M, CALLS, EACH, PING
+from ztransport_bench.comparisons.contenders.rounds import SEED
 from ztransport_bench.report import charts
+from ztransport_bench.report.markdown import quantities
 
 PANELS = {
     PING: "requests/s,\n1 in flight",
@@ -52,10 +52,11 @@ def draw(found: record.Record, picture: Path) -> None:
         panels = figure.subplots(1, len(PANELS), sharey=True)
         for panel, (work, bars) in zip(panels, by_work.items(), strict=True):
             for name, rounds in bars.items():
-                row, median = names.index(name), statistics.median(rounds)
-                panel.barh(row, median, 0.7, color=OURS if name.startswith("zt-") else OTHERS)
+                row, rate = names.index(name), bootstrap.level(dict(enumerate(rounds)), SEED)
+                assert rate is not None
+                panel.barh(row, rate.median, 0.7, color=OURS if name.startswith("zt-") else OTHERS)
                 panel.plot([min(rounds), max(rounds)], [row, row], "|-", color=charts.INK, ms=4)
-                label, end = report.quantity(median), (max(rounds), row)
+                label, end = quantities(rate)[0], (max(rounds), row)
                 panel.annotate(label, end, (5, 0), textcoords="offset points", va="center", size=9)
             panel.set(title=PANELS[work], xticks=[], xlim=(0, 1.45 * panel.get_xlim()[1]))
             panel.spines["bottom"].set_visible(False)
