@@ -298,7 +298,8 @@ pub(crate) fn cancelled_fault() -> Fault {
 }
 
 pub(crate) fn closed_fault() -> Fault {
-    Fault::new(FaultCode::ShuttingDown, Retry::Unknown, "the node closed")
+    let text = "the node closed, or its program cancelled the handler";
+    Fault::new(FaultCode::ShuttingDown, Retry::Unknown, text)
 }
 
 pub(crate) fn stopped_fault() -> Fault {
