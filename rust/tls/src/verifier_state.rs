@@ -19,7 +19,8 @@ thread_local! {
     static ISSUERS: RefCell<Option<VerifiedIssuers>> = const { RefCell::new(None) };
 }
 
-/// Sets the alias of the dialled host that the next verification also accepts.
+/// Sets the alias for the next verification: a second name that the server's certificate may match
+/// instead of the dialled host.
 pub(crate) fn set_alias(name: Option<Arc<str>>) {
     ALIAS.set(name);
 }

@@ -122,8 +122,8 @@ impl InThread {
 }
 
 impl InThread {
-    /// Queues a call and wakes an idle handler thread. It prefers the current thread, which avoids
-    /// a thread switch.
+    /// Queues a call for an idle handler thread. If the current thread is one of them, it takes the
+    /// call, which avoids a thread switch. Otherwise another is woken.
     pub(crate) fn begin(&self, message: &Bound<'_, Message>) -> PyResult<()> {
         let (py, queue) = (message.py(), self.queue.get());
         let call = Call {
