@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import json
 import queue
 import subprocess
 import threading
@@ -98,17 +99,23 @@ class Etcd:
             *(self._programs / "etcd", f"--name=m{number}", f"--initial-cluster={cluster}"),
             *(f"--listen-client-urls={url}", f"--advertise-client-urls={url}"),
             *(f"--listen-peer-urls={peer}", f"--initial-advertise-peer-urls={peer}"),
+            "--pre-vote",  # keeps a restarted member from deposing the leader
         )
 
     def etcdctl(self, address: str) -> tuple[object, ...]:
         timeouts = "--command-timeout=30s", "--dial-timeout=30s"
         return self._programs / "etcdctl", f"--endpoints={address}", *timeouts
 
-    def _run(self, address: str, *arguments: str) -> None:
-        command = *self.etcdctl(address), *arguments
-        subprocess.run(command, check=True, capture_output=True, timeout=SECONDS_MAX)
+    def _run(self, address: str, *arguments: str) -> bytes:
+        return subprocess.check_output((*self.etcdctl(address), *arguments), timeout=SECONDS_MAX)
 
     def restart(self, number: int) -> None:
+        """Make the third member the leader, and restart another.
+
+        A leader that stops causes an election, and etcdctl gives up a watch that it resumes then.
+        """
+        third = json.loads(self._run(self.addresses[2], "get", "tea", "--write-out=json"))
+        self._run(",".join(self.addresses), "move-leader", f"{third['header']['member_id']:x}")
         self._members[number].terminate()
         self._members[number].wait()
         self._members[number] = self._start(number)
@@ -141,7 +148,8 @@ def with_etcd(folder: Path, rounds: int = 6) -> tuple[str, list[str]]:
             etcd.put(f"{step}")
             for expected in ("PUT\n", "tea\n", f"{step}\n"):
                 if (line := lines.get(timeout=SECONDS_MAX)) != expected:
-                    return "", [f"after restart {step}, the watch printed {line!r}"]
+                    errors = (folder / "server.log").read_text()
+                    return "", [f"after restart {step}, the watch printed {line!r} and {errors!r}"]
         watch.terminate()
         watch.wait()
     return f"one watch saw each change once, over {rounds} restarts of etcd and one of the edge", []
