@@ -6,7 +6,7 @@ from contextlib import contextmanager
 import pytest
 import trio
 
-from tests.support.backends import HANG_SECONDS, TrioBackend, pair
+from tests.support.backends import HANG_SECONDS, TrioBackend, pair, trio_only
 
 
 @contextmanager
@@ -64,15 +64,13 @@ def test_the_reply_to_an_interrupted_request_ends_no_later_wait(safe_mode, point
     TrioBackend().run(main)
 
 
-def test_a_subscription_can_be_read_after_an_interrupted_read():
-    async def main():
-        async with pair(TrioBackend()) as (server, peer), server.subscribe("news") as news:
-            with pytest.raises(KeyboardInterrupt), ctrl_c_after("_readable"):
-                await anext(news)
-            await peer.send("news", b"1")
-            assert (await anext(news)).payload == b"1"
-
-    TrioBackend().run(main)
+@trio_only
+async def test_a_subscription_can_be_read_after_an_interrupted_read(backend):
+    async with pair(backend) as (server, peer), server.subscribe("news") as news:
+        with pytest.raises(KeyboardInterrupt), ctrl_c_after("_readable"):
+            await anext(news)
+        await peer.send("news", b"1")
+        assert (await anext(news)).payload == b"1"
 
 
 def test_a_handler_task_that_is_interrupted_as_it_goes_idle_gets_no_more_calls(monkeypatch):

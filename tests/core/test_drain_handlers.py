@@ -14,6 +14,7 @@ from tests.support.backends import (
     CLUSTER,
     HANG_SECONDS,
     AsyncioBackend,
+    asyncio_only,
     every_backend,
     open_node,
     pair,
@@ -186,20 +187,20 @@ async def test_a_handler_that_closes_its_node_is_not_cancelled(backend):
         await ended.wait()
 
 
-def test_a_one_way_message_whose_handler_is_cancelled_is_counted_and_logged_at_once(caplog):
-    async def main():
-        async def cancel(_):
-            asyncio.current_task().cancel()
-            await backend.sleep_forever()
+@asyncio_only
+async def test_a_one_way_message_whose_handler_is_cancelled_is_counted_and_logged_at_once(
+    backend, caplog
+):
+    async def cancel(_):
+        asyncio.current_task().cancel()
+        await backend.sleep_forever()
 
-        async with pair(backend) as (server, peer):
-            server.handle("event", cancel)
-            await peer.send("event", b"")
-            while "a one-way message on 'event' is unfinished" not in caplog.text:
-                await backend.checkpoint()
-            assert server.statistics().unfinished == 1
-
-    (backend := AsyncioBackend()).run(main)
+    async with pair(backend) as (server, peer):
+        server.handle("event", cancel)
+        await peer.send("event", b"")
+        while "a one-way message on 'event' is unfinished" not in caplog.text:
+            await backend.checkpoint()
+        assert server.statistics().unfinished == 1
 
 
 def test_a_drain_does_not_wait_for_a_request_that_was_cancelled_before_any_thread_existed():
@@ -221,33 +222,31 @@ def test_a_drain_does_not_wait_for_a_request_that_was_cancelled_before_any_threa
 
 
 @pytest.mark.parametrize("how", ["cancelled", "returns", "twice"])
-def test_a_drain_that_a_handler_began_still_waits_for_the_last_other_handler(how):
-    async def main():
-        may_end, drains = backend.Event(), []
+@asyncio_only
+async def test_a_drain_that_a_handler_began_still_waits_for_the_last_other_handler(backend, how):
+    may_end, drains = backend.Event(), []
 
-        async def slow(_):
-            await may_end.wait()
+    async def slow(_):
+        await may_end.wait()
 
-        async def stop(_):
-            count = 2 if how == "twice" else 1
-            drains.extend(asyncio.create_task(server.drain(HANG_SECONDS)) for _ in range(count))
-            if how == "cancelled":
-                asyncio.get_running_loop().call_soon(asyncio.current_task().cancel)
-            await asyncio.wait(drains, timeout=0.01 if how == "returns" else None)
+    async def stop(_):
+        count = 2 if how == "twice" else 1
+        drains.extend(asyncio.create_task(server.drain(HANG_SECONDS)) for _ in range(count))
+        if how == "cancelled":
+            asyncio.get_running_loop().call_soon(asyncio.current_task().cancel)
+        await asyncio.wait(drains, timeout=0.01 if how == "returns" else None)
 
-        async with pair(backend) as (server, peer):
-            server.handle("slow", slow)
-            server.handle("stop", stop)
-            await peer.send("slow", b"")
-            await peer.send("stop", b"")
-            while not drains:
-                await backend.checkpoint()
-            ended, _ = await asyncio.wait(drains, timeout=0.2)
-            may_end.set()
-            assert not ended
-            assert all(await asyncio.gather(*drains))
-
-    (backend := AsyncioBackend()).run(main)
+    async with pair(backend) as (server, peer):
+        server.handle("slow", slow)
+        server.handle("stop", stop)
+        await peer.send("slow", b"")
+        await peer.send("stop", b"")
+        while not drains:
+            await backend.checkpoint()
+        ended, _ = await asyncio.wait(drains, timeout=0.2)
+        may_end.set()
+        assert not ended
+        assert all(await asyncio.gather(*drains))
 
 
 @every_backend

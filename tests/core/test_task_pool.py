@@ -16,6 +16,7 @@ from tests.support.backends import (
     AsyncioBackend,
     TrioBackend,
     UvloopBackend,
+    asyncio_only,
     every_backend,
     pair,
 )
@@ -285,20 +286,18 @@ def test_a_task_factory_creates_a_task_for_each_call(backend, is_eager):
 
 
 @pytest.mark.skipif(not hasattr(asyncio, "eager_task_factory"), reason="needs Python 3.12")
-def test_a_handler_in_an_eager_task_can_drain_its_own_node():
-    async def main():
-        async def stop(_):
-            drained.set_result(await server.drain(HANG_SECONDS / 2))
+@asyncio_only
+async def test_a_handler_in_an_eager_task_can_drain_its_own_node(backend):
+    async def stop(_):
+        drained.set_result(await server.drain(HANG_SECONDS / 2))
 
-        loop = asyncio.get_running_loop()
-        loop.set_task_factory(asyncio.eager_task_factory)
-        drained = loop.create_future()
-        async with pair(backend) as (server, peer):
-            server.handle("stop", stop)
-            await peer.send("stop", b"")
-            assert await drained
-
-    (backend := AsyncioBackend()).run(main)
+    loop = asyncio.get_running_loop()
+    loop.set_task_factory(asyncio.eager_task_factory)
+    drained = loop.create_future()
+    async with pair(backend) as (server, peer):
+        server.handle("stop", stop)
+        await peer.send("stop", b"")
+        assert await drained
 
 
 def test_a_trio_instrument_sees_a_task_for_each_call():

@@ -13,7 +13,7 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 from opentelemetry.trace import SpanKind, StatusCode
 
 import ztransport.sync as zt
-from tests.support.backends import Backend, TrioBackend, every_backend, open_node, pair
+from tests.support.backends import Backend, TrioBackend, every_backend, open_node, pair, trio_only
 from ztransport import tracing
 
 
@@ -185,19 +185,17 @@ def test_trace_context_that_the_next_hop_would_refuse_is_not_forwarded(protocol,
     backend.run(main)
 
 
-def test_a_traced_request_that_finds_the_pool_full_is_safe_to_retry(recorded):
-    async def main():
-        async def wait(_):
-            await may_end.wait()
+@trio_only
+async def test_a_traced_request_that_finds_the_pool_full_is_safe_to_retry(backend, recorded):
+    async def wait(_):
+        await may_end.wait()
 
-        may_end = backend.Event()
-        async with pair(backend) as (server, peer):
-            server.engine._limit_tasks(1)
-            server.handle("wait", wait)
-            await peer.send("wait", b"")
-            with pytest.raises(zt.Overloaded) as refused:
-                await peer.request("wait", b"")
-            may_end.set()
-        assert refused.value.retry_safe
-
-    (backend := TrioBackend()).run(main)
+    may_end = backend.Event()
+    async with pair(backend) as (server, peer):
+        server.engine._limit_tasks(1)
+        server.handle("wait", wait)
+        await peer.send("wait", b"")
+        with pytest.raises(zt.Overloaded) as refused:
+            await peer.request("wait", b"")
+        may_end.set()
+    assert refused.value.retry_safe

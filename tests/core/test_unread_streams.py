@@ -9,7 +9,7 @@ import pytest
 
 import ztransport as zt
 from tests.support import roles
-from tests.support.backends import Backend, TrioBackend, every_backend, open_node, pair
+from tests.support.backends import Backend, every_backend, open_node, pair, trio_only
 
 MESSAGE = bytes(60_000)
 
@@ -145,22 +145,20 @@ async def test_readers_that_keep_large_messages_unacknowledged_leave_credit_for_
 
 
 @pytest.mark.parametrize(("size", "count"), [*UNREAD, (60_000, 1_024)])
-def test_unread_streams_of_one_gateway_client_do_not_block_another_client(
-    size: int, count: int
+@trio_only
+async def test_unread_streams_of_one_gateway_client_do_not_block_another_client(
+    backend, size: int, count: int
 ) -> None:
-    async def main() -> None:
-        async with (
-            open_node(TrioBackend(), drain_timeout=0) as broker,
-            roles.gateway(broker.address, drain_timeout=0) as gateway,
-            roles.client(gateway.node.address) as idle,
-            roles.client(gateway.node.address) as reader,
-            AsyncExitStack() as streams,
-        ):
-            Feeds(broker)
-            await _leave_unread(streams, idle, size, count)
-            await _download(reader, 4 << 20)
-
-    TrioBackend().run(main)
+    async with (
+        open_node(backend, drain_timeout=0) as broker,
+        roles.gateway(broker.address, drain_timeout=0) as gateway,
+        roles.client(gateway.node.address) as idle,
+        roles.client(gateway.node.address) as reader,
+        AsyncExitStack() as streams,
+    ):
+        Feeds(broker)
+        await _leave_unread(streams, idle, size, count)
+        await _download(reader, 4 << 20)
 
 
 async def _echo(stream: zt.Stream) -> None:

@@ -21,6 +21,7 @@ from tests.support.backends import (
     every_backend,
     open_node,
     pair,
+    trio_only,
 )
 
 BACKLOG = [b"%d" % number for number in range(200)]
@@ -180,25 +181,22 @@ async def test_asyncio_tasks_that_each_send_once_keep_their_order(backend):
 
 
 @pytest.mark.parametrize("kind", ["request", "batch", "group"])
-def test_an_expired_trio_scope_wins_over_the_request_timeout_derived_from_it(kind):
+@trio_only
+async def test_an_expired_trio_scope_wins_over_the_request_timeout_derived_from_it(backend, kind):
     """The handler blocks the process, so both deadlines expire before Trio checks its own."""
-
-    async def main():
-        async with (
-            pair(TrioBackend()) as (server, peer),
-            open_node(TrioBackend(), None) as client,
-            zt.open_group(client, [server.address]) as group,
-        ):
-            server.handle("ping", lambda _: None)
-            server.handle("stall", lambda _: time.sleep(0.1) or TrioBackend.sleep_forever())
-            await group.request("ping", b"")
-            call = {"request": peer.request, "batch": peer.request_many, "group": group.request}
-            for _ in range(3):
-                with trio.move_on_after(0.03) as scope:
-                    await call[kind]("stall", [b""] if kind == "batch" else b"")
-                assert scope.cancelled_caught
-
-    TrioBackend().run(main)
+    async with (
+        pair(backend) as (server, peer),
+        open_node(backend, None) as client,
+        zt.open_group(client, [server.address]) as group,
+    ):
+        server.handle("ping", lambda _: None)
+        server.handle("stall", lambda _: time.sleep(0.1) or backend.sleep_forever())
+        await group.request("ping", b"")
+        call = {"request": peer.request, "batch": peer.request_many, "group": group.request}
+        for _ in range(3):
+            with trio.move_on_after(0.03) as scope:
+                await call[kind]("stall", [b""] if kind == "batch" else b"")
+            assert scope.cancelled_caught
 
 
 async def test_a_cancelled_trio_scope_does_not_swallow_an_exception_raised_inside_async_with():

@@ -18,6 +18,7 @@ from tests.support.backends import (
     every_backend,
     open_node,
     seeded_bytes,
+    trio_only,
 )
 from ztransport.certs import Authority
 
@@ -221,7 +222,7 @@ async def test_a_zeebe_dialer_detects_tls_protocol_and_cluster_mismatches(
             assert node.statistics().closed["bad_preface"] == 1
 
 
-@pytest.mark.parametrize("backend", BACKENDS[:1], ids=["trio"])
+@trio_only
 async def test_invalid_protocol_and_compression_names_are_rejected(backend: Backend) -> None:
     for wrong in ({"protocols": ("zeebe",)}, {"protocols": ("zt/1", "amqp")}):
         with pytest.raises(backend.zt.ConfigurationError, match="zt/1"):

@@ -126,6 +126,8 @@ BACKENDS: list[Backend] = [TrioBackend(), AsyncioBackend(), UvloopBackend()]
 every_backend = pytest.mark.parametrize(
     "backend", BACKENDS, ids=[backend.name for backend in BACKENDS]
 )
+trio_only = pytest.mark.parametrize("backend", [TrioBackend()], ids=["trio"])
+asyncio_only = pytest.mark.parametrize("backend", [AsyncioBackend()], ids=["asyncio"])
 
 
 def open_node(
