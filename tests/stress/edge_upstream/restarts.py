@@ -61,6 +61,7 @@ async def _roll(stage: Stage, rounds: int) -> tuple[Load, list[float]]:
         tasks = [asyncio.create_task(one()) for one in work]
         for number in range(rounds):
             await asyncio.sleep(1.5)
+            await asyncio.to_thread(stage.wait_for_upstreams)
             memory.append(psutil.Process(process.pid).memory_info().rss / 2**20)
             old, address = gateways[number % 2]
             old.send_signal(signal.SIGKILL if number % 4 > 1 else signal.SIGTERM)

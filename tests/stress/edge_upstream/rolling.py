@@ -23,7 +23,7 @@ METHODS = (f"/{zeebe.SERVICE}/CreateProcessInstance", "/shop.Orders/Place")
 """The edge forwards the first as a unary call, and the second as a stream."""
 CONNECTION_AGE_SECONDS = 1
 PAUSE_SECONDS = 2
-"""The time between two restarts. The edge redials a restarted upstream within a second."""
+"""The least time between two restarts, in which connections reach their maximum age."""
 
 
 async def _load(address: str, restart, rounds: int) -> dict[bytes, str]:
@@ -60,6 +60,7 @@ def with_java(folder: Path, rounds: int = 12) -> tuple[str, list[str]]:
 
     def restart(number: int) -> None:
         if number in servers:
+            stage.wait_for_upstreams()
             servers[number].terminate()
             servers[number].wait()
         servers[number] = stage.java(ports[number], "calls", CONNECTION_AGE_SECONDS)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import socket
 import ssl
 import subprocess
@@ -98,6 +99,20 @@ class Stage(ExitStack):
         line = process.stdout.readline()
         assert line, (self.folder / "edge.log").read_text()
         return process, json.loads(line)
+
+    def wait_for_upstreams(self) -> None:
+        """Wait until every upstream that the edge has logged as down is up again.
+
+        A server that listens may need seconds more for its first handshake, as a cold JVM does.
+        """
+        end = time.monotonic() + SECONDS_MAX
+        while True:
+            log = (self.folder / "edge.log").read_text()
+            states = dict(re.findall(r"WARNING upstream (\S+) (.*)", log))
+            if all(state == "is up" for state in states.values()):
+                return
+            assert time.monotonic() < end, states
+            time.sleep(0.05)
 
     def secured_edge(
         self, *upstreams: str, rules: str, audit: str = "audit"
