@@ -20,6 +20,7 @@ from typing import Any, Final
 import trio
 
 import ztransport as zt
+from tests.support import addresses
 
 BUILT: Final = Path(__file__).parents[2] / "target" / "interop"
 CLUSTER: Final = "zeebe-cluster"
@@ -60,9 +61,8 @@ def missing() -> str | None:
 def free_port() -> int:
     """A port that is free for TCP and for UDP."""
     while True:
-        with socket.socket() as stream, socket.socket(type=socket.SOCK_DGRAM) as datagrams:
-            stream.bind(("127.0.0.1", 0))
-            port: int = stream.getsockname()[1]
+        with socket.socket(type=socket.SOCK_DGRAM) as datagrams:
+            port = addresses.free_port()
             try:
                 datagrams.bind(("127.0.0.1", port))
             except OSError:

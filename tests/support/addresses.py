@@ -11,8 +11,16 @@ def endpoint(address: str) -> tuple[str, int]:
 
 
 def free_port() -> int:
-    """Return a loopback TCP port that is free now, for a server that cannot choose its own."""
-    with socket.create_server(("127.0.0.1", 0)) as listener:
+    """Reserve a loopback TCP port for a server that cannot choose its own.
+
+    The port is left in TIME_WAIT. For a minute the kernel then assigns it to no other socket, while
+    a server with SO_REUSEADDR can bind it.
+    """
+    with (
+        socket.create_server(("127.0.0.1", 0)) as listener,
+        socket.create_connection(listener.getsockname()),
+    ):
+        listener.accept()[0].close()
         return listener.getsockname()[1]
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import socket
 import sys
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -11,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.stress.rolling_updates.mount import Mount
+from tests.support.addresses import free_port
 from ztransport_bench.host.processes import Role
 
 __all__ = ["CALLS_PER_SECOND", "MEMBERS", "Cluster", "Mode"]
@@ -22,14 +22,6 @@ END_S_MAX = 30.0
 Mode = tuple[str | None, str | None]
 """A member's `accept` and `dial` settings: TLS or plaintext for incoming and outgoing connections.
 """
-
-
-def _free_ports(count: int) -> list[int]:
-    listeners = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
-    ports = [listener.getsockname()[1] for listener in listeners]
-    for listener in listeners:
-        listener.close()
-    return ports
 
 
 @dataclass
@@ -47,10 +39,7 @@ class Cluster:
 
     def __post_init__(self) -> None:
         """Choose ports and make a folder for each member's files."""
-        ports = _free_ports(len(MEMBERS))
-        self.addresses = {
-            name: f"127.0.0.1:{port}" for name, port in zip(MEMBERS, ports, strict=True)
-        }
+        self.addresses = {name: f"127.0.0.1:{free_port()}" for name in MEMBERS}
         self.mounts = {name: Mount(self.folder / name) for name in MEMBERS}
 
     def start(self, names: Sequence[str], mode: Mode) -> None:
