@@ -36,7 +36,7 @@ BLOCKED: Final = (
     "%s: the event loop was blocked for at least %.1f s and sent no keepalives, so peers may have"
     " disconnected: move long work to a thread (to_thread), or to a process if it holds the GIL, or"
     " raise Limits.liveness_timeout_ms and write_stall_ms on both sides (gRPC clients:"
-    " grpc.keepalive_timeout_ms)"
+    " grpc.keepalive_timeout_ms and grpc.http2.ping_timeout_ms)"
 )
 
 _logger = logging.getLogger("ztransport")

@@ -55,7 +55,7 @@ async def test_a_grpc_server_warns_of_a_blocked_loop_but_not_of_an_idle_one(capl
             assert "was blocked" not in caplog.text
             for seconds in (b"3.1", b"0"):
                 await trio.to_thread.run_sync(predict, seconds)
-    assert "grpc.keepalive_timeout_ms" in caplog.text
+    assert "grpc.keepalive_timeout_ms and grpc.http2.ping_timeout_ms" in caplog.text
 
 
 @pytest.mark.slow
