@@ -510,9 +510,8 @@ class Node(Rotating):
         still call and dial. At the timeout their tasks are cancelled, and no handler starts later.
 
         Returns `True` if all calls and handlers finished, and every one-way message that it sent
-        was confirmed as delivered to a handler or subscription. Otherwise it logs what is left, and
-        ``statistics()`` counts the messages that are ``unfinished`` here, ``unconfirmed``, or
-        forwarded and ``undelivered``.
+        was confirmed by its peer. Otherwise it logs what is left, and ``statistics()`` counts the
+        messages that are ``unfinished`` here, ``unconfirmed``, or forwarded and ``undelivered``.
 
         If the call is cancelled, the node keeps draining.
         """
