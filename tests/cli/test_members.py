@@ -182,6 +182,11 @@ def test_the_members_command_prints_no_control_characters_in_any_column() -> Non
     assert all(field.isprintable() for field in fields)
 
 
+def test_a_line_for_other_programs_has_the_members_whole_name() -> None:
+    name = "n" * 255
+    assert members.line("left", Member(name, "a:1", "left", 7, 0, {})) == f"left\t{name}\ta:1"
+
+
 def test_a_members_long_host_name_is_printed_without_truncation() -> None:
     address = f"broker-0.{'x' * 60}.svc.cluster.local:26502"
     assert members.line("left", Member("a", address, "left", 7, 0, {})).endswith(f"\t{address}")

@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 
 KEY_FILE_BYTES_MAX: Final = 4_096
 VALUE_CHARACTERS_MAX: Final = 32
+_NAME_CHARACTERS_MAX: Final = 255
 ADDRESS_CHARACTERS_MAX: Final = 260
 """The length of the longest host name with a colon and a port."""
 ANSWER_SECONDS_MAX: Final = 10.0
@@ -170,7 +171,7 @@ async def _show_changes(cluster: Cluster, show: Callable[[str], None]) -> None:
 
 def line(kind: EventKind, member: Member) -> str:
     """Format a change for other programs: kind, name and address, separated by tabs."""
-    return f"{kind}\t{_sanitized(member.name)}\t{_address(member)}"
+    return f"{kind}\t{_sanitized(member.name, _NAME_CHARACTERS_MAX)}\t{_address(member)}"
 
 
 async def _show_table(cluster: Cluster, show: Callable[[str], None]) -> None:
