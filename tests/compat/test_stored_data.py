@@ -28,10 +28,17 @@ pytestmark = pytest.mark.slow
 
 HERE = Path(__file__).parent
 COMMAND = Path(sys.executable).with_name("ztransport")
-since_4f754d6 = pytest.mark.parametrize("stored", [HERE / "stored-4f754d6"], indirect=True)
 
 
-@pytest.fixture(params=sorted(HERE.glob("stored-*")), ids=lambda path: path.name)
+def releases_with(check):
+    """Run a test on the files of each release whose expected.json has this key."""
+    files = sorted(HERE.glob("stored-*/expected.json"))
+    folders = [file.parent for file in files if check in json.loads(file.read_text())]
+    assert folders, check
+    return pytest.mark.parametrize("stored", folders, ids=lambda path: path.name, indirect=True)
+
+
+@pytest.fixture
 def stored(request, tmp_path):
     return shutil.copytree(request.param, tmp_path / "stored")
 
@@ -49,7 +56,6 @@ def ztransport(*words):
 def server(folder, authority, *words):
     """Run a server with new certificates in `folder`/pki, and yield its first line as JSON."""
     (folder / "pki").mkdir()
-    (folder / "users").chmod(0o600)
     authority.write(folder / "pki")
     authority.issue(["127.0.0.1"]).write(folder / "pki", "server")
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
@@ -60,6 +66,7 @@ def server(folder, authority, *words):
             process.kill()
 
 
+@releases_with("audit")
 def test_a_stored_audit_log_verifies_until_it_is_modified(stored, expected):
     key = (stored / "audit.pub").read_text().strip()
     verify = ("audit", "verify", stored / "audit", "--key", key)
@@ -71,6 +78,7 @@ def test_a_stored_audit_log_verifies_until_it_is_modified(stored, expected):
     assert ztransport(*verify).returncode != 0
 
 
+@releases_with("audit")
 async def test_a_stored_audit_log_is_continued(stored):
     """The private keys are not stored, so a new key first signs the same checkpoints again."""
     folder, old = stored / "audit", VerifierKey.load(stored / "audit.pub")
@@ -89,6 +97,7 @@ async def test_a_stored_audit_log_is_continued(stored):
     assert lines_of(folder)[-1]["sequence"] == lines[-1]["sequence"] + 4
 
 
+@releases_with("users")
 async def test_users_of_a_stored_users_file_can_log_in(stored, expected):
     (stored / "users").chmod(0o600)
     passwords = Passwords(stored / "users")
@@ -98,6 +107,7 @@ async def test_users_of_a_stored_users_file_can_log_in(stored, expected):
         assert await passwords.find(name, "wrong") is None
 
 
+@releases_with("rules")
 def test_stored_access_rules_decide_as_in_their_release(stored, expected):
     access = Access(stored / "rules.toml")
     for name, method, resource, allowed, *more in expected["rules"]:
@@ -107,7 +117,7 @@ def test_stored_access_rules_decide_as_in_their_release(stored, expected):
         assert access.allows(caller, method, resource, *tenant) == allowed, (name, method, more)
 
 
-@since_4f754d6
+@releases_with("closed_audit")
 def test_a_stored_closed_audit_log_reveals_missing_files_and_added_lines(stored, expected):
     key = (stored / "audit.pub").read_text().strip()
     verify = ("audit", "verify", stored / "audit", "--key", key)
@@ -122,7 +132,7 @@ def test_a_stored_closed_audit_log_reveals_missing_files_and_added_lines(stored,
     assert ztransport(*against_newest, "--first-file", "2").returncode != 0
 
 
-@since_4f754d6
+@releases_with("audit_key")
 def test_an_audit_key_file_in_a_released_format_yields_the_same_verifier_key(stored, expected):
     private = Ed25519PrivateKey.generate()
     public = b"\x01" + private.public_key().public_bytes_raw()
@@ -134,7 +144,7 @@ def test_an_audit_key_file_in_a_released_format_yields_the_same_verifier_key(sto
     assert ztransport("audit", "key", file).stdout == verifier
 
 
-@since_4f754d6
+@releases_with("broker")
 def test_a_stored_broker_configuration_sets_the_same_name_rules_and_limits(
     stored, expected, authority
 ):
@@ -165,7 +175,7 @@ def test_a_stored_broker_configuration_sets_the_same_name_rules_and_limits(
                 publish(wanted["partitions"])
 
 
-@since_4f754d6
+@releases_with("edge")
 def test_a_stored_edge_configuration_and_token_keys_issue_the_same_tokens(
     stored, expected, authority
 ):
@@ -176,6 +186,7 @@ def test_a_stored_edge_configuration_and_token_keys_issue_the_same_tokens(
         key.update(d=made["d"], x=made["x"], y=made["y"], nbf=time.time() - age_s)
     (keys := stored / "token-keys.json").touch(0o600)
     keys.write_text(json.dumps(document))
+    (stored / "users").chmod(0o600)
     form = "grant_type=client_credentials&client_id={}&client_secret={}".format(*wanted["client"])
     with socket.socket() as upstream:
         upstream.bind(("127.0.0.1", 0))  # Nothing listens here; the edge must start anyway.
@@ -202,7 +213,7 @@ def subset(found, wanted):
     return {key: subset(found[key], one) for key, one in wanted.items()}
 
 
-@since_4f754d6
+@releases_with("benchmark")
 def test_a_stored_benchmark_file_describes_the_same_run(stored, expected):
     config, record = stored / "benchmark.toml", stored / "record"
     done = ztransport("bench", "run", "--config", config, "--directory", record)
@@ -225,7 +236,7 @@ def test_a_stored_benchmark_record_loads_completely_and_produces_a_report(tmp_pa
     assert "TLS at nginx" in (record / "page.html").read_text()
 
 
-@pytest.mark.parametrize("stored", [HERE / "stored-e7ae581"], indirect=True)
+@releases_with("record")
 def test_a_stored_benchmark_record_yields_the_same_measurements(stored, expected):
     runs = load(stored / "record")
     assert len(runs["throughput"]) == expected["record"]["windows"]
