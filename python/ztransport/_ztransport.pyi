@@ -224,7 +224,7 @@ class Engine:
         """
     @staticmethod
     def end_threads() -> None:
-        """At interpreter exit, wait for other threads' turns, and park those that call later."""
+        """At interpreter exit, park the other threads as soon as they use an engine."""
     @staticmethod
     def forked() -> None:
         """Record a fork in the child process, so that inherited engines refuse to work."""
@@ -262,7 +262,7 @@ class CallQueue:
     def fail(self, message: Message, error: BaseException) -> None:
         """Reply with the fault for a handler's exception."""
     def backlog(self) -> tuple[int, float]:
-        """Return the number of queued calls, and the seconds that the oldest has waited."""
+        """Return the number of calls that need a thread, and the seconds that the oldest has waited."""
     def close(self) -> None:
         """Refuse the queued calls, and end the handler threads once they are idle."""
 
@@ -660,6 +660,7 @@ class Message:
     def defer(self) -> Reply:
         """Return a `Reply` to send later. The handler's return value is then ignored.
 
+        If the handler raises before the reply is sent, the caller gets that error instead.
         Raises `AlreadyAnswered` the second time and `NotSupported` for a one-way message.
         """
     def forward(self, peer: PeerHandle, subject: str | None = None) -> None:
@@ -674,6 +675,7 @@ class Message:
 class Reply:
     """A deferred reply, to be sent once.
 
+    If the handler raises before it is sent, the caller gets that error, and `send` does nothing.
     If it is dropped unsent, the caller gets a `HandlerFailure`, and it counts as ``unanswered``.
     """
 

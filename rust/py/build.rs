@@ -1,5 +1,5 @@
 //! Records the versions of the compiler and the TLS crates in environment variables, from which
-//! `built.rs` reports them to Python.
+//! `built.rs` reports them to Python. Links the hook that parks daemon threads at exit.
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
@@ -31,7 +31,17 @@ fn main() -> Result<(), Box<dyn Error>> {
     );
     println!("cargo::rerun-if-changed={}", path.display());
     println!("cargo::rerun-if-changed=build.rs");
+    link_exit_hook();
     Ok(())
+}
+
+fn link_exit_hook() {
+    const SOURCE: &str = "src/runtime/interpreter_exit.c";
+    for object in cc::Build::new().file(SOURCE).compile_intermediates() {
+        println!("cargo::rustc-link-arg={}", object.display());
+    }
+    println!("cargo::rustc-link-arg=-Wl,--wrap=_Unwind_GetLanguageSpecificData");
+    println!("cargo::rerun-if-changed={SOURCE}");
 }
 
 /// Finds the workspace's `Cargo.lock`, which Cargo writes before it runs a build script.

@@ -596,6 +596,19 @@ impl<O: Os> Engine<O> {
         self.turn.connections.command(from, respond)
     }
 
+    /// Whether a request that the application has queued must not start yet, because its caller has
+    /// left too many replies unread (W-59). If so, the engine asks for a turn once that is over.
+    #[inline]
+    pub fn must_pause_request(&mut self, from: ConnectionKey) -> bool {
+        self.turn.connections.pause_requests(from)
+    }
+
+    /// Whether a connection with paused requests has caught up or ended since the flag was cleared.
+    #[inline]
+    pub fn may_resume_requests(&mut self) -> &mut bool {
+        &mut self.turn.connections.may_resume_requests
+    }
+
     /// Replies to a request with a fault. The text is truncated to the protocol's limit.
     ///
     /// # Errors

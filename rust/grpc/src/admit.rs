@@ -156,22 +156,22 @@ impl Connection {
         }
     }
 
+    /// Whether more than half of `connection_bytes_max` waits for the client to read it, counting
+    /// the responses of finished calls and `more` bytes.
+    pub(crate) fn is_unread_limit_exceeded(&self, more: usize) -> bool {
+        let unread = self.backlog.finished + self.unwritten + more;
+        unread as u64 > self.settings.limits.connection_bytes_max / 2
+    }
+
     /// The stream id of the oldest queued call whose handler may start now.
     ///
-    /// This is the backpressure on responses: no call starts while more than half of
-    /// `connection_bytes_max` waits for the client to read it. The unread output of running streams
-    /// holds back only new streams, not unary calls.
+    /// This is the backpressure on responses: no call starts while the client has left too much
+    /// unread. The unread output of running streams holds back only new streams, not unary calls.
     pub(crate) fn startable(&self) -> Option<u32> {
-        let limits = &self.settings.limits;
-        let unread_max = limits.connection_bytes_max / 2;
-        let unread = (self.backlog.finished + self.unwritten) as u64;
-        let request = self
-            .queued_requests
-            .first()
-            .filter(|_| unread <= unread_max);
+        let request = (self.queued_requests.first()).filter(|_| !self.is_unread_limit_exceeded(0));
         let stream = self.queued_streams.first().filter(|_| {
-            unread + self.backlog.running as u64 <= unread_max
-                && self.streams_running < limits.streams_max
+            !self.is_unread_limit_exceeded(self.backlog.running)
+                && self.streams_running < self.settings.limits.streams_max
         });
         request.into_iter().chain(stream).min().copied()
     }

@@ -159,6 +159,10 @@ impl ExternalCodec for Connection {
         !self.pipe.buffers().input.is_empty()
     }
 
+    fn has_unread_replies(&self) -> bool {
+        self.is_unread_limit_exceeded(0)
+    }
+
     fn protocol(&self) -> &'static str {
         "grpc"
     }

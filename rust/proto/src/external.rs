@@ -103,6 +103,11 @@ pub trait ExternalCodec: fmt::Debug + Send {
     /// input yet.
     fn is_full(&self) -> bool;
 
+    /// Whether the peer has left so many replies unread that none of its requests may start.
+    fn has_unread_replies(&self) -> bool {
+        false
+    }
+
     /// The name of the protocol.
     fn protocol(&self) -> &'static str;
 

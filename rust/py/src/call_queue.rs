@@ -70,7 +70,7 @@ impl CallQueue {
         })
     }
 
-    /// Return the number of queued calls, and the seconds that the oldest has waited.
+    /// Return the number of calls that need a thread, and the seconds that the oldest has waited.
     fn backlog(&self, py: Python<'_>) -> PyResult<(usize, f64)> {
         // No thread is started for a cancelled call, so it must end here, or a drain would wait.
         let remove = |core: &mut Core| self.state.lock().remove_cancelled(core);
@@ -78,7 +78,7 @@ impl CallQueue {
         let state = self.state.lock();
         let oldest = state.calls.iter().map(|call| call.since).min();
         let waited = oldest.map_or(0.0, |oldest| oldest.elapsed().as_secs_f64());
-        Ok((state.calls.len(), waited))
+        Ok((state.calls.ready_len(), waited))
     }
 
     /// Refuse the queued calls, and end the handler threads once they are idle.
@@ -91,10 +91,12 @@ impl CallQueue {
     /// Removes and returns the next queued call that has not been cancelled. Peers take turns with
     /// each call.
     fn take(&self, py: Python<'_>) -> PyResult<Option<Call>> {
-        while let Some(call) = self.state.with(|state| state.calls.pop()) {
-            let is_wanted = self.engine.get().with(py, |core| {
-                (call.key()).is_none_or(|key| core.workers().for_threads.remove(&key))
-            })?;
+        let pop = |core: &mut Core| {
+            let call = core.pop_call(&mut self.state.lock())?;
+            let is_wanted = (call.key()).is_none_or(|key| core.workers().for_threads.remove(&key));
+            Some((call, is_wanted))
+        };
+        while let Some((call, is_wanted)) = self.engine.get().with(py, pop)? {
             if is_wanted {
                 self.state.lock().calls.rotate();
                 return Ok(Some(call));

@@ -220,10 +220,10 @@ impl Engine {
         Engine::count_fork();
     }
 
-    /// At interpreter exit, wait for other threads' turns, and park those that call later.
+    /// At interpreter exit, park the other threads as soon as they use an engine.
     #[staticmethod]
-    fn end_threads(py: Python<'_>) {
-        interpreter_exit::begin(py);
+    fn end_threads() {
+        interpreter_exit::begin();
     }
 
     /// Clean up after peers and replies that were dropped while the engine was unavailable.

@@ -78,6 +78,8 @@ pub(crate) struct Connection<O: Os> {
     pub(super) carry: Vec<u8>,
     /// Whether the connection is on the list of connections with output to flush.
     pub(super) dirty: bool,
+    /// Whether the application holds back requests until the peer has read its replies.
+    pub(super) has_paused_requests: bool,
     /// The poller's interest as (readable, writable); `None` if the socket is not registered.
     pub(super) watched: Option<(bool, bool)>,
     /// The time at which the current phase (connecting, TLS handshake or lingering close), or a
@@ -151,6 +153,7 @@ impl<O: Os> Connection<O> {
             waiting_since: now,
             carry: Vec::new(),
             dirty: false,
+            has_paused_requests: false,
             watched: Some((true, phase == Phase::Connecting)),
             phase_deadline: Some(now.after_millis(limit_ms)),
             connect_again_at: None,
@@ -477,6 +480,12 @@ impl<O: Os> Connection<O> {
     /// Whether all output is written, and the connection does not wait for the kernel to send it.
     fn is_flushed(&self) -> bool {
         !self.has_output() && !matches!(self.write_half, WriteHalf::Blocked(_))
+    }
+
+    /// Whether the peer has left so many replies unread that none of its requests may start.
+    #[inline]
+    pub(super) fn has_unread_replies(&self) -> bool {
+        self.phase == Phase::Open && self.codec.as_ref().is_some_and(Codec::has_unread_replies)
     }
 
     /// Whether enough output is queued to write it now, without waiting for the end of the loop

@@ -92,6 +92,7 @@ impl<O: Os> Connections<O> {
 
     pub(super) fn close_slot(&mut self, slot: usize, how: Close) {
         let (now, conn) = (self.reactor.now(), &mut self.connections[slot]);
+        self.may_resume_requests |= conn.has_paused_requests;
         let is_graceful = matches!(how, Close::Finished(_) | Close::Cancelled);
         let lingers = conn.write_half != WriteHalf::Closed && !matches!(how, Close::Lost(_));
         let is_broken = matches!(how, Close::Refused(_) | Close::Lost(_));

@@ -104,6 +104,8 @@ pub(crate) struct Connections<O: Os> {
     /// Whether all of them are gRPC connections.
     is_dirty_grpc: bool,
     flush_wanted: bool,
+    /// Whether a connection with paused requests has caught up on its replies, or has ended.
+    pub(crate) may_resume_requests: bool,
     /// Connections whose unparsed input from an earlier read may contain complete frames.
     backlog: VecDeque<ConnectionKey>,
     pub(crate) events: VecDeque<ConnectionEvent>,
@@ -125,6 +127,7 @@ impl<O: Os> Connections<O> {
             dirty_since: None,
             is_dirty_grpc: false,
             flush_wanted: false,
+            may_resume_requests: false,
             backlog: VecDeque::new(),
             events: VecDeque::new(),
             used: Used::default(),
@@ -272,7 +275,25 @@ impl<O: Os> Connections<O> {
             self.backlog.push_back(conn.key);
             self.reactor.wake();
         }
+        if conn.has_paused_requests && !conn.has_unread_replies() {
+            conn.has_paused_requests = false;
+            self.may_resume_requests = true;
+            self.reactor.wake();
+        }
         self.watch(slot);
+    }
+
+    /// Whether a connection's requests must wait because of unread replies. If so,
+    /// `may_resume_requests` is set once that is over.
+    #[inline]
+    pub(crate) fn pause_requests(&mut self, key: ConnectionKey) -> bool {
+        let Some(slot) = self.slot_of(key) else {
+            return false;
+        };
+        let conn = &mut self.connections[slot];
+        let must_wait = conn.has_unread_replies();
+        conn.has_paused_requests |= must_wait;
+        must_wait
     }
 
     fn watch(&mut self, slot: usize) {

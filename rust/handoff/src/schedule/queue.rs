@@ -5,7 +5,8 @@
 //! connection. So the connections of one sender share a lane while they have such messages queued.
 //!
 //! A lane is served until it is empty or its time slice ends. New lanes go first, because they are
-//! likely to be short. The others are served round-robin, in at least every second slice.
+//! likely to be short. The others are served round-robin, in at least every second slice. A
+//! lane whose first job cannot start is *paused*, and gets no turn until it is resumed.
 
 use std::collections::VecDeque;
 use std::mem::take;
@@ -37,11 +38,12 @@ pub struct FairQueue<J: Queued> {
     lanes: Slab<Lane<J>>,
     places: HashMap<J::Connection, Place>,
     shared: HashMap<u64, usize>,
-    /// The lane that is being served. Every other lane is in `new` or `old`.
+    /// The lane that is being served. Every other lane is in `new`, `old` or `paused`.
     current: Option<usize>,
     /// The lanes that have not had a slice yet.
     new: VecDeque<usize>,
     old: VecDeque<usize>,
+    paused: Vec<usize>,
     /// Whether the last slice served no old lane, so that this one starts with one.
     is_old_due: bool,
     has_served_old: bool,
@@ -59,6 +61,7 @@ impl<J: Queued> Default for FairQueue<J> {
             current: None,
             new: VecDeque::new(),
             old: VecDeque::new(),
+            paused: Vec::new(),
             is_old_due: false,
             has_served_old: false,
             len: 0,
@@ -78,6 +81,39 @@ impl<J: Queued> FairQueue<J> {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len == 0
+    }
+
+    /// Whether a job waits in a lane that is not paused.
+    #[inline]
+    #[must_use]
+    pub fn has_ready(&self) -> bool {
+        self.lanes.len() > self.paused.len()
+    }
+
+    /// The number of jobs in the lanes that are not paused.
+    #[inline]
+    #[must_use]
+    pub fn ready_len(&self) -> usize {
+        let paused = self.paused.iter().map(|lane| self.lanes[*lane].jobs.len());
+        self.len - paused.sum::<usize>()
+    }
+
+    /// Pauses the lanes whose turn it is, for as long as their first job `must_wait`. Returns
+    /// whether it paused any.
+    #[inline]
+    pub fn pause_while(&mut self, mut must_wait: impl FnMut(&J) -> bool) -> bool {
+        let before = self.paused.len();
+        while self.front().is_some_and(&mut must_wait) {
+            let lane = self.current.or_else(|| self.select());
+            self.current = None;
+            self.paused.extend(lane);
+        }
+        self.paused.len() > before
+    }
+
+    /// Lets the paused lanes take turns again.
+    pub fn resume(&mut self) {
+        self.old.extend(self.paused.drain(..));
     }
 
     /// Whether a job from this connection waits.
@@ -145,8 +181,9 @@ impl<J: Queued> FairQueue<J> {
         self.is_old_due = !take(&mut self.has_served_old);
     }
 
-    /// Removes and returns the jobs that match. The others keep their order.
+    /// Removes and returns the jobs that match. The others keep their order, and are resumed.
     pub fn extract(&mut self, mut matches: impl FnMut(&J) -> bool) -> Vec<J> {
+        self.resume();
         let (mut all, mut extracted) = (take(self), Vec::new());
         while let Some(job) = all.pop() {
             match matches(&job) {
@@ -208,6 +245,7 @@ impl<J: Queued> FairQueue<J> {
         self.current.take_if(|lane| *lane == own);
         self.new.retain(|lane| *lane != own);
         self.old.retain(|lane| *lane != own);
+        self.paused.retain(|lane| *lane != own);
         shared
     }
 }

@@ -111,7 +111,7 @@ impl<J: Queued> Scheduler<J> {
         self.tasks_max = tasks_max;
     }
 
-    /// The number of jobs without a task.
+    /// The number of jobs without a task, paused ones included.
     #[must_use]
     pub fn waiting(&self) -> usize {
         self.waiting.len()
@@ -126,7 +126,7 @@ impl<J: Queued> Scheduler<J> {
     #[inline]
     #[must_use]
     pub fn has_more(&self) -> bool {
-        !self.waiting.is_empty() && self.busy() < self.tasks_max
+        self.waiting.has_ready() && self.busy() < self.tasks_max
     }
 
     /// Whether new messages wait for the task that this turn has already woken.
@@ -150,7 +150,7 @@ impl<J: Queued> Scheduler<J> {
 
     /// Renews the budgets. At most `suspended_max` running jobs are expected to finish soon.
     pub fn begin_turn(&mut self, suspended_max: usize) {
-        let (last, is_empty) = (take(&mut self.turn), self.waiting.is_empty());
+        let (last, is_empty) = (take(&mut self.turn), !self.waiting.has_ready());
         // Jobs still wait although the last task was allowed to run more of them. So a handler has
         // suspended that task.
         if !is_empty && last.chained_left > 0 && !last.is_over && self.assigned.is_empty() {
@@ -208,6 +208,17 @@ impl<J: Queued> Scheduler<J> {
         self.turn.spawns_left -= usize::from(is_spawned);
         self.turn.has_woken |= can_chain;
         self.assigned.push_back(job);
+    }
+
+    /// See [`FairQueue::pause_while`]. Call it before [`due`](Self::due) and [`chain`](Self::chain).
+    #[inline]
+    pub fn pause_while(&mut self, must_wait: impl FnMut(&J) -> bool) {
+        self.waiting.pause_while(must_wait);
+    }
+
+    /// See [`FairQueue::resume`].
+    pub fn resume(&mut self) {
+        self.waiting.resume();
     }
 
     /// Returns the waiting job that should get a task now, at the end of a turn. To give it one,

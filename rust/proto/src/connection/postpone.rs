@@ -5,7 +5,10 @@ use crate::event::Event;
 use crate::limits::REQUEST_BATCH_MAX;
 
 impl Connection {
-    fn has_unread_replies(&self) -> bool {
+    /// Whether the peer has left so much output unread that none of its requests may start.
+    #[inline]
+    #[must_use]
+    pub fn has_unread_replies(&self) -> bool {
         self.output.bytes() as u64 > self.settings.limits.shares().replies()
     }
 

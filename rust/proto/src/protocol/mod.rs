@@ -143,6 +143,13 @@ impl Codec {
         any_protocol!(self, codec => codec.output_bytes())
     }
 
+    /// Whether the peer has left so many replies unread that none of its requests may start (W-59).
+    #[inline]
+    #[must_use]
+    pub fn has_unread_replies(&self) -> bool {
+        any_protocol!(self, codec => codec.has_unread_replies())
+    }
+
     /// Whether reading from the socket must pause to apply back-pressure. Never true for ZT/1,
     /// whose senders are limited by flow-control credit instead.
     #[inline]

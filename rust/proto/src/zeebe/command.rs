@@ -230,6 +230,12 @@ impl Connection {
         }
     }
 
+    /// Whether the peer has left so much output unread that none of its requests may start.
+    #[must_use]
+    pub fn has_unread_replies(&self) -> bool {
+        self.output.bytes() as u64 > self.settings.limits.shares().replies()
+    }
+
     /// The number of bytes waiting to be sent.
     #[inline]
     #[must_use]

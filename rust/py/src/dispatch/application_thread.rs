@@ -12,13 +12,11 @@ use ztransport_proto::event::Event;
 use crate::dispatch::turn::Turn;
 use crate::handlers::threads::InThread;
 use crate::runtime::core::{Core, Engine};
-use crate::runtime::interpreter_exit::Busy;
 
 /// Polls the engine, delivers its events and flushes its output, in a thread other than the event
 /// loop's. Returns `false` if work remains that only the event loop may do.
 pub(crate) fn application_thread_turn(engine: &Bound<'_, Engine>) -> PyResult<bool> {
     let py = engine.py();
-    let _busy = Busy::new();
     let batch = engine.get().with(py, |core| {
         let is_free = !needs_loop(core);
         core.batch.take_if(|_| is_free)
@@ -41,6 +39,8 @@ fn needs_loop(core: &mut Core) -> bool {
     core.is_batch_due
         || core.is_early_due()
         || core.workers().has_more()
+        || !core.workers().backlog.is_empty()
+        || *core.engine.may_resume_requests()
         || core.senders.has_backlog()
         || core.waits.is_due(core.engine.now())
         || !core.handlers_due.is_empty()

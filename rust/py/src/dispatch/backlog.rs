@@ -16,7 +16,7 @@ use crate::handlers::message::{Envelope, Received};
 use crate::handlers::pool;
 use crate::handlers::workers::{JobKey, overloaded_fault};
 use crate::routing::routes::Route;
-use crate::runtime::core::Engine;
+use crate::runtime::core::{Core, Engine};
 
 impl Turn<'_, '_> {
     /// Puts a request or a one-way message into the backlog.
@@ -67,7 +67,7 @@ impl Turn<'_, '_> {
         // The entries are counted as handlers already, which holds their node's drain.
         (self.is_behind, self.is_draining) = (false, false);
         while !self.is_behind {
-            let Some(delayed) = engine.with(py, |core| core.workers().backlog.pop())? else {
+            let Some(delayed) = engine.with(py, Core::pop_delayed)? else {
                 break;
             };
             let (node, is_one_way) = (delayed.node(), delayed.is_one_way());

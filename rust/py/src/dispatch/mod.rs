@@ -26,11 +26,10 @@ use crate::dispatch::streams::Opening;
 use crate::dispatch::turn::Turn;
 use crate::errors;
 use crate::handlers::message::Envelope;
-use crate::handlers::pool;
+use crate::handlers::{pool, unread};
 use crate::peer::reply::ResponseMetadata;
 use crate::routing::routes::RESERVED_PREFIX;
 use crate::runtime::core::Engine;
-use crate::runtime::interpreter_exit::Busy;
 use crate::stream::table;
 
 pub(crate) use application_thread::application_thread_turn;
@@ -40,7 +39,6 @@ pub(crate) use application_thread::application_thread_turn;
 /// for I/O.
 pub(crate) fn turn(engine: &Bound<'_, Engine>) -> PyResult<bool> {
     let py = engine.py();
-    let _busy = Busy::new();
     engine.get().check_caller(py)?;
     engine.get().backend().resume_deferred(py)?;
     let begun = engine.get().with(py, |core| {
@@ -70,6 +68,7 @@ pub(crate) fn turn(engine: &Bound<'_, Engine>) -> PyResult<bool> {
             turn.work(&mut batch)?;
         }
         let more = turn.run(&mut batch)?;
+        unread::resume(engine)?;
         if is_behind {
             turn.catch_up()?;
         }

@@ -100,7 +100,24 @@ impl Backlog {
         self.queue.push_front(Delayed::Message(message));
     }
 
-    pub(crate) fn pop(&mut self) -> Option<Delayed> {
+    /// Whether an entry waits that is not paused.
+    pub(crate) fn has_ready(&self) -> bool {
+        self.queue.has_ready()
+    }
+
+    pub(crate) fn resume(&mut self) {
+        self.queue.resume();
+    }
+
+    /// Removes the next entry. A connection whose next request `must_wait` is paused.
+    pub(crate) fn pop(
+        &mut self,
+        mut must_wait: impl FnMut(ConnectionKey) -> bool,
+    ) -> Option<Delayed> {
+        self.queue.pause_while(|delayed| {
+            matches!(delayed, Delayed::Message(Received { envelope, .. })
+                if envelope.request.is_some() && must_wait(envelope.from))
+        });
         let delayed = self.queue.pop()?;
         self.calls -= usize::from(delayed.is_call());
         Some(delayed)

@@ -13,7 +13,7 @@ use ztransport_proto::time::Time;
 use crate::convert;
 use crate::errors;
 use crate::faults::{self, Fault};
-use crate::handlers::reply::{Reply, already_answered, fault, reply};
+use crate::handlers::reply::{Deferred, Reply, already_answered, fault, reply};
 use crate::handlers::response::Response;
 use crate::peer::handle::PeerHandle;
 use crate::routing::routes::Route;
@@ -67,8 +67,8 @@ pub(crate) struct Message {
     payload: Py<PyBytes>,
     pub(crate) envelope: Envelope,
     state: AtomicU8,
-    /// Set by `defer`: whether that `Reply` was sent or dropped.
-    deferred: OnceLock<Arc<AtomicBool>>,
+    /// Set by `defer`.
+    deferred: OnceLock<Arc<Deferred>>,
     /// Whether this one-way message still holds its sender's credit; see `take_credit`.
     has_credit: AtomicBool,
     pub(crate) is_cancelled: AtomicBool,
@@ -162,16 +162,13 @@ impl Message {
 
     /// Return a `Reply` to send later. The handler's return value is then ignored.
     ///
+    /// If the handler raises before the reply is sent, the caller gets that error instead.
     /// Raises `AlreadyAnswered` the second time and `NotSupported` for a one-way message.
     fn defer(&self, py: Python<'_>) -> PyResult<Reply> {
         let request = self.request_key().ok_or_else(|| one_way(py))?;
         self.claim(py)?;
-        let answered = Arc::clone(self.deferred.get_or_init(Arc::default));
-        Ok(Reply::new(
-            self.peer_handle.clone_ref(py),
-            request,
-            answered,
-        ))
+        let state = Arc::clone(self.deferred.get_or_init(Arc::default));
+        Ok(Reply::new(self.peer_handle.clone_ref(py), request, state))
     }
 
     /// Forward the message to another peer of the same event loop.
@@ -302,7 +299,7 @@ impl Message {
     /// Whether the application has yet to reply: it has neither done so nor forwarded the message.
     pub(crate) fn awaits_reply(&self) -> bool {
         match self.deferred.get() {
-            Some(answered) => !answered.load(Ordering::Relaxed),
+            Some(deferred) => deferred.is_unsent(),
             None => self.state.load(Ordering::Relaxed) != CLAIMED,
         }
     }
@@ -317,6 +314,15 @@ impl Message {
     /// `None` if that right was taken before, or this is a one-way message.
     fn claim_request(&self) -> Option<Key> {
         self.take_claim().then(|| self.request_key()).flatten()
+    }
+
+    /// Like `claim_request`, for a handler that has failed. A deferred reply that is still unsent
+    /// gives way, because the failure may have left nobody to send it.
+    fn claim_for_failure(&self) -> Option<Key> {
+        match self.deferred.get() {
+            Some(deferred) => self.request_key().filter(|_| deferred.supersede()),
+            None => self.claim_request(),
+        }
     }
 
     fn take_claim(&self) -> bool {
@@ -404,7 +410,7 @@ impl Message {
         if self.is_one_way() && self.state.load(Ordering::Relaxed) == REFUSED {
             (self.engine()).with_node(py, self.node(), |node| node.counters.unforwarded += 1)?;
         }
-        if let Some(key) = self.claim_request() {
+        if let Some(key) = self.claim_for_failure() {
             let chosen =
                 faults::to_handler_fault(value, self.peer_handle.get().exposes_errors(py)?)?;
             fault(py, self.peer_handle.get(), key, &chosen)?;
@@ -421,7 +427,7 @@ impl Message {
     /// Replies with a fault from the library, such as `Overloaded`, unless the request has a reply
     /// already.
     pub(crate) fn fault(&self, py: Python<'_>, chosen: &Fault) -> PyResult<()> {
-        match self.claim_request() {
+        match self.claim_for_failure() {
             Some(key) => fault(py, self.peer_handle.get(), key, chosen),
             None => Ok(()),
         }

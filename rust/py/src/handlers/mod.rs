@@ -13,4 +13,5 @@ pub(crate) mod response;
 pub(crate) mod stop;
 mod task;
 pub(crate) mod threads;
+pub(crate) mod unread;
 pub(crate) mod workers;

@@ -8,7 +8,7 @@
 //! a handler has changed it or kept a reference to it (`ztransport._backends.reuse`). After a
 //! handler that sets a context variable, a Trio task gets a new context and an asyncio task ends.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use foldhash::{HashMap, HashSet};
@@ -54,6 +54,8 @@ pub(crate) struct Workers {
     wanted: HashSet<JobKey>,
     /// The keys of the requests that are queued for a handler thread and have not been cancelled.
     pub(crate) for_threads: HashSet<JobKey>,
+    /// The nodes that have paused requests in the queue of their handler threads.
+    pub(crate) paused_for_threads: BTreeSet<NodeKey>,
     /// Tasks to cancel at the end of the loop iteration, each only if it still runs the handler
     /// call with the given key.
     cancelling: VecDeque<(Py<Worker>, JobKey)>,
@@ -75,6 +77,7 @@ impl Default for Workers {
             idle: BTreeMap::new(),
             wanted: HashSet::default(),
             for_threads: HashSet::default(),
+            paused_for_threads: BTreeSet::new(),
             cancelling: VecDeque::new(),
             lost: Default::default(),
             orphans: VecDeque::new(),
@@ -98,7 +101,7 @@ impl Workers {
     /// Returns the task pool stored in the type-erased field `Core::workers`. Borrowing only that
     /// field leaves the others usable.
     #[inline]
-    fn of(slot: &mut Value) -> &mut Workers {
+    pub(super) fn of(slot: &mut Value) -> &mut Workers {
         slot.get_or_default().expect("the slot holds nothing else")
     }
 
@@ -188,7 +191,7 @@ impl Workers {
         self.lost.iter().any(|lost| !lost.is_empty())
             || !self.cancelling.is_empty()
             || self.scheduler.has_more()
-            || !self.backlog.is_empty()
+            || self.backlog.has_ready()
     }
 }
 
@@ -202,6 +205,7 @@ impl Core {
     /// sleep in between.
     #[inline]
     pub(crate) fn chain(&mut self, worker: &Bound<'_, Worker>) -> Option<Chained> {
+        self.pause_jobs();
         let (workers, engine) = (Workers::of(&mut self.workers), &mut self.engine);
         let fits = |pending: &PendingJob| {
             pending.can_chain()
@@ -358,6 +362,7 @@ impl Core {
 
     /// Assigns the next waiting job to a task, if it is due and a task is available.
     fn schedule_waiting(&mut self, engine: &Bound<'_, Engine>) -> PyResult<Step> {
+        self.pause_jobs();
         let workers = self.workers();
         let Some(due) = workers.scheduler.due() else {
             return Ok(Step::Wait);

@@ -1,7 +1,7 @@
 //! Sends the reply or fault for a request, and defines the deferred `Reply`.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicU8, Ordering};
 
 use pyo3::prelude::*;
 use ztransport_engine::Refusal;
@@ -14,14 +14,41 @@ use crate::peer::handle::PeerHandle;
 use crate::runtime::Key;
 use crate::runtime::core::{Dropped, Engine, in_destructor};
 
+const UNSENT: u8 = 0;
+/// The application has sent the reply, or dropped it.
+const SENT: u8 = 1;
+/// The handler has failed, and its error was sent in the reply's place.
+const SUPERSEDED: u8 = 2;
+
+/// The state of a deferred reply, which its `Message` and its `Reply` share.
+#[derive(Default)]
+pub(crate) struct Deferred(AtomicU8);
+
+impl Deferred {
+    pub(crate) fn is_unsent(&self) -> bool {
+        self.0.load(Ordering::Relaxed) == UNSENT
+    }
+
+    /// Takes the right to reply for a handler's failure. Returns `false` if it was taken before.
+    pub(crate) fn supersede(&self) -> bool {
+        self.end_as(SUPERSEDED).is_ok()
+    }
+
+    /// Returns the state as the error if the reply has ended before.
+    fn end_as(&self, state: u8) -> Result<u8, u8> {
+        (self.0).compare_exchange(UNSENT, state, Ordering::Relaxed, Ordering::Relaxed)
+    }
+}
+
 /// A deferred reply, to be sent once.
 ///
+/// If the handler raises before it is sent, the caller gets that error, and `send` does nothing.
 /// If it is dropped unsent, the caller gets a `HandlerFailure`, and it counts as ``unanswered``.
 #[pyclass(frozen, module = "ztransport._ztransport")]
 pub(crate) struct Reply {
     peer_handle: Py<PeerHandle>,
     request: Key,
-    answered: Arc<AtomicBool>,
+    state: Arc<Deferred>,
 }
 
 #[pymethods]
@@ -30,7 +57,9 @@ impl Reply {
     fn send(&self, payload: &Bound<'_, PyAny>) -> PyResult<()> {
         let mut held = None;
         let body = convert::deferred_body(payload, &mut held)?;
-        self.claim(payload.py())?;
+        if !self.claim(payload.py())? {
+            return Ok(());
+        }
         reply(payload.py(), self.peer_handle.get(), self.request, body)
     }
 
@@ -38,37 +67,37 @@ impl Reply {
     #[pyo3(signature = (reason, text = ""))]
     fn fault(&self, reason: &Bound<'_, PyAny>, text: &str) -> PyResult<()> {
         let chosen = faults::chosen_fault(reason, text)?;
-        self.claim(reason.py())?;
+        if !self.claim(reason.py())? {
+            return Ok(());
+        }
         fault(reason.py(), self.peer_handle.get(), self.request, &chosen)
     }
 }
 
 impl Reply {
-    pub(crate) fn new(
-        peer_handle: Py<PeerHandle>,
-        request: Key,
-        answered: Arc<AtomicBool>,
-    ) -> Reply {
+    pub(crate) fn new(peer_handle: Py<PeerHandle>, request: Key, state: Arc<Deferred>) -> Reply {
         Reply {
             peer_handle,
             request,
-            answered,
+            state,
         }
     }
 
-    /// Takes the right to reply. A thread that may not use the engine must not use it up.
-    fn claim(&self, py: Python<'_>) -> PyResult<()> {
+    /// Takes the right to reply, and returns `false` if the handler's failure has taken it. A thread
+    /// that may not use the engine must not use it up.
+    fn claim(&self, py: Python<'_>) -> PyResult<bool> {
         self.peer_handle.get().engine.get().check_caller(py)?;
-        match self.answered.swap(true, Ordering::Relaxed) {
-            false => Ok(()),
-            true => Err(already_answered(py)),
+        match self.state.end_as(SENT) {
+            Ok(_) => Ok(true),
+            Err(SUPERSEDED) => Ok(false),
+            Err(_) => Err(already_answered(py)),
         }
     }
 }
 
 impl Drop for Reply {
     fn drop(&mut self) {
-        if !self.answered.swap(true, Ordering::Relaxed) {
+        if self.state.end_as(SENT).is_ok() {
             let peer_handle = self.peer_handle.get();
             let what = Dropped::Reply(peer_handle.node, self.request);
             in_destructor(|py| Engine::on_drop(peer_handle.engine.bind(py), what));

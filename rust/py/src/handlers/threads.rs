@@ -78,6 +78,17 @@ pub(crate) struct CallQueue {
 }
 
 impl CallQueue {
+    /// Lets the paused calls start, and finds threads for them.
+    pub(crate) fn resume(&self, py: Python<'_>) -> PyResult<()> {
+        let _idle = self.engine.get().with(py, |core| {
+            let mut state = self.state.lock();
+            state.calls.resume();
+            core.wake(state.idle.iter().map(|thread| thread.get().token()));
+            std::mem::take(&mut state.idle)
+        })?;
+        self.shortage.get().notify(py)
+    }
+
     /// Refuses the queued calls and all later ones, and ends the handler threads once they are
     /// idle.
     pub(crate) fn stop(&self, py: Python<'_>) -> PyResult<()> {

@@ -24,7 +24,7 @@ use crate::runtime::Key;
 use crate::runtime::application_threads::Sleeper;
 use crate::runtime::backend::Backend;
 use crate::runtime::guarded::Guarded;
-use crate::runtime::interpreter_exit::{self, Busy};
+use crate::runtime::interpreter_exit;
 use crate::runtime::long_waits::Waits;
 use crate::runtime::pacer::Pacer;
 use crate::runtime::senders::{Flow, Senders};
@@ -205,7 +205,6 @@ impl Engine {
     /// Busy-polls the engine's descriptor for at most `bound_ns`, with the GIL released. Returns
     /// the nanoseconds spent, and whether there is work.
     pub(crate) fn spin_for(&self, py: Python<'_>, bound_ns: u64) -> (u64, bool) {
-        let _busy = Busy::new();
         let (began, descriptor) = (Instant::now(), self.descriptor.as_fd());
         let found = py.detach(|| engine::spin(descriptor, bound_ns));
         (began.elapsed().as_nanos() as u64, found)
