@@ -4,23 +4,27 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import gc
 import inspect
 import signal
 from collections.abc import Awaitable, Callable
 from typing import cast
 
+import hypothesis
 import pytest
 import trio
 
 from tests.support import leftovers, stress, tools, without_grpcio
+from tests.support.waiting import HANG_SECONDS
 from ztransport import certs
-
-TEST_TIMEOUT_S = 60.0
 
 # A shell starts background jobs with these signals ignored. Child processes would inherit that, and
 # tests that signal them would hang.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 signal.signal(signal.SIGQUIT, signal.SIG_DFL)
+
+# Property tests are seeded and have no deadline, also where the variable CI is not set.
+hypothesis.settings.load_profile("ci")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -34,6 +38,11 @@ def pytest_configure(config: pytest.Config) -> None:
         config.pluginmanager.register(without_grpcio)
     if not hasattr(config, "workerinput"):  # only in pytest-xdist's controller, or without xdist
         config.pluginmanager.register(leftovers.Watch())
+
+
+def pytest_collection_finish() -> None:
+    gc.collect()
+    gc.freeze()  # Later collections then visit only what the tests create.
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -58,12 +67,12 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
 
 
 async def _bounded(test: Callable[[], Awaitable[object]]) -> None:
-    with trio.fail_after(TEST_TIMEOUT_S):
+    with trio.fail_after(HANG_SECONDS):
         await test()
 
 
 async def _bounded_on_asyncio(test: Callable[[], Awaitable[object]]) -> None:
-    async with asyncio.timeout(TEST_TIMEOUT_S):
+    async with asyncio.timeout(HANG_SECONDS):
         await test()
 
 

@@ -116,6 +116,7 @@ def drain(attacker: socket.socket) -> None:
         pass
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reads", [True, False], ids=["reads", "never_reads"])
 @pytest.mark.parametrize(
     "flood",

@@ -11,6 +11,7 @@ from trio.testing import MockClock
 
 import ztransport as zt
 from tests.support import roles
+from tests.support.waiting import until
 from ztransport._core.stream import Batches
 from ztransport.broker import OFFSET, open_broker
 from ztransport.topics import Topics
@@ -194,7 +195,7 @@ async def test_messages_that_a_lost_subscriber_had_not_acknowledged_are_redelive
                 if received == FIVE:
                     break
             stream.acknowledge(1 + 2)
-            await roles.until(lambda: partition.begin == 2)
+            await until(lambda: partition.begin == 2)
         async with peer.open_stream("subscribe", b"jobs") as again:
             assert await roles.offset_of(again) == 2
             assert await roles.take(again, 3) == FIVE[2:]
@@ -280,7 +281,7 @@ async def test_a_subscriber_that_stops_reading_is_cut_off_and_others_keep_receiv
                 await roles.drained(stuck)
             stream.finish()
             await roles.drained(stream)
-        await roles.until(lambda: len(broker.topics.partition(b"jobs", {})) == 0)
+        await until(lambda: len(broker.topics.partition(b"jobs", {})) == 0)
 
 
 async def test_a_subscriber_whose_unacknowledged_messages_fill_the_queue_is_cut_off() -> None:
@@ -306,7 +307,7 @@ def test_subscribers_that_stall_at_different_messages_are_cut_off_at_the_same_ti
         async with roles.served(Topics(queue_messages_max=5)) as (broker, peer):
             partition = broker.topics.partition(b"jobs", {})
             streams = [await peer.open_stream("subscribe", b"jobs") for _ in range(3)]
-            await roles.until(lambda: partition.subscribers_count == 3)
+            await until(lambda: partition.subscribers_count == 3)
             partition.append([b"m"] * 5)
             for count, stream in enumerate(streams, 2):
                 await roles.take(stream, count)
@@ -315,7 +316,7 @@ def test_subscribers_that_stall_at_different_messages_are_cut_off_at_the_same_ti
             assert partition.append([b"m"]) == 0
             await trio.testing.wait_all_tasks_blocked()
             clock.jump(5.001)
-            await roles.until(lambda: partition.subscribers_count == 0)
+            await until(lambda: partition.subscribers_count == 0)
 
     trio.run(main, clock=clock)
 
@@ -333,10 +334,10 @@ def test_a_slow_subscriber_is_cut_off_only_once_it_stalls_and_then_keeps_its_off
                 await roles.offset_of(stream)
                 for finished in range(6):
                     await anext(stream)
-                    await roles.until(lambda count=finished: partition.begin == count)
+                    await until(lambda count=finished: partition.begin == count)
                     clock.jump(3)
                 await anext(stream)
-            await roles.until(lambda: partition.subscribers_count == 0)
+            await until(lambda: partition.subscribers_count == 0)
             assert partition.begin == 6
 
     trio.run(main, clock=clock)
@@ -396,7 +397,7 @@ async def test_topics_that_only_subscribers_used_do_not_count_towards_topics_max
         for number in range(4):
             async with peer.open_stream("subscribe", b"typo-%d" % number) as stream:
                 assert await roles.offset_of(stream) == 0
-            await roles.until(lambda: not list(topics))
+            await until(lambda: not list(topics))
         for name in (b"orders", b"bills"):
             await peer.request("publish", b"1", metadata={"topic": name})
         with pytest.raises(zt.LimitExceeded, match="topics_max"):

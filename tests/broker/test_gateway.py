@@ -15,6 +15,7 @@ from prometheus_client import CollectorRegistry
 
 import ztransport as zt
 from tests.support import roles
+from tests.support.waiting import until
 from ztransport import serving
 from ztransport.broker import open_broker
 from ztransport.certs import create_authority
@@ -143,9 +144,9 @@ async def test_the_broker_keeps_a_message_until_the_client_behind_the_gateway_ac
                     break
             assert partition.begin == 0
             stream.acknowledge(1 + 3)
-            await roles.until(lambda: partition.begin == 3)
+            await until(lambda: partition.begin == 3)
             stream.acknowledge(1 + 5)
-            await roles.until(lambda: partition.begin == 5)
+            await until(lambda: partition.begin == 5)
 
 
 async def test_a_full_queue_error_passes_the_gateway_with_the_exact_acknowledged_count() -> None:
@@ -213,7 +214,7 @@ async def test_a_silent_broker_does_not_delay_the_gateways_connections_to_other_
 
         nursery.start_soon(serve)
         dialled = await silent.accept()
-        await roles.until(lambda: broker.node.statistics().connections > 0)
+        await until(lambda: broker.node.statistics().connections > 0)
         assert not opened.is_set()
         await silent.aclose()
         await dialled.aclose()
@@ -233,11 +234,11 @@ async def test_a_gateway_connects_to_a_broker_that_starts_late_and_uses_the_rest
         peer = await stack.enter_async_context(roles.client(gateway.node.address))
         broker.node.handle("who", replying(b"0"))
         async with open_broker(absent, cluster="another", node_id="late", tls=None):
-            await roles.until(lambda: isinstance(gateway.brokers.away[1], zt.WrongCluster))
+            await until(lambda: isinstance(gateway.brokers.away[1], zt.WrongCluster))
         assert await peer.request("who", b"") == b"0"
         async with open_broker(absent, cluster=roles.CLUSTER, node_id="late", tls=None) as late:
             late.node.handle("who", replying(b"1"))
-            await roles.until(lambda: not gateway.brokers.away)
+            await until(lambda: not gateway.brokers.away)
             assert await peer.request("who", b"", metadata={"partition": b"1"}) == b"1"
     lines = [
         record.getMessage() for record in caplog.records if record.name == "ztransport.gateway"
@@ -270,7 +271,7 @@ async def test_requests_beyond_the_gateways_queue_limit_fail_as_overloaded_and_r
             for _ in range(window + waiting):
                 nursery.start_soon(send_request, b"kept")
             received = gateway.node.statistics
-            await roles.until(lambda: received().received.requests.messages == window + waiting)
+            await until(lambda: received().received.requests.messages == window + waiting)
             for _ in range(2):
                 with pytest.raises(zt.Overloaded, match="pending_calls_max") as caught:
                     await peer.request("slow", b"shed")
@@ -293,7 +294,7 @@ async def test_streams_beyond_the_gateways_stream_limit_are_refused_as_overloade
             async with peer.open_stream("subscribe", b"jobs") as third:
                 with pytest.raises(zt.Overloaded, match="relays_max"):
                     await roles.offset_of(third)
-        await roles.until(lambda: gateway.relays_count == 1)
+        await until(lambda: gateway.relays_count == 1)
         await roles.publish(peer, b"jobs", FIVE)
         assert await roles.take(first, 5) == FIVE
 
@@ -326,7 +327,7 @@ async def test_the_broker_connection_opened_for_a_clients_streams_closes_when_id
             async with peer.open_stream("subscribe", b"jobs") as subscription:
                 await roles.offset_of(subscription)
                 assert len(broker.node.peers) == 2
-            await roles.until(lambda: len(broker.node.peers) == 1)
+            await until(lambda: len(broker.node.peers) == 1)
 
 
 async def test_the_broker_connection_opened_for_a_clients_streams_closes_with_the_client(
@@ -337,7 +338,7 @@ async def test_the_broker_connection_opened_for_a_clients_streams_closes_with_th
         async with roles.client(gateway.node.address) as peer:
             await roles.publish(peer, b"jobs", FIVE)
             assert len(broker.node.peers) == 2
-        await roles.until(lambda: len(broker.node.peers) == 1)
+        await until(lambda: len(broker.node.peers) == 1)
 
 
 async def test_a_lost_client_of_a_gateway_is_unsubscribed_at_the_broker() -> None:
@@ -349,7 +350,7 @@ async def test_a_lost_client_of_a_gateway_is_unsubscribed_at_the_broker() -> Non
             await stream.__aenter__()
             await roles.offset_of(stream)
             assert partition.subscribers_count == 1
-        await roles.until(lambda: partition.subscribers_count == 0)
+        await until(lambda: partition.subscribers_count == 0)
 
 
 async def test_a_stopping_gateway_finishes_requests_and_ends_streams() -> None:
@@ -394,7 +395,7 @@ async def test_a_gateways_metrics_count_its_connections_to_brokers_and_what_it_c
     ):
         (registry := CollectorRegistry()).register(Collector(gateway.node))
         await peer.send_many("note", FIVE, metadata={"partition": b"1"})
-        await roles.until(lambda: gateway.node.statistics().undelivered == 5)
+        await until(lambda: gateway.node.statistics().undelivered == 5)
         value = registry.get_sample_value
         assert value("ztransport_plaintext_connections", {"node": "gateway-brokers"}) == 1
         lost = {"node": "gateway", "reason": "undelivered"}
@@ -506,7 +507,7 @@ async def test_a_broker_that_was_reached_and_then_lost_is_listed_as_away() -> No
     async with roles.broker() as broker, roles.gateway(broker.node.address) as gateway:
         assert gateway.brokers.away == {}
         await broker.node.drain(0)
-        await roles.until(lambda: gateway.brokers.peers[0].is_away)
+        await until(lambda: gateway.brokers.peers[0].is_away)
         assert isinstance(gateway.brokers.away[0], zt.ConnectFailed)
         assert "is unreachable" in str(gateway.brokers.described()[0]["away"])
 

@@ -12,7 +12,7 @@ import trio.testing
 
 import ztransport as zt
 from tests.support import roles
-from tests.support.replicas import until
+from tests.support.waiting import until
 from ztransport.topics import Partition, Topics
 
 

@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 import ztransport as zt
 from tests.support import roles
 from tests.support.servers import PLAINTEXT, running_server
+from tests.support.waiting import until
 from ztransport.broker import OFFSET
 from ztransport.topics import Partition, Topics
 
@@ -52,11 +53,11 @@ async def lose_a_subscriber(broker, address, ending="lost"):
                     if ending == "cancelled":
                         scope.cancel()
                         await trio.sleep_forever()
-        await roles.until(lambda: ending == "lost" or not partition.subscribers_count)
-    await roles.until(lambda: not partition.subscribers_count)
+        await until(lambda: ending == "lost" or not partition.subscribers_count)
+    await until(lambda: not partition.subscribers_count)
     partition.append(FIVE)
     assert await consume_all(address, "fast") == (0, FIVE)
-    await roles.until(lambda: not partition.subscribers_count)
+    await until(lambda: not partition.subscribers_count)
     return partition
 
 
@@ -71,7 +72,7 @@ async def test_a_subscriber_keeps_its_offset_after_a_failure_but_not_after_unsub
         assert await consume_all(addresses[0], "new") == (5, [])
         expected = (0, FIVE) if ending in {"lost", "raised", "cancelled"} else (5, [])
         assert await consume_all(addresses[is_direct], "slow") == expected
-        await roles.until(lambda: len(partition) == 0)
+        await until(lambda: len(partition) == 0)
 
 
 async def test_subscribers_keep_their_offsets_when_their_gateway_stops():
@@ -80,7 +81,7 @@ async def test_subscribers_keep_their_offsets_when_their_gateway_stops():
         partition = broker.topics.partition(b"jobs", {})
         async with roles.gateway(broker.node.address) as gateway:
             await subscribed(await slow.connect(gateway.node.address))
-        await roles.until(lambda: not partition.subscribers_count)
+        await until(lambda: not partition.subscribers_count)
         partition.append(FIVE)
         for node_id in ("fast", "slow"):
             assert await consume_all(broker.node.address, node_id) == (0, FIVE)
@@ -96,7 +97,7 @@ def test_a_disconnected_subscribers_offset_expires_after_the_grace_period_and_is
             await trio.testing.wait_all_tasks_blocked()
             assert len(partition) == 5
             clock.jump(0.2)
-            await roles.until(lambda: len(partition) == 0)
+            await until(lambda: len(partition) == 0)
             assert await consume_all(broker.node.address, "slow") == (5, [])
 
     trio.run(main, clock=clock)
@@ -134,6 +135,7 @@ def test_an_empty_topic_with_only_disconnected_subscribers_is_evicted_for_a_new_
 STEPS = st.tuples(st.sampled_from(["append", "come", "lose", "close", "read"]), st.integers(0, 3))
 
 
+@pytest.mark.slow
 @given(st.lists(STEPS, max_size=60))
 def test_a_subscriber_misses_messages_only_if_the_queue_was_full(steps):
     partition, present, expected = Partition(6, 99, 9), {}, {}
@@ -229,11 +231,11 @@ async def kill_twenty_gateways(timeout):
                 # reconnects, so the broker must keep those messages for the second.
                 for name in sorted(received, reverse=bool(kill % 2)):
                     await tasks.start(consume, ready["address"], name)
-                    await roles.until(lambda name=name: acknowledged <= received[name])
+                    await until(lambda name=name: acknowledged <= received[name])
                 goal = len(acknowledged) + 200
                 for _ in range(8):
                     tasks.start_soon(publish, ready["address"])
-                await roles.until(lambda goal=goal: len(acknowledged) >= goal)
+                await until(lambda goal=goal: len(acknowledged) >= goal)
                 # Append directly to the broker's queue, so that some messages are undelivered when
                 # the gateway is killed, however fast the subscribers are.
                 last = [b"%d" % next(numbers) for _ in range(50)]
@@ -255,10 +257,10 @@ async def test_what_a_subscriber_reads_after_its_subscription_has_ended_is_not_d
                 stream.finish()
             else:
                 await broker.drain(0)
-            await roles.until(lambda: stream.is_peer_finished)
+            await until(lambda: stream.is_peer_finished)
             assert (partition.subscribers_count, len(partition)) == (0, 5)
             assert await roles.drained(stream) == FIVE
-            await roles.until(lambda: len(partition) == 0)
+            await until(lambda: len(partition) == 0)
 
 
 def test_a_late_acknowledgement_releases_nothing_that_another_subscriber_needs():
@@ -299,6 +301,6 @@ async def test_a_finished_subscription_that_is_unread_delays_no_new_one(is_direc
         async with roles.client((broker if is_direct else gateway).node.address) as peer:
             unread, _ = await subscribed(peer)
             unread.finish()
-            await roles.until(lambda: unread.is_peer_finished)
+            await until(lambda: unread.is_peer_finished)
             _, offset = await subscribed(peer)
             assert offset == 0

@@ -5,6 +5,7 @@ from __future__ import annotations
 from contextlib import ExitStack
 from typing import Any
 
+import pytest
 import trio
 import trio.testing
 from hypothesis import given
@@ -64,6 +65,7 @@ class Model:
             self.partition.acknowledge(subscription, offset)
 
 
+@pytest.mark.slow
 @given(STEPS)
 def test_a_partition_keeps_exactly_the_unacknowledged_messages_within_its_limits(
     steps: list[tuple[str, Any]],

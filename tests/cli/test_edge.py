@@ -111,6 +111,7 @@ def test_a_grpc_server_given_as_broker_is_refused_with_a_hint_to_use_upstream(
         )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("module", "package"), [("google.protobuf", "protobuf"), ("argon2", "argon2-cffi")]
 )
@@ -146,6 +147,7 @@ def test_open_edge_under_asyncio_raises_that_it_needs_trio() -> None:
         asyncio.run(main())
 
 
+@pytest.mark.slow
 def test_the_ztransport_command_also_runs_as_python_m_ztransport_cli() -> None:
     shown = subprocess.run(
         [sys.executable, "-m", "ztransport.cli", "--version"],

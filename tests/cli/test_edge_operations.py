@@ -20,6 +20,7 @@ from tests.support.edge_identities import basic
 from tests.support.edges import ZeebeClient
 from tests.support.tools import ROOT
 from tests.support.upstreams import upstream
+from tests.support.waiting import block_until
 
 __all__ = ["upstream"]
 
@@ -53,13 +54,6 @@ def metrics(address):
         for family in text_string_to_metric_families(get(address, "/metrics")[1])
         for one in family.samples
     }
-
-
-def until(condition):
-    end = time.monotonic() + SECONDS_MAX
-    while not condition():
-        assert time.monotonic() < end
-        time.sleep(0.05)
 
 
 def status(edge, *headers):
@@ -102,13 +96,13 @@ def test_readiness_and_metrics_report_a_stopped_upstream_and_a_failing_audit_log
     assert found["audit_failures_total",] == found["file_reload_failing", "users"] == 0
     assert ("certificate_expiry_timestamp_seconds", "client") not in found
     (stage.folder / "access.toml").write_text("a mistake")
-    until(lambda: metrics(edge["metrics"])["file_reload_failing", "access.toml"])
+    block_until(lambda: metrics(edge["metrics"])["file_reload_failing", "access.toml"])
     assert metrics(edge["metrics"])["file_reloads_total", "access.toml", "failed"] >= 1
 
     upstream.stop()
     (stage.folder / "audit/000001.jsonl").unlink()
     stage.authorization(edge["token_url"], "worker")
-    until(lambda: get(edge["metrics"], "/readyz")[1].count("\n") == 2)
+    block_until(lambda: get(edge["metrics"], "/readyz")[1].count("\n") == 2)
     assert get(edge["metrics"], "/readyz")[0] == 503
     assert get(edge["metrics"], "/livez") == (200, "ok\n")
     found = metrics(edge["metrics"])
@@ -133,7 +127,7 @@ def test_sighup_reloads_the_identity_providers_keys_without_ending_a_process(
     new = provider(stage, "keys")("a", "a")
     process.send_signal(signal.SIGHUP)
     log = stage.folder / "edge.log"
-    until(lambda: log.read_text().count("SIGHUP") == workers)
+    block_until(lambda: log.read_text().count("SIGHUP") == workers)
     assert (status(edge, old), status(edge, new)) == ("UNAUTHENTICATED", "OK")
     process.terminate()
     assert process.wait() == 0

@@ -70,6 +70,7 @@ async def test_the_live_table_shows_a_member_joining_and_leaving() -> None:
     assert "role=observer" in shown[0]
 
 
+@pytest.mark.slow
 async def test_members_prints_one_line_per_membership_change_if_stdout_is_not_a_terminal() -> None:
     opened = zt.open_node("127.0.0.1:0", cluster="tests", node_id="a", tls=None)
     async with opened as node:
@@ -99,6 +100,7 @@ async def test_members_prints_one_line_per_membership_change_if_stdout_is_not_a_
     ]
 
 
+@pytest.mark.slow
 async def test_the_members_command_leaves_at_sigterm() -> None:
     # Nobody is declared dead because the machine is busy.
     patient = zt.ClusterSettings(failure_timeout_ms=600_000)
@@ -123,6 +125,7 @@ async def test_the_members_command_leaves_at_sigterm() -> None:
             pass
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("protocol", ["zt/1", "zeebe"])
 async def test_the_once_option_prints_the_member_table_and_exits(
     protocol: Literal["zt/1", "zeebe"],
@@ -158,6 +161,7 @@ async def test_the_once_option_fails_and_names_the_seed_address_if_no_member_ans
         await members.watch(observer("127.0.0.1:1"), print, "once")
 
 
+@pytest.mark.slow
 def test_the_members_command_requires_a_key_file_or_an_explicit_opt_out_of_encryption() -> None:
     program = "from ztransport.cli import main; main()"
     command = [sys.executable, "-c", program, "members", "127.0.0.1:1", "--cluster", "tests"]
@@ -201,6 +205,7 @@ def test_control_characters_in_certificate_names_are_not_printed(tmp_path: Path)
         assert all(line.isprintable() for line in shown.split("\n"))
 
 
+@pytest.mark.slow
 async def test_the_members_command_joins_a_cluster_whose_key_was_rotated(tmp_path: Path) -> None:
     (tmp_path / "key").write_bytes(KEY)
     opened = zt.open_node("127.0.0.1:0", cluster="tests", node_id="rotated", tls=None)

@@ -211,6 +211,7 @@ def test_tls_config_accepts_1_and_0_as_booleans_with_a_warning(caplog):
             zt.TLSConfig(verify_hostname=value)
 
 
+@pytest.mark.slow
 async def test_a_server_raises_its_limit_of_open_files():
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard - 1, hard))
@@ -228,6 +229,7 @@ async def request(*arguments):
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("rest", "code", "lines"), [("x >&-", 0, 0), ("- <&-", 2, 1)])
 async def test_a_request_needs_no_output_and_reports_a_closed_input(rest, code, lines):
     async with zt.open_node("127.0.0.1:0", cluster="shop", node_id="n", tls=None) as node:
@@ -269,6 +271,7 @@ def test_a_request_writes_all_of_its_reply_to_a_non_blocking_output(monkeypatch)
         assert received + rest.read() == reply
 
 
+@pytest.mark.slow
 async def test_a_payload_after_two_dashes_is_not_read_as_an_option():
     async with zt.open_node("127.0.0.1:0", cluster="shop", node_id="n", tls=None) as node:
         node.handle("echo", lambda message: message.payload)
@@ -276,6 +279,7 @@ async def test_a_payload_after_two_dashes_is_not_read_as_an_option():
     assert (done.returncode, done.stdout) == (0, b"--timeout=60")
 
 
+@pytest.mark.slow
 async def test_a_broker_configured_by_zeebes_yaml_enforces_mutual_tls_and_serves_metrics(
     monkeypatch,
 ):

@@ -18,6 +18,7 @@ import ztransport as zt
 from tests.support import roles
 from tests.support.servers import PLAINTEXT, Refused, running_server
 from tests.support.servers import refused as refused
+from tests.support.waiting import until
 from ztransport import certs
 
 SUITE = "TLS_AES_128_GCM_SHA256"
@@ -32,6 +33,7 @@ async def program(
         yield process, str(startup["address"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["SIGTERM", "SIGINT", "stdin"])
 async def test_a_broker_prints_its_address_and_exits_cleanly_on_a_signal_or_closed_stdin(
     how: str,
@@ -47,6 +49,7 @@ async def test_a_broker_prints_its_address_and_exits_cleanly_on_a_signal_or_clos
         assert await process.wait() == 0
 
 
+@pytest.mark.slow
 async def test_a_stopping_broker_delivers_the_messages_that_it_acknowledged_to_publishers() -> None:
     async with program("broker", *PLAINTEXT) as (process, address):
         async with (
@@ -60,6 +63,7 @@ async def test_a_stopping_broker_delivers_the_messages_that_it_acknowledged_to_p
         assert await process.wait() == 0
 
 
+@pytest.mark.slow
 async def test_a_stopping_broker_reports_how_many_undelivered_messages_are_lost() -> None:
     async with program("broker", *PLAINTEXT, stderr=subprocess.PIPE) as (process, address):
         async with roles.client(address) as peer:
@@ -75,6 +79,7 @@ def leaf_options(authority: certs.Authority, directory: Path) -> tuple[str, ...]
     return ("--certificate-chain", str(chain), "--private-key", str(key))
 
 
+@pytest.mark.slow
 async def test_requests_and_subscriptions_pass_gateway_and_broker_over_mutual_tls(
     authority: certs.Authority, tmp_path: Path
 ) -> None:
@@ -100,6 +105,7 @@ async def test_requests_and_subscriptions_pass_gateway_and_broker_over_mutual_tl
             assert await roles.take(stream, 1) == [b"1"]
 
 
+@pytest.mark.slow
 async def test_a_gateway_prints_the_tls_parameters_negotiated_with_its_brokers(
     authority: certs.Authority, tmp_path: Path
 ) -> None:
@@ -114,6 +120,7 @@ async def test_a_gateway_prints_the_tls_parameters_negotiated_with_its_brokers(
             assert startup["brokers"][0]["negotiated"]["group"] == "SECP256R1"
 
 
+@pytest.mark.slow
 async def test_a_gateway_reports_an_unreachable_broker_with_the_reason() -> None:
     async with program("broker", *PLAINTEXT) as (_, broker):
         brokers = ("--broker", "127.0.0.1:1", "--broker", broker)
@@ -131,6 +138,7 @@ async def test_a_gateway_reports_an_unreachable_broker_with_the_reason() -> None
             assert len(words.splitlines()) == 1
 
 
+@pytest.mark.slow
 async def test_a_gateway_fails_a_killed_brokers_calls_and_reconnects_after_its_restart() -> None:
     async with (
         program("broker", *PLAINTEXT) as (process, address),
@@ -149,7 +157,7 @@ async def test_a_gateway_fails_a_killed_brokers_calls_and_reconnects_after_its_r
             process.send_signal(signal.SIGSTOP)
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(ask)
-                await roles.until(lambda: broker.statistics().requests_in_flight == 1)
+                await until(lambda: broker.statistics().requests_in_flight == 1)
                 process.kill()
             with pytest.raises(zt.ConnectionLost):
                 await stream.__anext__()
@@ -157,7 +165,7 @@ async def test_a_gateway_fails_a_killed_brokers_calls_and_reconnects_after_its_r
             await peer.request("echo", b"")
         assert caught.value.retry_safe
         async with program("broker", *PLAINTEXT, "--listen", address):
-            await roles.until(lambda: broker.is_up)
+            await until(lambda: broker.is_up)
             assert await peer.request("echo", b"back") == b"back"
 
 
@@ -212,6 +220,7 @@ def test_a_port_in_use_gives_a_one_line_error_with_the_address(refused: Refused)
     assert (address in words, len(words.splitlines())) == (True, 1), words
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("role", ["broker", "gateway"])
 def test_the_subcommand_and_python_m_print_the_same_help(role: str) -> None:
     main = (

@@ -151,6 +151,7 @@ def test_tls_check_opens_an_encrypted_key_only_with_its_password(
     assert isinstance(run(*files, "--password", "secret").exception, zt.ConfigurationError)
 
 
+@pytest.mark.slow
 @needs_openssl
 async def test_tls_check_reads_trust_as_a_node_does(pki: Path) -> None:
     shell("echo secret > password", pki)
@@ -166,6 +167,7 @@ async def test_tls_check_reads_trust_as_a_node_does(pki: Path) -> None:
         assert (await checked(node.address, *store)).exit_code == 0
 
 
+@pytest.mark.slow
 @needs_openssl
 def test_tls_check_accepts_sha_1_only_in_a_root(pki: Path) -> None:
     shell("openssl x509 -in ca.pem -signkey ca.key -sha1 -days 99 -out old.pem", pki)
@@ -185,6 +187,7 @@ async def checked(address: str, *options: str | Path) -> Result:
     return await trio.to_thread.run_sync(lambda: run("tls", "check", address, *options, "--json"))
 
 
+@pytest.mark.slow
 async def test_tls_check_of_an_address_reports_an_untrusted_or_unreachable_server(
     pki: Path,
 ) -> None:
@@ -220,6 +223,7 @@ async def test_tls_check_only_warns_if_a_listener_requires_a_client_certificate(
     assert "a certificate is required" in " ".join(problems(result)["warning"])
 
 
+@pytest.mark.slow
 def test_a_missing_certificate_file_exits_with_2_and_a_one_line_error(tmp_path: Path) -> None:
     command = [sys.executable, "-c", "from ztransport.cli import main; main()"]
     arguments = ["certs", "show", str(tmp_path / "none.pem")]
@@ -252,6 +256,7 @@ def without(blocked: set[str], *arguments: str | Path) -> subprocess.CompletedPr
     return subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
 
 
+@pytest.mark.slow
 def test_certificate_commands_run_without_the_benchmarks_dependencies(tmp_path: Path) -> None:
     pki = tmp_path / "pki"
     for arguments in (
@@ -264,6 +269,7 @@ def test_certificate_commands_run_without_the_benchmarks_dependencies(tmp_path: 
         assert (done.returncode, done.stderr) == (0, ""), arguments
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("module", ["typer", "cryptography"])
 def test_a_missing_dependency_is_reported_with_its_pip_command(module: str) -> None:
     done = without({module}, "certs", "init", "pki")

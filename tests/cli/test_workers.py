@@ -19,6 +19,7 @@ import ztransport as zt
 from tests.support import roles
 from tests.support.servers import PLAINTEXT, running_server
 from tests.support.servers import refused as refused
+from tests.support.waiting import until
 from ztransport import serving
 
 SECONDS = 60
@@ -116,9 +117,9 @@ async def test_a_dead_worker_is_replaced_and_sigterm_to_each_process_lets_all_ca
                 peers = [await client.connect(startup["address"], pooled=False) for _ in range(20)]
                 for peer in peers:
                     calls.start_soon(call, peer)
-                await roles.until(lambda: len(running) == len(peers))
+                await until(lambda: len(running) == len(peers))
                 process.terminate()
-                await roles.until(lambda: not listens(startup["address"]))
+                await until(lambda: not listens(startup["address"]))
                 for worker in children(process):
                     with suppress(ProcessLookupError):
                         os.kill(worker, signal.SIGTERM)
@@ -155,6 +156,7 @@ def gateway_in_shell(script, *arguments):
             process.kill()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("script", ['exec "$@" <&-', 'trap "" CHLD; exec "$@"'])
 def test_workers_run_with_a_closed_input_or_an_ignored_sigchld(script):
     with gateway_in_shell(script, *WORKERS, "--broker=unix:missing") as process:
@@ -164,6 +166,7 @@ def test_workers_run_with_a_closed_input_or_an_ignored_sigchld(script):
         assert process.returncode == 0, errors
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("workers", ["1", "2"])
 def test_an_unreadable_input_counts_as_closed(workers):
     options = (*PLAINTEXT, "--workers", workers, "--broker=unix:missing", "--end-with-stdin")
@@ -202,6 +205,7 @@ def test_signals_in_quick_succession_are_one_request_to_drain():
         signal.signal(signal.SIGTERM, before)
 
 
+@pytest.mark.slow
 def test_signals_in_quick_succession_do_not_kill_the_workers():
     with gateway_in_shell('exec "$@"', *WORKERS, "--broker=unix:missing") as process:
         assert '"workers"' in process.stdout.readline()
@@ -213,6 +217,7 @@ def test_signals_in_quick_succession_do_not_kill_the_workers():
         assert process.returncode == 0, errors
 
 
+@pytest.mark.slow
 def test_a_signal_during_the_shutdown_kills_the_workers():
     options = (*WORKERS, "--broker=unix:missing", "--drain-timeout=inf")
     with gateway_in_shell('exec "$@"', *options) as process:

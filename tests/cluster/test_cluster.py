@@ -6,7 +6,7 @@ import os
 import socket
 import subprocess
 import sys
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -18,6 +18,7 @@ import pytest
 
 import ztransport
 from tests.support.backends import Backend, TrioBackend, every_backend, open_node
+from tests.support.waiting import until
 from ztransport import _errors
 from ztransport.certs import Authority
 from ztransport.cluster import _base as membership
@@ -83,12 +84,6 @@ async def wait_for_properties(cluster: Any, name: str, properties: dict[str, byt
         log.unconsumed.append(await anext(log.events))
 
 
-async def until(backend: Backend, condition: Callable[[], bool]) -> None:
-    """Poll by yielding to other tasks until the condition holds, when no event announces it."""
-    while not condition():
-        await backend.checkpoint()
-
-
 def names(cluster: Any) -> list[str]:
     return [member.name for member in cluster.members]
 
@@ -131,7 +126,7 @@ def test_a_member_that_reaches_no_seed_logs_what_to_check(
 
     async def main() -> None:
         async with member(backend, "first"), member(backend, "b", seeds=["127.0.0.1:1"]):
-            await until(backend, lambda: bool(caplog.messages))
+            await until(lambda: bool(caplog.messages))
 
     backend.run(main)
     (line,) = caplog.messages
@@ -260,6 +255,7 @@ async def test_a_member_whose_task_is_cancelled_still_announces_that_it_leaves(
         await left.wait()
 
 
+@pytest.mark.slow
 @every_backend
 async def test_a_killed_member_is_reported_as_failed(backend: Backend) -> None:
     async with member(backend, "a", settings=FAST_FAILURE) as a:
@@ -433,7 +429,7 @@ async def test_a_member_without_the_cluster_key_never_joins(
     backend: Backend, chosen: dict[str, Any], reason: str
 ) -> None:
     async with member(backend, "a") as a, member(backend, "b", a, **chosen) as b:
-        await until(backend, lambda: a.statistics().dropped.get(reason, 0) > 0)
+        await until(lambda: a.statistics().dropped.get(reason, 0) > 0)
         assert (names(a), names(b)) == (["a"], ["b"])
         assert a.statistics().datagrams_sent == 0
 
@@ -447,7 +443,7 @@ async def test_a_key_rotation_lists_lagging_members_and_ends_when_all_have_the_k
         await next_event(a, "joined", "b")
         await next_event(b, "joined", "a")
         rotation = a.rotate_key(NEXT_KEY)
-        await until(backend, lambda: rotation.progress.epoch == 1)
+        await until(lambda: rotation.progress.epoch == 1)
         assert rotation.laggards == ("b",)
         assert (rotation.progress.installed, rotation.progress.present) == (1, 2)
         with pytest.raises(_errors.ConfigurationError, match="still in progress"):
@@ -493,6 +489,7 @@ async def test_awaiting_a_finished_key_rotation_returns_although_the_next_has_be
         assert first.progress.epoch == 2
 
 
+@pytest.mark.slow
 @every_backend
 async def test_g_62_joining_with_the_old_key_during_a_rotation_fails_and_names_the_new_key_epoch(
     backend: Backend,
@@ -507,7 +504,7 @@ async def test_g_62_joining_with_the_old_key_during_a_rotation_fails_and_names_t
         await next_event(b, "joined", "a")
         rotation = a.rotate_key(NEXT_KEY)
         b.rotate_key(NEXT_KEY)
-        await until(backend, lambda: rotation.progress.epoch == 1 and rotation.progress.ready == 2)
+        await until(lambda: rotation.progress.epoch == 1 and rotation.progress.ready == 2)
         with pytest.raises(_errors.ConfigurationError, match="and key_epoch=1"):
             async with member(backend, "c", a) as c:
                 await c.converged()
@@ -531,7 +528,7 @@ async def test_a_member_with_a_blocked_event_loop_reports_poor_health_but_is_not
         assert a.statistics().loop_lag_ms > 0
         assert a.statistics().deaths == b.statistics().deaths == 0
         assert names(a) == names(b) == ["a", "b"]
-        await until(backend, lambda: a.statistics().health == 0)
+        await until(lambda: a.statistics().health == 0)
 
 
 @every_backend
@@ -635,5 +632,5 @@ async def test_datagrams_of_invalid_length_are_dropped_and_counted(backend: Back
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as other:
             for length in (0, 33, 8_953, 60_000):
                 other.sendto(bytes(length), (host, int(port)))
-        await until(backend, lambda: a.statistics().dropped.get("length", 0) == 4)
+        await until(lambda: a.statistics().dropped.get("length", 0) == 4)
         assert a.statistics().datagrams_sent == 0

@@ -69,12 +69,14 @@ def is_mapped(message: Any) -> bool:
     return isinstance(message, gossip.Alive) and "::ffff:" in message.address
 
 
+@pytest.mark.slow
 @hypothesis.given(st.lists(messages, max_size=4))
 def test_gossip_messages_round_trip(given: list[Any]) -> None:
     hypothesis.assume(not any(is_mapped(message) for message in given))
     assert gossip.decode(gossip.encode(given)) == given
 
 
+@pytest.mark.slow
 @hypothesis.given(
     st.lists(messages, max_size=2),
     sids,
@@ -100,6 +102,7 @@ def test_sealing_and_opening_a_datagram_returns_its_header_fields_and_body(
 SEALED: dict[str, Any] = {"key": KEY, "cluster": "c", "receiver": 2}
 
 
+@pytest.mark.slow
 @hypothesis.given(st.integers(0, 10**6), st.integers(1, 255))
 def test_a_modified_datagram_is_rejected(at: int, flip: int) -> None:
     body = gossip.encode([gossip.Suspect(5, 1, 6, 0)])

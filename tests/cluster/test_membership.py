@@ -103,6 +103,7 @@ def test_unread_events_of_members_that_joined_and_left_are_bounded(
     assert not events._passed
 
 
+@pytest.mark.slow
 @hypothesis.given(st.lists(st.one_of(member_updates, st.none()), max_size=60))
 def test_a_slow_event_reader_ends_up_with_the_current_member_list(
     steps: list[Member | None],

@@ -15,6 +15,7 @@ import trio
 from prometheus_client import CollectorRegistry
 
 import ztransport as zt
+from tests.support.waiting import until
 from ztransport.metrics import Collector
 
 OLD, NEW, WRONG = (bytes([number]) * 32 for number in range(3))
@@ -51,11 +52,6 @@ async def crashing_member(name, seed, tls=None):
         cluster = await membership.enter_async_context(join(node, seed))
         await until(lambda: name in names(seed))
         yield cluster
-
-
-async def until(condition):
-    while not condition():  # noqa: ASYNC110
-        await trio.sleep(0.01)
 
 
 def names(cluster):
@@ -129,6 +125,7 @@ async def test_seeds_from_an_iterator_are_joined():
         assert names(b) == ["a", "b"]
 
 
+@pytest.mark.slow
 async def test_a_member_that_rotates_before_its_seed_is_up_joins_with_the_old_key():
     async with open_node("a") as node, member("b", seeds=[node.address]) as b:
         rotation = b.rotate_key(NEW)
@@ -139,6 +136,7 @@ async def test_a_member_that_rotates_before_its_seed_is_up_joins_with_the_old_ke
             await rotation
 
 
+@pytest.mark.slow
 async def test_a_member_that_cannot_join_catches_up_on_several_rotations():
     newest = bytes([9]) * 32
     async with member("a", key=newest, key_epoch=2) as a, member("b", a) as b:
@@ -148,6 +146,7 @@ async def test_a_member_that_cannot_join_catches_up_on_several_rotations():
         assert b.statistics().rotation.epoch == 2
 
 
+@pytest.mark.slow
 async def test_a_rotation_that_ended_before_the_join_resumes_and_reports_a_wrong_key(caplog):
     async with open_node("a") as node, member("b", seeds=[node.address]) as b:
         await b.rotate_key(WRONG)

@@ -81,6 +81,7 @@ async def until_members(cluster: Any, names: list[str]) -> None:
         await anext(events)
 
 
+@pytest.mark.slow
 @every_backend
 async def test_a_member_that_is_killed_is_suspected_and_removed(backend: Backend) -> None:
     async with member(backend, "a", cluster=REAL_CLUSTER) as a:

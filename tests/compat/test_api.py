@@ -80,6 +80,7 @@ def check_name(name, facts):
         assert not inspect.iscoroutinefunction(found)
 
 
+@pytest.mark.slow
 def test_every_name_of_an_earlier_release_still_exists_and_accepts_the_same_arguments():
     broken = []
     for name, facts in RELEASED:

@@ -57,6 +57,7 @@ def test_an_unknown_module_of_the_benchmark_is_not_found():
         importlib.import_module("ztransport.bench.nothing")
 
 
+@pytest.mark.slow
 def test_importing_the_benchmark_when_it_is_missing_explains_how_to_install_it():
     done = python(
         "-c", "import sys; sys.modules['ztransport_bench'] = None; import ztransport.bench"
@@ -64,6 +65,7 @@ def test_importing_the_benchmark_when_it_is_missing_explains_how_to_install_it()
     assert "`pip install . ./bench`" in done.stderr
 
 
+@pytest.mark.slow
 def test_python_dash_m_ztransport_runs_the_command():
     assert python("-m", "ztransport", "--version").stdout == f"ztransport {zt.__version__}\n"
 

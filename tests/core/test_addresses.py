@@ -48,6 +48,7 @@ def open_blocking(address, **settings):
     return sync.open_node(address, cluster="c", node_id="n", tls=None, **settings)
 
 
+@pytest.mark.slow
 @needs_ipv6
 def test_ipv6_zones_work_by_interface_name_by_index_and_from_dns():
     setup = 'ip link set lo up && ip address add fe80::1/64 dev lo nodad && exec "$@"'

@@ -33,6 +33,7 @@ def test_ztransport_aio_exports_the_same_objects_as_ztransport() -> None:
         assert getattr(ztransport.aio, name) is getattr(ztransport, name)
 
 
+@pytest.mark.slow
 def test_importing_ztransport_does_not_import_trio() -> None:
     program = "import sys, ztransport; sys.exit('trio' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", program]).returncode == 0
@@ -64,6 +65,7 @@ up.wait()
 TIMES = 20
 
 
+@pytest.mark.slow
 def test_interpreter_exits_cleanly_while_a_daemon_thread_runs_a_node() -> None:
     for _ in range(TIMES):
         done = subprocess.run([sys.executable, "-c", PROGRAM], capture_output=True, check=False)

@@ -15,7 +15,7 @@ import pytest
 import ztransport
 import ztransport as zt
 from tests.support.backends import Backend, every_backend, open_node, pair
-from tests.support.replicas import until
+from tests.support.waiting import until
 from ztransport import broker, sync
 from ztransport.metrics import Collector
 

@@ -24,13 +24,9 @@ from tests.support.backends import (
     open_node,
     pair,
 )
+from tests.support.waiting import until
 
 MIB = bytes(1 << 20)
-
-
-async def until(backend, condition):
-    while not condition():
-        await backend.checkpoint()
 
 
 @every_backend
@@ -50,14 +46,14 @@ def test_closing_a_stream_acknowledges_only_fully_processed_messages(backend, wa
         async with pair(backend) as (server, peer):
             server.handle_stream("jobs", dispatch)
             jobs = await peer.open_stream("jobs").__aenter__()
-            await until(backend, lambda: jobs.is_peer_finished)
+            await until(lambda: jobs.is_peer_finished)
             with suppress(KeyError):
                 async with aclosing(jobs) if way == "aclose" else jobs:
                     for _ in range(taken):
                         await anext(jobs)
                     if way != "break":
                         raise KeyError
-            await until(backend, lambda: counts)
+            await until(lambda: counts)
 
     backend.run(main)
     assert counts == [10 if (way, taken) == ("break", 10) else taken - 1]
@@ -144,7 +140,7 @@ async def test_blocked_senders_resume_in_order_and_cancelled_ones_send_nothing(b
                 await backend.checkpoint()
         for cancel in cancels[::2]:
             cancel()
-        await until(backend, lambda: len(ended) == 50)
+        await until(lambda: len(ended) == 50)
         await anext(messages)
         assert [(await anext(messages)).payload[0] for _ in range(50)] == began[1::2]
 
@@ -173,7 +169,7 @@ async def test_sends_on_more_subjects_than_subjects_max_are_all_delivered(backen
         async with backend.tasks() as tasks:
             for number in range(500):
                 tasks.start(partial(peer.send, str(number), b"x"))
-        await until(backend, lambda: len(seen) == 500)
+        await until(lambda: len(seen) == 500)
         assert seen == {str(number) for number in range(500)}
 
 
@@ -213,6 +209,7 @@ async def test_send_and_open_stream_time_out_while_waiting_for_a_connection(back
             await peer.send("log", b"", timeout=math.nan)
 
 
+@pytest.mark.slow
 def test_long_flow_control_waits_are_counted_and_logged_once_per_limit(caplog):
     backend = AsyncioBackend()
     expected = {"connection_bytes_max": 3, "request_window_count": 2}
@@ -228,7 +225,7 @@ def test_long_flow_control_waits_are_counted_and_logged_once_per_limit(caplog):
             peer = await client.connect(server.address)
             cancels = [tasks.start(partial(peer.send, "log", MIB)) for _ in range(4)]
             cancels += [tasks.start(partial(peer.request_many, "poll", [b""] * 66, timeout=None))]
-            await until(backend, lambda: client.statistics().long_waits == expected)
+            await until(lambda: client.statistics().long_waits == expected)
             with pytest.raises(zt.DeadlineExceeded, match="request_window_count"):
                 await peer.request("poll", b"", timeout=0.01)
             for cancel in cancels:
@@ -297,7 +294,7 @@ async def test_closing_a_subscription_twice_does_not_affect_a_newer_one_on_the_s
     async with pair(TrioBackend()) as (server, peer):
         async with server.subscribe("log") as old:
             await peer.send("log", b"unread")
-            await roles.until(lambda: old.buffered_bytes > 0)
+            await until(lambda: old.buffered_bytes > 0)
             old.close()
             new = server.subscribe("log")
         await peer.send("log", b"x")
@@ -342,6 +339,7 @@ async def test_long_polls_on_one_subject_do_not_block_requests_on_another(backen
         assert jobs == [b"job"] * 3 * WINDOW
 
 
+@pytest.mark.slow
 async def test_forwarding_from_a_subscription_passes_back_pressure_to_the_sender():
     async def forward_all():
         async for message in messages:

@@ -17,6 +17,7 @@ from tests.support.backends import (
     open_node,
     pair,
 )
+from tests.support.waiting import until
 
 EVENTS = [b"%d" % number for number in range(200)]
 SLICE_SECONDS = 0.011
@@ -46,11 +47,6 @@ class SlowStore:
         self.stored.append(message.payload)
 
 
-async def until(backend, condition):
-    while not condition():
-        await backend.checkpoint()
-
-
 @contextlib.asynccontextmanager
 async def other_peer(backend, server, node_id="other"):
     async with open_node(backend, None, node_id=node_id) as node:
@@ -70,7 +66,7 @@ def test_a_burst_does_not_delay_another_peers_calls(backend, kind, is_request):
             async with other_peer(backend, server) as other:
                 send = peer.request_many if is_request else peer.send_many
                 tasks.start(lambda: send("store", EVENTS))
-                await until(backend, lambda: store.stored)
+                await until(lambda: store.stored)
                 assert await other.request("ping", b"") == b"pong"
                 assert len(store.stored) < 32
                 store.is_slow = False
@@ -169,7 +165,7 @@ def test_a_request_that_is_cancelled_in_the_backlog_never_runs(backend):
             with pytest.raises(zt.DeadlineExceeded):
                 await peer.request("store", b"late", timeout=2 * SLICE_SECONDS)
             stored = len(store.stored)
-            await until(backend, lambda: len(store.stored) > stored + 8)
+            await until(lambda: len(store.stored) > stored + 8)
             store.is_slow = False
             await peer.request("store", b"last")
 
@@ -194,7 +190,7 @@ async def test_a_full_pool_holds_messages_back_and_refuses_requests(backend):
         server.handle("store", store)
         server.handle("ping", ping)
         await peer.send_many("store", EVENTS)
-        await until(backend, lambda: len(began) == 64)
+        await until(lambda: len(began) == 64)
         for caller, subject in ((peer, "ping"), (other, "store")):
             with pytest.raises(zt.Overloaded) as refused:
                 await caller.request(subject, b"")
@@ -257,7 +253,7 @@ def test_a_reply_in_the_backlog_is_delivered_when_the_last_node_closes():
             node.handle("burst", burst)
             peer = await node.connect(node.address)
             call = asyncio.ensure_future(peer.request("burst", b""))
-            await until(backend, lambda: peer.statistics().received.replies.messages)
+            await until(lambda: peer.statistics().received.replies.messages)
             assert not call.done()
         assert await call == b"done"
 
@@ -285,7 +281,7 @@ def test_an_open_stream_and_the_end_of_a_connection_do_not_overtake_a_burst(back
             server.handle("store", store)
             server.handle_stream("read", read)
             tasks.start(send_and_leave)
-            await until(backend, lambda: server.peers)
+            await until(lambda: server.peers)
             await server.peers[0].wait_closed()
             assert len(store.stored) == 20
         assert seen == [20]
@@ -311,9 +307,9 @@ def test_closing_a_peer_delivers_its_reply_from_the_backlog_at_once(backend):
             node.handle("burst", burst)
             peer = await node.connect(node.address)
             tasks.start(call)
-            await until(backend, lambda: peer.statistics().received.replies.messages)
+            await until(lambda: peer.statistics().received.replies.messages)
             await peer.aclose()
-            await until(backend, lambda: replies)
+            await until(lambda: replies)
             assert len(store.stored) < len(EVENTS)
             store.is_slow = False
 
@@ -368,8 +364,8 @@ def test_the_backlog_is_served_after_a_handler_has_raised_into_the_event_loop():
             async with open_node(backend, None, drain_timeout=0) as client:
                 peer = await client.connect(server.address)
                 await peer.send_many("work", EVENTS[:22])
-                await until(backend, lambda: store.stored)
-            await until(backend, lambda: errors)
+                await until(lambda: store.stored)
+            await until(lambda: errors)
             for _ in range(50):
                 await backend.checkpoint()
             assert len(store.stored) == 22

@@ -178,6 +178,7 @@ async def main():
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "words",
     [
@@ -216,6 +217,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.slow
 def test_a_handler_that_reenters_the_event_loop_fails_with_a_remedy() -> None:
     program = [sys.executable, "-c", PROGRAM]
     ended = subprocess.run(program, timeout=HANG_SECONDS, capture_output=True, text=True)

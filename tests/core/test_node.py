@@ -581,6 +581,7 @@ for _ in range(2):
 """
 
 
+@pytest.mark.slow
 def test_a_fork_after_nodes_have_closed_inherits_no_socket_and_reports_no_error() -> None:
     command = [sys.executable, "-W", "ignore", "-c", FORK_AFTER_A_NODE_HAS_CLOSED]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)

@@ -1,6 +1,5 @@
 """One event loop in each of several threads. On a free-threaded Python they run in parallel."""
 
-import asyncio
 import gc
 import os
 import pkgutil
@@ -12,7 +11,6 @@ import time
 from functools import partial
 
 import pytest
-import trio
 from prometheus_client import CollectorRegistry
 
 import ztransport as zt
@@ -20,6 +18,7 @@ import ztransport.sync
 from tests.support.backends import BACKENDS, HANG_SECONDS, every_backend, open_node, pair
 from tests.support.threads import IS_FREE_THREADED, in_parallel
 from tests.support.tls import LOOPBACK, config
+from tests.support.waiting import until
 from ztransport.metrics import Collector
 
 pytestmark = pytest.mark.slow
@@ -46,11 +45,6 @@ def test_no_import_turns_the_gil_on():
     assert run_program(program) == "False\n"
 
 
-async def until(backend, event):
-    in_thread = trio.to_thread.run_sync if backend.name == "trio" else asyncio.to_thread
-    await in_thread(event.wait, HANG_SECONDS)
-
-
 def test_event_loops_in_several_threads_share_a_port_and_one_tls_configuration(authority):
     tls = config(authority.issue(LOOPBACK), trust=(authority.certificate_pem,))
     with zt.sync.open_node("127.0.0.1:0", cluster="c", node_id="n", tls=None) as reserving:
@@ -62,7 +56,7 @@ def test_event_loops_in_several_threads_share_a_port_and_one_tls_configuration(a
         async with open_node(backend, address, **settings) as node:
             node.handle("echo", lambda message: message.payload)
             listening.wait(HANG_SECONDS)
-            await until(backend, over)
+            await until(over.is_set)
 
     def call():
         try:
@@ -183,7 +177,7 @@ def test_one_metrics_collector_covers_nodes_of_several_loops(monkeypatch):
             if opened.wait(HANG_SECONDS) == 0:
                 registry.register(Collector(*nodes))
                 registered.set()
-            await until(backend, over)
+            await until(over.is_set)
 
     def scrape():
         try:

@@ -50,6 +50,7 @@ def random_units():
         yield [seeded_bytes(choose(sizes)) for _ in range(count % 6)]
 
 
+@pytest.mark.slow
 @every_backend
 async def test_any_list_of_buffers_from_send_parts_arrives_intact_between_ordinary_messages(
     backend,
@@ -87,6 +88,7 @@ async def test_receive_parts_fills_the_arrays_that_allocate_returns():
     assert all(map(np.array_equal, targets, sent))
 
 
+@pytest.mark.slow
 async def test_a_multipart_transfer_makes_no_second_copy_of_its_data():
     source, target = np.ones(2 * LARGE, "u1"), np.zeros(2 * LARGE, "u1")
     async with stream_ends() as (sender, receiver), trio.open_nursery() as nursery:

@@ -186,6 +186,7 @@ async def test_a_peer_that_is_dropped_in_another_thread_is_closed(backend: Backe
             assert await other.request("echo", b"x") == b"x"
 
 
+@pytest.mark.slow
 async def test_peer_count_tracks_both_dialled_and_accepted_connections() -> None:
     async def until_count(node: Any, count: int) -> None:
         while node.peer_count != count:

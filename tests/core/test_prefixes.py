@@ -1,5 +1,6 @@
 """Property test of prefix handlers: the longest matching prefix wins."""
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -8,6 +9,7 @@ import ztransport.sync as zt
 names = st.text("aäö", min_size=1, max_size=4)
 
 
+@pytest.mark.slow
 @settings(max_examples=30, deadline=None, derandomize=True)
 @given(st.sets(names), st.sets(names), st.lists(names, min_size=10))
 def test_a_request_goes_to_the_handler_with_the_longest_matching_subject_prefix(

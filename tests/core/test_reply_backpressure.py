@@ -118,6 +118,7 @@ async def _request_concurrently(address: str, protocol: Any) -> Any:
         return await asyncio.gather(*requests, return_exceptions=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("protocol", SERVER["protocols"])
 @pytest.mark.asyncio
 async def test_requests_delayed_by_reply_backpressure_are_all_answered(protocol: str) -> None:
@@ -126,6 +127,7 @@ async def test_requests_delayed_by_reply_backpressure_are_all_answered(protocol:
         assert set(await _request_concurrently(server.address, protocol)) == {LARGE_REPLY}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("protocol", SERVER["protocols"])
 @pytest.mark.asyncio
 async def test_a_burst_of_deferred_replies_all_reach_the_caller(protocol: str) -> None:

@@ -407,6 +407,7 @@ async def test_cancelling_request_many_cancels_the_handlers_of_all_its_requests(
             await none_run.wait()
 
 
+@pytest.mark.slow
 @every_backend
 async def test_requests_cancelled_before_their_handlers_start_free_their_slots(
     backend: Backend,

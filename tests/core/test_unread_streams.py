@@ -144,6 +144,7 @@ async def test_readers_that_keep_large_messages_unacknowledged_leave_credit_for_
             cancel()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("size", "count"), [*UNREAD, (60_000, 1_024)])
 @trio_only
 async def test_unread_streams_of_one_gateway_client_do_not_block_another_client(
@@ -166,6 +167,7 @@ async def _echo(stream: zt.Stream) -> None:
         await stream.send(message)
 
 
+@pytest.mark.slow
 @every_backend
 @pytest.mark.parametrize(("size", "count"), [(4 << 20, 8), (100_000, 400)])
 async def test_many_concurrent_echo_streams_with_large_messages_do_not_deadlock(

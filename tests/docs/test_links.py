@@ -2,6 +2,7 @@
 
 import re
 
+import pytest
 import typer
 
 from tests.support import tree
@@ -19,6 +20,7 @@ def test_relative_links_in_markdown_files_point_to_existing_files():
     assert not broken
 
 
+@pytest.mark.slow
 def test_doc_pages_mentioned_in_source_files_exist():
     broken = [
         f"{name}: {page}"

@@ -31,7 +31,7 @@ from tests.support.audit import key as key
 from tests.support.full_disk import full_disk
 from tests.support.grpc_client import Client
 from tests.support.tools import built
-from tests.support.upstreams import until
+from tests.support.waiting import until
 from ztransport.edge import Access, Call, Proceed, Rule, audit, open_edge
 from ztransport.edge._audit_file import File
 from ztransport.edge.audit import AuditLog
@@ -285,6 +285,7 @@ async def test_the_go_sumdb_library_verifies_the_audit_log_and_detects_changes(
     assert check(key) == "of 100 lines 99 are there\n"
 
 
+@pytest.mark.slow
 async def test_a_rolled_back_log_is_detected_with_an_externally_kept_checkpoint(
     folder: Path, key: SigningKey
 ) -> None:
@@ -527,6 +528,7 @@ def test_audit_key_command_creates_a_key_once_and_then_reuses_it(tmp_path: Path)
         run("key", tmp_path / "other", "--name", "edge 2")
 
 
+@pytest.mark.slow
 async def test_invalid_audit_keys_and_missing_logs_are_reported_with_a_remedy(
     folder: Path, key: SigningKey
 ) -> None:

@@ -74,6 +74,7 @@ def changed(rng, files, backups):
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [9, 10], ids=["empty last file", "used last file"])
 def test_random_modifications_of_a_closed_log_all_fail_verification(folder, key, count):
     backups = trio.run(history, folder, count) + trio.run(history, folder.parent / "twin", count)
@@ -88,6 +89,7 @@ def test_random_modifications_of_a_closed_log_all_fail_verification(folder, key,
                 verify(folder, key.verifier, kept)
 
 
+@pytest.mark.slow
 def test_audit_verify_reports_archived_log_files_and_unrelated_files_in_the_folder(folder, key):
     trio.run(history, folder, 7)
     (folder / "000001.jsonl").rename(folder / "old.txt")
@@ -149,6 +151,7 @@ def test_a_public_key_can_verify_an_audit_log_but_cannot_sign_one(folder, key):
     assert run("verify", folder, "--key", public).startswith("unchanged: 2 lines")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("changed", [".", "worker-1", "worker-2", "archive/2030", "archive/link"])
 def test_audit_verify_checks_every_log_in_and_below_its_folder(folder, key, changed):
     trio.run(write, folder, 2)

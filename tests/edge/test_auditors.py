@@ -107,6 +107,7 @@ async def test_the_client_address_is_taken_only_from_a_trusted_proxy(
     assert {dict(sent)["x-forwarded-for"] for _, sent in upstream.calls} == {audited or "127.0.0.1"}
 
 
+@pytest.mark.slow
 async def test_the_audit_log_of_one_edge_worker_process_does_not_verify_as_anothers(folder, key):
     first, second = folder / "worker-1", folder / "worker-2"
     async with (
@@ -143,6 +144,7 @@ async def test_an_audit_log_from_a_single_process_edge_can_be_continued_by_a_num
         assert (found.signed, found.worker) == (4, 2)
 
 
+@pytest.mark.slow
 async def test_a_flood_of_denied_calls_is_summarised_without_hiding_authenticated_callers(
     folder, key
 ):
@@ -197,6 +199,7 @@ _VALUES = st.recursive(
 )
 
 
+@pytest.mark.slow
 @given(_VALUES)
 def test_any_audit_detail_is_encoded_as_one_line_of_ascii_json(value):
     call = call_of(SimpleNamespace(address=None), resource="x" * 513 + "\ud800")

@@ -377,6 +377,7 @@ JSON = st.recursive(
 ISSUER = "https://login.example"
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(header=JSON, claims=JSON, good=st.booleans(), raw=st.binary(max_size=20))
 def test_no_malformed_authorization_header_crashes_token_parsing(

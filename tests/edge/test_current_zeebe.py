@@ -9,7 +9,8 @@ from tests.support import h2
 from tests.support.audit import folder, key, lines_of, opened
 from tests.support.commands import run
 from tests.support.edges import in_thread, jobs_of
-from tests.support.upstreams import edge, until, upstream
+from tests.support.upstreams import edge, upstream
+from tests.support.waiting import until
 from ztransport.edge import Access, Caller, Rule, zeebe
 from ztransport.edge.known_jobs import KnownJobs
 

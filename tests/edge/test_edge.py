@@ -53,6 +53,7 @@ async def test_a_long_poll_returns_no_jobs_when_its_timeout_expires() -> None:
         assert code is Code.INVALID_ARGUMENT
 
 
+@pytest.mark.slow
 async def test_each_job_is_delivered_to_exactly_one_worker() -> None:
     async with cluster() as (_, __, client):
 
@@ -72,6 +73,7 @@ async def test_each_job_is_delivered_to_exactly_one_worker() -> None:
         await in_thread(work)
 
 
+@pytest.mark.slow
 async def test_thousands_of_waiting_workers_do_not_block_other_calls() -> None:
     async with cluster() as (_, __, client):
 
@@ -284,6 +286,7 @@ async def test_a_call_is_unavailable_if_its_broker_is_down_and_aborted_if_it_die
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 async def test_polls_wait_for_a_broker_that_starts_later() -> None:
     """The edge needs no task per waiting poll, and requests the jobs once the broker is up."""
     settings: dict[str, Any] = {"cluster": roles.CLUSTER, "node_id": "broker", "tls": None}

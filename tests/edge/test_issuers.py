@@ -14,7 +14,8 @@ from joserfc.jwk import ECKey
 import ztransport as zt
 from tests.support.audit import folder, key, lines_of, opened
 from tests.support.edges import in_thread
-from tests.support.upstreams import edge, until, upstream
+from tests.support.upstreams import edge, upstream
+from tests.support.waiting import until
 from ztransport.cli._abbreviations import in_order
 from ztransport.cli._edge_callers import CALLERS, authentication_of
 from ztransport.cli._settings import Settings
@@ -198,6 +199,7 @@ def test_an_option_between_two_issuers_is_reported_with_the_one_that_it_applies_
     assert f"--required-claim between two issuers applies only to {OWN}" in caplog.text
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("quick_timer")
 async def test_an_edge_is_unready_until_it_gets_its_first_keys_without_any_call(upstream, caplog):
     with key_server(503) as server:
@@ -224,6 +226,7 @@ async def test_a_withdrawn_key_is_noticed_without_any_call(upstream, monkeypatch
             await until(proven.is_revoked)
 
 
+@pytest.mark.slow
 async def test_a_providers_error_page_stops_the_start_only_without_another_login(jwks, caplog):
     proxy = Proxy(peers=("127.0.0.1",), identity_header="x-identity")
     with key_server(403) as server:

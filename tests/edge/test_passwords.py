@@ -35,6 +35,7 @@ def credentials(name: str, password: str) -> Shown:
     return Shown(basic(name, password).encode(), None)
 
 
+@pytest.mark.slow
 async def test_changes_to_the_users_file_apply_while_the_edge_runs(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -68,6 +69,7 @@ async def test_changes_to_the_users_file_apply_while_the_edge_runs(
         assert await client.caller(basic("bob", "other")) == "bob user password"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("code", [lib.ARGON2_MEMORY_ALLOCATION_ERROR, lib.ARGON2_THREAD_FAIL])
 async def test_a_check_that_lacks_memory_or_threads_does_not_make_a_password_wrong(
     tmp_path: Path, code: int, monkeypatch: pytest.MonkeyPatch
@@ -84,6 +86,7 @@ async def test_a_check_that_lacks_memory_or_threads_does_not_make_a_password_wro
     assert await authenticator.authenticate(credentials("ada", "right"))
 
 
+@pytest.mark.slow
 async def test_a_broken_users_file_fails_startup_but_later_keeps_the_loaded_users(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -112,6 +115,7 @@ async def test_a_broken_users_file_fails_startup_but_later_keeps_the_loaded_user
     assert "what it held before stays in force" in line
 
 
+@pytest.mark.slow
 async def test_concurrent_calls_with_the_same_password_share_their_hash_check(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -137,6 +141,7 @@ async def test_concurrent_calls_with_the_same_password_share_their_hash_check(
     assert 1 <= count <= passwords.CHECKS_MAX
 
 
+@pytest.mark.slow
 async def test_password_checks_beyond_the_queue_limit_are_refused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -185,6 +190,7 @@ async def test_password_guessing_on_one_connection_does_not_block_other_users() 
             future.cancel()
 
 
+@pytest.mark.slow
 def test_users_command_errors_are_one_line_with_exit_code_2(tmp_path: Path) -> None:
     file = tmp_path / "users"
     command = [*COMMAND, "users"]
@@ -204,6 +210,7 @@ def test_users_command_errors_are_one_line_with_exit_code_2(tmp_path: Path) -> N
         assert done.stderr.count("\n") == 1
 
 
+@pytest.mark.slow
 def test_concurrent_users_commands_lose_no_update(tmp_path: Path) -> None:
     file, names = tmp_path / "users", [f"user{number}" for number in range(6)]
     command = [*COMMAND, "users", "set", str(file)]

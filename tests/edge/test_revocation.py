@@ -21,6 +21,7 @@ from tests.support.edges import cluster, edge, failing, in_thread
 from tests.support.full_disk import full_disk
 from tests.support.ldap import DOMAIN, slapd
 from tests.support.tokens import encoded, forged, tokens
+from tests.support.waiting import until
 from ztransport.edge import (
     Access,
     Rule,
@@ -142,7 +143,7 @@ async def test_an_expired_certificate_ends_streams_and_calls(authority, monkeypa
     async with edge_identities.edge(Authentication([Certificates()]), authority) as dial:
         client = dial(authority.issue("worker"))
         stream = client.channel.unary_stream(f"/{edge_identities.WATCH}")(b"", timeout=20)
-        await roles.until(revocation._GUARDS.get)
+        await until(revocation._GUARDS.get)
         monkeypatch.setattr(authentication, "time", SimpleNamespace(time=lambda: time.time() + 1e8))
         assert (await in_thread(failing, stream)).name == "UNAUTHENTICATED"
         assert "has expired" in (await client.refusal())[1]
@@ -177,6 +178,7 @@ async def test_an_ldap_user_cannot_take_over_a_name_from_the_users_file(slapd, u
         assert await dial().caller(basic("ada", "own")) == "ada user password"
 
 
+@pytest.mark.slow
 async def test_jobs_fetched_for_a_removed_user_are_returned_to_the_broker(
     users, folder, monkeypatch
 ):
@@ -188,7 +190,7 @@ async def test_jobs_fetched_for_a_removed_user_are_returned_to_the_broker(
     ):
         users.write_text("")
         worker.release.set()
-        await roles.until(lambda: worker.returned == [(JOB, 3)])
+        await until(lambda: worker.returned == [(JOB, 3)])
     assert [line["result"] for line in lines_of(folder)] == ["STARTED", "RETURNED", "DENIED"]
 
 
@@ -204,7 +206,7 @@ async def test_delivered_jobs_are_audited_and_removing_another_user_keeps_the_st
         line = lines_of(folder)[-1]
         assert (line["actor"], line["result"], line["jobs"]) == ("ada", "ACTIVATED", [str(JOB)])
         worker.stream.cancel()
-        await roles.until(lambda: len(lines_of(folder)) == 3)
+        await until(lambda: len(lines_of(folder)) == 3)
     assert lines_of(folder)[-1]["result"] == "CLOSED"
 
 
@@ -213,7 +215,7 @@ async def test_no_job_is_delivered_while_the_audit_disk_is_full(folder):
         with full_disk(folder / "000001.jsonl", 0):
             worker.release.set()
             assert (await in_thread(failing, worker.stream)).name == "UNAVAILABLE"
-        await roles.until(lambda: worker.returned == [(JOB, 3)])
+        await until(lambda: worker.returned == [(JOB, 3)])
 
 
 async def test_a_call_is_written_to_the_audit_log_as_started_before_the_broker_receives_it(
@@ -270,11 +272,11 @@ async def test_a_quiet_edge_loads_each_version_of_its_files(users, tmp_path, mon
         users.write_text(f"ada:{hashed('own')}\n")
         rules.write_text("")
         keys.rotate(tmp_path / "keys", 0.0, revoke=True)
-        await roles.until(lambda: all(file.reloads["done"] for file in files))
+        await until(lambda: all(file.reloads["done"] for file in files))
         contents = [file.content for file in files]
         for file in files:
             file.path.write_text("a mistake")
-        await roles.until(lambda: all(file.is_failing for file in files))
+        await until(lambda: all(file.is_failing for file in files))
     assert len(files) == 3
     assert not issuer.clients.has_user("bob")
     assert [file.content for file in files] == contents
@@ -288,7 +290,7 @@ async def test_a_quiet_edge_loads_the_files_behind_a_programs_own_interceptors(u
     async with cluster(authentication=partial(Authentication([login])), access=partial(access)):
         users.write_text("")
         rules.write_text("")
-        await roles.until(lambda: not any(file.content for file in files))
+        await until(lambda: not any(file.content for file in files))
     assert len(files) == 2
 
 
@@ -316,7 +318,7 @@ async def test_a_login_counts_as_a_guess_only_if_its_password_was_checked(users,
     login._checks.total_tokens = 1
     async with login._checks, trio.open_nursery() as waiting:
         waiting.start_soon(log_in, "new")
-        await roles.until(lambda: login._checks.statistics().tasks_waiting)
+        await until(lambda: login._checks.statistics().tasks_waiting)
         waiting.cancel_scope.cancel()
     assert await log_in("new")
 
@@ -347,7 +349,7 @@ async def test_password_guesses_from_many_connections_do_not_starve_valid_logins
         for number in range(500):
             nursery.start_soon(attempt, "ada", f"guess{number}")
             nursery.start_soon(attempt, f"name{number}", "guess")
-        await roles.until(lambda: checked)
+        await until(lambda: checked)
         assert await attempt("bob", "own")
         assert await attempt("ada", "own", host="elsewhere")
     assert len(checked) == attempts.BURST + 1 + 2
@@ -367,11 +369,11 @@ async def test_cached_job_types_are_dropped_when_the_brokers_job_notification_st
         broker.node.handle(FAIL, lambda _: b"")
         broker.node.handle_stream(JOBS_AVAILABLE, available)
         async with edge(broker.node.address, access=rules) as (_, client):
-            await roles.until(lambda: streams)
+            await until(lambda: streams)
             await in_thread(client.ask, "FailJob", request)
             kind = b"approve"
             streams[0].set()
-            await roles.until(lambda: len(streams) == 2)
+            await until(lambda: len(streams) == 2)
             assert (await in_thread(client.refused, "FailJob", request))[
                 0
             ].name == "UNAUTHENTICATED"

@@ -54,6 +54,7 @@ def write(path, *rules):
     return path
 
 
+@pytest.mark.slow
 def test_random_rules_decide_like_the_reference_model(tmp_path):
     granted = 0
     for seed in range(200):

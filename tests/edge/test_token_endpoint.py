@@ -252,6 +252,7 @@ async def test_guesses_behind_a_proxy_keep_no_other_client_from_its_token(make_i
         assert (await request(FORM, x_real_ip="192.0.2.2"))[0] == 200
 
 
+@pytest.mark.slow
 async def test_a_client_secret_can_be_rotated_with_both_secrets_valid_during_the_change(tmp_path):
     def users(command, typed=""):
         arguments = ["users", command, str(tmp_path / "users"), "worker"]
@@ -295,6 +296,7 @@ def test_a_dual_stack_listener_reports_an_ipv4_client_by_its_ipv4_address():
     assert address_of(("::ffff:1", 80)) == "[::ffff:1]:80"
 
 
+@pytest.mark.slow
 async def test_workers_that_start_together_all_get_tokens(make_issuer):
     statuses = []
 

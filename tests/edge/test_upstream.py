@@ -14,7 +14,8 @@ from tests.support.addresses import endpoint
 from tests.support.edges import EVERYTHING, failing, in_thread
 from tests.support.scripted_http2 import Request, headers, scripted
 from tests.support.tls import LOOPBACK
-from tests.support.upstreams import Upstream, edge, until, upstream
+from tests.support.upstreams import Upstream, edge, upstream
+from tests.support.waiting import until
 from ztransport import certs
 from ztransport._group import health
 from ztransport.edge import Caller, open_upstream_edge, zeebe
@@ -126,6 +127,7 @@ async def settled(count):
     return before
 
 
+@pytest.mark.slow
 async def test_a_client_that_does_not_read_blocks_only_its_own_call(upstream):
     sent = []
 
@@ -293,6 +295,7 @@ async def test_an_upstreams_health_is_checked_although_streams_fill_its_connecti
                 stream.cancel()
 
 
+@pytest.mark.slow
 async def test_upstream_connections_that_reach_their_maximum_age_are_replaced_without_errors():
     with Upstream(max_connection_age_ms=150) as server:
         async with edge(server.address) as (_, client):

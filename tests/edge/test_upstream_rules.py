@@ -11,7 +11,8 @@ from tests.support.audit import folder, key, lines_of, opened
 from tests.support.commands import run
 from tests.support.edges import failing, in_thread, jobs_of
 from tests.support.full_disk import full_disk
-from tests.support.upstreams import edge, until, upstream
+from tests.support.upstreams import edge, upstream
+from tests.support.waiting import until
 from ztransport.edge import Access, Caller, Rule, known_jobs, revocation, watched, zeebe
 from ztransport.edge.authentication import Authentication, Proven
 
@@ -101,6 +102,7 @@ async def test_learned_job_types_are_forgotten_when_all_upstreams_are_down(upstr
         assert code == Code.PERMISSION_DENIED
 
 
+@pytest.mark.slow
 async def test_every_zeebe_call_needs_a_rule_and_is_audited(upstream, folder):
     names = sorted(zeebe.CALLS)
     upstream.methods.clear()

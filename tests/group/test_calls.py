@@ -14,7 +14,8 @@ import trio.testing
 
 import ztransport as zt
 from tests.support.backends import TrioBackend, every_backend, open_node
-from tests.support.replicas import key_of, named, replicas, responders, until
+from tests.support.replicas import key_of, named, replicas, responders
+from tests.support.waiting import until
 
 TRIO = TrioBackend()
 
@@ -111,6 +112,7 @@ async def test_an_oversized_buffer_is_refused_without_being_copied():
             tracemalloc.stop()
 
 
+@pytest.mark.slow
 async def test_retries_do_not_multiply_an_overload():
     async with replicas(TRIO) as (group, *nodes):
         calls = []

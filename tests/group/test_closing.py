@@ -8,7 +8,8 @@ import trio
 
 import ztransport as zt
 from tests.support.backends import TrioBackend, every_backend, open_node
-from tests.support.replicas import replicas, responders, until
+from tests.support.replicas import replicas, responders
+from tests.support.waiting import until
 
 TRIO = TrioBackend()
 

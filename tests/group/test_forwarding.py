@@ -6,7 +6,7 @@ import pytest
 
 import ztransport as zt
 from tests.support.backends import every_backend, open_node
-from tests.support.replicas import until
+from tests.support.waiting import until
 from ztransport._backends.base import running
 
 AGED = zt.Limits(connection_age_max_ms=100)

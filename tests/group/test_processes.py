@@ -11,7 +11,7 @@ import trio
 
 import ztransport as zt
 from tests.support import tree
-from tests.support.replicas import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
 

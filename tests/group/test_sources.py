@@ -9,8 +9,9 @@ import trio
 
 import ztransport as zt
 from tests.support.backends import AsyncioBackend, TrioBackend, every_backend, open_node
-from tests.support.replicas import named, replicas, responders, until
+from tests.support.replicas import named, replicas, responders
 from tests.support.tls import config
+from tests.support.waiting import until
 from ztransport._group import sources
 from ztransport._group.replica import Replica
 

@@ -15,7 +15,8 @@ import ztransport.sync
 from tests.support.backends import TrioBackend, every_backend, open_node
 from tests.support.scripted_http2 import DATA, END_STREAM, Last, Request, frame, headers, scripted
 from tests.support.tls import LOOPBACK
-from tests.support.upstreams import Upstream, until, upstream
+from tests.support.upstreams import Upstream, upstream
+from tests.support.waiting import until
 from ztransport.grpc import Status
 
 __all__ = ["upstream"]
@@ -156,6 +157,7 @@ async def test_sending_on_a_stream_raises_closed_once_the_server_has_ended_the_c
         assert [each async for each in stream] == [bytes(100_000)]
 
 
+@pytest.mark.slow
 async def test_an_unread_grpc_stream_blocks_only_itself(upstream):
     sent = []
 

@@ -9,7 +9,8 @@ import trio
 import ztransport as zt
 from tests.support.backends import TrioBackend, open_node
 from tests.support.scripted_http2 import Request, scripted
-from tests.support.upstreams import Upstream, until
+from tests.support.upstreams import Upstream
+from tests.support.waiting import until
 from ztransport._group import health
 from ztransport._group.calls import StreamCall
 
@@ -182,6 +183,7 @@ async def test_waiting_for_headers_does_not_disturb_the_retry_of_a_refused_strea
     assert len(requests) == 2
 
 
+@pytest.mark.slow
 @every_caller
 async def test_no_call_fails_or_runs_twice_while_the_server_closes_aged_connections(kind):
     async def keep_calling(call):

@@ -10,6 +10,7 @@ import pytest
 import ztransport as zt
 from tests.support import h2
 from tests.support.grpc_client import BOTH
+from tests.support.waiting import until
 
 SECONDS = 60
 CHECK = "/grpc.health.v1.Health/Check"
@@ -27,11 +28,7 @@ async def connected(**limits):
         yield node, channel
 
 
-async def until(condition):
-    while not condition():  # noqa: ASYNC110
-        await asyncio.sleep(0.01)
-
-
+@pytest.mark.slow
 @pytest.mark.parametrize("compression", [None, grpc.Compression.Gzip])
 @pytest.mark.parametrize(("count", "size"), [(300, 100_000), (24, 1_000_000)])
 @pytest.mark.asyncio

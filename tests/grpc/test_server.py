@@ -43,6 +43,7 @@ async def serving(backend: Backend, **settings: Any) -> AsyncIterator[tuple[Any,
             client.channel.close()
 
 
+@pytest.mark.slow
 @every_backend
 async def test_unary_calls_work_up_to_the_size_limit(backend: Backend) -> None:
     async with serving(backend) as (node, client):
@@ -61,6 +62,7 @@ async def test_unary_calls_work_up_to_the_size_limit(backend: Backend) -> None:
         assert node.statistics().closed == {}
 
 
+@pytest.mark.slow
 @every_backend
 async def test_many_concurrent_uploads_and_long_polls_block_no_other_call(backend: Backend) -> None:
 
@@ -234,6 +236,7 @@ def end_of(call: Any) -> tuple[grpc.StatusCode, str]:
     return call.code(), call.details()
 
 
+@pytest.mark.slow
 @every_backend
 async def test_client_server_and_bidirectional_streams_carry_messages_and_errors(
     backend: Backend,
@@ -278,6 +281,7 @@ async def test_client_server_and_bidirectional_streams_carry_messages_and_errors
         await in_thread(backend, calls)
 
 
+@pytest.mark.slow
 @every_backend
 async def test_gzip_requests_are_accepted_and_decompression_bombs_refused(backend: Backend) -> None:
     async with serving(backend) as (node, client):
@@ -528,6 +532,7 @@ def call_on(address: str, done: threading.Event) -> int:
     return count
 
 
+@pytest.mark.slow
 @every_backend
 async def test_server_restarts_lose_no_call_of_a_retrying_client(backend: Backend) -> None:
     done, counts = threading.Event(), []

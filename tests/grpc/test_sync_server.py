@@ -16,6 +16,7 @@ from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 import ztransport as zt
 from tests.support.grpc_client import TIMEOUT_S
 from tests.support.servicers import SYNC_SERVERS, offering, service, serving, unary
+from tests.support.waiting import block_until
 from ztransport.metrics import Collector
 
 Code = grpc.StatusCode
@@ -152,12 +153,6 @@ def test_calls_that_are_cancelled_while_all_threads_are_busy_free_their_requests
         def intercept_service(self, continuation, details):
             return continuation(hold(details, None))
 
-    def wait_until(condition):
-        end = time.monotonic() + TIMEOUT_S
-        while not condition():
-            assert time.monotonic() < end
-            time.sleep(0.01)
-
     interceptors = [Holding()] * has_interceptor
     with started("sync_server", hold, ThreadPoolExecutor(1), interceptors) as (server, channel):
         running = unary(channel)
@@ -166,12 +161,12 @@ def test_calls_that_are_cancelled_while_all_threads_are_busy_free_their_requests
             queued = server._server._unstarted._calls
             earlier = set(queued.copy())
             waiting = [unary(channel) for _ in range(5)]
-            wait_until(lambda: len(queued) == len(earlier) + 5)
+            block_until(lambda: len(queued) == len(earlier) + 5)
             # The last object shows the reference count of one that nothing else holds.
             requests = [*queued.copy().keys() - earlier, object()]
             for call in waiting:
                 call.cancel()
-            wait_until(lambda: len(set(map(sys.getrefcount, requests))) == 1)
+            block_until(lambda: len(set(map(sys.getrefcount, requests))) == 1)
         finally:
             release.set()
         assert running.result() == unary(channel).result() == b""
@@ -391,6 +386,7 @@ def test_time_remaining_is_huge_for_a_call_without_a_deadline(kind):
         assert float(unary(channel, timeout=None).result(TIMEOUT_S)) > 9e18
 
 
+@pytest.mark.slow
 @on_both
 def test_long_streams_keep_their_order_in_both_directions(kind):
     sent = [b"%d" % count * (count % 500) for count in range(3_000)]
@@ -484,6 +480,7 @@ server.wait_for_termination()
 """
 
 
+@pytest.mark.slow
 def test_a_process_that_exits_during_the_grace_period_still_responds():
     pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
     with subprocess.Popen([sys.executable, "-c", PROGRAM], text=True, **pipes) as process:

@@ -16,6 +16,7 @@ def output_of(program):
     return subprocess.run(command, capture_output=True, text=True, check=True, timeout=60).stdout
 
 
+@pytest.mark.slow
 def test_importing_ztransport_loads_no_submodule_that_is_documented_as_a_separate_import():
     page = tree.text_of("docs/reference/modules.rst")
     listed = set(re.findall(r"^\.\. auto\w+:: (ztransport\.\w+)", page, re.MULTILINE))
@@ -25,12 +26,14 @@ def test_importing_ztransport_loads_no_submodule_that_is_documented_as_a_separat
     assert loaded & listed == set()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["gossip", "grpc"])
 def test_lazily_loaded_submodules_are_attributes_after_importing_only_ztransport(name):
     program = f"import ztransport as zt; print({name!r} in dir(zt), zt.{name}.__name__)"
     assert output_of(program).split() == ["True", f"ztransport.{name}"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("package", ["ztransport", "ztransport.aio", "ztransport.sync"])
 def test_star_import_provides_the_gossip_module(package):
     assert output_of(f"from {package} import *; print(gossip.__name__)") == "ztransport.gossip\n"

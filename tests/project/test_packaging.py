@@ -35,6 +35,7 @@ main()
 """
 
 
+@pytest.mark.slow
 def test_the_bench_command_prints_install_instructions_if_its_package_is_missing() -> None:
     command = [sys.executable, "-c", WITHOUT_BENCHMARK, "bench", "run"]
     done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
@@ -57,6 +58,7 @@ def test_neither_library_nor_benchmark_package_registers_a_pytest_plugin(
     assert "pytest11" not in project.get("entry-points", {})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("module", [ztransport, ztransport.aio])
 def test_help_on_the_package_lists_its_main_classes_and_functions(module: ModuleType) -> None:
     page = pydoc.plain(pydoc.render_doc(module))
@@ -83,12 +85,14 @@ def features(*packages: str) -> set[str]:
     return {line.removesuffix(" (*)") for line in listed.splitlines() if line}
 
 
+@pytest.mark.slow
 def test_python_extension_and_load_generator_enable_the_same_features_of_shared_crates() -> None:
     """With different features, `make build` would compile and link the common crates twice."""
     both = "ztransport-py", "ztransport-load"
     assert features(both[0]) | features(both[1]) == features(*both)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("arguments", [["--help"], ["members", "--help"], ["broker", "--help"]])
 def test_commands_that_handle_no_certificates_run_without_the_cryptography_package(
     arguments: list[str],
@@ -97,6 +101,7 @@ def test_commands_that_handle_no_certificates_run_without_the_cryptography_packa
     assert (done.returncode, done.stderr) == (0, "")
 
 
+@pytest.mark.slow
 def test_the_command_the_module_and_the_metadata_report_the_same_version() -> None:
     assert command("--version").stdout == f"ztransport {ztransport.__version__}\n"
     assert ztransport.__version__ == LIBRARY["version"] == metadata.version("ztransport")

@@ -15,6 +15,7 @@ FORBIDDEN = {
 TEXT = (".rs", ".py", ".pyi", ".md", ".toml", ".sh", ".yml", ".yaml", ".in", ".txt", ".json")
 
 
+@pytest.mark.slow
 def test_no_file_holds_a_local_path_a_registry_host_or_a_private_key():
     found = [
         f"{name}: {match[0]!r} is {reason}"

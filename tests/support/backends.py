@@ -14,8 +14,7 @@ import uvloop
 
 import ztransport
 import ztransport.aio
-
-HANG_SECONDS = 20
+from tests.support.waiting import HANG_SECONDS
 
 CLUSTER = "tests"
 
@@ -141,7 +140,9 @@ def open_node(
 @asynccontextmanager
 async def pair(backend: Backend, **settings: Any) -> AsyncIterator[tuple[Any, Any]]:
     """Yield a server node, and a client node's peer handle for it."""
-    client_node = open_node(backend, None, node_id="client")
+    # The client closes first, so it would wait for the calls that the server is to cut short.
+    shared = {"drain_timeout": 0} if settings.get("drain_timeout") == 0 else {}
+    client_node = open_node(backend, None, node_id="client", **shared)
     async with open_node(backend, node_id="server", **settings) as server, client_node as client:
         yield server, await client.connect(server.address)
 

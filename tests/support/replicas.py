@@ -4,7 +4,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 
 import ztransport as zt
 from tests.support.backends import open_node
-from ztransport._backends.base import running
+from tests.support.waiting import until
 
 
 def named(node):
@@ -24,12 +24,6 @@ async def replicas(backend, names="abc", **settings):
         group = await enter(zt.open_group(client, [node.address for node in nodes]))
         await until(lambda: len(group.peers) == len(nodes))
         yield group, *nodes
-
-
-async def until(condition):
-    """Poll for a condition that no event announces. The test's timeout bounds the wait."""
-    while not condition():
-        await running().sleep(0.002)
 
 
 async def responders(group, count=12, **options):

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
-
-import trio
 
 import ztransport as zt
 from ztransport.broker import OFFSET, Broker, open_broker
@@ -75,9 +73,3 @@ async def take(stream: zt.Stream, count: int) -> list[bytes]:
 async def drained(stream: zt.Stream) -> list[bytes]:
     """Read a stream to its end, and return its messages."""
     return [chunk async for chunk in stream]
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    """Yield to the event loop until the condition holds. The test's timeout bounds the wait."""
-    while not condition():
-        await trio.lowlevel.checkpoint()

@@ -11,7 +11,6 @@ from typing import Any, Self
 
 import grpc
 import pytest
-import trio
 
 from tests.support.edges import EVERYTHING, ZeebeClient
 from tests.support.threads import IS_FREE_THREADED
@@ -143,9 +142,3 @@ async def edge(*upstreams: str, **settings: Any) -> AsyncIterator[tuple[Upstream
         client = ZeebeClient(opened.node.address)
         with client.channel:
             yield opened, client
-
-
-async def until(condition: Callable[[], object]) -> None:
-    """Poll until the condition holds, which another thread or process will bring about."""
-    while not condition():  # noqa: ASYNC110
-        await trio.sleep(0.01)

@@ -19,8 +19,8 @@ import pytest
 import ztransport
 import ztransport.sync as zt
 from tests.support.blocking import connected
+from tests.support.waiting import HANG_SECONDS
 
-HANG_SECONDS = 30
 THREADS = 16
 
 
@@ -318,6 +318,7 @@ assert peer.request("echo", b"1") == b"1"
 """
 
 
+@pytest.mark.slow
 def test_a_program_exits_although_nodes_are_open_and_handlers_are_stuck() -> None:
     program = f"""{OPEN}
 stuck = threading.Event()
@@ -330,6 +331,7 @@ print("end")
     assert run(program) == "end\n"
 
 
+@pytest.mark.slow
 def test_sent_messages_are_delivered_at_exit_although_the_node_was_never_closed() -> None:
     with open_node() as node:
         subscription = node.subscribe("last words")
@@ -341,6 +343,7 @@ node.connect({node.address!r}).send("last words", b"bye")
         assert next(subscription).payload == b"bye"
 
 
+@pytest.mark.slow
 def test_workers_of_a_forking_server_open_their_own_node() -> None:
     program = f"""{OPEN}
 from concurrent.futures import ThreadPoolExecutor
@@ -390,6 +393,7 @@ zt.open_node(address, cluster="c", node_id="a", tls=None).close()
 """
 
 
+@pytest.mark.slow
 def test_a_forked_child_does_not_keep_a_closed_nodes_port_bound() -> None:
     subprocess.run([sys.executable, "-c", PROGRAM], check=True, timeout=60)
 
@@ -414,6 +418,7 @@ with zt.open_node("127.0.0.1:0", **settings) as node, zt.open_cluster(node, seed
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("membership", ["key=os.urandom(32)", "protocol='zeebe'"])
 def test_a_forked_child_inherits_no_socket_and_the_parent_keeps_working(membership):
     subprocess.run([sys.executable, "-c", SOCKETS.format(membership)], check=True, timeout=60)

@@ -92,6 +92,7 @@ sys.stdin.read()
 """
 
 
+@pytest.mark.slow
 def test_drain_returns_false_for_sends_that_a_killed_receiver_never_confirmed():
     command = [sys.executable, "-c", RECEIVER]
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
@@ -245,5 +246,6 @@ for thread in threads:
 """
 
 
+@pytest.mark.slow
 def test_handler_threads_end_with_the_last_node():
     subprocess.run([sys.executable, "-c", CLOSING], check=True, timeout=HANG_SECONDS)

@@ -26,6 +26,7 @@ def nodes():
         yield opened
 
 
+@pytest.mark.slow
 def test_a_peer_group_shared_by_threads_fails_over_when_a_peer_closes(nodes):
     addresses = [node.address for node in nodes]
     with open_node(None) as client, zt.open_group(client, addresses) as group:

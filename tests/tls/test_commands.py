@@ -7,11 +7,14 @@ import json
 import ssl
 import subprocess
 
+import pytest
+
 from tests.support.commands import problems, run
 from tests.support.openssl import needs_openssl
 from ztransport.certs import create_authority
 
 
+@pytest.mark.slow
 def test_certs_show_and_tls_check_read_der_and_openssls_trusted_certificate_format(
     authority, tmp_path
 ):
@@ -25,6 +28,7 @@ def test_certs_show_and_tls_check_read_der_and_openssls_trusted_certificate_form
     assert run("tls", "check", chain, key, "--trust", tmp_path / "ca.der").exit_code == 0
 
 
+@pytest.mark.slow
 def test_tls_check_command_verifies_the_certificate_chain(tmp_path):
     right, wrong = create_authority("same"), create_authority("same")
     ca, _ = wrong.write(tmp_path)
@@ -46,6 +50,7 @@ def test_tls_check_command_applies_crls_and_allowed_identities(authority, tmp_pa
         assert [done.exit_code for done in checks] == [0, 1]
 
 
+@pytest.mark.slow
 @needs_openssl
 def test_certs_issue_accepts_an_openssl_ca_and_rejects_an_unusable_one(tmp_path):
     def issue(node, *extensions):
@@ -71,6 +76,7 @@ def test_certs_commands_neither_overwrite_a_ca_nor_use_a_mismatched_key(authorit
     assert ca.read_bytes() == authority.certificate_pem
 
 
+@pytest.mark.slow
 def test_certs_commands_validate_names_and_validity_days(authority, tmp_path):
     authority.write(tmp_path)
     long = "pod." * 20 + "local"

@@ -46,6 +46,7 @@ def lines() -> Iterator[list[str]]:
         logger.removeHandler(handler)
 
 
+@pytest.mark.slow
 @every_backend
 def test_both_ends_of_each_refused_connection_raise_the_documented_error(
     backend: Backend, certificates: Certificates
@@ -66,6 +67,7 @@ def test_a_name_mismatch_error_lists_the_expected_and_presented_names(
     assert "127.0.0.1" in error.cause
 
 
+@pytest.mark.slow
 def test_the_documented_table_of_refused_connections_equals_the_observed_errors(
     certificates: Certificates,
 ) -> None:

@@ -120,6 +120,7 @@ def test_a_pkcs12_store_without_a_certificate_is_no_chain(p256: Pair, tmp_path: 
         zt.TLSConfig(certificate_chain=store, private_key=store).load()
 
 
+@pytest.mark.slow
 def test_corrupted_pkcs12_stores_load_or_raise_configuration_error(p256: Pair) -> None:
     seal = PrivateFormat.PKCS12.encryption_builder().kdf_rounds(1)
     seal = seal.key_cert_algorithm(pkcs12.PBES.PBESv2SHA256AndAES256CBC)
@@ -148,6 +149,7 @@ def test_keys_encrypted_with_pbes1_or_3des_are_refused(
     assert "is encrypted" in refusal(p256, key, PASSWORD)
 
 
+@pytest.mark.slow
 @needs_openssl
 def test_a_scrypt_encrypted_key_loads(p256: Pair, tmp_path: Path) -> None:
     plain = write(tmp_path, p256.pem())

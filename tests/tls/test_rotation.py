@@ -16,6 +16,7 @@ from tests.stress.rolling_updates.cluster import MEMBERS, Cluster
 from tests.stress.rolling_updates.mount import Mount, revoke
 from tests.stress.rolling_updates.mount import issue as issue_for_member
 from tests.support.backends import Backend, TrioBackend, every_backend, open_node
+from tests.support.waiting import until
 from ztransport._core.tls_reload import Rotation
 from ztransport.certs import Authority, Leaf, create_authority
 
@@ -47,11 +48,6 @@ async def served_certificate_days(client: Any, server: Any) -> int:
     return days
 
 
-async def until(backend: Backend, node: Any, count: str, value: int) -> None:
-    while getattr(node.statistics(), count) < value:
-        await backend.checkpoint()
-
-
 @every_backend
 async def test_replaced_certificate_files_apply_to_new_handshakes_only(
     backend: Backend, authority: Authority, tmp_path: Path
@@ -66,7 +62,7 @@ async def test_replaced_certificate_files_apply_to_new_handshakes_only(
         old = await client.connect(server.address)
         assert await served_certificate_days(client, server) == 10
         mount.put(issue(authority, 20), authority.certificate_pem)
-        await until(backend, server, "tls_reloads", 1)
+        await until(lambda: server.statistics().tls_reloads >= 1)
         assert await served_certificate_days(client, server) == 20
         assert days_left(old) == 10
         assert await old.request("echo", b"still here") == b"still here"
@@ -365,6 +361,7 @@ ALL_CONNECTIONS = 2 * (len(MEMBERS) - 1)
 """The connections of each member: one to and one from every other member."""
 
 
+@pytest.mark.slow
 def test_rolling_update_harness_stops_its_members_without_failing_a_call(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, age_ms=0, callers=len(MEMBERS))
     authority = create_authority("rolling")
@@ -395,4 +392,5 @@ async def test_files_are_reloaded_however_they_were_named(authority, tmp_path, n
         for file in issue(authority, 20).write(renewed, "node"):
             file.replace(tmp_path / file.name)
         while await served_certificate_days(client, server) != 20:
-            await until(backend, server, "tls_reloads", server.statistics().tls_reloads + 1)
+            reloads = server.statistics().tls_reloads
+            await until(lambda before=reloads: server.statistics().tls_reloads > before)

@@ -168,6 +168,7 @@ def test_invalid_zeebe_tls_settings_are_named_in_the_error(
         read(folder, section(text))
 
 
+@pytest.mark.slow
 def test_a_missing_malformed_or_oversized_settings_file_is_rejected(folder: Path) -> None:
     with pytest.raises(zt.ConfigurationError, match="No such file"):
         zt.zeebe_security(folder / "none.yaml", environ={})

@@ -11,6 +11,7 @@ import pytest
 import trio
 
 import ztransport as zt
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.stress
 
@@ -114,11 +115,6 @@ class Churn:
             await process.cluster.rotate_key(key)
         self.key, self.epoch = key, self.epoch + 1
         await until(self.is_one_cluster)
-
-
-async def until(condition):
-    while not condition():  # noqa: ASYNC110
-        await trio.sleep(0.1)
 
 
 async def run(authority, rounds, seed, checks):
