@@ -39,6 +39,11 @@ BLOCKED: Final = (
     " grpc.keepalive_timeout_ms and grpc.http2.ping_timeout_ms)"
 )
 
+DRAIN_TIMED_OUT: Final = (
+    "%s: drain() timed out after %g s with %d handlers running or queued, and cancels all but"
+    " running threads: give it more time, or pass cancel=False to end only the wait"
+)
+
 _logger = logging.getLogger("ztransport")
 _connections = logging.getLogger("ztransport.connections")
 _members = logging.getLogger("ztransport.members")
@@ -107,6 +112,10 @@ class Log:
         """Log the one-way messages that a drain or a close has left in ``state``."""
         parts = f"%s: %d one-way messages {state}", node, count
         self._peers.write(logging.WARNING, parts, object())
+
+    def drain_timed_out(self, node: str, seconds: float, handlers: int) -> None:
+        """Log that the timeout of a call of `drain` cancels handlers."""
+        self._handlers.write(logging.WARNING, (DRAIN_TIMED_OUT, node, seconds, handlers), object())
 
     def undelivered(self, subject: str, count: int, reason: str) -> None:
         """Log one-way messages that were waiting to be forwarded when their next hop failed."""

@@ -6,6 +6,7 @@ from contextlib import suppress
 
 import pytest
 import trio
+import trio.testing
 
 import ztransport.sync
 from tests.support.backends import (
@@ -198,3 +199,60 @@ def test_an_interrupt_in_a_trio_handler_during_the_drain_is_raised():
 
     with pytest.raises(KeyboardInterrupt):
         TrioBackend().run(main)
+
+
+@pytest.mark.parametrize(("drain_timeout", "seconds"), [(0, 5), (5, 5), (30, 30)])
+def test_a_bare_drain_waits_for_drain_timeout_and_at_least_five_seconds(drain_timeout, seconds):
+    async def main():
+        async with pair(backend := TrioBackend(), drain_timeout=drain_timeout) as (server, peer):
+            server.handle("hang", lambda _: backend.sleep_forever())
+            server.handle("ping", lambda _: None)
+            await peer.send("hang", b"")
+            await peer.request("ping", b"", timeout=None)
+            clock.autojump_threshold, began = 0.001, trio.current_time()
+            assert not await server.drain()
+            assert trio.current_time() - began == pytest.approx(seconds)
+            clock.autojump_threshold = 0.1
+
+    trio.run(main, clock=(clock := trio.testing.MockClock()))
+
+
+@every_backend
+@pytest.mark.parametrize("cancel", [False, True])
+async def test_a_drains_timeout_cancels_handlers_and_logs_that_unless_cancel_is_false(
+    backend, cancel, caplog
+):
+    began, may_end, steps = backend.Event(), backend.Event(), []
+
+    async def pay(_):
+        began.set()
+        await may_end.wait()
+        steps.append("credited")
+
+    async with pair(backend) as (server, peer):
+        server.handle("pay", pay)
+        await peer.send("pay", b"")
+        await began.wait()
+        assert not await server.drain(0.01, cancel=cancel)
+        may_end.set()
+        await server.drain(HANG_SECONDS)
+    assert steps == ([] if cancel else ["credited"])
+    assert caplog.text.count("pass cancel=False") == cancel
+    assert ("unfinished" in caplog.text) == cancel
+
+
+def test_queued_handler_threads_still_start_after_a_timeout_with_cancel_false():
+    may_end, stored = threading.Event(), []
+
+    def store(message):
+        may_end.wait(HANG_SECONDS)
+        stored.append(message.payload)
+
+    with open_blocking(handler_threads=1) as server, open_blocking(None) as client:
+        server.handle("store", store)
+        client.connect(server.address).send_many("store", EVENTS)
+        assert client.drain()
+        assert not server.drain(0.01, cancel=False)
+        may_end.set()
+        assert server.drain(HANG_SECONDS, cancel=False)
+    assert stored == EVENTS

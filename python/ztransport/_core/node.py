@@ -503,21 +503,27 @@ class Node(Rotating):
             peer._begin = self._begin
         return peer
 
-    async def drain(self, timeout: float = DRAIN_TIMEOUT_SECONDS) -> bool:
+    async def drain(self, timeout: float | None = None, *, cancel: bool = True) -> bool:
         """Shut down gracefully, giving running calls and handlers up to ``timeout`` seconds.
+
+        The default is the node's ``drain_timeout``, and at least 5 seconds.
 
         The node stops accepting connections and notifies its peers. While its handlers run, it can
         still call and dial. At the timeout their tasks are cancelled, and no handler starts later.
+        With ``cancel=False`` the timeout only ends the wait, and a later call can wait again.
 
         Returns `True` if all calls and handlers finished, and every one-way message that it sent
-        was confirmed by its peer. Otherwise it logs what is left, and ``statistics()`` counts the
+        was confirmed by its peer. What the drain gives up is logged. ``statistics()`` counts the
         messages that are ``unfinished`` here, ``unconfirmed``, or forwarded and ``undelivered``.
 
         If the call is cancelled, the node keeps draining.
         """
+        if timeout is None:
+            timeout = max(self._drain_timeout, DRAIN_TIMEOUT_SECONDS)
         check_seconds("timeout", timeout)
+        cancel = check_flag("cancel", cancel)
         with shutdown.excluding_caller(self, self._own_call()):
-            return await self._shutdown.drain(self, timeout)
+            return await self._shutdown.drain(self, timeout, cancel=cancel)
 
     @property
     def _has_stopped_calling(self) -> bool:

@@ -61,11 +61,15 @@ class Shutdown:
         self._final: NodeStatistics | None = None
         self._logged: dict[str, int] = {}
 
-    async def drain(self, node: NodeCore, timeout: float) -> bool:
+    async def drain(self, node: NodeCore, timeout: float, *, cancel: bool) -> bool:
         """Drain an open node, and return whether that has finished all its work."""
         node.statistics()  # This raises if the node is closed.
         aborts = self._aborts
         if not (has_ended := await self.wait_drained(node, timeout, shield=False)):
+            if not cancel:
+                return False
+            if not self.has_timed_out and (count := node._running_handlers()) > 0:
+                self._log.drain_timed_out(node.node_id, timeout, count)
             self._abort(node)
         counted = self._final or node.statistics()
         if has_ended and aborts == self._aborts and counted.unconfirmed == counted.undelivered == 0:

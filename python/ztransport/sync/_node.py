@@ -293,15 +293,19 @@ class Node(Opened[awaited.Node]):
         )
         return Peer(inner, self._loop)
 
-    def drain(self, timeout: float = DRAIN_TIMEOUT_SECONDS) -> bool:
+    def drain(self, timeout: float | None = None, *, cancel: bool = True) -> bool:
         """Shut down gracefully, giving running calls and handlers up to ``timeout`` seconds.
 
+        The default is the node's ``drain_timeout``, and at least 5 seconds.
+
         While its handlers run, the node can still call and dial. None starts after the timeout.
+        With ``cancel=False`` the timeout only ends the wait, and a later call can wait again.
 
         Returns `True` if all calls and handlers finished, and every one-way message that it sent
         was confirmed.
         """
-        return self._loop.run(self._excluding_caller(self._inner.drain), timeout)
+        drain = functools.partial(self._inner.drain, timeout, cancel=cancel)
+        return self._loop.run(self._excluding_caller(drain))
 
     def close(self) -> None:
         """Drain the node for up to its ``drain_timeout``, and close it."""
@@ -321,14 +325,14 @@ class Node(Opened[awaited.Node]):
         self._loop.log.flush()
 
     def _excluding_caller(
-        self, drain: Callable[..., Awaitable[Result]]
-    ) -> Callable[..., Awaitable[Result]]:
+        self, drain: Callable[[], Awaitable[Result]]
+    ) -> Callable[[], Awaitable[Result]]:
         """Wrap a drain so that it does not wait for the handler that calls it."""
         call = self._handling.call
 
-        async def excluded(*arguments: object) -> Result:
+        async def excluded() -> Result:
             with shutdown.excluding_caller(self._inner, call, is_thread=True):
-                return await drain(*arguments)
+                return await drain()
 
         return excluded
 
