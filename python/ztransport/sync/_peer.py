@@ -121,6 +121,7 @@ class Message(Handle[awaited.Message]):
     def defer(self) -> Reply:
         """Return a `Reply` to send later. The handler's return value is then ignored.
 
+        If the handler raises before the reply is sent, the caller gets that error instead.
         Raises `AlreadyAnswered` the second time and `NotSupported` for a one-way message.
         """
         return Reply(self._loop.call(self._inner.defer), self._loop)
