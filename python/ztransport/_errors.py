@@ -260,6 +260,13 @@ class ConnectionLost(Error, ConnectionError):
     retry_default: ClassVar[RetryClass] = "unknown"
 
 
+class _MessageStalled(ConnectionLost, ProtocolError):
+    """The connection was lost inside a message. Check ``retry_safe`` before you retry.
+
+    It is also a `ProtocolError`, which is what programs for earlier releases catch.
+    """
+
+
 class Closed(ConnectionLost):
     """This side has closed the peer, the stream or the node."""
 

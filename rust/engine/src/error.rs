@@ -26,6 +26,9 @@ pub enum FailureKind {
     HandshakeTimeout,
     /// A limit was reached. The string is its name, such as `connections_max`.
     Limit(&'static str),
+    /// The connection was closed because a message had stopped arriving, at this side or at the
+    /// peer. The string is the close reason.
+    MessageStalled(&'static str),
     /// A system call failed with this errno.
     Os(i32),
     /// Nothing was received from the peer within the liveness timeout.
@@ -147,6 +150,10 @@ impl Failure {
         self.is_replacement
     }
 
+    pub(crate) fn is_connection_lost(&self) -> bool {
+        self.kind == FailureKind::ConnectionLost
+    }
+
     /// Whether one side's TLS settings do not admit the other.
     pub(crate) fn is_tls(&self) -> bool {
         matches!(self.kind, FailureKind::Tls(_) | FailureKind::TlsPeer)
@@ -170,6 +177,7 @@ impl Failure {
             "truncated" => FailureKind::ConnectionLost,
             "shutting_down" => FailureKind::ShuttingDown,
             "bad_version" => FailureKind::Tls(tls::ErrorKind::ProtocolVersionRefused),
+            reason if error.is_inside_message() => FailureKind::MessageStalled(reason),
             reason => FailureKind::Protocol(reason),
         };
         Failure::new(kind, error.cause()).with_remedy(error.kind().remedy())
@@ -216,7 +224,9 @@ impl Failure {
             FailureKind::ConnectionLost => "connection_lost",
             FailureKind::DeadlineExceeded => "deadline_exceeded",
             FailureKind::HandshakeTimeout => "handshake_timeout",
-            FailureKind::Limit(name) | FailureKind::Protocol(name) => name,
+            FailureKind::Limit(name)
+            | FailureKind::MessageStalled(name)
+            | FailureKind::Protocol(name) => name,
             FailureKind::Os(_) => "os",
             FailureKind::PeerSilent => "peer_silent",
             FailureKind::ShuttingDown => "shutting_down",

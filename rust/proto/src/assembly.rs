@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use crate::buffer::append;
-use crate::error::{Error, Reason};
+use crate::error::{Error, Reason, SLOW_MESSAGE};
 use crate::event::Metadata;
 use crate::time::{NANOS_PER_SECOND, Time};
 
@@ -272,10 +272,7 @@ impl Assembly {
         };
         self.next = self.messages.values().map(deadline).min();
         if self.next.is_some_and(|next| next <= now) {
-            return Err(Error::new(
-                Reason::SlowFrame,
-                "a message in fragments comes too slowly",
-            ));
+            return Err(Error::new(Reason::SlowFrame, SLOW_MESSAGE));
         }
         Ok(())
     }

@@ -5,6 +5,11 @@ use std::fmt;
 
 use crate::fault::FaultCode;
 
+// The receiver of a FAULT reads these three texts, so they are part of the protocol (W-45).
+pub(crate) const SLOW_FRAME: &str = "a frame comes too slowly";
+pub(crate) const SLOW_MESSAGE: &str = "a message in fragments comes too slowly";
+pub(crate) const TRUNCATED: &str = "the input ends inside a message";
+
 /// The cause of a connection error, by category.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Blame {
@@ -145,7 +150,9 @@ impl Reason {
                 "check that the peer runs and that the network carries its bytes; if its event loop \
                  is blocked for that long, raise Limits.liveness_timeout_ms"
             }
-            Self::NoHello => "check that the peer runs and that the network carries its bytes",
+            Self::NoHello | Self::SlowFrame => {
+                "check that the peer runs and that the network carries its bytes"
+            }
             Self::Truncated => {
                 "the connection was cut: look for a crash or a middlebox at the peer"
             }
@@ -235,6 +242,16 @@ impl Error {
         self.from_peer
     }
 
+    /// Whether a message stopped arriving, on either side. An outage does that, so it is no evidence
+    /// that the sender has violated the protocol.
+    #[must_use]
+    pub fn is_inside_message(&self) -> bool {
+        match self.reason {
+            Reason::PeerFault => [SLOW_FRAME, SLOW_MESSAGE, TRUNCATED].contains(&&*self.detail),
+            reason => matches!(reason, Reason::SlowFrame | Reason::Truncated),
+        }
+    }
+
     /// The reason and the escaped detail on one line, without the remedy.
     #[must_use]
     pub fn cause(&self) -> String {
@@ -283,6 +300,16 @@ mod tests {
             (error.blame(), error.code()),
             (Blame::Peer, FaultCode::WrongCluster)
         );
+    }
+
+    #[test]
+    fn w_45_both_sides_recognise_a_message_that_stopped_arriving() {
+        assert!(Error::new(Reason::SlowFrame, SLOW_FRAME).is_inside_message());
+        let reported = |text: &str| Error::from_peer(FaultCode::Limit, true, text.to_owned());
+        for text in [SLOW_FRAME, SLOW_MESSAGE, TRUNCATED] {
+            assert!(reported(text).is_inside_message());
+        }
+        assert!(!reported("too many frames").is_inside_message());
     }
 
     #[test]

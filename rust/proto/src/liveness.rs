@@ -10,7 +10,7 @@
 //! outstanding.
 
 use crate::assembly::MinimumRate;
-use crate::error::{Error, Reason};
+use crate::error::{Error, Reason, SLOW_FRAME};
 use crate::limits::{Limits, OVERHEAD_BURST_MIN};
 use crate::table::Role;
 use crate::time::Time;
@@ -211,7 +211,7 @@ impl Liveness {
         }
         let deadline = |partial: Partial| self.min_rate.deadline(partial.began, partial.bytes);
         if self.partial.is_some_and(|partial| deadline(partial) <= now) {
-            return Err(Error::new(Reason::SlowFrame, "a frame comes too slowly"));
+            return Err(Error::new(Reason::SlowFrame, SLOW_FRAME));
         }
         Ok(())
     }

@@ -116,6 +116,7 @@ fn failure_class(kind: &FailureKind) -> &'static str {
         FailureKind::DeadlineExceeded => "DeadlineExceeded",
         FailureKind::HandshakeTimeout => "HandshakeTimeout",
         FailureKind::Limit(_) => "LimitExceeded",
+        FailureKind::MessageStalled(_) => "_MessageStalled",
         FailureKind::Protocol(_) => "ProtocolError",
         FailureKind::ShuttingDown => "ShuttingDown",
         FailureKind::Tls(kind) => tls_class(kind),

@@ -6,7 +6,7 @@ use std::ops::Range;
 use super::Connection;
 use crate::assembly::Key;
 use crate::buffer::Reader;
-use crate::error::{Error, Reason};
+use crate::error::{Error, Reason, TRUNCATED};
 use crate::event::{Event, Payload, SendError};
 use crate::frame::{Header, Kind, LAST, LAZY, PREFACE};
 use crate::limits::{
@@ -109,10 +109,7 @@ impl Connection {
 
     fn check_end(&self, leftover: usize) -> Result<(), Error> {
         if leftover > 0 || !self.assembly.is_empty() {
-            return Err(Error::new(
-                Reason::Truncated,
-                "the input ends inside a message",
-            ));
+            return Err(Error::new(Reason::Truncated, TRUNCATED));
         }
         if !self.hello_received {
             return Err(Error::new(Reason::NoHello, "the input ends before HELLO"));

@@ -4,7 +4,7 @@ use super::heartbeat;
 use super::wire::{self, Head, Kind};
 use super::{Connection, Stage};
 use crate::buffer::append;
-use crate::error::{Error, Reason};
+use crate::error::{Error, Reason, TRUNCATED};
 use crate::event::{Event, Payload};
 use crate::limits::{INPUT_BYTES_MAX, ZEEBE_GATHER_BYTES, ZEEBE_HANDSHAKE_BYTES};
 use crate::table::Role;
@@ -145,10 +145,7 @@ impl Connection {
             return Err(Error::new(Reason::NoHello, detail));
         }
         if leftover > 0 || self.partial.is_some() || !self.decompressed.is_empty() {
-            return Err(Error::new(
-                Reason::Truncated,
-                "the input ends inside a message",
-            ));
+            return Err(Error::new(Reason::Truncated, TRUNCATED));
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! Liveness: the handshake timeout, the heartbeat timeout, and the minimum rate of frames.
 
 use crate::assembly::MinimumRate;
-use crate::error::{Error, Reason};
+use crate::error::{Error, Reason, SLOW_FRAME};
 use crate::limits::Limits;
 use crate::time::Time;
 
@@ -144,7 +144,7 @@ impl Liveness {
             return Err(Error::new(Reason::Silent, detail));
         }
         if is_due(self.slow_at()) {
-            return Err(Error::new(Reason::SlowFrame, "a frame comes too slowly"));
+            return Err(Error::new(Reason::SlowFrame, SLOW_FRAME));
         }
         Ok(())
     }
