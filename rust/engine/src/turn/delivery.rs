@@ -35,17 +35,21 @@ impl<O: Os> Turn<O> {
         };
         (batch.peer, batch.node, batch.connection) = (peer, self.nodes.key_of(node), connection);
         self.delivering = Some(connection);
-        if self.nodes.draining > 0 {
-            self.resume_serving(node, batch);
-        }
         self.name_subjects(connection, batch);
         self.note_goaway(connection, batch);
         self.members.take_gossip(&mut self.connections, node, batch);
+        if self.nodes.draining > 0 {
+            self.resume_serving(node, batch);
+        }
         self.calls.route_replies(&mut self.connections, batch);
         if self.calls.is_anything_waiting() {
             let (connections, nodes) = (&mut self.connections, &mut self.nodes);
             self.calls
                 .send_queued(connections, nodes, &self.peers, peer);
+        }
+        // The application never sees an empty batch, and the next may be another connection's.
+        if batch.is_empty() {
+            self.confirm_delivered();
         }
     }
 
