@@ -71,7 +71,7 @@ COUNTERS: Final = {
     "bytes": ("Bytes read from sockets and written to them", ("direction",)),
     "messages": ("Messages by kind", ("direction", "kind")),
     "message_bytes": ("Bytes of payload and metadata by kind", ("direction", "kind")),
-    "messages_lost": ("One-way messages dropped, by reason", ("reason",)),
+    "messages_lost": ("One-way messages dropped or possibly lost, by reason", ("reason",)),
     "handler_failures": ("Handlers that raised an unexpected exception", ()),
     "slow_handlers": ("Calls of synchronous handlers that took longer than the budget", ()),
     "long_waits": ("Long waits for flow control, by the limit that was reached", ("limit",)),
@@ -161,7 +161,7 @@ def _samples(counted: NodeStatistics) -> Iterator[Sample]:
         for kind in KINDS:
             yield "messages", (direction, kind), getattr(traffic, kind).messages
             yield "message_bytes", (direction, kind), getattr(traffic, kind).bytes
-    for reason in ("undelivered", "unroutable", "overflowed"):
+    for reason in ("possibly_lost", "undelivered", "unroutable", "overflowed"):
         yield "messages_lost", (reason,), getattr(counted, reason)
     yield "handler_failures", (), counted.handler_failures
     yield "slow_handlers", (), sum(slow.count for slow in counted.slow_handlers.values())

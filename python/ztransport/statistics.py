@@ -225,3 +225,9 @@ class NodeStatistics(_Counters):
 
     unfinished: int = 0
     """One-way messages whose handler is queued or running, or was cancelled or never started."""
+
+    possibly_lost: int = 0
+    """One-way messages that were unconfirmed when their connection ended. Some may have arrived.
+
+    Unlike `unconfirmed`, it leaves out the messages on open connections, and so never falls.
+    """

@@ -86,6 +86,8 @@ pub struct NodeStatistics {
     pub tls_reloads: u64,
     /// Forwarded one-way messages that were lost because the next hop closed or refused them.
     pub undelivered: u64,
+    /// One-way messages that were unconfirmed when their connection ended.
+    pub possibly_lost: u64,
     /// The number of connections that have ended, by close reason.
     pub closed: BTreeMap<&'static str, u64>,
     /// Bytes read from sockets.

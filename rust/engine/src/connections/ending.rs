@@ -115,7 +115,11 @@ impl<O: Os> Connections<O> {
             Close::Refused(failure) | Close::Lost(failure) => Some(failure),
         };
         let ended = conn.ended(failure, is_graceful);
-        if ended.unconfirmed > 0 && (is_broken || has_peer_closed) {
+        let is_cut = ended
+            .failure
+            .as_ref()
+            .is_some_and(Failure::is_connection_lost);
+        if ended.unconfirmed > 0 && (is_broken || is_cut || has_peer_closed) {
             let closed = || {
                 Failure::new(
                     FailureKind::ConnectionLost,
@@ -362,8 +366,8 @@ impl<O: Os> Connection<O> {
         let failure = failure.map(|failure| self.explained(failure).at(|| self.describe_peer()));
         let outstanding = self.codec.as_mut().map(Codec::take_outstanding);
         let outstanding = outstanding.unwrap_or_default();
-        let is_lost = |failure: &Failure| *failure.kind() == FailureKind::ConnectionLost;
-        let has_left = self.read_half == ReadHalf::Closed || failure.as_ref().is_some_and(is_lost);
+        let is_lost = failure.as_ref().is_some_and(Failure::is_connection_lost);
+        let has_left = self.read_half == ReadHalf::Closed || is_lost;
         let statistics = self.codec.as_ref().map(Codec::statistics);
         Ended {
             was_port_probe: self.bytes_received == 0 && has_left,

@@ -404,6 +404,7 @@ impl<O: Os> Nodes<O> {
             dialled: counters.dialled,
             tls_reloads: counters.tls_reloads,
             undelivered: counters.undelivered,
+            possibly_lost: counters.ended.unconfirmed,
             closed: counters.closed.clone(),
             bytes_received: counters.bytes_received,
             bytes_sent: counters.bytes_sent,
