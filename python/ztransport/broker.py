@@ -1,6 +1,7 @@
 """A broker: it handles requests, queues published messages, and pushes them to subscribers.
 
-This module is also an example to copy. The queues are in `ztransport.topics`. Usage:
+This module is also an example to copy. The queues are in `ztransport.topics`, and a client is in
+`ztransport.pubsub`. Usage:
 
     async with open_broker("0.0.0.0:9000", cluster="c", node_id="b1", tls=tls) as broker:
         broker.node.handle("orders.count", lambda message: b"%d" % len(orders))
@@ -19,19 +20,23 @@ queue survives the connection, but not the process. When it is full, the stream 
 **Stream** ``subscribe``, opened with a topic's name, sends the starting offset (8 bytes,
 little-endian) and then the queued messages. Acknowledging releases them; otherwise they are
 delivered again. With the metadata ``with_epoch``, the epoch follows the offset in the first
-message: deduplicate by both. A subscriber that is behind and acknowledges nothing for
-``credit_timeout`` gets `Overloaded`, because it would keep the queue full for all others. Where the
-queue is large, subscribers delay their acknowledgements by up to 200 ms, which saves half the CPU.
+message: deduplicate by both. Its value may be a position in the same form, at which to resume. For
+a position in another epoch, the stream starts at the oldest message that is kept; during its first
+minute, a broker keeps consumed messages for that. Where the queue is large, subscribers delay their
+acknowledgements by up to 200 ms, which saves half the CPU.
 
-A subscriber that is lost, is cut off, or leaves through an exception or a cancellation keeps its
-place, by node id, for ``subscriber_grace``, unless publishers need the space. It has missed
-messages if it resumes above the offset that it expects.
+While the queue has space, no subscriber is cut off or loses its place. One that is lost, or leaves
+through an exception or a cancellation, keeps its place by node id. It has missed messages if it
+resumes above the offset that it expects. One that acknowledges nothing for five seconds while the
+queue is full gets `Overloaded`, because it would keep the queue full for all others.
 
 **Request** ``epoch`` replies with 8 bytes, which change whenever offsets restart at 0.
 """
 
 from __future__ import annotations
 
+import logging
+import math
 from contextlib import asynccontextmanager, contextmanager
 from struct import Struct
 from typing import TYPE_CHECKING, Final
@@ -59,12 +64,18 @@ __all__ = ["OFFSET", "Broker", "main", "open_broker"]
 OFFSET: Final = Struct("<Q")
 """The wire format of an offset."""
 
-CREDIT_TIMEOUT_SECONDS: Final = 5.0
-"""The default time after which a subscriber that is behind and acknowledges nothing is dropped."""
+_POSITION: Final = Struct("<Q8s")
+"""The wire format of a subscriber's next offset and its epoch."""
 
-SUBSCRIBER_GRACE_SECONDS: Final = 60.0
+CREDIT_TIMEOUT_SECONDS: Final = 5.0
+"""How long a subscriber may acknowledge nothing while the queue is full, by default."""
+
+SUBSCRIBER_GRACE_SECONDS: Final = math.inf
 """The default time for which a disconnected subscriber's offset, and its unread messages, are kept.
 """
+
+_HISTORY_SECONDS: Final = 60.0
+"""How long a new broker keeps consumed messages, for subscribers that have not returned yet."""
 
 _LAZY_CREDIT_TIMEOUT_SECONDS_MIN: Final = 1.0
 """With a shorter ``credit_timeout``, a lazy acknowledgement could be taken for a stall."""
@@ -73,6 +84,8 @@ PUSH_MESSAGES_MAX: Final = 4_096
 """The maximum batch of messages for one subscriber."""
 
 QUEUE_FULL: Final = "the queue is full: publish again later"
+
+_logger = logging.getLogger("ztransport.broker")
 
 
 class _Feed:
@@ -126,14 +139,17 @@ class Broker:
         self,
         node: zt.Node,
         topics: Topics,
-        credit_timeout: float,
+        credit_timeout: float | None,
         subscriber_grace: float = SUBSCRIBER_GRACE_SECONDS,
     ) -> None:
         self.node = node
         """The broker's node, to which you can add handlers."""
         self.topics = topics
         """The queues that the broker serves."""
-        self._credit_timeout = credit_timeout
+        self._credit_timeout = CREDIT_TIMEOUT_SECONDS if credit_timeout is None else credit_timeout
+        self._window_timeout = math.inf if credit_timeout is None else credit_timeout
+        """How long a subscriber may leave its flow-control window full."""
+        self._cuts = {"queue_full": 0, "credit_timeout": 0}
         self._subscriber_grace = subscriber_grace
         self._is_draining = False
         self._publishers: set[trio.CancelScope] = set()
@@ -143,6 +159,7 @@ class Broker:
         self._departures: WeakValueDictionary[tuple[Partition, str | None], Departures] = (
             WeakValueDictionary()
         )
+        node._server_samples = self._samples  # noqa: SLF001
         node.handle("publish", self._publish_one)
         node.handle_stream("publish", self._publish)
         node.handle_stream("subscribe", self._subscribe)
@@ -183,8 +200,7 @@ class Broker:
 
     async def _subscribe(self, stream: zt.Stream) -> None:
         self._refuse_when_draining()
-        relayed = stream.metadata.get(SUBSCRIBER_KEY, b"").decode(errors="replace")
-        name = relayed or stream.peer.node_id
+        name = _name_of(stream)
         with self.topics.using(stream.payload, stream.metadata) as partition:
             departures = self._departures.setdefault((partition, name), Departures())
             await departures.wait()
@@ -214,11 +230,20 @@ class Broker:
         self, stream: zt.Stream, partition: Partition, name: str | None
     ) -> Iterator[Subscription]:
         """Subscribe during the block. A subscriber that did not close its stream can resume."""
-        with partition.subscribe(name, self._subscriber_grace) as subscription:
+        grace, offset = self._subscriber_grace, self._requested_offset(stream)
+        with partition._subscribe(name, grace, offset, stream.peer) as subscription:  # noqa: SLF001
             try:
                 yield subscription
             finally:
                 subscription.is_closed = stream.is_closed_by_peer
+
+    def _requested_offset(self, stream: zt.Stream) -> int | None:
+        """Return the offset at which a subscriber wants to resume, if it has sent a position."""
+        position = stream.metadata.get("with_epoch", b"")
+        if len(position) != _POSITION.size:  # Any other value only asks for the epoch.
+            return None
+        offset, epoch = _POSITION.unpack(position)
+        return int(offset) if epoch == self.topics.epoch else 0
 
     @contextmanager
     def _acknowledging_lazily(self, stream: zt.Stream, partition: Partition) -> Iterator[None]:
@@ -241,30 +266,48 @@ class Broker:
             if not messages:
                 await feed.follow(stream)
             elif stream.send_many_nowait(messages) < len(messages):
-                with self._expecting_progress(stream):
+                with trio.move_on_after(self._window_timeout) as scope:
+                    before = _progress(stream)
                     await stream.wait_room()
+                if scope.cancelled_caught and _progress(stream) == before:
+                    raise self._cut_off(stream, partition, "credit_timeout")
 
     async def _watch(self, stream: zt.Stream, partition: Partition, place: Subscription) -> None:
-        """Cut off a subscriber that has credit, but acknowledges nothing while the queue is full.
+        """Cut off a subscriber that acknowledges nothing while the queue is full.
 
         All that are behind are timed, not only the last: those that stall together would otherwise
         keep the queue full one after another.
         """
         while True:
             await partition.wait_full()
-            if place.offset < partition.end:
-                with self._expecting_progress(stream):
-                    await stream.acknowledged(max(stream.acknowledged_count, 1) + 1)
+            if place.offset == partition.end:
+                continue
+            before = _progress(stream)
+            with trio.move_on_after(self._credit_timeout):
+                await stream.acknowledged(before + 1)
+                continue
+            if self._window_timeout == math.inf and not partition._is_full:  # noqa: SLF001
+                await partition.wait_full()  # Others have freed space, so it blocks nobody yet.
+            if _progress(stream) == before:
+                raise self._cut_off(stream, partition, "queue_full")
 
-    @contextmanager
-    def _expecting_progress(self, stream: zt.Stream) -> Iterator[None]:
-        """Limit the block to ``credit_timeout``; raise if that passes without acknowledgement."""
-        # Acknowledging the first message, which holds only the starting offset, is no progress.
-        before = max(stream.acknowledged_count, 1)
-        with trio.move_on_after(self._credit_timeout) as scope:
-            yield
-        if scope.cancelled_caught and stream.acknowledged_count <= before:
-            raise zt.Overloaded(f"the subscriber acknowledged nothing for {self._credit_timeout} s")
+    def _cut_off(self, stream: zt.Stream, partition: Partition, reason: str) -> zt.Overloaded:
+        """Log and count that a subscriber is cut off, and return the error for its stream."""
+        self._cuts[reason] += 1
+        stalled = f"acknowledged nothing for {self._credit_timeout} s"
+        cause = "the queue is full" if reason == "queue_full" else "credit_timeout is set"
+        name, label = _name_of(stream), partition._label  # noqa: SLF001
+        _logger.warning(
+            "the subscriber %r of %s is cut off: it %s, and %s", name, label, stalled, cause
+        )
+        return zt.Overloaded(f"the subscriber {stalled}")
+
+    def _samples(self) -> Iterator[tuple[str, tuple[str, ...], float]]:
+        """Yield the broker's counters for `ztransport.metrics`."""
+        for reason, count in self.topics._losses.items():  # noqa: SLF001
+            yield "broker_places_lost", (reason,), count
+        for reason, count in self._cuts.items():
+            yield "broker_subscribers_cut_off", (reason,), count
 
     def _refuse_when_draining(self) -> None:
         if self._is_draining:
@@ -286,6 +329,35 @@ class Broker:
                 await partition.wait_delivered()
         for subscriber in self._subscribers:
             subscriber.cancel()
+
+
+def _name_of(stream: zt.Stream) -> str | None:
+    """Return a subscriber's node id, also if a gateway subscribes for it."""
+    return stream.metadata.get(SUBSCRIBER_KEY, b"").decode(errors="replace") or stream.peer.node_id
+
+
+def _progress(stream: zt.Stream) -> int:
+    # Acknowledging the first message, which holds only the starting offset, is no progress.
+    return max(stream.acknowledged_count, 1)
+
+
+@contextmanager
+def _keeping_history(topics: Topics) -> Iterator[None]:
+    """Keep consumed messages during the first `_HISTORY_SECONDS` of the block."""
+    timer = trio.move_on_at(trio.current_time() + _HISTORY_SECONDS)
+
+    async def expire() -> None:
+        with timer:
+            await trio.sleep_forever()
+        topics._keep_history(False)  # noqa: SLF001
+
+    topics._keep_history(True)  # noqa: SLF001
+    # A system task, because a nursery would wrap the block's exceptions in a group.
+    trio.lowlevel.spawn_system_task(expire)
+    try:
+        yield
+    finally:
+        timer.cancel()
 
 
 def _releasing(
@@ -325,7 +397,7 @@ async def open_broker(
     node_id: str,
     tls: TLSConfig | None,
     topics: Topics | None = None,
-    credit_timeout: float = CREDIT_TIMEOUT_SECONDS,
+    credit_timeout: float | None = None,
     subscriber_grace: float = SUBSCRIBER_GRACE_SECONDS,
     limits: zt.Limits | None = None,
     drain_timeout: float = DRAIN_TIMEOUT_SECONDS,
@@ -334,12 +406,15 @@ async def open_broker(
     """Serve topics for the duration of an ``async with`` block.
 
     ``cluster``, ``node_id``, ``tls`` and ``settings`` are those of `ztransport.open_node`. Pass
-    ``topics`` to take over the queues of an earlier broker in this process. A lost subscriber
-    keeps its place for ``subscriber_grace``. Times are in seconds. Exiting the block takes at most
-    twice ``drain_timeout``.
+    ``topics`` to take over the queues of an earlier broker in this process. Times are in
+    seconds. Exiting the block takes at most twice ``drain_timeout``.
+
+    Two settings apply even while the queue has space. With ``credit_timeout``, a subscriber that is
+    behind and acknowledges nothing for that long is cut off. With ``subscriber_grace``, a lost
+    subscriber keeps its place only for that long.
     """
     serving._require_trio()  # noqa: SLF001
-    if not credit_timeout >= 0:
+    if credit_timeout is not None and not credit_timeout >= 0:
         raise zt.ConfigurationError("credit_timeout is a number of seconds, 0 or more")
     if not subscriber_grace >= 0:
         raise zt.ConfigurationError("subscriber_grace is a number of seconds, 0 or more")
@@ -355,7 +430,8 @@ async def open_broker(
         queues = Topics() if topics is None else topics
         broker = Broker(node, queues, credit_timeout, subscriber_grace)
         try:
-            yield broker
+            with _keeping_history(queues):
+                yield broker
         finally:
             with trio.CancelScope(shield=True):
                 await broker.drain(drain_timeout)

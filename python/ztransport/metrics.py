@@ -84,6 +84,8 @@ COUNTERS: Final = {
     "group_retries": ("Attempts after which another one was begun", _IN_GROUP),
     "group_retries_denied": ("Attempts not retried because the budget was empty", _IN_GROUP),
     "group_ejections": ("Times that a group began to avoid a peer", _IN_GROUP),
+    "broker_places_lost": ("Places of absent subscribers that a broker gave up", ("reason",)),
+    "broker_subscribers_cut_off": ("Subscribers that a broker cut off", ("reason",)),
     **_cluster.COUNTERS,
 }
 HISTOGRAMS: Final = {
@@ -249,6 +251,7 @@ class _Reader:
             peers = self._node.peers if self._node._has_peer_metrics else ()
             samples = [*_samples(self._node.statistics()), *_peer_samples(peers)]
             samples += _cluster.samples(self._node)
+            samples += self._node._server_samples() if self._node._server_samples else ()
             self._latest = time.monotonic(), [*samples, *_group_samples(self._node)]
         except Error:  # The node is closed.
             self._latest = None

@@ -5,7 +5,8 @@ subscriber has acknowledged it, and keeps everything while it has no subscriber.
 reconnects gets its unacknowledged messages again.
 
 A subscriber that was lost is *absent*, and keeps its place under its name. What is kept for absent
-subscribers alone is given up when a publisher needs the space.
+subscribers alone is given up when a publisher needs the space. So are the consumed messages that a
+broker keeps during its first minute, which do not count as queued.
 
 A topic without messages or users is removed. If its name is used again, offsets continue above the
 earlier ones, so subscribers can still deduplicate by offset.
@@ -21,8 +22,9 @@ import os
 import sys
 import zlib
 from bisect import bisect_left, insort
+from collections import Counter
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice
 from operator import attrgetter
@@ -32,9 +34,11 @@ import trio
 from trio.lowlevel import ParkingLot
 
 import ztransport as zt
+from ztransport._history import History
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
+    from contextlib import AbstractContextManager
 
 __all__ = ["Partition", "Subscription", "Topics", "partition_of"]
 
@@ -48,7 +52,19 @@ PARTITIONS_MAX: Final = 4_096
 """The maximum number of partitions of a topic."""
 
 BAD_REQUEST: Final = 1
-"""The rejection code for an invalid topic or partition."""
+"""The rejection code for an invalid topic, partition or position."""
+
+_FULL: Final = "the queue is full"
+_CROWDED: Final = "there are too many subscribers"
+_EVICTED: Final = "the broker has too many topics"
+_EXPIRED: Final = "its grace period is over"
+_LIMITS: Final = {
+    _FULL: "queue_full",
+    _CROWDED: "subscriptions_max",
+    _EVICTED: "topics_max",
+    _EXPIRED: "subscriber_grace",
+}
+"""The reasons for which a place is lost: the log's text, and the metric's label."""
 
 _OFFSET: Final = attrgetter("offset")
 
@@ -84,6 +100,20 @@ class Subscription:
     is_closed: bool = False
     """Set this if the subscriber leaves on purpose. Its offset is then not kept for it to resume.
     """
+
+    _connection: object = field(default=None, init=False, repr=False)
+
+    _replaced_at: int = field(default=-1, init=False, repr=False)
+    """The offset that it had reached when its name subscribed on another connection."""
+
+    @property
+    def _is_replaced(self) -> bool:
+        """Whether its subscriber seems to have moved to another connection.
+
+        A dead connection goes unnoticed for a while. A second reader with the same name differs
+        from one only in that it goes on acknowledging.
+        """
+        return self.offset <= self._replaced_at
 
 
 class Partition:
@@ -128,6 +158,10 @@ class Partition:
         """How many connected subscribers are still at the offset `_needed`. No message can be
         dropped before they acknowledge more.
         """
+        self._history: History | None = None
+        self._refused_at: int | None = None
+        """The value of `_needed` when a message was last refused."""
+        self._losses: Counter[str] = Counter()
         self._label = label
         self._on_place_lost = on_place_lost
         self._appended = ParkingLot()
@@ -143,6 +177,11 @@ class Partition:
     def _capacity(self) -> tuple[int, int]:
         """The queue's bounds in messages and bytes, as integers even if they are infinite."""
         return int(min(self._messages_max, sys.maxsize)), int(min(self._bytes_max, sys.maxsize))
+
+    @property
+    def _is_full(self) -> bool:
+        """Whether a message was refused, and no space has been freed since."""
+        return self._refused_at is not None and self._needed <= self._refused_at
 
     @property
     def subscribers_count(self) -> int:
@@ -176,10 +215,13 @@ class Partition:
             count += 1
         self._messages += batch[:count]
         self._bytes += size
+        if self._history is not None:
+            self._history.trim(self._messages_max - len(self), self._bytes_max - self._bytes)
         if count:
             self._appended.unpark_all()
         # A message that is larger than the whole queue is not refused because of a subscriber.
         if count < len(batch) and len(batch[count]) <= self._bytes_max:
+            self._refused_at = self._needed
             self._refused.unpark_all()
         return count
 
@@ -201,7 +243,7 @@ class Partition:
         while len(self) + count >= self._messages_max or self._bytes + size > self._bytes_max:
             if self.begin == self._needed or len(message) > self._bytes_max:
                 return False
-            self._release_place(self._places[0], "the queue is full")
+            self._release_place(self._places[0], _FULL)
         return True
 
     def read(self, offset: int, count_max: int) -> list[bytes]:
@@ -223,8 +265,9 @@ class Partition:
         while self._subscriptions and not self.is_consumed:
             await self._released.park()
 
-    @contextmanager
-    def subscribe(self, name: str | None = None, grace: float = math.inf) -> Iterator[Subscription]:
+    def subscribe(
+        self, name: str | None = None, grace: float = math.inf
+    ) -> AbstractContextManager[Subscription]:
         """Subscribe for the duration of the block, from the oldest unacknowledged message.
 
         With a ``name``, it resumes at the offset that was kept under that name. When the block
@@ -232,9 +275,21 @@ class Partition:
 
         Raises `Overloaded` if the partition has the maximum number of subscribers.
         """
+        return self._subscribe(name, grace, None, None)
+
+    @contextmanager
+    def _subscribe(
+        self, name: str | None, grace: float, offset: int | None, connection: object
+    ) -> Iterator[Subscription]:
+        """Like `subscribe`, but start as close to ``offset`` as possible, if one is given."""
         if self.subscribers_count >= self._subscriptions_max:
             raise zt.Overloaded(f"the partition has {self._subscriptions_max} subscribers")
-        subscription = Subscription(self._take_place(name), name)
+        start = self._take_place(name) if offset is None else self._resume(name, offset)
+        subscription = Subscription(start, name)
+        subscription._connection = connection  # noqa: SLF001
+        for other in self._named.get(name, ()):
+            if other in self._subscriptions and other._connection != connection:  # noqa: SLF001
+                other._replaced_at = max(other.offset, start)  # noqa: SLF001
         self._subscriptions.add(subscription)
         if name is not None:
             self._named.setdefault(name, []).append(subscription)
@@ -243,7 +298,7 @@ class Partition:
             self._advance()
         self._release()
         if self.subscribers_count + len(self._absent) > self._subscriptions_max:
-            self._release_place(next(iter(self._absent)), "there are too many subscribers")
+            self._release_place(next(iter(self._absent)), _CROWDED)
         try:
             yield subscription
         finally:
@@ -254,10 +309,14 @@ class Partition:
         if subscription.is_closed:
             for place in self._places_of(subscription.name):
                 self._remove_place(place)
-        if subscription.name is not None and grace > 0 and not subscription.is_closed:
+        subscription._connection = None  # noqa: SLF001
+        may_return = not (subscription.is_closed or subscription._is_replaced)  # noqa: SLF001
+        if subscription.name is not None and grace > 0 and may_return:
             self._keep_place(subscription, grace)
         else:
             self._forget_name(subscription)
+        if subscription._is_replaced and self._places and not self._subscriptions:  # noqa: SLF001
+            self._consumed = max(self._consumed, self._places[0].offset)  # Only it held them back.
         self._holding_oldest -= subscription.offset == self._needed
         if not self._holding_oldest:
             self._advance()
@@ -289,11 +348,28 @@ class Partition:
         which leaves the earlier ones for subscribers that return later.
         """
         places = self._places_of(name)
-        offsets = [one.offset for one in self._named.get(name, ())]
+        namesakes = self._named.get(name, ())
+        offsets = [one.offset for one in namesakes if not one._is_replaced]  # noqa: SLF001
         if not places:
             return min([self._consumed, *offsets])
         self._remove_place(max(places, key=_OFFSET))
         return min(offsets)
+
+    def _resume(self, name: str | None, offset: int) -> int:
+        """Return the first offset from ``offset`` on that is kept, and remove the name's place."""
+        if offset > self.end:
+            text = f"{self._label} ends at offset {self.end}, before the position {offset}"
+            raise zt.Rejected(BAD_REQUEST, f"{text}: give a position from this partition, or none")
+        if self._history and offset < self.begin:
+            restored = self._history.take_newest(self.begin - offset)
+            self._messages[:0] = restored
+            self._bytes += sum(map(len, restored))
+            self.begin -= len(restored)
+        if places := self._places_of(name):
+            # Of several places under one name, its own is the last one that it has reached.
+            reached = [place for place in places if place.offset <= offset]
+            self._remove_place(max(reached, key=_OFFSET, default=min(places, key=_OFFSET)))
+        return max(offset, self.begin)
 
     def _remove_place(self, place: Subscription) -> None:
         self._absent.pop(place).cancel()
@@ -306,9 +382,11 @@ class Partition:
 
     def _release_place(self, place: Subscription, reason: str) -> None:
         """Stop keeping messages for a disconnected subscriber, and log how many it will miss."""
-        if (missed := self._consumed - place.offset) > 0:
+        missed = max(0, self._consumed - place.offset)
+        if missed or reason in _LIMITS:
             text = "the absent subscriber %r loses its place in %s and misses %d messages: %s"
             _logger.warning(text, place.name, self._label, missed, reason)
+        self._losses[_LIMITS.get(reason, "other")] += 1
         self._remove_place(place)
         self._release()
         self._on_place_lost()
@@ -319,9 +397,7 @@ class Partition:
                 await trio.sleep_forever()
         finally:
             if place in self._absent:
-                reason = (
-                    "its grace period is over" if timer.cancel_called else "the broker has ended"
-                )
+                reason = _EXPIRED if timer.cancel_called else "the broker has ended"
                 self._release_place(place, reason)
 
     def release_places(self, reason: str) -> None:
@@ -362,7 +438,10 @@ class Partition:
         """Drop the messages that all subscribers, including disconnected ones, have consumed."""
         begin = min(self._needed, self._places[0].offset) if self._places else self._needed
         if done := begin - self.begin:
-            self._bytes -= sum(map(len, islice(self._messages, done)))
+            size = sum(map(len, islice(self._messages, done)))
+            if self._history is not None:
+                self._history.extend(self._messages[:done], size)
+            self._bytes -= size
             del self._messages[:done]
             self.begin = begin
         self._released.unpark_all()
@@ -377,6 +456,15 @@ class _Topic:
         self.evictable_size: int | None = None
         """The number of its messages while it is listed as kept only for disconnected subscribers.
         """
+
+    def history_count(self) -> int:
+        """Return the number of consumed messages that are kept."""
+        return sum(len(one._history or ()) for one in self.partitions)  # noqa: SLF001
+
+    def forget_history(self) -> None:
+        """Stop keeping consumed messages."""
+        for partition in self.partitions:
+            partition._history = None  # noqa: SLF001
 
     def is_needed(self) -> bool:
         """Whether the topic is in use, or has messages not just for disconnected subscribers."""
@@ -423,6 +511,9 @@ class Topics:
         """The highest end offset of any removed topic. New topics start here, so no offset is
         reused.
         """
+        self._keeps_history = False
+        self._losses = Counter(dict.fromkeys(_LIMITS.values(), 0))
+        """The number of places that were lost, by reason."""
 
     @contextmanager
     def using(self, topic: bytes, metadata: Mapping[str, bytes]) -> Iterator[Partition]:
@@ -445,8 +536,8 @@ class Topics:
         self._unlist(name)
         if topic.is_needed():
             return
-        if any(one.absent_count for one in topic.partitions):
-            topic.evictable_size = sum(map(len, topic.partitions))
+        if (consumed := topic.history_count()) or any(one.absent_count for one in topic.partitions):
+            topic.evictable_size = consumed + sum(map(len, topic.partitions))
             insort(self._evictable, (topic.evictable_size, name))
         else:
             del self._topics[name]
@@ -482,7 +573,18 @@ class Topics:
 
     def _new_partition(self, name: str, number: int) -> Partition:
         label, tidy = f"partition {number} of {name!r}", partial(self._remove_if_unused, name)
-        return Partition(*self._bounds, self._forgotten_end, label=label, on_place_lost=tidy)
+        made = Partition(*self._bounds, self._forgotten_end, label=label, on_place_lost=tidy)
+        made._losses = self._losses  # noqa: SLF001
+        made._history = History() if self._keeps_history else None  # noqa: SLF001
+        return made
+
+    def _keep_history(self, is_kept: bool) -> None:
+        """Begin to keep the messages that all subscribers have consumed, or drop them."""
+        self._keeps_history = is_kept
+        for partition in self:
+            partition._history = History() if is_kept else None  # noqa: SLF001
+        for name in list(self._topics):
+            self._remove_if_unused(name)
 
     def _evict_topic(self) -> None:
         """Remove a topic kept only for disconnected subscribers, or raise `LimitExceeded`."""
@@ -490,8 +592,11 @@ class Topics:
             self._unlist(name)  # It is in use again.
         if not self._evictable:
             raise zt.LimitExceeded(f"the broker has {self._topics_max} topics: topics_max")
-        for partition in self._topics[name].partitions:
-            partition.release_places("the broker has too many topics")
+        topic = self._topics[name]
+        topic.forget_history()
+        self._remove_if_unused(name)
+        for partition in topic.partitions:
+            partition.release_places(_EVICTED)
 
     def __iter__(self) -> Iterator[Partition]:
         # Iterate over a copy, because topics may be added or removed while the caller awaits.

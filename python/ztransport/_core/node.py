@@ -51,7 +51,7 @@ from ztransport.config import (
 from ztransport.security import TLSConfig
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
+    from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Sequence
 
     from ztransport._core.handlers import Handler, StreamHandler
     from ztransport._core.owner import Owner
@@ -109,6 +109,9 @@ class Node(Rotating):
     _has_peer_metrics = True
     _companion: tuple[str, Node] | None = None
     """A second node of the same server, and the label under which this one's metrics include it."""
+
+    _server_samples: Callable[[], Iterable[tuple[str, tuple[str, ...], float]]] | None = None
+    """Yields the metrics of a server that runs on this node, such as a broker."""
 
     _limits: Limits
     _drain_timeout: float

@@ -6,7 +6,7 @@ import sys
 from typing import TYPE_CHECKING, Final
 
 from ztransport._errors import ConfigurationError
-from ztransport.broker import CREDIT_TIMEOUT_SECONDS, SUBSCRIBER_GRACE_SECONDS, open_broker
+from ztransport.broker import open_broker
 from ztransport.cli._command import run_with_settings
 from ztransport.cli._node import NODE_COMMON, node_table
 from ztransport.cli._server import SERVER, serve, server_arguments
@@ -29,14 +29,13 @@ SUBSCRIBERS: Final = under(
     Setting(
         "credit_timeout",
         SECONDS,
-        "Drop a subscriber that is behind and acknowledges nothing for this long.",
-        CREDIT_TIMEOUT_SECONDS,
+        "Drop a subscriber that is behind and acknowledges nothing for this long; by default"
+        " after 5s, and only while the queue is full.",
     ),
     Setting(
         "subscriber_grace",
         SECONDS,
-        "Keep a disconnected subscriber's position for this long.",
-        SUBSCRIBER_GRACE_SECONDS,
+        "Keep a disconnected subscriber's position for this long; by default while there is space.",
     ),
 )
 ONE_WORKER: Final = Setting(
