@@ -24,7 +24,8 @@ streams.
 
 The gateway dials all brokers concurrently and serves once each was tried, so it may start before
 them. An unreachable broker is redialled, logged and listed in `Brokers.away`; its requests fail
-with a ``retry_safe`` error. If a handshake is refused at startup, the gateway raises that error.
+with a ``retry_safe`` error. So is one whose handshake is refused, unless that happens to every
+broker at startup: then the gateway raises the error.
 """
 
 from __future__ import annotations
@@ -126,7 +127,7 @@ class Gateway:
             finally:
                 self._relays.remove(scope)
         if scope.cancelled_caught:
-            raise zt.ShuttingDown(STOPPING)
+            raise zt.ShuttingDown(STOPPING, "unknown")  # The broker may have seen the stream.
 
     def stop_relays(self) -> None:
         """End all forwarded streams with `ShuttingDown`, and refuse new ones."""
@@ -341,8 +342,8 @@ class Brokers:
     ) -> None:
         """Dial a broker, and keep redialling it.
 
-        On the first attempt, any error but an unreachable broker is a misconfiguration and is
-        raised. Later errors are only logged, so that callers of other brokers are not affected.
+        An invalid address is raised, and so is a refused handshake if the first attempt at every
+        broker ends in one. Other errors are only logged, so that the remaining brokers are served.
         """
         address, has_started = self._addresses[number], False
         dial = partial(self._node.connect, address)
@@ -355,7 +356,7 @@ class Brokers:
                 task_status.started()
 
         def failed(error: zt.Error, _pause: float) -> None:
-            if not has_started and not isinstance(error, UNREACHABLE):
+            if not has_started and self._is_misconfigured(error):
                 raise error
             if str(error) != str(self._dial_errors.get(number)):
                 _logger.warning("cannot reach broker %s: %s; retrying", address, error)
@@ -369,6 +370,12 @@ class Brokers:
             tried()
             await peer.wait_closed()
             backoff.reset()
+
+    def _is_misconfigured(self, error: zt.Error) -> bool:
+        """Whether a failed first dial shows that the gateway itself is at fault."""
+        errors = [error, *self._dial_errors.values()]
+        refused = sum(not isinstance(one, UNREACHABLE) for one in errors)
+        return refused == self.count or isinstance(error, zt.ConfigurationError)
 
     def described(self) -> list[dict[str, object]]:
         """Return each broker's address, and its TLS parameters or why it is unreachable."""
