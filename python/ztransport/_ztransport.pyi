@@ -469,6 +469,7 @@ class Material:
         node_identities: list[tuple[str, str]],
         role_identities: list[tuple[str, str]],
         revocation_lists: list[str | PathLike[str] | bytes],
+        inherited_revocation_lists: list[str | PathLike[str]],
         trust: list[str | PathLike[str] | bytes],
         client_auth: str,
         verify_hostname: bool,
@@ -482,7 +483,13 @@ class Material:
     def read_certificates(
         given: str | PathLike[str] | bytes, password: bytes | None = None
     ) -> list[bytes]:
-        """Return the certificates in a file or in bytes as DER, parsed as a node's chain is."""
+        """Return all certificates in a file or in bytes as DER."""
+    @staticmethod
+    def read_chain(given: str | PathLike[str] | bytes, password: bytes | None) -> list[bytes]:
+        """Return the chain that a node presents: of a key store, only that of its first key."""
+    @staticmethod
+    def read_trust(given: str | PathLike[str] | bytes) -> tuple[list[bytes], bool, list[str]]:
+        """Return a trust file's certificates as DER, whether any lacks its root, and warnings."""
     def verify_chain(self, chain: list[bytes]) -> None:
         """Verify a chain of DER certificates, and raise the error that a handshake would."""
     @property

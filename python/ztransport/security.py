@@ -63,7 +63,7 @@ class TLSConfig:
     private_key_path: str | PathLike[str] | None = None
     """The key of the first certificate: a file of PKCS#8, PKCS#1, SEC1 or PKCS#12.
 
-    The certificates of a PKCS#12 file serve as the chain if no other is given. A world-readable
+    A PKCS#12 file gives its first key and, if no other is given, that key's chain. A world-readable
     file causes a warning, and a world-writable one is refused.
     """
     private_key: PEM | None = field(default=None, repr=False)
@@ -196,6 +196,10 @@ class TLSConfig:
         """Return further (chain, key) pairs, among which a client's server name (SNI) selects."""
         return []
 
+    def _inherited_crls(self) -> list[str | PathLike[str]]:
+        """Return CRLs that apply to the CAs that signed them, but need not cover any other."""
+        return []
+
     def load(self) -> Material:
         """Fetch, read and check everything; warnings go to the logger ``ztransport``.
 
@@ -215,6 +219,7 @@ class TLSConfig:
             node_identities=list(self.node_identities.items()),
             role_identities=list(self.role_identities.items()),
             revocation_lists=list(self.crl_paths),
+            inherited_revocation_lists=self._inherited_crls(),
             client_auth=self.client_auth,
             verify_hostname=self.verify_hostname,
             require_alpn=self.require_alpn,

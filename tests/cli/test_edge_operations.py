@@ -220,7 +220,8 @@ def test_an_edge_warns_of_public_client_cas_new_token_keys_and_unused_settings(s
     stage.edge(f"--certificate-chain={stage.chain}", f"--private-key={stage.key}", *options)
     log = (stage.folder / "edge.log").read_text()
     assert "--client-auth required with --trust system admits everybody" in log
-    assert "--group applies to clients only: with --upstream-trust" in log
+    assert "--allowed-identity grants apply to clients only: with --upstream-trust" in log
+    assert "--allowed-identity cannot apply to --token-endpoint" in log
     assert "--token-keys mistyped does not exist" in log
 
 

@@ -1,4 +1,6 @@
-"""Only ``--upstream-trust`` changes which upstreams an edge trusts."""
+"""Only ``--upstream-trust`` changes which upstreams an edge trusts; restrictions stay."""
+
+import itertools
 
 import pytest
 from cryptography import x509
@@ -6,6 +8,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.serialization import pkcs12
 
 import ztransport as zt
+from tests.support.key_stores import store_of
 from ztransport import certs
 from ztransport._core.tls_reload import Rotation
 from ztransport.cli._edge_upstream import UPSTREAM, upstream_arguments
@@ -13,9 +16,9 @@ from ztransport.cli._node import node_arguments, node_table
 from ztransport.cli._settings import Settings
 
 
-def upstream_tls(**options):
+def upstream_tls(dial="tls", **options):
     settings = Settings([*UPSTREAM, *node_table("edge")], options)
-    return upstream_arguments(settings, node_arguments(settings)["tls"], "tls")["upstream_tls"]
+    return upstream_arguments(settings, node_arguments(settings)["tls"], dial)["upstream_tls"]
 
 
 def is_trusted(tls, leaf):
@@ -109,3 +112,99 @@ def test_a_plaintext_edge_has_no_trust_for_upstreams_to_inherit():
 def test_a_server_name_for_upstreams_without_tls_is_reported(caplog):
     assert upstream_tls(plaintext=True, upstream_server_name="zeebe.example") is None
     assert "--upstream-server-name has no effect" in caplog.text
+
+
+def test_a_second_key_of_the_listeners_store_is_not_trusted_for_upstreams(authority, tmp_path):
+    partner = certs.create_authority("partner")
+    (store := tmp_path / "store").write_bytes(
+        store_of(a=authority.issue("a"), b=partner.issue("b"))
+    )
+    tls = upstream_tls(private_key=str(store), upstream_private_key=str(store))
+    assert [is_trusted(tls, one.issue("gateway")) for one in (authority, partner)] == [True, False]
+
+
+UPSTREAM_OPTIONS = {
+    "none": {},
+    "trust": {"upstream_trust": ["ca.pem"]},
+    "system": {"upstream_trust": ["system"]},
+    "certificate": {
+        "upstream_certificate_chain": "e.chain.pem",
+        "upstream_private_key": "e.key.pem",
+    },
+    "crl": {"upstream_crl": ["empty.crl"]},
+}
+PAIRS = [
+    pytest.param(UPSTREAM_OPTIONS[one] | UPSTREAM_OPTIONS[other], id=f"{one}+{other}")
+    for one, other in itertools.combinations_with_replacement(UPSTREAM_OPTIONS, 2)
+]
+LISTENER = {"certificate_chain": "e.chain.pem", "private_key": "e.key.pem", "trust": ["ca.pem"]}
+
+
+@pytest.fixture
+def old(authority, tmp_path, monkeypatch):
+    """Write the files that the tables name, and return the certificate that old.crl revokes."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("SSL_CERT_FILE", "ca.pem")
+    authority.write(tmp_path)
+    authority.issue("edge").write(tmp_path, "e")
+    (tmp_path / "empty.crl").write_bytes(authority.revoke([]))
+    (tmp_path / "old.crl").write_bytes(authority.revoke([leaf := authority.issue("old")]))
+    return leaf
+
+
+@pytest.mark.parametrize("options", PAIRS)
+@pytest.mark.parametrize(
+    "restriction",
+    [
+        {"allowed_identity": ["!old"]},
+        {"allowed_identity": ["*", "!old"]},
+        {"allowed_identity": ["good"], "verify_hostname": False},
+        {"crl": ["old.crl"]},
+    ],
+    ids=str,
+)
+def test_no_upstream_option_admits_a_refused_upstream(restriction, options, authority, old):
+    tls = upstream_tls(**LISTENER, **restriction, **options)
+    assert (is_trusted(tls, authority.issue("good")), is_trusted(tls, old)) == (True, False)
+
+
+@pytest.mark.usefixtures("old")
+@pytest.mark.parametrize("options", PAIRS)
+def test_no_upstream_option_drops_a_setting_of_the_handshake(options, caplog):
+    given = {"cipher_suite": ["TLS_AES_256_GCM_SHA384"], "group": ["X25519"], "profile": "strict"}
+    tls = upstream_tls(**LISTENER, **given, **options, close_at_expiry=True)
+    found = tls.cipher_suites, tls.groups, tls.profile, tls.close_at_expiry
+    assert found == (("TLS_AES_256_GCM_SHA384",), ("X25519",), "strict", True)
+    assert not caplog.messages
+
+
+@pytest.mark.usefixtures("old")
+@pytest.mark.parametrize(
+    ("restriction", "dial"),
+    [
+        ({"allowed_identity": ["worker"]}, "tls"),
+        ({"node_identity": ["*=a"]}, "tls"),
+        ({"role_identity": ["*=a"]}, "tls"),
+        ({"profile": "spiffe"}, "tls"),
+        ({"crl": ["old.crl"]}, "tls"),
+        ({"allowed_identity": ["!old"]}, "plaintext"),
+        ({"crl": ["old.crl"]}, "plaintext"),
+    ],
+    ids=str,
+)
+def test_a_restriction_that_cannot_apply_to_upstreams_is_reported(restriction, dial, caplog):
+    options = UPSTREAM_OPTIONS["trust" if dial == "tls" else "none"]
+    upstream_tls(dial, **LISTENER, **restriction, **options)
+    (message,) = caplog.messages
+    assert message.startswith(f"--{next(iter(restriction)).replace('_', '-')} ")
+
+
+@pytest.mark.usefixtures("old")
+@pytest.mark.parametrize("is_namesake", [False, True])
+def test_the_listeners_crl_need_not_cover_another_ca_of_upstreams(is_namesake, authority, tmp_path):
+    subject = x509.load_pem_x509_certificate(authority.certificate_pem).subject
+    other = certs.create_authority(next(iter(subject)).value if is_namesake else "other")
+    (tmp_path / "other.pem").write_bytes(other.certificate_pem)
+    tls = upstream_tls(**LISTENER, crl=["old.crl"], upstream_trust=["other.pem"])
+    assert is_trusted(tls, other.issue("gateway"))
+    assert "old.crl" in map(str, tls.files())

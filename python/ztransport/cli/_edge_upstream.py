@@ -6,6 +6,7 @@ import logging
 import ssl
 from dataclasses import dataclass
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import ztransport as zt
@@ -15,9 +16,8 @@ from ztransport.cli._values import ADDRESS, FILE, FLAG, NAME, PASSWORD
 from ztransport.security import read_password
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterable, Iterator
     from os import PathLike
-    from pathlib import Path
 
     from ztransport.cli._settings import Settings
 
@@ -31,8 +31,11 @@ _TLS: Final = (
     Setting("upstream_crl", FILE, "Certificate revocation list for upstreams.", many=True),
 )
 
-_RESTRICTIONS: Final = ("profile", "crl_paths", "cipher_suites", "groups")
-"""The listener's settings that go with its trust, if upstreams have none of their own."""
+_RESTRICTIONS: Final = ("verify_hostname", "cipher_suites", "groups", "close_at_expiry")
+"""The listener's settings that apply to upstreams unchanged, whichever CAs verify them."""
+
+IDENTITIES: Final = ("allowed_identity", "node_identity", "role_identity")
+"""The listener's options that refuse peers by the names in their certificates."""
 
 _logger = logging.getLogger("ztransport")
 
@@ -55,9 +58,13 @@ class _UpstreamTLS(zt.TLSConfig):
     """The settings for upstreams, whose trust may come from files of the listener."""
 
     _listener_files: tuple[Path, ...] = ()
+    _listener_crls: tuple[str | PathLike[str], ...] = ()
 
     def files(self) -> tuple[Path, ...]:
-        return (*super().files(), *self._listener_files)
+        return (*super().files(), *self._listener_files, *map(Path, self._listener_crls))
+
+    def _inherited_crls(self) -> list[str | PathLike[str]]:
+        return list(self._listener_crls)
 
 
 def upstream_arguments(settings: Settings, tls: zt.TLSConfig | None, dial: str) -> dict[str, Any]:
@@ -82,47 +89,77 @@ def _tls(settings: Settings, shared: zt.TLSConfig | None, dial: str) -> zt.TLSCo
     if dial == "plaintext":
         if own:
             raise zt.ConfigurationError(f"give --dial plaintext or {own[0]}, not both")
+        reason = "with --dial plaintext, upstreams have no certificate to check"
+        _warn_of_dropped(settings, (*IDENTITIES, "crl", "profile", "cipher_suite", "group"), reason)
         return None
     if not own:
         return shared
-    chosen = _trust(settings, shared, own[0])
-    chosen["crl_paths"] = (*(settings["upstream_crl"] or ()), *chosen.get("crl_paths", ()))
-    return _UpstreamTLS(
-        client_certificate_chain_path=settings["upstream_certificate_chain"],
-        client_private_key_path=settings["upstream_private_key"],
-        private_key_password=settings["upstream_private_key_password"],
-        verify_hostname=settings["verify_hostname"],
-        **chosen,
-    )
-
-
-def _trust(settings: Settings, shared: zt.TLSConfig | None, cause: str) -> dict[str, Any]:
-    """Return the settings that verify upstreams: only ``--upstream-trust`` changes them."""
-    if settings["upstream_trust"]:
-        for name in ("profile", "cipher_suite", "group"):
-            if name in settings.given:
-                text = (
-                    "%s applies to clients only: with %s, upstreams have TLS settings of their own"
-                )
-                _logger.warning(text, settings.table[name].flag, cause)
-        return {"trust": settings["upstream_trust"]}
-    if shared is None:
+    if shared is None and not settings["upstream_trust"]:
         raise zt.ConfigurationError(
-            f"{cause} with --plaintext needs --upstream-trust: give the upstreams' CA, or system"
+            f"{own[0]} with --plaintext needs --upstream-trust: give the upstreams' CA, or system"
         )
+    chosen: dict[str, Any] = {
+        "client_certificate_chain_path": settings["upstream_certificate_chain"],
+        "client_private_key_path": settings["upstream_private_key"],
+        "private_key_password": settings["upstream_private_key_password"],
+        "trust": settings["upstream_trust"],
+        "crl_paths": settings["upstream_crl"] or (),
+    }
+    if shared is not None:
+        chosen |= (_with_own_trust if chosen["trust"] else _with_shared_trust)(settings, shared)
+        chosen |= {name: getattr(shared, name) for name in _RESTRICTIONS}
+        chosen["allowed_identities"] = _identities(shared, chosen["profile"], own[0])
+        reason = "gRPC servers have no node id or role; use --allowed-identity"
+        _warn_of_dropped(settings, ("node_identity", "role_identity"), reason)
+        if not (chosen["client_private_key_path"] or chosen["private_key_password"]):
+            chosen["private_key_password"] = shared.private_key_password  # opens a trust store
+    return _UpstreamTLS(**chosen)
+
+
+def _with_shared_trust(settings: Settings, shared: zt.TLSConfig) -> dict[str, Any]:
+    """Return the settings that verify upstreams against the listener's CAs."""
     trust: list[object] = [one for one in shared.trust if one != "chain"]
-    chosen: dict[str, Any] = {"trust": trust, "allowed_identities": _identities(shared)}
+    crls = (*(settings["upstream_crl"] or ()), *shared.crl_paths)
+    chosen: dict[str, Any] = {"trust": trust, "crl_paths": crls, "profile": shared.profile}
     if "chain" in shared.trust:  # which would now mean the chain for upstreams
         trust += _own_chains(shared)
         chosen["_listener_files"] = shared.files()
-    return chosen | {name: getattr(shared, name) for name in _RESTRICTIONS}
+    return chosen
 
 
-def _identities(tls: zt.TLSConfig) -> tuple[str, ...]:
+def _with_own_trust(settings: Settings, shared: zt.TLSConfig) -> dict[str, Any]:
+    """Return the listener's profile and CRLs, as far as they can restrict ``--upstream-trust``."""
+    # Every profile but "strict" omits checks of "standard", such as that of the host name.
+    profile = "strict" if shared.profile == "strict" else "standard"
+    if profile != shared.profile:
+        reason = "with --upstream-trust, upstreams must meet the profile standard"
+        _warn_of_dropped(settings, ("profile",), reason)
+    if shared.crl_paths and not settings["upstream_crl"]:
+        _logger.warning(
+            "--crl applies to upstreams only if their CA has signed one of its lists: with "
+            "--upstream-trust, give --upstream-crl to refuse those that no list covers"
+        )
+    return {"profile": profile, "_listener_crls": shared.crl_paths}
+
+
+def _identities(shared: zt.TLSConfig, profile: str, cause: str) -> tuple[str, ...]:
     """Return the patterns for upstreams. One that proves its host name needs no grant as well."""
-    if tls.verify_hostname and tls.profile not in ("spiffe", "zeebe"):
-        return tuple(one for one in tls.allowed_identities if one.startswith("!"))
-    return tls.allowed_identities
+    if not shared.verify_hostname or profile in ("spiffe", "zeebe"):
+        return shared.allowed_identities
+    denials = tuple(one for one in shared.allowed_identities if one.startswith("!"))
+    if denials != shared.allowed_identities:
+        _logger.warning(
+            "--allowed-identity grants apply to clients only: with %s, an upstream needs the name "
+            "that is dialled instead. Denials apply to both",
+            cause,
+        )
+    return denials
+
+
+def _warn_of_dropped(settings: Settings, names: Iterable[str], reason: str) -> None:
+    for name in names:
+        if name in settings.given:
+            _logger.warning("%s applies to clients only: %s", settings.table[name].flag, reason)
 
 
 def _own_chains(tls: zt.TLSConfig) -> Iterator[object]:
@@ -134,5 +171,5 @@ def _own_chains(tls: zt.TLSConfig) -> Iterator[object]:
 
 def _chain_in(source: bytes | str | PathLike[str], tls: zt.TLSConfig) -> bytes:
     """Return a chain as PEM. It may be in a PKCS#12 file, which the listener's password opens."""
-    found = Material.read_certificates(source, read_password(tls.private_key_password))
+    found = Material.read_chain(source, read_password(tls.private_key_password))
     return "".join(map(ssl.DER_cert_to_PEM_cert, found)).encode()

@@ -12,7 +12,7 @@ from ztransport.cli import _edge_callers
 from ztransport.cli._command import run_with_settings
 from ztransport.cli._edge_callers import CALLERS, authentication_of, proxies_of
 from ztransport.cli._edge_service import EdgeService
-from ztransport.cli._edge_upstream import UPSTREAM, upstream_arguments
+from ztransport.cli._edge_upstream import IDENTITIES, UPSTREAM, upstream_arguments
 from ztransport.cli._node import node_table
 from ztransport.cli._output import LineCopy, Output
 from ztransport.cli._server import BROKERS, SERVER, serve, server_arguments
@@ -85,6 +85,18 @@ def _warn_of_public_trust(settings: Settings) -> None:
         )
 
 
+def _warn_of_unchecked_certificates(settings: Settings) -> None:
+    """Warn about each way into the edge that the restrictions on certificates do not cover."""
+    flags = [settings.table[name].flag for name in (*IDENTITIES, "crl") if settings[name]]
+    for name, reason in (
+        ("token_endpoint", "it asks for no certificate, so a token needs only a secret"),
+        ("proxy_certificate", "the proxy must verify the certificates that it forwards"),
+    ):
+        if flags and settings[name]:
+            text = "%s cannot apply to %s: %s"
+            _logger.warning(text, " and ".join(flags), settings.table[name].flag, reason)
+
+
 def _warn_of_unmatched_proxies(settings: Settings, tls: zt.TLSConfig | None) -> None:
     """Warn about each ``--proxy`` that no connection can match."""
     is_unix = settings["listen"].startswith("unix:")
@@ -138,6 +150,7 @@ async def _edge(settings: Settings) -> None:
     upstream = settings["upstream"] and upstream_arguments(settings, arguments["tls"], dial)
     authentication, issuer = authentication_of(settings)
     _warn_of_public_trust(settings)
+    _warn_of_unchecked_certificates(settings)
     _warn_of_unmatched_proxies(settings, arguments["tls"])
     await authentication.check()
     access = Access(settings["access"], enforce=not settings["only_log_refusals"])

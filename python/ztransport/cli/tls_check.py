@@ -133,7 +133,7 @@ def _verify(path: Path, choices: Choices) -> Iterator[Finding]:
     """Verify a chain as a peer does: against the given trust, or else against its own issuers."""
     named = [item for item in choices.trust if item != "chain"]
     try:
-        chain = Material.read_certificates(path, read_password(choices.password))
+        chain = Material.read_chain(path, read_password(choices.password))
         issuers = chain[1:] if not named or "chain" in choices.trust else []
         if trust := (*named, *issuers):
             anybody = ("spiffe://**",) if choices.profile == "spiffe" else ()

@@ -19,7 +19,7 @@ pub(crate) struct Material {
 impl Material {
     /// Loads and validates all TLS settings. Each source is a path, or the content as `bytes`.
     #[new]
-    #[pyo3(signature = (*, certificate_chain, private_key, other_certificates, private_key_password, client_certificate_chain, client_private_key, trust, profile, allowed_identities, node_identities, role_identities, revocation_lists, client_auth, verify_hostname, require_alpn, accept_absent_alpn, cipher_suites, groups, close_at_expiry))]
+    #[pyo3(signature = (*, certificate_chain, private_key, other_certificates, private_key_password, client_certificate_chain, client_private_key, trust, profile, allowed_identities, node_identities, role_identities, revocation_lists, inherited_revocation_lists, client_auth, verify_hostname, require_alpn, accept_absent_alpn, cipher_suites, groups, close_at_expiry))]
     #[expect(
         clippy::too_many_arguments,
         reason = "they are keyword arguments in Python"
@@ -39,6 +39,7 @@ impl Material {
         node_identities: Vec<(String, String)>,
         role_identities: Vec<(String, String)>,
         revocation_lists: Vec<Bound<'_, PyAny>>,
+        inherited_revocation_lists: Vec<PathBuf>,
         client_auth: &str,
         verify_hostname: bool,
         require_alpn: bool,
@@ -64,6 +65,9 @@ impl Material {
                 .iter()
                 .map(source)
                 .collect::<PyResult<_>>()?,
+            inherited_revocation_lists: (inherited_revocation_lists.into_iter())
+                .map(Source::Path)
+                .collect(),
             trust: trust.iter().map(trust_source).collect::<PyResult<_>>()?,
             client_auth: client_auth_named(py, client_auth)?,
             verify_hostname,
@@ -81,7 +85,7 @@ impl Material {
             .map_err(|error| errors::tls(py, &error))
     }
 
-    /// Return the certificates in a file or in bytes as DER, parsed as a node's chain is.
+    /// Return all certificates in a file or in bytes as DER.
     #[staticmethod]
     #[pyo3(signature = (given, password=None))]
     fn read_certificates(
@@ -89,6 +93,21 @@ impl Material {
         password: Option<Vec<u8>>,
     ) -> PyResult<Vec<Vec<u8>>> {
         ztransport_tls::read_certificates(&source(given)?, password.map(Password::new).as_ref())
+            .map_err(|error| errors::tls(given.py(), &error))
+    }
+
+    /// Return the chain that a node presents: of a key store, only that of its first key.
+    #[staticmethod]
+    fn read_chain(given: &Bound<'_, PyAny>, password: Option<Vec<u8>>) -> PyResult<Vec<Vec<u8>>> {
+        ztransport_tls::read_chain(&source(given)?, password.map(Password::new).as_ref())
+            .map_err(|error| errors::tls(given.py(), &error))
+    }
+
+    /// Return a trust file's certificates as DER, whether any lacks its root, and warnings.
+    #[staticmethod]
+    fn read_trust(given: &Bound<'_, PyAny>) -> PyResult<(Vec<Vec<u8>>, bool, Vec<String>)> {
+        ztransport_tls::read_trust(&source(given)?)
+            .map(|file| (file.certificates, file.has_partial_chain, file.warnings))
             .map_err(|error| errors::tls(given.py(), &error))
     }
 

@@ -14,18 +14,20 @@
 use std::sync::Arc;
 
 use rustls::crypto::WebPkiSupportedAlgorithms;
+use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::{CertificateDer, TrustAnchor};
 use x509_cert::name::Name;
 
 use crate::certificate::{Certificate, Presented, subject_of};
 use crate::certificates;
-use crate::config::{Options, Profile, TrustSource};
+use crate::config::{Options, Profile, Source, TrustSource};
 use crate::error::Error;
 use crate::keys::{self, Credentials};
 use crate::signed::is_signed_by;
-use crate::source;
+use crate::source::{self, Content};
 
 const TRUST_OPTION: &str = "trust";
+const UNUSED_CRL: &str = "holds a revocation list, which has no effect here";
 
 /// A trusted CA certificate.
 #[derive(Debug)]
@@ -74,26 +76,45 @@ impl Anchors {
     ) -> Result<Self, Error> {
         let mut anchors = Self::default();
         for source in &options.trust {
-            let (certificates, name) = collect(source, options, own)?;
-            for (index, der) in certificates.into_iter().enumerate() {
-                let subject = subject_of(&der).map_or(String::new(), |name| format!(" ({name})"));
-                let problem = anchors.add(der, options, own)?;
-                // The user did not choose the operating system's CAs, so their defects cause no
-                // warning.
-                let problem = problem.filter(|_| !matches!(source, TrustSource::System));
-                let warning =
-                    problem.map(|it| format!("{name}: certificate {}{subject} {it}", index + 1));
-                anchors.warnings.extend(warning);
+            let (certificates, name) = collect(source, options, own, &mut anchors.warnings)?;
+            let warnings = anchors.add_all(certificates, &name, options, own)?;
+            // The user did not choose the operating system's CAs, so their defects cause no
+            // warning.
+            if !matches!(source, TrustSource::System) {
+                anchors.warnings.extend(warnings);
             }
         }
-        if anchors.pins.is_empty() {
-            return Err(empty_trust_error(&anchors.warnings));
+        anchors.finish(algorithms)
+    }
+
+    /// Adds the certificates of the source `name`, and returns a warning for each defect.
+    fn add_all(
+        &mut self,
+        certificates: Vec<CertificateDer<'static>>,
+        name: &str,
+        options: &Options,
+        own: &[Credentials],
+    ) -> Result<Vec<String>, Error> {
+        let mut warnings = Vec::new();
+        for (index, der) in certificates.into_iter().enumerate() {
+            let subject = subject_of(&der).map_or(String::new(), |name| format!(" ({name})"));
+            let problem = self.add(der, options, own)?;
+            let number = index + 1;
+            warnings
+                .extend(problem.map(|it| format!("{name}: certificate {number}{subject} {it}")));
         }
-        anchors
-            .pins
+        Ok(warnings)
+    }
+
+    /// Prepares the added certificates for lookups. Fails if there is none.
+    fn finish(mut self, algorithms: &WebPkiSupportedAlgorithms) -> Result<Self, Error> {
+        if self.pins.is_empty() {
+            return Err(empty_trust_error(&self.warnings));
+        }
+        self.pins
             .sort_unstable_by(|one, other| one.as_ref().cmp(other.as_ref()));
-        anchors.order_roots_first(algorithms);
-        Ok(anchors)
+        self.order_roots_first(algorithms);
+        Ok(self)
     }
 
     /// Adds a certificate to the trust store: as a pinned certificate, and also as a CA if it
@@ -240,6 +261,48 @@ impl Anchors {
     }
 }
 
+/// A trust file as a node reads it, for connections that another TLS library verifies.
+#[derive(Debug)]
+pub struct TrustFile {
+    /// The trusted certificates as DER.
+    pub certificates: Vec<Vec<u8>>,
+    /// Whether a path may end at a certificate that is not self-issued: an issuing CA without its
+    /// root, or a pinned leaf.
+    pub has_partial_chain: bool,
+    /// One message for each part of the file that is ignored.
+    pub warnings: Vec<String>,
+}
+
+/// Reads a trust file.
+///
+/// # Errors
+/// [`ErrorKind::Configuration`](crate::ErrorKind::Configuration) if the source is unreadable or has
+/// no usable certificate.
+pub fn read_trust(source: &Source) -> Result<TrustFile, Error> {
+    let content = Content::read(source, TRUST_OPTION)?;
+    let trusted = certificates::read_trusted(&content, None)?;
+    let mut anchors = Anchors::default();
+    let (name, left_out) = (&content.name, trusted.warning_for(&content));
+    anchors.warnings = anchors.add_all(trusted.certificates, name, &Options::default(), &[])?;
+    anchors.warnings.extend(left_out);
+    if certificates::holds_crl(&content) {
+        anchors
+            .warnings
+            .push(format!("{name}: {UNUSED_CRL}; remove it"));
+    }
+    let anchors = anchors.finish(&default_provider().signature_verification_algorithms)?;
+    let below = &anchors.cas[anchors.roots.len()..];
+    let has_partial_chain = anchors.pins.iter().any(|der| {
+        let is_end = !below.iter().any(|ca| ca.der == *der);
+        is_end && Certificate::parse(der).is_some_and(|one| !one.is_self_issued())
+    });
+    Ok(TrustFile {
+        certificates: anchors.pins.iter().map(|der| der.to_vec()).collect(),
+        has_partial_chain,
+        warnings: anchors.warnings,
+    })
+}
+
 fn empty_trust_error(warnings: &[String]) -> Error {
     let reason = match warnings.first() {
         None => "is empty, so no peer could be verified; name a CA file".to_owned(),
@@ -247,12 +310,14 @@ fn empty_trust_error(warnings: &[String]) -> Error {
     };
     Error::configuration(TRUST_OPTION, reason)
 }
+
 type Collected = (Vec<CertificateDer<'static>>, String);
 
 fn collect(
     source: &TrustSource,
     options: &Options,
     own: &[Credentials],
+    warnings: &mut Vec<String>,
 ) -> Result<Collected, Error> {
     match source {
         TrustSource::Chain if options.profile == Profile::Strict => {
@@ -265,11 +330,22 @@ fn collect(
         }
         TrustSource::System => Ok((system()?, "system".to_owned())),
         TrustSource::Source(source) => {
-            let name = source::name(source, TRUST_OPTION);
-            let has_crls = !options.revocation_lists.is_empty();
+            let content = Content::read(source, TRUST_OPTION)?;
+            let inherited = &options.inherited_revocation_lists;
+            let mut lists = options.revocation_lists.iter().chain(inherited).peekable();
+            let is_this = |list| source::name(list, TRUST_OPTION) == content.name;
+            let has_lists = lists.peek().is_some();
+            if certificates::holds_crl(&content) && !lists.any(is_this) {
+                let reason = format!("{UNUSED_CRL}; also name it in crl_paths");
+                if !has_lists {
+                    return Err(content.error(reason));
+                }
+                warnings.push(format!("{}: {reason}", content.name));
+            }
             let password = options.private_key_password.as_ref();
-            let trusted = certificates::read_trusted(source, TRUST_OPTION, has_crls, password)?;
-            Ok((trusted, name))
+            let trusted = certificates::read_trusted(&content, password)?;
+            warnings.extend(trusted.warning_for(&content));
+            Ok((trusted.certificates, content.name))
         }
     }
 }

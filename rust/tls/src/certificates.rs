@@ -1,33 +1,37 @@
 //! Reads certificates and CRLs from PEM, DER and PKCS#12.
 
+use p12_keystore::Pkcs12Archive;
 use rustls::pki_types::CertificateDer;
 use x509_cert::der::{Encode, Header, Reader, SliceReader};
 
 use crate::config::{Password, Source};
 use crate::error::Error;
-use crate::key_store::pkcs12_certificates;
+use crate::key_store::open_store;
 use crate::pem::{self, Section};
 use crate::private_key::{check_not_java_store, is_pkcs12};
 use crate::source::Content;
+use crate::store_entries::{self, Selection};
 
 const CRL_LABEL: &str = "X509 CRL";
 const EMPTY_STORE: &str = "is a PKCS#12 store without a certificate; export it with the chain";
 
-/// Reads all certificates of `source`, in order. Fails if there is none.
+/// One of the functions of [`store_entries`], which choose among a PKCS#12 store's certificates.
+type Select = fn(&Pkcs12Archive) -> Selection;
+
+/// Reads the certificates of a file, in order. Fails if there is none.
 pub(crate) fn read(
-    source: &Source,
-    option: &str,
+    content: &Content,
     password: Option<&Password>,
-) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let content = Content::read(source, option)?;
-    let found = parse(&content.bytes, password).map_err(|reason| content.error(reason))?;
-    match found.is_empty() {
+    select: Select,
+) -> Result<Selection, Error> {
+    let found = parse(&content.bytes, password, select).map_err(|reason| content.error(reason))?;
+    match found.certificates.is_empty() {
         true => Err(content.error(EMPTY_STORE)),
         false => Ok(found),
     }
 }
 
-/// Reads the certificates of `source` as DER, accepting the same formats as `certificate_chain`.
+/// Reads all certificates of `source` as DER, accepting the same formats as `certificate_chain`.
 ///
 /// # Errors
 /// [`ErrorKind::Configuration`](crate::ErrorKind::Configuration) if the source is unreadable or has
@@ -36,49 +40,61 @@ pub fn read_certificates(
     source: &Source,
     password: Option<&Password>,
 ) -> Result<Vec<Vec<u8>>, Error> {
-    let certificates = read(source, "certificates", password)?;
-    Ok(certificates.iter().map(|der| der.to_vec()).collect())
+    read_der(source, password, store_entries::all)
 }
 
-/// Reads the certificates of a trust file. A CRL in that file has no effect, so it is an error
-/// unless CRLs are also configured through their own option (`has_crls`).
-pub(crate) fn read_trusted(
+/// Reads the chain that a node would present: of a PKCS#12 store, only that of its first key.
+///
+/// # Errors
+/// As for [`read_certificates`].
+pub fn read_chain(source: &Source, password: Option<&Password>) -> Result<Vec<Vec<u8>>, Error> {
+    read_der(source, password, store_entries::chain)
+}
+
+fn read_der(
     source: &Source,
-    option: &str,
-    has_crls: bool,
     password: Option<&Password>,
-) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let content = Content::read(source, option)?;
-    let sections = pem::sections(&content.bytes).unwrap_or_default();
-    if !has_crls && sections.iter().any(|section| section.label == CRL_LABEL) {
-        let reason = "holds a revocation list, which has no effect here; also name it in crl_paths";
-        return Err(content.error(reason));
-    }
+    select: Select,
+) -> Result<Vec<Vec<u8>>, Error> {
+    let found = read(&Content::read(source, "certificates")?, password, select)?;
+    Ok(found.certificates.iter().map(|der| der.to_vec()).collect())
+}
+
+/// Reads the certificates of a trust file.
+pub(crate) fn read_trusted(
+    content: &Content,
+    password: Option<&Password>,
+) -> Result<Selection, Error> {
     // Try to open the trust file without the password first, because the password may be meant only
     // for the private key.
-    let opened = parse(&content.bytes, None).or_else(|reason| match password {
-        Some(_) => parse(&content.bytes, password),
-        None => Err(reason),
-    });
+    let open = |password| parse(&content.bytes, password, store_entries::trusted);
+    let opened = open(None).or_else(|reason| password.map_or(Err(reason), |_| open(password)));
     opened.map_err(|reason| content.error(reason))
+}
+
+/// Whether a file has a PEM section with a CRL.
+pub(crate) fn holds_crl(content: &Content) -> bool {
+    let sections = pem::sections(&content.bytes).unwrap_or_default();
+    sections.iter().any(|section| section.label == CRL_LABEL)
 }
 
 fn parse(
     bytes: &[u8],
     password: Option<&Password>,
-) -> Result<Vec<CertificateDer<'static>>, &'static str> {
+    select: Select,
+) -> Result<Selection, &'static str> {
     check_not_java_store(bytes)?;
     if !pem::is_pem(bytes) && is_pkcs12(bytes) {
-        return pkcs12_certificates(bytes, password);
+        return open_store(bytes, password).map(|store| select(&store));
     }
     if !pem::is_pem(bytes) && first_element(bytes) == Some(bytes) {
-        return Ok(vec![bytes.to_vec().into()]);
+        return Ok(Selection::of(vec![bytes.to_vec().into()]));
     }
     let sections = pem::sections(bytes)?;
     let certificates: Vec<_> = sections.iter().filter_map(certificate).collect();
     match certificates.is_empty() {
         true => Err("holds no PEM section CERTIFICATE"),
-        false => Ok(certificates),
+        false => Ok(Selection::of(certificates)),
     }
 }
 

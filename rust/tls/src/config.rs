@@ -197,6 +197,9 @@ pub struct Options {
     /// Certificate revocation lists. If any is given, a certificate whose issuer has no CRL here is
     /// rejected.
     pub revocation_lists: Vec<Source>,
+    /// CRLs that were configured for another trust store. Each applies to the CA that signed it,
+    /// but they do not make a CRL mandatory for other CAs.
+    pub inherited_revocation_lists: Vec<Source>,
     /// The clock against which validity periods are checked.
     pub clock: Arc<dyn TimeProvider>,
     /// The CAs and pinned certificates that peers are verified against. Default: this node's own
@@ -241,6 +244,7 @@ impl Default for Options {
             node_identities: Vec::new(),
             role_identities: Vec::new(),
             revocation_lists: Vec::new(),
+            inherited_revocation_lists: Vec::new(),
             clock: Arc::new(DefaultTimeProvider),
             trust: vec![TrustSource::Chain],
             client_auth: ClientAuth::default(),

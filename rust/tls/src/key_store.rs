@@ -7,7 +7,6 @@ use pkcs8::der::oid::AssociatedOid;
 use pkcs8::der::{Decode, Encode};
 use pkcs12::kdf::{Pkcs12KeyType, derive_key};
 use pkcs12::{MacData, pfx::Pfx};
-use rustls::pki_types::CertificateDer;
 use sha1::Sha1;
 use sha2::{Digest, Sha224, Sha256, Sha384, Sha512, Sha512_224, Sha512_256};
 use zeroize::Zeroizing;
@@ -29,27 +28,6 @@ const MALFORMED: &str = "is not a well-formed PKCS#12 store";
 
 /// The most iterations of a checksum's key derivation, as in p12-keystore.
 const MAC_ROUNDS_MAX: i32 = 1_000_000;
-
-/// The certificates of a PKCS#12 store, leaf first.
-pub(crate) fn pkcs12_certificates(
-    der: &[u8],
-    password: Option<&Password>,
-) -> Result<Vec<CertificateDer<'static>>, &'static str> {
-    open_store(der, password).map(|store| leaf_first(&store))
-}
-
-/// Lists a PKCS#12 store's certificates, starting with the leaf, which has the same localKeyID
-/// attribute as the private key. Without that attribute, the store's order is kept.
-pub(crate) fn leaf_first(store: &Pkcs12Archive) -> Vec<CertificateDer<'static>> {
-    let key = store.keys.first();
-    let key_id = key
-        .and_then(|key| key.local_key_id.as_ref())
-        .map(|id| &id.0);
-    let mut bags: Vec<_> = store.certs.iter().collect();
-    bags.sort_by_key(|bag| key_id.is_none() || bag.local_key_id.as_ref() != key_id);
-    let to_der = |der: &[u8]| CertificateDer::from(der.to_vec());
-    bags.iter().map(|bag| to_der(bag.cert.as_der())).collect()
-}
 
 /// Opens a store with `password`, or without one: the same setting serves the key and the trust
 /// store, and only one of them may need it.

@@ -13,6 +13,7 @@ use crate::error::{Error, ErrorKind};
 use crate::private_key::PrivateKey;
 use crate::profile;
 use crate::source::Content;
+use crate::store_entries;
 use crate::unsupported;
 
 const CHAIN_OPTION: &str = "certificate_chain";
@@ -111,8 +112,15 @@ fn load_one(sources: &ChainSources<'_>, options: &Options) -> Result<Option<Cred
     let content = Content::read(source, key_option)?;
     check_permissions(&content, options.profile, &mut warnings)?;
     let mut key = PrivateKey::open(&content, options.private_key_password.as_ref())?;
-    let in_store = std::mem::take(&mut key.certificates);
-    let (chain, name) = chain(sources, options, in_store, &content)?;
+    let in_store = std::mem::take(&mut key.chain);
+    warnings.extend(in_store.warning_for(&content));
+    let (chain, name) = chain(
+        sources,
+        options,
+        in_store.certificates,
+        &content,
+        &mut warnings,
+    )?;
     let signing = signing_key(&key, &content)?;
     let leaf = parsed(&chain[0], &name)?;
     check_pair(&leaf, &*signing, &content, &name)?;
@@ -178,13 +186,17 @@ fn chain(
     options: &Options,
     in_store: Vec<CertificateDer<'static>>,
     key: &Content,
+    warnings: &mut Vec<String>,
 ) -> Result<Chain, Error> {
     let [chain_option, key_option] = sources.names;
     match sources.chain {
         Some(source) => {
             let password = options.private_key_password.as_ref();
-            let chain = certificates::read(source, chain_option, password)?;
-            Ok((chain, crate::source::name(source, chain_option)))
+            let content = Content::read(source, chain_option)?;
+            let chain = certificates::read(&content, password, store_entries::chain)?;
+            warnings.extend(chain.warning_for(&content));
+            warnings.dedup(); // one store may be named for both the key and the chain
+            Ok((chain.certificates, content.name))
         }
         None if in_store.is_empty() => Err(missing(chain_option, key_option)),
         None => Ok((in_store, key.name.clone())),

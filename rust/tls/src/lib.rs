@@ -68,6 +68,7 @@ mod profile;
 
 mod key_store;
 mod keys;
+mod store_entries;
 
 mod anchors;
 
@@ -96,7 +97,8 @@ mod filter;
 
 mod recheck;
 
-pub use certificates::read_certificates;
+pub use anchors::{TrustFile, read_trust};
+pub use certificates::{read_certificates, read_chain};
 pub use config::{
     ALPN_HTTP2, ALPN_PROTOCOL, Alpn, CHAIN_CERTIFICATES_MAX, CHAIN_NAMESAKES_MAX, ClientAuth,
     Options, Password, Profile, REKEY_RECORDS_DEFAULT, REKEY_RECORDS_MAX, SOURCE_BYTES_MAX, Source,

@@ -181,10 +181,11 @@ impl Trust {
         path: &VerifiedPath<'_>,
         crls: &[&CertRevocationList<'_>],
     ) -> Result<(), PathError> {
-        if self.crls.is_empty() {
+        if crls.is_empty() && !self.crls.is_mandatory {
             return Ok(());
         }
-        let options = revocation::path_options(crls).ok_or(PathError::UnknownRevocationStatus)?;
+        let options = revocation::path_options(crls, self.crls.is_mandatory)
+            .ok_or(PathError::UnknownRevocationStatus)?;
         let intermediates: Vec<_> = path.intermediate_certificates().map(Cert::der).collect();
         let again = path.end_entity().verify_for_usage(
             self.algorithms.all,

@@ -5,14 +5,15 @@ use pkcs8::der::asn1::{AnyRef, ObjectIdentifier, OctetStringRef};
 use pkcs8::der::{Decode, Reader, SliceReader, Tag, Tagged};
 use pkcs8::pkcs5::pbes2::{Kdf, PBES2_OID, Parameters};
 use pkcs8::spki::AlgorithmIdentifierRef;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::PrivateKeyDer;
 use zeroize::Zeroizing;
 
 use crate::config::Password;
 use crate::error::Error;
-use crate::key_store::{NO_PASSWORD, WRONG_PASSWORD, leaf_first, open_store};
+use crate::key_store::{NO_PASSWORD, WRONG_PASSWORD, open_store};
 use crate::pem::{self, Section};
 use crate::source::Content;
+use crate::store_entries::{self, Selection};
 
 /// Maximum PBKDF2 iteration count of an encrypted key.
 const PBKDF2_ROUNDS_MAX: u32 = 10_000_000;
@@ -38,12 +39,11 @@ const RSASSA_PSS: &str = "is an RSASSA-PSS key, which is not supported; make a p
      TLS 1.3 uses with PSS as well, or an ECDSA one";
 const OPENSSH: &str = "is an OpenSSH key; convert a copy with ssh-keygen -p -m PKCS8";
 
-/// A decrypted private key, with the certificates of its PKCS#12 store, leaf first, if it came from
-/// one.
+/// A decrypted private key, with its chain if it came from a PKCS#12 store.
 pub(crate) struct PrivateKey {
     format: KeyFormat,
     der: Zeroizing<Vec<u8>>,
-    pub(crate) certificates: Vec<CertificateDer<'static>>,
+    pub(crate) chain: Selection,
 }
 
 #[derive(Clone, Copy)]
@@ -73,11 +73,10 @@ impl PrivateKey {
     }
 
     fn new(format: KeyFormat, der: Zeroizing<Vec<u8>>) -> Self {
-        let certificates = Vec::new();
         Self {
             format,
             der,
-            certificates,
+            chain: Selection::default(),
         }
     }
 }
@@ -160,7 +159,7 @@ fn from_store(der: &[u8], password: Option<&Password>) -> Result<PrivateKey, &'s
         .ok_or("is a PKCS#12 store without a private key")?;
     let copy = Zeroizing::new(key.key.as_der().to_vec());
     Ok(PrivateKey {
-        certificates: leaf_first(&store),
+        chain: store_entries::chain(&store),
         ..from_pkcs8(copy)?
     })
 }

@@ -35,6 +35,8 @@ const MALFORMED: &str =
 pub(crate) struct Crls {
     /// The CRLs, sorted newest first, because webpki uses the first CRL that covers a certificate.
     crls: Vec<Crl>,
+    /// Whether every certificate on a path must be covered by a CRL.
+    pub(crate) is_mandatory: bool,
     algorithms: WebPkiSupportedAlgorithms,
     /// One message for each CRL whose issuer is not a trusted CA.
     pub(crate) warnings: Vec<String>,
@@ -68,15 +70,18 @@ impl Crls {
     ) -> Result<Self, Error> {
         let mut crls = Self {
             crls: Vec::new(),
+            is_mandatory: !options.revocation_lists.is_empty(),
             algorithms: *algorithms,
             warnings: Vec::new(),
         };
         let now = keys::now(options)?;
-        for source in &options.revocation_lists {
+        let own = options.revocation_lists.iter().map(|one| (one, true));
+        let inherited = options.inherited_revocation_lists.iter();
+        for (source, is_own) in own.chain(inherited.map(|one| (one, false))) {
             let content = Content::read(source, CRLS_OPTION)?;
             for der in read_crls(&content)? {
-                let (crl, warning) =
-                    read(der, anchors, algorithms, now).map_err(|reason| content.error(reason))?;
+                let found = read(der, anchors, algorithms, now, is_own);
+                let (crl, warning) = found.map_err(|reason| content.error(reason))?;
                 crls.crls.push(crl);
                 crls.warnings
                     .extend(warning.map(|w| format!("{}: {w}", content.name)));
@@ -84,11 +89,6 @@ impl Crls {
         }
         crls.crls.sort_by_key(|crl| Reverse(crl.this_update));
         Ok(crls)
-    }
-
-    /// Whether no CRL is configured, which disables revocation checks.
-    pub(crate) fn is_empty(&self) -> bool {
-        self.crls.is_empty()
     }
 
     /// The CRLs signed by any of `issuers`, in webpki's form.
@@ -101,7 +101,7 @@ impl Crls {
             .collect()
     }
 
-    /// Fails if there are CRLs, but the newest of `issuer` is missing or out of date.
+    /// Fails if the newest CRL of `issuer` is out of date, or is mandatory and missing.
     pub(crate) fn check_coverage(
         &self,
         leaf: &Certificate,
@@ -109,7 +109,7 @@ impl Crls {
         now: UnixTime,
     ) -> Result<(), Error> {
         match self.crls.iter().find(|crl| self.is_issued_by(crl, issuer)) {
-            None if !self.is_empty() => Err(unknown_status(leaf)),
+            None if self.is_mandatory => Err(unknown_status(leaf)),
             Some(crl) if crl.next_update.as_secs() <= now.as_secs() => Err(out_of_date(leaf)),
             _ => Ok(()),
         }
@@ -143,15 +143,20 @@ impl Crls {
     }
 }
 
-/// webpki options that require a current CRL for every certificate on the path.
+/// webpki options that require CRLs to be current and, if `is_mandatory`, to cover the whole path.
 pub(crate) fn path_options<'a>(
     crls: &'a [&'a CertRevocationList<'a>],
+    is_mandatory: bool,
 ) -> Option<RevocationOptions<'a>> {
+    let uncovered = match is_mandatory {
+        true => UnknownStatusPolicy::Deny,
+        false => UnknownStatusPolicy::Allow,
+    };
     let builder = RevocationOptionsBuilder::new(crls).ok()?;
     Some(
         builder
             .with_depth(RevocationCheckDepth::Chain)
-            .with_status_policy(UnknownStatusPolicy::Deny)
+            .with_status_policy(uncovered)
             .with_expiration_policy(ExpirationPolicy::Enforce)
             .build(),
     )
@@ -180,11 +185,13 @@ fn is_listed(crl: &CertRevocationList<'_>, serial: &[u8]) -> bool {
     found(serial) || found(&[&[0], serial].concat())
 }
 
+/// Parses a CRL. Unless it is the node's own, it is no mistake that no trusted CA signed it.
 fn read(
     der: Vec<u8>,
     anchors: &Anchors,
     algorithms: &WebPkiSupportedAlgorithms,
     now: UnixTime,
+    is_own: bool,
 ) -> Result<(Crl, Option<String>), String> {
     let parsed: CertificateList =
         CertificateList::from_der(&der).map_err(|_| MALFORMED.to_owned())?;
@@ -194,7 +201,7 @@ fn read(
     let named: Vec<_> = anchors.cas_named(&fields.issuer).collect();
     let signed = |ca: &&&Certificate| is_signed_by(&der, ca.key(), algorithms);
     let (signer, issuer) = (named.iter().find(signed), &fields.issuer);
-    if signer.is_none() && !named.is_empty() {
+    if is_own && signer.is_none() && !named.is_empty() {
         return Err(format!("holds a list that {issuer} did not sign"));
     }
     if signer.is_some_and(|one| one.key_usage().is_some_and(|usage| !usage.crl_sign())) {
@@ -205,7 +212,7 @@ fn read(
     let warning = format!(
         "holds a list of {issuer}, which is not a trusted CA; trust it, or remove the list"
     );
-    let warning = signer.is_none().then_some(warning);
+    let warning = (is_own && signer.is_none()).then_some(warning);
     let crl = Crl {
         content: content.into(),
         this_update: fields.this_update.to_unix_duration(),
