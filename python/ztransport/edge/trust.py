@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import logging
+import os
 import ssl
+from functools import lru_cache
 from typing import TYPE_CHECKING
 
 from ztransport._errors import ConfigurationError
@@ -11,11 +14,38 @@ from ztransport._ztransport import Material
 if TYPE_CHECKING:
     from os import PathLike
 
+_logger = logging.getLogger("ztransport.edge")
+
 
 def client_context(trust: str | PathLike[str] | None) -> ssl.SSLContext:
-    """Trust the CAs in a file, or the system's. Raises `ConfigurationError`."""
+    """Trust the CAs in a file as a node does, or the system's. Raises `ConfigurationError`."""
+    if trust is None or (trust == "system" and not os.path.lexists(trust)):
+        context, has_partial_chain = ssl.create_default_context(), True
+    else:
+        context, has_partial_chain = _context_for(trust)
+    # The default flags differ between versions of Python, so none of them is kept. With
+    # PARTIAL_CHAIN, OpenSSL ends a path at the first trusted certificate and skips the constraints
+    # of a trusted root above it, so that flag is set only where it is needed.
+    context.verify_flags = ssl.VERIFY_X509_TRUSTED_FIRST
+    if has_partial_chain:
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    return context
+
+
+def _context_for(file: str | PathLike[str]) -> tuple[ssl.SSLContext, bool]:
     try:
-        certificates = None if trust is None else b"".join(Material.read_certificates(trust))
-        return ssl.create_default_context(cadata=certificates)
+        certificates, has_partial_chain, warnings = Material.read_trust(file)
+        context = ssl.create_default_context(cadata=b"".join(certificates))
     except (OSError, ValueError) as error:
-        raise ConfigurationError(f"trust is no file of certificates: {error}") from None
+        # No password belongs to this file, so the usual remedy for an encrypted store would not do.
+        reason = str(error).replace("give private_key_password", "export its CAs as PEM")
+        raise ConfigurationError(f"trust is no file of certificates: {reason}") from None
+    _warn_once(*warnings)
+    return context, has_partial_chain
+
+
+@lru_cache(64)
+def _warn_once(*warnings: str) -> None:
+    """Log a file's defects, but not again for each connection that reads the file."""
+    for warning in warnings:
+        _logger.warning("%s", warning)
