@@ -4,6 +4,8 @@ metadata:
   name: edge
 spec:
   serviceName: edge
+  # Replicas do not know each other's jobs. To separate tenants, run one, or let the gateway check
+  # them (--forward-credentials).
   replicas: 2
   podManagementPolicy: Parallel
   selector:

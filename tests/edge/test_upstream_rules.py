@@ -12,7 +12,7 @@ from tests.support.commands import run
 from tests.support.edges import failing, in_thread, jobs_of
 from tests.support.full_disk import full_disk
 from tests.support.upstreams import edge, upstream
-from tests.support.waiting import until
+from tests.support.waiting import block_until, until
 from ztransport.edge import Access, Caller, Rule, known_jobs, revocation, watched, zeebe
 from ztransport.edge.authentication import Authentication, Proven
 
@@ -92,14 +92,17 @@ async def test_a_rule_without_a_resources_field_allows_completing_a_job_of_any_t
     assert "unknown type" not in caplog.text
 
 
-async def test_learned_job_types_are_forgotten_when_all_upstreams_are_down(upstream):
+@pytest.mark.slow
+async def test_running_jobs_stay_known_through_a_restart_of_the_only_upstream(upstream):
     async with guarded(upstream, TYPED) as (running, client):
         upstream.offer(1)
         await in_thread(jobs_of, client.polling(0))
         await in_thread(upstream.stop)
         await until(lambda: not running.is_healthy)
-        code, _ = await in_thread(client.refused, "CompleteJob", COMPLETE(jobKey=1))
-        assert code == Code.PERMISSION_DENIED
+        await in_thread(upstream.start)
+        await until(lambda: running.is_healthy)
+        await in_thread(client.ask, "CompleteJob", COMPLETE(jobKey=1))
+        assert upstream.names[-1] == "CompleteJob"
 
 
 @pytest.mark.slow
@@ -119,7 +122,9 @@ async def test_every_zeebe_call_needs_a_rule_and_is_audited(upstream, folder):
     for line in lines_of(folder):
         by_result.setdefault(line["result"], []).append(line["operation"])
     assert by_result["DENIED"] == [*names, "Newest"]
-    assert by_result["STARTED"] == by_result["SUCCESS"] == upstream.names == [*names, "Newer"]
+    assert upstream.names == [*names, "Newer"]
+    audited = [name for name in upstream.names if name != "ActivateJobs"]  # it found no job
+    assert by_result["STARTED"] == by_result["SUCCESS"] == audited
 
 
 async def test_a_tenant_rule_allows_calls_only_for_that_tenant(upstream):
@@ -270,3 +275,50 @@ async def test_release_workers_ends_polls_with_ok_and_job_streams_with_unavailab
         running.release_workers()
         assert await in_thread(failing, poll) == Code.OK
         assert await in_thread(failing, stream) == Code.UNAVAILABLE
+
+
+async def test_a_poll_is_audited_only_if_it_finds_jobs_or_fails(upstream, folder):
+    poll = upstream.methods["ActivateJobs"]
+    async with opened(folder) as log, guarded(upstream, TYPED, audit=log) as (_, client):
+        for replies in [], [b""]:
+            upstream.methods["ActivateJobs"] = lambda *_, replies=replies: iter(replies)
+            assert await in_thread(jobs_of, client.polling(0)) == []
+        assert lines_of(folder) == []
+        await in_thread(failing, client.polling(0, job_type="ship"))
+        upstream.methods["ActivateJobs"] = lambda _, context: context.abort(Code.INTERNAL, "secret")
+        await in_thread(failing, client.polling(0))
+        upstream.methods["ActivateJobs"] = poll
+        upstream.offer(1)
+        await in_thread(jobs_of, client.polling(0))
+    lines = lines_of(folder)
+    assert [line["result"] for line in lines] == ["DENIED", "FAILED", "ACTIVATED", "SUCCESS"]
+    assert "secret" not in str(lines)
+
+
+async def test_an_empty_poll_that_would_be_refused_is_audited(upstream, folder):
+    upstream.methods["ActivateJobs"] = lambda *_: iter(())
+    access = Access([TYPED], enforce=False)
+    async with (
+        opened(folder) as log,
+        edge(upstream.address, audit=log, access=access) as (_, client),
+    ):
+        await in_thread(jobs_of, client.polling(0))
+    assert ["would_refuse" in line for line in lines_of(folder)] == [True]
+
+
+def test_tenants_with_unknown_jobs_are_reported_at_each_load_and_by_access_check(tmp_path, caplog):
+    rule = '[[allow]]\ncallers = "a"\ncalls = "*"\ntenants = "t"\nunknown_jobs = true\n'
+    (rules := tmp_path / "rules").write_text(rule)
+    access = Access(rules)
+    rules.write_text(rule + 'name = "changed"')
+    block_until(lambda: access._current().rules[0].name)
+    assert run("access", "check", rules, "a", "CompleteJob", "--tenant", "t").exit_code == 0
+    assert caplog.text.count("despite tenants: remove unknown_jobs") == 3
+
+
+async def test_no_message_recommends_unknown_jobs_to_an_edge_with_tenants(upstream, caplog):
+    async with guarded(upstream, Rule(groups="eu", calls="*", tenants="a"), TYPED) as (_, client):
+        _, text = await in_thread(client.refused, "CompleteJob", COMPLETE(jobKey=1))
+    for message in text, caplog.text:
+        assert "--forward-credentials" in message
+        assert "unknown_jobs" not in message

@@ -37,6 +37,7 @@ class Table:
 
     def __init__(self, rules: tuple[Rule, ...]) -> None:
         self.rules = rules
+        self.has_tenants = any(rule._has_tenants for rule in rules)
         self._index: dict[tuple[str, str], list[int]] = defaultdict(list)
         """The index of the rules. The key is a field that names callers, such as "groups", and the
         text before the first ``*`` of one of its patterns. The value lists the numbers of those

@@ -32,6 +32,11 @@ MEMBERSHIPS: Final = ("groups", "roles", "scopes")
 _REQUIRED: Final = ("calls", "resources", "sources", "tenants")
 _PATTERNS: Final = ("callers", *_REQUIRED, *MEMBERSHIPS, "physical_tenants", "issuers")
 
+SEPARATE_TENANTS: Final = (
+    "run a single edge process, or let the gateway check tenants (--forward-credentials)"
+)
+"""The setups in which no tenant can act on the jobs of another."""
+
 _JOB_METHODS: Final = frozenset(f"{zeebe.SERVICE}/{name}" for name in zeebe.JOB_CALLS)
 
 
@@ -66,7 +71,7 @@ class Rule:
     issuers: Sequence[str] | None = None
     """Patterns for the identity provider's URL; the caller must have a token of one of them."""
     unknown_jobs: bool = False
-    """Also allow calls on jobs whose type or tenant the edge does not know."""
+    """Also allow calls on jobs that the edge does not know, whatever their type and tenant."""
     name: str | None = None
     """Identifies the rule in the audit log, next to its number, which changes when the file is
     edited.
@@ -103,6 +108,10 @@ class Rule:
     def patterns(self) -> dict[str, Sequence[str]]:
         """The fields that are set, by name."""
         return {name: value for name in _PATTERNS if (value := getattr(self, name)) is not None}
+
+    @property
+    def _has_tenants(self) -> bool:
+        return not _matches_any("", self.tenants)
 
     def allows(
         self,
@@ -162,10 +171,20 @@ def _rule_warnings(rule: Rule) -> Iterator[str]:
         yield "anonymous callers have no issuer and can never match: use a rule without issuers"
     if rule.issuers and {"*", "token"}.isdisjoint(rule.sources):
         yield "only tokens have an issuer, so the rule can never match: add token to its sources"
-    if rule.unknown_jobs and not zeebe_calls(*rule.calls) & zeebe.JOB_CALLS:
-        yield "unknown_jobs has no effect: it is for calls on a job, such as CompleteJob"
+    if rule.unknown_jobs:
+        yield from _unknown_jobs_warnings(rule)
     for call in rule.calls:
         yield from _call_warnings(rule, call)
+
+
+def _unknown_jobs_warnings(rule: Rule) -> Iterator[str]:
+    if not zeebe_calls(*rule.calls) & zeebe.JOB_CALLS:
+        yield "unknown_jobs has no effect: it is for calls on a job, such as CompleteJob"
+    if rule._has_tenants:
+        yield (
+            "unknown_jobs allows calls on the jobs of all tenants that this process has not "
+            f"delivered, despite tenants: remove unknown_jobs, and {SEPARATE_TENANTS}"
+        )
 
 
 def _call_warnings(rule: Rule, call: str) -> Iterator[str]:
@@ -174,7 +193,8 @@ def _call_warnings(rule: Rule, call: str) -> Iterator[str]:
         return
     for kind, lacking in ("resource", zeebe.WITHOUT_RESOURCE), ("tenant", zeebe.WITHOUT_TENANT):
         if not _matches_any("", getattr(rule, f"{kind}s")) and zeebe_calls(call) <= lacking:
-            yield f"{call} has no {kind} and can never match: use a rule without {kind}s"
+            remedy = f"a rule without {kind}s would allow it for every {kind}"
+            yield f"{call} has no {kind} and can never match: {remedy}"
 
 
 @lru_cache(1_024)
@@ -186,15 +206,16 @@ def zeebe_calls(*patterns: str) -> frozenset[str]:
 
 def warn_of_unknown_jobs(place: object, rules: tuple[Rule, ...]) -> None:
     """Warn about rules that would deny job calls when the edge does not know the job's type."""
+    remedy = "add unknown_jobs = true"
+    if any(rule._has_tenants for rule in rules):  # that field would open other tenants' jobs
+        remedy = SEPARATE_TENANTS
     for number, rule in enumerate(rules, 1):
-        is_open = rule.unknown_jobs or (
-            _matches_any("", rule.resources) and _matches_any("", rule.tenants)
-        )
+        is_open = rule.unknown_jobs or (_matches_any("", rule.resources) and not rule._has_tenants)
         if not is_open and (calls := zeebe_calls(*rule.calls) & zeebe.JOB_CALLS):
             _logger.warning(
-                "%s, rule %d: it denies %s for jobs of unknown type, which were activated before a "
-                "restart or through another edge process: add unknown_jobs = true",
-                *(place, number, ", ".join(sorted(calls))),
+                "%s, rule %d: it denies %s for jobs of unknown type, which were activated before "
+                "the edge restarted or through another edge process: %s",
+                *(place, number, ", ".join(sorted(calls)), remedy),
             )
 
 

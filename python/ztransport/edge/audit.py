@@ -6,9 +6,9 @@ The log is the first interceptor, so it also records the calls that later interc
         ...  # an edge whose interceptors are (audit, ...)
 
 A line is written before a call is forwarded, before each batch of jobs is delivered, and when a
-call ends. Each line has its own ``write``, so a killed process has done nothing that the log does
-not show. A checkpoint is signed once a second, and the lines that it covers survive a power
-failure.
+call ends; a poll that finds no job has none. Each line has its own ``write``, so a killed process
+has done nothing that the log does not show. A checkpoint is signed once a second, and the lines
+that it covers survive a power failure.
 
 The log is a folder of numbered files, ``000001.jsonl`` and so on, each with its checkpoint.
 `ztransport.edge.signed_log` defines their format and verifies them.
@@ -180,10 +180,14 @@ class AuditLog:
             raise ConfigurationError("the audit log is not open: use it with `async with`")
         if self._failure is not None:
             self._require_writable()
-        first = 0
+        first, was_started = 0, False
 
         def record(call: Call, event: Event, jobs: Sequence[int]) -> None:
-            nonlocal first
+            nonlocal first, was_started
+            was_started = True
+            if call.is_idle:  # a poll gets its first line when it finds jobs, or fails
+                self._require_writable()
+                return
             first = first or self._sequence + 1
             details = {"jobs": list(map(str, jobs)), **call.details} if jobs else call.details
             self._append(audit_fields(call, event, "", first, details))
@@ -195,9 +199,9 @@ class AuditLog:
         try:
             answer = await proceed(call)
         except BaseException as error:
-            self._record_failure(call, error, first)
+            self._record_failure(call, error, first, was_started=was_started)
             raise
-        if not call.is_idle:
+        if not call.is_idle or "would_refuse" in call.details:
             self._append(audit_fields(call, "SUCCESS", "OK", first, call.details))
         return answer
 
@@ -328,19 +332,21 @@ class AuditLog:
         except OSError:
             return False
 
-    def _record_failure(self, call: Call, error: BaseException, first: int) -> None:
+    def _record_failure(
+        self, call: Call, error: BaseException, first: int, *, was_started: bool
+    ) -> None:
         status, details = _status(call, error), call.details
-        result = _result(call, status, was_started=first > 0)
+        result = _result(call, status, was_started=was_started)
         # Log the error text only if the call was not forwarded. Afterwards the text comes from the
         # upstream server, and may quote the payload.
-        if not first and isinstance(error, Error):
+        if not was_started and isinstance(error, Error):
             details.setdefault("reason", error.text)
         # Drop list fields, so that unauthorized callers cannot make the log write long lines.
         if result == "DENIED":
             details = {name: one for name, one in details.items() if not isinstance(one, list)}
         body = audit_fields(call, result, status.name, first, details)
         was_allowed = "rule" in details and result != "DENIED"
-        if first or was_allowed or self._admits(call, body):
+        if was_started or was_allowed or self._admits(call, body):
             self._append(body)
 
     def _admits(self, call: Call, body: bytes) -> bool:

@@ -16,7 +16,7 @@ from ztransport._group.sources import Names, first_dials
 from ztransport.edge.upstream._problems import problem_of
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Sequence
+    from collections.abc import AsyncIterator, Sequence
 
     from ztransport.config import IdleStrategy
     from ztransport.edge._own_token import OwnToken
@@ -45,8 +45,6 @@ class Upstreams:
 
     def __init__(self, pool: Pool, names: Names) -> None:
         self.pool, self._names = pool, names
-        self.on_outage: Callable[[], None] = lambda: None
-        """Called when no upstream server is connected or still being dialled."""
 
     def problems(self, name: str) -> dict[str, str]:
         """Return for each address of an upstream why it is down, or ``""`` if it is up."""
@@ -68,7 +66,7 @@ class Upstreams:
         ]
 
     async def watch(self) -> None:
-        """Log each upstream that goes down or comes up, and report outages, until cancelled."""
+        """Log each upstream that goes down or comes up, until cancelled."""
         logged: dict[tuple[str, str], str] = {}
         while True:
             found = {
@@ -80,10 +78,6 @@ class Upstreams:
                 if problem != logged.get(place, ""):
                     _logger.warning("%s", problem or f"upstream {_label(*place)} is up")
             logged = found
-            if not any(
-                each.is_connected or each.is_pending for each in self.pool.replicas.values()
-            ):
-                self.on_outage()
             await self.pool.changed.wait()
 
 

@@ -7,6 +7,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING
 
 from ztransport._errors import Error
+from ztransport.edge import zeebe
 from ztransport.edge._delivery import Delivery
 from ztransport.edge.known_jobs import KnownJobs
 
@@ -21,7 +22,7 @@ class JobRelay(Delivery):
 
     @cached_property
     def known(self) -> KnownJobs:
-        """One job cache for all upstreams, because they are gateways of the same cluster."""
+        """One job cache for all upstreams: jobs belong to the cluster, and outlive its gateways."""
         return KnownJobs()
 
     def _known(self, key: int) -> KnownJobs:  # noqa: ARG002
@@ -32,6 +33,7 @@ class JobRelay(Delivery):
             fetched.extend(messages)
             await self._deliver(call, fetched)
 
+        call.is_idle = call.method == zeebe.ACTIVATE  # until a job arrives
         onward = await self._forwarder.open(call, call.payload)
         try:
             onward.finish()

@@ -12,6 +12,7 @@ from ztransport.config import DRAIN_TIMEOUT_SECONDS
 from ztransport.edge import zeebe
 from ztransport.edge._forwarding import Forwarder
 from ztransport.edge._own_token import OwnToken
+from ztransport.edge._rules import SEPARATE_TENANTS
 from ztransport.edge.front import STREAMS_MAX, Front
 from ztransport.edge.upstream._route import UpstreamRoute
 from ztransport.edge.upstream._servers import open_upstreams
@@ -41,7 +42,6 @@ class UpstreamEdge(Front):
         super().__init__(node)
         self._upstreams, self._forwarder = upstreams, Forwarder(route)
         self._jobs = JobRelay(self._forwarder, tasks, self._admit_tenant)
-        upstreams.on_outage = self._jobs.known.clear
 
     def upstreams(self) -> list[dict[str, str]]:
         """Return each upstream's ``address``, with a reason as ``down`` if it is unavailable."""
@@ -72,7 +72,8 @@ class UpstreamEdge(Front):
     async def _locate_job(self, call: Call, subject: zeebe.Subject, proceed: Proceed) -> bytes:
         known = self._jobs.known
         if (job := known.get(subject.job, call.physical_tenant)) is None:
-            call.denial = _unknown_job(call, subject.job)
+            has_tenants = any(table._current().has_tenants for table in self._tables)
+            call.denial = _unknown_job(call, subject.job, has_tenants=has_tenants)
         else:
             call.resource, call.tenants = job.type, job.tenants
         reply = await proceed(call)
@@ -100,12 +101,15 @@ async def _refuse_other_protocol() -> bytes:
     raise zt.Rejected(Status.UNIMPLEMENTED, "this edge forwards only gRPC calls")
 
 
-def _unknown_job(call: Call, key: int) -> zt.Rejected:
+def _unknown_job(call: Call, key: int, *, has_tenants: bool) -> zt.Rejected:
+    remedy = f"Allow {call.name} with unknown_jobs = true, or in a rule without resources"
+    if has_tenants:  # allowing unknown jobs would also allow those of other tenants
+        remedy = f"To keep tenants apart, {SEPARATE_TENANTS}"
     return zt.Rejected(
         Status.PERMISSION_DENIED,
         f"{call.caller.name or 'anonymous'} may not call {call.name} for the job {key}: its type "
-        "is unknown, as it was activated before a restart or through another edge process. "
-        f"Allow {call.name} with unknown_jobs = true, or in a rule without resources and tenants",
+        "is unknown, as it was activated before the edge restarted or through another edge "
+        f"process. {remedy}",
     )
 
 
