@@ -278,3 +278,15 @@ async def test_a_refused_key_set_names_the_cause(tmp_path, content, cause):
     (tmp_path / "jwks").write_bytes(content)
     with pytest.raises(zt.ConfigurationError, match=cause):
         await Tokens(OWN, "a", jwks_url=f"file:{tmp_path / 'jwks'}").check()
+
+
+async def test_the_issuer_of_a_foreign_token_is_named_escaped_and_at_a_limited_rate(jwks, caplog):
+    logins = Authentication([Tokens(OWN, "a", jwks_url=jwks)])
+    for issuer in PARTNER, PARTNER, "a\nb" + "c" * 1000, *map(str, range(50)):
+        with pytest.raises(zt.Rejected, match="the token's issuer is '"):
+            await logins._prove(Shown(bearer(issuer).encode(), None))
+    first, second, *rest = caplog.messages
+    assert f"issuer '{PARTNER}'; accepted here: access tokens of {OWN}" in first
+    assert "'a\\nbc" in second
+    assert len(second) < 500
+    assert len(rest) < 20

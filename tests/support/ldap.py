@@ -33,6 +33,7 @@ class Slapd:
         (folder / "slapd.conf").write_text(
             f"include {schema}/core.schema\n"
             f"include {schema}/cosine.schema\n"
+            f"include {schema}/nis.schema\n"
             f"include {schema}/inetorgperson.schema\n"
             f"TLSCACertificateFile {self.trust}\n"
             f"TLSCertificateFile {chain}\n"

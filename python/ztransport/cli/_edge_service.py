@@ -31,6 +31,7 @@ METRICS: Final = {
     "audit_lines_dropped_total": ("Audit lines that were not written", ("reason",)),
     "token_requests_total": ("Requests to the token endpoint, by HTTP status", ("status",)),
     "key_fetches_total": ("Fetches of a provider's keys", ("issuer", "result")),
+    "directory_checks_total": ("Checks at the LDAP directory", ("directory", "result")),
     "file_reloads_total": (
         "Changes of a watched file that were loaded, or failed",
         ("file", "result"),
@@ -79,6 +80,9 @@ class EdgeService(Service):
                 found += _audit_samples(step)
             elif isinstance(step, OwnToken) and math.isfinite(step.expires):
                 found.append(("upstream_token_expiry_timestamp_seconds", (), step.expires))
+        for directory in self._edge._directories:
+            url, checks = directory._outages.url, directory._outages.checks
+            found += [("directory_checks_total", (url, result), n) for result, n in checks.items()]
         if self._copy is not None:
             found.append(("audit_lines_dropped_total", ("stdout",), self._copy.dropped))
         if self._endpoint is not None:

@@ -35,6 +35,7 @@ from ztransport.edge._credentials import (
     refused,
     thumbprint_of,
 )
+from ztransport.edge._foreign_tokens import ForeignTokens
 from ztransport.edge._proxy import FORWARDED_FOR, FORWARDED_MAX, Proxy
 from ztransport.edge.calls import ANONYMOUS, Caller, Proof
 from ztransport.edge.revocation import Guard
@@ -45,6 +46,7 @@ if TYPE_CHECKING:
 
     import ztransport as zt
     from ztransport.edge.calls import Call, Proceed
+    from ztransport.edge.directory import Directory
     from ztransport.edge.provider import Provider
 
 __all__ = [
@@ -126,20 +128,27 @@ class Authentication:
         self._may_reuse = all("_is_reusable" in vars(type(one)) for one in self._authenticators)
         self._connections: WeakKeyDictionary[zt.Peer, _Connection] = WeakKeyDictionary()
         self._watched_files = watched.files_of(self._authenticators)
-        found: list[Any] = [one for one in self._authenticators if _is_tokens(one)]
+        found: list[Any] = [one for one in self._authenticators if _is_from("tokens", one)]
         self._providers: list[Provider] = [one._provider for one in found]
         counts = Counter(provider.issuer for provider in self._providers)
         self._alternatives = [one for one in found if counts[one._provider.issuer] > 1]
         """The `Tokens` that share their issuer with another, which may accept what one refuses."""
+        self._directories = [
+            cast("Directory", one) for one in self._authenticators if _is_from("directory", one)
+        ]
+        self._foreign = ForeignTokens()
 
     @property
     def problem(self) -> str:
-        """The reason why nobody can log in; empty unless only providers' first keys are missing."""
-        missing = [one.issuer for one in self._providers if not one.has_had_keys]
-        has_other = len(missing) < len(self._authenticators) or self._has_naming_proxy()
-        if has_other or not missing:
+        """The reason why nobody can log in; empty once any provider or directory has answered."""
+        issuers = [one.issuer for one in self._providers if not one.has_had_keys]
+        urls = [one._outages.url for one in self._directories if not one._outages.has_answered]
+        if len(issuers) + len(urls) < len(self._authenticators) or self._has_naming_proxy():
             return ""
-        return f"nobody can log in: there are no keys of {', '.join(dict.fromkeys(missing))} yet"
+        reasons = [f"the directory {url} has not answered yet" for url in urls]
+        if issuers:
+            reasons.insert(0, f"there are no keys of {', '.join(dict.fromkeys(issuers))} yet")
+        return f"nobody can log in: {', and '.join(reasons)}" if reasons else ""
 
     def _has_naming_proxy(self) -> bool:
         return any(proxy.identity_header for proxy in self._proxies)
@@ -163,7 +172,7 @@ class Authentication:
                 await authenticator.check()
             except NoKeys as error:
                 errors.append(error)
-        if errors and self.problem:
+        if errors and self.problem and not self._directories:
             raise errors[0]
         for one in errors:
             _logger.warning("%s. Its tokens are refused until it serves its keys", one)
@@ -259,9 +268,10 @@ class Authentication:
             raise _combined(refusals)
         if shown.authorization:
             accepted = ", ".join(one.accepts for one in self._authenticators) or "none"
+            issuer = self._foreign.explain(shown.authorization, accepted)
             raise refused(
                 "the credentials in the authorization header are invalid, or of a kind that is not "
-                f"accepted; accepted here: {accepted}"
+                f"accepted{issuer}; accepted here: {accepted}"
             )
         return _NOBODY
 
@@ -314,9 +324,9 @@ def _check_expiry(*certificates: ClientCertificate | None) -> None:
             raise refused("the client certificate has expired: connect again with a new one")
 
 
-def _is_tokens(authenticator: Authenticator) -> bool:
-    # Not `isinstance`: importing `Tokens` would slow the start of edges that have no provider.
-    return any(one.__module__ == "ztransport.edge.tokens" for one in type(authenticator).__mro__)
+def _is_from(module: str, authenticator: Authenticator) -> bool:
+    # Not `isinstance`: importing `Tokens` or `Directory` would slow the start of edges without one.
+    return any(one.__module__ == f"ztransport.edge.{module}" for one in type(authenticator).__mro__)
 
 
 def _combined(refusals: list[Rejected]) -> Rejected:

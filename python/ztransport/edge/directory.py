@@ -8,7 +8,8 @@ import re
 import ssl
 import unicodedata
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Any, Final
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar
 from urllib.parse import urlsplit
 
 import ldap3
@@ -21,16 +22,17 @@ from ldap3.utils.dn import escape_rdn
 from ztransport._checks import check_given
 from ztransport._errors import ConfigurationError, ConnectFailed, Rejected
 from ztransport._formats.files import check_path
+from ztransport.edge._outages import Outages, unavailable
 from ztransport.edge.authentication import Remembered
 from ztransport.edge.passwords import Basic
 from ztransport.edge.trust import client_context
-from ztransport.grpc import Status
 from ztransport.security import read_password
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
     from os import PathLike
 
+    from ztransport.edge.authentication import Proven, Shown
     from ztransport.edge.passwords import Found
     from ztransport.security import Password
 
@@ -40,10 +42,19 @@ REMEMBERED_SECONDS: Final = 60.0
 ANSWER_SECONDS: Final = 5
 """The timeout for connecting to the directory, and for each of its responses."""
 
+_RETRY_SECONDS: Final = 2.0
+"""Interval between checks while an edge has never reached its directory."""
+
 USER_FILTER: Final = "(uid={name})"
 GROUP_FILTER: Final = "(|(member={dn})(uniqueMember={dn})(memberUid={name}))"
 
+_Result = TypeVar("_Result")
+
 _logger = logging.getLogger("ztransport.edge")
+
+
+class _Unreachable(ConnectFailed):
+    """No TLS connection could be opened, so the failure cannot depend on a user's login."""
 
 
 class Directory(Basic):
@@ -104,7 +115,10 @@ class Directory(Basic):
         self._group_base, self._group_filter = group_base, group_filter
         self._group_attribute = group_attribute
         self._names: Remembered[bool] = Remembered()
-        self._logged_at = -math.inf
+        self._outages = Outages(self._url)
+        naming = re.findall(r"([\w.-]+)=\{name\}", user_dn or user_filter)
+        self._naming = [name_attribute] if name_attribute else sorted({*naming, "uid"})
+        """The attributes in which a user's entry may spell the caller's name."""
 
     async def check(self) -> None:
         """Test the LDAP settings against the server, before the first login.
@@ -116,7 +130,22 @@ class Directory(Basic):
         try:
             await trio.to_thread.run_sync(self._try_settings, abandon_on_cancel=True)
         except ConnectFailed as error:
+            self._outages.checks["failed"] += 1
             _logger.warning("%s", error)
+        else:
+            self._outages.checks["done"] += 1
+
+    async def _reach(self) -> None:
+        """Repeat the check until the directory has answered: an unready edge gets no logins."""
+        while not self._outages.has_answered:
+            with suppress(Rejected):
+                await self._ask(self._try_settings, abandon_on_cancel=True)
+            await trio.sleep(_RETRY_SECONDS)
+
+    async def authenticate(self, shown: Shown) -> Proven | None:
+        """Return the caller with this name and password; None if they are wrong."""
+        with self._outages.waiting(shown.authorization):
+            return await super().authenticate(shown)
 
     async def find(self, name: str, password: str) -> Found | None:
         """Return the caller's name and groups if the password is right."""
@@ -127,18 +156,27 @@ class Directory(Basic):
         # Normalise the name before the LDAP bind, so that the name which is verified is the one
         # that the caller gets. Two people then never share a caller name.
         name = self._canonical(name)
-        try:
-            found = await trio.to_thread.run_sync(self._log_in, name, password)
-        except (ConnectFailed, ConfigurationError) as error:
-            if (now := trio.current_time()) >= self._logged_at + REMEMBERED_SECONDS:
-                self._logged_at = now
-                _logger.warning("%s", error)
-            raise Rejected(
-                Status.UNAVAILABLE, "the directory cannot check passwords now: call again later"
-            ) from None
+        found = await self._ask(partial(self._log_in, name, password))
         if found is not None:
             self._names.put(name.encode(), True, math.inf)
         return found
+
+    async def _ask(
+        self, check: Callable[[], _Result], *, abandon_on_cancel: bool = False
+    ) -> _Result:
+        """Run a check in a thread, and record its outcome. Raises `Rejected` if it fails."""
+        self._outages.refuse_if_paused()
+        start = trio.current_time()
+        try:
+            result = await trio.to_thread.run_sync(check, abandon_on_cancel=abandon_on_cancel)
+        except (ConnectFailed, ConfigurationError) as error:
+            # ldap3 reports a timeout through several exception types, so the duration decides.
+            is_timeout = trio.current_time() - start >= ANSWER_SECONDS
+            is_unreachable = isinstance(error, _Unreachable)
+            self._outages.failed(error, is_unreachable=is_unreachable, is_timeout=is_timeout)
+            raise unavailable() from None
+        self._outages.checks["done"] += 1
+        return result
 
     def _canonical(self, name: str) -> str:
         return " ".join(unicodedata.normalize("NFC", name).lower().split())
@@ -152,7 +190,7 @@ class Directory(Basic):
             if self._user_base is not None:
                 self._locate(connection, "-")
             if self._bind_dn:
-                self._groups(connection, self._bind_dn, "-")
+                self._groups(connection, self._bind_dn, {"-"})
 
     def _log_in(self, name: str, password: str) -> Found | None:
         with self._connected() as connection:
@@ -160,45 +198,68 @@ class Directory(Basic):
                 self._bind_account(connection)
             if (entry := self._locate(connection, name)) is None:
                 return None
-            dn, name = entry
+            dn, name, values = entry
             if not self._bind(connection, dn, password.encode()):
                 return None
             if self._group_base is None:
                 return name, REMEMBERED_SECONDS
             self._bind_account(connection)
-            return name, REMEMBERED_SECONDS, self._groups(connection, dn, name)
+            names = self._spellings(name, values or self._own_values(connection, dn))
+            return name, REMEMBERED_SECONDS, self._groups(connection, dn, names)
 
-    def _locate(self, connection: ldap3.Connection, name: str) -> tuple[str, str] | None:
-        """Return a user's DN and caller name; `None` unless exactly one entry matches."""
+    def _locate(self, connection: ldap3.Connection, name: str) -> tuple[str, str, list[str]] | None:
+        """Return a user's DN, caller name and naming values; `None` unless one entry matches."""
         if self._user_base is None:
-            return str(self._user_dn).replace("{name}", escape_rdn(name)), name
+            return str(self._user_dn).replace("{name}", escape_rdn(name)), name, []
         query = _filter(self._user_filter, name=name)
-        found = self._search(connection, self._user_base, query, self._name_attribute)
+        found = self._search(connection, self._user_base, query, self._naming)
         if len(found) > 1:
             _logger.warning("%d entries match one login name: narrow user_filter", len(found))
         if len(found) != 1:
             return None
         ((dn, names),) = found.items()
         if self._name_attribute is None:
-            return dn, name
+            return dn, name, names
         if len(names) == 1 and names[0].isprintable():
-            return dn, self._canonical(names[0])
+            return dn, self._canonical(names[0]), names
         _logger.warning("%r needs exactly one %s to log in", dn, self._name_attribute)
         return None
 
-    def _groups(self, connection: ldap3.Connection, dn: str, name: str) -> frozenset[str]:
+    def _own_values(self, connection: ldap3.Connection, dn: str) -> list[str]:
+        """Read a user's naming values, if the group search needs them and they are readable."""
+        if "{name}" in self._group_filter:
+            with suppress(ConfigurationError):
+                found = self._search(connection, dn, "(objectClass=*)", self._naming, "BASE")
+                return [value for values in found.values() for value in values]
+        return []
+
+    def _spellings(self, name: str, values: list[str]) -> set[str]:
+        """Return a caller's name, also as its entry spells it: ``memberUid`` is case-sensitive."""
+        return {name, *(value for value in values if self._canonical(value) == name)}
+
+    def _groups(self, connection: ldap3.Connection, dn: str, names: set[str]) -> frozenset[str]:
         if self._group_base is None:
             return frozenset()
-        query = _filter(self._group_filter, dn=dn, name=name)
-        found = self._search(connection, self._group_base, query, self._group_attribute)
-        return frozenset[str]().union(*found.values())
+        queries = sorted({_filter(self._group_filter, dn=dn, name=name) for name in names})
+        query = f"(|{''.join(queries)})" if len(queries) > 1 else queries[0]
+        found = self._search(connection, self._group_base, query, [self._group_attribute])
+        groups = frozenset[str]().union(*found.values())
+        if found and not groups:
+            text = "no group of %r has the attribute %s: check group_attribute (--group-attribute)"
+            _logger.warning(text, dn, self._group_attribute)
+        return groups
 
     def _search(
-        self, connection: ldap3.Connection, base: str, query: str, attribute: str | None
+        self,
+        connection: ldap3.Connection,
+        base: str,
+        query: str,
+        attributes: list[str],
+        scope: Literal["BASE", "SUBTREE"] = "SUBTREE",
     ) -> dict[str, list[str]]:
-        """Search below ``base``, and return the values of ``attribute`` by each entry's DN."""
+        """Search at or below ``base``, and return the values of ``attributes`` by each DN."""
         try:
-            connection.search(base, query, attributes=[attribute or ldap3.NO_ATTRIBUTES])
+            connection.search(base, query, scope, attributes=attributes)
         except (LDAPInvalidDnError, LDAPInvalidFilterError) as error:
             text = f"the search below {base!r} is not valid ({error}): check its base and filter"
             raise ConfigurationError(text) from None
@@ -237,29 +298,33 @@ class Directory(Basic):
         # Do not follow LDAP referrals, which would send passwords to a server that the directory
         # chooses.
         connection = ldap3.Connection(server, receive_timeout=ANSWER_SECONDS, auto_referrals=False)
+        failure: type[ConnectFailed] = _Unreachable
         try:
             connection.open()
             if not server.ssl and not connection.start_tls():
                 raise ConfigurationError(f"{self._url} refuses StartTLS: use ldaps://")
+            failure = ConnectFailed
             yield connection
         except ConnectFailed:
             raise
         except (LDAPException, OSError) as error:
-            raise self._failure(error) from None
+            raise self._failure(error, failure) from None
         finally:
             with suppress(LDAPException):
                 connection.unbind()
             if connection.socket is not None:  # ldap3 leaves the socket open if connecting fails
                 connection.socket.close()
 
-    def _failure(self, error: Exception) -> ConnectFailed | ConfigurationError:
+    def _failure(
+        self, error: Exception, kind: type[ConnectFailed]
+    ) -> ConnectFailed | ConfigurationError:
         description = str(error).strip("(),'")
         if found := re.search(r"certificate verify failed: (.*?) \(_ssl", description):
             return ConfigurationError(
                 f"{self._url} is not trusted: {found[1]}. Set trust to a file with its CA "
                 "(--directory-trust)"
             )
-        return ConnectFailed(f"cannot reach {self._url}: {description}. Its users are UNAVAILABLE")
+        return kind(f"cannot reach {self._url}: {description}. Its users are UNAVAILABLE")
 
 
 def _check_template(name: str, template: str | None, example: str) -> None:

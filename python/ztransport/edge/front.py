@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Sequence
 
     from ztransport.edge.calls import Interceptor, Proceed
+    from ztransport.edge.directory import Directory
     from ztransport.edge.provider import Provider
 
 STREAMS_MAX: Final = 16_384
@@ -51,6 +52,7 @@ class Front(ABC):
         self._steps: list[object] = []
         self._with_health: list[_HasHealth] = []
         self._providers: list[Provider] = []
+        self._directories: list[Directory] = []
 
     @property
     def is_healthy(self) -> bool:
@@ -81,6 +83,7 @@ class Front(ABC):
         self._with_health = [step for step in self._steps if isinstance(step, _HasHealth)]
         found = [step for step in interceptors if isinstance(step, Authentication)]
         self._providers = [provider for step in found for provider in step._providers]
+        self._directories = [directory for step in found for directory in step._directories]
         self._proceed = chained(interceptors, self._forward_allowed)
         self._add_handlers()
         for method in (zeebe.ACTIVATE, zeebe.STREAM):
@@ -106,6 +109,8 @@ class Front(ABC):
             tasks.start_soon(watched.keep_current, watched.files_of(self._steps))
             for provider in self._providers:
                 tasks.start_soon(provider.keep_current)
+            for directory in self._directories:
+                tasks.start_soon(directory._reach)
             await tasks.start(self._report_health)
             await self.node.listen(address)
             yield
