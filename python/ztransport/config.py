@@ -78,12 +78,29 @@ SUBSCRIPTION_BUFFER_BYTES: Final = 64 << 20
 """Default for the unread bytes at which a subscription withholds credit."""
 
 
+DAY_MS: Final = 86_400_000
+
+_GRPC_TIMEOUT_MS: Final = 120_000
+"""The liveness timeout of gRPC connections if none is set."""
+
+
+class _NotGiven(int):
+    """The value of a limit that the program has not set, and that others may therefore raise.
+
+    The mark survives `dataclasses.replace`, while `dataclasses.asdict` gives a plain `int`.
+    """
+
+    def __deepcopy__(self, _: object) -> int:
+        return int(self)
+
+
 @dataclass(frozen=True, kw_only=True)
 class Limits:
     """A node's limits and timeouts. Names end in their unit; invalid values fail at startup.
 
     Windows are advertised to the peer; the other limits are enforced locally. Most programs
-    need no changes. Adjust these as needed:
+    need no changes. A limit that you raise also raises those that depend on it, unless you give
+    them too. Adjust these as needed:
 
     - With large messages, or many small peers on little memory: ``message_bytes_max`` and the
       other sizes in bytes.
@@ -103,7 +120,7 @@ class Limits:
 
     message_bytes_max: int = 4 << 20
     """Maximum size of a message: 64 KiB to 1 GiB."""
-    connection_bytes_max: int = 32 << 20
+    connection_bytes_max: int = _NotGiven(32 << 20)
     """Maximum bytes of one peer's unread messages and outstanding requests.
 
     It is at least four times ``message_bytes_max``. When it is reached, the peer waits. Replies and
@@ -134,7 +151,7 @@ class Limits:
     """Timeout for the peer's HELLO after the TLS handshake."""
     ping_interval_ms: int = 5_000
     """Interval between keepalive pings."""
-    liveness_timeout_ms: int = 15_000
+    liveness_timeout_ms: int = _NotGiven(15_000)
     """Silence after which a peer is disconnected."""
     zeebe_message_bytes_max: int = 4 << 20
     """Maximum size of a Zeebe message, in both directions: 64 KiB to 1 GiB."""
@@ -150,7 +167,7 @@ class Limits:
     """Silence before a gRPC peer is probed. 0 means ``ping_interval_ms`` if changed, and otherwise
     60 s for clients and a growing interval for servers.
     """
-    grpc_liveness_timeout_ms: int = 0
+    grpc_liveness_timeout_ms: int = _NotGiven(0)
     """Silence that ends a gRPC connection; 0 for 120 s, or ``liveness_timeout_ms`` if changed."""
     grpc_write_stall_ms: int = 0
     """Time that a gRPC client may not read; 0 for 120 s, or ``write_stall_ms`` if changed."""
@@ -184,13 +201,13 @@ class Limits:
 
     If they are forwarded, one client can use at most half of this and of ``pending_bytes_max``.
     """
-    pending_bytes_max: int = 64 << 20
+    pending_bytes_max: int = _NotGiven(64 << 20)
     """Maximum bytes per peer of calls that wait for a connection or for credit."""
     redial_base_ms: int = 50
     """Upper bound of the random delay before the first reconnect. It doubles with each failure."""
     redial_cap_ms: int = 2_000
     """Maximum delay between two attempts to reconnect."""
-    output_bytes_high: int = 1 << 20
+    output_bytes_high: int = _NotGiven(1 << 20)
     """Unsent bytes of one connection at which senders wait; four times as many for requests."""
     output_bytes_low: int = 256 << 10
     """Unsent bytes at which waiting senders continue; less than ``output_bytes_high``."""
@@ -227,13 +244,30 @@ class Limits:
             if value is not None:
                 text = f"Limits.{name} has no effect: set connection_bytes_max instead"
                 warnings.warn(text, DeprecationWarning, stacklevel=3)
+        # A value of the wrong type is refused when the node opens, with its name.
+        if all(isinstance(value, int) for value in vars(self).values()):
+            self._raise_dependents()
+
+    def _raise_dependents(self) -> None:
+        self._raise("connection_bytes_max", 4 * self.message_bytes_max)
+        self._raise("pending_bytes_max", self.message_bytes_max)
+        if self.output_bytes_low >= self.output_bytes_high:
+            self._raise("output_bytes_high", 4 * self.output_bytes_low)
+        if 2 * self.ping_interval_ms > self.liveness_timeout_ms:
+            self._raise("liveness_timeout_ms", min(3 * self.ping_interval_ms, DAY_MS))
+        is_changed = self.liveness_timeout_ms != Limits.liveness_timeout_ms
+        general = self.liveness_timeout_ms if is_changed else _GRPC_TIMEOUT_MS
+        if self.grpc_ping_interval_ms >= (self.grpc_liveness_timeout_ms or general):
+            self._raise("grpc_liveness_timeout_ms", min(2 * self.grpc_ping_interval_ms, DAY_MS))
+
+    def _raise(self, name: str, least: int) -> None:
+        if isinstance(value := getattr(self, name), _NotGiven) and value < least:
+            object.__setattr__(self, name, _NotGiven(least))
 
     def by_name(self) -> dict[str, int]:
         """Return all limits in a dictionary."""
         return dataclasses.asdict(self)
 
-
-DAY_MS: Final = 86_400_000
 
 CLUSTER_RANGES: Final[Mapping[str, tuple[int, int]]] = {
     "gossip_interval_ms": (10, 60_000),

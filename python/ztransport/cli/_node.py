@@ -169,7 +169,12 @@ def _descriptions() -> dict[str, str]:
 
 def node_arguments(settings: Settings, *, listens: bool = True) -> dict[str, Any]:
     """Return keyword arguments for `open_node`. Raises `ConfigurationError`."""
-    limits = {field.name: settings[field.name] for field in dataclasses.fields(zt.Limits)}
+    # A limit that is left out can be raised by those that it depends on.
+    limits = {
+        field.name: settings[field.name]
+        for field in dataclasses.fields(zt.Limits)
+        if field.name in settings.given or settings[field.name] != field.default
+    }
     return {
         "cluster": settings["cluster"],
         "node_id": settings["node_id"],
