@@ -52,7 +52,9 @@ def byte_buffer(buffer: Any, what: str = "messages are") -> memoryview:
 def _check_ceiling(view: memoryview) -> memoryview:
     """Refuse a buffer that is about to be copied although no receiver could accept it."""
     if view.nbytes > MESSAGE_BYTES_CEILING:
-        raise LimitExceeded(f"{view.nbytes} bytes exceed any message_bytes_max: use send_parts")
+        error = LimitExceeded(f"{view.nbytes} bytes exceed any message_bytes_max: use send_parts")
+        error._limit = "message_bytes_max"
+        raise error
     return view
 
 

@@ -1,7 +1,8 @@
 """Exceptions: one class for each case that a caller would handle differently.
 
-Each class documents whether a retry is safe. Where a built-in exception has the same meaning, the
-class also derives from it, so that ``except TimeoutError`` works.
+Only `Error.retry_safe` says whether a retry is safe. A class does not: an error may come from a
+call that a handler made, or from a connection that ended while the handler ran. Where a built-in
+exception has the same meaning, the class also derives from it, so ``except TimeoutError`` works.
 """
 
 import re
@@ -48,7 +49,7 @@ class Error(Exception):
     """The base class of all exceptions of this package.
 
     ``retry`` is the state of the work: ``"not_started"`` (a retry is safe), ``"unknown"`` or
-    ``"failed"`` (it started and failed).
+    ``"failed"`` (it started and failed). Decide on a retry by `retry_safe`, not by the class.
     """
 
     fault_code: int = 1
@@ -147,14 +148,14 @@ class Error(Exception):
 class HandlerFailure(Error):
     """The peer's handler raised something that is not an `Error`, or returned no bytes.
 
-    The work was started: retry only if it is idempotent.
+    Unless ``retry_safe`` is true, retry only work that is idempotent.
     """
 
 
 class NoHandler(Error, LookupError):
     """The peer has no handler for this subject.
 
-    Nothing was started: a retry is safe, and succeeds once a handler is registered.
+    If ``retry_safe`` is true, retry once a handler is registered.
     """
 
     fault_code = 2
@@ -162,7 +163,7 @@ class NoHandler(Error, LookupError):
 
 
 class NotAuthorized(Error, PermissionError):
-    """The caller is not allowed to do this. Nothing was started."""
+    """The caller is not allowed to do this."""
 
     fault_code = 3
     retry_default: ClassVar[RetryClass] = "not_started"
@@ -183,7 +184,10 @@ class Overloaded(Error):
 
 
 class ShuttingDown(Error):
-    """The peer or this node is shutting down. Nothing was started: call another peer."""
+    """The peer or this node is shutting down. If ``retry_safe`` is true, call another peer.
+
+    Otherwise the shutdown may have cut off a handler that had begun its work.
+    """
 
     fault_code = 6
     retry_default: ClassVar[RetryClass] = "not_started"
@@ -197,7 +201,7 @@ class ProtocolError(Error):
 
 
 class WrongCluster(Error, ConnectionError):
-    """The peer has another cluster name. Nothing was started."""
+    """The peer has another cluster name."""
 
     fault_code = 9
     retry_default: ClassVar[RetryClass] = "not_started"
@@ -206,12 +210,15 @@ class WrongCluster(Error, ConnectionError):
 class LimitExceeded(Error):
     """A named limit was reached, for example by a message larger than the peer accepts.
 
-    If the call itself exceeded the limit, nothing was started and a retry fails again. If its reply
-    did, the handler has run.
+    A retry of a call that is too large fails again. If the reply was too large, the handler has
+    run, and ``retry_safe`` is false.
     """
 
     fault_code = 10
     retry_default: ClassVar[RetryClass] = "not_started"
+
+    _limit: str | None = None
+    """The name of the limit, if this node has refused the call. A group decides by it."""
 
 
 def _is_code(code: object) -> bool:
@@ -253,7 +260,7 @@ Reject = Rejected
 class ConnectionLost(Error, ConnectionError):
     """The connection closed before the reply arrived.
 
-    ``retry_safe`` is true if the request had not left this process.
+    Check ``retry_safe``: it is false once the call may have reached a handler.
     """
 
     fault_code = 11
@@ -274,21 +281,21 @@ class Closed(ConnectionLost):
 
 
 class ConnectFailed(Error, ConnectionError):
-    """No connection could be made: refused, unreachable or unknown. Nothing was started."""
+    """No connection could be made: refused, unreachable or unknown."""
 
     fault_code = 11
     retry_default: ClassVar[RetryClass] = "not_started"
 
 
 class WouldBlock(Error, BlockingIOError):
-    """There is no credit, buffer space or connection now. Nothing was sent: wait and retry."""
+    """There is no credit, buffer space or connection now. If ``retry_safe``, wait and retry."""
 
     fault_code = 5
     retry_default: ClassVar[RetryClass] = "not_started"
 
 
 class NotSupported(Error, NotImplementedError):
-    """The peer or this event loop does not support the operation. Nothing was started."""
+    """The peer or this event loop does not support the operation."""
 
     retry_default: ClassVar[RetryClass] = "not_started"
 
@@ -337,7 +344,10 @@ class UsedAfterFork(Error, RuntimeError):
 
 
 class TLSError(Error, ConnectionError):
-    """A TLS failure; the base class of the more specific ones. Nothing was started."""
+    """A TLS failure; the base class of the more specific ones.
+
+    It can also end a connection with running calls, so check ``retry_safe``.
+    """
 
     retry_default: ClassVar[RetryClass] = "not_started"
 

@@ -175,7 +175,7 @@ async def test_sends_on_more_subjects_than_subjects_max_are_all_delivered(backen
 
 @every_backend
 @pytest.mark.parametrize(
-    ("backlog", "limit"), [([MIB], "connection_bytes_max"), ([b""] * 256, "{}_window_count")]
+    ("backlog", "limit"), [([MIB], "no limit enlarges it"), ([b""] * 256, "{}_window_count")]
 )
 async def test_a_send_that_times_out_names_its_limit_and_has_sent_nothing(backend, backlog, limit):
     limits = zt.Limits(subject_window_count=256, stream_window_count=256)
@@ -232,7 +232,43 @@ def test_long_flow_control_waits_are_counted_and_logged_once_per_limit(caplog):
                 cancel()
 
     backend.run(main)
-    assert [caplog.text.count(limit) for limit in expected] == [1, 1]
+    remedies = "from another task", "request_window_count", "connection_bytes_max"
+    assert [caplog.text.count(remedy) for remedy in remedies] == [1, 1, 0]
+
+
+@every_backend
+async def test_a_send_that_waits_for_the_connections_budget_names_it(backend):
+    limits = zt.Limits(message_bytes_max=1 << 20, connection_bytes_max=4 << 20)
+    async with pair(backend, limits=limits) as (server, peer):
+        for subject in "abc":
+            server.subscribe(subject)
+        await peer.send("a", bytes(1 << 20))
+        with pytest.raises(zt.DeadlineExceeded, match=r"Limits\.connection_bytes_max"):
+            await peer.send("b", bytes(1 << 20), timeout=0.01)
+
+
+@every_backend
+async def test_opening_payloads_leave_space_for_the_messages_of_their_streams(backend):
+    limits = zt.Limits(message_bytes_max=1 << 20, connection_bytes_max=4 << 20)
+    chunk, stored = bytes(32 << 10), []
+
+    async def store(stream):
+        stored.extend([len(message) async for message in stream])
+
+    async def upload():
+        async with peer.open_stream("store", chunk, timeout=math.inf) as stream:
+            await peer.request("next", b"", timeout=None)
+            await stream.send(chunk)
+            stream.finish()
+            await stream.acknowledged(1)
+
+    async with pair(backend, limits=limits) as (server, peer):
+        server.handle_stream("store", store)
+        server.handle("next", lambda _: b"")
+        async with backend.tasks() as tasks:
+            for _ in range(80):
+                tasks.start(upload)
+        await until(lambda: stored == [len(chunk)] * 80)
 
 
 @every_backend

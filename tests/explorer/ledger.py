@@ -111,10 +111,6 @@ class Ledger:
         )
         # A drain gives later calls only a second, which a loaded machine may exceed.
         may_break |= "a call that began after that" in error.text
-        # A full pool refuses a stream with a reset, which is not `retry_safe`.
-        may_break |= (
-            self.has_tiny_limits and is_shed and entry.kind == "stream" and not entry.has_begun
-        )
         if not may_break and not (self.has_tiny_limits and is_shed and is_safe):
             needed = Tolerance.RETRY_SAFE if is_safe else Tolerance.ANY
             fault = f"a {entry.kind} fails needlessly with {name} ({error.retry}): {error.text}"

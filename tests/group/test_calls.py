@@ -85,6 +85,19 @@ async def test_an_oversized_call_is_not_retried_at_peers_with_the_same_limit(kin
         assert sum(each.retries for each in group.statistics().values()) == 0
 
 
+async def test_the_text_of_an_error_does_not_decide_whether_it_is_retried():
+    attempts = []
+    for text in ("too many topics", "too many topics for message_bytes_max"):
+        async with replicas(TRIO) as (group, *nodes):
+            calls = []
+            for node in nodes:
+                node.handle("work", raising(lambda text=text: zt.LimitExceeded(text), calls))
+            with pytest.raises(zt.LimitExceeded):
+                await group.request("work", b"")
+            attempts.append(len(calls))
+    assert attempts == [3, 3]
+
+
 async def test_a_large_request_finds_the_one_peer_whose_limit_allows_it():
     async with (
         open_node(TRIO, node_id="large", limits=zt.Limits(message_bytes_max=8 << 20)) as large,

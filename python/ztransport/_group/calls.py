@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 from ztransport._buffers import checked_view, snapshot
 from ztransport._errors import (
+    Closed,
     ConnectionLost,
     DeadlineExceeded,
     Error,
@@ -43,6 +44,9 @@ TRANSIENT: Final = (ConnectionLost, DeadlineExceeded, Overloaded, ShuttingDown)
 
 SIZE_LIMITS: Final = ("message_bytes_max", "metadata_bytes_max")
 """The limits on a call's size, which a peer advertises and a `LimitExceeded` names."""
+
+OPENING_LIMIT: Final = "opening_payload"
+"""The limit on the payload that opens a stream, which all peers share."""
 
 
 class Call:
@@ -168,10 +172,15 @@ class Call:
                 return "free"
         if error.retry_safe and self.pool.is_blameless(error):
             return "free"
+        # A connection that ends without a failure reports `Closed` to the calls that wait for it.
+        is_open = not self.pool.is_closing and not self.pool.node._is_closed
+        if isinstance(error, Closed) and error.retry_safe and is_open:
+            return "free"
         if isinstance(error, LimitExceeded) and error.retry_safe:
-            for limit in SIZE_LIMITS:
-                if limit in str(error):
-                    return "free" if self._finds_larger(limit, replica) else "never"
+            if error._limit == OPENING_LIMIT:
+                return "never"
+            if error._limit is not None and error._limit in SIZE_LIMITS:
+                return "free" if self._finds_larger(error._limit, replica) else "never"
         return retry_cost(
             error,
             idempotent=self.idempotent,
@@ -213,11 +222,6 @@ class StreamCall(Call):
         if self.key is not None or self.tried or chosen.is_ejected:
             return chosen
         return min([chosen, *self.pool.balancer.healthy], key=_streams)
-
-    def _cost(self, replica: Replica, error: Error) -> Cost:
-        if isinstance(error, LimitExceeded) and "_max" not in str(error):
-            return "never"  # The opening payload is too large, by a limit that all peers share.
-        return super()._cost(replica, error)
 
 
 def _streams(replica: Replica) -> int:

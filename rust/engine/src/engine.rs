@@ -165,6 +165,12 @@ impl<O: Os> Engine<O> {
         self.turn.connections.reactor.clock()
     }
 
+    /// Updates the cached time. [`send`](Engine::send) reads no clock, so call this first if the
+    /// application may have paused: the message then avoids a connection that has ended meanwhile.
+    pub fn update_time(&mut self) {
+        self.turn.connections.reactor.read_clock();
+    }
+
     /// Returns the nanoseconds for which the event loop should busy-poll now; `None` if it should
     /// sleep.
     #[must_use]
@@ -338,6 +344,14 @@ impl<O: Os> Engine<O> {
     /// `PeerEvent::Drained`.
     pub fn drain_node(&mut self, node: NodeKey) {
         self.turn.drain_node(node);
+    }
+
+    /// Records that a node has no handler or subscription. Its drain then has no reason to wait for
+    /// calls that cross its GOAWAY, and so none to wait for a peer that hangs.
+    pub fn note_serves_nothing(&mut self, node: NodeKey) {
+        (self.turn).update_drain(node, |drain| {
+            !std::mem::replace(&mut drain.serves_nothing, true)
+        });
     }
 
     /// While `is_held`, a draining node keeps its connections open, and may call and dial. The
@@ -699,7 +713,10 @@ impl<O: Os> Engine<O> {
         deadline: Option<Time>,
     ) -> Result<(), Refusal> {
         let turn = &mut self.turn;
-        turn.connections.reactor.refresh_clock();
+        match turn.connections.reactor.is_in_turn() {
+            true => turn.connections.time_burst(),
+            false => _ = turn.connections.reactor.read_clock(),
+        }
         let (connections, nodes, peers) = (&mut turn.connections, &turn.nodes, &turn.peers);
         (turn.calls).forward(connections, nodes, peers, forward, id, deadline)
     }
@@ -713,6 +730,7 @@ impl<O: Os> Engine<O> {
     /// the credit.
     pub fn forward_send(&mut self, forward: Forward<'_>, number: u16) -> Result<(), Refusal> {
         let turn = &mut self.turn;
+        turn.connections.time_burst();
         (turn.calls).forward_send(&mut turn.connections, &turn.peers, forward, number, true)
     }
 
@@ -723,6 +741,7 @@ impl<O: Os> Engine<O> {
     /// As for [`send`](Engine::send), except `WouldBlock`.
     pub fn forward_released(&mut self, forward: Forward<'_>, number: u16) -> Result<(), Refusal> {
         let turn = &mut self.turn;
+        turn.connections.time_burst();
         (turn.calls).forward_send(&mut turn.connections, &turn.peers, forward, number, false)
     }
 
@@ -765,6 +784,7 @@ impl<O: Os> Engine<O> {
             return Err(Refusal::NodeDraining);
         }
         turn.connections.reactor.refresh_clock();
+        turn.connections.check_hangups();
         turn.peers.wake(&mut turn.connections, peer);
         let connection = turn.peers.open_connection(&turn.connections, peer)?;
         let opened = turn.connections.command(connection, |codec, now| {

@@ -43,6 +43,11 @@ pub const SEAL_AHEAD_BYTES_MAX: usize = 2 * FRAGMENT_BYTES_SENT;
 pub const HEAP_BLOCK_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// `TCP_NOTSENT_LOWAT`: unsent bytes in the kernel above which a socket is not writable.
 pub const NOT_SENT_LOW_WATER_BYTES: u32 = 128 * 1024;
+/// After the engine has not run for this long, it looks for connections whose end has arrived before
+/// it starts a call.
+pub const PAUSE_NANOS_MIN: u64 = 1_000_000;
+/// Each connection lengthens that time by this much, so that looking costs about 1 % of a pause.
+pub const PAUSE_NANOS_PER_CONNECTION: u64 = 10_000;
 /// The maximum number of readiness events from one call of the poller.
 pub const READY_MAX: usize = 256;
 /// Connections accepted from one listener each time it is reported ready.
@@ -80,6 +85,9 @@ pub const EARLY_REDIAL_NANOS_MIN: u64 = 250_000_000;
 /// How long a draining node that has finished its handlers waits for the requests and streams that
 /// it began during the drain.
 pub const LATE_CALL_NANOS: u64 = 1_000_000_000;
+/// How long a draining node waits for the response to its GOAWAY on a connection that has nothing
+/// to finish or deliver.
+pub const IDLE_GOAWAY_NANOS: u64 = 100_000_000;
 /// Time for which a listener pauses after the system has run out of descriptors or memory.
 pub const ACCEPT_PAUSE_NANOS: u64 = 100_000_000;
 /// Bytes discarded from a refused peer before its socket is closed. Reading on avoids a TCP reset,

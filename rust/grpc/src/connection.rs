@@ -12,7 +12,7 @@ use h2::server::{self, Handshake};
 use ztransport_proto::deadlines::Deadlines;
 use ztransport_proto::error::{Error, Reason};
 use ztransport_proto::event::{Event, Payload};
-use ztransport_proto::fault::FaultCode;
+use ztransport_proto::fault::{FaultCode, Retry};
 use ztransport_proto::hello::{Hello, Settings};
 use ztransport_proto::statistics::Statistics;
 use ztransport_proto::time::Time;
@@ -382,7 +382,12 @@ impl Connection {
                 let id = id.into();
                 // `StreamReset` ends the stream, and `Cancelled` also stops its handler, as for a
                 // unary call.
-                events.push(Event::StreamReset { id, code, text });
+                events.push(Event::StreamReset {
+                    id,
+                    code,
+                    retry: Retry::Unknown,
+                    text,
+                });
                 events.push(Event::Cancelled { id });
             }
             _ => self.remove(id),

@@ -121,6 +121,8 @@ pub enum Event {
         id: u64,
         /// The cause of the reset.
         code: FaultCode,
+        /// `NotStarted` if the peer has refused our stream before any work, and else `Unknown`.
+        retry: Retry,
         /// The peer's error message, in UTF-8.
         text: Payload,
     },

@@ -15,6 +15,8 @@ pub const LAST: u8 = 1;
 pub const METADATA: u8 = 1 << 1;
 /// Flag: not the first fragment of its message.
 pub const CONTINUED: u8 = 1 << 2;
+/// Flag: the stream that is being reset has caused no work, so it is safe to open it again.
+pub const REFUSED: u8 = 1 << 3;
 
 /// The type of a frame (W-6).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -103,7 +105,7 @@ pub struct Header {
     pub length: u32,
     /// The frame type: see [`Kind`].
     pub kind: u8,
-    /// A combination of [`LAST`], [`METADATA`] and [`CONTINUED`].
+    /// A combination of [`LAST`], [`METADATA`], [`CONTINUED`] and [`REFUSED`].
     pub flags: u8,
     /// The number that stands for the message's subject name, or 0 if the frame has no subject.
     pub subject: u16,

@@ -15,6 +15,9 @@ pub const BYTE_CREDIT: u64 = 1;
 /// The capability bit of a node that understands the frame LAZY (W-96).
 pub const LAZY_ACK: u64 = 2;
 
+/// The capability bit of a node that understands the flag REFUSED on STREAM_RESET (W-97).
+pub const STREAM_REFUSAL: u64 = 4;
+
 /// The local node's identity and limits, which it advertises in HELLO.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
@@ -304,7 +307,7 @@ fn put_limits(body: &mut Vec<u8>, limits: &Limits) {
     put(body, tag::CONNECTION, &[&eight(limits.connection_bytes_max)]);
     put(body, tag::METADATA, &[&four(limits.metadata_bytes_max)]);
     put(body, tag::LIVENESS, &[&four(limits.liveness_timeout_ms)]);
-    put(body, tag::CAPABILITIES, &[&eight(BYTE_CREDIT | LAZY_ACK)]);
+    put(body, tag::CAPABILITIES, &[&eight(BYTE_CREDIT | LAZY_ACK | STREAM_REFUSAL)]);
 }
 
 fn put_roles(body: &mut Vec<u8>, roles: &[String]) {

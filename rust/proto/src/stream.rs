@@ -75,6 +75,11 @@ impl Stream {
         !self.finished && !self.reset_sent
     }
 
+    /// Whether the application is done with the stream, and has no messages to deliver on it.
+    pub(crate) fn is_abandoned(&self) -> bool {
+        self.reset_sent && (!self.finished || self.sent.is_taken())
+    }
+
     /// Whether both sides have ended the stream, and each has returned credit for all of the
     /// other's messages (W-36).
     #[must_use]
@@ -223,6 +228,11 @@ impl Streams {
         self.side_mut(id).get_mut(id).map(|slot| &mut slot.stream)
     }
 
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Stream> {
+        let slots = self.ours.slots.iter().chain(&self.theirs.slots);
+        slots.flatten().map(|slot| &slot.stream)
+    }
+
     /// Removes a stream, if it exists, and frees the bytes that its messages count against each
     /// side's connection budget.
     pub(crate) fn remove(&mut self, id: u64, ours: &mut Held, theirs: &mut Held) {
@@ -233,9 +243,9 @@ impl Streams {
         ours.release_messages(stream.sent.held());
         theirs.release_messages(stream.received.held());
         if is_theirs {
-            theirs.release_messages(stream.opening);
+            theirs.release_opening(stream.opening);
         } else {
-            ours.release_messages(stream.opening);
+            ours.release_opening(stream.opening);
             self.free.push(slot_of(id) as u16);
         }
     }

@@ -1,7 +1,7 @@
 //! The state table: which frame is allowed in which state, and with which fields.
 
 use crate::error::{Error, Reason};
-use crate::frame::{CONTINUED, Header, Kind, LAST, METADATA, SKIPPABLE_MIN};
+use crate::frame::{CONTINUED, Header, Kind, LAST, METADATA, REFUSED, SKIPPABLE_MIN};
 use crate::limits::{
     FRAME_BODY_BYTES_MAX, HELLO_BYTES_MAX, SUBJECT_NAME_BYTES_MAX, TEXT_BYTES_MAX,
 };
@@ -137,7 +137,7 @@ const RULES: [Rule; 17] = {
         rule((LAST, LAST | METADATA), Set,    Set,   (0, MESSAGE)),                // STREAM_OPEN
         rule((0, LAST | CONTINUED), Zero,     Set,   (0, MESSAGE)),                // STREAM_DATA
         rule((0, 0),                Zero,     Set,   (0, 0)),                      // STREAM_END
-        rule((0, 0),                Zero,     Set,   (2, 2 + TEXT_BYTES_MAX)),     // STREAM_RESET
+        rule((0, REFUSED),          Zero,     Set,   (2, 2 + TEXT_BYTES_MAX)),     // STREAM_RESET
         rule((0, 0),                OneOf,    Any,   (16, 16)),                    // CREDIT
         rule((0, 0),                Zero,     Zero,  (8, 8)),                      // PING
         rule((0, 0),                Zero,     Zero,  (8, 8)),                      // PONG

@@ -62,6 +62,13 @@ fn with_remedy(py: Python<'_>, made: PyErr, remedy: &str) -> PyErr {
     }
 }
 
+/// Creates a `LimitExceeded` with the name of its limit, by which a group decides on a retry.
+pub(crate) fn limit_exceeded(py: Python<'_>, limit: &str, text: &str) -> PyErr {
+    let made = error(py, "LimitExceeded", text, None);
+    let named = made.value(py).setattr(intern!(py, "_limit"), limit);
+    named.err().unwrap_or(made)
+}
+
 /// Converts the failure of a connection, a listener or a call to an exception.
 pub(crate) fn failure(py: Python<'_>, failure: &Failure, retry: Option<Retry>) -> PyErr {
     let class = match (failure_class(failure.kind()), failure.errno()) {
@@ -82,6 +89,9 @@ fn explain(made: &PyErr, py: Python<'_>, failure: &Failure) -> PyResult<()> {
     value.setattr(intern!(py, "cause"), failure.cause())?;
     if let Some(errno) = failure.errno() {
         value.setattr(intern!(py, "errno"), errno)?;
+    }
+    if let FailureKind::Limit(name) = failure.kind() {
+        value.setattr(intern!(py, "_limit"), name)?;
     }
     let remedy = match failure.kind() {
         FailureKind::DeadlineExceeded => WAIT_LONGER.to_owned(),
@@ -166,7 +176,7 @@ pub(crate) fn refusal(py: Python<'_>, refusal: &Refusal) -> PyErr {
                  Limits.message_bytes_max there (gRPC clients: grpc_response_bytes_max here; gRPC \
                  servers: message_bytes_max here; Zeebe's protocol: zeebe_message_bytes_max of both)"
             );
-            error(py, "LimitExceeded", &text, None)
+            limit_exceeded(py, "message_bytes_max", &text)
         }
         // The peer's queue of pending calls empties over time, so a retry can succeed, and the
         // error is `Overloaded`. Any other limit would refuse the same call again.
@@ -178,17 +188,13 @@ pub(crate) fn refusal(py: Python<'_>, refusal: &Refusal) -> PyErr {
             let text = format!("the call's metadata exceeds the server's {HEADER_LIMIT}");
             with_remedy(
                 py,
-                error(py, "LimitExceeded", &text, None),
+                limit_exceeded(py, HEADER_LIMIT, &text),
                 SEND_LESS_METADATA,
             )
         }
         Refusal::Limit(name) => {
             let text = format!("the peer's limit {name} is reached");
-            with_remedy(
-                py,
-                error(py, "LimitExceeded", &text, None),
-                &limit_remedy(name),
-            )
+            with_remedy(py, limit_exceeded(py, name, &text), &limit_remedy(name))
         }
         Refusal::Draining => error(
             py,

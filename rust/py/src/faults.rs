@@ -8,8 +8,8 @@ use ztransport_proto::fault::{FaultCode, Retry};
 use crate::convert;
 use crate::errors::{class, is_ours};
 
-/// The text of the `ShuttingDown` fault for a call whose handler never started. A ZT/1 stream reset
-/// has no field for whether a retry is safe, so there this text is reserved to say so (W-37).
+/// The text of the `ShuttingDown` fault for a call whose handler never started. In a stream reset,
+/// it is reserved to say that a retry is safe, for peers without the flag REFUSED (W-37).
 pub(crate) const NOT_STARTED: &str = "the node shut down before the handler started";
 
 /// An error reply as the caller receives it: a code, whether a retry is safe, and a text.

@@ -437,6 +437,12 @@ impl NodeCore {
         self.notify_handlers(py)?;
         self.engine.get().with(py, |core| {
             core.update_drain(self.key, |node| node.is_draining = true);
+            if core
+                .node(self.key)
+                .is_some_and(|node| node.routes.is_empty())
+            {
+                core.engine.note_serves_nothing(self.key);
+            }
             core.engine.drain_node(self.key);
         })
     }

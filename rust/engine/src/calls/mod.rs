@@ -159,6 +159,7 @@ impl Calls {
     ) -> Result<CallKey, Refusal> {
         let entry = peers.get(peer)?;
         let node = entry.node;
+        connections.check_hangups();
         let connection = match peers.open_connection(connections, peer) {
             Ok(connection) if !self.has_queued_before(peer, caller, request.subject) => connection,
             _ => return self.wait(connections, nodes, peers, peer, request, caller),

@@ -134,6 +134,7 @@ impl Calls {
         let Some(mut queue) = self.waiting.remove(&peer) else {
             return;
         };
+        connections.check_hangups();
         if let Ok(connection) = peers.open_connection(connections, peer) {
             let mut calls = std::mem::take(&mut queue.calls);
             let has_more = calls.offer(|subject, key| {

@@ -13,7 +13,7 @@ use ztransport_proto::table::Role;
 use ztransport_proto::time::Time;
 
 use super::filter::Filter;
-use super::state::{CloseReason, Phase, ReadHalf, Shutdown, WriteHalf};
+use super::state::{CloseReason, Phase, ReadHalf, Shutdown, Usage, WriteHalf};
 use crate::error::{Failure, FailureKind};
 use crate::keys::{ConnectionKey, InboundKey, PeerKey};
 use crate::limits::{
@@ -71,6 +71,8 @@ pub(crate) struct Connection<O: Os> {
     pub(super) close_reason: Option<CloseReason>,
     /// Whether the peer's HELLO has arrived and its identity has been accepted.
     pub(crate) is_established: bool,
+    /// Whether the end of the input has arrived at the socket, read or not.
+    pub(crate) has_hung_up: bool,
     /// During the handshake, the time since which we have been waiting for the peer's next message.
     pub(crate) waiting_since: Time,
     /// Plaintext input that is not parsed yet: an incomplete frame, or frames deferred to a later
@@ -104,6 +106,7 @@ pub(crate) struct Connection<O: Os> {
     /// The number by which the peer's messages on this connection refer to the gossip subject, once
     /// the peer has announced it.
     pub(crate) gossip_subject: Option<u16>,
+    pub(crate) usage: Usage,
     pub(crate) bytes_received: u64,
     pub(crate) bytes_sent: u64,
     /// Opaque data that the application has attached to this connection.
@@ -150,6 +153,7 @@ impl<O: Os> Connection<O> {
             shutdown: Shutdown::None,
             close_reason: None,
             is_established: false,
+            has_hung_up: false,
             waiting_since: now,
             carry: Vec::new(),
             dirty: false,
@@ -165,6 +169,7 @@ impl<O: Os> Connection<O> {
             goaway_at: None,
             lingered_bytes: 0,
             gossip_subject: None,
+            usage: Usage::Unknown,
             bytes_received: 0,
             bytes_sent: 0,
             value: Value::default(),
@@ -385,7 +390,7 @@ impl<O: Os> Connection<O> {
     /// A closed socket responds to input with a reset, which discards its unsent bytes. On a slow
     /// link, the peer's next keepalive would thus cut off the last reply.
     #[cold]
-    pub(super) fn await_unsent(&mut self, now: Time) -> bool {
+    pub(crate) fn await_unsent(&mut self, now: Time) -> bool {
         let is_at_risk = self.write_half == WriteHalf::Open
             && self.is_established
             && !self.has_input_ended()
@@ -536,10 +541,10 @@ impl<O: Os> Connection<O> {
 
     /// Whether new calls and messages may start on this connection. They may not before the peer's
     /// HELLO has arrived, because they would be lost if the dial then failed, nor after a graceful
-    /// shutdown has reached `Shutdown::Fenced`.
+    /// shutdown has reached `Shutdown::Fenced` or the peer has hung up.
     #[inline]
     pub(crate) fn accepts_new_calls(&self) -> bool {
-        self.is_established && self.shutdown < Shutdown::Fenced
+        self.is_established && self.shutdown < Shutdown::Fenced && !self.has_hung_up
     }
 
     /// Whether one side's shutdown keeps new calls off this connection for good.
@@ -569,6 +574,18 @@ impl<O: Os> Connection<O> {
     /// Whether [`open_calls`](Self::open_calls) counts this request or stream of the peer.
     pub(crate) fn is_open(&self, call: &InboundKey) -> bool {
         (self.codec.as_ref()).is_some_and(|codec| codec.is_open(call.id, call.is_stream))
+    }
+
+    /// Whether replies or acknowledgements may be among the output that has not
+    /// been sent yet.
+    pub(crate) fn may_owe_output(&self) -> bool {
+        let counted = self
+            .codec
+            .as_ref()
+            .map(Codec::statistics)
+            .unwrap_or_default();
+        let has_served = counted.received.requests.messages + counted.received.streams.messages > 0;
+        has_served && (!self.is_flushed() || self.socket.has_unsent())
     }
 
     /// Like `is_settled`, except that calls may be open.

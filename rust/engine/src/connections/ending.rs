@@ -73,16 +73,6 @@ impl<O: Os> Connections<O> {
         })
     }
 
-    /// Makes a node's connections wait until the kernel has sent their output. Returns whether one
-    /// has to.
-    pub(crate) fn await_unsent(&mut self, node: u32) -> bool {
-        let mut is_any_left = false;
-        for key in self.of_node(node) {
-            is_any_left |= self.with(key, Connection::await_unsent) == Some(true);
-        }
-        is_any_left
-    }
-
     /// Closes a connection now.
     pub(crate) fn close(&mut self, key: ConnectionKey, how: Close) {
         if let Some(slot) = self.slot_of(key) {

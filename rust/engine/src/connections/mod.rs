@@ -8,6 +8,7 @@ mod credit;
 mod ending;
 mod filter;
 mod handshakes;
+mod hangups;
 mod input;
 mod state;
 mod timeouts;
@@ -26,7 +27,7 @@ use ztransport_proto::time::Time;
 pub(crate) use connection::{Connection, Parts};
 pub(crate) use filter::{Filter, TLS_HELLO};
 pub(crate) use handshakes::HandshakeBudget;
-pub(crate) use state::{Close, Graceful};
+pub(crate) use state::{Close, Graceful, Usage};
 use state::{Phase, ReadHalf, WriteHalf};
 
 use crate::error::{Failure, Refusal};

@@ -53,6 +53,16 @@ pub(super) enum Shutdown {
     Flushing,
 }
 
+/// What a connection has been used for. It only moves forward.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Usage {
+    Unknown,
+    /// It has carried gossip, and the peer has sent nothing else.
+    Gossip,
+    /// The peer has sent a request, a one-way message or a stream.
+    Calls,
+}
+
 /// The reason for which a connection is closing. A failure overrides any other reason.
 #[derive(Debug)]
 pub(super) enum CloseReason {

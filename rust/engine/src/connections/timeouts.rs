@@ -133,6 +133,7 @@ impl<O: Os> Connection<O> {
             readable,
             writable,
             broken: false,
+            ended: false,
         })
     }
 }

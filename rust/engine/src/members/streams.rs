@@ -9,7 +9,7 @@ use ztransport_proto::time::Time;
 use super::Member;
 use super::gossip::{GOSSIP_SUBJECT, READ_BUFFER_BYTES, StreamDatagram, StreamInput};
 use crate::batch::Batch;
-use crate::connections::Connections;
+use crate::connections::{Connections, Usage};
 use crate::keys::PeerKey;
 use crate::os::Os;
 use crate::peers::{DialOptions, Nodes, Peers};
@@ -155,6 +155,9 @@ impl GossipConnections {
             Body::Borrowed(bytes),
             &[],
         );
+        if let Ok(key) = peers.open_connection(connections, peer) {
+            connections.with(key, |conn, _| conn.usage = conn.usage.max(Usage::Gossip));
+        }
         self.touch(peer, connections.reactor.now());
         self.dropped += u64::from(sent.is_err());
     }

@@ -57,6 +57,8 @@ pub struct Ready {
     /// Whether the socket has an error or has hung up, so that writing is impossible. This is
     /// reported regardless of the registered interest.
     pub broken: bool,
+    /// Whether the end of the input has arrived, possibly behind unread bytes.
+    pub ended: bool,
 }
 
 /// The system that an engine runs on. Its poller is level-triggered: a source is reported for as
@@ -189,6 +191,12 @@ pub trait Socket: io::Write + Sized {
     /// Whether unread bytes are waiting. An implementation that cannot check returns `false`.
     fn has_input(&self) -> bool {
         false
+    }
+
+    /// Returns [`Ready::ended`] for each of `sockets`, without disturbing the poller's order. An
+    /// implementation that cannot check returns nothing.
+    fn have_ended(_sockets: &[&Self]) -> Vec<bool> {
+        Vec::new()
     }
 
     /// Whether the kernel still holds bytes that it has not sent. If so, the socket is not

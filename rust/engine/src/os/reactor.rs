@@ -30,6 +30,8 @@ pub(crate) struct Reactor<O: Os> {
     /// Whether a turn (loop iteration) is running. A turn keeps `now` up to date and arms the timer
     /// once at its end, so commands need do neither meanwhile.
     in_turn: bool,
+    /// The longest time between two clock readings since the sockets were last checked.
+    pub(crate) pause_nanos: u64,
     serial: u32,
     random_state: u64,
 }
@@ -48,6 +50,7 @@ impl<O: Os> Reactor<O> {
             random_state: os.seed(),
             os,
             in_turn: false,
+            pause_nanos: 0,
             serial: 0,
         })
     }
@@ -69,8 +72,10 @@ impl<O: Os> Reactor<O> {
     }
 
     pub(crate) fn read_clock(&mut self) -> Time {
-        self.now = self.clock();
-        self.now
+        let now = self.clock();
+        self.pause_nanos = self.pause_nanos.max(now.saturating_since(self.now));
+        self.now = now;
+        now
     }
 
     /// Reads the clock without updating the cached time.

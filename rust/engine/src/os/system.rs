@@ -164,6 +164,7 @@ impl Os for System {
                 readable: flags.intersects(READABLE),
                 writable: flags.intersects(WRITABLE),
                 broken: flags.intersects(BROKEN),
+                ended: flags.intersects(ENDED),
             }
         }));
         Ok(())
@@ -181,12 +182,13 @@ const NOW: Timespec = Timespec {
     tv_nsec: 0,
 };
 const BROKEN: epoll::EventFlags = epoll::EventFlags::HUP.union(epoll::EventFlags::ERR);
+const ENDED: epoll::EventFlags = epoll::EventFlags::RDHUP.union(BROKEN);
 const READABLE: epoll::EventFlags = epoll::EventFlags::IN.union(BROKEN);
 const WRITABLE: epoll::EventFlags = epoll::EventFlags::OUT.union(BROKEN);
 
 fn flags(readable: bool, writable: bool) -> epoll::EventFlags {
     let mut flags = epoll::EventFlags::empty();
-    flags.set(epoll::EventFlags::IN, readable);
+    flags.set(epoll::EventFlags::IN | epoll::EventFlags::RDHUP, readable);
     flags.set(epoll::EventFlags::OUT, writable);
     flags
 }
@@ -272,6 +274,16 @@ impl Socket for SystemSocket {
 
     fn has_input(&self) -> bool {
         rustix::io::ioctl_fionread(&self.0).is_ok_and(|bytes| bytes > 0)
+    }
+
+    fn have_ended(sockets: &[&Self]) -> Vec<bool> {
+        let watched = sockets
+            .iter()
+            .map(|it| PollFd::new(&it.0, PollFlags::RDHUP));
+        let mut polled: Vec<_> = watched.collect();
+        // Only a signal or a lack of memory fails the call, and then no socket has an event.
+        let _ = poll(&mut polled, Some(&NOW));
+        polled.iter().map(|it| !it.revents().is_empty()).collect()
     }
 
     fn has_unsent(&self) -> bool {

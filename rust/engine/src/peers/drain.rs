@@ -38,6 +38,10 @@ pub(crate) struct Drain {
     pub(crate) late_streams: Vec<(PeerKey, ConnectionKey, u64)>,
     /// The time at which late requests and streams are aborted.
     pub(crate) late_until: Option<Time>,
+    /// Whether the application has no handler or subscription for what its peers may still send.
+    pub(crate) serves_nothing: bool,
+    /// In `Stage::Confirming`, the time from which idle connections are no longer waited for.
+    pub(crate) idle_until: Option<Time>,
 }
 
 impl Drain {

@@ -108,7 +108,7 @@ impl Peer {
         if self.awaits_former_delivery {
             let mut former = self.former.iter().filter_map(|key| connections.get(*key));
             if let Some(conn) = former.find(|conn| !conn.has_delivered_on(subject)) {
-                return conn.is_goaway_deferred().then_some(conn.key);
+                return (conn.is_goaway_deferred() && !conn.has_hung_up).then_some(conn.key);
             }
         }
         let conn = connections.get(self.current?)?;
@@ -213,6 +213,7 @@ impl Peers {
         metadata: &[u8],
     ) -> Result<(), Refusal> {
         let peer = self.get(key)?;
+        connections.check_hangups();
         let sent = match peer.connection_for(connections, subject) {
             Some(connection) => connections.command(connection, |codec, _| {
                 let number = codec.subject(subject)?;

@@ -4,7 +4,7 @@ use ztransport_proto::event::Event;
 
 use super::Turn;
 use crate::batch::{Batch, PeerEvent};
-use crate::connections::Close;
+use crate::connections::{Close, Usage};
 use crate::error::{Failure, FailureKind};
 use crate::keys::ConnectionKey;
 use crate::members::GOSSIP_SUBJECT;
@@ -121,8 +121,10 @@ impl<O: Os> Turn<O> {
                 let name = codec.peer_subject(number).to_owned();
                 if name == GOSSIP_SUBJECT {
                     conn.gossip_subject = Some(number);
-                } else if conn.gossip_subject == Some(number) {
-                    conn.gossip_subject = None;
+                    conn.usage = conn.usage.max(Usage::Gossip);
+                } else {
+                    conn.gossip_subject.take_if(|gossip| *gossip == number);
+                    conn.usage = Usage::Calls;
                 }
                 batch.subjects.push((number, name));
             }

@@ -324,6 +324,7 @@ impl<O: Os> Turn<O> {
             readable: true,
             writable: false,
             broken: false,
+            ended: false,
         };
         self.serve(ready, batch);
         let has_read = self.connections.used.bytes > before;
@@ -341,6 +342,7 @@ impl<O: Os> Turn<O> {
         let waited = self.connections.reactor.os.wait(&mut self.found);
         waited.map_err(|error| Failure::os("the poller failed", &error))?;
         let mut found = std::mem::take(&mut self.found);
+        self.connections.note_hangups(&found);
         let is_established = |ready: &Ready| self.priority(*ready) == Priority::Established;
         if found.iter().all(is_established) {
             self.handshakes = HandshakeBudget::default();

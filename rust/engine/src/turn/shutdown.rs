@@ -9,21 +9,26 @@
 //! the work that is left. When there is none, all connections close together, and the application
 //! gets `PeerEvent::Drained`.
 //!
+//! A peer's response to GOAWAY proves that no call of its own is under way. If such a call could
+//! not be served anyway, or the peer has only ever gossiped, its connection is *idle*, unless it has
+//! something else to finish or deliver. The node waits only `IDLE_GOAWAY_NANOS` for those.
+//!
 //! The engine cannot tell a handler's call from that of a task which polls for ever. So it accepts
 //! both while the node serves, and afterwards gives those that still run `LATE_CALL_NANOS`. It sets
 //! no other deadline: an application that has waited long enough calls [`Turn::time_out_drain`] and
 //! [`Turn::close_node`].
 
+use ztransport_proto::Codec;
 use ztransport_proto::event::Event;
 use ztransport_proto::fault::{FaultCode, Retry};
 use ztransport_proto::table::Role;
 
 use super::Turn;
 use crate::batch::{Batch, PeerEvent};
-use crate::connections::{Close, Connection, Graceful};
+use crate::connections::{Close, Connection, Graceful, Usage};
 use crate::error::{Failure, FailureKind};
 use crate::keys::{ConnectionKey, NodeKey, PeerKey};
-use crate::limits::LATE_CALL_NANOS;
+use crate::limits::{IDLE_GOAWAY_NANOS, LATE_CALL_NANOS};
 use crate::os::{Os, Owner};
 use crate::peers::{Drain, Stage, down};
 use crate::value::Value;
@@ -87,10 +92,7 @@ impl<O: Os> Turn<O> {
             if late_until.take_if(|end| *end <= now).is_some() {
                 self.abort_late_calls(slot);
             }
-            if stage == Stage::Confirming
-                && self.is_confirmed(slot)
-                && !self.connections.await_unsent(slot)
-            {
+            if stage == Stage::Confirming && self.is_confirmed(slot) && !self.await_unsent(slot) {
                 self.enter(slot, Stage::Closing);
             }
             self.close_unneeded(slot);
@@ -117,7 +119,7 @@ impl<O: Os> Turn<O> {
             let is_delivering = drain.stage == Stage::Serving && self.delivering == Some(conn.key);
             match (
                 has_requests || is_delivering,
-                all > excused().count() as u64,
+                all > excused().count() as u64 && !is_idle(drain, conn),
             ) {
                 (true, _) => busy,
                 (false, true) => Stage::Finishing,
@@ -139,6 +141,15 @@ impl<O: Os> Turn<O> {
         } else if was_serving {
             let end = self.connections.reactor.now().after_nanos(LATE_CALL_NANOS);
             drain.late_until = Some(end);
+            self.connections.reactor.schedule(end, Owner::Wake);
+        }
+        if stage == Stage::Confirming {
+            let end = self
+                .connections
+                .reactor
+                .now()
+                .after_nanos(IDLE_GOAWAY_NANOS);
+            drain.idle_until = Some(end);
             self.connections.reactor.schedule(end, Owner::Wake);
         }
         let (connections, nodes) = (&mut self.connections, &mut self.nodes);
@@ -210,9 +221,33 @@ impl<O: Os> Turn<O> {
             true => conn.is_confirmed(),
             false => conn.is_settled() || !conn.is_established,
         };
-        let mut connections = self.connections.iter().filter(|conn| conn.node == slot);
         let is_of_node = |peer| self.peers.get(peer).is_ok_and(|peer| peer.node == slot);
-        connections.all(is_settled) && !self.calls.peers_with_queued_messages().any(is_of_node)
+        self.awaited(slot).all(is_settled)
+            && !self.calls.peers_with_queued_messages().any(is_of_node)
+    }
+
+    /// Returns the connections that a node at `Stage::Confirming` waits for.
+    fn awaited(&self, slot: u32) -> impl Iterator<Item = &Connection<O>> {
+        let drain = self.nodes.get(slot).map(|node| &node.drain);
+        let now = self.connections.reactor.now();
+        let overdue = drain.filter(|drain| drain.idle_until.is_some_and(|end| end <= now));
+        let own = self
+            .connections
+            .iter()
+            .filter(move |conn| conn.node == slot);
+        own.filter(move |conn| {
+            !overdue.is_some_and(|drain| is_idle(drain, conn) && !conn.may_owe_output())
+        })
+    }
+
+    /// Makes a node's connections wait until the kernel has sent their output. Returns whether one
+    /// has to.
+    fn await_unsent(&mut self, slot: u32) -> bool {
+        let mut is_any_left = false;
+        for key in self.awaited(slot).map(|conn| conn.key).collect::<Vec<_>>() {
+            is_any_left |= self.connections.with(key, Connection::await_unsent) == Some(true);
+        }
+        is_any_left
     }
 
     /// Closes the connections that a draining node is still accepting and, at `Stage::Closing`, all
@@ -283,4 +318,10 @@ impl<O: Os> Turn<O> {
         self.check_going_away(peer);
         self.settle();
     }
+}
+
+/// Whether a connection has nothing to finish or deliver, and no call to expect that could be served.
+fn is_idle<O: Os>(drain: &Drain, conn: &Connection<O>) -> bool {
+    (drain.serves_nothing || conn.usage == Usage::Gossip)
+        && conn.codec.as_ref().is_some_and(Codec::is_idle)
 }

@@ -78,7 +78,7 @@ impl Connection {
                 },
             },
             Flow::Opening(_) => Need::Budget {
-                claim: Claim::new(0, bytes, true),
+                claim: Claim::opening(bytes),
                 takes_number: false,
             },
         }
@@ -116,6 +116,7 @@ impl Connection {
                 takes_number: true, ..
             } if !self.has_number() => Limit::Subjects,
             _ if sent.unconsumed() >= window.count.into() => count_limit,
+            Need::Window { .. } if sent.may_window_grow(window) => Limit::Window,
             _ => Limit::ConnectionBytes,
         };
         if sent.must_send_blocked(window) {

@@ -25,6 +25,7 @@ use crate::error::{Error, Reason};
 use crate::event::{Event, SendError};
 use crate::fault::FaultCode;
 use crate::frame::{Header, Kind, LAST, read_reason, reason_body};
+use crate::stream::Stream;
 use crate::table::Phase;
 
 /// Both sides' counts of delivered one-way messages, which they exchange in CONFIRM frames during a
@@ -101,6 +102,12 @@ impl Connection {
         let is_settled = open == 0 && (self.phase != Phase::GoAwaySent || self.is_confirmed());
         let is_flushed = self.output.is_empty() && !self.owes_confirmation();
         (self.input_ended || is_settled) && self.incoming.running() == 0 && is_flushed
+    }
+
+    /// Whether a stream is open, other than one that only awaits the response to our reset.
+    #[must_use]
+    pub fn has_live_streams(&self) -> bool {
+        !self.streams.iter().all(Stream::is_abandoned)
     }
 
     /// Records that all one-way messages parsed so far have reached the application. During a

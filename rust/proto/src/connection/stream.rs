@@ -8,9 +8,10 @@ use super::input::Frame;
 use crate::assembly::Key;
 use crate::error::{Error, Reason};
 use crate::event::{Body, Event, SendError};
-use crate::fault::FaultCode;
+use crate::fault::{FaultCode, Retry};
 use crate::flow_control::{Flow, cost};
-use crate::frame::{Header, Kind, LAST, METADATA, read_reason, reason_body};
+use crate::frame::{Header, Kind, LAST, METADATA, REFUSED, read_reason, reason_body};
+use crate::hello::STREAM_REFUSAL;
 use crate::lanes::message_fields;
 use crate::limits::FRAGMENT_BYTES_MAX;
 use crate::request::Admission;
@@ -51,7 +52,7 @@ impl Connection {
         };
         if let Some(stream) = self.streams.get_mut(id) {
             (stream.opening, stream.opened_at) = (cost(bytes), Some(self.now));
-            held.messages += cost(bytes);
+            held.hold_opening(cost(bytes));
         }
     }
 
@@ -127,7 +128,16 @@ impl Connection {
         self.remove_stream(id);
         if must_notify {
             let text = frame.payload(2..frame.len());
-            events.push(Event::StreamReset { id, code, text });
+            let retry = match frame.header.has(REFUSED) && !self.streams.is_theirs(id) {
+                true => Retry::NotStarted,
+                false => Retry::Unknown,
+            };
+            events.push(Event::StreamReset {
+                id,
+                code,
+                retry,
+                text,
+            });
         }
         Ok(())
     }
@@ -258,7 +268,7 @@ impl Connection {
         stream.is_lazy = false;
         self.unblock(Flow::Stream(id));
         self.flush_credit_stream(id);
-        if self.put_last(Kind::StreamEnd, id, Vec::new()) {
+        if self.put_last(Header::new(Kind::StreamEnd, 0, 0, id), Vec::new()) {
             self.note_end_written(id);
         }
         Ok(())
@@ -268,6 +278,19 @@ impl Connection {
     /// finished, its messages are still delivered. The stream has no further events. Does nothing
     /// if the stream is not open.
     pub fn stream_reset(&mut self, id: u64, code: FaultCode, text: &str) {
+        self.put_reset(id, 0, code, text);
+    }
+
+    /// Like [`stream_reset`](Self::stream_reset), for a stream of the peer that has caused no work.
+    /// The peer learns that a retry is safe, if it understands that (W-97).
+    pub fn stream_refuse(&mut self, id: u64, code: FaultCode, text: &str) {
+        let is_refusal = self.peer.capabilities & STREAM_REFUSAL != 0
+            && self.streams.is_theirs(id)
+            && (self.streams.get_mut(id)).is_some_and(|stream| stream.sent.count() == 0);
+        self.put_reset(id, if is_refusal { REFUSED } else { 0 }, code, text);
+    }
+
+    fn put_reset(&mut self, id: u64, flags: u8, code: FaultCode, text: &str) {
         self.flush_credit_stream(id);
         self.pending
             .retain(|event| *event != Event::StreamClosed { id });
@@ -283,7 +306,8 @@ impl Connection {
         }
         self.assembly.remove(Key::Stream(id));
         self.unblock(Flow::Stream(id));
-        self.put_last(Kind::StreamReset, id, reason_body(code, text));
+        let header = Header::new(Kind::StreamReset, flags, 0, id);
+        self.put_last(header, reason_body(code, text));
         self.settle_stream(id);
     }
 
@@ -300,8 +324,8 @@ impl Connection {
 
     /// Queues STREAM_END or STREAM_RESET after the stream's messages. Returns whether the frame
     /// went straight into the send buffer, rather than waiting behind a fragmented message.
-    fn put_last(&mut self, kind: Kind, id: u64, body: Vec<u8>) -> bool {
-        let (key, header) = (Key::Stream(id), Header::new(kind, 0, 0, id));
+    fn put_last(&mut self, header: Header, body: Vec<u8>) -> bool {
+        let key = Key::Stream(header.id);
         let is_next = !self.output.lanes.contains(key);
         match is_next {
             true => self.output.put(header, &[], &body),

@@ -57,6 +57,12 @@ impl Shares {
         self.bytes / 4
     }
 
+    /// The bytes that a sender lets its streams' openings use. They count until their streams
+    /// close, so they must leave space for the largest message that such a stream may need first.
+    const fn openings(self) -> u64 {
+        self.messages() - cost(self.message_bytes as usize)
+    }
+
     /// The limit on the total announced length of partially received replies.
     #[inline]
     #[must_use]
@@ -101,6 +107,8 @@ pub(crate) enum Priority {
     /// The first message in flight on its subject, or one that a stream's reader is waiting for. It
     /// is likely to be consumed soon, so it may use the connection's whole byte budget.
     Awaited,
+    /// The opening of a stream. It is like `Awaited`, but all openings together have a limit.
+    Opening,
     /// A message of a subject or stream with little in flight. It must leave enough of the
     /// connection's byte budget free for one message of the maximum size, plus a sixteenth.
     Small,
@@ -114,7 +122,7 @@ impl Priority {
     pub(super) const fn ceiling(self, budget: u64, shares: Shares) -> u64 {
         let (largest, margin) = (shares.message_bytes as u64, budget / 16);
         match self {
-            Self::Awaited => budget,
+            Self::Awaited | Self::Opening => budget,
             Self::Small => budget - largest - margin,
             Self::Bulk => budget - largest - 2 * margin,
         }
@@ -146,6 +154,14 @@ impl Claim {
         }
     }
 
+    pub(crate) const fn opening(bytes: usize) -> Self {
+        Self {
+            own: 0,
+            cost: cost(bytes),
+            priority: Priority::Opening,
+        }
+    }
+
     #[inline]
     const fn fits(self, held: u64, budget: u64, shares: Shares) -> bool {
         is_fair(
@@ -165,6 +181,8 @@ pub(crate) struct Held {
     /// The bytes that one-way and stream messages count against the budget, until the receiver
     /// returns their credit.
     pub(crate) messages: u64,
+    /// The part of `messages` that the openings of streams use.
+    pub(crate) openings: u64,
     /// Whether budget or credit was freed since blocked senders were last checked.
     pub(crate) was_freed: bool,
 }
@@ -191,13 +209,28 @@ impl Held {
         self.was_freed = true;
     }
 
+    /// Counts the opening of a stream against the connection's budget.
+    pub(crate) fn hold_opening(&mut self, cost: u64) {
+        self.openings += cost;
+        self.messages += cost;
+    }
+
+    /// Undoes [`hold_opening`](Self::hold_opening), for a stream that has closed.
+    pub(crate) fn release_opening(&mut self, cost: u64) {
+        self.openings -= cost;
+        self.release_messages(cost);
+    }
+
     /// Whether the sender may send another one-way or stream message: it must leave other subjects
     /// and streams their fair share of the byte budget, and leave the part reserved for higher
     /// priorities.
     #[inline]
     #[must_use]
     pub(crate) const fn allows_message(&self, claim: Claim, shares: Shares) -> bool {
-        claim.fits(self.messages, shares.messages(), shares) && self.allows_request(claim, shares)
+        let is_opening = matches!(claim.priority, Priority::Opening);
+        (!is_opening || self.openings + claim.cost <= shares.openings())
+            && claim.fits(self.messages, shares.messages(), shares)
+            && self.allows_request(claim, shares)
     }
 
     /// Whether the sender may send another request: it must leave other subjects their fair share

@@ -66,8 +66,10 @@ pub const LONG_WAIT_MS: u64 = 2_000;
 /// The limit that blocks a sender or a stream handler.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Limit {
-    /// The limit on bytes in flight, for one subject or stream or for the whole connection.
+    /// The limit on the bytes in flight on the connection, or one flow's share of it.
     ConnectionBytes,
+    /// The byte window of a subject or stream, which no setting enlarges: it grows as it is read.
+    Window,
     /// The number of outstanding requests.
     RequestCount,
     /// The number of unread one-way messages on a subject.
@@ -92,7 +94,8 @@ impl Limit {
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
-            Self::ConnectionBytes => "connection_bytes_max",
+            // Alerts select this label for every wait for bytes.
+            Self::ConnectionBytes | Self::Window => "connection_bytes_max",
             Self::RequestCount => "request_window_count",
             Self::SubjectCount => "subject_window_count",
             Self::StreamCount => "stream_window_count",
@@ -115,7 +118,14 @@ impl std::fmt::Display for Limit {
                 "another call to end (the server's limit on concurrent streams, or this node's \
                  Limits.request_window_count or streams_max)",
             ),
-            Self::SendBuffer => f.write_str("space in the send buffer"),
+            Self::SendBuffer => {
+                f.write_str("space in the send buffer (the peer or the network is slow)")
+            }
+            Self::Window => f.write_str(
+                "the peer to consume earlier messages (the window of this subject or stream is \
+                 full, and no limit enlarges it; if the peer's handler waits for one here, send \
+                 from another task)",
+            ),
             Self::HandlerBytes => write!(f, "running handlers to acknowledge (Limits.{name})"),
             _ => write!(f, "flow-control credit (the peer's Limits.{name})"),
         }

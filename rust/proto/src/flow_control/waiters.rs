@@ -203,7 +203,10 @@ impl Waiters {
                 self.woken.insert(flow, waiter);
             }
             events.push(flow.event());
-            promised.messages += cost;
+            match flow {
+                Flow::Opening(_) => promised.hold_opening(cost),
+                _ => promised.messages += cost,
+            }
             // A woken sender of a small message usually sends several more, so assume that each
             // sender uses a minimum amount of the send buffer.
             space = space.saturating_sub(cost.max(SMALL_FLOW_BYTES_MAX));

@@ -168,6 +168,11 @@ impl Sender {
         }
     }
 
+    /// Whether the byte window is still below the maximum that the receiver's budget allows.
+    pub(crate) fn may_window_grow(&self, max: Window) -> bool {
+        self.window.bytes < max.bytes
+    }
+
     /// Whether the peer has returned credit for all bytes sent, even if it has not acknowledged all
     /// messages.
     #[must_use]

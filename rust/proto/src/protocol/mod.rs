@@ -237,6 +237,21 @@ impl Codec {
         per_protocol!(self, _codec => _codec.unconfirmed() > 0, _codec.has_pending_sends(), false)
     }
 
+    /// Whether neither application has a call running or a one-way message to deliver. Requests
+    /// that were cancelled and streams that were aborted do not count.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        let counted = self.statistics();
+        let has_streams = match self {
+            Self::Zt(codec) | Self::Undecided(codec, _) => codec.has_live_streams(),
+            Self::Zeebe(_) | Self::External(_) => counted.streams_open > 0,
+        };
+        self.outstanding() == 0
+            && counted.requests_running == 0
+            && !has_streams
+            && !self.has_pending_sends()
+    }
+
     /// Records that the connection has broken, so that messages which were sent may be lost.
     pub fn note_broken(&mut self) {
         if let Self::Zeebe(codec) = self {
@@ -495,11 +510,13 @@ impl Codec {
         per_protocol!(self, codec => codec.stream_finish(id), Err(NO_STREAMS), codec.stream_finish(id))
     }
 
-    /// Aborts a stream in both directions. `retry`, whether the call is safe to repeat, reaches the
-    /// peer only with gRPC.
+    /// Aborts a stream in both directions. `retry` is whether the call is safe to repeat.
     pub fn stream_reset(&mut self, id: u64, code: FaultCode, retry: Retry, text: &str) {
         per_protocol!(self,
-            codec => codec.stream_reset(id, code, text),
+            codec => match retry {
+                Retry::NotStarted => codec.stream_refuse(id, code, text),
+                _ => codec.stream_reset(id, code, text),
+            },
             (),
             codec.stream_reset(id, code, retry, text));
     }

@@ -94,7 +94,7 @@ fn w_39_streams_that_the_application_had_time_to_serve_may_be_reset_at_any_rate(
 #[test]
 fn w_31_an_older_peer_gets_no_credit_frame_that_frees_at_most_4_kib_and_no_message() {
     let mut hello = hello_frame(&settings("old", Limits::default()));
-    let field = hello.windows(5).position(|field| field == [12, 0, 8, 0, 3]);
+    let field = hello.windows(4).rposition(|field| field == [12, 0, 8, 0]);
     hello[field.unwrap() + 4] = 0;
     let (mut end, id) = (
         End::new(Role::Acceptor, settings("new", Limits::default())),
@@ -124,7 +124,7 @@ fn w_31_an_older_peer_gets_no_credit_frame_that_frees_at_most_4_kib_and_no_messa
 fn w_39_avoidable_stream_resets_are_rate_limited_only_when_sent_to_an_older_peer() {
     for (capability, expected) in [(0, [200, 10]), (1, [5_000, 5_000])] {
         let mut hello = hello_frame(&settings("peer", Limits::default()));
-        let field = hello.windows(5).position(|field| field == [12, 0, 8, 0, 3]);
+        let field = hello.windows(4).rposition(|field| field == [12, 0, 8, 0]);
         hello[field.unwrap() + 4] = capability;
         let own = settings("new", Limits::default());
         let mut dialer = End::new(Role::Dialer, own).connection;
@@ -199,7 +199,7 @@ fn w_96_the_delay_ends_on_leaving_draining_and_withdrawal() {
 #[test]
 fn w_96_an_older_peer_is_sent_no_lazy_frame() {
     let mut hello = hello_frame(&settings("old", Limits::default()));
-    let field = hello.windows(5).position(|field| field == [12, 0, 8, 0, 3]);
+    let field = hello.windows(4).rposition(|field| field == [12, 0, 8, 0]);
     hello[field.unwrap() + 4] = 1;
     let mut end = End::new(Role::Acceptor, settings("new", Limits::default()));
     let input = [

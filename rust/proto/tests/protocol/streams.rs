@@ -1,9 +1,13 @@
 //! Streams: messages in both directions, half-close, reset and acknowledgement.
 
-use ztransport_proto::frame::{Kind, LAST};
+use ztransport_proto::fault::Retry;
+use ztransport_proto::frame::{Kind, LAST, REFUSED};
+use ztransport_proto::hello::STREAM_REFUSAL;
 use ztransport_proto::{Body, Event, FaultCode, Limits, Role, SendError, Time};
 
-use crate::support::{Pair, connected_with_subject, frame, minimum_limits, pattern, whole};
+use crate::support::{
+    End, Pair, connected_with_subject, frame, hello_frame, minimum_limits, pattern, settings, whole,
+};
 
 /// Returns two connected ends with one stream that the dialer has opened, and that stream's id.
 fn opened(limits: Limits) -> (Pair, u64) {
@@ -149,7 +153,16 @@ fn w_37_a_reset_ends_both_directions_of_a_stream_and_lets_another_stream_open() 
     assert_eq!(late, Err(SendError::Unknown));
     pair.exchange();
     let (code, text) = (FaultCode::Cancelled, whole(b"enough"));
-    assert_eq!(pair.acceptor.event(), Event::StreamReset { id, code, text });
+    let retry = Retry::Unknown;
+    assert_eq!(
+        pair.acceptor.event(),
+        Event::StreamReset {
+            id,
+            code,
+            retry,
+            text
+        }
+    );
     assert!(pair.dialer.take_events().is_empty());
     assert!(pair.dialer.connection.is_drained() && pair.acceptor.connection.is_drained());
     assert_eq!((0..4).map(|_| open(&mut pair)).count(), 4);
@@ -362,4 +375,76 @@ fn commands_on_an_unknown_stream_send_nothing() {
         .stream_reset(0x1_0001, FaultCode::Cancelled, "");
     end.connection.release_stream(0x1_0001, 1, 1);
     assert!(end.write(Time::ZERO).is_empty());
+}
+
+/// Returns the retry class of the reset that an end has received last.
+fn retry_of_reset(end: &mut End) -> Retry {
+    match end.take_events().pop() {
+        Some(Event::StreamReset { retry, .. }) => retry,
+        other => panic!("{other:?} is no reset"),
+    }
+}
+
+#[test]
+fn w_97_a_refusal_is_retry_safe_unless_the_stream_has_had_a_message() {
+    for (has_sent, retry) in [(false, Retry::NotStarted), (true, Retry::Unknown)] {
+        let (mut pair, id) = opened(Limits::default());
+        let handler = &mut pair.acceptor.connection;
+        if has_sent {
+            handler.stream_send(id, Body::Borrowed(b"x")).unwrap();
+        }
+        handler.stream_refuse(id, FaultCode::Overloaded, "");
+        pair.exchange();
+        assert_eq!(retry_of_reset(&mut pair.dialer), retry);
+    }
+}
+
+#[test]
+fn w_97_the_opener_of_a_stream_cannot_refuse_it() {
+    let (mut pair, id) = opened(Limits::default());
+    let reset = frame(Kind::StreamReset, REFUSED, 0, id, &[5, 0]);
+    pair.acceptor.read(pair.now, &reset).unwrap();
+    assert_eq!(retry_of_reset(&mut pair.acceptor), Retry::Unknown);
+}
+
+#[test]
+fn w_97_a_peer_without_the_capability_gets_a_reset_without_the_flag() {
+    let mut hello = hello_frame(&settings("old", Limits::default()));
+    let tag = hello.windows(4).rposition(|bytes| bytes == [12, 0, 8, 0]);
+    hello[tag.unwrap() + 4] &= !(STREAM_REFUSAL as u8);
+    let mut end = End::new(Role::Dialer, settings("new", Limits::default()));
+    let id = 0x1_0000;
+    let subject = frame(Kind::Subject, 0, 1, 0, b"s");
+    let open = frame(Kind::StreamOpen, LAST, 1, id, b"");
+    end.read(Time::ZERO, &[hello, subject, open].concat())
+        .unwrap();
+    end.write(Time::ZERO);
+    end.connection.stream_refuse(id, FaultCode::Overloaded, "");
+    let reset = frame(Kind::StreamReset, 0, 0, id, &[5, 0]);
+    assert_eq!(end.write(Time::ZERO), reset);
+}
+
+#[test]
+fn w_34_openings_leave_space_for_the_largest_message_and_wait_for_a_stream_to_close() {
+    let mut pair = Pair::with_subject(Limits::default());
+    let opening = pattern(32 << 10);
+    let open = |pair: &mut Pair| {
+        (pair.dialer.connection).open_stream(pair.now, 1, Body::Borrowed(&opening), &[])
+    };
+    let ids: Vec<u64> = (0..600).map_while(|_| open(&mut pair).ok()).collect();
+    assert_eq!(open(&mut pair), Err(SendError::NoCredit));
+    pair.exchange();
+    pair.acceptor.connection.await_stream(ids[0]);
+    let largest = Body::Owned(pattern(4 << 20).into());
+    let first_try = pair.dialer.connection.stream_send(ids[0], largest.clone());
+    pair.exchange();
+    let sent = first_try.or_else(|_| pair.dialer.connection.stream_send(ids[0], largest));
+    assert_eq!(sent, Ok(()));
+    pair.exchange();
+    pair.dialer.take_events();
+    (pair.acceptor.connection).stream_reset(ids[0], FaultCode::Cancelled, "");
+    pair.exchange();
+    let credit = Event::SubjectCredit { subject: 1 };
+    assert!(pair.dialer.take_events().contains(&credit));
+    assert!(open(&mut pair).is_ok());
 }

@@ -51,6 +51,7 @@ fn allowed_flags(kind: Kind) -> &'static [u8] {
         ],
         Kind::Reply | Kind::StreamData => &[0, LAST, CONTINUED, LAST | CONTINUED],
         Kind::StreamOpen => &[LAST, LAST | METADATA],
+        Kind::StreamReset => &[0, ztransport_proto::frame::REFUSED],
         Kind::Confirm => &[0, LAST],
         _ => &[0],
     }

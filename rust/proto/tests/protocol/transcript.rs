@@ -322,7 +322,7 @@ impl Replay {
             }
             Event::StreamData { id, payload } => format!("data {id} {}", bytes(payload)),
             Event::StreamEnd { id } => format!("ended {id}"),
-            Event::StreamReset { id, code, text } => {
+            Event::StreamReset { id, code, text, .. } => {
                 format!("reset {id} {} {}", code.to_wire(), bytes(text))
             }
             Event::StreamAcknowledged { id, count } => format!("acknowledged {id} {count}"),

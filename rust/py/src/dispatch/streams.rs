@@ -107,8 +107,13 @@ pub(crate) fn handle(
         }
         Event::StreamAcknowledged { id, count } => find(engine, (connection, id))?
             .map_or(Ok(()), |stream| acknowledge(stream.bind(py), count)),
-        Event::StreamReset { id, code, text } => {
-            let why = StreamError::Reset(code, convert::text(batch.bytes(&text)));
+        Event::StreamReset {
+            id,
+            code,
+            retry,
+            text,
+        } => {
+            let why = StreamError::Reset(code, retry, convert::text(batch.bytes(&text)));
             let stream = forget(engine, (connection, id))?;
             if let Some(stream) = stream.as_ref().filter(|_| is_behind) {
                 stream.get().state.lock().reset = Some(why.clone());

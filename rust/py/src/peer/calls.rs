@@ -51,11 +51,9 @@ impl PeerHandle {
         if core.senders.must_queue(flow) {
             return Ok(false);
         }
-        match core.engine.send(self.peer(), subject, body, block) {
-            Ok(()) => {
-                core.pace(is_last);
-                Ok(true)
-            }
+        let peer = self.peer();
+        match core.send_paced(is_last, |engine| engine.send(peer, subject, body, block)) {
+            Ok(()) => Ok(true),
             Err(Refusal::WouldBlock) => {
                 let blocked = core.engine.take_blocked(self.peer());
                 core.senders.block(flow(), blocked);

@@ -105,6 +105,10 @@ impl PeerHandle {
     ) -> PyResult<usize> {
         convert::check_subject(py, subject)?;
         let block = convert::metadata_block(metadata)?;
+        // Only the last message consults the pacer, which otherwise notices a pause.
+        if start + 1 < payloads.len() {
+            (self.engine.get()).with(py, |core| core.engine.update_time())?;
+        }
         let mut sent = start;
         while let Ok(payload) = payloads.get_item(sent)
             && self.try_send(

@@ -246,6 +246,12 @@ impl Routes {
         self.inboxes.remove(subject)
     }
 
+    /// Whether there is no handler or subscription of any kind.
+    pub(crate) fn is_empty(&self) -> bool {
+        let exact = self.exact.len() + self.streams.len() + self.inboxes.len();
+        exact + self.prefixes.len() + self.stream_prefixes.len() == 0
+    }
+
     pub(crate) fn inboxes(&self) -> impl Iterator<Item = &Arc<Py<PyAny>>> {
         self.inboxes.values()
     }

@@ -13,7 +13,7 @@ use pyo3::intern;
 use pyo3::prelude::*;
 use try_lock::{Locked, TryLock};
 use ztransport_engine as engine;
-use ztransport_engine::{Batch, ConnectionKey, NodeKey, PeerKey, Value};
+use ztransport_engine::{Batch, ConnectionKey, NodeKey, PeerKey, Refusal, Value};
 use ztransport_handoff::this_thread;
 use ztransport_proto::time::Time;
 
@@ -492,6 +492,25 @@ impl Core {
         if is_last && self.send_pacer.is_due() {
             self.send_pacer.write(&mut self.engine);
         }
+    }
+
+    /// Sends a one-way message, paced as by [`pace`](Core::pace). The pacer is consulted first, so
+    /// that the engine learns of a pause without a clock reading of its own.
+    #[inline(always)]
+    pub(crate) fn send_paced(
+        &mut self,
+        is_last: bool,
+        send: impl FnOnce(&mut engine::Engine) -> Result<(), Refusal>,
+    ) -> Result<(), Refusal> {
+        let is_due = is_last && self.send_pacer.is_due();
+        if is_due {
+            self.engine.update_time();
+        }
+        send(&mut self.engine)?;
+        if is_due {
+            self.send_pacer.write(&mut self.engine);
+        }
+        Ok(())
     }
 
     /// Starts timing a wait for flow control, so that a long one is reported. Returns a number that

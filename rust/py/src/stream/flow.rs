@@ -132,15 +132,22 @@ impl StreamCore {
     /// acknowledged. If this side had finished sending, the peer also still receives all our
     /// messages.
     pub(crate) fn reset(&self, py: Python<'_>, why: &Fault) -> PyResult<()> {
+        let is_grpc = self.peer_handle().protocol() == Some("grpc");
         let key = self.engine().with(py, |core| {
             let mut state = self.state.lock();
             state.failure.get_or_insert(StreamError::Closed);
             for ticket in &state.openers {
                 ticket.get().dismiss(core);
             }
+            // A handler that has taken messages may have worked on them, whatever its error says.
+            // A gRPC client decides by the status, which depends on the class of the error.
+            let retry = match state.ledger.taken() > 0 && !is_grpc {
+                true => Retry::Unknown,
+                false => why.retry,
+            };
             state.key.inspect(|&(connection, id)| {
                 core.engine
-                    .stream_reset(connection, id, why.code, why.retry, why.reset_text());
+                    .stream_reset(connection, id, why.code, retry, why.reset_text());
             })
         })?;
         let Some(key) = key else { return Ok(()) };

@@ -461,7 +461,7 @@ impl StreamCore {
         state.ended
             || matches!(
                 state.failure.as_ref().or(state.reset.as_ref()),
-                Some(StreamError::Reset(FaultCode::Cancelled, _))
+                Some(StreamError::Reset(FaultCode::Cancelled, ..))
             )
     }
 
@@ -531,6 +531,6 @@ fn oversize(peer_handle: &PeerHandle, subject: &Bound<'_, PyString>, limit: u64)
     }
     let text =
         format!("a stream opens with a payload of at most {limit} bytes: send the rest on it");
-    let error = errors::error(py, "LimitExceeded", &text, None);
+    let error = errors::limit_exceeded(py, "opening_payload", &text);
     peer_handle.annotate(py, error, "stream", &subject)
 }

@@ -96,8 +96,8 @@ pub(crate) enum StreamError {
     Finished,
     /// This side has closed or reset the stream.
     Closed,
-    /// The peer has reset the stream, with this code and text.
-    Reset(FaultCode, String),
+    /// The peer has reset the stream, with this code, retry class and text.
+    Reset(FaultCode, Retry, String),
     /// A gRPC server has ended the call with OK before this side finished sending.
     Completed,
     /// A call to a gRPC server has failed.
@@ -123,15 +123,16 @@ impl StreamError {
             StreamError::Ended => PyStopAsyncIteration::new_err(()),
             StreamError::Finished => closed("stream's sending side"),
             StreamError::Closed => closed("stream"),
-            StreamError::Reset(code @ FaultCode::ShuttingDown, text) if text == NOT_STARTED => {
+            StreamError::Reset(code @ FaultCode::ShuttingDown, _, text) if text == NOT_STARTED => {
                 errors::fault(py, *code, Retry::NotStarted, text)
             }
-            StreamError::Reset(code, text) => errors::fault(py, *code, Retry::Unknown, text),
             StreamError::Completed => {
                 let text = "the server has ended the call: read its replies";
                 errors::error(py, "Closed", text, Some(Retry::Unknown))
             }
-            StreamError::Failed(code, retry, text) => errors::fault(py, *code, *retry, text),
+            StreamError::Reset(code, retry, text) | StreamError::Failed(code, retry, text) => {
+                errors::fault(py, *code, *retry, text)
+            }
             StreamError::Lost(Some(failure)) => errors::failure(py, failure, Some(Retry::Unknown)),
             StreamError::Lost(None) => {
                 errors::error(py, "ConnectionLost", "the connection has ended", None)

@@ -134,6 +134,7 @@ impl Kernel {
                 readable: true,
                 writable: false,
                 broken: false,
+                ended: false,
             });
         }
     }

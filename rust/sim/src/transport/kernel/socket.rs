@@ -134,6 +134,7 @@ impl SimulatedSocket {
             readable: is_over || (reads && has_input),
             writable: is_over || (writes && has_space),
             broken: is_over,
+            ended: is_over || (reads && self.ended),
         };
         (ready.readable || ready.writable).then_some(ready)
     }
