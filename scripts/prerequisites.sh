@@ -12,6 +12,11 @@ miss() {
 
 has() { command -v "$1" >/dev/null 2>&1; }
 
+if [ "$(uname -s)" != Linux ]; then
+    echo "ztransport is Linux only: on macOS or Windows, build and run it in a Linux container" >&2
+    exit 2
+fi
+
 if ! has "$python"; then
     miss "Python 3.11 or newer: install it, or name one with make PYTHON=/path/to/python3"
 elif ! "$python" -c 'import sys; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1; then

@@ -2,7 +2,8 @@
 
 Each wheel is checked with auditwheel, and the README's example runs from it in a fresh environment.
 The interpreters come from conda-forge, and run under QEMU for the other architecture. A wheel
-without an available interpreter is reported as not run.
+without an available interpreter is reported as not run, which is a failure if it is for this
+machine's own architecture.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from scripts.first_answer import ROOT, check_answer, run
 
 WORK, OUT = ROOT / "target" / "wheels-work", ROOT / "target" / "wheels"
 TOOLS = Path(sys.executable).parent
-PYTHONS = ("3.11", "3.12", "3.13", "3.14", "3.14t")
+PYTHONS = ("3.11", "3.12", "3.13", "3.14", "3.14t", "3.15")
 PLATFORMS = {"x86_64": "linux-64", "aarch64": "linux-aarch64"}
 GLIBC = "manylinux_2_17"
 WHEEL_BYTES_MAX = 6_000_000
@@ -95,7 +96,10 @@ def interpreter(python: str, processor: str) -> Path:
 
 
 def examined(wheel: Path) -> str:
-    """Run the README's example from a wheel, and describe the outcome."""
+    """Run the README's example from a wheel, and describe the outcome.
+
+    Exits if the wheel is for this machine and cannot run, since a release would ship it untested.
+    """
     tag = re.search(r"-cp3\d+-cp3(\d+t?)-.*_(x86_64|aarch64)\.whl$", wheel.name)
     assert tag is not None
     python, processor = f"3.{tag[1]}", tag[2]
@@ -106,6 +110,8 @@ def examined(wheel: Path) -> str:
         # uv takes the ABI from an interpreter, which must run here.
         native = interpreter(python, platform.machine()) if emulated and is_free_threaded else place
     except NotRun as reason:
+        if processor == platform.machine():
+            raise SystemExit(f"{wheel.name} was not run: {reason}") from None
         return f"not run: {reason}"
     # Install with a native uv, because pip would take minutes in an emulator.
     packages = place / "lib" / f"python{python}" / "site-packages"
@@ -122,6 +128,14 @@ def examined(wheel: Path) -> str:
     return "runs the README's example"
 
 
+def check_complete(pythons: Sequence[str], processors: Sequence[str]) -> None:
+    """Exit if a wheel is missing."""
+    names = [f"ztransport-*-cp{python.replace('.', '')}-*" for python in pythons]
+    wanted = [f"{name}_{one}.whl" for name in [*names, "ztransport_bench-*"] for one in processors]
+    if missing := [pattern for pattern in wanted if not any(OUT.glob(pattern))]:
+        raise SystemExit(f"{OUT} has no {', '.join(missing)}: build them, or name fewer")
+
+
 def main() -> None:
     """Build the wheels unless `--built` is given, check them, and print a line for each."""
     parser = argparse.ArgumentParser(prog="make wheels", description=__doc__)
@@ -133,6 +147,7 @@ def main() -> None:
         shutil.rmtree(OUT, ignore_errors=True)
         for processor in options.processor:
             build(processor, options.python)
+    check_complete(options.python, options.processor)
     for wheel in sorted(OUT.glob("ztransport-*.whl")):
         print(f"{wheel.name}: {checked(wheel)}, {examined(wheel)}", flush=True)
     for wheel in sorted(OUT.glob("ztransport_bench-*.whl")):

@@ -46,7 +46,7 @@ jobs:
       fail-fast: false
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
-        python: ["3.11", "3.12", "3.13", "3.14", "3.14t"]
+        python: ["3.11", "3.12", "3.13", "3.14", "3.14t", "3.15"]
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 45
     steps:
@@ -55,7 +55,7 @@ jobs:
         with:
           python-version: ${{ matrix.python }}
       - uses: Swatinem/rust-cache@v2
-      - run: make test explore
+      - run: make test test-slow explore
 
   # grpcio has no wheel for 3.14t, so the job above skips its tests there. This one compiles it, and
   # pip's cache keeps the result until the locked requirements change.
@@ -70,7 +70,7 @@ jobs:
           cache: pip
           cache-dependency-path: requirements/dev.txt
       - uses: Swatinem/rust-cache@v2
-      - run: make test GRPCIO=yes
+      - run: make test test-slow GRPCIO=yes
 
   interoperability:
     runs-on: ubuntu-24.04

@@ -33,7 +33,7 @@ jobs:
           node-version: "22"
       - uses: Swatinem/rust-cache@v2
       - run: make stress FUZZ_SECONDS=180 # includes the fuzzers
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v6
         if: always()
         with:
           name: stress-results

@@ -1,6 +1,6 @@
 name: Release
 
-# Checks a tagged commit and builds its wheels. Publishing is manual: docs/internals/releasing.md.
+# Checks a tagged commit, builds and runs its wheels, and attaches them to a GitHub release.
 on:
   push:
     tags: ["v*"]
@@ -28,8 +28,31 @@ jobs:
           python-version: "3.11"
       - uses: mamba-org/setup-micromamba@v2
       - run: make wheels WHEELS_ARGS="--processor ${{ matrix.processor }}"
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v6
         with:
           name: wheels-${{ matrix.processor }}
           path: target/wheels/*.whl
           if-no-files-found: error
+
+  release:
+    needs: wheels
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/download-artifact@v7
+        with:
+          pattern: wheels-*
+          merge-multiple: true
+          path: dist
+      - name: Attach the wheels, with the changelog's section as the notes
+        env:
+          GH_TOKEN: ${{ github.token }}
+        run: |
+          version=${GITHUB_REF_NAME#v}
+          ls dist/ztransport-"$version"-*.whl # fails if the tag is not the packages' version
+          awk -v version="$version" '/^## / { keep = $2 == version; next } keep' CHANGELOG.md >notes.md
+          (cd dist && sha256sum -- *.whl >SHA256SUMS)
+          gh release create "$GITHUB_REF_NAME" dist/* --verify-tag --title "$version" --notes-file notes.md

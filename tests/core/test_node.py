@@ -417,6 +417,7 @@ async def test_empty_overlong_and_reserved_subjects_are_rejected(backend: Backen
 
 
 @every_backend
+@pytest.mark.filterwarnings("ignore:.*use of fork.. may lead to deadlocks:DeprecationWarning")
 async def test_a_node_refuses_to_work_in_a_forked_child(backend: Backend) -> None:
     async with pair(backend) as (server, peer):
         child = os.fork()

@@ -53,6 +53,9 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 
+#[cfg(not(target_os = "linux"))]
+compile_error!("ztransport is Linux only: on macOS or Windows, use a Linux container");
+
 mod address;
 pub mod batch;
 mod calls;

@@ -29,6 +29,9 @@
 //! });
 //! ```
 
+#[cfg(not(target_os = "linux"))]
+compile_error!("ztransport is Linux only: on macOS or Windows, use a Linux container");
+
 mod linux;
 mod lock;
 pub mod schedule;

@@ -40,6 +40,9 @@
 // This crate is sans-I/O. clippy.toml lists the banned clock, socket and thread APIs.
 #![forbid(clippy::disallowed_methods, clippy::disallowed_types)]
 
+#[cfg(not(target_os = "linux"))]
+compile_error!("ztransport is Linux only: on macOS or Windows, use a Linux container");
+
 mod error;
 
 mod config;
