@@ -262,7 +262,7 @@ class CallQueue:
     def fail(self, message: Message, error: BaseException) -> None:
         """Reply with the fault for a handler's exception."""
     def backlog(self) -> tuple[int, float]:
-        """Return the number of calls that need a thread, and the seconds that the oldest has waited."""
+        """Return how many calls need a thread, and the seconds that the oldest has waited."""
     def close(self) -> None:
         """Refuse the queued calls, and end the handler threads once they are idle."""
 

@@ -23,6 +23,7 @@ from tests.support.backends import (
     pair,
 )
 from tests.support.descriptors import leaked_descriptors
+from tests.support.waiting import HANG_SECONDS
 from ztransport._backends.asyncio import Loader
 from ztransport.certs import Authority
 
@@ -70,6 +71,57 @@ def test_interpreter_exits_cleanly_while_a_daemon_thread_runs_a_node() -> None:
     for _ in range(TIMES):
         done = subprocess.run([sys.executable, "-c", PROGRAM], capture_output=True, check=False)
         assert (done.returncode, done.stderr) == (0, b"")
+
+
+BUSY_PROGRAM = """
+import asyncio, os, sys, threading, time
+import ztransport as zt, ztransport.sync
+
+busy = threading.Event()
+
+def work(_=None):
+    busy.set()
+    while True:
+        time.sleep(0.001)
+
+async def work_in_a_task(_):
+    work()
+
+class SlowExit:
+    def __del__(self, sleep=time.sleep):
+        sleep(0.1)  # The thread wakes up meanwhile, and CPython ends it.
+
+async def main(place):
+    async with zt.open_node("127.0.0.1:0", cluster="c", node_id="a", tls=None) as node:
+        node.handle("handler", work)
+        node.handle("task", work_in_a_task)
+        peer = await node.connect(node.address)
+        await peer.request_many(place, iter(work, None) if place == "generator" else [b""])
+
+def blocking():
+    node = zt.sync.open_node("127.0.0.1:0", cluster="c", node_id="a", tls=None, drain_timeout=0)
+    node.handle("thread", work)
+    node.connect(node.address).request("thread", b"", timeout=None)
+
+def run(place):
+    try:
+        blocking() if place == "thread" else asyncio.run(main(place))
+    except zt.Error:
+        pass
+
+os.slow_exit = SlowExit()
+threading.Thread(target=run, args=sys.argv[1:], daemon=True).start()
+busy.wait()
+sys.exit(7)
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("place", ["handler", "task", "generator", "thread"])
+def test_a_daemon_thread_that_stays_busy_below_the_binding_does_not_abort_the_exit(place):
+    command = [sys.executable, "-c", BUSY_PROGRAM, place]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=HANG_SECONDS)
+    assert done.returncode == 7, done.stderr
 
 
 asyncio_loops = pytest.mark.parametrize(

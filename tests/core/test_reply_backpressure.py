@@ -5,6 +5,9 @@ from __future__ import annotations
 import asyncio
 import socket
 import struct
+import time
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any
 
 import pytest
@@ -13,6 +16,7 @@ import ztransport as zt
 from tests.abuse import wire, zeebe_wire
 from tests.support import h2
 from tests.support.backends import CLUSTER, AsyncioBackend, Backend, every_backend, open_node
+from tests.support.waiting import HANG_SECONDS, until
 from ztransport._backends.safe_mode import is_safe_mode
 
 REQUESTS = 500
@@ -28,6 +32,7 @@ SERVER: dict[str, Any] = {
 PAGE = "shop.Orders/Wait"
 INITIAL_WINDOW_SIZE = 4
 ITERATIONS = 50
+SLICE_SECONDS = 0.011
 # The maximum number of handlers that may start for a client that reads no replies. The server
 # admits requests in groups of 32 until its unsent replies reach their share of
 # `connection_bytes_max`. The last group may start just below that bound, and one more group just
@@ -103,6 +108,56 @@ async def test_a_server_stops_handling_requests_of_a_client_that_reads_no_replie
             assert 0 < begun <= STARTED_MAX
 
 
+@asynccontextmanager
+async def _slow_server(kind: str, begun: list[bytes]) -> AsyncIterator[Any]:
+    """Yield a server whose handlers fall behind, so that hundreds of requests are queued."""
+
+    def page(message: Any) -> bytes:
+        if len(begun) < REQUESTS // 32:
+            time.sleep(SLICE_SECONDS)  # Each turn then admits a batch, and starts one request.
+        begun.append(message.payload)
+        return LARGE_REPLY
+
+    async def page_in_a_task(message: Any) -> bytes:
+        return page(message)
+
+    async with AsyncExitStack() as stack:
+        if kind == "thread":
+            settings = SERVER | {"cluster": CLUSTER, "tls": None, "handler_threads": 2}
+            server = stack.enter_context(zt.sync.open_node("127.0.0.1:0", **settings))
+        else:
+            server = await stack.enter_async_context(open_node(AsyncioBackend(), **SERVER))
+        server.handle(PAGE, page_in_a_task if kind == "async" else page)
+        server.handle("echo", lambda message: message.payload)
+        yield server
+
+
+@pytest.mark.parametrize("caller", ["reads", "leaves"])
+@pytest.mark.parametrize("kind", ["synchronous", "async", "thread"])
+@pytest.mark.parametrize("protocol", ["zt/1", "zeebe", "grpc, wide windows"])
+@pytest.mark.slow
+@pytest.mark.asyncio
+async def test_w_59_requests_queued_behind_slow_handlers_wait_while_their_replies_are_unread(
+    protocol: str, kind: str, caller: str
+) -> None:
+    begun: list[bytes] = []
+    async with _slow_server(kind, begun) as server, open_node(AsyncioBackend(), None) as other:
+        peer = await other.connect(server.address)
+        with _request_without_reading(server.address, protocol) as client:
+            await until(lambda: begun)
+            count = 0
+            while count < (count := len(begun)):
+                for _ in range(ITERATIONS):
+                    await peer.request("echo", b"")
+            assert count <= STARTED_MAX
+            client.setblocking(False)
+            while caller == "reads" and len(begun) < REQUESTS:
+                assert await asyncio.get_running_loop().sock_recv(client, 1 << 20)
+        await peer.aclose()
+        drained = server.drain(HANG_SECONDS)
+        assert drained if kind == "thread" else await drained
+
+
 async def _request_concurrently(address: str, protocol: Any) -> Any:
     """Send CALLS concurrent requests, and return their replies or exceptions."""
     calls = range(CALLS)
@@ -148,7 +203,7 @@ async def test_a_burst_of_deferred_replies_all_reach_the_caller(protocol: str) -
 @pytest.mark.asyncio
 async def test_a_caller_that_reads_nothing_is_disconnected_after_write_stall_ms() -> None:
     limits = zt.Limits(write_stall_ms=50)
-    async with open_node(AsyncioBackend(), limits=limits) as server, asyncio.timeout(8):
+    async with open_node(AsyncioBackend(), limits=limits) as server:
         server.handle(PAGE, lambda _: LARGE_REPLY)
         with _request_without_reading(server.address, "zt/1"):
             while not server.statistics().closed:

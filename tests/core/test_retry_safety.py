@@ -87,14 +87,39 @@ async def test_library_errors_after_a_handler_has_started_are_not_retry_safe(kin
             case b"trailers":  # Fails, because only gRPC has trailers.
                 message.set_trailers({"a": b"b"})
             case b"setting":
-                zt.Limits(streams_max=-1)
+                message.forward(message.peer, "")
         return bytes(int(message.payload))
 
     async with serving(kind, work, gateway) as peer:
         payloads = [b"trailers", b"setting", b"%d" % (1 << 17), b"%d" % (5 << 20)]
         errors = await peer.request_many("work", payloads)
     assert [error.retry_safe for error in errors] == 4 * [False]
-    assert [type(error) for error in errors[2:]] == 2 * [zt.LimitExceeded]
+    assert [type(error) for error in errors] == 2 * [zt.HandlerFailure] + 2 * [zt.LimitExceeded]
+
+
+@pytest.mark.parametrize("kind", ["synchronous", "async", "awaitable", "thread"])
+@pytest.mark.parametrize(
+    ("error", "expected"), [(ValueError(), zt.HandlerFailure), (zt.Rejected(7, "no"), zt.Rejected)]
+)
+async def test_an_exception_after_defer_answers_the_caller_unless_the_reply_was_sent(
+    kind, error, expected
+):
+    replies = []
+
+    def work(message):
+        replies.append(reply := message.defer())
+        if message.payload == b"sends":
+            reply.send(b"sent")
+        raise pickle.loads(pickle.dumps(error))
+
+    async with serving(kind, work, gateway=False) as peer:
+        with pytest.raises(expected):
+            await peer.request("work", b"")
+        replies[0].send(b"ignored")
+        replies[0].fault(8, "ignored")
+        assert await peer.request("work", b"sends") == b"sent"
+        with pytest.raises(zt.AlreadyAnswered):
+            replies[1].send(b"again")
 
 
 @pytest.mark.parametrize("protocol", ["zt/1", "zeebe"])

@@ -70,7 +70,7 @@ impl CallQueue {
         })
     }
 
-    /// Return the number of calls that need a thread, and the seconds that the oldest has waited.
+    /// Return how many calls need a thread, and the seconds that the oldest has waited.
     fn backlog(&self, py: Python<'_>) -> PyResult<(usize, f64)> {
         // No thread is started for a cancelled call, so it must end here, or a drain would wait.
         let remove = |core: &mut Core| self.state.lock().remove_cancelled(core);
