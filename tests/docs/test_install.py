@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.tree import ROOT
+from tests.support.tree import ROOT, tracked
 
 PAGE = (ROOT / "docs/install.md").read_text()
 COMMANDS = re.findall(r"^pip install .*", PAGE, re.MULTILINE)
@@ -38,7 +38,7 @@ def lookups(command, folder):
         threading.Thread(target=index.serve_forever, daemon=True).start()
         environment = {k: v for k, v in os.environ.items() if not k.startswith("PIP_")} | {
             "PATH": PATH,
-            "REPO": f"file://localhost{ROOT}",
+            "REPO": f"file://localhost{folder}",
             "PIP_CONFIG_FILE": os.devnull,
             "PIP_INDEX_URL": f"http://127.0.0.1:{index.server_port}",
             "PIP_DISABLE_PIP_VERSION_CHECK": "1",
@@ -64,16 +64,34 @@ def write_wheels(dist):
         Path(archive).rename(dist / f"{info.stem}-py3-none-any.whl")
 
 
+def write_repository(folder):
+    """Commit the project to a new repository.
+
+    The checkout may have none. And if it is shallow, pip's partial clone of it starts one
+    `git fetch` from another without end.
+    """
+    if not shutil.which("git"):
+        pytest.skip("needs git")
+    for name in tracked():
+        if not name.startswith(("bench/records/", "docs/", "rust/fuzz/", "tests/")):
+            (folder / name).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy(ROOT / name, folder / name)
+    settings = ["user.name=test", "user.email=test@example.org", "commit.gpgsign=false"]
+    git = ["git", *(word for setting in settings for word in ("-c", setting))]
+    for words in (["init", "--quiet"], ["add", "."], ["commit", "--quiet", "--message=all"]):
+        subprocess.run([*git, *words], cwd=folder, check=True)
+
+
 @pytest.mark.parametrize("source", ["git+", "./bench", "dist/"])
 def test_documented_pip_commands_ask_the_index_for_dependencies_but_never_for_ztransport(
     source, tmp_path
 ):
     (command,) = (one for one in COMMANDS if source in one)
-    if source == "git+" and not (ROOT / ".git").exists():
-        pytest.skip("not a git checkout")
+    if source == "git+":
+        write_repository(tmp_path)
     if source == "dist/":
         write_wheels(tmp_path / "dist")
-    names = lookups(command, tmp_path if source == "dist/" else ROOT)
+    names = lookups(command, ROOT if source == "./bench" else tmp_path)
     assert {"trio", "numpy"} <= names
     assert not [name for name in names if name.startswith("ztransport")]
 
