@@ -15,9 +15,10 @@ from prometheus_client import CollectorRegistry
 
 import ztransport as zt
 import ztransport.sync
+from tests.support.addresses import own_loopback
 from tests.support.backends import BACKENDS, HANG_SECONDS, every_backend, open_node, pair
 from tests.support.threads import IS_FREE_THREADED, in_parallel
-from tests.support.tls import LOOPBACK, config
+from tests.support.tls import config
 from tests.support.waiting import until
 from ztransport.metrics import Collector
 
@@ -46,8 +47,9 @@ def test_no_import_turns_the_gil_on():
 
 
 def test_event_loops_in_several_threads_share_a_port_and_one_tls_configuration(authority):
-    tls = config(authority.issue(LOOPBACK), trust=(authority.certificate_pem,))
-    with zt.sync.open_node("127.0.0.1:0", cluster="c", node_id="n", tls=None) as reserving:
+    host = own_loopback()
+    tls = config(authority.issue([host]), trust=(authority.certificate_pem,))
+    with zt.sync.open_node(f"{host}:0", cluster="c", node_id="n", tls=None) as reserving:
         address = reserving.address
     listening, over = threading.Barrier(len(BACKENDS) + 1), threading.Event()
 

@@ -134,7 +134,7 @@ async def test_a_cancellation_reaches_the_server(upstream, is_stream):
     async with client(upstream.address) as peer:
         async with trio.open_nursery() as tasks:
             tasks.start_soon(call)
-            await until(lambda: upstream.calls)
+            await until(upstream.hanging.is_set)
             tasks.cancel_scope.cancel()
         await until(upstream.cancelled.is_set)
 
@@ -366,14 +366,18 @@ async def test_the_goaway_with_which_grpcio_closes_an_idle_connection_is_no_warn
 
 async def test_a_server_that_retires_idle_connections_is_dialled_only_for_calls(caplog):
     limits = zt.Limits(redial_cap_ms=600_000)
-    with Upstream(max_connection_age_ms=100) as server:
-        async with client(server.address, limits=limits) as peer:
+    with scripted(Request.echo) as (address, server):
+        async with client(address, limits=limits) as peer:
+            await until(lambda: server.connections)
+            server.retire()
             await until(lambda: not peer.statistics().bytes_received)
             await trio.sleep(0.3)
             assert peer.statistics().redials == 0
             assert await peer.request(ECHO, b"x", timeout=30) == b"x"
+            server.retire()
             await until(lambda: not peer.statistics().bytes_received)
             async with peer.open_stream(ECHO, b"y", timeout=30) as stream:
+                stream.finish()
                 assert await anext(stream) == b"y"
     assert not [each for each in caplog.records if each.levelname == "WARNING"]
 

@@ -2,6 +2,7 @@
 
 import threading
 from contextlib import asynccontextmanager
+from dataclasses import replace
 
 import pytest
 import trio
@@ -10,7 +11,7 @@ import ztransport as zt
 from tests.support.backends import TrioBackend, open_node
 from tests.support.scripted_http2 import Request, scripted
 from tests.support.upstreams import Upstream
-from tests.support.waiting import until
+from tests.support.waiting import HANG_SECONDS, until
 from ztransport._group import health
 from ztransport._group.calls import StreamCall
 
@@ -18,11 +19,11 @@ ECHO = "a.B/Echo"
 
 
 async def as_request(caller):
-    return await caller.request(ECHO, b"ab", timeout=30)
+    return await caller.request(ECHO, b"ab", timeout=HANG_SECONDS)
 
 
 async def as_stream(caller):
-    async with caller.open_stream(ECHO, b"a", timeout=30) as stream:
+    async with caller.open_stream(ECHO, b"a", timeout=HANG_SECONDS) as stream:
         await stream.send(b"b")
         stream.finish()
         return b"".join([each async for each in stream])
@@ -190,11 +191,17 @@ async def test_no_call_fails_or_runs_twice_while_the_server_closes_aged_connecti
         for _ in range(150):
             assert await call(caller) == b"ab"
 
-    with Upstream(max_connection_age_ms=50) as server:
-        async with opened(kind, server.address) as caller, trio.open_nursery() as tasks:
+    def respond(request):
+        if len(requests) % 50 == 0:
+            requests.retire()
+        return request.echo()
+
+    with scripted(respond) as (address, requests):
+        async with opened(kind, address) as caller, trio.open_nursery() as tasks:
             for call in [as_request, as_stream] * 3:
                 tasks.start_soon(keep_calling, call)
-    assert len(server.calls) == 6 * 150
+    assert len(requests) == 6 * 150
+    assert len(requests.connections) > 10
 
 
 @pytest.mark.parametrize("response", [None, "refuse"])
@@ -225,22 +232,23 @@ async def test_a_busy_server_has_one_health_check_outstanding_and_stays_healthy(
     monkeypatch.setattr(health, "CHECK_SECONDS", 0.01)
     monkeypatch.setattr(health, "FIRST_REPLY_SECONDS", 0.01)
     monkeypatch.setattr(health, "REPLY_SECONDS", 0.01)
-    checks, free = [], threading.Event()
+    checks = []
 
-    def check(*_):
-        checks.append(None)
-        free.wait(60)
-        return b"\x08\x02"
+    def not_serving(request):
+        return replace(request, body=b"\0\0\0\0\x02\x08\x02").echo()
 
-    with Upstream(max_connection_age_ms=100) as server:
-        server.health, server._check = "slow", check
-        async with opened("group", server.address) as group:
-            try:
-                await until(lambda: checks)
-                for _ in range(10):
-                    assert await as_request(group) == b"ab"
-                    await trio.sleep(0.03)
-                assert (len(checks), group.statistics()[server.address].ejections) == (1, 0)
-            finally:
-                free.set()
-            await until(lambda: group.statistics()[server.address].ejections)
+    def hold_the_first(request):
+        checks.append(request)
+        return not_serving(request) if len(checks) > 1 else b""
+
+    with scripted(Request.echo, check=hold_the_first) as (address, server):
+        async with opened("group", address) as group:
+            await until(lambda: checks)
+            for number in range(10):
+                assert await as_request(group) == b"ab"
+                if number % 3 == 0:
+                    server.retire()
+                await trio.sleep(0.03)
+            assert (len(checks), group.statistics()[address].ejections) == (1, 0)
+            server.send(checks[0], not_serving(checks[0]))
+            await until(lambda: group.statistics()[address].ejections)

@@ -7,11 +7,12 @@ from typing import Any
 import grpc
 import pytest
 
+from tests.support.waiting import HANG_SECONDS
 from ztransport.config import ServedProtocol
 
 BOTH: tuple[ServedProtocol, ...] = ("zt/1", "grpc")
 
-TIMEOUT_S = 10.0
+TIMEOUT_S = float(HANG_SECONDS)
 
 
 class Client:

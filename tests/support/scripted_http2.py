@@ -73,43 +73,84 @@ Answer = Callable[[Request], bytes | None]
 """A test's function that returns the response frames for a request, or `None` to disconnect."""
 
 
+class Requests(list[Request]):
+    """The requests that a scripted server has received, and commands for its connections."""
+
+    def __init__(self) -> None:
+        self.connections: list[_Connection] = []
+
+    def send(self, request: Request, frames: bytes) -> None:
+        """Send response frames that the script has left for later."""
+        self.connections[request.connection - 1].send(frames)
+
+    def retire(self) -> None:
+        """Send a graceful GOAWAY on each connection, as a server does at their maximum age."""
+        for connection in self.connections:
+            connection.retire()
+
+
+class _Connection:
+    def __init__(self, write: Callable[[bytes], object]) -> None:
+        self._write, self._lock = write, threading.RLock()
+        self._last_stream, self._is_retired = 0, False
+
+    def send(self, frames: bytes) -> None:
+        with self._lock:
+            self._write(frames)
+
+    def admits(self, stream: int) -> bool:
+        """Whether a stream is processed, which it is not if it began after the GOAWAY."""
+        with self._lock:
+            if not self._is_retired:
+                self._last_stream = max(self._last_stream, stream)
+            return stream <= self._last_stream
+
+    def retire(self) -> None:
+        with self._lock, suppress(OSError):
+            if not self._is_retired:
+                self._is_retired = True
+                self.send(frame(GOAWAY, 0, self._last_stream.to_bytes(4) + bytes(4)))
+
+
 @contextmanager
-def scripted(answer: Answer, settings: bytes = b"") -> Iterator[tuple[str, list[Request]]]:
+def scripted(
+    answer: Answer, settings: bytes = b"", check: Answer = Request.echo
+) -> Iterator[tuple[str, Requests]]:
     """Run an HTTP/2 server, and yield its address and the list of requests that it receives.
 
-    `answer` makes the responses. Empty requests, such as health checks, are echoed and not listed.
+    `answer` makes the responses. Empty requests, such as health checks, go to `check` instead, and
+    are not listed.
     """
-    requests: list[Request] = []
-    connections: list[object] = []
+    requests, accepting = Requests(), threading.Lock()
 
     class Handler(socketserver.StreamRequestHandler):
-        def handle(self) -> None:
-            connections.append(self)
-            with suppress(OSError):
-                self._serve(len(connections))
+        disable_nagle_algorithm = True
 
-        def _serve(self, number: int) -> None:
+        def handle(self) -> None:
+            with suppress(OSError):
+                self.wfile.write(frame(SETTINGS, 0, settings))
+                with accepting:
+                    requests.connections.append(connection := _Connection(self.request.sendall))
+                    number = len(requests.connections)
+                self._serve(connection, number)
+
+        def _serve(self, connection: _Connection, number: int) -> None:
             bodies: dict[int, bytes] = {}
-            self.wfile.write(frame(SETTINGS, 0, settings))
             self.rfile.read(24)
             while len(head := self.rfile.read(9)) == 9:
-                payload, stream = (
-                    self.rfile.read(int.from_bytes(head[:3])),
-                    int.from_bytes(head[5:]),
-                )
+                payload = self.rfile.read(int.from_bytes(head[:3]))
                 if head[3:5] == bytes([SETTINGS, 0]):
-                    self.wfile.write(frame(SETTINGS, 0, flags=1))
-                if head[3] == DATA:
-                    bodies[stream] = bodies.get(stream, b"") + payload
-                if head[3] == DATA and head[4] & END_STREAM:
+                    connection.send(frame(SETTINGS, 0, flags=1))
+                if not connection.admits(stream := int.from_bytes(head[5:])) or head[3] != DATA:
+                    continue
+                bodies[stream] = bodies.get(stream, b"") + payload
+                if head[4] & END_STREAM:
                     request = Request(number, stream, bodies.pop(stream))
-                    if request.body == bytes(5):
-                        self.wfile.write(request.echo())
-                        continue
-                    requests.append(request)
-                    if (frames := answer(request)) is None:
+                    if not (is_check := request.body == bytes(5)):
+                        requests.append(request)
+                    if (frames := (check if is_check else answer)(request)) is None:
                         return
-                    self.wfile.write(frames)
+                    connection.send(frames)
                     if isinstance(frames, Last):
                         return
 

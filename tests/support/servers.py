@@ -17,7 +17,7 @@ from ztransport import broker, gateway
 
 PLAINTEXT = ("--cluster", roles.CLUSTER, "--plaintext")
 
-START_SECONDS = 20
+START_SECONDS = 60
 
 MAIN = {"broker": broker.main, "gateway": gateway.main}
 

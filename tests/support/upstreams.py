@@ -46,7 +46,7 @@ class Upstream(grpc.GenericRpcHandler):
         self.health: bytes | str | None = None
         """The reply to health checks. "refuse" rejects them; `None` means no health service."""
         self.jobs: queue.Queue[bytes | None] = queue.Queue()
-        self.cancelled = threading.Event()
+        self.hanging, self.cancelled = threading.Event(), threading.Event()
         self.address = address
         self._options = [(f"grpc.{name}", value) for name, value in options.items()]
         if IS_FREE_THREADED:
@@ -103,6 +103,7 @@ class Upstream(grpc.GenericRpcHandler):
     def hang(self, _: Iterator[bytes], context: Any) -> Iterator[bytes]:
         """Serve a call by sending the response headers, and then waiting to be cancelled."""
         ended = threading.Event()
+        self.hanging.set()
         if context.add_callback(ended.set):
             context.send_initial_metadata(())
             ended.wait()
