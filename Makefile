@@ -25,6 +25,8 @@ BIN := $(VENV)/bin
 VENV_STAMP := $(VENV)/.stamp-requirements
 # The part of the requirements that building and `make bench` need.
 RUNTIME_STAMP := $(VENV)/.stamp-runtime
+# The part that `make test` needs besides.
+TEST_STAMP := $(VENV)/.stamp-test
 # .venv holds one build. The first stamp marks it as up to date, the second as also optimised.
 CURRENT_STAMP := $(VENV)/.stamp-current
 BUILD_STAMP := $(VENV)/.stamp-extension
@@ -51,12 +53,22 @@ DEVELOP = PIP_QUIET=1 VIRTUAL_ENV=$(abspath $(VENV)) $(abspath $(BIN))/maturin d
 DEVELOP_BENCH = cd bench && $(if $(WITHOUT_GRPCIO),$(DEVELOP_ALONE),$(DEVELOP) $(1))
 DEVELOP_ALONE = PATH="$(abspath $(BIN)):$$PATH" MATURIN_PEP517_ARGS="--locked --profile $(if $(1),release,dev)" \
     python -m pip install --quiet --no-deps --no-build-isolation --editable .
-# Importing grpcio would turn the GIL on.
-PYTEST = $(if $(FREE_THREADED),PYTHON_GIL=0) $(BIN)/python -m pytest --numprocesses=$(PYTEST_WORKERS)
-# The binding has no Rust tests, and leaving it out keeps Cargo from compiling PyO3 a second time.
-CARGO_TEST := cargo test --workspace --exclude ztransport-py --locked
+# Importing grpcio would turn the GIL on. Without bytecode, each process would compile the sources.
+PYTEST = PYTHONDONTWRITEBYTECODE= $(if $(FREE_THREADED),PYTHON_GIL=0) $(BIN)/python -m pytest \
+    --numprocesses=$(PYTEST_WORKERS)
+OWN_TESTS := --dist=worksteal --ignore=tests/bench --ignore=tests/interop --ignore=tests/stress
+# The binding has no Rust tests. The other two crates have the simulators and loom, which changes
+# a feature of h2's dependencies, so that Cargo would compile much of the extension again.
+QUICK_CRATES := --workspace $(addprefix --exclude=ztransport-,py handoff sim)
+# Model checkers and simulators run ten times as fast with the code that they explore optimised.
+# The load generator is listed for its features, which the crates were compiled with.
+SLOW_CRATES := $(addprefix --package=ztransport-,gossip handoff load proto sim tls) \
+    $(foreach crate,engine gossip handoff proto sim,--config=profile.dev.package.ztransport-$(crate).opt-level=1) \
+    --config=profile.dev.package.loom.opt-level=1
+# A Rust test has no watchdog of its own.
+CARGO_TEST := timeout --foreground --verbose 30m cargo test --locked
 
-RUST_SOURCES := $(shell find rust -path rust/fuzz -prune -o \( -name '*.rs' -o -name Cargo.toml \) -print 2>/dev/null)
+RUST_SOURCES := $(shell find rust -path rust/fuzz -prune -o \( -name '*.rs' -o -name '*.c' -o -name Cargo.toml \) -print 2>/dev/null)
 BUILD_SOURCES := Cargo.toml Cargo.lock pyproject.toml bench/pyproject.toml $(RUST_SOURCES)
 FUZZ_TARGETS = $(patsubst rust/fuzz/fuzz_targets/%.rs,%,$(wildcard rust/fuzz/fuzz_targets/*.rs))
 
@@ -64,7 +76,7 @@ STRESS_TESTS := $(sort $(patsubst tests/stress/%/,%,$(dir $(wildcard tests/stres
 STRESS_NAMES := $(STRESS_TESTS) explorer storm fuzz
 COMPARISONS := contenders grpc_calls grpc_servicers grpc_sync_servicers membership sim zeebe
 
-.PHONY: help prerequisites build pgo develop test test-tools test-oldest test-all lint lint-tools audit docs rustdoc
+.PHONY: help prerequisites build pgo develop test test-slow test-tools test-oldest test-all lint lint-tools audit docs rustdoc
 .PHONY: bench notebook explore stress compare interop licences scanner grpc-clients wheels lock clean
 .PHONY: proxies edge-tools edge-interop simulators stress-all $(STRESS_NAMES:%=stress-%) $(COMPARISONS:%=compare-%)
 
@@ -77,9 +89,10 @@ prerequisites:
 	@scripts/prerequisites.sh $(PYTHON)
 
 $(RUNTIME_STAMP): requirements/runtime.txt
-$(VENV_STAMP): requirements/dev.txt | $(RUNTIME_STAMP)
+$(TEST_STAMP): requirements/test.txt | $(RUNTIME_STAMP)
+$(VENV_STAMP): requirements/dev.txt | $(TEST_STAMP)
 $(VENV)/.stamp-notebook: requirements/notebook.txt | $(RUNTIME_STAMP)
-$(RUNTIME_STAMP) $(VENV_STAMP) $(VENV)/.stamp-notebook:
+$(RUNTIME_STAMP) $(TEST_STAMP) $(VENV_STAMP) $(VENV)/.stamp-notebook:
 	@scripts/prerequisites.sh $(PYTHON)
 	@test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
 	$(BIN)/python -m pip install --quiet --disable-pip-version-check --require-hashes -r $(LOCKED)
@@ -111,16 +124,23 @@ pgo: $(BUILD_STAMP) ## make the library's build profile-guided, which is faster 
 # compiles faster and shares its crates with the Rust tests.
 develop: $(VENV_STAMP) $(CURRENT_STAMP)
 
-test: develop ## run the tests that need only Python and Rust
-	$(CARGO_TEST) --no-run
-	$(CARGO_TEST) --quiet
-	$(PYTEST) --dist=worksteal -m "not tools" --ignore=tests/bench --ignore=tests/interop --ignore=tests/stress $(PYTEST_ARGS)
+test: $(TEST_STAMP) $(CURRENT_STAMP) ## run the quick tests of Rust and Python
+	$(CARGO_TEST) $(QUICK_CRATES) --tests --quiet
+	$(PYTEST) $(OWN_TESTS) -m "not slow and not tools" $(PYTEST_ARGS)
+	@echo "The quick tests passed. 'make test-all' adds the slow ones, the model checkers, the"
+	@echo "simulators, safe mode, the benchmark's own tests, and Java, Go and Node peers."
+
+test-all: test test-slow test-tools ## also run the slow tests, simulators, and tests with other programs
+
+test-slow: develop # the rest of the tests that need only Python and Rust
+	$(CARGO_TEST) $(QUICK_CRATES) --doc --quiet
+	$(CARGO_TEST) --package=ztransport-handoff --doc --quiet
+	$(CARGO_TEST) $(SLOW_CRATES) --tests --quiet -- --include-ignored
+	$(PYTEST) $(OWN_TESTS) -m "slow and not tools" $(PYTEST_ARGS)
 	ZTRANSPORT_SAFE_MODE=1 $(PYTEST) --dist=worksteal -m "not tools" tests/core $(PYTEST_ARGS)
 
-test-all: test test-tools ## also test the benchmark, and against Java, Go and Node peers
-
 # A toolchain that is not installed skips its tests; one that is installed and fails is an error.
-test-tools: develop interop scanner grpc-clients # the tests that `make test-all` runs beyond `make test`
+test-tools: develop interop scanner grpc-clients # the tests of the benchmark, and with other programs
 	@$(BIN)/python scripts/proxies.py
 	$(PYTEST) --dist=loadfile -m tools $(PYTEST_ARGS)
 

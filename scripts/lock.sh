@@ -14,7 +14,7 @@ compile() {
 }
 compile pyproject.toml bench/pyproject.toml requirements/dev.in --all-extras \
     --no-emit-package ztransport --no-emit-package ztransport-bench --output-file requirements/dev.txt
-for name in runtime notebook; do # they share .venv with dev.txt, and so its versions
+for name in runtime test notebook; do # they share .venv with dev.txt, and so its versions
     compile pyproject.toml bench/pyproject.toml "requirements/$name.in" --constraints requirements/dev.txt \
         --no-emit-package ztransport --no-emit-package ztransport-bench --output-file "requirements/$name.txt"
 done

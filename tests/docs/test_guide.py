@@ -155,8 +155,12 @@ def run_page(page: Path, folder: Path, *replacements: Path) -> None:
                 (folder / block.name).write_text(text, encoding="utf-8")
 
 
+def test_the_readmes_example_prints_the_output_it_shows(tmp_path: Path) -> None:
+    run_page(PAGES[0], tmp_path)
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
+@pytest.mark.parametrize("page", PAGES[1:], ids=lambda page: page.stem)
 def test_the_programs_of_a_page_print_the_output_it_shows(page: Path, tmp_path: Path) -> None:
     run_page(page, tmp_path)
 

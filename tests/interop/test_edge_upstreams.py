@@ -9,7 +9,7 @@ import time
 import grpc
 import pytest
 
-from tests.stress.edge_upstream import rolling, sessions
+from tests.stress.edge_upstream import sessions
 from tests.stress.edge_upstream.stage import SECONDS_MAX, Stage, wait_for_port
 from tests.support.addresses import free_port
 from tests.support.tools import built
@@ -126,11 +126,3 @@ def test_a_status_beyond_a_grpc_java_clients_limit_fails_only_its_own_call(tmp_p
         _, edge = stage.edge("--plaintext", f"--upstream={upstream.address}")
         client = stage.java(edge["address"].partition(":")[2], "-", "a.B/Wait", "a.B/Fail")
         assert client.stdout.read().split() == ["OK", "RESOURCE_EXHAUSTED"]
-
-
-def test_no_call_fails_while_grpc_java_servers_restart(tmp_path):
-    assert rolling.with_java(tmp_path, rounds=2)[1] == []
-
-
-def test_etcdctl_watch_resumes_after_restarts_of_upstreams_and_edge(tmp_path):
-    assert rolling.with_etcd(tmp_path, rounds=2)[1] == []

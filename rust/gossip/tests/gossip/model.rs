@@ -235,6 +235,7 @@ fn check_step(before: &GlobalState, after: &GlobalState) {
 }
 
 #[test]
+#[ignore = "model checker; `make test-all` runs it"]
 fn g_30_g_31_two_members_agree_on_a_third_and_never_revert_its_state_in_any_message_order() {
     let mut seen = HashSet::from([GlobalState::first()]);
     let mut frontier = vec![GlobalState::first()];

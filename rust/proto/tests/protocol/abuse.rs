@@ -257,6 +257,7 @@ fn w_28_cancelled_requests_count_against_flow_control_until_their_handlers_end()
 }
 
 #[test]
+#[ignore = "slow; `make test-all` runs it"]
 fn w_28_a_peer_may_cancel_any_number_of_requests_if_each_handler_ends_promptly() {
     let mut end = connected_with_subject(minimum_limits());
     for count in 0..1_000_000_u64 {

@@ -188,11 +188,13 @@ fn run(strategy: impl Strategy<Value = Vec<(usize, Operation)>>, end: fn(&mut Wo
 }
 
 #[test]
+#[ignore = "model checker; `make test-all` runs it"]
 fn w_60_random_operations_lose_no_message_and_leave_no_sender_blocked() {
     run(operations(), World::settle);
 }
 
 #[test]
+#[ignore = "model checker; `make test-all` runs it"]
 fn a_lost_connection_reports_exactly_the_requests_that_still_awaited_a_reply() {
     run(operations(), World::lose);
 }

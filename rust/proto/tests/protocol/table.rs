@@ -65,6 +65,7 @@ fn reason(end: &mut End, kind: u8, flags: u8) -> Option<&'static str> {
 }
 
 #[test]
+#[ignore = "slow; `make test-all` runs it"]
 fn w_6_an_open_connection_rejects_every_invalid_type_and_flag_combination() {
     for kind in 0..=u8::MAX {
         for flags in 0..=u8::MAX {

@@ -454,6 +454,7 @@ fn env_or(variable: &str, default: u64) -> u64 {
 }
 
 #[test]
+#[ignore = "slow; `make test-all` runs it"]
 fn random_chains_verify_as_in_openssl_except_for_known_differences() {
     if Command::new("openssl").arg("version").output().is_err() {
         eprintln!("skipped: there is no command openssl");

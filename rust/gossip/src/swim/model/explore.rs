@@ -169,6 +169,7 @@ const WITH_FORGETTING: Bounds = Bounds {
 };
 
 #[test]
+#[ignore = "model checker; `make test-all` runs it"]
 fn g_30_g_32_g_34_member_states_never_regress_and_refutations_win_in_every_interleaving() {
     for (bounds, states_min) in [(WITH_RESTART, 50_000), (WITH_FORGETTING, 1_500)] {
         let states = explore(InjectedBug::None, bounds).unwrap_or_else(|error| panic!("{error}"));
@@ -180,6 +181,7 @@ fn g_30_g_32_g_34_member_states_never_regress_and_refutations_win_in_every_inter
 }
 
 #[test]
+#[ignore = "model checker; `make test-all` runs it"]
 fn the_membership_model_check_finds_injected_bugs() {
     for (bug, bounds, words) in [
         (

@@ -399,6 +399,7 @@ const WRONG_KEY_AND_OLDER: Scenario = scenario(&[A, OLDER, MISTYPED], 3, (0, 0, 
 const ROTATES_WHILE_JOINING: Scenario = scenario(&[A, B, JOINING], 2, (0, 0, 0));
 
 #[test]
+#[ignore = "model checker; `make test-all` runs it"]
 fn g_60_g_62_members_share_a_key_and_finish_rotating_in_every_interleaving() {
     for (scenario, states_min) in [
         (ONE_LEAVES, 100_000),
@@ -423,6 +424,7 @@ fn g_60_g_62_members_share_a_key_and_finish_rotating_in_every_interleaving() {
 }
 
 #[test]
+#[ignore = "model checker; `make test-all` runs it"]
 fn g_63_a_wrong_key_splits_members_that_compare_only_epochs() {
     const BOTH_OLDER: &[Launch] = &[
         OLDER,
@@ -436,6 +438,7 @@ fn g_63_a_wrong_key_splits_members_that_compare_only_epochs() {
 }
 
 #[test]
+#[ignore = "model checker; `make test-all` runs it"]
 fn the_rotation_model_check_finds_injected_bugs() {
     for (bug, scenario, words) in [
         (InjectedBug::AdmitsAnyKey, OLD_KEY_JOINS, "no common key"),
