@@ -6,7 +6,7 @@ import logging
 import math
 from collections import Counter
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 import trio
 
@@ -81,6 +81,14 @@ class Outages:
         for scope, own in self._waiting.items():
             if header in (None, own):
                 scope.cancel()
+
+
+class Monitored(Protocol):
+    """What readiness and metrics need of a `Directory`."""
+
+    _outages: Outages
+
+    async def _reach(self) -> None: ...
 
 
 def unavailable() -> Rejected:

@@ -45,8 +45,8 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Iterable
 
     import ztransport as zt
+    from ztransport.edge._outages import Monitored
     from ztransport.edge.calls import Call, Proceed
-    from ztransport.edge.directory import Directory
     from ztransport.edge.provider import Provider
 
 __all__ = [
@@ -134,7 +134,7 @@ class Authentication:
         self._alternatives = [one for one in found if counts[one._provider.issuer] > 1]
         """The `Tokens` that share their issuer with another, which may accept what one refuses."""
         self._directories = [
-            cast("Directory", one) for one in self._authenticators if _is_from("directory", one)
+            cast("Monitored", one) for one in self._authenticators if _is_from("directory", one)
         ]
         self._foreign = ForeignTokens()
 

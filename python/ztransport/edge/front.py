@@ -21,8 +21,8 @@ from ztransport.grpc import Status
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Sequence
 
+    from ztransport.edge._outages import Monitored
     from ztransport.edge.calls import Interceptor, Proceed
-    from ztransport.edge.directory import Directory
     from ztransport.edge.provider import Provider
 
 STREAMS_MAX: Final = 16_384
@@ -52,7 +52,7 @@ class Front(ABC):
         self._steps: list[object] = []
         self._with_health: list[_HasHealth] = []
         self._providers: list[Provider] = []
-        self._directories: list[Directory] = []
+        self._directories: list[Monitored] = []
 
     @property
     def is_healthy(self) -> bool:
