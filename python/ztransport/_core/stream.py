@@ -59,9 +59,12 @@ class Stream(StreamCore):
     Exiting the block through an exception, with unread messages, or before either side has finished
     acknowledges nothing more and resets the stream. The peer's next use of it raises. A call to a
     gRPC server is cancelled unless the server has ended it.
+
+    A stream that nothing refers to any more is closed, and acknowledges nothing more.
     """
 
     __slots__ = (
+        "__weakref__",
         "_call_timeout",
         "_next_peer",
         "_on_acknowledged",
@@ -141,7 +144,7 @@ class Stream(StreamCore):
         return headers
 
     def __await__(self) -> Generator[Any, Any, Self]:
-        """Open the stream without a block. It stays open until `close`."""
+        """Open the stream without a block. It stays open until `close`, or until it is dropped."""
         return self.__aenter__().__await__()
 
     async def __aexit__(
@@ -158,6 +161,16 @@ class Stream(StreamCore):
         if has_failed:
             self._abort()
         self._leave()
+
+    def __del__(self) -> None:
+        # A finalizer may run in any thread, and inside any call, so the event loop does the work.
+        if self._is_left_open:
+            with suppress(RuntimeError):  # The loop has ended.
+                self.peer._engine.call_soon(self._close_dropped)
+
+    def _close_dropped(self) -> None:
+        if self._is_left_open:
+            self._end(has_failed=not self._retain())
 
     def __aiter__(self) -> Self:
         """Iterate over the peer's messages."""

@@ -138,7 +138,8 @@ class Stream(Block[awaited.Stream]):
     message acknowledges the previous ones, so only one thread may read. Exiting the block through
     an exception, with unread messages, or before either side has finished resets the stream.
 
-    Without a block, the stream opens when it is first used, and stays open until `close`.
+    Without a block, the stream opens when it is first used, and stays open until `close`. One that
+    nothing refers to any more is closed, and acknowledges nothing more.
     """
 
     __slots__ = ("_outer_error",)

@@ -99,11 +99,9 @@ impl Os for System {
     }
 
     fn seed(&self) -> u64 {
-        use std::hash::{BuildHasher, Hasher};
-        std::collections::hash_map::RandomState::new()
-            .build_hasher()
-            .finish()
-            | 1
+        use std::hash::BuildHasher;
+        // Forked children inherit the hasher's keys, so the process id must tell them apart.
+        std::collections::hash_map::RandomState::new().hash_one(std::process::id()) | 1
     }
 
     fn connect(&self, address: &SockAddr) -> io::Result<SystemSocket> {

@@ -59,6 +59,12 @@ impl StreamLedger {
         self.finished + self.unfinished.len() as u64
     }
 
+    /// Whether the reader has finished with every message that it has taken.
+    #[must_use]
+    pub fn is_settled(&self) -> bool {
+        self.unfinished.is_empty()
+    }
+
     /// Whether a message waits for an explicit acknowledgement.
     #[must_use]
     pub fn is_holding(&self) -> bool {

@@ -20,7 +20,7 @@ use crate::runtime::Key;
 use crate::runtime::core::Engine;
 use crate::stream::outbound;
 use crate::stream::state::{StreamCore, StreamError};
-use crate::stream::table::{ConnectionEntry, QueuedHandler, forget, start_handlers};
+use crate::stream::table::{ConnectionEntry, QueuedHandler, StreamRef, forget, start_handlers};
 
 /// The payload, metadata and deadline with which a peer has opened a stream.
 pub(crate) struct Opening {
@@ -64,7 +64,7 @@ pub(crate) fn accept(
     }
     let subject = route.subject.bind(py).to_str()?;
     engine.with(py, |core| {
-        core.keep_stream(key, &stream);
+        core.keep_stream(key, StreamRef::Strong(stream.clone().unbind()));
         let ticket = core.begin_wait(own.peer(), subject.into(), None);
         if let Some(connection) = core.connection(key.0) {
             let queued = QueuedHandler {
@@ -198,8 +198,8 @@ fn acknowledge(stream: &Bound<'_, StreamCore>, count: u64) -> PyResult<()> {
 
 fn find(engine: &Bound<'_, Engine>, key: Key) -> PyResult<Option<Py<StreamCore>>> {
     engine.get().with(engine.py(), |core| {
-        let stream = core.connection(key.0)?.streams.get(&key.1)?;
-        Some(stream.clone_ref(engine.py()))
+        let stream = core.connection(key.0)?.streams.get_mut(&key.1)?;
+        stream.upgrade(engine.py())
     })
 }
 
@@ -249,9 +249,10 @@ pub(crate) fn lose_all(
     while let Some(queued) = entry.handlers.pop(u64::MAX) {
         queued.start(engine)?;
     }
-    for (_, stream) in entry.streams.drain() {
+    for (_, mut stream) in entry.streams.drain() {
         let why = StreamError::Lost(error.cloned());
-        apply(engine, Some(connection), Some(stream), |stream| {
+        let stream = stream.upgrade(engine.py());
+        apply(engine, Some(connection), stream, |stream| {
             stream.get().fail(stream.py(), why)
         })?;
     }

@@ -5,8 +5,25 @@ use std::sync::atomic::Ordering;
 use pyo3::exceptions::{PyRuntimeError, PyStopIteration};
 use pyo3::intern;
 use pyo3::prelude::*;
+use ztransport_proto::fault::Retry;
 
+use crate::errors;
 use crate::runtime::core::Waiter;
+
+const ANOTHER_LOOP: &str = "this node belongs to another event loop: open it in the loop that uses \
+    it. With pytest-asyncio, give the fixture and its tests the same loop_scope";
+
+impl Waiter {
+    /// Whether the waiter's future belongs to an asyncio loop other than the running one.
+    #[cold]
+    fn is_of_another_loop(&self, py: Python<'_>) -> bool {
+        let differs = || -> PyResult<bool> {
+            let running = py.import("asyncio")?.call_method0("get_running_loop")?;
+            Ok(!self.sleeper.bind(py).call_method0("get_loop")?.is(&running))
+        };
+        differs().unwrap_or(false)
+    }
+}
 
 #[pymethods]
 impl Waiter {
@@ -55,8 +72,14 @@ impl Waiter {
         value: Option<Bound<'_, PyAny>>,
         _traceback: Option<&Bound<'_, PyAny>>,
     ) -> PyResult<Py<PyAny>> {
-        self.cancel(kind.py())?;
-        Err(PyErr::from_value(value.unwrap_or(kind)))
+        let (py, error) = (kind.py(), value.unwrap_or(kind));
+        self.cancel(py)?;
+        if error.is_exact_instance_of::<PyRuntimeError>() && self.is_of_another_loop(py) {
+            // A request that was queued may still be sent when its own loop runs again.
+            let retry = Some(Retry::Unknown);
+            return Err(errors::error(py, "WrongThread", ANOTHER_LOOP, retry));
+        }
+        Err(PyErr::from_value(error))
     }
 
     /// The asyncio future to await before calling `unwrap`; `None` under Trio.

@@ -1,5 +1,6 @@
 //! Bidirectional streams. Each direction has its own flow control and ends separately.
 
+mod dropped;
 mod flow;
 pub(crate) mod outbound;
 pub(crate) mod state;
@@ -8,7 +9,7 @@ pub(crate) mod table;
 use std::sync::OnceLock;
 
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyDict, PyList, PyString, PyTuple};
+use pyo3::types::{PyBytes, PyDict, PyList, PyString, PyTuple, PyWeakrefReference};
 use ztransport_engine::Refusal;
 use ztransport_proto::external::CallOption;
 use ztransport_proto::fault::{FaultCode, Retry};
@@ -25,6 +26,7 @@ use crate::runtime::core::{Engine, Waiter};
 use crate::runtime::guarded::Guarded;
 use crate::runtime::senders::Flow;
 use crate::stream::state::{Outbound, State, StreamCore, StreamError};
+use crate::stream::table::StreamRef;
 
 #[pymethods]
 impl StreamCore {
@@ -446,6 +448,17 @@ impl StreamCore {
         self.leave(py, true)
     }
 
+    /// Whether the stream still needs closing if it is dropped. Any thread may read this.
+    #[getter]
+    fn _is_left_open(&self) -> bool {
+        self.is_left_open()
+    }
+
+    /// Keeps a dropped stream until it has ended. Returns whether its work was complete.
+    fn _retain(slf: &Bound<'_, Self>) -> PyResult<bool> {
+        dropped::retain(slf)
+    }
+
     /// Abort the stream. The peer gets ``error``, as if a handler had raised it.
     #[pyo3(name = "reset")]
     fn reset_with(&self, error: &Bound<'_, PyAny>) -> PyResult<()> {
@@ -481,6 +494,7 @@ impl StreamCore {
         let body = convert::body_of_bytes(payload);
         let peer = peer_handle.peer();
         let flow = || Flow::Opening(peer, subject.into());
+        let weak = PyWeakrefReference::new(slf)?.unbind();
         let opened = own.engine().with(py, |core| {
             if core.senders.must_queue(flow) {
                 return Err(Refusal::WouldBlock);
@@ -491,7 +505,7 @@ impl StreamCore {
             };
             if let Ok(key) = opened {
                 own.begin(key);
-                core.keep_stream(key, slf);
+                core.keep_stream(key, StreamRef::Weak(weak));
             } else if let Err(Refusal::WouldBlock) = opened {
                 let blocked = core.engine.take_blocked(peer);
                 core.senders.block(flow(), blocked);

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use pyo3::prelude::*;
-use pyo3::types::PyString;
+use pyo3::types::{PyString, PyWeakrefReference};
 use ztransport_engine::{ConnectionKey, NodeKey};
 use ztransport_proto::flow_control::{HandlerQueue, Progress};
 
@@ -26,8 +26,34 @@ pub(crate) struct ConnectionEntry {
     pub(crate) routes: Vec<Option<Arc<Route>>>,
     pub(crate) generation: u64,
     /// Streams by their ids.
-    pub(crate) streams: HashMap<u64, Py<StreamCore>>,
+    pub(crate) streams: HashMap<u64, StreamRef>,
     pub(crate) handlers: HandlerQueue<QueuedHandler>,
+}
+
+/// A connection's reference to an open stream.
+pub(crate) enum StreamRef {
+    Strong(Py<StreamCore>),
+    /// A stream that this side has opened. It closes once the program no longer refers to it.
+    Weak(Py<PyWeakrefReference>),
+    /// A dropped stream that has missed an event. The garbage collector clears weak references
+    /// before it runs finalizers.
+    Missed,
+}
+
+impl StreamRef {
+    /// Returns the stream for the delivery of an event; `None` if it is being collected.
+    #[inline]
+    pub(crate) fn upgrade(&mut self, py: Python<'_>) -> Option<Py<StreamCore>> {
+        let stream = match self {
+            StreamRef::Strong(stream) => return Some(stream.clone_ref(py)),
+            StreamRef::Weak(weak) => weak.bind(py).upgrade_as().ok().flatten(),
+            StreamRef::Missed => None,
+        };
+        if stream.is_none() {
+            *self = StreamRef::Missed;
+        }
+        stream.map(Bound::unbind)
+    }
 }
 
 /// A stream whose handler has not started yet. It starts when the messages held by the connection's
@@ -100,7 +126,7 @@ pub(crate) fn forget(
         removed
     })?;
     queued.map_or(Ok(()), |queued| queued.start(engine))?;
-    Ok(stream)
+    Ok(stream.and_then(|mut stream| stream.upgrade(engine.py())))
 }
 
 impl Core {
@@ -138,9 +164,9 @@ impl Core {
     }
 
     /// Registers an open stream with its connection, so that it receives its events.
-    pub(crate) fn keep_stream(&mut self, (connection, id): Key, stream: &Bound<'_, StreamCore>) {
+    pub(crate) fn keep_stream(&mut self, (connection, id): Key, stream: StreamRef) {
         if let Some(entry) = self.connection(connection) {
-            entry.streams.insert(id, stream.clone().unbind());
+            entry.streams.insert(id, stream);
         }
     }
 }

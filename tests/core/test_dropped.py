@@ -1,0 +1,79 @@
+"""Streams that the program drops are closed, and acknowledge only what was processed."""
+
+import asyncio
+import gc
+
+import pytest
+
+import ztransport as zt
+import ztransport.sync
+from tests.support.backends import CLUSTER, AsyncioBackend, every_backend, open_node, pair
+
+
+@every_backend
+@pytest.mark.parametrize("is_in_cycle", [False, True])
+async def test_a_dropped_stream_does_not_acknowledge_its_last_message(backend, is_in_cycle):
+    ended, counts = backend.Event(), []
+
+    async def rows(stream):
+        await stream.send_many([b"1", b"2", b"3"])
+        with pytest.raises(zt.Error):
+            await stream.acknowledged(3)
+        counts.append(stream.acknowledged_count)
+        ended.set()
+
+    async with pair(backend) as (server, peer):
+        server.handle_stream("rows", rows)
+        held = [await peer.open_stream("rows")]
+        assert [await anext(held[0]) for _ in range(3)] == [b"1", b"2", b"3"]
+        if is_in_cycle:
+            held.append(held)
+        del held
+        gc.collect()
+        await ended.wait()
+    assert counts == [2]
+
+
+@every_backend
+@pytest.mark.parametrize("is_finished", [False, True])
+async def test_a_dropped_upload_is_complete_only_if_it_was_finished(backend, is_finished):
+    began, ended, stored = backend.Event(), backend.Event(), []
+
+    async def store(stream):
+        began.set()
+        try:
+            stored.append([row async for row in stream])
+        finally:
+            ended.set()
+
+    async with pair(backend) as (server, peer):
+        server.handle_stream("store", store)
+        stream = await peer.open_stream("store")
+        await began.wait()
+        await stream.send(b"row")
+        if is_finished:
+            stream.finish()
+        del stream
+        await ended.wait()
+    assert stored == [[b"row"]] * is_finished
+
+
+def test_blocking_streams_that_were_read_to_their_end_free_their_places():
+    limits = zt.Limits(streams_max=64)
+    with ztransport.sync.open_node(
+        "127.0.0.1:0", cluster=CLUSTER, node_id="n", tls=None, limits=limits
+    ) as node:
+        node.handle_stream("search", lambda stream: stream.send(b"row"))
+        peer = node.connect(node.address)
+        assert all(list(peer.open_stream("search")) == [b"row"] for _ in range(100))
+
+
+def test_a_node_of_another_loop_raises_an_error_with_the_remedy():
+    async def opened():
+        return await open_node(AsyncioBackend())
+
+    with asyncio.Runner() as fixture:
+        node = fixture.run(opened())
+        with pytest.raises(zt.WrongThread, match="loop_scope"):
+            asyncio.run(node.connect(node.address))
+        fixture.run(node.aclose())
