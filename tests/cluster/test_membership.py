@@ -136,3 +136,12 @@ def test_a_slow_event_reader_ends_up_with_the_current_member_list(
 def test_property_values_are_encoded_as_utf8_bytes() -> None:
     assert dict(encoded({"b": "ä", "a": b"\0"})) == {"a": b"\0", "b": "ä".encode()}
     assert dict(encoded(None)) == {}
+
+
+def test_a_slow_reader_sees_a_graceful_restart_as_a_leave_and_a_join() -> None:
+    roster = Roster(OWN)
+    roster.put(OTHER)
+    read(events := reader(roster))
+    roster.put(replace(OTHER, state="left"))
+    roster.put(replace(OTHER, generation=OTHER.generation + 1))
+    assert read(events) == [("left", "other"), ("joined", "other")]

@@ -136,6 +136,9 @@ class MemberEvents:
         # The names in `_unread` of members that joined and then left or failed before this iterator
         # reported the join, oldest first. Their number is bounded by `PASSED_MEMBERS_MAX`.
         self._passed: dict[str, None] = {}
+        # How the member that this iterator reported last has ended, if it has, by names in
+        # `_unread`. It may have started again since.
+        self._ends: dict[str, Member] = {}
         self._ready: deque[MemberEvent] = deque()
         cluster._roster.add_reader(self)
 
@@ -155,6 +158,8 @@ class MemberEvents:
         read, _ = self._unread.pop(now.name, (before, now))
         self._passed.pop(now.name, None)
         self._unread[now.name] = (read, now)
+        if read is not None and not now.is_present and now.generation == read.generation:
+            self._ends[now.name] = now
         if not now.is_present and (read is None or not read.is_present):
             self._note_passed(now.name)
 
@@ -163,12 +168,18 @@ class MemberEvents:
         if len(self._passed) > PASSED_MEMBERS_MAX:
             oldest = next(iter(self._passed))
             del self._passed[oldest], self._unread[oldest]
+            self._ends.pop(oldest, None)
 
     def _take(self) -> MemberEvent | None:
         while not self._ready and self._unread:
             name = next(iter(self._unread))
             self._passed.pop(name, None)
-            self._ready.extend(changes(*self._unread.pop(name)))
+            read, now = self._unread.pop(name)
+            end = self._ends.pop(name, None)
+            if end is not None and end.generation != now.generation:
+                self._ready.extend(changes(read, end))
+                read = end
+            self._ready.extend(changes(read, now))
         return self._ready.popleft() if self._ready else None
 
 
@@ -301,6 +312,8 @@ class Cluster(ABC):
 
     def _end(self, failure: Error | None) -> None:
         self._ended, self._failure = True, failure
+        if failure is not None and not isinstance(failure, Closed):
+            self._report.log(logging.ERROR, "%s is no longer a member: %s", str(failure))
         self._notifier.notify()
         self._ended_signal.notify()
 

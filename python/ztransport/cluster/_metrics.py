@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 GAUGES: Final = {
     "members": ("Members of the cluster, this one included and observers not", ("state",)),
     "member_health": ("This member's local health score: 0 is healthy, 8 the worst", ()),
+    "member_expelled": ("1 if this node's membership has ended against its will", ()),
     "key_epoch": ("The epoch of this member's newest cluster key", ()),
     "key_rotation_running": ("1 while this member still holds the old cluster key", ()),
     "key_rotation_laggards": ("Members that lack the new cluster key or have another", ()),
@@ -29,8 +30,10 @@ COUNTERS: Final = {
 
 def samples(node: Node) -> Iterator[tuple[str, tuple[str, ...], float]]:
     """Yield the name, label values and value of each metric, if the node is a member."""
-    clusters = (each for each in node._memberships if isinstance(each, Cluster))
+    clusters = [each for each in node._memberships if isinstance(each, Cluster)]
     if (cluster := next((each for each in clusters if not each._ended), None)) is None:
+        if any(each._failure is not None for each in clusters):
+            yield "member_expelled", (), 1
         return
     states = Counter[str](each.state for each in cluster.members if not each._is_observer)
     for state in ("alive", "suspect"):
