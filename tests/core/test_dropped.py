@@ -1,4 +1,4 @@
-"""Streams that the program drops are closed, and acknowledge only what was processed."""
+"""What the program drops is released, and acknowledges only what was processed."""
 
 import asyncio
 import gc
@@ -8,6 +8,7 @@ import pytest
 import ztransport as zt
 import ztransport.sync
 from tests.support.backends import CLUSTER, AsyncioBackend, every_backend, open_node, pair
+from tests.support.waiting import block_until
 
 
 @every_backend
@@ -77,3 +78,27 @@ def test_a_node_of_another_loop_raises_an_error_with_the_remedy():
         with pytest.raises(zt.WrongThread, match="loop_scope"):
             asyncio.run(node.connect(node.address))
         fixture.run(node.aclose())
+
+
+def test_a_dropped_blocking_node_that_only_dials_gives_a_resource_warning():
+    node = ztransport.sync.open_node(None, cluster=CLUSTER, node_id="web", tls=None)
+    loop, stack = node._loop, node._stack
+    with pytest.warns(ResourceWarning, match="unclosed <Node web>"):  # noqa: PT031
+        del node
+        block_until(lambda: gc.collect() == 0)
+    loop.do(stack.aclose)
+
+
+@every_backend
+async def test_a_failed_transfer_holds_no_view_of_its_buffer(backend):
+    async def refuse(stream):
+        await stream.receive_parts(bytes_max=1000)
+
+    async with pair(backend) as (server, peer):
+        server.handle_stream("file", refuse)
+        memory = bytearray(4 << 20)
+        async with peer.open_stream("file") as stream:
+            with pytest.raises(zt.LimitExceeded) as raised:
+                await stream.send_parts([memoryview(memory)])
+        memory.clear()  # This raises `BufferError` while a view exists.
+        assert raised.value.__traceback__ is not None

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import struct
+import traceback
 from collections import deque
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from itertools import chain, islice
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
@@ -66,6 +67,18 @@ class _Stream(Protocol):
     async def __anext__(self) -> bytes: ...
     def reset(self, error: Exception) -> None: ...
     def _abort(self) -> None: ...
+
+
+def release_buffers(error: BaseException) -> None:
+    """Drop the local variables of this package's frames in the traceback of a failed transfer.
+
+    They hold views of the program's buffers, which could otherwise be neither closed nor resized
+    while the error is being handled.
+    """
+    for frame, _ in traceback.walk_tb(error.__traceback__):
+        if frame.f_globals.get("__package__") == __package__:
+            with suppress(RuntimeError):  # The caller's own frame is still running.
+                frame.clear()
 
 
 async def send(stream: _Stream, parts: Iterable[Buffer]) -> None:

@@ -220,7 +220,12 @@ class Stream(StreamCore):
         returns. Units of several tasks are sent one after another. If it fails or is cancelled
         after it has begun to send, it resets the stream.
         """
-        await _parts.send(self, parts)
+        try:
+            await _parts.send(self, parts)
+        except BaseException as error:
+            del parts
+            _parts.release_buffers(error)
+            raise
 
     @overload
     async def receive_parts(self, *, bytes_max: int = ...) -> list[bytearray] | None: ...
@@ -240,7 +245,11 @@ class Stream(StreamCore):
         ``bytes_max`` (default: 64 MiB). If it fails or is cancelled after the unit has begun to
         arrive, it resets the stream.
         """
-        return await _parts.receive(self, bytes_max, allocate)
+        try:
+            return await _parts.receive(self, bytes_max, allocate)
+        except BaseException as error:
+            _parts.release_buffers(error)
+            raise
 
     async def forward(self, sink: Stream) -> None:
         """Send the peer's messages on another stream, until the peer finishes.

@@ -8,7 +8,6 @@ import functools
 import logging
 import os
 import queue
-import selectors
 import socket
 import threading
 import time
@@ -29,6 +28,7 @@ from ztransport._ztransport import LoopLock
 from ztransport.config import check_seconds
 from ztransport.sync._child_exit import call_at_child_exit
 from ztransport.sync._log_thread import LogThread
+from ztransport.sync._selector import Waiting
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator
@@ -46,13 +46,18 @@ SIGNAL_INTERVAL_SECONDS: Final = 0.1
 
 RESOLVER_THREADS_MAX: Final = 32
 
+PATCHED_LATE: Final = (
+    "gevent has patched threading after a node was opened, so its calls block all greenlets: open"
+    " nodes after the patches, with gunicorn in post_worker_init"
+)
+
 _logger = logging.getLogger("ztransport")
 
 Result = TypeVar("Result")
 Parameters = ParamSpec("Parameters")
 
 
-class _Limit(threading.local):
+class _Limit:
     """The deadlines of this thread's `timeout` blocks, on the monotonic clock.
 
     Each block removes its own, so blocks may end in any order. One that a signal interrupts as it
@@ -68,7 +73,16 @@ class _Limit(threading.local):
         return min(self.deadlines) if self.deadlines else None
 
 
-_limit = _Limit()
+def _new_limit() -> _Limit:
+    """Return a `_Limit` that is local to each thread, or to each greenlet under gevent."""
+
+    class Local(_Limit, threading.local):
+        pass
+
+    return Local()
+
+
+_limit = _new_limit()
 
 
 @contextmanager
@@ -81,6 +95,9 @@ def timeout(seconds: float) -> Iterator[None]:
         with zt.timeout(5.0):
             message = next(subscription)
     """
+    global _limit
+    if not isinstance(_limit, threading.local):  # gevent has replaced that class since the import.
+        _limit = _new_limit()
     if check_seconds("a timeout", seconds) < 0:
         raise ConfigurationError(f"a timeout is a number of seconds from 0, not {seconds!r}")
     deadlines, ends_at = _limit.deadlines, time.monotonic() + seconds
@@ -125,27 +142,12 @@ class OwnTimeout:
         _limit.deadlines = self._deadlines
 
 
-class _Selector(selectors.DefaultSelector):
-    """A selector that releases the engine's lock while it waits, for other threads to take."""
-
-    def __init__(self, lock: LoopLock) -> None:
-        super().__init__()
-        self._lock = lock
-
-    def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
-        """Wait for I/O."""
-        self._lock.release()
-        try:
-            return super().select(timeout)
-        finally:
-            self._lock.acquire()
-
-
 class _SharedLoop(asyncio.SelectorEventLoop):
     """An asyncio loop that lets other threads use its engine while it waits for I/O."""
 
     def __init__(self, lock: LoopLock) -> None:
-        super().__init__(_Selector(lock))
+        self.waiting = Waiting(lock)
+        super().__init__(self.waiting.selector())
         self.ztransport_lock = lock
 
     @functools.cached_property
@@ -170,6 +172,7 @@ class BackgroundLoop:
         self._loop = _SharedLoop(self.lock)
         self._running: dict[Ended, asyncio.Task[Any]] = {}
         self._is_forked = self._is_stopped = False
+        self._local = threading.local
         self.open_things: set[AsyncExitStack] = set()
         self._thread = threading.Thread(target=self._serve, name="ztransport", daemon=True)
         self.log = LogThread(self._thread)
@@ -253,7 +256,8 @@ class BackgroundLoop:
 
     def forked(self) -> None:
         """Make all later calls fail: in the child of a fork, the loop's thread does not exist."""
-        self._is_forked = True
+        self._is_forked = self._loop.waiting.is_forked = True
+        self._inherited, self.open_things = self.open_things, set()  # Only the parent closes them.
 
     def stop(self) -> None:
         """Close all open nodes, and refuse later calls."""
@@ -277,7 +281,8 @@ class BackgroundLoop:
     def _serve(self) -> None:
         self.lock.acquire()
         try:
-            self._loop.run_forever()
+            with self._loop.waiting.serving():
+                self._loop.run_forever()
         finally:
             self._loop.close()
             self.lock.release()
@@ -306,9 +311,13 @@ class BackgroundLoop:
         if self._is_forked:
             text = (
                 "this was opened before os.fork() and works only in the parent: open a node in the "
-                "child, for example in gunicorn's post_fork or Celery's worker_process_init"
+                "child, for example in gunicorn's post_fork (with gevent: post_worker_init) or "
+                "Celery's worker_process_init"
             )
             raise UsedAfterFork(text)
+        if self._local is not threading.local:
+            self._local = threading.local
+            _logger.warning(PATCHED_LATE)
         if self._is_stopped:
             raise Closed("the interpreter is exiting, and all nodes are closed")
         if self._is_inside():

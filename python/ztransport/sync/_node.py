@@ -6,6 +6,7 @@ import functools
 import inspect
 import logging
 import threading
+import warnings
 from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any, Final, TypeVar, overload
 
@@ -59,6 +60,11 @@ STREAMS_NOT_LIMITED: Final = (
     "%s: handler_threads does not limit stream handlers, as it did in 0.1.0: set stream_threads too"
 )
 
+UNCLOSED: Final = (
+    "unclosed {!r} keeps its connections until the program exits: close it, or open one node and"
+    " share it"
+)
+
 _logger = logging.getLogger("ztransport")
 
 LATER: Final[Any] = ...
@@ -69,17 +75,12 @@ Handling = TypeVar("Handling", bound="Callable[[Message], Payload | None]")
 HandlingStreams = TypeVar("HandlingStreams", bound="Callable[[Stream], Payload | None]")
 
 
-class _Handling(threading.local):
-    """The message or stream that this thread is handling for a node."""
-
-    call: awaited.Message | awaited.Stream | None = None
-
-
 class Node(Opened[awaited.Node]):
     """An endpoint that listens, dials and handles calls.
 
     It stays open until `close`, the end of its ``with`` block, or interpreter exit. Closing drains
-    it first; calls that still wait then raise `Closed`.
+    it first; calls that still wait then raise `Closed`. Dropping an open node that only dials
+    gives a `ResourceWarning`.
     """
 
     __slots__ = ("_handling", "_seen", "_threads", "_warns_of_streams")
@@ -94,8 +95,14 @@ class Node(Opened[awaited.Node]):
         super().__init__(inner, loop, stack)
         self._threads = threads
         self._seen = threading.local()
-        self._handling = _Handling()
+        self._handling = threading.local()
+        """Its ``call`` is the message or stream that this thread is handling."""
         self._warns_of_streams = False
+
+    def __del__(self) -> None:
+        # The node is not closed here, because its peers may still be in use.
+        if not self.address and self._stack in self._loop.open_things:
+            warnings.warn(UNCLOSED.format(self), ResourceWarning, stacklevel=2, source=self)
 
     @property
     def address(self) -> str:
@@ -309,7 +316,7 @@ class Node(Opened[awaited.Node]):
 
     def close(self) -> None:
         """Drain the node for up to its ``drain_timeout``, and close it."""
-        is_handler = self._handling.call is not None
+        is_handler = getattr(self._handling, "call", None) is not None
 
         async def close() -> None:
             # A handler does not wait for another thread's close, whose drain waits for it.
@@ -328,7 +335,7 @@ class Node(Opened[awaited.Node]):
         self, drain: Callable[[], Awaitable[Result]]
     ) -> Callable[[], Awaitable[Result]]:
         """Wrap a drain so that it does not wait for the handler that calls it."""
-        call = self._handling.call
+        call = getattr(self._handling, "call", None)
 
         async def excluded() -> Result:
             with shutdown.excluding_caller(self._inner, call, is_thread=True):

@@ -7,12 +7,12 @@ import functools
 import inspect
 import sys
 import threading
-from collections.abc import Iterator
 from contextlib import nullcontext, suppress
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, TypeVar, overload
 
 import ztransport as awaited
+from ztransport._buffers import is_buffer
 from ztransport._core.parts import PARTS_BYTES_MAX, PARTS_MAX
 from ztransport._core.stream import NO_PAYLOAD
 from ztransport._errors import DeadlineExceeded, Error, WouldBlock
@@ -22,7 +22,7 @@ from ztransport.sync._loop import timeout as time_limit
 from ztransport.sync._proxy import Block, Handle, Iterating, Reading
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Iterable
+    from collections.abc import AsyncIterator, Callable, Iterable, Iterator
     from datetime import datetime
     from typing import Self
 
@@ -349,8 +349,15 @@ class Stream(Block[awaited.Stream]):
         """
         # Consume a generator in the calling thread, because it may block and must not stall the
         # background loop.
-        listed = list(islice(parts, PARTS_MAX + 1)) if isinstance(parts, Iterator) else parts
-        self._loop.run(self._opened.send_parts, listed)
+        listed = parts if is_buffer(parts) else list(islice(parts, PARTS_MAX + 1))
+        is_copy = listed is not parts
+        del parts
+        try:
+            self._loop.run(self._opened.send_parts, listed)
+        except Exception:
+            if is_copy and isinstance(listed, list):
+                listed.clear()  # The traceback holds this list, and must not hold the buffers.
+            raise
 
     @overload
     def receive_parts(self, *, bytes_max: int = ...) -> list[bytearray] | None: ...

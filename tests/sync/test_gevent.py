@@ -1,0 +1,79 @@
+"""The blocking API in gunicorn's gevent workers, with Django."""
+
+import os
+import socket
+import subprocess
+import sys
+import urllib.request
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from tests.support.waiting import HANG_SECONDS
+
+CALLS = 4
+
+APPLICATION = f"""
+import threading
+
+import django.conf, django.core.wsgi, django.db, django.http, django.urls
+import ztransport.sync as zt
+
+django.conf.settings.configure(
+    ROOT_URLCONF=__name__,
+    ALLOWED_HOSTS=["*"],
+    DATABASES={{"default": {{"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}}}},
+)
+
+def start():
+    global node
+    node = zt.open_node("127.0.0.1:0", cluster="c", node_id="web", tls=None)
+    everyone = threading.Barrier({CALLS})  # No call ends unless all run at once.
+    node.handle("meet", lambda _: b"%d" % everyone.wait())
+
+def view(request):
+    import gevent
+    from ztransport.sync._loop import time_left
+
+    with zt.timeout(1000):
+        assert gevent.spawn(time_left).get() is None
+        place = node.connect(node.address).request("meet", b"", timeout=None)
+    with django.db.connections["default"].cursor() as cursor:
+        return django.http.HttpResponse(cursor.execute("select %s", [int(place)]).fetchone())
+
+urlpatterns = [django.urls.path("", view)]
+application = django.core.wsgi.get_wsgi_application()
+"""
+
+CONFIGURATION = """
+def post_worker_init(worker):
+    import web
+    web.start()
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("options", [[], ["--preload"]], ids=["patches first", "import first"])
+def test_django_views_make_concurrent_calls_and_queries_under_gevent(options, tmp_path):
+    for name in ("django", "gevent", "gunicorn"):
+        pytest.importorskip(name)
+    (tmp_path / "web.py").write_text(APPLICATION)
+    (tmp_path / "gunicorn.conf.py").write_text(CONFIGURATION)
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        url = f"http://127.0.0.1:{listener.getsockname()[1]}/"
+        command = [sys.executable, "-m", "gunicorn", "-k", "gevent", *options]
+        command += ["--bind", f"fd://{listener.fileno()}", "web:application"]
+        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+
+        def get(_):
+            with opener.open(url, timeout=HANG_SECONDS) as response:
+                return int(response.read())
+
+        variables = {**os.environ, "HOME": str(tmp_path), "XDG_RUNTIME_DIR": str(tmp_path)}
+        kept = [listener.fileno()]
+        with subprocess.Popen(command, cwd=tmp_path, env=variables, pass_fds=kept) as server:
+            try:
+                with ThreadPoolExecutor(CALLS) as clients:
+                    assert sorted(clients.map(get, range(CALLS))) == list(range(CALLS))
+            finally:
+                server.terminate()
