@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 import traceback
+from collections import Counter
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
@@ -60,6 +61,8 @@ class Log:
         self._connections = _RateLimited(_connections, call_later)
         self._members = _RateLimited(_members, call_later)
         self._outages: dict[tuple[str, str | None], set[str]] = {}
+        self.outages_ended: Counter[str] = Counter()
+        """By node, how often a peer that was lost or unreachable has connected again."""
 
     def failed(self, subject: str, error: BaseException) -> None:
         """Log an unexpected exception from a handler."""
@@ -128,9 +131,15 @@ class Log:
         self._peers.write(logging.WARNING, parts, (node, "unconfirmed"))
 
     def came(self, node: str, peer: str | None, _: str | None) -> None:
-        """Log that a peer has connected or reconnected."""
-        self._outages.pop((node, peer), None)
+        """Log that a peer has connected or reconnected.
+
+        The end of an outage is a warning as its start was, so that a log shows both or neither.
+        """
         self._connections.write(logging.INFO, ("%s: connected with %s", node, peer), object())
+        if self._outages.pop((node, peer), None) is not None:
+            self.outages_ended[node] += 1
+            parts = "%s: %s is reachable again", node, peer
+            self._connections.write(logging.WARNING, parts, object())
 
     def lost(
         self,
@@ -147,6 +156,7 @@ class Log:
         if is_planned:
             self.left(node, peer, reason)
             return
+        self._outage((node, peer))
         when = "now" if next_ms is None else f"in {next_ms} ms"
         parts = "%s: lost %s and redials %s: %s", node, peer, when, reason or CLOSED
         self._connections.write(logging.WARNING, parts, object())
@@ -168,10 +178,15 @@ class Log:
         parts = "%s: cannot reach %s, and redials in %d ms: %s", node, peer, next_ms, reason
         self._connections.write(level, parts, (node, peer, reason, level))
 
-    def _is_new_reason(self, outage: tuple[str, str | None], reason: str) -> bool:
+    def _outage(self, outage: tuple[str, str | None]) -> set[str]:
+        """Record an outage, and return the reasons that have been logged for it."""
         reasons = self._outages.setdefault(outage, set())
         if len(self._outages) > OUTAGES_MAX:
             del self._outages[next(iter(self._outages))]
+        return reasons
+
+    def _is_new_reason(self, outage: tuple[str, str | None], reason: str) -> bool:
+        reasons = self._outage(outage)
         if reason in reasons or len(reasons) >= REASONS_MAX:
             return False
         reasons.add(reason)

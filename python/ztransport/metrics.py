@@ -22,6 +22,7 @@ import sniffio
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
 from prometheus_client.registry import Collector as PrometheusCollector
 
+from ztransport._core import expiry
 from ztransport._core.node import Node
 from ztransport._errors import Error, NotSupported
 from ztransport._group.pool import pools_of
@@ -62,6 +63,7 @@ GAUGES: Final = {
     "peer_round_trip_seconds": ("Smoothed round-trip time to a peer", ("peer",)),
     "group_peer_state": ("1 for the state that a peer of a group is in", (*_IN_GROUP, "state")),
     "group_calls_in_flight": ("Calls of a group that wait for a peer", _IN_GROUP),
+    "certificate_expiry_timestamp_seconds": ("When a certificate expires", ("certificate",)),
     **_cluster.GAUGES,
 }
 COUNTERS: Final = {
@@ -86,6 +88,7 @@ COUNTERS: Final = {
     "group_ejections": ("Times that a group began to avoid a peer", _IN_GROUP),
     "broker_places_lost": ("Places of absent subscribers that a broker gave up", ("reason",)),
     "broker_subscribers_cut_off": ("Subscribers that a broker cut off", ("reason",)),
+    "outages_ended": ("Times that a lost or unreachable peer has connected again", ()),
     **_cluster.COUNTERS,
 }
 HISTOGRAMS: Final = {
@@ -178,6 +181,14 @@ def _samples(counted: NodeStatistics) -> Iterator[Sample]:
             yield "grpc_calls", (method, status), count
 
 
+def _own_samples(node: Node) -> Iterator[Sample]:
+    yield "outages_ended", (), node._log.outages_ended[node.node_id]
+    if node._rotation is not None:
+        for kind, end in zip(expiry.KINDS, node._rotation.material.expiries, strict=True):
+            if end is not None:
+                yield "certificate_expiry_timestamp_seconds", (kind,), end
+
+
 def _peer_samples(peers: Iterable[Peer]) -> Iterator[Sample]:
     """Yield samples per peer name, combining its connections, such as one in each direction."""
     by_name = defaultdict(list)
@@ -250,7 +261,7 @@ class _Reader:
         try:
             peers = self._node.peers if self._node._has_peer_metrics else ()
             samples = [*_samples(self._node.statistics()), *_peer_samples(peers)]
-            samples += _cluster.samples(self._node)
+            samples += [*_own_samples(self._node), *_cluster.samples(self._node)]
             samples += self._node._server_samples() if self._node._server_samples else ()
             self._latest = time.monotonic(), [*samples, *_group_samples(self._node)]
         except Error:  # The node is closed.

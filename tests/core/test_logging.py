@@ -221,3 +221,13 @@ async def test_a_ztransport_error_in_a_one_way_handler_is_counted_and_logged(
             await peer.request("ping", b"")
             assert server.statistics().handler_failures == 1
     assert "the next broker is away" in caplog.text
+
+
+def test_the_end_of_an_outage_is_a_warning_and_is_counted(caplog):
+    log = Log(ManualTimer())
+    log.came("client", "server", None)
+    log.lost("client", "server", None, 10)
+    log.came("client", "server", None)
+    log.came("client", "server", None)
+    assert caplog.text.count("client: server is reachable again") == 1
+    assert log.outages_ended == {"client": 1}

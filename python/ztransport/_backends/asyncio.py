@@ -51,6 +51,11 @@ async def run_copies(task: Callable[[], Coroutine[Any, Any, None]], count: int) 
             group.create_task(task())
 
 
+async def wait_in_thread(wait: Callable[[], None], name: str) -> None:
+    """Call ``wait`` in a new daemon thread. If cancelled, it still runs."""
+    await Loader(name).run(wait)
+
+
 def now() -> float:
     """Return the loop's time in seconds."""
     return asyncio.get_running_loop().time()

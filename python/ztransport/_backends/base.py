@@ -102,6 +102,9 @@ class Driver(Protocol):
     async def sleep(self, seconds: float, /) -> None:
         """Suspend the current task for ``seconds``."""
 
+    async def wait_in_thread(self, wait: Callable[[], None], name: str, /) -> None:
+        """Call ``wait`` in a new daemon thread. If cancelled, it still runs."""
+
     async def run_copies(self, task: Callable[[], Coroutine[Any, Any, None]], count: int) -> None:
         """Run ``count`` copies of a task concurrently until all have ended."""
 

@@ -30,6 +30,7 @@ from ztransport._backends import resolver as _names
 from ztransport._backends import trio_poller
 from ztransport._backends.reuse import NO_REUSE, TrioWatch, Watch, validated
 from ztransport._backends.safe_mode import is_safe_mode
+from ztransport._backends.threads import start_thread
 from ztransport._errors import ConfigurationError
 from ztransport._log import INTERVAL_SECONDS, Log
 from ztransport._ztransport import Backend, Engine, Waiter
@@ -64,6 +65,22 @@ async def run_copies(task: Callable[[], Awaitable[None]], count: int) -> None:
     async with trio.open_nursery() as nursery:
         for _ in range(count):
             nursery.start_soon(task)
+
+
+async def wait_in_thread(wait: Callable[[], None], name: str) -> None:
+    """Call ``wait`` in a new daemon thread. If cancelled, it still runs."""
+    # Not `trio.to_thread`, whose threads `trio.testing.wait_all_threads_completed` waits for.
+    token, ended = current_trio_token(), trio.Event()
+
+    def run() -> None:
+        try:
+            wait()
+        finally:
+            with suppress(trio.RunFinishedError):
+                token.run_sync_soon(ended.set)
+
+    start_thread(run, name)
+    await ended.wait()
 
 
 async def wait_bounded(waiter: Waiter, seconds: float, *, shield: bool) -> bool:

@@ -645,7 +645,10 @@ async def _opened(
         node._handle_early(node._handle_when_registered)
         node._keep_early(node._note_early_message)
         # TLS files are watched during the drain too, so that it does not delay a revocation.
-        with loop.running(node._rotate) if rotation and rotation.files else nullcontext():
+        with (
+            loop.running(node._rotate) if rotation and rotation.files else nullcontext(),
+            loop.running(node._warn_of_expiry) if rotation else nullcontext(),
+        ):
             try:
                 with loop.block():
                     if address is not None:

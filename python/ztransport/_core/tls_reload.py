@@ -10,21 +10,20 @@ import contextlib
 import logging
 import math
 import time
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
+from ztransport._core import expiry
+from ztransport._core.watcher import WRITTEN_SECONDS, Watcher, stamps, until
 from ztransport._errors import ConfigurationError
 from ztransport._ztransport import NodeCore
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import Callable
     from pathlib import Path
 
     from ztransport._backends.base import Driver, Loader
     from ztransport._ztransport import Material
     from ztransport.security import TLSConfig, _FileOf
-
-CHECK_INTERVAL_SECONDS: Final = 0.25
-"""The interval at which a node checks its TLS files for changes."""
 
 RETRY_INTERVAL_SECONDS: Final = 10.0
 """The interval at which invalid TLS files are loaded again even if they have not changed.
@@ -55,17 +54,14 @@ class Rotation:
 
     def __init__(self, tls: TLSConfig) -> None:
         self._tls = tls
+        self._watcher = Watcher(tls.files())
         self._functions: list[_Function] = []
         wrapped = tls._with_functions(self._wrap)
         self._wrapped = wrapped if self._functions else tls
-        # Record the files' metadata before the first load, so that the first check sees changes
-        # made during that load.
-        self._seen = self._stamps()
-        self._retry_at = math.inf
         self._refused: str | None = None
 
     def _wrap(self, function: Callable[[], object], file_of: _FileOf) -> _Function:
-        self._functions.append(wrapped := _Function(function, file_of))
+        self._functions.append(wrapped := _Function(function, file_of, self._watcher))
         return wrapped
 
     @property
@@ -78,21 +74,28 @@ class Rotation:
 
         Raises the errors of `TLSConfig.load`.
         """
-        # If the files were swapped back before the next check, they would look unchanged.
-        if self._stamps() != self._seen:
-            self._seen = []
+        self._watcher.seen = stamps(self.files)
         for function in self._functions:
             function.is_due = True
         return self._wrapped.load()
 
     def look(self) -> Material | None:
         """Load the TLS settings if a file has changed or a retry is due; else return `None`."""
-        stamps = self._stamps()
-        is_due = stamps != self._seen or time.monotonic() >= self._retry_at
-        if not any([is_due, *(function.note_change() for function in self._functions)]):
+        watcher, found, now = self._watcher, stamps(self.files), time.monotonic()
+        if not watcher.is_due(found, now):
             return None
-        self._seen, self._retry_at = stamps, math.inf
-        return self.load() if is_due else self._wrapped.load()
+        calls_functions = watcher.is_due({file: found[file] for file in self._tls.files()}, now)
+        watcher.seen, watcher.retry_at = found, math.inf
+        return self.load() if calls_functions else self._wrapped.load()
+
+    def _is_ready(self) -> bool:
+        """Whether a load is due, and no file is still being written."""
+        watcher, found, now = self._watcher, stamps(self.files), time.monotonic()
+        is_due = watcher.is_due(found, now)
+        if is_due and watcher.may_be_unfinished(found, now, time.time(), WRITTEN_SECONDS):
+            return False
+        watcher.end_wait()
+        return is_due
 
     async def reload(
         self, load: Callable[[], Material | None], loader: Loader, node: NodeCore | None
@@ -109,15 +112,14 @@ class Rotation:
         except Exception as error:
             if node is not None:
                 node._count_tls_failure()
-            self._retry_at = time.monotonic() + RETRY_INTERVAL_SECONDS
+            self._watcher.retry_at = time.monotonic() + RETRY_INTERVAL_SECONDS
             if (reason := f"{type(error).__name__}: {error}") != self._refused:
                 self._refused = reason
                 _logger.warning("%s keeps its certificates, key and trust: %s", owner, reason)
             raise
         except BaseException:
-            # A cancelled load still runs, and marks the files that functions name as seen.
-            if any(function.file for function in self._functions):
-                self._retry_at = -math.inf
+            # A cancelled load still runs, and marks the files as seen.
+            self._watcher.retry_at = -math.inf
             raise
         self.material, self._refused = material, None
         _logger.info(
@@ -127,18 +129,13 @@ class Rotation:
             ended,
         )
 
-    async def keep_current(
-        self, sleep: Callable[[float], Awaitable[None]], loader: Loader, node: NodeCore | None
-    ) -> None:
-        """Check the TLS files periodically and reload them, until cancelled."""
+    async def keep_current(self, loader: Loader, node: NodeCore | None) -> None:
+        """Reload the TLS files whenever they have changed, until cancelled."""
         while True:
-            await sleep(CHECK_INTERVAL_SECONDS)
+            await until(self._is_ready)
             # `reload` has logged and counted any failure, and the old settings stay in use.
             with contextlib.suppress(Exception):
                 await self.reload(self.look, loader, node)
-
-    def _stamps(self) -> list[Stamp | None]:
-        return [stamp(file) for file in self._tls.files()]
 
 
 class _Function:
@@ -148,9 +145,8 @@ class _Function:
     reload would then cause the next, also among nodes that share it.
     """
 
-    def __init__(self, function: Callable[[], object], file_of: _FileOf) -> None:
-        self._function, self._file_of = function, file_of
-        self._seen: Stamp | None = None
+    def __init__(self, function: Callable[[], object], file_of: _FileOf, watcher: Watcher) -> None:
+        self._function, self._file_of, self._watcher = function, file_of, watcher
         self._path: object = None
         self.file: Path | None = None
         self.is_due = True
@@ -161,33 +157,9 @@ class _Function:
         result = self._function()
         self.file, self.is_due = self._file_of(result), False
         self._path = result if self.file else None  # Keys and passwords are not kept.
-        self.note_change()
+        if self.file is not None:
+            self._watcher.seen = self._watcher.seen | stamps([self.file])
         return result
-
-    def note_change(self) -> bool:
-        """Return whether the file has changed since the last call of this method."""
-        before, self._seen = self._seen, stamp(self.file) if self.file else None
-        return self._seen != before
-
-
-class Stamp(NamedTuple):
-    """The file metadata by which a change is detected."""
-
-    device: int
-    inode: int
-    size: int
-    written_ns: int
-    changed_ns: int
-
-
-def stamp(file: Path) -> Stamp | None:
-    """Return the metadata that reveals a file's change, following symlinks; `None` on an error."""
-    try:
-        found = file.stat()
-    except (OSError, ValueError):  # A path with a null byte raises `ValueError`.
-        return None
-    times = (found.st_mtime_ns, found.st_ctime_ns)
-    return Stamp(found.st_dev, found.st_ino, found.st_size, *times)
 
 
 class Rotating(NodeCore):
@@ -205,7 +177,7 @@ class Rotating(NodeCore):
         continue, unless their certificate is now revoked: those end with `CertificateRevoked`.
         Functions in the `TLSConfig` are called again, in a worker thread. Changed files are
         reloaded automatically, without this call. If it is cancelled, it has no effect, but the
-        node repeats it if a function has returned a file's path.
+        node repeats it if it watches files.
 
         Raises `ConfigurationError` as opening the node would, or the exception from such a
         function. The old settings then stay in use, and the failure is logged and counted.
@@ -218,4 +190,9 @@ class Rotating(NodeCore):
 
     async def _rotate(self) -> None:
         assert self._rotation is not None
-        await self._rotation.keep_current(self._driver.sleep, self._loader, self)
+        await self._rotation.keep_current(self._loader, self)
+
+    async def _warn_of_expiry(self) -> None:
+        rotation = self._rotation
+        assert rotation is not None
+        await expiry.keep_warning(self.node_id, lambda: rotation.material.expiries, self._driver)

@@ -13,22 +13,19 @@ from weakref import WeakSet
 
 import trio
 
-from ztransport._core.tls_reload import Stamp, stamp
+from ztransport._core.watcher import CHECK_SECONDS, WRITTEN_SECONDS, Watcher, stamps, until
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
     from pathlib import Path
 
+    from ztransport._core.watcher import Stamps
+
 LOOK_SECONDS: Final = 0.25
 """Minimum interval between two checks of a file's metadata."""
 
-TIMER_SECONDS: Final = 0.25
+TIMER_SECONDS: Final = CHECK_SECONDS
 """Interval at which `keep_current` checks its files."""
-
-WRITTEN_SECONDS: Final = 0.5
-"""Time for which a file must be unchanged before it is read, because a program that rewrites it in
-place truncates it first.
-"""
 
 RETRY_SECONDS: Final = 1.0
 """Interval at which an invalid or unreadable file is retried, even if it has not changed."""
@@ -57,7 +54,7 @@ def reload_all() -> None:
     """Reload every watched file of this process now, whether or not it has changed."""
     for file in _every_file():
         file._problem = ""
-        file._reload(stamp(file.path), time.monotonic())
+        file._reload(stamps([file.path]), time.monotonic())
 
 
 def files_of(owners: Iterable[object]) -> list[Watched[Any]]:
@@ -75,15 +72,19 @@ async def keep_current(files: Sequence[Watched[Any]]) -> None:
     A program's own interceptors and authenticators may hide files, so besides ``files`` this checks
     all that were not opened in another event loop.
     """
-    while True:
-        await trio.sleep(TIMER_SECONDS)
-        _look_at_all(files)
-
-
-def _look_at_all(files: Sequence[Watched[Any]]) -> None:
     runs = None, _current_run()
-    for file in {*files, *(one for one in _every_file() if one._run in runs)}:
-        file.look()
+
+    def changed() -> list[Watched[Any]]:
+        every = {*files, *(one for one in _every_file() if one._run in runs)}
+        return [one for one in every if one._watcher.is_due(stamps([one.path]), time.monotonic())]
+
+    def look() -> None:  # A function, so that no variable keeps a discarded file watched.
+        for file in changed():
+            file.look()
+
+    while True:
+        await until(lambda: bool(changed()), TIMER_SECONDS)
+        look()
 
 
 class Watched(Generic[Content]):
@@ -97,9 +98,8 @@ class Watched(Generic[Content]):
         self.path = path
         self.reloads: Counter[str] = Counter(done=0, failed=0)
         self._read = read
-        self._seen = stamp(path)
+        self._watcher = Watcher([path])
         self._look_at = -math.inf
-        self._retry_at = self._overdue_at = math.inf
         self._problem = ""
         self.content = read(path)
         self._was_pipe = path.is_fifo()
@@ -111,7 +111,7 @@ class Watched(Generic[Content]):
     @property
     def is_failing(self) -> bool:
         """Whether the last reload failed, so that older content is in force."""
-        return self._retry_at < math.inf
+        return self._watcher.retry_at < math.inf
 
     def look(self) -> bool:
         """Reload the file if it has changed and is not being written. Return whether it did."""
@@ -119,34 +119,31 @@ class Watched(Generic[Content]):
         if now < self._look_at:
             return False
         self._look_at = now + LOOK_SECONDS
-        seen = stamp(self.path)
-        if (seen == self._seen and now < self._retry_at) or self._may_be_unfinished(seen, now):
+        watcher, found = self._watcher, stamps([self.path])
+        if not watcher.is_due(found, now):
             return False
-        return self._reload(seen, now)
+        if watcher.may_be_unfinished(found, now, time.time(), WRITTEN_SECONDS):
+            return False
+        return self._reload(found, now)
 
-    def _reload(self, seen: Stamp | None, now: float) -> bool:
-        self._overdue_at = math.inf
+    def _reload(self, found: Stamps, now: float) -> bool:
+        watcher = self._watcher
+        watcher.end_wait()
         if self._was_pipe and not os.path.isfile(self.path):  # noqa: PTH113 it never raises
+            watcher.seen = found
             return False
         try:
             content = self._read(self.path)
         except Exception as error:
-            if (seen, str(error)) != (self._seen, self._problem):
+            if (found, str(error)) != (watcher.seen, self._problem):
                 self.reloads["failed"] += 1
                 _logger.error("%s; what it held before stays in force", error)  # noqa: TRY400
-            self._seen, self._problem, self._retry_at = seen, str(error), now + RETRY_SECONDS
+            watcher.seen, watcher.retry_at, self._problem = found, now + RETRY_SECONDS, str(error)
             return False
-        if stamp(self.path) != seen:
+        if stamps([self.path]) != found:
             return False  # the file changed while it was read
-        if seen != self._seen or self.is_failing:
+        if found != watcher.seen or self.is_failing:
             self.reloads["done"] += 1
             _logger.info("%s has changed and is in force", self.path)
-        self._seen, self.content, self._retry_at = seen, content, math.inf
+        watcher.seen, watcher.retry_at, self.content = found, math.inf, content
         return True
-
-    def _may_be_unfinished(self, seen: Stamp | None, now: float) -> bool:
-        if seen is not None and abs(time.time() - seen.written_ns / 1e9) < WRITTEN_SECONDS:
-            # Bound the wait: constant rewriting must not delay the removal of a user or rule.
-            self._overdue_at = min(self._overdue_at, now + 2 * WRITTEN_SECONDS)
-            return now < self._overdue_at or not seen.size
-        return False

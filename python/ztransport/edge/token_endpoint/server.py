@@ -310,7 +310,7 @@ async def open_token_endpoint(
             _logger.warning("the token endpoint has no TLS: let only a TLS proxy reach %s", bound)
         async with serving.tasks() as requests, serving.tasks() as tasks:
             if rotation is not None and rotation.files:
-                tasks.start_soon(rotation.keep_current, trio.sleep, loader, None)
+                tasks.start_soon(rotation.keep_current, loader, None)
             tasks.start_soon(watched.keep_current, watched.files_of([issuer]))
             tasks.start_soon(http.Server(endpoint.respond, rotation).accept, listener, requests)
             yield endpoint
