@@ -196,7 +196,7 @@ def test_an_unreachable_peer_logs_one_warning_per_failure_reason_and_outage(capl
         for reason in 100 * ["refused", "expired"]:
             log.unreached("client", "server", reason, 1)
         log.came("client", "server", None)
-    assert [line.split()[-1] for line in caplog.messages] == 2 * ["refused", "expired"]
+    assert [line.split()[-1] for line in caplog.messages] == 2 * ["refused", "expired", "again"]
 
 
 @pytest.mark.parametrize("is_async", [False, True])

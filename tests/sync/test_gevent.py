@@ -53,15 +53,15 @@ def post_worker_init(worker):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("options", [[], ["--preload"]], ids=["patches first", "import first"])
-def test_django_views_make_concurrent_calls_and_queries_under_gevent(options, tmp_path):
+@pytest.mark.parametrize("first", ["", "import ztransport.sync"], ids=["patches", "import"])
+def test_django_views_make_concurrent_calls_and_queries_under_gevent(first, tmp_path):
     for name in ("django", "gevent", "gunicorn"):
         pytest.importorskip(name)
     (tmp_path / "web.py").write_text(APPLICATION)
-    (tmp_path / "gunicorn.conf.py").write_text(CONFIGURATION)
+    (tmp_path / "gunicorn.conf.py").write_text(first + CONFIGURATION)  # Read before the patches.
     with socket.create_server(("127.0.0.1", 0)) as listener:
         url = f"http://127.0.0.1:{listener.getsockname()[1]}/"
-        command = [sys.executable, "-m", "gunicorn", "-k", "gevent", *options]
+        command = [sys.executable, "-m", "gunicorn", "-k", "gevent"]
         command += ["--bind", f"fd://{listener.fileno()}", "web:application"]
         opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
