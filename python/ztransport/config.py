@@ -207,7 +207,7 @@ class Limits:
     """Upper bound of the random delay before the first reconnect. It doubles with each failure."""
     redial_cap_ms: int = 2_000
     """Maximum delay between two attempts to reconnect."""
-    output_bytes_high: int = _NotGiven(1 << 20)
+    output_bytes_high: int = 1 << 20
     """Unsent bytes of one connection at which senders wait; four times as many for requests."""
     output_bytes_low: int = 256 << 10
     """Unsent bytes at which waiting senders continue; less than ``output_bytes_high``."""
@@ -251,8 +251,6 @@ class Limits:
     def _raise_dependents(self) -> None:
         self._raise("connection_bytes_max", 4 * self.message_bytes_max)
         self._raise("pending_bytes_max", self.message_bytes_max)
-        if self.output_bytes_low >= self.output_bytes_high:
-            self._raise("output_bytes_high", 4 * self.output_bytes_low)
         if 2 * self.ping_interval_ms > self.liveness_timeout_ms:
             self._raise("liveness_timeout_ms", min(3 * self.ping_interval_ms, DAY_MS))
         is_changed = self.liveness_timeout_ms != Limits.liveness_timeout_ms

@@ -23,8 +23,6 @@ MIB = 1 << 20
             {"message_bytes_max": 1 << 30},
             {"connection_bytes_max": 4 << 30, "pending_bytes_max": 1 << 30},
         ),
-        ({"output_bytes_low": MIB - 1}, {}),
-        ({"output_bytes_low": MIB}, {"output_bytes_high": 4 * MIB}),
         ({"ping_interval_ms": 7_500}, {}),
         ({"ping_interval_ms": 7_501}, {"liveness_timeout_ms": 22_503}),
         ({"grpc_ping_interval_ms": 119_999}, {}),
