@@ -14,7 +14,7 @@ from contextlib import closing
 
 from tests.explorer.backends import BACKENDS
 from tests.explorer.scenarios import SCENARIOS
-from tests.explorer.schedule import Schedule
+from tests.explorer.schedule import Schedule, regressions
 from tests.explorer.worker import Outcome, Worker
 
 COMMAND = "python -m tests.explorer"
@@ -47,6 +47,18 @@ def undisturbed(options: argparse.Namespace) -> Iterator[Schedule]:
                     yield Schedule(name, backend, limits, seed)
 
 
+def known(worker: Worker, options: argparse.Namespace) -> Iterator[tuple[Schedule, Outcome]]:
+    """Run the schedules that have found a fault, unless the options ask for something else."""
+    if options.scenarios or options.backend or options.limits or options.only:
+        return
+    for original in regressions():
+        if original.backend in SCENARIOS[original.scenario].backends:
+            for schedule in original.nearby():
+                yield schedule, (outcome := worker.execute(schedule))
+                if outcome.faults:
+                    break
+
+
 def explore(
     worker: Worker, plain: Schedule, options: argparse.Namespace
 ) -> Iterator[tuple[Schedule, Outcome]]:
@@ -64,8 +76,9 @@ def search(worker: Worker, options: argparse.Namespace) -> bool:
     began, runs, found = time.monotonic(), 0, set()
     end = began + 60 * (options.minutes or math.inf)
     plains = itertools.takewhile(lambda _: time.monotonic() < end, undisturbed(options))
+    sampled = (run for one in plains for run in explore(worker, one, options))
     try:
-        for schedule, outcome in (run for one in plains for run in explore(worker, one, options)):
+        for schedule, outcome in itertools.chain(known(worker, options), sampled):
             runs += 1
             for fault in outcome.faults:
                 if (key := (schedule.scenario, re.sub(r"\d+", "", fault))) not in found:

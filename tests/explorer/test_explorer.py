@@ -7,7 +7,8 @@ import sys
 import pytest
 
 from tests.explorer.planted import PLANTED
-from tests.explorer.schedule import Schedule
+from tests.explorer.scenarios import SCENARIOS
+from tests.explorer.schedule import Schedule, regressions
 from tests.support.tree import ROOT
 
 
@@ -25,3 +26,14 @@ def test_the_schedules_cover_each_step_and_disturbance_and_can_be_replayed_from_
     firsts = sorted(schedule.disturbances[0] for schedule in schedules)
     assert firsts == [(name, step) for name in names for step in range(1, 21)]
     assert [Schedule.parse(str(schedule)) for schedule in schedules] == schedules
+    assert sum(len(schedule.names) == 2 for schedule in schedules) > len(schedules) / 2
+
+
+def test_a_schedule_that_has_found_a_fault_is_replayed_at_its_own_and_nearby_steps():
+    assert regressions()
+    for original in regressions():
+        assert original.scenario in SCENARIOS
+        first, *others = original.nearby()
+        assert first == original
+        assert {tuple(other.names) for other in others} == {tuple(original.names)}
+        assert len({other.disturbances for other in others}) > 2
