@@ -37,6 +37,7 @@ def key_store(own):
     return pkcs12.serialize_key_and_certificates(b"edge", private, leaf, issuers, encryption)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("listener", ["default", "chain", "file", "pkcs12"])
 def test_a_client_certificate_for_upstreams_changes_neither_trust_nor_revocation(
     listener, authority, tmp_path, monkeypatch
@@ -63,6 +64,7 @@ def test_a_client_certificate_for_upstreams_changes_neither_trust_nor_revocation
     assert (is_trusted(tls, good), is_trusted(tls, revoked)) == (True, False)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("names", [["private_key"], ["private_key", "certificate_chain"]])
 def test_the_trust_for_upstreams_follows_the_listeners_key_store(
     names, authority, tmp_path, monkeypatch

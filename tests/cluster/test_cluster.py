@@ -88,6 +88,7 @@ def names(cluster: Any) -> list[str]:
     return [member.name for member in cluster.members]
 
 
+@pytest.mark.slow
 @every_backend
 @transports
 async def test_three_members_join_and_all_end_up_with_the_same_member_list(
@@ -175,6 +176,7 @@ async def test_only_the_udp_transport_binds_a_udp_socket(backend: Backend, trans
                     other.bind(("127.0.0.1", port))
 
 
+@pytest.mark.slow
 @every_backend
 async def test_udp_and_tcp_members_form_one_cluster(backend: Backend) -> None:
     # Member c gossips over UDP, but must join through b, which accepts only TCP.
@@ -481,6 +483,7 @@ async def test_awaiting_a_key_rotation_waits_for_it_to_start_and_then_to_finish(
         assert next(snapshots, None) is None
 
 
+@pytest.mark.slow
 async def test_awaiting_a_finished_key_rotation_returns_although_the_next_has_begun():
     async with member(TrioBackend(), "a") as a:
         await (first := a.rotate_key(NEXT_KEY))
@@ -513,6 +516,7 @@ async def test_g_62_joining_with_the_old_key_during_a_rotation_fails_and_names_t
             await next_event(a, "joined", "c")
 
 
+@pytest.mark.slow
 @every_backend
 async def test_a_member_with_a_blocked_event_loop_reports_poor_health_but_is_not_declared_dead(
     backend: Backend,
@@ -606,6 +610,7 @@ async def test_joining_through_a_seed_with_the_same_name_raises_a_name_conflict(
         assert names(a) == ["twin"]
 
 
+@pytest.mark.slow
 @every_backend
 async def test_exactly_one_of_two_members_with_the_same_name_gets_a_name_conflict_error(
     backend: Backend,

@@ -126,6 +126,7 @@ def test_released_commands_keep_their_flags(command):
     assert text.count("[required]") <= len(COMMANDS[command]["needs"])
 
 
+@pytest.mark.slow
 def test_moved_benchmark_modules_import_under_their_released_names():
     for old, new in MOVED.items():
         modules = [pkgutil.resolve_name(f"ztransport_bench.{name}:") for name in (old, new)]

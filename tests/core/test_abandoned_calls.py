@@ -44,7 +44,7 @@ async def test_an_idle_stream_handler_is_cancelled_when_its_client_disconnects(
 
 async def clean_up(backend: Backend, stream: Any) -> None:
     """Read the stream until the client's disconnect raises an error."""
-    with pytest.raises(backend.zt.Error):
+    with pytest.raises(backend.zt.ConnectionLost):
         async for _ in stream:
             pass
 

@@ -76,6 +76,7 @@ async def test_a_draining_node_takes_no_work_on_a_connection_that_it_dials(backe
         assert await peer.request("job", b"") == b"refused"
 
 
+@pytest.mark.slow
 @every_backend
 async def test_other_callers_cannot_hold_a_drain_open(backend):
     may_reply, errors = backend.Event(), {}

@@ -18,7 +18,7 @@ async def test_a_dropped_stream_does_not_acknowledge_its_last_message(backend, i
 
     async def rows(stream):
         await stream.send_many([b"1", b"2", b"3"])
-        with pytest.raises(zt.Error):
+        with pytest.raises(zt.HandlerFailure):
             await stream.acknowledged(3)
         counts.append(stream.acknowledged_count)
         ended.set()

@@ -147,7 +147,7 @@ async def test_a_stream_from_await_open_stream_stays_open_until_either_side_clos
         with pytest.raises(zt.Closed):
             await ours.send(b"late")
         await theirs.send(b"close it")
-        with pytest.raises(zt.Error):
+        with pytest.raises(zt.HandlerFailure):
             await anext(theirs)
         assert ours.is_closed
         assert theirs.is_closed

@@ -75,7 +75,7 @@ async def test_a_stream_handler_that_leaves_input_unread_still_delivers_its_outp
         async with peer.open_stream("publish") as stream:
             await stream.send_many([b"x"] * 5)
             assert await roles.drained(stream) == [MIB] * 3
-            with pytest.raises(zt.Error, match="without processing"):
+            with pytest.raises(zt.HandlerFailure, match="without processing"):
                 await stream.acknowledged(5)
             assert stream.acknowledged_count == 1
 
@@ -145,6 +145,7 @@ async def test_blocked_senders_resume_in_order_and_cancelled_ones_send_nothing(b
         assert [(await anext(messages)).payload[0] for _ in range(50)] == began[1::2]
 
 
+@pytest.mark.slow
 async def test_a_sender_waiting_for_flow_control_credit_is_woken_only_a_few_times():
     class Steps(trio.abc.Instrument):
         count = 0

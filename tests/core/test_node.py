@@ -261,7 +261,7 @@ async def test_a_drain_returns_false_when_its_timeout_expires(backend: Backend) 
             peer = await client.connect(server.address, pooled=False)
 
             async def call() -> None:
-                with pytest.raises(backend.zt.Error):
+                with pytest.raises(backend.zt.ShuttingDown):
                     await peer.request("s", b"")
 
             async with backend.tasks() as tasks:
@@ -412,7 +412,7 @@ async def test_empty_overlong_and_reserved_subjects_are_rejected(backend: Backen
         for subject in ("", "s" * 256):
             with pytest.raises(backend.zt.ConfigurationError):
                 server.handle(subject, lambda _: b"")
-            with pytest.raises(backend.zt.Error):
+            with pytest.raises(backend.zt.ConfigurationError):
                 await peer.request(subject, b"")
 
 

@@ -161,7 +161,7 @@ async def test_cancelling_send_parts_resets_the_stream(backend):
             cancel()
             return bytearray(size)
 
-        with pytest.raises(zt.Error):
+        with pytest.raises(zt.HandlerFailure):
             await receiver.receive_parts(allocate=allocate)
         assert sender.is_closed
         assert receiver.is_closed
@@ -176,7 +176,7 @@ async def test_cancelling_receive_parts_resets_the_stream_only_once_a_transfer_h
         with trio.CancelScope() as scope:
             await receiver.receive_parts(allocate=lambda size: scope.cancel() or bytearray(size))
         assert receiver.is_closed
-        with pytest.raises(zt.Error):
+        with pytest.raises(zt.HandlerFailure):
             await anext(sender)
 
 
@@ -218,7 +218,7 @@ async def test_an_ordinary_send_during_send_parts_fails_both_sender_and_receiver
             return bytearray(size)
 
         nursery.start_soon(send)
-        with pytest.raises(zt.Error):
+        with pytest.raises(zt.HandlerFailure):
             await receiver.receive_parts(allocate=allocate)
 
 

@@ -170,7 +170,7 @@ async def test_leaving_a_streams_async_with_block_before_its_end_resets_the_stre
     reset = backend.Event()
 
     async def handler(stream: Any) -> None:
-        with pytest.raises(backend.zt.Error):
+        with pytest.raises(backend.zt.HandlerFailure):
             await send_forever(stream)
         reset.set()
 
@@ -262,7 +262,7 @@ async def test_sending_on_a_stream_fails_after_its_handler_has_returned(backend:
         server.handle_stream("jobs", handler)
         async with peer.open_stream("jobs") as stream:
             await stream.send(b"taken")
-            with pytest.raises(backend.zt.Error):
+            with pytest.raises(backend.zt.HandlerFailure):
                 await send_forever(stream)
 
 
@@ -361,7 +361,7 @@ async def test_a_handler_that_returns_with_unacknowledged_messages_resets_the_st
         server.handle_stream("jobs", handler)
         async with peer.open_stream("jobs") as stream:
             await stream.send_many([b"1", b"2", b"3"])
-            with pytest.raises(backend.zt.Error):
+            with pytest.raises(backend.zt.HandlerFailure):
                 await stream.acknowledged(1)
             assert stream.acknowledged_count == 0
 

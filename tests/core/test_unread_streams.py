@@ -188,6 +188,7 @@ async def test_many_concurrent_echo_streams_with_large_messages_do_not_deadlock(
             tasks.start(converse)
 
 
+@pytest.mark.slow
 @every_backend
 async def test_small_stream_messages_are_delivered_despite_unread_streams(backend: Backend) -> None:
     async with pair(backend, drain_timeout=0) as (server, peer), AsyncExitStack() as streams:

@@ -37,6 +37,7 @@ async def pair(backend: Backend, **settings: Any) -> AsyncIterator[tuple[Any, An
         yield server, await client.connect(server.address, protocol="zeebe")
 
 
+@pytest.mark.slow
 @every_backend
 @pytest.mark.parametrize("compression", ["none", "gzip", "snappy"])
 async def test_zeebe_requests_work_up_to_the_size_limit_with_every_compression(

@@ -155,6 +155,7 @@ async def test_a_job_returned_to_the_upstream_carries_its_lease_token(upstream):
     assert failed[0].endswith(b"\x32\x05lease")  # The lease token is protobuf field 6 of FailJob.
 
 
+@pytest.mark.slow
 def test_an_access_decision_evaluates_only_the_callers_rules(monkeypatch):
     rules = [Rule(callers=(f"app-{n}", f"team-{n}-*"), calls="*") for n in range(1_000)]
     rules += [Rule(callers="*", groups=f"group-{n}", calls="*") for n in range(1_000)]

@@ -157,6 +157,7 @@ async def test_an_unresponsive_broker_delays_only_one_waiting_worker(
         stuck.cancel()
 
 
+@pytest.mark.slow
 async def test_a_single_worker_gets_jobs_from_one_broker_although_the_other_is_unresponsive(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -80,6 +80,7 @@ async def test_every_upstream_status_is_forwarded_unchanged_and_never_retried(up
     assert len(upstream.calls) == len(codes)
 
 
+@pytest.mark.slow
 async def test_bidirectional_streams_are_forwarded_and_the_server_may_send_first(upstream):
     def greet(requests, context):
         yield b"hello"
@@ -216,6 +217,7 @@ async def test_an_ambiguous_method_path_is_not_forwarded(upstream, method):
     assert not upstream.calls
 
 
+@pytest.mark.slow
 async def test_upstreams_share_the_load_and_one_that_is_down_is_skipped(upstream, caplog):
     with Upstream() as other:
         async with edge(upstream.address, other.address) as (opened, client):
@@ -283,6 +285,7 @@ async def test_a_call_goes_to_a_busier_upstream_if_the_least_busy_one_is_full(
                 call.cancel()
 
 
+@pytest.mark.slow
 async def test_an_upstreams_health_is_checked_although_streams_fill_its_connection():
     with Upstream(max_concurrent_streams=2) as server:
         server.methods["Hang"], server.health = server.hang, NOT_SERVING
@@ -297,13 +300,14 @@ async def test_an_upstreams_health_is_checked_although_streams_fill_its_connecti
 
 @pytest.mark.slow
 async def test_upstream_connections_that_reach_their_maximum_age_are_replaced_without_errors():
-    with Upstream(max_connection_age_ms=150) as server:
-        async with edge(server.address) as (_, client):
-            end, count = time.monotonic() + 0.8, 0
-            while time.monotonic() < end:
-                await in_thread(client.call, ECHO)
-                count += 1
-    assert len(server.calls) == count
+    with scripted(Request.echo) as (address, server):
+        async with edge(address) as (_, client):
+            for number in range(40):
+                assert await in_thread(client.call, ECHO, b"x") == b"x"
+                if number % 8 == 0:
+                    server.retire()
+    assert len(server) == 40
+    assert len(server.connections) > 5
 
 
 async def test_a_lost_upstream_connection_is_unavailable_only_for_calls_that_are_safe_to_retry(
@@ -324,6 +328,7 @@ async def test_a_lost_upstream_connection_is_unavailable_only_for_calls_that_are
             assert {name: await in_thread(failing, calls[name]) for name in calls} == expected
 
 
+@pytest.mark.slow
 async def test_a_frozen_upstream_is_marked_down_until_it_responds(upstream, monkeypatch):
     monkeypatch.setattr(health, "CHECK_SECONDS", 0.05)
     monkeypatch.setattr(health, "REPLY_SECONDS", 0.3)

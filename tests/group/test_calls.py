@@ -180,6 +180,7 @@ async def test_an_error_is_not_retry_safe_if_an_earlier_attempt_may_have_run():
         assert not raised.value.retry_safe
 
 
+@pytest.mark.slow
 @every_backend
 async def test_a_peer_that_times_out_is_ejected_and_later_readmitted(backend):
     async with replicas(backend) as (group, a, _, _):
@@ -265,6 +266,7 @@ async def test_the_deadline_of_a_cancel_scope_is_a_timeout_and_another_cancellat
         assert (counted.state, counted.timeouts) == (state, is_deadline)
 
 
+@pytest.mark.slow
 async def test_an_idempotent_request_gets_its_second_attempt_before_a_cancel_scope_expires():
     async with replicas(TRIO, "ab") as (group, a, _):
         key = await key_of(group, a)
@@ -351,6 +353,7 @@ async def test_a_draining_peer_finishes_its_calls_and_gets_no_new_ones(backend):
         assert replies == [b"done"]
 
 
+@pytest.mark.slow
 async def test_no_call_fails_or_misses_a_peer_while_connections_are_replaced():
     limits = zt.Limits(connection_age_max_ms=1_000)
     async with replicas(TRIO, limits=limits, drain_timeout=5) as (group, *nodes):
@@ -359,6 +362,7 @@ async def test_no_call_fails_or_misses_a_peer_while_connections_are_replaced():
             await responders(group)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("side", ["client", "servers"])
 async def test_a_maximum_age_replaces_connections_and_moves_no_key(side):
     limits = {side: zt.Limits(connection_age_max_ms=200)}

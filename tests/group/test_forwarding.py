@@ -44,6 +44,7 @@ async def numbers(subscription, count):
     return [int((await anext(subscription)).payload[:8]) for _ in range(count)]
 
 
+@pytest.mark.slow
 @every_backend
 async def test_forwarded_requests_survive_the_replicas_replacement_of_its_connection(backend):
     async with (

@@ -188,6 +188,7 @@ def test_an_unparsable_request_is_an_internal_error(kind, handler):
         assert (call.code(), call.details()) == (Code.INTERNAL, "Exception deserializing request!")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("length", [3_000, 3_400, 3_500, 20_000])
 def test_the_client_can_read_a_status_with_details_whatever_its_message_length(length):
     detail = any_pb2.Any(type_url="t", value=b"v")

@@ -156,6 +156,7 @@ async def test_max_message_length_options_are_enforced_exactly(direction, limit)
         assert await call(bytes(limit + 1)).code() == Code.RESOURCE_EXHAUSTED
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_options_allow_a_40_mib_request_and_limit_concurrent_streams():
     options = [

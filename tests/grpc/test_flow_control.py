@@ -56,6 +56,7 @@ async def test_a_burst_of_large_requests_stays_within_the_memory_limit_and_small
         assert await asyncio.gather(*burst) == [b""] * count
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_an_upload_that_its_handler_reads_proceeds_despite_unread_uploads():
     release = asyncio.Event()

@@ -53,3 +53,12 @@ def test_every_protocol_clause_has_a_test_named_after_it(letter):
     tested = numbers(rf"(?:fn |def test_){letter.lower()}_(\d+)_", ".rs", ".py")
     assert len(stated) > 20
     assert stated == tested
+
+
+def test_a_test_that_expects_an_error_names_its_class():
+    """Any error would do for the base class, even the timeout of a call that was never answered."""
+    pattern = re.compile(
+        r"raises\((\w+\.)*(Error|Exception|BaseException)\b.*\):( +#.*)?$", re.MULTILINE
+    )
+    texts = tree.texts(".py").items()
+    assert not [name for name, text in texts if name.startswith("tests/") and pattern.search(text)]

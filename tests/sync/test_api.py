@@ -445,7 +445,7 @@ def test_a_handler_can_tell_a_closed_stream_from_a_reset_one(error, is_closed):
 
     def handler(stream):
         stream.send(b"open")
-        with pytest.raises(ztransport.Error):
+        with pytest.raises(ztransport.HandlerFailure):
             next(stream)
         seen.put(stream.is_closed_by_peer)
 

@@ -181,6 +181,7 @@ def test_a_signal_handler_may_send_a_request_while_its_thread_waits_for_one():
         assert peer.request("outer", b"") == b"in"
 
 
+@pytest.mark.slow
 def test_a_signal_in_the_thread_that_polls_the_sockets_loses_no_reply_for_other_threads():
     is_armed, over = False, threading.Event()
 

@@ -96,7 +96,7 @@ def test_streams_are_read_written_and_reset_from_different_threads():
             stream.send(each)
 
     def write(stream):
-        with pytest.raises(zt.Error):  # noqa: PT012
+        with pytest.raises((zt.Closed, zt.Rejected)):  # noqa: PT012
             while True:
                 stream.send(payload)
 
@@ -120,7 +120,7 @@ def test_every_call_ends_when_another_thread_closes_the_node():
     def call(peer, running):
         peer.request("echo", b"")
         running.wait(HANG_SECONDS)
-        with pytest.raises(zt.Error):  # noqa: PT012
+        with pytest.raises((zt.Closed, zt.ShuttingDown)):  # noqa: PT012
             while True:
                 assert peer.request("echo", b"x", timeout=None) == b"x"
 

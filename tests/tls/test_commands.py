@@ -40,6 +40,7 @@ def test_tls_check_command_verifies_the_certificate_chain(tmp_path):
     assert "refuse it" in run("tls", "check", chain, key).stdout
 
 
+@pytest.mark.slow
 def test_tls_check_command_applies_crls_and_allowed_identities(authority, tmp_path):
     good, revoked = authority.issue("good"), authority.issue("revoked")
     (crl := tmp_path / "crl.pem").write_bytes(authority.revoke([revoked]))

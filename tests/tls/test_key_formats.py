@@ -16,6 +16,7 @@ def test_each_key_format_loads_or_is_rejected_as_expected(cell: Cell, tmp_path: 
     assert cells.is_expected(cell.expected, outcome.text), outcome.text
 
 
+@pytest.mark.slow
 def test_a_key_file_always_loads_while_it_is_being_replaced_by_rename(tmp_path: Path) -> None:
     assert cells.replaced(tmp_path, cells.by_rename) == {LOADS}
 

@@ -102,6 +102,7 @@ def test_an_exception_in_a_private_key_callback_propagates_to_the_caller_of_load
         zt.TLSConfig(certificate_chain=p256.chain, private_key=fetch).load()
 
 
+@pytest.mark.slow
 def test_a_pkcs12_store_can_supply_both_the_private_key_and_the_certificate_chain(
     p256: Pair, tmp_path: Path
 ) -> None:

@@ -95,6 +95,7 @@ async def rolling_restart(
     return calls
 
 
+@pytest.mark.slow
 @every_backend
 async def test_a_mesh_rolls_from_plaintext_to_tls_and_back_without_a_failed_call(
     backend: Backend, tls: ztransport.TLSConfig, tmp_path: Path

@@ -178,7 +178,7 @@ def test_a_new_crl_closes_the_connections_of_revoked_peers(
             kept = await good.connect(server.address)
             mount.put(own, authority.certificate_pem, revoke(authority, [mallory]))
             await cut.wait_closed()
-            with pytest.raises(ztransport.Error, match="revoked"):
+            with pytest.raises(ztransport.IdentityNotAllowed, match="revoked"):
                 await cut.request("echo", b"")
             assert server.statistics().closed["certificate_revoked"] == 1
             assert await kept.request("echo", b"x") == b"x"

@@ -124,6 +124,7 @@ def test_relative_paths_resolve_against_the_working_directory_by_default(
     assert config.private_key_path == folder / "key.pem"
 
 
+@pytest.mark.slow
 def test_a_pkcs12_key_store_supplies_both_key_and_chain(folder: Path, authority: Authority) -> None:
     leaf = authority.issue(["127.0.0.1"])
     key: Any = pem.load_pem_private_key(leaf.key_pem, None)

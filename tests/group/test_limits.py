@@ -1,0 +1,85 @@
+"""A group's timeouts, limits and reports hold at their boundaries."""
+
+import pytest
+import trio
+import trio.testing
+
+import ztransport as zt
+from tests.support.backends import TrioBackend, open_node
+from tests.support.replicas import replicas
+from tests.support.waiting import HANG_SECONDS, until
+
+TRIO = TrioBackend()
+
+
+def test_a_request_times_out_by_a_mock_clock_at_its_timeout_and_no_sooner():
+    async def main():
+        async with replicas(TRIO, "a") as (group, node), trio.open_nursery() as tasks:
+            replies, errors = [], []
+
+            async def call():
+                with pytest.raises(zt.DeadlineExceeded) as raised:
+                    await group.request("held", b"", timeout=100)
+                errors.append(raised.value)
+
+            node.handle("held", lambda message: replies.append(message.defer()))
+            tasks.start_soon(call)
+            await until(lambda: replies or errors)
+            clock.jump(99)
+            await group.request("who", b"")
+            assert not errors
+            clock.jump(2)
+
+    clock = trio.testing.MockClock(rate=1e-3)
+    trio.run(main, clock=clock)
+
+
+async def test_a_replica_that_is_cut_off_reports_a_lost_connection_as_its_last_error():
+    async with replicas(TRIO, "a") as (group, node):
+        await group.peers[node.address].aclose()
+        await until(lambda: group.statistics()[node.address].last_error)
+        assert "the connection ended" in group.statistics()[node.address].last_error
+
+
+async def test_a_group_of_a_draining_node_logs_no_failed_dials(caplog):
+    async with replicas(TRIO, "a") as (group, node):
+        await node.aclose()
+        await until(lambda: not group.peers)
+        pool = group._pool
+        (replica,) = pool.replicas.values()
+        pool._log_failed_dial(replica, "somewhere", zt.ConnectFailed("refused"), 1)
+        assert "somewhere" in caplog.text
+        await pool.node.drain(0)
+        pool._log_failed_dial(replica, "elsewhere", zt.ConnectFailed("refused"), 1)
+        assert "elsewhere" not in caplog.text
+
+
+async def test_a_second_attempt_needs_another_peer_and_else_counts_as_no_retry():
+    async with replicas(TRIO, "a") as (group, node):
+        replies = []
+        node.handle("held", lambda message: replies.append(message.defer()))
+        with pytest.raises(zt.DeadlineExceeded):
+            await group.request("held", b"", idempotent=True, timeout=0.05)
+        assert group.statistics()[node.address].retries == 0
+
+
+async def test_a_groups_block_waits_for_each_call_that_still_runs():
+    async with replicas(TRIO, "a") as (_, node), trio.open_nursery() as tasks:
+        replies, results = [], []
+
+        async def call():
+            results.append(await group.request("held", b"", idempotent=True))
+
+        async def reply_one_by_one():
+            for reply in replies:
+                await trio.testing.wait_all_tasks_blocked(0.01)
+                reply.send(b"done")
+
+        node.handle("held", lambda message: replies.append(message.defer()))
+        client = open_node(TRIO, None, drain_timeout=HANG_SECONDS)
+        async with client as opened, zt.open_group(opened, [node.address]) as group:
+            for _ in range(2):
+                tasks.start_soon(call)
+            await until(lambda: len(replies) == 2)
+            tasks.start_soon(reply_one_by_one)
+    assert results == 2 * [b"done"]
