@@ -7,6 +7,7 @@ other elements. All state is in memory.
 """
 
 import json
+import signal
 import sys
 import time
 from collections import defaultdict
@@ -15,6 +16,7 @@ from xml.etree import ElementTree
 import trio
 
 import ztransport as zt
+from ztransport import serving
 from ztransport.broker import open_broker
 from ztransport.edge import zeebe
 from ztransport.grpc import Status
@@ -184,25 +186,35 @@ class JobBroker:
     async def announce_types(self, stream):
         """Send an edge the type of each job that becomes available."""
         types, _ = self.unannounced[stream] = set(), trio.Event()
-        try:
+
+        async def announce():
             while True:
                 await self.unannounced[stream][1].wait()
                 self.unannounced[stream] = types, trio.Event()
                 while types:
                     await stream.send(types.pop().encode())
+
+        try:
+            async with serving.tasks() as tasks:
+                tasks.start_soon(announce)
+                await stream.wait_draining()  # An endless stream would hold up the shutdown.
+                tasks.cancel_scope.cancel()
         finally:
             del self.unannounced[stream]
 
 
 async def main(address="127.0.0.1:9100"):
-    async with open_broker(address, cluster="demo", node_id="broker", tls=None) as broker:
-        jobs = JobBroker(broker.node)
-        print("open", broker.node.address, flush=True)
-        await jobs.requeue_expired_jobs()
+    with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
+        async with (
+            trio.open_nursery() as nursery,
+            open_broker(address, cluster="demo", node_id="broker", tls=None) as broker,
+        ):
+            nursery.start_soon(JobBroker(broker.node).requeue_expired_jobs)
+            print("open", broker.node.address, flush=True)
+            await anext(signals)
+            nursery.cancel_scope.cancel()
+    print("stopped")
 
 
 if __name__ == "__main__":
-    try:
-        trio.run(main, *sys.argv[1:])
-    except* KeyboardInterrupt:
-        print("stopped")
+    trio.run(main, *sys.argv[1:])

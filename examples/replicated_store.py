@@ -89,7 +89,8 @@ class Store:
 
 async def serve(node: zt.Node, address: str, addresses: list[str]) -> None:
     replica, stop = Replica(), asyncio.Event()
-    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stop.set)
+    for number in (signal.SIGTERM, signal.SIGINT):
+        asyncio.get_running_loop().add_signal_handler(number, stop.set)
     async with zt.open_group(node, addresses) as others:
         await replica.catch_up(others)
     node.handle("store.read", replica.read)

@@ -1,13 +1,14 @@
 """A work queue on several brokers, behind a gateway, with gossip and mutual TLS.
 
-docs/guide/broker.md builds it step by step, and shows how to run it. Jobs live in memory: those
-queued at a broker are lost if it is killed.
+docs/guide/broker.md builds it step by step, and docs/guide/restarts.md deploys it. Jobs live in
+memory: a broker hands them over on SIGTERM, and loses them if it is killed.
 
     python work_queue.py broker|gateway|worker NAME ADDRESS
     python work_queue.py put JOB...
 """
 
 import math
+import signal
 import sys
 from contextlib import suppress
 
@@ -27,33 +28,49 @@ class Queue:
     def __init__(self, node: zt.Node, nursery: trio.Nursery) -> None:
         self.name, self.nursery = node.node_id, nursery
         self.tail, self.head = trio.open_memory_channel[bytes](math.inf)
-        self.slots: set[tuple[zt.Peer, int]] = set()
+        self.slots: set[tuple[zt.Peer | zt.Group, int]] = set()
+        self.unfinished, self.is_open = 0, True
         node.handle("put", self.put)
-        node.handle("register", self.register)
+        node.handle("register", lambda message: self.open_slots(message.peer, "job"))
 
     def put(self, message: zt.Message) -> bytes:
         """Accept a job. The reply confirms that to the producer."""
-        if self.tail.statistics().current_buffer_used >= WAITING_MAX:
+        if not self.is_open:
+            raise zt.ShuttingDown("this broker is stopping: use another")
+        if self.unfinished >= WAITING_MAX:
             raise zt.Overloaded("too many jobs are waiting: try again later")
         self.tail.send_nowait(message.payload)
+        self.unfinished += 1
         return self.name.encode()
 
-    def register(self, message: zt.Message) -> None:
-        """Give the calling worker its slots. Repeating the call is harmless."""
+    def open_slots(self, taker: zt.Peer | zt.Group, subject: str) -> None:
+        """Begin to pass jobs to a worker or to other brokers. Repeating it is harmless."""
         for number in range(PREFETCH):
-            if (message.peer, number) not in self.slots:
-                self.slots.add((message.peer, number))
-                self.nursery.start_soon(self.feed, message.peer, number)
+            if (taker, number) not in self.slots:
+                self.slots.add((taker, number))
+                self.nursery.start_soon(self.feed, taker, subject, number)
 
-    async def feed(self, worker: zt.Peer, number: int) -> None:
-        """Keep one job at a worker. A job without an acknowledgement is queued again."""
+    async def feed(self, taker: zt.Peer | zt.Group, subject: str, number: int) -> None:
+        """Pass on one job at a time. A job without an acknowledgement is queued again."""
         async for job in self.head:
             try:
-                await worker.request("job", job, timeout=60)
+                await taker.request(subject, job, timeout=60)
             except zt.Error:
                 self.tail.send_nowait(job)
-                self.slots.remove((worker, number))
+                self.slots.remove((taker, number))
                 return
+            self.unfinished -= 1
+
+    async def close(self, others: zt.Group | None = None) -> None:
+        """Refuse new jobs, and give workers and other brokers ten seconds to take the rest."""
+        self.is_open = False
+        with trio.move_on_after(10):
+            while self.unfinished:
+                if others is not None:
+                    self.open_slots(others, "put")
+                await trio.sleep(0.1)
+        if self.unfinished:
+            print(self.unfinished, "unfinished jobs may be lost")
 
 
 def start_worker(node: zt.Node, nursery: trio.Nursery) -> None:
@@ -63,7 +80,7 @@ def start_worker(node: zt.Node, nursery: trio.Nursery) -> None:
     async def run_jobs() -> None:
         async for job, reply in inbox:
             await trio.sleep(len(job) / 5)
-            print("made", job.decode())
+            print("made", job.decode(errors="replace"))
             reply.send(b"")
 
     node.handle("job", lambda job: tail.send_nowait((job.payload, job.defer())))
@@ -84,42 +101,83 @@ def is_broker(member: zt.Member) -> bool:
     return member.properties.get("role") == b"broker"
 
 
+class Router:
+    """Passes each job to the broker of its key, or to another if that one leaves or hangs."""
+
+    brokers: zt.Group
+
+    def __init__(self, node: zt.Node) -> None:
+        self.has_brokers = trio.Event()
+        node.handle("put", self.put)
+
+    async def put(self, message: zt.Message) -> bytes:
+        await self.has_brokers.wait()
+        job = message.payload
+        try:
+            return await self.brokers.request("put", job, key=job, idempotent=True)
+        except zt.Error as error:
+            raise error.passed_on() from None
+
+
+async def keep_registering(brokers: zt.Group) -> None:
+    while True:  # New and restarted brokers get to know this worker too.
+        with suppress(zt.Error):
+            await brokers.request_all("register", b"", timeout=1)
+        await trio.sleep(1)
+
+
 async def serve(role: str, name: str, address: str) -> None:
     key = await trio.Path("cluster.key").read_bytes()
-    async with (
-        zt.open_node(address, cluster="jobs", node_id=name, tls=tls(name)) as node,
-        zt.open_cluster(node, seeds=SEEDS, key=key, properties={"role": role}) as cluster,
-        trio.open_nursery() as nursery,
-    ):
-        if role == "broker":
-            Queue(node, nursery)
-            print("ready")
-            await trio.sleep_forever()
-        await cluster.converged()
-        async with zt.open_group(node, cluster, where=is_broker) as brokers:
-            if role == "gateway":
-                node.handle("put", lambda job: job.forward(brokers.peer_for(job.payload)))
-                print("ready")
-                await trio.sleep_forever()
-            start_worker(node, nursery)
-            while True:  # New and restarted brokers get to know this worker too.
-                with suppress(zt.DeadlineExceeded):  # No broker is up.
-                    await brokers.request_all("register", b"", timeout=1)
-                await trio.sleep(1)
+    with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
+        async with (
+            zt.open_node(address, cluster="jobs", node_id=name, tls=tls(name)) as node,
+            trio.open_nursery() as nursery,
+        ):
+            # Calls arrive as soon as the node listens, so the handlers come first.
+            queue = Queue(node, nursery) if role == "broker" else None
+            router = Router(node) if role == "gateway" else None
+            if role == "worker":
+                start_worker(node, nursery)
+            async with (
+                zt.open_cluster(node, seeds=SEEDS, key=key, properties={"role": role}) as cluster,
+                zt.open_group(node, cluster, where=is_broker) as brokers,
+            ):
+                if router:
+                    router.brokers = brokers
+                    router.has_brokers.set()
+                if role == "worker":
+                    nursery.start_soon(keep_registering, brokers)
+                else:
+                    print("ready")
+                try:
+                    await anext(signals)
+                    if queue:
+                        await queue.close(brokers)
+                finally:  # Running calls need the group and the nursery, so drain before they end.
+                    with trio.CancelScope(shield=True):
+                        await node.drain(15)
+            nursery.cancel_scope.cancel()
 
 
-async def put(*jobs: str) -> None:
+async def put(*jobs: str) -> int:
+    """Queue jobs, and return how many have failed."""
+    failed = 0
     async with zt.open_node(None, cluster="jobs", node_id="shop", tls=tls("shop")) as node:
-        gateway = await node.connect(GATEWAY)
+        gateway = await node.connect(GATEWAY, wait=30)
         for job in jobs:
-            broker = await gateway.request("put", job.encode())
-            print(job, "is queued at", broker.decode())
+            try:
+                broker = await gateway.request("put", job.encode(), timeout=30)
+                print(job, "is queued at", broker.decode())
+            except zt.Error as error:
+                print(job, "is not queued:" if error.retry_safe else "may not be queued:", error)
+                failed += 1
+    return failed
 
 
 if __name__ == "__main__":
     match sys.argv[1:]:
         case ["put", *jobs]:
-            trio.run(put, *jobs)
+            sys.exit(1 if trio.run(put, *jobs) else 0)
         case ["broker" | "gateway" | "worker" as role, name, address]:
             trio.run(serve, role, name, address)
         case _:

@@ -6,6 +6,7 @@ python examples/zeebe_worker.py 127.0.0.1:26500 pki/ca.pem ada:correct-horse
 
 import asyncio
 import base64
+import signal
 import sys
 import tempfile
 from pathlib import Path
@@ -60,11 +61,15 @@ async def main(address, ca_path, name_and_password):
         (file := Path(folder, "welcome.bpmn")).write_text(PROCESS)
         await client.deploy_resource(file)
     await client.run_process("welcome", {"name": "Ada"})
-    await worker.work()
+    stop = asyncio.Event()
+    for number in (signal.SIGTERM, signal.SIGINT):
+        asyncio.get_running_loop().add_signal_handler(number, stop.set)
+    async with asyncio.TaskGroup() as tasks:
+        tasks.create_task(worker.work())
+        await stop.wait()
+        await worker.stop()  # It finishes the jobs that it has activated.
+    print("stopped")
 
 
 if __name__ == "__main__":
-    try:
-        asyncio.run(main(*sys.argv[1:]))
-    except KeyboardInterrupt:
-        print("stopped")
+    asyncio.run(main(*sys.argv[1:]))

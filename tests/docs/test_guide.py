@@ -31,6 +31,7 @@ PAGES = [
     ROOT / "README.md",
     *sorted({*ROOT.glob("docs/guide/*.md")} - {*ROOT.glob("docs/guide/benchmark*.md")}),
 ]
+EXAMPLE = ROOT / "examples/work_queue.py"
 PAGE_SECONDS_MAX = 120
 COMMAND = re.compile(r"^(\^[C\\]|\$ (?:.*\\\n)*.*)\n", re.MULTILINE)
 KEYS = {"^C": signal.SIGINT, "^\\": signal.SIGQUIT}
@@ -146,6 +147,8 @@ def run_page(page: Path, folder: Path, *replacements: Path) -> None:
     number, one = os.getpid(), PAGES.index(page) + 1
     address = f"127.{number // 250 % 250 + 1}.{number % 250 + 1}.{one}"
     replaced = {one.name: one.read_text().replace("127.0.0.1", address) for one in replacements}
+    if page.stem == "restarts":  # It continues with the program of the previous chapter.
+        (folder / EXAMPLE.name).write_text(EXAMPLE.read_text().replace("127.0.0.1", address))
     with terminals() as running:
         for block in blocks(page, address):
             if block.kind == "console":
@@ -167,9 +170,8 @@ def test_the_programs_of_a_page_print_the_output_it_shows(page: Path, tmp_path: 
 
 @pytest.mark.slow
 def test_the_work_queue_example_is_short_and_behaves_as_its_chapter_shows(tmp_path: Path) -> None:
-    example = ROOT / "examples/work_queue.py"
-    assert len(example.read_text().splitlines()) < 150
-    run_page(ROOT / "docs/guide/broker.md", tmp_path, example)
+    assert len(EXAMPLE.read_text().splitlines()) < 200
+    run_page(ROOT / "docs/guide/broker.md", tmp_path, EXAMPLE)
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)

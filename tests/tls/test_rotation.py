@@ -13,9 +13,9 @@ import trio
 
 import ztransport
 from tests.stress.rolling_updates.cluster import MEMBERS, Cluster
-from tests.stress.rolling_updates.mount import Mount, revoke
-from tests.stress.rolling_updates.mount import issue as issue_for_member
 from tests.support.backends import Backend, TrioBackend, every_backend, open_node
+from tests.support.mount import Mount, revoke
+from tests.support.mount import issue as issue_for_member
 from tests.support.waiting import until
 from ztransport._core.tls_reload import Rotation
 from ztransport.certs import Authority, Leaf, create_authority

@@ -9,8 +9,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from tests.stress.rolling_updates.mount import Mount
 from tests.support.addresses import free_port
+from tests.support.mount import Mount
 from ztransport_bench.host.processes import Role
 
 __all__ = ["CALLS_PER_SECOND", "MEMBERS", "Cluster", "Mode"]

@@ -16,7 +16,7 @@ from typing import Any
 import trio
 
 import ztransport
-from tests.stress.rolling_updates.mount import Mount
+from tests.support.mount import Mount
 
 PAYLOAD = b"x" * 128
 CALL_TIMEOUT_S = 5.0

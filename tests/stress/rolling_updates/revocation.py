@@ -9,8 +9,8 @@ from typing import Any
 import trio
 
 import ztransport
-from tests.stress.rolling_updates.mount import Mount, issue, revoke
 from tests.support.checks import Finding
+from tests.support.mount import Mount, issue, revoke
 from ztransport.certs import Authority, Leaf, create_authority
 
 __all__ = ["revocation"]

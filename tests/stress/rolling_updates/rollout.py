@@ -8,8 +8,8 @@ from pathlib import Path
 
 from tests.stress.rolling_updates.cluster import MEMBERS, Cluster, Mode
 from tests.stress.rolling_updates.findings import calls
-from tests.stress.rolling_updates.mount import issue
 from tests.support.checks import Finding
+from tests.support.mount import issue
 from ztransport.certs import create_authority
 
 __all__ = ["rollout"]

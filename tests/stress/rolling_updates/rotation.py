@@ -12,8 +12,8 @@ import trio
 import ztransport
 from tests.stress.rolling_updates.cluster import MEMBERS, Cluster
 from tests.stress.rolling_updates.findings import calls
-from tests.stress.rolling_updates.mount import issue
 from tests.support.checks import Finding
+from tests.support.mount import issue
 from ztransport.certs import Authority, Leaf, create_authority
 
 __all__ = ["rotation"]
