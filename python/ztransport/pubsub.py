@@ -264,7 +264,8 @@ async def subscribe(
     A gap is logged, and ``on_gap`` is called or awaited before the next message. It gets the number
     of messages that the broker has dropped, or `None` if the broker has restarted.
     """
-    if position and (not isinstance(position, bytes) or len(position) != _POSITION.size):
+    given: object = position  # Callers without type checks may pass anything.
+    if position and not (isinstance(given, bytes) and len(given) == _POSITION.size):
         raise zt.ConfigurationError("position is the 16 bytes of a Delivery.position, or None")
     subscriber = Subscriber(peer, topic, _route(key, partition), position or b"", on_gap)
     try:

@@ -77,3 +77,23 @@ def test_django_views_make_concurrent_calls_and_queries_under_gevent(first, tmp_
                     assert sorted(clients.map(get, range(CALLS))) == list(range(CALLS))
             finally:
                 server.terminate()
+
+
+PATCHED_LATE = """
+import ztransport.sync as zt
+
+with zt.open_node("127.0.0.1:0", cluster="c", node_id="web", tls=None) as node:
+    import gevent.monkey
+
+    gevent.monkey.patch_all()
+    for _ in range(2):
+        node.connect(node.address)
+"""
+
+
+@pytest.mark.slow
+def test_a_node_opened_before_the_patches_warns_once_with_the_remedy():
+    pytest.importorskip("gevent")
+    command = [sys.executable, "-c", PATCHED_LATE]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=HANG_SECONDS, check=True)
+    assert done.stderr.count("open nodes after the patches") == 1
