@@ -29,7 +29,7 @@ from ztransport_bench.host.progress import Progress
 from ztransport_bench.job import Job
 from ztransport_bench.plan import listing, targets
 from ztransport_bench.plan.settings import Settings, budget, read
-from ztransport_bench.report import answer, compare, details, export
+from ztransport_bench.report import answer, compare, details, export, provisional
 from ztransport_bench.run import manifest
 from ztransport_bench.run.hosts import HostLost
 
@@ -105,7 +105,8 @@ def run_command(
         ),
     ] = None,
     pattern: Annotated[
-        Text, _option("NAME", "request (default), publish, gateway, connect or grpc.", WORKLOAD)
+        Text,
+        _option("NAME", "request (default), cluster, publish, gateway, connect or grpc.", WORKLOAD),
     ] = None,
     handler: Annotated[
         Text,
@@ -167,7 +168,9 @@ def run_command(
             LOAD,
         ),
     ] = None,
-    connections: Annotated[Text, _option("COUNT", "Client connections (default: 1).", LOAD)] = None,
+    connections: Annotated[
+        Text, _option("COUNT", "Client connections (default: 1, or 64 in a cluster).", LOAD)
+    ] = None,
     p99: P99 = None,
     in_flight: Annotated[
         Text,
@@ -296,7 +299,7 @@ def _run(job: Job, *, verbose: bool) -> None:
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         with Progress() as progress:
-            done = job.run(progress, lambda begun: progress.show(_provisional(begun)))
+            done = job.run(progress, lambda begun: progress.preview(lambda: _provisional(begun)))
         # Reading the record back would validate each window again, which takes seconds.
         _report(record.Run(done.path, done.manifest, done.windows), job.csv, verbose=verbose)
     except (KeyboardInterrupt, HostLost) as error:
@@ -309,8 +312,8 @@ def _run(job: Job, *, verbose: bool) -> None:
 
 
 def _provisional(begun: record.RunDirectory) -> str:
-    summary = statistics.summarise(record.Run(begun.path, begun.manifest, begun.windows))
-    return f"\nProvisional result\n{answer.of(summary).table_text()}\n"
+    run = record.Run(begun.path, begun.manifest, begun.windows)
+    return f"\n{provisional.text(run)}\n"
 
 
 @app.command("report")
@@ -350,8 +353,13 @@ def compare_command(
     before: Annotated[Path, typer.Argument(metavar="A", help="The run to compare with.")],
     after: Annotated[Path, typer.Argument(metavar="B", help="The new run.")],
     threshold: Annotated[
-        str, _option("PERCENT", "Exit with 1 if B is worse by more (default: 10).")
-    ] = "10",
+        Text,
+        _option(
+            "PERCENT",
+            "Exit with 1 if B is worse by more (default: 10, or no limit between different "
+            "processors).",
+        ),
+    ] = None,
     metric: Annotated[
         Texts,
         _option(

@@ -12,11 +12,11 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import shlex
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 import pytest
 
@@ -84,8 +84,8 @@ class Cost:
 
     @property
     def cores(self) -> float | None:
-        """The cores that all processes use at the summary's offered rate; None for a `--target`."""
-        return self.figures.get("open_cores")
+        """The cores that the server's side uses at the summary's rate; None for a `--target`."""
+        return self.figures.get("open_server_cores")
 
 
 class NotMeasured(Exception):
@@ -118,8 +118,18 @@ MEASUREMENTS = pytest.StashKey[dict[str, Measurement | str]]()
 REPLAY = pytest.StashKey[Replay]()
 
 
-def pytest_addoption(parser: pytest.Parser) -> None:
-    """Register `--benchmark` and the ini option `benchmark_testpaths`."""
+def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginManager) -> None:
+    """Register the ini option, and `--benchmark` if a conftest.py is loading this plugin."""
+    parser.addini(PATHS, f"Replaces testpaths when {FLAG} is given", type="args")
+    if any(name.endswith("conftest.py") for name, _ in pluginmanager.list_name_plugin()):
+        _add_flag(parser)
+
+
+def _add_flag(parser: pytest.Parser) -> bool:
+    """Register `--benchmark`, unless the project has its own. Return whether the flag is ours."""
+    for option in (one for group in (parser._anonymous, *parser._groups) for one in group.options):
+        if FLAG in option.names():
+            return option.dest == DESTINATION
     parser.getgroup("ztransport", "what encryption costs").addoption(
         FLAG,
         nargs="?",
@@ -128,17 +138,17 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         metavar="PROFILE",
         help=f"run ztransport's benchmark: a profile (default: {DEFAULT_PROFILE}) or a TOML file",
     )
-    parser.addini(PATHS, f"Replaces testpaths when {FLAG} is given", type="args")
+    return True
 
 
-@pytest.hookimpl(tryfirst=True)
-def pytest_load_initial_conftests(early_config: pytest.Config, args: list[str]) -> None:
-    """Treat a test path after `--benchmark` as a test path, not as the flag's optional value."""
-    for index, (word, following) in enumerate(pairwise(args)):
-        if word == FLAG and _is_test_path(following):
-            args[index] = f"{FLAG}={DEFAULT_PROFILE}"
-            # Make pytest load the conftest.py of that path too.
-            early_config.known_args_namespace.file_or_dir.append(following)
+@pytest.hookimpl(hookwrapper=True)
+def pytest_load_initial_conftests(parser: pytest.Parser, args: list[str]) -> Iterator[None]:
+    """Add `--benchmark` after the project's options, and only if used, so that its own one wins."""
+    yield
+    if {FLAG, "-h", "--help"} & {word.partition("=")[0] for word in args} and _add_flag(parser):
+        for index, (word, following) in enumerate(pairwise(args)):
+            if word == FLAG and _is_test_path(following):  # it is not the flag's optional value
+                args[index] = f"{FLAG}={DEFAULT_PROFILE}"
 
 
 def _is_test_path(word: str) -> bool:
@@ -152,7 +162,7 @@ def pytest_configure(config: pytest.Config) -> None:
     """With `--benchmark`, refuse settings that cannot work and select the benchmark's tests."""
     config.addinivalue_line("markers", f"{MARKER}(**settings): {SKIPPED}")
     config.stash[MEASUREMENTS] = {}
-    if config.getoption(DESTINATION) is None:
+    if config.getoption(DESTINATION, None) is None:
         return
     if hasattr(config, "workerinput") or config.getoption("dist", "no") != "no":
         raise pytest.UsageError(
@@ -163,17 +173,29 @@ def pytest_configure(config: pytest.Config) -> None:
         config.args = [str(config.rootpath / one) for one in paths]
 
 
+@pytest.hookimpl(trylast=True)  # after the test's own parameters, whose markers count too
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     """Parametrise each benchmark test with every combination of workload and variant."""
-    if "ztransport_cell" in metafunc.fixturenames:
-        cells = _cells(metafunc.config, _settings(metafunc.definition))
-        metafunc.parametrize("ztransport_cell", cells, ids=["-".join(cell) for cell in cells])
+    if "ztransport_cell" not in metafunc.fixturenames:
+        return
+
+    def cells_of(marks: Sequence[pytest.Mark]) -> list[Cell]:
+        return _cells(metafunc.config, _settings(metafunc.definition, marks))
+
+    marked = [call.marks for call in metafunc._calls] or [[]]
+    cells = list(dict.fromkeys(cell for marks in marked for cell in cells_of(marks)))
+    metafunc.parametrize("ztransport_cell", cells, ids=["-".join(cell) for cell in cells])
+    # pytest has no public way to give each parameter set its own further parameters.
+    calls = metafunc._calls
+    calls[:] = [one for one in calls if one.params["ztransport_cell"] in cells_of(one.marks)]
+    for call in calls:  # a test's id begins with its cell
+        cast("list[str]", call._idlist)[:] = [call._idlist[-1], *call._idlist[:-1]]
 
 
 @pytest.hookimpl(tryfirst=True)  # pytest-benchmark looks for its own tests in the same hook
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Skip the marked tests without `--benchmark`; with it, register them with pytest-benchmark."""
-    if config.getoption(DESTINATION) is None:
+    if config.getoption(DESTINATION, None) is None:
         _skip(items, SKIPPED)
     elif any(map(config.pluginmanager.has_plugin, PYTEST_BENCHMARK)):
         for item in _marked(items):
@@ -219,7 +241,7 @@ def pytest_benchmark_update_machine_info(
     config: pytest.Config, machine_info: dict[str, Any]
 ) -> None:
     """Add stable machine facts to pytest-benchmark's info, and drop the varying CPU frequency."""
-    if config.getoption(DESTINATION) is not None:
+    if config.getoption(DESTINATION, None) is not None:
         from ztransport_bench.host import environment
 
         known = environment.collect()
@@ -240,6 +262,7 @@ def _skip_reason(run: Run, cell: Cell) -> str | None:
 
     is_grpc = cell.workload in (run.manifest["scenario"].get("grpc") or ())
     key = Variant(cell.variant, "").speaking("grpc").key if is_grpc else cell.variant
+    key += " (cluster)" * (cell.workload in run.manifest["scenario"].get("cluster", ()))
     reason: str | None = run.manifest.get("skipped", {}).get(key)
     return reason
 
@@ -248,9 +271,12 @@ def _measured(config: pytest.Config) -> list[Measurement]:
     return [one for one in config.stash[MEASUREMENTS].values() if isinstance(one, Measurement)]
 
 
-def _settings(node: pytest.Item) -> dict[str, Any]:
-    marker = node.get_closest_marker(MARKER)
-    return dict(marker.kwargs) if marker else {}
+def _settings(node: pytest.Item, marks: Sequence[pytest.Mark] = ()) -> dict[str, Any]:
+    """Return the settings of a test's marker, overridden by those of its parameters' `marks`."""
+    marks = node.callspec.marks if hasattr(node, "callspec") else marks
+    own = [one for one in marks if one.name == MARKER]
+    outer = [one for one in node.iter_markers(MARKER) if not any(one is mark for mark in own)]
+    return {name: value for one in (*outer[:1], *own) for name, value in one.kwargs.items()}
 
 
 def _job(config: pytest.Config, own: dict[str, Any]) -> Job:
@@ -262,7 +288,7 @@ def _job(config: pytest.Config, own: dict[str, Any]) -> Job:
     from ztransport_bench.job import Job
     from ztransport_bench.plan import settings, workloads
 
-    name = config.getoption(DESTINATION) or DEFAULT_PROFILE
+    name = config.getoption(DESTINATION, None) or DEFAULT_PROFILE
     command = shlex.join(["pytest", *config.invocation_params.args])
     try:
         base = (
@@ -283,7 +309,7 @@ def _cells(config: pytest.Config, own: dict[str, Any]) -> list[Cell]:
     from ztransport_bench import proxies
 
     job = _job(config, own)
-    tools = proxies.found()[0] if config.getoption(DESTINATION) else {}
+    tools = proxies.found()[0] if config.getoption(DESTINATION, None) else {}
     # A multi-host run uses the proxies of the remote hosts, so ignore the local ones.
     if job.settings.scheduler or job.settings.hosts:
         tools = {}
@@ -394,6 +420,8 @@ def _figures(scene: Scene, costs: Costs) -> dict[str, Any]:
     if costs.cpu_us is not None:
         figures["cpu_us"] = costs.cpu_us.median
     figures |= {name: getattr(costs, name) for name in ("rejected", "failed", "unfinished")}
+    figures["server_cores"] = costs.server_cores
+    figures["server_cpu_us"] = costs.server_cpu_us and costs.server_cpu_us.median
     figures["statuses"] = costs.statuses
     figures["bytes_per_second"] = costs.bytes_per_second
     if scene.load == "open":

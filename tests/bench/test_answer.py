@@ -52,7 +52,7 @@ def test_the_summary_shows_throughput_and_the_highest_rate_that_all_variants_sus
     found = answer.of(summary)
     closed, change = rows_of(found.table), "vs plaintext (95 %)"
     assert found.at_rate.headers[0] == "at 20,000 messages/s"
-    assert found.at_rate.rows[0][1:] == ["20,000", "80 µs", "80 µs", "0.08"]
+    assert found.at_rate.rows[0][1:] == ["20,000", "80 µs", "80 µs", "80 µs", "0.08"]
     assert closed["plaintext (control)"][change].startswith("tie (")
     assert closed["TLS at nginx"][change].startswith("-60 % (")
     tls = closed["TLS in the process"]
@@ -121,7 +121,7 @@ def test_rejected_failed_and_unfinished_messages_are_counted_in_the_table():
 def test_the_summary_states_the_load_generators_share_of_the_latency():
     one = window(latencies_ns=[100_000] * 100)
     one["histograms"]["send_delay"] = encoded([30_000] * 100)
-    assert "own delay is 30 % of the first p50" in str(of_windows([one]))
+    assert "own delay is 30 % of the first p50" in of_windows([one]).caption
 
 
 def test_dask_workers_on_one_machine_are_not_counted_as_separate_hosts():
@@ -148,7 +148,7 @@ def test_cpu_cost_is_not_compared_if_the_servers_core_is_saturated():
 
 def test_two_variants_are_compared_even_if_plaintext_was_not_measured():
     windows = [window(name, block) for block in range(6) for name in ("tls", "proxy-tls:nginx")]
-    assert "uses 57 % less CPU (-58 to -57 %)" in of_windows(windows).sentences[0]
+    assert "uses 64 % less server CPU (-65 to -64 %)" in of_windows(windows).sentences[0]
 
 
 ADDED_US = {"plain": 0, "plain-twin-1": 0, "tls": 1, "mtls": 0.98, "proxy-tls:nginx": 10}
@@ -188,20 +188,23 @@ def default_run(change=lambda one: one, **facts):
 def test_a_default_run_answers_first_and_then_shows_throughput_added_cpu_and_latency():
     found = default_run()
     assert found.recommendation == (
-        "Use TLS in the process, with or without client certificates. With 64 clients it serves "
+        "Use TLS in the process, with or without client certificates. It adds 3.0 µs of server CPU "
+        "time to a request, against 30 µs for TLS at nginx. With 64 clients and an echo it serves "
         "2.8 times as many requests as TLS at nginx on the same core, and 20 % fewer requests than "
-        "plaintext. A load of 5,000 requests a second takes about 8 % of its capacity."
+        "plaintext. A load of 5,000 requests a second takes about 8 % of its capacity and uses "
+        "0.08 server cores."
     )
-    assert str(found).splitlines()[2].startswith("Use TLS in the process")
-    throughput, cpu, latency = (one.grid.rows for one in found.sections)
+    assert str(found).splitlines()[1].startswith("Use TLS in the process")
+    cpu, throughput, latency = (one.grid.rows for one in found.sections)
     assert throughput[0][1:] == ["83,300", "-20 % ±1", "-20 % ±1", "-71 % ±1"]
     assert [(row[1], row[3]) for row in cpu] == [
         ("3.0 µs", "30 µs"),
+        ("+1 %", "+14 %"),
         ("0.50 µs", "5.0 µs"),
         ("250 µs", "2,500 µs"),
     ]
     assert latency[0] == ["median", "120 µs", "150 µs", "150 µs", "420 µs"]
-    assert found.sections[0].remark == (
+    assert found.sections[1].remark == (
         'The load generator, not the server, limited "new connection, 128 B, 16 at a time" for '
         "plaintext."
     )
@@ -275,7 +278,7 @@ def test_the_conditions_line_names_cores_cpu_quota_processor_and_cipher():
 
 
 @pytest.mark.parametrize("count", [3, 6, 9, len(variants.VARIANTS)])
-def test_the_summary_fits_30_lines_of_100_columns_for_any_number_of_variants(count):
+def test_the_summary_fits_30_lines_of_80_columns_for_any_number_of_variants(count):
     windows = [
         window(name, 0, costs={"broker": 19.9}, workload=work, load=kind)
         for name in list(variants.VARIANTS)[:count]
@@ -285,7 +288,7 @@ def test_the_summary_fits_30_lines_of_100_columns_for_any_number_of_variants(cou
     skipped = {f"proxy-tls:{number}": f"{number} long " * 40 for number in range(count // 3)}
     lines = str(of_windows(windows, label="long " * 40, skipped=skipped)).splitlines()
     assert len(lines) < 30
-    assert max(map(len, lines)) <= 100
+    assert max(map(len, lines)) <= 80
     assert "encrypted variant" in lines[1] + lines[2]
 
 
@@ -295,7 +298,7 @@ def test_notes_do_not_push_a_default_runs_rows_off_the_screen(notes):
     found = default_run(skipped=skipped)
     lines = str(found).splitlines()
     assert len(lines) < 30
-    assert max(map(len, lines)) <= 100
+    assert max(map(len, lines)) <= 80
     for name, *_ in (row for one in found.sections for row in one.grid.rows):
         assert any(line.startswith(name) for line in lines)
 
@@ -327,9 +330,9 @@ def test_a_p99_whose_confidence_interval_spans_the_latency_budget_is_inconclusiv
         for block in range(12)
         for name, cost, ms in (("tls", 4, 1 if block else 4), ("proxy-tls:nginx", 8, 2))
     ]
-    sentence = of_windows(windows, p99_budget_s=0.005).recommendation
+    sentence = of_windows(windows, p99_budget_s=0.003).recommendation
     assert sentence.startswith("Use TLS at nginx.")
-    assert "Its p99 stays within 5.0 ms." in sentence
+    assert "Its p99 stays within 3.0 ms." in sentence
     assert "Inconclusive for TLS in the process (p99 up to " in sentence
 
 

@@ -29,13 +29,19 @@ def test_compare_exits_with_1_only_for_a_slowdown_beyond_the_threshold(record, t
     arm = {"cpu_model": "Arm Neoverse V1", "architecture": "aarch64"}
     slower = swept(tmp_path / "run", SWEPT | {"tls": 6.0}, environment=arm)
     a, b = open_run(record), open_run(slower)
-    assert [(one.variant, one.metric) for one in compare.of(a, b).regressions] == [
+    assert [(one.variant, one.metric) for one in compare.of(a, b, 10).regressions] == [
         ("tls", "throughput")
     ]
     assert not compare.of(a, b, "20%").regressions
     assert not compare.of(b, a, 0).regressions
     assert {one.metric for one in compare.of(a, b, 10, ["p50"]).regressions} == {"p50"}
-    done = bench("compare", record, slower, "--html", tmp_path / "both.html", text=True)
+    beside = compare.of(a, b)
+    assert (beside.regressions, "regression" in str(beside).lower()) == ([], False)
+    assert beside.tables[0][1].headers[1:] == ["A", "vs plaintext", "B", "vs plaintext"]
+    assert "The machines differ" in compare.of(a, b, 10).verdict
+    done = bench(
+        "compare", record, slower, "--threshold=10", "--html", tmp_path / "both.html", text=True
+    )
     assert done.returncode == 1
     for shown in (done.stdout, (tmp_path / "both.html").read_text()):
         assert "Arm Neoverse V1 (aarch64)" in shown

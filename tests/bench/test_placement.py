@@ -2,7 +2,8 @@
 
 import pytest
 
-from ztransport_bench.host.placement import assigned
+from ztransport_bench.host import machine
+from ztransport_bench.host.placement import assigned, speeds, topology
 
 
 def single(core):
@@ -39,3 +40,45 @@ def test_generators_on_one_machine_get_cores_of_their_own_before_proxies_do():
     first, second = assigned([0, 1, 2, 3], single, generators=2)
     assert (first["generator"], second["generator"], second["client_proxy"]) == (0, 2, 2)
     assert first["server_proxy"] == second["server_proxy"] == 3
+
+
+@pytest.mark.parametrize(("count", "cores"), [(2, (1, 1, 1)), (3, (1, 2, 2)), (4, (1, 2, 3))])
+def test_each_role_of_a_cluster_gets_a_core_where_there_are_enough(count, cores):
+    (found,) = assigned(list(range(count)), single, is_cluster=True)
+    assert (found["broker"], found["gateway"], found["server_proxy"]) == cores
+    assert assigned(list(range(count)), single)[0]["gateway"] == 1
+
+
+@pytest.mark.parametrize(
+    ("name", "values", "fast"),
+    [
+        ("cpu_capacity", [414] * 4 + [1024] * 4, (4, 5)),  # big.LITTLE
+        ("cpu_capacity", [400, 400, 800, 1024], (2, 3)),  # the server gets the one fastest core
+        ("cpufreq/cpuinfo_max_freq", [3_300_000] * 2 + [5_100_000] * 2, (2, 3)),
+        ("cpufreq/cpuinfo_max_freq", [4_900_000] * 2 + [5_000_000] * 2, (0, 1)),
+    ],
+)
+def test_the_fast_cores_of_a_mixed_processor_are_preferred(tmp_path, name, values, fast):
+    for core, value in enumerate(values):
+        (file := tmp_path / f"system/cpu/cpu{core}" / name).parent.mkdir(parents=True)
+        file.write_text(f"{value}\n")
+    usable = list(range(len(values)))
+    (found,) = assigned(usable, single, speed=speeds(usable, tmp_path))
+    assert (found["generator"], found["broker"]) == fast
+
+
+def test_the_record_has_the_smt_threads_and_efficiency_cores_of_a_hybrid_processor(tmp_path):
+    (tmp_path / "cpu_atom").mkdir()
+    (tmp_path / "cpu_atom/cpus").write_text("2-3\n")
+    for core, text in enumerate(["0-1", "0-1", "2", "3"]):
+        (folder := tmp_path / f"system/cpu/cpu{core}/topology").mkdir(parents=True)
+        (folder / "thread_siblings_list").write_text(text)
+    assert topology([0, 1, 2, 3], tmp_path) == {"smt_threads": [[0, 1]], "slow_cores": [2, 3]}
+
+
+def test_throttling_is_read_from_the_cgroups_that_have_a_quota(tmp_path, monkeypatch):
+    (tmp_path / "cpu.max").write_text("50000 100000\n")
+    (tmp_path / "cpu.stat").write_text("nr_periods 90\nnr_throttled 7\nthrottled_usec 81\n")
+    monkeypatch.setattr(machine, "_cgroups", lambda: [tmp_path])
+    monkeypatch.setattr(machine, "_limited_statistics", machine._limited_statistics.__wrapped__)
+    assert machine.throttles() == 7

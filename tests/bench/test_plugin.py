@@ -22,9 +22,9 @@ from ztransport_bench import proxies
 ROOT = Path(__file__).resolve().parents[2]
 OURS, THEIRS = "ztransport_bench.pytest_plugin", "pytest_benchmark.plugin"
 KNOWN = "known_run"
-WORKS = 6
-CELLS_WITHOUT_PROXY = 5 * 6 + 5  # Five variants in six workloads, and the relay in all but gRPC.
-CELLS = CELLS_WITHOUT_PROXY + any(
+WORKS = 9
+CELLS_WITHOUT_PROXY = 2 * 5 + 5 * 6 + 2 * 5  # In the cluster, direct and gRPC workloads.
+CELLS = CELLS_WITHOUT_PROXY + 2 * any(
     name in ("nginx", "haproxy", "envoy") and not tool.is_repack
     for name, tool in proxies.found()[0].items()
 )
@@ -267,3 +267,34 @@ def test_a_users_project_can_benchmark_its_own_handler_with_the_pytest_marker(tm
     done = run_pytest(tmp_path, "test_own.py", "--benchmark=short.toml", "--import-mode=importlib")
     assert "1 passed" in done.stdout, done.stdout
     assert "at 1,000 messages/s" in done.stdout
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("folder", "flags"), [(".", ["--benchmark"]), ("deep/er", [])])
+def test_a_projects_own_benchmark_option_wins_and_an_unused_plugin_imports_nothing(
+    folder, flags, tmp_path
+):
+    (own := tmp_path / folder).mkdir(parents=True, exist_ok=True)
+    (own / "conftest.py").write_text(
+        "def pytest_addoption(parser): parser.addoption('--benchmark', action='store_true')\n"
+    )
+    (own / "test_own.py").write_text(
+        "import sys\n"
+        "def test_own(pytestconfig):\n"
+        f"    assert pytestconfig.getoption('benchmark') is {bool(flags)}\n"
+        "    assert not {'ztransport', 'numpy'} & sys.modules.keys()\n"
+    )
+    assert "1 passed" in run_pytest(tmp_path, *flags).stdout
+
+
+@pytest.mark.slow
+def test_each_parameter_is_measured_with_the_settings_of_its_own_marker(tmp_path):
+    (tmp_path / "test_own.py").write_text(
+        "import pytest\n"
+        "own = pytest.mark.ztransport_benchmark\n"
+        "@own(size=64, variant='plain')\n"
+        "@pytest.mark.parametrize('n', [1, pytest.param(2, marks=own(variant='tls'))])\n"
+        "def test_own(n, ztransport_cost): pass\n"
+    )
+    text = run_pytest(tmp_path, "--collect-only", "-q", "--benchmark").stdout
+    assert re.findall(r"test_own\[(.*)\]", text) == ["custom-plain-1", "custom-tls-2"]

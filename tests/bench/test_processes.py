@@ -130,3 +130,16 @@ def wait_ended(descriptor: int) -> None:
     readable, _, _ = select.select([descriptor], [], [], EXIT_S_MAX)
     os.close(descriptor)
     assert readable, "the process goes on"
+
+
+@pytest.mark.slow
+def test_a_child_process_does_not_inherit_the_variables_that_start_a_tracer(tmp_path, monkeypatch):
+    for name in ("COV_CORE_SOURCE", "COVERAGE_PROCESS_START"):
+        monkeypatch.setenv(name, "set")
+    child = processes.Role(
+        "sh", ["sh", "-c", "echo [$COV_CORE_SOURCE$COVERAGE_PROCESS_START]"], tmp_path / "log"
+    )
+    try:
+        assert child.line() == "[]"
+    finally:
+        child.close()

@@ -246,7 +246,7 @@ def test_a_run_measured_entirely_on_a_busy_machine_gives_a_rough_result_in_every
     runs = load(path)
     summary = runs.summary()
     sentence = verdict.sentence(summary)
-    assert "% more CPU" in sentence
+    assert "% more server CPU" in sentence
     assert "busy machine" in answer.of(summary).conditions
     assert "rough: the machine was busy" in report.details(summary)
     assert sentence in page.render(runs.run, summary)

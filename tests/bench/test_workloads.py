@@ -21,7 +21,7 @@ SERIES = [blocks.Series("a", None, 4), blocks.Series("a", 1e3), blocks.Series("b
 
 def test_the_presets_cover_every_pattern_and_a_range_of_sizes_and_connections() -> None:
     every = workloads.load_workloads().values()
-    assert {one.pattern for one in every} == {"request", "publish", "connect", "grpc"}
+    assert {one.pattern for one in every} == {"request", "publish", "connect", "grpc", "cluster"}
     assert {1, 8, 64, 512} <= {one.connections for one in every}
     assert {128, 4 << 10, 64 << 10, 1 << 20} <= {one.payload_bytes for one in every}
     assert {1, 8} <= {one.subscribers for one in every if one.pattern == "publish"}

@@ -2,7 +2,7 @@
 
 A generation is one start of all processes. Its measurements share memory layout and connections, so
 they are not independent, however many there are. The generation is therefore the sampling unit:
-means use Student's t with a cluster-robust standard error, and percentiles a standard error from
+means use Student's t with a cluster-robust standard error, and percentiles the quantiles from
 resampling whole generations. No outlier is dropped.
 """
 
@@ -12,6 +12,7 @@ import math
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
+from statistics import NormalDist
 from typing import NamedTuple
 
 import numpy as np
@@ -40,6 +41,7 @@ __all__ = [
     "quotient",
     "ratio",
     "verdict",
+    "widening",
 ]
 
 BLOCKS_MIN = 6
@@ -161,12 +163,14 @@ class Percentile:
         return Percentile(self.value / base.value, self.logs - base.logs, *counts)
 
     def estimate(self) -> Estimate:
-        """Return the value with a 95 % interval from the bootstrap standard error."""
+        """Return the value with a 95 % interval from the resamples' quantiles."""
         count, known = self.generations, self.logs[np.isfinite(self.logs)]
         if count < 2 or not known.size:
             return Estimate(self.value, self.value, self.value, self.blocks, 1)
-        error = float(known.std()) * math.sqrt(count / (count - 1))
-        return _with_interval(self.value, error, self.blocks, count)
+        # Few generations understate the spread, so the quantiles are widened as by Student's t.
+        tail = NormalDist().cdf(-_t(count - 1) * math.sqrt(count / (count - 1)))
+        low, high = map(float, np.exp(np.quantile(known, [tail, 1 - tail])))
+        return Estimate(self.value, min(low, self.value), max(high, self.value), self.blocks, count)
 
 
 def percentiles(
@@ -187,7 +191,7 @@ def percentiles(
     resampled = histograms.resampled(by_generation, weights, list(values))
     measured = sum(one is not None for one in by_generation)
     return {
-        share: Percentile(us, np.log(ns), blocks, measured)
+        share: Percentile(us, np.log(ns / 1e3), blocks, measured)
         for (share, us), ns in zip(values.items(), resampled, strict=True)
     }
 
@@ -239,6 +243,13 @@ def _t(freedom: int) -> float:
     return 1.96 + 2.3723 / freedom + 2.8225 / freedom**2 + 2.556 / freedom**3
 
 
+def widening(one: Estimate, among: int) -> float:
+    """Return the factor that widens an interval for being one `among` many (Bonferroni)."""
+    z, freedom = NormalDist().inv_cdf(1 - 0.025 / among), max(1, one.generations - 1)
+    t = z + (z**3 + z) / 4 / freedom + (5 * z**5 + 16 * z**3 + 3 * z) / 96 / freedom**2
+    return max(1.0, t / _t(freedom))
+
+
 def _with_interval(value: float, error: float, blocks: int, generations: int) -> Estimate:
     """Build a 95 % interval around `value` from the standard error of its logarithm."""
     width = math.exp(min(LOG_WIDTH_MAX, _t(generations - 1) * error))
@@ -246,4 +257,4 @@ def _with_interval(value: float, error: float, blocks: int, generations: int) ->
 
 
 def _standard_error(one: Estimate) -> float:
-    return math.log(one.high / one.median) / _t(one.generations - 1)
+    return math.log(one.high / one.low) / 2 / _t(one.generations - 1)

@@ -33,7 +33,7 @@ __all__ = [
 ]
 
 CPU, SERVER_CPU, THROUGHPUT, P50, P99 = "cpu", "server_cpu", "throughput", "p50", "p99"
-SHARES = {P50: 0.5, P99: 0.99}
+SHARES = {P50: 0.5, "p90": 0.9, P99: 0.99}
 SERVER, PROXY, GENERATOR, IN_FLIGHT = "server", "proxy", "load generator", "in flight"
 """The possible bottlenecks of a closed-loop measurement. `IN_FLIGHT` means that nothing was
 saturated, so the number of concurrent messages limited throughput.

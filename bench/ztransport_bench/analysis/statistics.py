@@ -142,6 +142,7 @@ class Costs:
     failed: int = 0
     unfinished: int = 0
     statuses: dict[str, int] = field(default_factory=dict)
+    p90_us: Estimate | None = None
 
     @property
     def is_thin(self) -> bool:
@@ -217,6 +218,7 @@ class Summary:
     invalid: int
     cut: str | None
     disturbed: int = 0
+    throttled: int = 0
 
     def as_json(self) -> dict[str, Any]:
         """Return the summary as dictionaries and lists, ready for JSON."""
@@ -235,7 +237,8 @@ def summarise(run: Run) -> Summary:
     scenes = [_scene(run, groups[key]) for key in known]
     invalid = sum(not validity.counts(one, rough=False) for one in windows)
     disturbed = sum(map(validity.is_disturbed, windows))
-    return Summary(run.manifest, scenes, len(windows), invalid, run.cut, disturbed)
+    throttled = sum(map(validity.is_throttled, windows))
+    return Summary(run.manifest, scenes, len(windows), invalid, run.cut, disturbed, throttled)
 
 
 def measured(run: Run) -> list[Record]:

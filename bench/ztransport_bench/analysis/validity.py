@@ -13,7 +13,7 @@ from typing import Any
 from ztransport_bench.analysis import statuses
 from ztransport_bench.host.cpu import Spent
 
-__all__ = ["counts", "faults", "is_disturbed", "is_of_the_machine", "shown"]
+__all__ = ["counts", "faults", "is_disturbed", "is_of_the_machine", "is_throttled", "shown"]
 
 SEND_DELAY_MS_MAX = 2.0
 SATURATED_SHARE = 0.9
@@ -23,7 +23,8 @@ OVERLOAD = "overload"
 """A reason for invalidity that only older result files contain. It is ignored, because overload now
 counts as a result.
 """
-OF_THE_MACHINE = {"generator-bound", "load", "steal"}
+THROTTLED = "throttled"
+OF_THE_MACHINE = {"generator-bound", "load", "steal", THROTTLED}
 UNFINISHED = {"Unsent", "Unanswered", "DeadlineExceeded"}
 OVERLOAD_ERRORS = {*UNFINISHED, "Overloaded"}
 """The errors of messages that are offered faster than the server can handle them."""
@@ -56,6 +57,8 @@ def faults(
             f"steal: the host took {_percent(spent.steal_share)} of the cores, more than "
             f"{_percent(STEAL_SHARE_MAX)}"
         )
+    if spent.is_throttled:
+        found.append(f"{THROTTLED}: the CPU quota stopped the processes")
     allowed = FOREIGN_SHARE_MAX + spent.foreign_error
     if spent.foreign_share > allowed:
         found.append(
@@ -73,6 +76,11 @@ def is_of_the_machine(reasons: Sequence[str]) -> bool:
 def is_disturbed(window: Mapping[str, Any]) -> bool:
     """Whether other work on the machine disturbed a recorded measurement window."""
     return bool(_kinds(window["reasons"]) & OF_THE_MACHINE)
+
+
+def is_throttled(window: Mapping[str, Any]) -> bool:
+    """Whether a CPU quota stopped the processes during a recorded measurement window."""
+    return THROTTLED in _kinds(window["reasons"])
 
 
 def counts(window: Mapping[str, Any], *, rough: bool) -> bool:

@@ -13,7 +13,7 @@ from ztransport_bench.comparisons.contenders import rounds, tables
 from ztransport_bench.comparisons.contenders.plan import PEERS, TRIO, UVLOOP
 from ztransport_bench.comparisons.contenders.processes import SLEEP, TLS, Cell
 from ztransport_bench.comparisons.zeebe import plan as zeebe
-from ztransport_bench.report import claims, words
+from ztransport_bench.report import claims, overview, words
 from ztransport_bench.report.markdown import quantities
 from ztransport_bench.report.sweep import main_sweep, paired, sweep_of
 
@@ -50,6 +50,12 @@ def rates_without_polling(record: Record) -> str:
 
 def proxy_cost(summary: Summary) -> str:
     """Return a sentence comparing in-process TLS with TLS at a proxy, or else with plaintext."""
+    if (cluster := main_sweep(summary)).is_cluster and cluster.closed and cluster.proxies[0]:
+        own, other = (overview.added(cluster.closed, one) for one in (st.TLS, cluster.proxies[0]))
+        return (
+            f"With 64 clients, a gateway and a broker, TLS on every hop adds {own} of CPU time to "
+            f"a request, and {words.way(cluster.proxies[0])} adds {other}."
+        )
     # The README's other figures are of this workload.
     pipelined = sweep_of(summary, PIPELINED)
     sweep = pipelined if pipelined.closed else main_sweep(summary)

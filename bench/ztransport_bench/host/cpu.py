@@ -8,7 +8,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from ztransport_bench.host import environment
+from ztransport_bench.host import environment, machine
 from ztransport_bench.host.placement import ON_CLIENT, ROLES
 
 __all__ = [
@@ -56,6 +56,7 @@ class Reading:
     ticks: Ticks
     cores: Mapping[str, int] = field(default_factory=TWO_SIDES.copy)
     """The core that each process role, such as "broker", is pinned to."""
+    throttles: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,6 +78,8 @@ class Spent:
     """The CPU use of each host, if this is the sum of several."""
     ticks: int = POOLED_TICKS
     cores: Mapping[str, int] = field(default_factory=TWO_SIDES.copy)
+    is_throttled: bool = False
+    """Whether a CPU quota stopped the processes."""
 
     @property
     def generator_busy_share(self) -> float:
@@ -115,7 +118,8 @@ class Spent:
 def read(pids: Mapping[str, Collection[int]], cores: Collection[int]) -> Reading:
     """Read the CPU time of each role's processes, and the clock ticks of the given cores."""
     cpu = {role: sum(map(environment.cpu_ns, of_role)) for role, of_role in pids.items()}
-    return Reading(time.perf_counter_ns(), cpu, ticks(STAT.read_text(), cores))
+    at_ns, passed = time.perf_counter_ns(), ticks(STAT.read_text(), cores)
+    return Reading(at_ns, cpu, passed, throttles=machine.throttles())
 
 
 def spent(begin: Reading, end: Reading) -> Spent:
@@ -136,6 +140,7 @@ def spent(begin: Reading, end: Reading) -> Spent:
         foreign_error=_foreign_error(passed),
         ticks=passed,
         cores=begin.cores,
+        is_throttled=end.throttles > begin.throttles,
     )
 
 
@@ -174,6 +179,7 @@ def combined(hosts: Sequence[Spent], seconds: float) -> Spent:
         foreign_share=round(max(0.0, worst.foreign_share), 4),
         foreign_error=worst.foreign_error,
         parts=tuple(hosts),
+        is_throttled=any(one.is_throttled for one in hosts),
     )
 
 

@@ -20,7 +20,7 @@ import psutil
 
 import ztransport as zt
 from ztransport._ztransport import built_with
-from ztransport_bench.host import generator, machine
+from ztransport_bench.host import generator, machine, placement
 
 __all__ = [
     "Environment",
@@ -102,7 +102,7 @@ def collect() -> Environment:
         "system": _system(),
         "kernel": platform.release(),
         "load_average": load_average(),
-        "machine": machine.described(),
+        "machine": machine.described() | placement.topology(sorted(os.sched_getaffinity(0))),
         "sha256": {name: _digest(name) for name in DATA},
         "library_sha256": _library_digest(),
         "commit": _git("rev-parse", "HEAD"),

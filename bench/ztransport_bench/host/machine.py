@@ -7,13 +7,14 @@ import os
 import platform
 import re
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 
 import psutil
 
 from ztransport_bench.host import interface
 
-__all__ = ["SYSCTLS", "cpu_quota", "described", "identity", "is_emulated", "read"]
+__all__ = ["SYSCTLS", "cpu_quota", "described", "identity", "is_emulated", "read", "throttles"]
 
 CPU = Path("/sys/devices/system/cpu")
 CGROUPS = Path("/sys/fs/cgroup")
@@ -103,13 +104,24 @@ def read(path: Path) -> str | None:
 
 def cpu_quota() -> float | None:
     """The tightest CPU quota on this process in cores, of cgroup v1 or v2; None without one."""
-    quotas = []
-    for folder in _cgroups():
-        v1 = (read(folder / f"cpu.cfs_{name}_us") or "max" for name in ("quota", "period"))
-        quota, period = (read(folder / "cpu.max") or " ".join(v1)).split()
-        if quota.isdecimal():
-            quotas.append(round(int(quota) / int(period), 2))
-    return min(quotas, default=None)
+    return min(filter(None, map(_quota_of, _cgroups())), default=None)
+
+
+def _quota_of(folder: Path) -> float | None:
+    v1 = (read(folder / f"cpu.cfs_{name}_us") or "max" for name in ("quota", "period"))
+    quota, period = (read(folder / "cpu.max") or " ".join(v1)).split()
+    return round(int(quota) / int(period), 2) if quota.isdecimal() else None
+
+
+def throttles() -> int:
+    """Count the periods so far in which a CPU quota has stopped this process's cgroups."""
+    counts = (re.search(r"nr_throttled (\d+)", read(one) or "") for one in _limited_statistics())
+    return sum(int(one[1]) for one in counts if one)
+
+
+@cache
+def _limited_statistics() -> list[Path]:
+    return [folder / "cpu.stat" for folder in _cgroups() if _quota_of(folder)]
 
 
 def _cgroups() -> Iterator[Path]:

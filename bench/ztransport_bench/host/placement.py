@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import Path
 
 from ztransport_bench.host import machine
@@ -17,42 +17,89 @@ __all__ = [
     "placement",
     "siblings_of",
     "spare_core",
+    "speeds",
+    "topology",
     "two_cores",
 ]
 
 ROLES = ("generator", "client_proxy", "server_proxy", "gateway", "broker")
 ON_CLIENT = ("generator", "client_proxy")
-SIBLINGS = "/sys/devices/system/cpu/cpu{core}/topology/thread_siblings_list"
+DEVICES = Path("/sys/devices")
+SLOW_SHARE = 0.9
+"""A core is slow below this share of the fastest. Cores of one kind differ by a few percent."""
 
 Placement = dict[str, int]
 Siblings = Callable[[int], set[int]]
 
 
-def placement(generators: int = 1, own: int = 0) -> Placement:
+def placement(generators: int = 1, own: int = 0, *, is_cluster: bool = False) -> Placement:
     """Return each role's core on this machine, for load generator number `own` of `generators`."""
     usable = sorted(os.sched_getaffinity(0))
-    return assigned(usable, siblings_of, machine.cpu_quota(), generators)[own]
+    quota, speed = machine.cpu_quota(), speeds(usable)
+    return assigned(usable, siblings_of, quota, generators, speed=speed, is_cluster=is_cluster)[own]
 
 
 def assigned(
-    usable: list[int], siblings: Siblings, quota: float | None = None, generators: int = 1
+    usable: list[int],
+    siblings: Siblings,
+    quota: float | None = None,
+    generators: int = 1,
+    *,
+    speed: Mapping[int, float] | None = None,
+    is_cluster: bool = False,
 ) -> list[Placement]:
     """Return the core of each process role, as one mapping for each load generator of a machine.
 
     The first generator and the server get a core each. Spare cores go to further generators, then
-    to the server's proxy, then to the clients' proxies; a proxy without one shares the core of its
-    server or generator. A hardware thread of a used core is not spare, nor is a core that the CPU
-    quota does not cover.
+    to a cluster's gateway, then to the server's proxy, then to the clients' proxies. A role without
+    one shares the core of what it forwards to, and a client's proxy its generator's. A hardware
+    thread of a used core is not spare, nor is a core that the CPU quota does not cover. Cores of a
+    higher `speed` are taken first.
     """
+    rank = {core: -(speed or {}).get(core, 1.0) for core in usable}
+    usable = sorted(usable, key=rank.__getitem__)
     client, server = two_cores(usable, siblings)
+    if rank[client] < rank[server]:
+        client, server = server, client
     cores = [client, server]
     for core in usable:
         if not siblings(core) & set(cores):
             cores.append(core)
     spare = iter(cores[2 : None if quota is None else int(quota)])
     clients = [client, *(next(spare, client) for _ in range(generators - 1))]
-    shared = {"server_proxy": next(spare, server), "gateway": server, "broker": server}
+    gateway = next(spare, server) if is_cluster else server
+    shared = {"server_proxy": next(spare, gateway), "gateway": gateway, "broker": server}
     return [{"generator": core, "client_proxy": next(spare, core), **shared} for core in clients]
+
+
+def speeds(usable: list[int], devices: Path = DEVICES) -> dict[int, float]:
+    """Return each core's speed as a share of the fastest one's; 1 for all that are not slow.
+
+    The kernel's capacity tells ARM's big and little cores apart, the list of Atom cores Intel's,
+    and the maximum frequency AMD's.
+    """
+    capacities = _shares(usable, devices, "cpu_capacity")
+    atoms = parsed_list(machine.read(devices / "cpu_atom/cpus") or "")
+    kinds = {core: 0.5 if core in atoms else 1.0 for core in usable}
+    found = (capacities, kinds, _shares(usable, devices, "cpufreq/cpuinfo_max_freq"))
+    return next((one for one in found if len(set(one.values())) > 1), dict.fromkeys(usable, 1.0))
+
+
+def _shares(usable: list[int], devices: Path, name: str) -> dict[int, float]:
+    texts = {core: machine.read(devices / f"system/cpu/cpu{core}" / name) or "" for core in usable}
+    values = {core: int(text) for core, text in texts.items() if text.isdecimal()}
+    if len(values) < len(usable) or not (most := max(values.values())):
+        return {}
+    return {core: 1.0 if one >= SLOW_SHARE * most else one / most for core, one in values.items()}
+
+
+def topology(usable: list[int], devices: Path = DEVICES) -> dict[str, object]:
+    """Describe the usable cores for the record: those that share a physical core, and slow ones."""
+    threads = {tuple(sorted(siblings_of(core, devices))) for core in usable}
+    return {
+        "smt_threads": [list(one) for one in sorted(threads) if len(one) > 1],
+        "slow_cores": [core for core, share in speeds(usable, devices).items() if share < 1],
+    }
 
 
 def spare_core(roles: Placement) -> int:
@@ -67,19 +114,16 @@ def two_cores(usable: list[int], siblings: Siblings) -> tuple[int, int]:
     return first, (apart or usable[1:] or usable)[0]
 
 
-def siblings_of(core: int) -> set[int]:
+def siblings_of(core: int, devices: Path = DEVICES) -> set[int]:
     """Return the hardware threads that share a physical core with `core`; itself if unknown."""
-    try:
-        text = Path(SIBLINGS.format(core=core)).read_text()
-    except OSError:
-        return {core}
-    return parsed_list(text)
+    text = machine.read(devices / f"system/cpu/cpu{core}/topology/thread_siblings_list")
+    return parsed_list(text or str(core))
 
 
 def parsed_list(text: str) -> set[int]:
     """The numbers of a kernel list such as "0,2-3"."""
     found: set[int] = set()
-    for part in text.strip().split(","):
+    for part in filter(None, text.strip().split(",")):
         low, _, high = part.partition("-")
         found |= set(range(int(low), int(high or low) + 1))
     return found

@@ -52,6 +52,10 @@ LAST_LINES_MAX = 3
 READ_BYTES_MAX = 65_536
 FLAGS = 6  # index of the flags after the command name, see proc_pid_stat(5)
 PF_EXITING = 0x4  # linux/sched.h
+TRACER_VARIABLES = ("COV_CORE_", "COVERAGE_", "PYTHONTRACEMALLOC")
+"""The prefixes of variables that start a tracer in every Python process, as pytest-cov's do. A
+traced server is up to ten times slower.
+"""
 DISK_ERRORS = {errno.ENOSPC, errno.EDQUOT, errno.EROFS, errno.EFBIG}
 
 
@@ -119,6 +123,10 @@ class Program:
             return self._process.wait(seconds_max)
         except subprocess.TimeoutExpired:
             return None
+
+    def abort(self) -> None:
+        """Send SIGKILL to the process group, so that `close` need not wait for a drain."""
+        self._signal(signal.SIGKILL)
 
     def close(self) -> None:
         """Terminate the process group, with SIGKILL if SIGTERM is ignored, and wait for it."""
@@ -305,6 +313,9 @@ def _start(
 ) -> subprocess.Popen[str]:
     """Pin the calling thread to `core`, start a process that inherits that, and register it."""
     way = subprocess.PIPE if pipes else subprocess.DEVNULL
+    inherited = {
+        name: one for name, one in os.environ.items() if not name.startswith(TRACER_VARIABLES)
+    }
     if core is not None:
         os.sched_setaffinity(0, {core})
     with errors.open("a") as stderr:
@@ -315,7 +326,7 @@ def _start(
             stderr=stderr,
             text=True,
             start_new_session=True,
-            env={**os.environ, **variables},
+            env={**inherited, **variables},
         )
     _notify_reaper(f"+group {process.pid}")
     return process

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import time
+from collections.abc import Callable
 from typing import Self, TextIO
 
 from rich.console import Console
@@ -9,6 +11,9 @@ from rich.live import Live
 from rich.text import Text
 
 __all__ = ["Progress"]
+
+REDRAW_S = 0.25
+"""The least time between two redraws of a preview, which take milliseconds."""
 
 
 class Progress:
@@ -22,7 +27,7 @@ class Progress:
         self._shown = Live(
             console=self._console, auto_refresh=False, transient=True, redirect_stdout=False
         )
-        self._stage = ""
+        self._stage, self._preview, self._drawn_at = "", "", 0.0
 
     def __enter__(self) -> Self:
         if self._console.is_terminal:
@@ -36,12 +41,26 @@ class Progress:
         """Show a progress line, replacing the previous one on a terminal."""
         stage = line.partition(",")[0]
         if self._console.is_terminal:
-            self._shown.update(Text(line, no_wrap=True), refresh=True)
+            if not self._preview or time.monotonic() - self._drawn_at > REDRAW_S:
+                self._draw(line)
         elif stage != self._stage:
             self._console.print(
                 line.partition(": ")[0] if " left" in line else line, soft_wrap=True
             )
         self._stage = stage
+
+    def _draw(self, line: str) -> None:
+        self._shown.update(Text(self._preview + line, no_wrap=True), refresh=True)
+        self._drawn_at = time.monotonic()
+
+    def preview(self, render: Callable[[], str]) -> None:
+        """Show a provisional result: on a terminal in place of the last, otherwise only once."""
+        if self._console.is_terminal:
+            self._preview = f"{render()}\n"
+            self._draw(self._stage)
+        elif not self._preview:
+            self._preview = render()
+            self.show(self._preview)
 
     def show(self, text: str) -> None:
         """Print text permanently, above the progress line."""

@@ -54,10 +54,10 @@ class Files:
     cipher_suite: str = CIPHER_SUITE
 
 
-def new_pems() -> dict[str, bytes]:
+def new_pems(*hosts: str) -> dict[str, bytes]:
     """Issue one ECDSA P-256 leaf from a new CA; return the PEMs in the order of `Files`."""
     ca = certs.create_authority("ztransport bench")
-    leaf = ca.issue([SERVER_NAME, "127.0.0.1"])
+    leaf = ca.issue(list(dict.fromkeys([SERVER_NAME, "127.0.0.1", *hosts])))
     return {
         "chain": leaf.chain_pem,
         "key": leaf.key_pem,

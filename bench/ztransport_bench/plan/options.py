@@ -41,6 +41,8 @@ def changed(
         profile,
         variants=names,
         without=tuple(without),
+        lead_without=() if only else profile.lead_without,
+        open_s_is_fixed=seconds is not None,
         workloads=_each_once(works or profile.workloads),
         closed_factors=profile.closed_factors if seconds is None else (1.0, 1.0),
         blocks=blocks or profile.blocks,

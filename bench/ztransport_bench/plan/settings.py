@@ -39,6 +39,7 @@ PATTERNS = {
     "request": "request/reply",
     "publish": "publish",
     "gateway": "request/reply through a gateway",
+    "cluster": "request/reply through a cluster",
     "connect": "new connection and one request",
     "grpc": "gRPC",
 }
@@ -46,7 +47,8 @@ SERVERS = {"ztransport": "ztransport.grpc", "grpcio": "grpc.aio"}
 SIZE, TIMESTAMP_BYTES = 128, 16
 CONNECTIONS_MAX, IN_FLIGHT_MAX = 9_000, 65_536
 RATE_MAX, RTT_S_MAX = 1e7, 1.0
-IN_FLIGHT = {"request": 64, "gateway": 64, "publish": 256, "connect": 16, "grpc": 64}
+CLUSTER_CLIENTS = 64
+IN_FLIGHT = {**dict.fromkeys(PATTERNS, 64), "publish": 256, "connect": 16}
 """By messaging pattern, the messages in flight at which the search for peak throughput starts.
 Large messages or a slow handler lower it.
 """
@@ -224,6 +226,8 @@ def _workload(settings: Settings, endpoints: Sequence[Target]) -> Workload | Non
     size = _size(settings.size, payload, pattern)
     connections = settings.count("connections", 1, CONNECTIONS_MAX) or 1
     in_flight = settings.count("in_flight", connections, IN_FLIGHT_MAX)
+    if pattern == variants.CLUSTER and settings.connections is None:
+        connections = math.gcd(CLUSTER_CLIENTS, in_flight or CLUSTER_CLIENTS)
     if pattern == "connect" and settings.connections is not None:
         in_flight = in_flight or connections
     publishes = pattern == "publish"
@@ -231,7 +235,7 @@ def _workload(settings: Settings, endpoints: Sequence[Target]) -> Workload | Non
         name=CUSTOM,
         title=f"{method or PATTERNS[pattern]}, {_shown_payload(size, payload)}",
         pattern=cast("Any", "request" if pattern == "gateway" else pattern),
-        via="gateway" if pattern == "gateway" else "broker",
+        via="gateway" if pattern in ("gateway", variants.CLUSTER) else "broker",
         payload_bytes=size,
         payload=None if isinstance(payload, Bodies) else payload,
         bodies=payload if isinstance(payload, Bodies) else None,

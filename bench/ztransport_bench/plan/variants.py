@@ -5,8 +5,8 @@ configuration in separate processes. With a proxy in front of a plaintext server
 the hop without encryption and `proxy-tls` terminates TLS at the proxy. `proxy-mesh` has a second
 proxy on the client's host and TLS between the two; `proxy-mtls` is such a pair with mutual TLS.
 
-Every variant encrypts the same hop, the one between client and server. A gateway reaches its broker
-in plaintext in all of them.
+A variant encrypts the hop between client and server. Only in the pattern `cluster` do `tls` and
+`mtls` also encrypt the hop from gateway to broker.
 
 gRPC has the same variants, in separate processes, except those that need two proxies or a proxy
 without HTTP/2. It also has `edge`, where ztransport's edge terminates TLS, checks a token and a
@@ -17,6 +17,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
+from itertools import pairwise
+from typing import NamedTuple
 
 from ztransport_bench.host.errors import BenchError
 from ztransport_bench.plan.targets import GRPC, ZT, Target
@@ -24,6 +26,7 @@ from ztransport_bench.proxies import KINDS, Tool
 
 __all__ = [
     "AUTO",
+    "CLUSTER",
     "EDGE",
     "MTLS",
     "PLAIN",
@@ -32,6 +35,7 @@ __all__ = [
     "TLS",
     "TWINS",
     "VARIANTS",
+    "Hop",
     "Variant",
     "carries",
     "chosen",
@@ -42,10 +46,19 @@ __all__ = [
 PLAIN, TLS, MTLS, EDGE = "plain", "tls", "mtls", "edge"
 TWINS = ("plain-twin-1", "plain-twin-2")
 AUTO = "auto"
+CLUSTER = "cluster"
 TARGET = "target:"
 """The prefix for an external target whose name collides with that of a built-in variant."""
 PREFERRED = ("nginx", "haproxy", "envoy")
 """The proxies that `auto` can select, in order of preference. Only these support HTTP/2."""
+
+
+class Hop(NamedTuple):
+    """A connection between two roles, and its security: `PLAIN`, `TLS` or `MTLS`."""
+
+    source: str
+    destination: str
+    security: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,11 +79,38 @@ class Variant:
     """
     protocol: str = ZT
     target: Target | None = None
+    is_cluster: bool = False
+    """Whether the server is a gateway whose hop to the broker is secured like its listener."""
+
+    @property
+    def group(self) -> str:
+        """The name shared by the variants that serve the same workloads, and so start together."""
+        return CLUSTER if self.is_cluster else self.protocol
 
     @property
     def key(self) -> str:
-        """A name that also distinguishes the gRPC variant from the ZT/1 one of the same name."""
-        return self.name if self.protocol == ZT or self.target else f"{self.name} ({GRPC})"
+        """A name that also distinguishes the variants of the same name in different groups."""
+        return self.name if self.group == ZT or self.target else f"{self.name} ({self.group})"
+
+    def hops(self, *, via_gateway: bool = False) -> list[Hop]:
+        """List the connections that a request passes, from the client to the broker."""
+        roles, securities = ["client"], [self.dialled]
+        if self.encrypts_between_proxies:
+            roles.append("client proxy")
+            securities.append(MTLS if self.is_mutual else TLS)
+        if self.has_front:
+            roles.append(EDGE if self.shape == EDGE else "proxy")
+            securities.append(PLAIN)
+        if via_gateway or self.is_cluster:
+            roles.append("gateway")
+            securities.append(self.behind_gateway)
+        ends = pairwise([*roles, "broker"])
+        return [Hop(*two, security) for two, security in zip(ends, securities, strict=True)]
+
+    @property
+    def behind_gateway(self) -> str:
+        """The security of the hop from a gateway to its broker."""
+        return self.listened if self.is_cluster else PLAIN
 
     def speaking(self, protocol: str) -> Variant:
         """Return a copy of this variant that uses another protocol."""

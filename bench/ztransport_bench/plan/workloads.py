@@ -33,6 +33,12 @@ SPARSE_BLOCKS = 6
 """The number of blocks (repetitions) for a workload listed in `Profile.sparse`: the minimum for a
 verdict on significance.
 """
+OPENING_BLOCKS = 3
+"""The number of blocks that measure only `Profile.lead`, to give a first interval early."""
+P99_SAMPLES, P99_WINDOW_S_MAX = 1_200, 2.5
+"""A p99 needs 1,000 samples. The windows at a rate that the user chose grow, up to this many
+seconds, until all blocks together expect `P99_SAMPLES`.
+"""
 CLOSED_OVERHEAD, OPEN_OVERHEAD = 1.35, 1.15
 """Elapsed time per second measured, in closed and open loop, for estimating a run's duration. It
 includes warm-ups and the reference echo that tracks the machine's speed.
@@ -45,7 +51,7 @@ class Workload:
 
     name: str
     title: str
-    pattern: Literal["request", "publish", "connect", "grpc"]
+    pattern: Literal["request", "publish", "connect", "grpc", "cluster"]
     payload_bytes: int
     connections: int = 1
     window: int = 1
@@ -65,7 +71,7 @@ class Workload:
     handler: Handler | None = None
     """The user's function that replaces the echo; for gRPC, the function that adds servicers."""
     method: str | None = None
-    """The gRPC method or ZT/1 subject to call on the user's servicer or on an external target."""
+    """The gRPC method or ZT/1 subject to call instead of the echo."""
     server: str = "ztransport"
     """The gRPC server implementation: "ztransport" or "grpcio"."""
 
@@ -73,6 +79,16 @@ class Workload:
     def protocol(self) -> str:
         """The wire protocol towards the servers that the run starts."""
         return GRPC if self.pattern == "grpc" else ZT
+
+    @property
+    def is_cluster(self) -> bool:
+        """Whether the workload needs the variants' cluster: see `Variant.is_cluster`."""
+        return self.pattern == variants.CLUSTER
+
+    @property
+    def traffic(self) -> str:
+        """The load generator's pattern."""
+        return "request" if self.is_cluster or self.pattern == "grpc" else self.pattern
 
     @property
     def in_flight(self) -> int:
@@ -113,6 +129,12 @@ class Profile:
     throughput_only: tuple[str, ...] = ()
     sparse: tuple[str, ...] = ()
     """Workloads that are measured in only `SPARSE_BLOCKS` of the repetitions, to save time."""
+    lead: tuple[str, ...] = ()
+    lead_rate: float | None = None
+    lead_without: tuple[str, ...] = ()
+    featured: tuple[str, ...] = ()
+    open_s_is_fixed: bool = False
+    """Whether the user chose the length of the windows, which then do not grow for a p99."""
     focus: Table = field(default_factory=dict)
     targets: tuple[Target, ...] = ()
     """External endpoints to measure instead of starting servers. `variants` holds their names."""
@@ -137,7 +159,7 @@ class Profile:
     def focused(self) -> Profile:
         """Return the plan for workloads that the user names or describes, instead of the suite."""
         whole = replace(self, latency_rate=None, throughput_only=(), sparse=(), focus={})
-        return replace(whole, **_frozen(self.focus))
+        return replace(whole, lead=(), featured=(), **_frozen(self.focus))
 
     def work(self, name: str) -> Workload:
         """Look up a workload by name: the user's own, or a preset."""
@@ -145,8 +167,8 @@ class Profile:
 
     @property
     def entries(self) -> set[Entry]:
-        """The kinds of server that the workloads dial: broker, gateway or both."""
-        return {self.work(name).via for name in self.workloads}
+        """The servers that the workloads dial outside a cluster: broker, gateway or both."""
+        return {work.via for work in map(self.work, self.workloads) if not work.is_cluster}
 
     @property
     def protocols(self) -> set[str]:
@@ -176,9 +198,15 @@ class Profile:
             return [
                 one for one in map(variants.of_target, self.targets) if one.name in self.variants
             ]
-        protocol = self.work(name).protocol
-        able = [one for one in self.variants if variants.carries(one, protocol)]
-        own = (one.speaking(protocol) for one in variants.chosen(able))
+        work = self.work(name)
+        able = variants.chosen(
+            [one for one in self.variants if variants.carries(one, work.protocol)]
+        )
+        own = (
+            replace(one, protocol=work.protocol, is_cluster=work.is_cluster)
+            for one in able
+            if name not in self.lead or one.shape not in self.lead_without
+        )
         return [one for one in own if one.key not in self.skipped]
 
     @property
@@ -186,11 +214,38 @@ class Profile:
         """The variants of all workloads, without duplicates."""
         return list(dict.fromkeys(one for name in self.workloads for one in self.variants_of(name)))
 
+    @property
+    def leading(self) -> tuple[str, ...]:
+        """The workloads of `lead` that this run measures."""
+        return tuple(name for name in self.workloads if name in self.lead)
+
+    @property
+    def opening_blocks(self) -> int:
+        """The number of blocks at the start that measure only the leading workloads."""
+        return min(OPENING_BLOCKS, max(0, self.blocks - SPARSE_BLOCKS)) if self.leading else 0
+
+    def opening(self) -> Profile:
+        """Return the plan of the `opening_blocks` alone."""
+        return replace(self, workloads=self.leading, blocks=self.opening_blocks)
+
     def blocks_of(self, name: str) -> range:
-        """The numbers of the blocks (repetitions) in which the named workload is measured."""
-        if name not in self.sparse:
+        """The numbers of the blocks (repetitions) in which the named workload is measured.
+
+        A sparse workload's follow the opening, so that a run that is short of time keeps them.
+        """
+        if name not in self.sparse or not self.leading:
             return range(self.blocks)
-        return range(0, self.blocks, max(1, self.blocks // SPARSE_BLOCKS))[:SPARSE_BLOCKS]
+        return range(self.opening_blocks, self.blocks)[:SPARSE_BLOCKS]
+
+    def latency_rate_of(self, name: str) -> float | None:
+        """The one rate at which the named workload's latency is measured; None for a sweep."""
+        return self.lead_rate if name in self.lead else self.latency_rate
+
+    def open_s_at(self, rate: float) -> float:
+        """The planned length of an open-loop window at this rate."""
+        if self.open_s_is_fixed or rate not in self.rates:
+            return self.open_s
+        return max(self.open_s, min(P99_WINDOW_S_MAX, P99_SAMPLES / rate / self.blocks))
 
     @property
     def steps(self) -> tuple[float, ...]:
@@ -202,22 +257,34 @@ class Profile:
 
     def closed_s_of(self, name: str) -> float:
         """The seconds of closed-loop measurement per variant and repetition, for this workload."""
-        return self.closed_s * self.closed_factors[name != self.workloads[0]]
+        longer = (*self.leading, *self.featured) if self.leading else self.workloads[:1]
+        return self.closed_s * self.closed_factors[name not in longer]
 
     @property
     def seconds_expected(self) -> float:
         """The expected duration of the whole run with a fast handler, excluding calibration."""
-        return sum(map(self._seconds_expected_of, self.protocols))
+        starts = {
+            (block, self.work(name).protocol, self.work(name).is_cluster): self._count_of(name)
+            for name in self.workloads
+            for block in self.blocks_of(name)
+        }
+        measuring_s = sum(map(self._seconds_expected_of, self.workloads))
+        return measuring_s + self.start_s * sum(starts.values())
 
-    def _seconds_expected_of(self, protocol: str) -> float:
-        own = [name for name in self.workloads if self.work(name).protocol == protocol]
+    def _count_of(self, name: str) -> int:
+        """Count a workload's variants. Unlike `variants_of`, this works before `resolved`."""
+        protocol = self.work(name).protocol
+        omitted = tuple(f"proxy-{shape}:" for shape in self.lead_without if name in self.lead)
+        return sum(
+            variants.carries(one, protocol) and not one.startswith(omitted) for one in self.variants
+        )
+
+    def _seconds_expected_of(self, name: str) -> float:
         rates = len(self.rates) if len(self.rates) > 1 or self.targets else len(self.steps) or 1
-        seconds = max(len(self.blocks_of(name)) for name in own) * self.start_s
-        for name in own:
-            open_s = rates * self.open_s * (name not in self.throughput_only)
-            block_s = open_s * OPEN_OVERHEAD + self.closed_s_of(name) * CLOSED_OVERHEAD
-            seconds += len(self.blocks_of(name)) * block_s
-        return seconds * sum(variants.carries(name, protocol) for name in self.variants)
+        open_s = rates * self.open_s + sum(self.open_s_at(one) - self.open_s for one in self.rates)
+        open_s *= name not in self.throughput_only
+        block_s = open_s * OPEN_OVERHEAD + self.closed_s_of(name) * CLOSED_OVERHEAD
+        return len(self.blocks_of(name)) * block_s * self._count_of(name)
 
     @property
     def start_s(self) -> float:
@@ -233,7 +300,12 @@ class Profile:
 @cache
 def load_workloads() -> dict[str, Workload]:
     """The shipped workloads by name."""
-    return {name: parsed(Workload, name, table) for name, table in _tables("workloads").items()}
+    return {name: _preset(name, table) for name, table in _tables("workloads").items()}
+
+
+def _preset(name: str, table: Table) -> Workload:
+    payload = {"payload": table["payload"].encode()} if "payload" in table else {}
+    return parsed(Workload, name, {**table, **payload})
 
 
 @cache

@@ -22,6 +22,11 @@ LINES_MAX = 29
 """The summary's height in lines. The command adds one with the HTML report's path, for 30 in all.
 """
 NOTES_MAX, PARAGRAPH_LINES_MAX, REMARK_LINES_MAX = 4, 5, 2
+HEAD_LINES_MAX, NOTE_LINES_MIN = 8, 2
+SETTING = (
+    "A cluster is 64 clients, a gateway and a broker under Trio, with 128 B requests. Its JSON "
+    "handler parses, yields once and writes JSON."
+)
 TITLE = "What encryption costs on this machine"
 MORE = "More variants or workloads: see --verbose."
 OUTCOMES = ("failed", "unfinished", "rejected")
@@ -60,15 +65,16 @@ class Answer:
 
     def __str__(self) -> str:
         """Format within `LINES_MAX` lines of `WIDTH` columns, leaving the rest to --verbose."""
-        head = self._head(PARAGRAPH_LINES_MAX)
+        head = self._head(HEAD_LINES_MAX)
         notes = [words.shortened(one, 2 * words.WIDTH) for one in self.notes[:NOTES_MAX]]
-        foot = [
-            *words.wrapped(self.caption, PARAGRAPH_LINES_MAX),
-            *words.wrapped(" ".join([self.conditions, *notes]), PARAGRAPH_LINES_MAX),
-        ]
-        lines = [*head, *self._tables(), *foot]
-        if len(lines) > LINES_MAX:
-            lines = list(filter(None, lines))
+        caption = words.wrapped(self.caption, PARAGRAPH_LINES_MAX)
+        body = [*head, *self._tables(), *caption]
+        room = LINES_MAX - sum(map(bool, body))
+        facts = " ".join([self.conditions, *notes])
+        last = words.wrapped(facts, max(NOTE_LINES_MIN, min(PARAGRAPH_LINES_MAX, room)))
+        lines, foot = [*body, *last], [*caption, *last]
+        while len(lines) > LINES_MAX and "" in lines:
+            lines.remove("")
         if (excess := len(lines) - LINES_MAX) > 0:
             lines = list(filter(None, [*head, *self._tables(excess + 1), MORE, *foot]))
         return "\n".join(lines)
@@ -109,15 +115,20 @@ def of(summary: Summary) -> Answer:
     if len(scenes) > 1:
         title, others = TITLE, overview.throughput(scenes, sweep)
         sections = [
+            Section(overview.added_cpu([one for one in summary.scenes if not one.rate], sweep)),
             Section(others, overview.generator_limits(scenes, sweep)),
-            Section(overview.added_cpu(scenes, sweep)),
             Section(overview.latency(sweep)),
         ]
-        caption += _precision(scenes[0])
+        caption += [*_precision(scenes[0]), *[SETTING] * sweep.is_cluster]
     else:
         title, others = sweep.title + ": capacity" * sweep.is_capacity, Grid([], [])
-        sections = [Section(table), Section(at_rate)]
+        sections = [
+            Section(grids.throughput(sweep.closed, variants, is_brief=True)),
+            Section(at_rate),
+        ]
         caption += [*_generator_delay(sweep), *(claims if sweep.has_targets else ())]
+    if sweep.is_echo and not (sweep.is_cluster and scenes[1:]):
+        caption.append("The server only echoes.")
     return Answer(
         title=f"{label}: {title}" if label else title,
         recommendation=budget.recommendation(summary),
@@ -157,7 +168,7 @@ def _outcomes(summary: Summary, shown: Sequence[Scene]) -> Iterator[str]:
 
 def _precision(scene: Scene) -> Iterator[str]:
     if any(one.ratio.has_verdict for one in scene.comparisons):
-        yield "Changes are from plaintext, ± their 95 % interval."
+        yield "± is the 95 % interval."
     if control := scene.between(st.TWIN_1, st.PLAIN, st.THROUGHPUT):
         yield f"Two identical servers differed by {words.percent(control.ratio.median - 1)}."
 

@@ -17,8 +17,15 @@ from ztransport_bench.analysis import intervals, metrics, validity
 from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis.statistics import Comparison, Costs, Scene, Summary
 from ztransport_bench.plan.variants import EDGE, TWINS, VARIANTS
-from ztransport_bench.report import words
-from ztransport_bench.report.sweep import MANY_CLIENTS, Sweep, main_sweep, paired
+from ztransport_bench.report import overview, words
+from ztransport_bench.report.sweep import (
+    CLUSTER_JSON,
+    MANY_CLIENTS,
+    Sweep,
+    main_sweep,
+    paired,
+    sweep_of,
+)
 from ztransport_bench.report.words import Grid
 
 __all__ = ["Point", "advice", "at_rate", "recommendation"]
@@ -161,7 +168,7 @@ def recommendation(summary: Summary, rate: float | None = None, p99_s: float | N
     if sweep.has_targets:
         choice = [_of_targets(sweep, able, rate, load)]
     elif able:
-        choice = list(_choice(sweep, [one.variant for one in able], rate, p99_s))
+        choice = list(_choice(summary, [one.variant for one in able], rate, p99_s))
     else:
         choice = [_no_choice(sweep, offered, rate, load)]
     return " ".join([*choice, *_others(offered, p99_s), *_rejections(sweep), *unmeasured])
@@ -179,14 +186,16 @@ def _of_targets(sweep: Sweep, able: Sequence[Point], rate: float, load: str) -> 
     return f"Use {' or '.join(named)}: {'each' if named[1:] else 'it'} carries {load}."
 
 
-def _choice(sweep: Sweep, able: list[str], rate: float, p99_s: float | None) -> Iterator[str]:
+def _choice(summary: Summary, able: list[str], rate: float, p99_s: float | None) -> Iterator[str]:
     """Name the cheapest of the `able` variants and those as cheap, then the reasons."""
+    sweep = main_sweep(summary)
     has_both = set(IN_PROCESS) <= set(able)
     answers = [one for one in able if not (has_both and one == st.MTLS)]
     cheapest = [one for one in answers if not any(_costs_more(sweep, one, own) for own in answers)]
     first, *equals = cheapest or answers
     ways = [words.way(one) for one in (first, *equals)]
     names = " or ".join(ways)
+    names += " on every hop" * (sweep.is_cluster and not equals and first in IN_PROCESS)
     if equals and not _has_verdicts(sweep):
         yield f"Too few repetitions to choose between {' and '.join(ways)}."
         return
@@ -196,13 +205,43 @@ def _choice(sweep: Sweep, able: list[str], rate: float, p99_s: float | None) -> 
         yield f"Use {names}, with or without client certificates."
     else:
         yield f"Use {names}."
-    yield from _reasons(sweep, first, words.way(first) if equals else "it")
+    subject, working = words.way(first) if equals else "it", sweep_of(summary, CLUSTER_JSON)
+    yield from _added(sweep, first, subject)
+    if first in IN_PROCESS and working.closed and sweep.is_echo:
+        yield from _transfer([sweep, working], first)
+    else:
+        yield from _reasons(sweep, first, subject)
     if share := _share(sweep, first, rate):
-        yield f"A load of {rate:,.0f} {sweep.noun} a second takes {share}."
+        used = next((one.server_cores for one in at_rate(summary, rate) if one.variant == first), 0)
+        cores = f" and uses {used:.2f} server cores" * (used > 0)
+        yield f"A load of {rate:,.0f} {sweep.noun} a second takes {share}{cores}."
     elif rate:
         yield f"It carries {rate:,.0f} {sweep.noun} a second."
     if p99_s:
         yield f"Its p99 stays within {words.duration(1e6 * p99_s)}."
+
+
+def _added(sweep: Sweep, chosen: str, subject: str) -> Iterator[str]:
+    """State the CPU time that the chosen variant adds to a request, and that a proxy adds."""
+    if not sweep.closed or (own := overview.added(sweep.closed, chosen)) == words.UNKNOWN:
+        return
+    text = f"{subject[0].upper()}{subject[1:]} adds {own} of server CPU time to a {sweep.noun[:-1]}"
+    if (proxy := sweep.proxies[0]) and proxy != chosen:
+        text += f", against {overview.added(sweep.closed, proxy)} for {words.way(proxy)}"
+        text += " with plaintext behind it" * sweep.is_cluster
+    yield f"{text}."
+
+
+def _transfer(sweeps: Sequence[Sweep], chosen: str) -> Iterator[str]:
+    """State what the added CPU time does to the throughput of the echo and of the JSON handler."""
+    parts = []
+    for sweep, name in zip(sweeps, ("an echo", "a JSON handler"), strict=True):
+        proxy = sweep.proxies[0] or ""
+        own, other = (paired(sweep.closed, one, st.PLAIN, st.THROUGHPUT) for one in (chosen, proxy))
+        rival = f" ({words.proxy(proxy)}: {words.signed(other.ratio.median)})" if other else ""
+        parts += [f"{words.signed(own.ratio.median)} with {name}{rival}"] if own else []
+    if parts:
+        yield f"Throughput changes by {', and by '.join(parts)}."
 
 
 def _has_verdicts(sweep: Sweep) -> bool:
@@ -234,7 +273,7 @@ def _reasons(sweep: Sweep, chosen: str, subject: str) -> Iterator[str]:
     if phrases:
         text = f"{subject} {', and '.join(phrases)}."
         has_clients = sweep.workload == MANY_CLIENTS
-        yield f"With 64 clients {text}" if has_clients else text[0].upper() + text[1:]
+        yield f"With 64 clients and an echo {text}" if has_clients else text[0].upper() + text[1:]
 
 
 def _against(sweep: Sweep, own: str, other: str) -> str | None:
@@ -304,7 +343,9 @@ def _others(points: Sequence[Point], p99_s: float | None) -> Iterator[str]:
 def _why(point: Point, status: str) -> str:
     if point.fault or math.isnan(point.p99_high_us):
         lacking = "samples" if math.isnan(point.p99_us) else "blocks"
-        return point.fault or f"too few {lacking} for p99"
+        return point.fault or f"too few {lacking} for p99" + ": raise --seconds" * (
+            lacking == "samples"
+        )
     if status == MISSES:
         return f"p99 {words.duration(point.p99_us)}"
     return f"p99 up to {words.duration(point.p99_high_us)}"

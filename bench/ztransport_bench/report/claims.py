@@ -16,13 +16,13 @@ __all__ = ["of_grpc", "sentence", "sentences"]
 UNCOMPARED = "This run does not compare encryption with plaintext."
 PHRASES = {
     st.THROUGHPUT: ("throughput", "carries {} more messages/s", "carries {} fewer messages/s"),
-    st.CPU: ("CPU", "uses {} more CPU", "uses {} less CPU"),
+    st.SERVER_CPU: ("CPU", "uses {} more server CPU", "uses {} less server CPU"),
     st.P50: ("p50", "has {} higher p50", "has {} lower p50"),
     st.P99: ("p99", "has {} higher p99", "has {} lower p99"),
 }
 
 
-def sentences(sweep: Sweep, at_rate: Sequence[str] = (st.CPU, st.P50)) -> list[str]:
+def sentences(sweep: Sweep, at_rate: Sequence[str] = (st.SERVER_CPU, st.P50)) -> list[str]:
     """Compare in-process TLS with plaintext, a proxy, a proxy pair and the edge, in words."""
     if sweep.has_targets:
         return _of_targets(sweep, (st.P50, st.P99) if at_rate else ())
@@ -105,7 +105,7 @@ def _findings(sweep: Sweep, own: str, other: str, metrics: Sequence[str]) -> Ite
     # On a saturated core, CPU per message is just one core divided by the rate, so it is not
     # compared.
     is_full = any(costs and costs.server_is_saturated for costs in map(scene.of, (own, other)))
-    usable = (metric for metric in metrics if not (is_full and metric == st.CPU))
+    usable = (metric for metric in metrics if not (is_full and metric == st.SERVER_CPU))
     phrases = [_phrase(one) for metric in usable if (one := paired(scene, own, other, metric))]
     if is_full and metrics and not phrases:
         phrases = ["cannot be compared in CPU, as the server's core is saturated"]

@@ -12,7 +12,7 @@ import html
 import math
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
-from statistics import NormalDist, fmean, geometric_mean
+from statistics import fmean, geometric_mean
 
 from ztransport_bench.analysis import coverage, intervals, metrics
 from ztransport_bench.analysis import statistics as st
@@ -68,8 +68,7 @@ class Change:
 
         One in 20 intervals misses, so this one is widened for being one `among` many (Bonferroni).
         """
-        quantile, ratio = NormalDist().inv_cdf, self.ratio
-        widening = quantile(0.025 / among) / quantile(0.025)
+        ratio, widening = self.ratio, intervals.widening(self.ratio, among)
         reach = math.log(ratio.high / ratio.low) / 2
         is_clear = abs(math.log(ratio.median)) > widening * reach
         needed = min(threshold, MEASURED_SHARE_MIN * self._loss(ratio.median))
@@ -93,6 +92,8 @@ class RunComparison:
     method: str
     doubts: list[Change] = field(default_factory=list)
     """The losses that the correction for drift, or chance, may explain. They fail nothing."""
+    is_gated: bool = True
+    """False for different processors without a threshold: nothing is then a regression."""
 
     @property
     def headings(self) -> list[str]:
@@ -102,11 +103,13 @@ class RunComparison:
             for letter, name, one in zip("AB", self.names, self.summaries, strict=True)
             for line in (f"{letter}: {name}", conditions.line(one), *conditions.notes(one))
         ]
-        return [*lines, self.method]
+        return [*lines, *[self.method] * self.is_gated]
 
     @property
     def tables(self) -> list[tuple[str, Grid]]:
         """A table with its title for each workload and load."""
+        if not self.is_gated:
+            return list(_side_by_side(*self.summaries))
         rows: dict[str, list[list[str]]] = {}
         for one in self.changes:
             rows.setdefault(one.title, []).append(self._row(one))
@@ -118,7 +121,10 @@ class RunComparison:
         """A sentence that states whether B passes, and why not."""
         count, limit = len(self.regressions), f"the threshold of {100 * self.threshold:g} %"
         found = f"{count or 'No'} regression{'s' * (count > 1)} beyond {limit}"
+        found = found if self.is_gated else "Nothing is judged without --threshold"
         parts = [f"{found}, but B fails: {'; '.join(self.faults)}." if self.faults else f"{found}."]
+        if _processors_differ(*self.summaries):
+            parts.append("The machines differ: A and B ran on different processors.")
         if self.doubts:
             parts.append(
                 f"{len(self.doubts)} of the figures may be worse, but the correction for drift or "
@@ -135,12 +141,10 @@ class RunComparison:
         show = words.count if one.metric == st.THROUGHPUT else words.duration
         is_worse = one in self.regressions
         return [
-            words.way(one.variant),
-            {st.THROUGHPUT: "messages/s", st.CPU: "CPU/message"}.get(one.metric, one.metric),
+            words.brief_way(one.variant),
+            {st.THROUGHPUT: "messages/s", st.CPU: "server CPU"}.get(one.metric, one.metric),
             *map(show, (one.a, one.b)),
-            words.found(
-                one.ratio, intervals.DIFFERENCE if is_worse else intervals.finding(one.ratio)
-            ),
+            words.with_reach(one.ratio),
             "REGRESSION" if is_worse else self._remark(one),
         ]
 
@@ -197,7 +201,8 @@ class _Side:
         for round_key, rate in self.reference.items():
             speeds.setdefault(round_key.generation, []).append(rate)
         factors = {number: geometric_mean(own) ** exponent for number, own in speeds.items()}
-        values = metrics.by_round(self.scene.windows(self.run, variant), metric)
+        own = st.SERVER_CPU if metric == st.CPU else metric
+        values = metrics.by_round(self.scene.windows(self.run, variant), own)
         return intervals.level(
             {
                 at: one * factors[at.generation]
@@ -207,9 +212,15 @@ class _Side:
         )
 
 
-def of(a: Run, b: Run, threshold: str | float = 10, metrics: Sequence[str] = ()) -> RunComparison:
-    """Compare two runs; `threshold` is in percent. Raises BenchError if they share nothing."""
-    share = _share(threshold)
+def of(
+    a: Run, b: Run, threshold: str | float | None = None, metrics: Sequence[str] = ()
+) -> RunComparison:
+    """Compare two runs; `threshold` is in percent.
+
+    It is 10 by default, and none between different processors. Raises BenchError if the runs share
+    nothing.
+    """
+    share = _share(10 if threshold is None else threshold)
     for name in set(metrics) - set(METRICS):
         raise BenchError(f"--metric {name}: choose among {', '.join(METRICS)}")
     summaries = st.summarise(a), st.summarise(b)
@@ -229,13 +240,44 @@ def of(a: Run, b: Run, threshold: str | float = 10, metrics: Sequence[str] = ())
             f"{a.path} and {b.path} have no {missing[0] if changes else 'workload and variant'} in "
             "common: measure both with the same workload, variants and --rate"
         )
-    judged = [one for one in changes if one.metric in gated]
+    is_gated = threshold is not None or not _processors_differ(*summaries)
+    judged = [one for one in changes if is_gated and one.metric in gated]
     worse = [one for one in judged if one.is_worse_than(share)]
     method = obstacle or _drift(pairs)
     names, faults = (_name(a), _name(b)), list(dict.fromkeys(faults))
     regressions = [one for one in worse if one.is_confirmed(share, len(judged))]
     doubts = [one for one in judged if one._may_be_worse_than(share) and one not in regressions]
-    return RunComparison(summaries, names, changes, regressions, share, faults, method, doubts)
+    return RunComparison(
+        summaries, names, changes, regressions, share, faults, method, doubts, is_gated
+    )
+
+
+def _processors_differ(a: Summary, b: Summary) -> bool:
+    return len({conditions.processor(one.manifest["environment"]) for one in (a, b)}) > 1
+
+
+def _side_by_side(a: Summary, b: Summary) -> Iterator[tuple[str, Grid]]:
+    """Tabulate each run's rates, and their changes from its own baseline."""
+    for own in (one for one in a.scenes if one.load == "closed"):
+        if other := sweep.sweep_of(b, own.workload).closed:
+            rows = [
+                [
+                    words.brief_way(one.variant),
+                    *_cells(own, one.variant),
+                    *_cells(other, one.variant),
+                ]
+                for one in own.costs
+            ]
+            versus = f"vs {words.way(own.baseline)}"
+            yield words.title(own), Grid(["messages/s", "A", versus, "B", versus], rows)
+
+
+def _cells(scene: Scene, variant: str) -> list[str]:
+    costs, found = scene.of(variant), scene.between(variant, scene.baseline, st.THROUGHPUT)
+    return [
+        words.supported(costs.throughput if costs else None),
+        words.brief_change(found) if found else "",
+    ]
 
 
 def _share(threshold: str | float) -> float:
@@ -295,7 +337,7 @@ def _drift(pairs: Sequence[Sequence[_Side]]) -> str:
 
 
 def _figure(costs: Costs, metric: str) -> Estimate | None:
-    found = {st.THROUGHPUT: costs.throughput, st.CPU: costs.cpu_us, st.P50: costs.p50_us}
+    found = {st.THROUGHPUT: costs.throughput, st.CPU: costs.server_cpu_us, st.P50: costs.p50_us}
     return found.get(metric, costs.p99_us)
 
 

@@ -68,7 +68,12 @@ def command(manifest: Record) -> str:
 
 def notes(summary: Summary) -> list[str]:
     """List the caveats about the machine, proxies and repetitions, the most important first."""
-    return [*_of_machines(summary.manifest), *_of_proxies(summary.manifest), *_of_blocks(summary)]
+    return [
+        *_of_machines(summary.manifest),
+        *dict.fromkeys(_of_cores(summary)),
+        *_of_proxies(summary.manifest),
+        *_of_blocks(summary),
+    ]
 
 
 def caveats(summary: Summary) -> list[str]:
@@ -104,12 +109,30 @@ def _network(manifest: Record) -> Iterator[str]:
         "cpu_count"
     )
     if cores and not hosts and not manifest["scenario"].get("targets"):
-        used = len(set(manifest["scenario"].get("placement", {}).values())) or 2
+        used = len(_used_cores(manifest)) or 2
+        unit = "SMT threads" if environment.get("machine", {}).get("smt_threads") else "cores"
         yield (
             "1 core for both sides"
             if cores == 1
-            else f"{f'{used} of ' * (cores > used)}{cores} cores"
+            else f"{f'{used} of ' * (cores > used)}{cores} {unit}"
         )
+
+
+def _used_cores(placed: Record) -> set[int]:
+    """Return the cores that a run, or one of its hosts, has pinned processes to."""
+    own = placed.get("scenario", placed)
+    return {*(own.get("cluster_placement") or own.get("placement", {})).values()}
+
+
+def _of_cores(summary: Summary) -> Iterator[str]:
+    for placed in list(summary.manifest.get("hosts", {}).values()) or [summary.manifest]:
+        machine, used = placed["environment"].get("machine", {}), _used_cores(placed)
+        if any(len(used & {*one}) > 1 for one in machine.get("smt_threads", ())):
+            yield "Client and server are SMT threads of one core, and slow each other."
+        if used & {*machine.get("slow_cores", ())}:
+            yield "Some roles ran on the slow cores of a mixed processor."
+    if summary.throttled:
+        yield f"The CPU quota throttled {summary.throttled:,} of {summary.windows:,} windows."
 
 
 def _quota(machine: Record) -> float | None:
@@ -118,7 +141,9 @@ def _quota(machine: Record) -> float | None:
 
 
 def _load(summary: Summary) -> str:
-    share = summary.disturbed / max(1, summary.windows)
+    share = (summary.disturbed - summary.throttled) / max(1, summary.windows)
+    if summary.throttled and share <= DISTURBED_SHARE_MAX:
+        return "throttled"
     if share > DISTURBED_SHARE_MAX or any(scene.rough for scene in summary.scenes):
         return "busy machine"
     return "quiet machine"
@@ -166,7 +191,7 @@ def _of_blocks(summary: Summary) -> Iterator[str]:
         yield f"Intervals and verdicts need --blocks {intervals.BLOCKS_MIN} or more."
     if failed := {words.way(costs.variant) for costs in rows if costs.is_thin and not costs.rough}:
         yield f"Most windows failed for {'; '.join(sorted(failed))}: see --verbose."
-    controls = (one for scene in summary.scenes for one in scene.find(st.TWIN, st.CPU))
+    controls = (one for scene in summary.scenes for one in scene.find(st.TWIN, st.SERVER_CPU))
     if odd := [one for one in controls if one.is_resolved]:
         size = words.percent(odd[0].ratio.median - 1)
         yield f"The second control differs by {size}: distrust differences of that size."

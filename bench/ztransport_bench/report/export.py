@@ -21,6 +21,7 @@ COLUMNS = (
     *("finding", "limited_by", "in_flight", "bytes_per_second", "server_process_us_per_message"),
     *("p99_low_us", "p99_high_us", "send_delay_p50_us"),
     *("offered", "rejected", "failed", "unfinished", "statuses"),
+    *("server_cpu_us_per_message", "p90_us"),
 )
 FORMULA_STARTS = ("=", "+", "-", "@")
 
@@ -69,6 +70,7 @@ def _values(scene: Scene, costs: Costs) -> Iterator[object]:
     yield costs.send_delay_us.get(0.5)
     yield from (costs.offered, costs.rejected, costs.failed, costs.unfinished)
     yield " ".join(f"{name}={count}" for name, count in costs.statuses.items())
+    yield from (costs.server_cpu_us and costs.server_cpu_us.median, costs.response_us[0.9])
 
 
 def _cell(value: object) -> object:

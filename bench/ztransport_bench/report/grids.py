@@ -21,18 +21,20 @@ PART_TITLES = {
 }
 METRIC_TITLES = {st.THROUGHPUT: "messages/s", st.CPU: "CPU", st.SERVER_CPU: "server CPU"}
 OUTCOMES = ("rejected", "failed", "unfinished")
-OPTIONAL = ("MB/s", "server cores", "server CPU", "achieved/s", "p50")
+OPTIONAL = ("MB/s", "achieved/s", "p90", "server cores", "server CPU", "limited by", "p50")
 """The columns that the terminal drops, in this order, until a table fits its width."""
 
 Column = tuple[str, Callable[[Costs], str]]
 NO_CPU: Column = "CPU", lambda _: "unknown"
 
 
-def throughput(scene: Scene | None, variants: Sequence[str]) -> Grid:
+def throughput(scene: Scene | None, variants: Sequence[str], *, is_brief: bool = False) -> Grid:
     """Tabulate the variants' closed-loop throughput, bottleneck, and CPU time with the proxy's."""
     if scene is None:
         return Grid([], [])
     _, change, limit, size = _closed(scene)
+    if is_brief:
+        change = f"vs {words.way(scene.baseline)}", _change(scene, st.THROUGHPUT, is_brief=True)[1]
     rate: Column = "messages/s", lambda one: words.supported(one.throughput)
     cpu: Column = "server CPU", lambda one: words.supported_duration(one.server_cpu_us)
     columns = [rate, change, limit, size, NO_CPU if scene.has_targets else cpu, *_outcomes(scene)]
@@ -53,10 +55,11 @@ def at_rate(scene: Scene | None, variants: Sequence[str]) -> Grid:
     """Achieved rate, latency and cores of some variants in open loop."""
     if scene is None:
         return Grid([], [])
-    more = [_change(scene, st.P50, is_brief=True), NO_CPU] if scene.has_targets else _cores()[1:]
+    more = [_change(scene, st.P50, is_brief=True), NO_CPU] if scene.has_targets else _cores()
     columns: list[Column] = [
         ("achieved/s", _rate),
         ("p50", lambda one: words.supported_duration(one.p50_us)),
+        ("p90", lambda one: words.supported_duration(one.p90_us)),
         ("p99", lambda one: words.supported_duration(one.p99_us)),
     ]
     columns += [*more, *_state(scene), *_outcomes(scene)]
@@ -69,9 +72,12 @@ def costs(scene: Scene) -> Grid:
     if scene.has_targets:
         columns += [*(_change(scene, one) for one in (st.P50, st.P99) if scene.rate), NO_CPU]
     else:
-        columns += [("CPU µs/message", lambda one: words.estimate(one.cpu_us))]
+        columns += [("server CPU µs/message", lambda one: words.estimate(one.server_cpu_us))]
         present = {role for one in scene.costs for role in one.role_cpu_us}
-        columns += [_change(scene, st.CPU), *(_role(one) for one in st.ROLES if one in present)]
+        columns += [
+            _change(scene, st.SERVER_CPU),
+            *(_role(one) for one in st.ROLES if one in present),
+        ]
         columns += _cores()
     columns += _state(scene)
     columns += map(_outcome, OUTCOMES)
@@ -83,7 +89,7 @@ def costs(scene: Scene) -> Grid:
 
 def parts(scene: Scene) -> Grid:
     """Tabulate the cost of encryption, of the extra hop through a proxy, and of both together."""
-    names = st.METRICS[scene.load]
+    names = [one for one in st.METRICS[scene.load] if one != st.CPU]
     rows = [
         [
             f"{title}: {words.way(one.over)} vs {words.way(one.base)}",
@@ -116,6 +122,7 @@ def _open() -> list[Column]:
     return [
         ("achieved/s", _rate),
         ("p50", lambda one: words.duration(one.response_us[0.5])),
+        ("p90", lambda one: words.duration(one.response_us[0.9])),
         ("p99 (95 % interval)", lambda one: words.durations(one.p99_us)),
     ]
 
@@ -129,7 +136,6 @@ def _tails() -> list[Column]:
 
 def _cores() -> list[Column]:
     return [
-        ("cores with the client's", lambda one: _figure(one.cores)),
         ("server cores", lambda one: _figure(one.server_cores)),
     ]
 

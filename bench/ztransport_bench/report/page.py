@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
 
@@ -11,6 +12,7 @@ import jinja2
 from ztransport_bench.analysis.record import Record, Run, write_whole
 from ztransport_bench.analysis.statistics import Scene, Summary
 from ztransport_bench.host.errors import BenchError
+from ztransport_bench.plan.variants import TWINS, VARIANTS, Hop
 from ztransport_bench.report import answer, charts, claims, conditions, grids, verbose, words
 from ztransport_bench.report.compare import RunComparison
 from ztransport_bench.report.sweep import grpc_scene
@@ -57,6 +59,7 @@ def render(run: Run, summary: Summary) -> str:
             answer.Section(part, text) for grid, text in found.sections for part in _split(grid)
         ],
         has_rings=len(answer.main_sweep(summary).rates) > 1,
+        topologies=_topologies(summary),
         grpc=_grpc(summary),
         sections=list(map(_section, summary.scenes)),
         manifest=summary.manifest,
@@ -111,6 +114,19 @@ def _charts(summary: Summary) -> Iterator[Chart]:
             drawn["Server cores against offered rate"] = charts.cores(sweep)
     for number, (caption, figure) in enumerate(drawn.items()):
         yield Chart(charts.svg(figure, f"chart{number}", caption), caption)
+
+
+def _topologies(summary: Summary) -> dict[str, list[Hop]]:
+    """Return the hops of each variant of the main workload, by its display name."""
+    sweep, custom = answer.main_sweep(summary), summary.manifest["scenario"].get("custom") or {}
+    via_gateway = custom.get("via", sweep.workload).startswith("gateway")
+    return {
+        words.way(name): replace(VARIANTS[name], is_cluster=sweep.is_cluster).hops(
+            via_gateway=via_gateway
+        )
+        for name in sweep.variants
+        if name in VARIANTS and name not in TWINS
+    }
 
 
 def _grpc(summary: Summary) -> dict[str, object] | None:

@@ -13,7 +13,8 @@ from ztransport_bench.plan.variants import EDGE, TWINS
 __all__ = ["MANY_CLIENTS", "Sweep", "grpc_scene", "main_sweep", "paired", "sweep_of"]
 
 MANY_CLIENTS = "connections-64-x1"
-"""The workload that the default run leads with."""
+"""The workload that earlier default runs lead with."""
+CLUSTER_ECHO, CLUSTER_JSON = "cluster-echo", "cluster-json"
 MAIN_WORKLOADS = ("request-128", "request-128-x64")
 COLUMNS_MAX = 4
 
@@ -37,11 +38,15 @@ class Sweep:
     has_targets: bool = False
     """Whether the variants are external endpoints, whose CPU time is unknown."""
     workload: str = ""
+    is_cluster: bool = False
+    is_echo: bool = False
+    cores: int = 1
+    """The number of cores that the server's side had, its proxy's included."""
 
     @property
     def noun(self) -> str:
         """What the reports call the things that were sent."""
-        return "requests" if self.workload == MANY_CLIENTS else "messages"
+        return "requests" if self.is_cluster or self.workload == MANY_CLIENTS else "messages"
 
     @property
     def variants(self) -> list[str]:
@@ -87,7 +92,11 @@ class Sweep:
         def merit(variant: str) -> tuple[bool, float, float]:
             costs = self.stated and self.stated.of(variant)
             is_real = not variant.endswith(":relay")
-            return is_real, self.throughput(variant) or 0, -(costs.cores or 0) if costs else 0
+            return (
+                is_real,
+                self.throughput(variant) or 0,
+                -(costs.server_cores or 0) if costs else 0,
+            )
 
         own = (one for one in self.variants if one.startswith(prefix) and not self.has_targets)
         return max(own, key=merit, default=None)
@@ -96,7 +105,7 @@ class Sweep:
 def main_sweep(summary: Summary) -> Sweep:
     """Return the workload that the summary leads with: small requests, or else the first."""
     names = [scene.workload for scene in summary.scenes]
-    preferred = () if names[:1] == [MANY_CLIENTS] else MAIN_WORKLOADS
+    preferred = () if {*names[:1]} & {MANY_CLIENTS, CLUSTER_ECHO} else MAIN_WORKLOADS
     return sweep_of(summary, next((one for one in (*preferred, *names) if one in names), ""))
 
 
@@ -110,13 +119,20 @@ def sweep_of(summary: Summary, workload: str) -> Sweep:
     rates = [scene for scene in scenes if scene.load == "open"]
     wanted = [scene for scene in rates if scene.rate in scenario.get("rates_asked", ())] or rates
     carried = list(filter(_is_carried, wanted))
+    cores, custom = _server_cores(summary.manifest, workload), scenario.get("custom") or {}
+    proxy = cores.pop("server_proxy")
+    has_proxy = any(one.role_cpu_us.get("server_proxy") for own in scenes for one in own.costs)
     return Sweep(
         title=scenes[0].title if scenes else "Nothing is measured yet",
         closed=next((scene for scene in scenes if scene.load == "closed"), None),
         rates=rates,
         stated=carried[-1] if carried else next(iter(wanted), None),
         is_capacity=scenario.get("calibration", {}).get(workload, {}).get("is_plateau", False),
-        proxy_shares_core=_proxy_shares_core(summary.manifest),
+        proxy_shares_core=proxy in cores.values(),
+        cores=len({*cores.values(), *[proxy] * has_proxy}),
+        is_cluster=workload in scenario.get("cluster", ()),
+        is_echo=not (custom.get("handler") or scenario.get("targets") or workload == CLUSTER_JSON)
+        and "publish" not in custom.get("pattern", workload),
         has_targets=bool(scenario.get("targets")),
         workload=workload,
     )
@@ -157,12 +173,15 @@ def grpc_scene(summary: Summary) -> Scene | None:
     return next(filter(None, (sweep_of(summary, name).closed for name in names)), None)
 
 
-def _proxy_shares_core(manifest: Record) -> bool:
-    cores = manifest["scenario"].get("placement", {})
-    machines = {
-        role: host.get("machine_id") or name
-        for name, host in manifest.get("hosts", {}).items()
-        for role in host["roles"]
-    }
-    is_same_machine = machines.get("proxy") == machines.get("broker")
-    return is_same_machine and cores.get("server_proxy") == cores.get("broker")
+def _server_cores(manifest: Record, workload: str) -> dict[str, tuple[object, object]]:
+    """Return the machine and core of each role on the server's side of a workload."""
+    is_cluster = workload in manifest["scenario"].get("cluster", ())
+    key = "cluster_placement" if is_cluster else "placement"
+    found = {}
+    for role in ("server_proxy", "broker", *["gateway"] * is_cluster):
+        hosts = manifest.get("hosts", {}).items()
+        own = (one for one in hosts if role.removeprefix("server_") in one[1]["roles"])
+        name, host = next(own, ("", manifest["scenario"]))
+        cores = host.get(key) or manifest["scenario"].get(key, {})
+        found[role] = host.get("machine_id") or name, cores.get(role)
+    return found

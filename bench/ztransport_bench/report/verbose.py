@@ -12,7 +12,7 @@ __all__ = ["MEASURED_AS", "details", "reasons", "tables"]
 
 MEASURED_AS = (
     "In open loop messages are sent at an offered rate. In closed loop each reply is followed by "
-    "the next message. The CPU time of all processes on the path is added up."
+    "the next message. Server CPU adds up broker, gateway and proxy, without the clients."
 )
 
 

@@ -46,9 +46,8 @@ __all__ = [
     "wrapped",
 ]
 
-WIDTH = 100
+WIDTH = 80
 UNKNOWN = "-"
-UNCLEAR = "unclear"
 RANGE_FACTOR = 2.0
 """A time whose interval spans more than this factor is shown as that range."""
 PROXY_TITLES = {"haproxy": "HAProxy", "envoy": "Envoy", "relay": "the built-in relay"}
@@ -132,12 +131,17 @@ def way(variant: str) -> str:
 
 def brief_way(variant: str) -> str:
     """Return a variant's display name for a place beside that of TLS in the process."""
-    return "mutual TLS" if variant == st.MTLS else way(variant)
+    return "mutual TLS" if variant == st.MTLS else way(variant).replace("the built-in ", "")
+
+
+def heading(variant: str) -> str:
+    """Return a variant's name as the heading of a narrow column."""
+    return "TLS" if variant == st.TLS else brief_way(variant)
 
 
 def proxy(variant: str) -> str:
     """Return the display name of a variant's proxy; empty if it has none."""
-    name = variant.partition(":")[2]
+    name = variant.partition(":")[2].partition(" ")[0]
     return PROXY_TITLES.get(name, name)
 
 
@@ -218,11 +222,13 @@ def change(one: Comparison | None) -> str:
 
 def brief_change(one: Comparison) -> str:
     """Format a comparison compactly, with the longer side of its interval: "-51 % ±4"."""
-    ratio = one.ratio
-    if not ratio.has_verdict:
+    return with_reach(one.ratio) if one.ratio.has_verdict else f"about {signed(one.ratio.median)}"
+
+
+def with_reach(ratio: Estimate) -> str:
+    """Format a ratio as a change, with the longer side of its interval if it has one."""
+    if ratio.generations < 2:
         return f"about {signed(ratio.median)}"
-    if one.finding == intervals.INCONCLUSIVE:
-        return UNCLEAR
     return f"{signed(ratio.median)} ±{math.ceil(round(100 * _reach(ratio), 6)):,}"
 
 

@@ -54,7 +54,8 @@ class Agent:
         self.stacks: dict[str, Stack] = {}
         self._generator: Generator | None = None
         self._cleanup = ExitStack()
-        self._placement = placement()
+        self.share_machine(1, 0)
+        self._payload_files: dict[bytes, Path] = {}
         self._work: Workload | None = None
         self._job: Path | None = None
         self._supply: Supply | None = None
@@ -70,28 +71,33 @@ class Agent:
         """Return this host's usable proxy programs, and the reason for each that is missing."""
         return self._proxies
 
+    def address(self) -> str:
+        """Return the address that other hosts dial."""
+        return self._host
+
     def describe(self) -> dict[str, Any]:
         """Describe this host for the record: environment, core placement and machine id."""
         return {
             "environment": environment.collect(),
             "placement": self._placement,
+            "cluster_placement": self._cluster_placement,
             "machine_id": machine.identity(),
         }
 
     def share_machine(self, generators: int, own: int) -> None:
         """Choose cores for load generator number `own`, of `generators` on the same machine."""
         self._placement = placement(generators, own)
+        self._cluster_placement = placement(generators, own, is_cluster=True)
 
     check_bodies = staticmethod(preflight.checked_bodies)
     check_handler = staticmethod(preflight.checked_handler)
 
     def open(self, pems: dict[str, bytes], cipher_suite: str, work: Workload | None) -> None:
-        """Write the run's certificates, and the payload and handler of the user's workload."""
+        """Write the run's certificates, and the handler of the user's workload."""
         self._folder, self._work = self._cleanup.enter_context(scratch_folder("bench")), work
         with needing_room(self._folder):
             self.files = tls_settings.write(self._folder, pems, cipher_suite)
-            if work is not None and work.payload is not None:
-                (self._folder / "payload").write_bytes(work.payload)
+            self._payload_files = {}
             if work is not None and work.handler is not None:
                 self._job = preflight.write_job(work, self._folder, [])
         self.reset()
@@ -125,14 +131,17 @@ class Agent:
     def reset(self) -> None:
         """Stop all processes, and prepare cores and ports for starting them again."""
         self._stop_all()
-        cores = {**self._placement, NETWORK: spare_core(self._placement)}
+        cores, cluster = (
+            {**one, NETWORK: spare_core(one)} for one in (self._placement, self._cluster_placement)
+        )
         ports = Ports(self._first_port)
-        self._site = Site(self.files, self._folder, cores, ports, self._job, self._work)
+        self._site = Site(self.files, self._folder, cores, ports, self._job, self._work, cluster)
 
     def _stop_all(self) -> None:
         with ExitStack() as cleanup:
             for stack in self.stacks.values():
                 cleanup.callback(stack.close)
+                stack.kill()
             if self._generator is not None:
                 cleanup.callback(self._generator.close)
             self.stacks, self._generator = {}, None
@@ -186,6 +195,14 @@ class Agent:
                 self._site, NETWORK, program, LOOPBACK, upstreams
             )
 
+    def start_tap(self, variant: Variant, role: str, upstream: Endpoint) -> Endpoint:
+        """Start capturing what this host sends to a role, and return the address to dial for it."""
+        return self._stack(variant).start_tap(role, upstream)
+
+    def tapped(self, variant: Variant, payload: bytes) -> dict[str, dict[str, object]]:
+        """Describe the security of each hop that this host has tapped, by the role it leads to."""
+        return {role: one.found(payload) for role, one in self._stack(variant).captures.items()}
+
     def aim(self, variant: Variant, entries: Mapping[str, Endpoint]) -> None:
         """Set the addresses that this host's load generator dials for a variant."""
         stack = self._stack(variant)
@@ -225,11 +242,19 @@ class Agent:
         else:
             line = self._line(spec, stack.entries[spec.work.via], stack.host)
         if spec.work.payload is not None:
-            line["payload_file"] = str(self._folder / "payload")
+            line["payload_file"] = str(self._payload_file(spec.work.payload))
         if spec.work.bodies is not None and self._supply is not None:
             with needing_room(self._folder):
                 line |= self._supply.prepare(spec)
         self.generator.prepare(line)
+
+    def _payload_file(self, payload: bytes) -> Path:
+        if payload not in self._payload_files:
+            path = self._folder / f"payload-{len(self._payload_files)}"
+            with needing_room(self._folder):
+                path.write_bytes(payload)
+            self._payload_files[payload] = path
+        return self._payload_files[payload]
 
     def _line(self, spec: Asked, port: int, host: str) -> dict[str, Any]:
         line = spec.line(port, self.files, host)
@@ -264,7 +289,7 @@ class Agent:
             pids["generator"] = [self._generator.role.pid]
         if not pids:
             return None
-        cores = self._site.placement
+        cores = self._site.cores(variant)
         return replace(cpu.read(pids, {cores[role] for role in pids}), cores=cores)
 
     def capture(self, variant: Variant) -> dict[str, object]:

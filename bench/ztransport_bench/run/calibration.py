@@ -167,7 +167,7 @@ class Calibrator:
 
         That one is lowered if a variant cannot carry it.
         """
-        if (rate := self._profile.latency_rate) is None:
+        if (rate := self._profile.latency_rate_of(self._work.name)) is None:
             return sweep(self._profile, self._work, peak)
         for name in reversed(self._names):  # the longest path first
             if (achieved := self._falls_behind(name, rate, found, peak)) is not None:
@@ -306,7 +306,7 @@ def _grown_s(wait_s: float) -> float:
 
 def open_window_s(profile: Profile, rate: float, latency_s: float, tail_s: float = 0.0) -> float:
     """Return the length in seconds of one open-loop measurement at this rate."""
-    seconds = max(profile.open_s, LATENCIES_MIN * latency_s, _grown_s(tail_s))
+    seconds = max(profile.open_s_at(rate), LATENCIES_MIN * latency_s, _grown_s(tail_s))
     return min(seconds, _sends_max(profile.custom) / rate)
 
 
@@ -347,6 +347,6 @@ def in_flight_max(work: Workload, rate: float, peak: float, latency_s: float) ->
     A send beyond it waits and its latency counts, as it would in the server's queue.
     """
     most = min(IN_FLIGHT_MAX, peak * BACKLOG_S + LATENCY_FACTOR * rate * latency_s)
-    if work.pattern != "request":
+    if work.pattern not in ("request", variants.CLUSTER):
         most = min(most, _most_in_flight(work, DIALS_MAX))
     return max(work.in_flight, round(most))

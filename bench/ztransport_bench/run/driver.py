@@ -99,7 +99,7 @@ class Asked:
             "trust": files.trust_path,
             "cipher_suites": [files.cipher_suite],
             "cluster": CLUSTER,
-            "any_reply": self.work.handler is not None,
+            "any_reply": bool(self.work.handler or self.work.method),
         }
 
     def line_to(self, target: Target, pems: Mapping[str, str]) -> dict[str, Any]:
@@ -135,7 +135,7 @@ class Asked:
             "redials": self.variant.protocol == GRPC,
             "secured": self.variant.dialled,
             "require_alpn": self.variant.require_alpn,
-            "pattern": "request" if self.work.pattern == "grpc" else self.work.pattern,
+            "pattern": self.work.traffic,
             "subject": self.subject,
             "metadata": self.work.metadata,
             "payload_bytes": self.work.payload_bytes,

@@ -83,7 +83,8 @@ def planned(profile: Profile, hosts: Hosts, seed: int | None, command: str) -> R
         "measuring_seconds": 0.0,
         "environment": server["environment"],
         "hosts": {} if hosts.is_local else _hosts(hosts, profile),
-        "scenario": _scenario(profile, list(profile.variants), server["placement"]),
+        "scenario": _scenario(profile, list(profile.variants), server["placement"])
+        | _cluster(profile, server["cluster_placement"]),
         "programs": {one.proxy: tools[one.proxy].described() for one in kept if one.proxy},
         "skipped": skipped,
         "negotiated": None if profile.targets else negotiated,
@@ -130,6 +131,19 @@ def _scenario(profile: Profile, names: list[str], placement: Record) -> Record:
         "emulated_rtt_s": profile.rtt_s,
         "placement": placement,
         **{name: {} for name in MEASURED},
+    }
+
+
+def _cluster(profile: Profile, placement: Record) -> Record:
+    """Describe the workloads of the pattern `cluster`; empty if there are none."""
+    if not (names := [one for one in profile.workloads if profile.work(one).is_cluster]):
+        return {}
+    shown = [one for one in profile.workloads if one in (*profile.lead, *profile.featured)]
+    return {
+        "cluster": names,
+        "cluster_placement": placement,
+        "lead": list(profile.leading),
+        "shown": shown if profile.leading else [],
     }
 
 

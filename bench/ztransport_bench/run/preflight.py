@@ -46,6 +46,7 @@ def write_job(work: Workload, folder: Path, samples: list[bytes]) -> Path:
         publishes=work.pattern == "publish",
         skip=0 if is_random else TIMESTAMP_BYTES,
         method=work.method,
+        is_cluster=work.is_cluster,
     )
     (file := folder / "job").write_bytes(pickle.dumps(job))
     return file

@@ -31,9 +31,9 @@ REPEATS_SHARE_MAX = 0.5
 """The fraction of a run's spare time that may go to repeating disturbed measurements. The rest is
 for calibration and for measurements that overrun.
 """
-PROVISIONAL_S = 18.0
-"""After this many seconds a provisional result table is shown, as soon as the current pass over the
-variants ends.
+PROVISIONAL_S = 22.0
+"""The first provisional result follows the opening blocks, or else the first block. After this many
+seconds it is shown as soon as the current pass over the variants ends.
 """
 
 Told = Callable[[str], None]
@@ -54,7 +54,7 @@ def run(
     """Measure a profile into a directory, or resume what an earlier run left there.
 
     Without a seed one is drawn, or the earlier run's is kept. `tell` gets a line of progress before
-    each step, and `provisional` gets the run directory once, as soon as it has a first result.
+    each step, and `provisional` gets the run directory at the first result and after each block.
     Raises BenchError; the measurements so far are kept, as they are on KeyboardInterrupt. `planned`
     is the result of `manifest.planned` for these arguments, if the caller has it already.
     """
@@ -97,7 +97,8 @@ class _Run:
         provisional: Shown | None = None,
     ) -> None:
         self._session, self._record, self._profile, self._progress = session, record, profile, tell
-        self._provisional = provisional
+        self._provisional, self._has_shown = provisional, False
+        self._verified = set[variants.Variant]()
         self._peaks: dict[tuple[str, str], float] = {}
         """The latest closed-loop throughput, by workload and variant."""
         self._seed = record.manifest["seed"]
@@ -106,44 +107,52 @@ class _Run:
     def measure(self) -> None:
         """Take the missing measurements until time runs out, but at least one full repetition."""
         self._started = time.monotonic()
-        self._schedule, profile = self._prepare(), self._profile
+        if self._profile.opening_blocks:
+            self._measure_blocks(self._prepared(self._profile.opening()), is_opening=True)
+        self._measure_blocks(self._prepare(), is_opening=False)
+
+    def _measure_blocks(self, schedule: Schedule, *, is_opening: bool) -> None:
+        self._schedule, profile = schedule, self._profile
         done = {(one["block"], one.get("round", 0), _cell(one)) for one in self._record.windows}
-        left = [
-            one for one in self._schedule.places() if (one.block, one.round, one.cell) not in done
-        ]
+        left = [one for one in schedule.places() if (one.block, one.round, one.cell) not in done]
         blocks = [list(places) for _, places in groupby(left, lambda place: place.block)]
         self._start_s = profile.start_s * len(profile.variants)
         planned_s = [sum(map(self._expected_s, places)) for places in blocks]
-        self._left_s = sum(planned_s)
+        # The later workloads are not calibrated during the opening, so their time is a guess.
+        later_s = profile.seconds_expected - profile.opening().seconds_expected if is_opening else 0
+        self._left_s = sum(planned_s) + later_s
         # The deadline drops later blocks (repetitions) if measurements are slow, but leaves time
         # for the `BLOCKS_MIN` that a verdict on significance needs.
         needed = time.monotonic() + sum(planned_s[:BLOCKS_MIN])
         self._end = max(self._started + profile.seconds_expected, needed) + profile.spare_s
+        first = self._generation
         for number, places in enumerate(blocks):
-            generation = self._generation + number // profile.blocks_per_generation
+            generation = first + number // profile.blocks_per_generation
             if number and time.monotonic() > self._end:
-                return
+                break
             if generation != self._session.generation:
                 self._session.restart(generation)
-            self._measure_block(places, is_last=places is blocks[-1])
+            self._generation = generation + 1
+            self._measure_block(places)
+            is_early = places[0].block + 1 < profile.opening_blocks and not self._has_shown
+            if not is_early and (is_opening or places is not blocks[-1]):
+                self._show()
 
     def _expected_s(self, place: Place) -> float:
         return self._schedule.expected_s(place.cell) + (0 if place.order else self._start_s)
 
-    def _measure_block(self, places: list[Place], *, is_last: bool) -> None:
+    def _measure_block(self, places: list[Place]) -> None:
         """Take one repetition's measurements, then redo disturbed ones while time allows."""
         disturbed = []
         for before, place in pairwise([places[0], *places]):
             if place.block and time.monotonic() > self._end:
                 return
             is_due = time.monotonic() - self._started > PROVISIONAL_S
-            if is_due and not place.is_in_round_of(before):
-                self._show_once()
+            if is_due and not self._has_shown and not place.is_in_round_of(before):
+                self._show()
             if not self._measure_place(place) and self._schedule.is_only_window(place.cell):
                 disturbed.append(place)
             self._left_s -= self._expected_s(place)
-        if not is_last:
-            self._show_once()
         for _ in range(REPEATS_MAX):
             disturbed = [
                 place
@@ -157,34 +166,40 @@ class _Run:
         return self._end - time.monotonic() - needed_s > kept_s
 
     def _prepare(self) -> Schedule:
-        """Start all variants and calibrate."""
-        session = self._session
-        self._progress(f"starting {len(self._profile.variants)} variants")
-        session.begin(self._generation)
-        self._profile = self._profile.skipping(session.skipped)
+        return self._prepared(self._profile)
+
+    def _prepared(self, part: Profile) -> Schedule:
+        """Verify the variants and calibrate the workloads of a part of the run."""
+        session, record = self._session, self._record
+        new = [one for one in part.all_variants if one not in self._verified]
+        self._progress(f"starting {len({one.name for one in new})} variants")
+        session.begin(self._generation, new)
+        self._verified.update(new)
+        self._profile, part = (one.skipping(session.skipped) for one in (self._profile, part))
         tls = {"certificate": tls_settings.certificate(session.pems["chain"]), "hops": session.hops}
-        self._record.update(
-            **({} if self._profile.targets else {"tls": tls}),
-            skipped={**self._record.manifest["skipped"], **session.skipped},
+        record.update(
+            **({} if part.targets else {"tls": tls}),
+            **({"cluster_hops": session.cluster_hops} if session.cluster_hops else {}),
+            skipped={**record.manifest["skipped"], **session.skipped},
             round_trip_us=session.round_trip_us,
         )
-        for name, reason in self._record.manifest["skipped"].items():
+        for name, reason in record.manifest["skipped"].items():
             self._progress(f"skipping {name}: {reason}")
-        for name in self._profile.workloads:
+        for name in part.workloads:
             if name not in self._scenario["calibration"]:
                 self._calibrate(name)
         found = {name: Calibration(**one) for name, one in self._scenario["calibration"].items()}
-        return Schedule(self._profile, found, self._scenario["sweeps"], self._seed)
+        return Schedule(part, found, self._scenario["sweeps"], self._seed)
 
     @property
     def _scenario(self) -> Record:
         scenario: Record = self._record.manifest["scenario"]
         return scenario
 
-    def _show_once(self) -> None:
-        show, self._provisional = self._provisional, None
-        if show is not None:
-            show(self._record)
+    def _show(self) -> None:
+        self._has_shown = True
+        if self._provisional is not None:
+            self._provisional(self._record)
 
     def _measure_place(self, place: Place) -> bool:
         """Take and store one scheduled measurement; return False if other load disturbed it."""
@@ -258,7 +273,7 @@ def window(place: Place, spec: Asked, started_at: str, outcome: Outcome) -> Reco
 
 def faults(spec: Asked, measured: Measured) -> list[str]:
     """List the reasons why a measurement is invalid; the module `validity` has the rules."""
-    delays = decoded(measured.said, "send_delay")
+    delays = decoded(measured.said, "send_delay") if spec.rate else None
     p99_ns = delays.value_at(0.99) if delays else 0
     expected = None if spec.variant.dialled == variants.PLAIN else measured.expected
     spent = measured.spent

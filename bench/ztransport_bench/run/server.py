@@ -31,6 +31,7 @@ from ztransport_bench.host.errors import BenchError
 from ztransport_bench.plan.handler import Handler
 from ztransport_bench.plan.settings import TIMESTAMP_BYTES
 from ztransport_bench.run import user_code
+from ztransport_bench.run.order_broker import LIMITS
 
 __all__ = ["LIMITS", "SUBJECT", "Job", "failure_file"]
 
@@ -42,14 +43,6 @@ distinguish it from noise.
 """
 REJECTIONS = (zt.Rejected, zt.Overloaded)
 """Errors that a handler raises on purpose. They count as replies, not as failures."""
-LIMITS: dict[str, Any] = {
-    "request_window_count": 65_536,
-    "handshakes_max": 8_192,
-    "handshakes_per_source_max": 8_192,
-}
-"""The raised limits of every benchmark server. One load generator simulates many clients, so the
-default limits for one client would make its requests queue.
-"""
 REJECTED = 0x80
 """The flag that tells the load generator that the handler rejected a published message. It is set
 in the last byte of the timestamps at the start of the payload.
@@ -69,6 +62,7 @@ class Job:
     publishes: bool
     skip: int
     method: str | None = None
+    is_cluster: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,10 +134,11 @@ def _run(loop: str | None, main: Callable[[], Awaitable[T]]) -> T:
 
 async def _serve(job: Job, handle: Function, options: argparse.Namespace, reply: Function) -> None:
     tls = serving.tls_of(options)
-    opening: Function = open_broker if job.publishes else zt.open_node
+    is_broker = job.publishes or (job.is_cluster and job.handler.loop == "trio")
+    opening: Function = open_broker if is_broker else zt.open_node
     names = {"cluster": options.cluster, "node_id": "server"}
     async with opening(options.listen, **names, tls=tls, limits=zt.Limits(**LIMITS)) as made:
-        node = made.node if job.publishes else made
+        node = made.node if is_broker else made
         node.handle("echo", lambda message: message.payload)
         if job.publishes:
             node.handle_stream("publish", partial(_publish, made, handle, job.skip))
@@ -202,7 +197,7 @@ async def _timed(job: Job, handle: Function, samples: Iterator[bytes]) -> dict[s
 
 def _check(job: Job, handle: Function, failures: Failures) -> dict[str, object]:
     """Find an event loop that can run the handler: its awaitables may work in only one."""
-    loops = ["asyncio", "trio"] if _is_async(handle) else ["trio", "asyncio"]
+    loops = ["asyncio", "trio"] if _is_async(handle) and not job.is_cluster else ["trio", "asyncio"]
     errors, samples = [], itertools.cycle(job.samples)
     for loop in [job.handler.loop] if job.handler.loop else loops:
         try:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import random
+import secrets
 from collections import defaultdict, deque
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, replace
@@ -17,7 +18,7 @@ from ztransport_bench.host.errors import BenchError, HandlerError, InvalidMeasur
 from ztransport_bench.host.placement import placement
 from ztransport_bench.plan.payloads import Bodies
 from ztransport_bench.plan.targets import GRPC
-from ztransport_bench.plan.variants import EDGE, REFERENCE, Variant
+from ztransport_bench.plan.variants import EDGE, PLAIN, REFERENCE, Hop, Variant
 from ztransport_bench.plan.workloads import Entry, Workload
 from ztransport_bench.run import edge, refusals
 from ztransport_bench.run.agent import Agent
@@ -33,6 +34,8 @@ TARGET_CALLS, TARGET_S = 3, 2.0
 """Checking an external target takes up to `TARGET_CALLS` sequential calls, which must start within
 `TARGET_S` seconds.
 """
+
+Routes = dict[str, Endpoint]
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,14 +71,17 @@ class Session:
         self.generation = -1
         self.skipped: dict[str, str] = {}
         self.hops: dict[str, object] = {}
+        self.cluster_hops: dict[str, list[dict[str, object]]] = {}
+        """What a capture showed on each hop of a cluster, by the variant's name."""
         self.round_trip_us: float | None = None
         self.target_latency_s = 0.0
         """The median latency of a single call to the slowest target."""
         self._running = set[str]()
-        """The wire protocols whose variants have been started since the last restart."""
+        """Each `Variant.group` that has been started since the last restart."""
 
     def __enter__(self) -> Self:
-        self.pems = tls_settings.new_pems()
+        # A gateway verifies its broker by the address that it dials.
+        self.pems = tls_settings.new_pems(self.hosts.broker.address())
         with ExitStack() as cleanup:
             for agent in self.hosts.all:
                 cleanup.callback(_close, agent)
@@ -108,59 +114,69 @@ class Session:
         """The processes of a variant in a local run, until they are restarted."""
         return self.hosts.broker.stacks[variant.key]
 
-    def begin(self, generation: int) -> None:
-        """Start and verify every variant. One whose proxy or edge fails moves to `skipped`.
+    def begin(self, generation: int, only: Collection[Variant] | None = None) -> None:
+        """Start and verify every variant, or `only` some, in place of all earlier processes.
 
-        Raises BenchError when another fails, or when none is left.
+        One whose proxy or edge fails moves to `skipped`. Raises BenchError when another fails, or
+        when none is left.
         """
         self._reset(generation)
-        self._running = {one.protocol for one in self.variants}
-        for variant in [one for one in self.variants if one.target is None]:
+        own = [one for one in self.variants if one.target is None and (only is None or one in only)]
+        failures = self._start_together(own, lambda one: self._start(one, tapped=one.is_cluster))
+        for variant in own:
             try:
-                self._start(variant)
+                if variant in failures:
+                    raise failures[variant]
                 self.verify(variant)
             except (HostLost, HandlerError):
                 raise
             except BenchError as error:
-                if not variant.has_front or self.variants == [variant]:
+                if not variant.has_front or {one.name for one in self.variants} == {variant.name}:
                     raise
                 self._stop(variant)
                 self.variants.remove(variant)
                 self.skipped[variant.key] = str(error)
+        self._running = {one.group for one in own if not one.is_cluster}
+        if clusters := [one for one in own if one.is_cluster]:
+            for variant in clusters:  # the taps must not be in the measured path
+                self._stop(variant)
+            if self.variants and all(one.is_cluster for one in self.variants):
+                self._start_group(clusters[0].group)
+                self._time_round_trip(self.variants[0], "gateway")
 
     def restart(self, generation: int) -> None:
         """Stop all processes and start new ones. Raises BenchError if one fails.
 
-        The processes for a second wire protocol start only when it is first measured, as not every
+        The variants of a further group start only when it is first measured, as not every
         repetition includes it.
         """
         self._reset(generation)
-        self._running = set()
-        self._start_all(self.variants[0].protocol)
+        self._start_group(self.variants[0].group)
 
-    def _start_all(self, protocol: str) -> None:
-        self._running.add(protocol)
-        own = [one for one in self.variants if one.protocol == protocol and one.target is None]
+    def _start_group(self, group: str) -> None:
+        self._running.add(group)
+        own = [one for one in self.variants if one.group == group and one.target is None]
+        for error in self._start_together(own, self._start).values():
+            raise error
+
+    def _start_together(
+        self, variants: list[Variant], start: Callable[[Variant], None]
+    ) -> dict[Variant, BenchError]:
+        """Start variants, and return the errors of those that failed."""
         if not self.hosts.is_local or (self._work and self._work.handler):
-            self._start_each(own)
-            return
+            return _started(variants, start)
         # Python's imports take much of a repetition's time, so half of the servers start up in
         # parallel on the load generator's core, which is idle. That half is chosen at random to
         # avoid bias, because a process keeps the memory that it allocated on its first core.
-        random.Random(self.generation).shuffle(own)
+        own = random.Random(self.generation).sample(variants, len(variants))
         for variant in own[::2]:
             self.hosts.broker.boot_aside(variant)
         with ThreadPoolExecutor(1) as thread:
-            aside = thread.submit(self._start_each, own[::2])
-            self._start_each(own[1::2])
-            aside.result()
-
-    def _start_each(self, variants: list[Variant]) -> None:
-        for variant in variants:
-            self._start(variant)
+            aside = thread.submit(_started, own[::2], start)
+            return _started(own[1::2], start) | aside.result()
 
     def _reset(self, generation: int) -> None:
-        self.generation = generation
+        self.generation, self._running = generation, set()
         for agent in self.hosts.all:
             agent.reset()
         self._start_generators()
@@ -171,33 +187,48 @@ class Session:
         for agent in self.hosts.generators:
             agent.start_generator()
 
-    def _start(self, variant: Variant) -> None:
-        """Start a variant's processes, from the broker towards the generators."""
-        hosts, is_reference = self.hosts, variant == REFERENCE
-        rtt_s = 0.0 if is_reference else self._rtt_s
-        clients = (hosts.proxy,) if variant.has_front else hosts.generators
-        entries: dict[str, Endpoint] = {
-            entry: self._start_entry(variant, entry, clients) for entry in self._entries_of(variant)
+    def _start(self, variant: Variant, *, tapped: bool = False) -> None:
+        """Start a variant's processes, from the broker towards the generators.
+
+        If `tapped`, each hop passes a relay that captures it, on the host that dials.
+        """
+
+        def through(agent: Agent, role: str, routes: Routes) -> Routes:
+            if not tapped:
+                return routes
+            return {entry: agent.start_tap(variant, role, one) for entry, one in routes.items()}
+
+        hosts, rtt_s = self.hosts, 0.0 if variant == REFERENCE else self._rtt_s
+        entries = {
+            entry: self._start_entry(variant, entry, tapped=tapped)
+            for entry in self._entries_of(variant)
         }
-        public = hosts.generators != (hosts.proxy,)
+        public, first = hosts.generators != (hosts.proxy,), "gateway"
         if variant.shape == EDGE:
             entries = {"broker": hosts.proxy.start_edge(variant, entries["broker"], public=public)}
         elif variant.proxy is not None:
-            entries = hosts.proxy.start_proxy(variant, "server_proxy", entries, public=public)
+            behind, first = through(hosts.proxy, "gateway", entries), "proxy"
+            entries = hosts.proxy.start_proxy(variant, "server_proxy", behind, public=public)
         for agent in hosts.generators:
-            own = agent.start_delay(variant, entries, rtt_s) if rtt_s else entries
+            own = through(agent, first, entries)
+            own = agent.start_delay(variant, own, rtt_s) if rtt_s else own
             if variant.encrypts_between_proxies:
                 own = agent.start_proxy(variant, "client_proxy", own, public=False)
+                own = through(agent, "client proxy", own)
             agent.aim(variant, own)
 
     def _entries_of(self, variant: Variant) -> list[Entry]:
+        if variant.is_cluster:
+            return ["gateway"]
         return ["broker"] if variant == REFERENCE or variant.protocol == GRPC else self._entries
 
-    def _start_entry(self, variant: Variant, entry: str, clients: tuple[Agent, ...]) -> Endpoint:
+    def _start_entry(self, variant: Variant, entry: str, *, tapped: bool) -> Endpoint:
         broker, gateway = self.hosts.broker, self.hosts.gateway
+        clients = (self.hosts.proxy,) if variant.has_front else self.hosts.generators
         if entry == "broker":
             return broker.start_server(variant, entry, None, public=clients != (broker,))
         behind = broker.start_server(variant, BACKEND, None, public=gateway is not broker)
+        behind = gateway.start_tap(variant, "broker", behind) if tapped else behind
         return gateway.start_server(variant, entry, behind, public=clients != (gateway,))
 
     def _stop(self, variant: Variant) -> None:
@@ -210,21 +241,62 @@ class Session:
         Raises BenchError if it does not reply, and InvalidMeasurement if it negotiates other
         parameters.
         """
+        if variant.is_cluster:
+            self._verify_cluster(variant)
+            return
         for entry in self._entries_of(variant):
-            self._probe(variant, entry)
+            self._time_round_trip(variant, entry)
         if variant.is_encrypted:
-            hop = self.hosts.generators[0].capture(variant)
-            found: dict[str, Any] = {name: hop[name] for name in self.negotiated}
-            if found != self.negotiated:
-                raise InvalidMeasurement(
-                    f"{variant.name} negotiated {validity.shown(found)}, which does not compare "
-                    f"with {validity.shown(self.negotiated)}: choose another --cipher or proxy"
-                )
-            self.hops[variant.key] = hop
+            self._accept(variant, self.hosts.generators[0].capture(variant))
 
-    def _probe(self, variant: Variant, entry: Entry) -> None:
+    def _accept(self, variant: Variant, hop: dict[str, object]) -> None:
+        """Record a TLS hop. Raises InvalidMeasurement if its parameters are not the run's."""
+        found: dict[str, Any] = {name: hop[name] for name in self.negotiated}
+        if found != self.negotiated:
+            raise InvalidMeasurement(
+                f"{variant.name} negotiated {validity.shown(found)}, which does not compare "
+                f"with {validity.shown(self.negotiated)}: choose another --cipher or proxy"
+            )
+        self.hops.setdefault(variant.key, hop)
+
+    def _verify_cluster(self, variant: Variant) -> None:
+        """Send a random payload through a cluster that `begin` has tapped, and check each hop."""
+        payload = secrets.token_bytes(PROBE_BYTES)
+        self._probe(variant, "gateway", payload)
+        seen = {
+            role: found
+            for agent in self.hosts.all
+            for role, found in agent.tapped(variant, payload).items()
+        }
+        self.cluster_hops[variant.name] = [
+            self._verified(variant, hop, seen[hop.destination]) for hop in variant.hops()
+        ]
+
+    def _verified(self, variant: Variant, hop: Hop, seen: dict[str, object]) -> dict[str, object]:
+        if (seen["security"], seen["payload_visible"]) != (hop.security, hop.security == PLAIN):
+            raise InvalidMeasurement(
+                f"{variant.name}: the hop from {hop.source} to {hop.destination} must be "
+                f"{hop.security}, but a capture shows {seen['security']} with the payload "
+                f"{'visible' if seen['payload_visible'] else 'hidden'}: unset the variables "
+                "that configure ztransport's servers"
+            )
+        if hop.security != PLAIN:
+            self._accept(variant, seen)
+        return {**hop._asdict(), **seen}
+
+    def _time_round_trip(self, variant: Variant, entry: Entry) -> None:
+        median_us = self._probe(variant, entry)
+        self.round_trip_us = self.round_trip_us or median_us
+
+    def _probe(self, variant: Variant, entry: Entry, payload: bytes | None = None) -> float:
+        """Return the median latency of the echo in µs. Raises BenchError if it does not reply."""
         work = Workload(
-            name="probe", title="", pattern="request", payload_bytes=PROBE_BYTES, via=entry
+            name="probe",
+            title="",
+            pattern="request",
+            payload_bytes=PROBE_BYTES,
+            payload=payload,
+            via=entry,
         )
         try:
             result = self._measured(Asked(variant, work, None, PROBE_S, 0.0)).said
@@ -235,7 +307,7 @@ class Session:
             raise BenchError(f"{variant.name} does not work: {error}") from None
         if (times := histograms.decoded(result, "service")) is None:
             raise BenchError(f"{variant.name} does not work: {result['errors']}")
-        self.round_trip_us = self.round_trip_us or times.value_at(0.5) / 1e3
+        return times.value_at(0.5) / 1e3
 
     def check_targets(self) -> None:
         """Make a few calls to each target. Raises BenchError for the first that does not reply."""
@@ -263,8 +335,8 @@ class Session:
 
         Raises HandlerError, HostLost, or BenchError when something cannot be restarted.
         """
-        if spec.variant.protocol not in self._running and spec.variant != REFERENCE:
-            self._start_all(spec.variant.protocol)
+        if spec.variant.group not in self._running and spec.variant != REFERENCE:
+            self._start_group(spec.variant.group)
         measured, failures = None, list[str]()
         try:
             measured = self._measured(spec)
@@ -306,6 +378,21 @@ class Session:
     def _read(self, spec: Asked) -> dict[str, cpu.Reading]:
         readings = {one.name: one.read(spec.variant, spec.work.via) for one in self.hosts.all}
         return {host: one for host, one in readings.items() if one is not None}
+
+
+def _started(
+    variants: list[Variant], start: Callable[[Variant], None]
+) -> dict[Variant, BenchError]:
+    """Start variants in turn, and return the errors of proxied ones, which a run can do without."""
+    failures = {}
+    for variant in variants:
+        try:
+            start(variant)
+        except BenchError as error:
+            if not variant.has_front or isinstance(error, HostLost | HandlerError):
+                raise
+            failures[variant] = error
+    return failures
 
 
 def _close(agent: Agent) -> None:

@@ -21,18 +21,20 @@ from ztransport_bench.host.processes import (
     scratch_folder,
     tree_of,
 )
+from ztransport_bench.host.tcp_relay import TcpRelay
 from ztransport_bench.host.tls_settings import Files
 from ztransport_bench.plan.targets import GRPC
 from ztransport_bench.plan.variants import MTLS, PLAIN, REFERENCE, TLS, Variant
 from ztransport_bench.plan.workloads import Workload
 from ztransport_bench.proxies import Kind, Leg, Ports, Proxy, Tool
-from ztransport_bench.run import edge, server
+from ztransport_bench.run import edge, order_broker, server
 from ztransport_bench.run.driver import CLUSTER, GRPC_ECHO
+from ztransport_bench.run.tap.hop import Capture
 
 __all__ = ["BACKEND", "NETWORK", "Endpoint", "Site", "Stack", "grpc_command"]
 
 BACKEND = "backend"
-"""The plaintext broker behind a gateway. Its CPU time is reported as the broker's."""
+"""The broker behind a gateway. Its CPU time is reported as the broker's."""
 NETWORK = "network"
 """The role of the relay that emulates a round-trip time. Its CPU time is not counted."""
 VARIANT_VARIABLE = "BENCH_VARIANT"
@@ -56,6 +58,11 @@ class Site:
     job: Path | None = None
     work: Workload | None = None
     """The workload built from the user's options, if any."""
+    cluster_placement: Placement = field(default_factory=dict)
+
+    def cores(self, variant: Variant) -> Placement:
+        """Return the core of each of a variant's roles."""
+        return self.cluster_placement if variant.is_cluster else self.placement
 
 
 @dataclass(slots=True)
@@ -77,6 +84,10 @@ class Stack:
     """Whether the servers start up on the load generator's core, and move to the server's core once
     they listen.
     """
+    captures: dict[str, Capture] = field(default_factory=dict)
+    """The traffic of each tapped hop, by the role that it leads to."""
+    _stateless: list[Role] = field(default_factory=list)
+    """The servers without the user's code, which need no graceful shutdown."""
     _cleanup: ExitStack = field(default_factory=ExitStack)
 
     @property
@@ -106,13 +117,14 @@ class Stack:
 
     def start_server(self, site: Site, role: str, host: str, broker: Endpoint | None) -> Endpoint:
         """Start a broker, or a gateway in front of one. Raises BenchError, OSError."""
-        listened = PLAIN if role == BACKEND else self.variant.listened
+        behind = self.variant.behind_gateway
+        listened = behind if role == BACKEND else self.variant.listened
         if self.variant.protocol == GRPC:
             command = grpc_command(site.work.server if site.work else "ztransport", site.job)
         else:
             command = [sys.executable, "-m", *self._module(site, broker)]
             command += ["--cluster", CLUSTER, "--end-with-stdin"]
-        command += _security(listened, site.files, dials=broker is not None)
+        command += _security(listened, site.files, dials=behind if broker else None)
         return self._serve(site, role, "broker" if role == BACKEND else role, command, host)
 
     def start_edge(
@@ -122,17 +134,18 @@ class Stack:
         folder = self._cleanup.enter_context(scratch_folder("edge"))
         metadata = dict(site.work.metadata if site.work else ())
         edge.write(folder, credentials, metadata.get("authorization"))
-        command = edge.command(folder, address(*upstream)) + _security(TLS, site.files, dials=True)
+        command = edge.command(folder, address(*upstream)) + _security(TLS, site.files, dials=PLAIN)
         return self._serve(site, "server_proxy", "edge", command, host)
 
     def _serve(self, site: Site, role: str, title: str, command: list[str], host: str) -> Endpoint:
         command = [*command, "--listen", address(host, site.ports.take())]
         errors = site.folder / f"{self.variant.key.replace(':', '-')}-{role}.log"
-        core = site.placement["broker" if role == BACKEND else role]
+        core = site.cores(self.variant)["broker" if role == BACKEND else role]
         variables = {VARIANT_VARIABLE: self.variant.name}
-        first_core = site.placement["generator"] if self.boots_aside else core
+        first_core = site.cores(self.variant)["generator"] if self.boots_aside else core
         program = Role(title, command, errors, core=first_core, variables=variables)
         self._cleanup.callback(program.close)
+        self._stateless += [program] * (site.job is None)
         status = program.answer()
         for fault in (status.get("error"), *(one.get("away") for one in status.get("brokers", ()))):
             if fault is not None:
@@ -148,6 +161,8 @@ class Stack:
             return ["ztransport.gateway", "--broker", address(*broker), *limits]
         if site.job is not None and self.variant != REFERENCE:
             return [server.__name__, str(site.job)]
+        if self.variant.is_cluster:
+            return [order_broker.__name__]
         return [self.variant.broker, *(limits if self.variant.broker == REFERENCE.broker else ())]
 
     def start_proxy(
@@ -165,7 +180,8 @@ class Stack:
             self.peer = next(iter(upstreams.values()))
             self.spare = self._leg(site, role, host, Endpoint(LOOPBACK, site.ports.take()))
             every.append(self.spare)
-        core = site.placement.get(role, site.placement["generator"])
+        cores = site.cores(self.variant)
+        core = cores.get(role, cores["generator"])
         running = self._cleanup.enter_context(Proxy(*program, every, site.files, core)).program
         self.programs[role], self.pids[role] = running, running.pids
         return {entry: Endpoint(host, leg.port) for entry, leg in legs.items()}
@@ -182,8 +198,20 @@ class Stack:
             is_grpc=role != NETWORK and self.variant.protocol == GRPC,
         )
 
+    def start_tap(self, role: str, upstream: Endpoint) -> Endpoint:
+        """Start a relay on loopback that captures the traffic to a role's listener."""
+        capture = self.captures[role] = Capture()
+        relay = self._cleanup.enter_context(TcpRelay(upstream, recorders=capture.recorders))
+        return Endpoint(LOOPBACK, relay.port)
+
+    def kill(self) -> None:
+        """Kill the servers that need no graceful shutdown, without waiting for them."""
+        while self._stateless:
+            self._stateless.pop().abort()
+
     def close(self) -> None:
         """Stop all of the variant's processes on this host."""
+        self.kill()
         self._cleanup.close()
 
 
@@ -194,7 +222,8 @@ def grpc_command(server_name: str, job: Path | None) -> list[str]:
     return [sys.executable, "-m", module, *options]
 
 
-def _security(listened: str, files: Files, *, dials: bool) -> list[str]:
+def _security(listened: str, files: Files, *, dials: str | None) -> list[str]:
+    """Return a server's TLS options. `dials` is the security of its own connections, if any."""
     if listened == PLAIN:
         return ["--plaintext"]
     return [
@@ -202,5 +231,5 @@ def _security(listened: str, files: Files, *, dials: bool) -> list[str]:
         *("--trust", files.trust_path),
         *("--cipher-suite", files.cipher_suite, "--group", tls_settings.GROUP),
         *(["--client-auth", "required"] if listened == MTLS else []),
-        *(["--dial", "plaintext"] if dials else []),
+        *(["--dial", "plaintext"] if dials == PLAIN else []),
     ]

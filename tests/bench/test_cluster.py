@@ -1,0 +1,161 @@
+"""The pattern `cluster`: its hops, its cores, its place in the default run, and its summary."""
+
+import dataclasses
+import io
+import itertools
+import json
+from pathlib import Path
+
+import pytest
+
+from tests.support.bench_runs import manifest, window
+from ztransport_bench import measure
+from ztransport_bench.analysis import statistics
+from ztransport_bench.analysis.record import Run
+from ztransport_bench.host.errors import InvalidMeasurement
+from ztransport_bench.host.progress import Progress
+from ztransport_bench.plan import variants, workloads
+from ztransport_bench.plan.settings import Settings, profile_of
+from ztransport_bench.report import answer, compare, page, provisional
+from ztransport_bench.run import stack
+from ztransport_bench.run.session import Session
+
+QUICK = workloads.profile("quick")
+ADDED_US = {"plain": 0, "plain-twin-1": 0, "tls": 5, "mtls": 5, "proxy-tls:nginx": 45}
+PLAIN_US = {"cluster-echo": 25, "cluster-json": 75, "connections-64-x1": 15, "grpc-64-x1": 30}
+SHARED = {"generator": 0, "client_proxy": 0, "server_proxy": 1, "gateway": 1, "broker": 1}
+
+
+def cluster(name):
+    return dataclasses.replace(variants.VARIANTS[name], is_cluster=True)
+
+
+@pytest.mark.slow
+def test_a_capture_of_the_inner_hop_shows_the_payload_behind_a_proxy_but_not_with_tls():
+    with Session([cluster(one) for one in ("tls", "mtls", "proxy-tls:relay")], ()) as session:
+        session.begin(0)
+        assert not any(one.captures for one in session.hosts.broker.stacks.values())
+    seen = {
+        name: [(one["destination"], one["security"], one["payload_visible"]) for one in hops]
+        for name, hops in session.cluster_hops.items()
+    }
+    assert seen == {
+        "tls": [("gateway", "tls", False), ("broker", "tls", False)],
+        "mtls": [("gateway", "mtls", False), ("broker", "mtls", False)],
+        "proxy-tls:relay": [
+            ("proxy", "tls", False),
+            ("gateway", "plain", True),
+            ("broker", "plain", True),
+        ],
+    }
+
+
+@pytest.mark.slow
+def test_a_hop_that_is_less_secure_than_its_variant_ends_the_run(monkeypatch):
+    real = stack._security
+    monkeypatch.setattr(stack, "_security", lambda _, files, dials: real("tls", files, dials=dials))
+    with Session([cluster("mtls")], ()) as session:
+        with pytest.raises(InvalidMeasurement, match="must be mtls, but a capture shows tls"):
+            session.begin(0)
+        assert not session.cluster_hops
+
+
+@pytest.mark.slow
+def test_a_cluster_runs_the_users_handler_under_trio_at_their_size_and_rate(tmp_path):
+    async def handle(message):
+        return message.payload[:8]
+
+    short = {"blocks": 1, "seconds": 0.1, "in_flight": 4, "variant": "tls", "directory": tmp_path}
+    run = measure(pattern="cluster", handler=handle, size="1KiB", rate=[200, 300], **short).run
+    custom = run.manifest["scenario"]["custom"]
+    assert (custom["payload_bytes"], custom["handler"]["loop"]) == (1024, "trio")
+    assert [one["security"] for one in run.manifest["cluster_hops"]["tls"]] == ["tls", "tls"]
+    own = statistics.measured(run)
+    assert {one["rate_asked"] for one in own} == {None, 200, 300}
+    assert all(one["cpu_us"]["gateway"] and one["cpu_us"]["broker"] for one in own)
+
+
+def test_the_default_run_opens_with_the_cluster_and_keeps_the_earlier_workloads():
+    assert (QUICK.opening().workloads, QUICK.opening().blocks) == (QUICK.workloads[:2], 3)
+    assert QUICK.blocks_of("cluster-json") == range(QUICK.blocks)
+    assert QUICK.blocks_of("grpc-128") == QUICK.blocks_of("connections-64-x1") == range(3, 9)
+    order = QUICK.work("cluster-json")
+    assert (len(order.payload), "items" in json.loads(order.payload)) == (order.payload_bytes, True)
+
+
+def test_windows_at_a_low_rate_grow_until_there_is_a_p99_unless_seconds_is_given():
+    assert profile_of(Settings(rate=100)).open_s_at(100) * 100 * 12 > 1_000
+    assert profile_of(Settings(rate=100, seconds=0.8)).open_s_at(100) == pytest.approx(0.5)
+
+
+def default_run(blocks=6, works=PLAIN_US, cores=SHARED, machine=(), reasons=()):
+    windows = []
+    for block, work, name in itertools.product(range(blocks), works, ADDED_US):
+        us = (works[work] + ADDED_US[name]) * (1.002 if block % 2 and name != "plain" else 1)
+        proxy = 40 if "proxy" in name else 0
+        own = {"costs": {"broker": us - proxy, "server_proxy": proxy}, "workload": work}
+        found = [window(name, block, load="closed", count=round(1e6 / us), **own)]
+        if work == "cluster-echo":
+            times = {"latencies_ns": [round(us * 1e4)] * 200, "reasons": reasons}
+            found.append(window(name, block, count=2_000, **times, **own) | {"rate_asked": 2_000})
+        windows += [one | {"generation": block} for one in found]
+    made = manifest(ADDED_US, works, blocks=blocks) | {"complete": True}
+    made["environment"]["machine"] = dict(machine)
+    made["scenario"]["titles"] = {name: workloads.workload(name).title for name in works}
+    if "cluster-echo" in works:
+        lead = list(QUICK.lead)
+        made["scenario"] |= {"cluster": lead, "lead": lead, "shown": [*lead, *QUICK.featured]}
+        made["scenario"]["cluster_placement"] = cores
+    return Run(Path("made"), made, windows)
+
+
+def screen(**changes):
+    return str(answer.of(statistics.summarise(default_run(**changes))))
+
+
+def test_the_summary_gives_the_added_cpu_time_and_then_what_it_means():
+    lines = screen().splitlines()
+    assert (len(lines) < 30, max(map(len, lines)) <= 80) == (True, True)
+    text = " ".join(screen().split())
+    for part in (
+        "Use TLS in the process on every hop,",
+        "adds 5.0 µs of server CPU time to a request, against 45 µs for TLS at nginx",
+        "-17 % with an echo (nginx: -64 %), and by -6 % with a JSON handler (nginx: -38 %)",
+        "uses 0.06 server cores",
+        "to a 200 µs handler, estimated +2 % +2 % +20 %",
+        "requests/s, 1 server core ",
+        "90th percentile",
+    ):
+        assert part in text
+    assert "1 request each" not in text
+
+
+def test_the_summary_follows_the_placement_and_names_smt_and_throttling():
+    assert "3 server cores" in screen(cores=SHARED | {"gateway": 2, "server_proxy": 3})
+    assert "SMT threads of one core" in " ".join(screen(machine={"smt_threads": [[0, 1]]}).split())
+    assert "quota throttled 30 of" in " ".join(screen(reasons=["throttled: quota"]).split())
+
+
+def test_the_first_answer_has_intervals_and_is_redrawn_only_on_a_terminal(monkeypatch):
+    assert "-17 % ±1" in provisional.text(default_run(blocks=3))
+    monkeypatch.setenv("TERM", "xterm")
+    for is_terminal in (True, False):
+        stream = type("Stream", (io.StringIO,), {"isatty": lambda _, own=is_terminal: own})()
+        with Progress(stream) as progress:
+            progress.preview(lambda: "wide")
+            progress.preview(lambda: "narrow")
+        assert "wide" in stream.getvalue()
+        assert ("\x1b[2Knarrow" in stream.getvalue()) == is_terminal
+
+
+def test_compare_with_an_older_default_run_compares_what_both_have():
+    old, new = default_run(works={"connections-64-x1": 15}), default_run()
+    for found in (compare.of(old, new), compare.of(new, old)):
+        assert (len(found.tables), found.faults, found.regressions) == (1, [], [])
+
+
+def test_the_page_marks_the_encrypted_hops():
+    run = default_run()
+    text = page.render(run, statistics.summarise(run))
+    assert '<b>gateway</b><span class="tls">TLS</span><b>broker</b>' in text
+    assert '<b>proxy</b><span class="plain">plaintext</span><b>gateway</b>' in text
