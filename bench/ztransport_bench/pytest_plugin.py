@@ -179,8 +179,13 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     if "ztransport_cell" not in metafunc.fixturenames:
         return
 
+    known: dict[str, list[Cell]] = {}
+
     def cells_of(marks: Sequence[pytest.Mark]) -> list[Cell]:
-        return _cells(metafunc.config, _settings(metafunc.definition, marks))
+        own = _settings(metafunc.definition, marks)
+        if (key := repr(own)) not in known:
+            known[key] = _cells(metafunc.config, own)
+        return known[key]
 
     marked = [call.marks for call in metafunc._calls] or [[]]
     cells = list(dict.fromkeys(cell for marks in marked for cell in cells_of(marks)))

@@ -77,7 +77,7 @@ def test_the_default_rate_is_lowered_only_for_a_variant_that_works_but_falls_beh
         return SimpleNamespace(measured=SimpleNamespace(said=said))
 
     profile = DEFAULT.resolved({})
-    work = profile.work(profile.workloads[0])
+    work = profile.work("connections-64-x1")
     calibrator = Calibrator(SimpleNamespace(measure=measure), profile, work)
     assert calibrator.rates(Calibration(1e-4, {}, False, 0), 1e5) == [rate]
 

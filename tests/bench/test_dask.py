@@ -118,6 +118,15 @@ def test_two_generators_load_one_broker_and_their_histograms_merge(cluster):
     assert not cluster.roles()
 
 
+def test_a_cluster_verifies_its_hops_with_gateway_and_broker_on_different_workers(cluster):
+    first, second, *_ = cluster.workers
+    place = [f"broker={first}", f"gateway={second}"]
+    runs = cluster.measure(pattern="cluster", variant="mtls", in_flight=4, place=place, **SHORT)
+    hops = runs.run.manifest["cluster_hops"]["mtls"]
+    assert [(one["security"], one["payload_visible"]) for one in hops] == [("mtls", False)] * 2
+    assert all(runs["cpu_us_gateway"] > 0)
+
+
 def test_a_servicer_runs_behind_the_edge_on_another_worker(cluster):
     def register(server):
         import grpc

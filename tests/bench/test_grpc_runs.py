@@ -219,7 +219,7 @@ def test_the_default_run_measures_grpc_six_times_on_each_variant_that_supports_i
     places = list(Schedule(profile, found, {}, 1).places())
     own = [one for one in places if one.cell.workload == "grpc-128"]
     assert len({one.block for one in own}) == 6
-    others = {one.cell.variant for one in places if one.cell.workload != "grpc-128"}
+    others = {one.cell.variant for one in places if "grpc" not in one.cell.workload}
     assert others ^ {one.cell.variant for one in own} == {"edge", "proxy-mtls:nginx"}
 
 

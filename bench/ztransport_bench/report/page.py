@@ -70,7 +70,10 @@ def render(run: Run, summary: Summary) -> str:
 
 def build_comparison(path: Path, comparison: RunComparison) -> Path:
     """Write an HTML report that shows two runs side by side. Raises BenchError."""
-    sweeps = list(map(answer.main_sweep, comparison.summaries))
+    a, b = ([scene.workload for scene in one.scenes] for one in comparison.summaries)
+    main = answer.main_sweep(comparison.summaries[0]).workload
+    common = next((one for one in (main, *a) if one in b), main)
+    sweeps = [answer.sweep_of(one, common) for one in comparison.summaries]
     most = max((one.throughput(name) or 0 for one in sweeps for name in one.variants), default=0)
     drawn = [
         Chart(

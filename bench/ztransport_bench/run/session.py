@@ -199,7 +199,7 @@ class Session:
             return {entry: agent.start_tap(variant, role, one) for entry, one in routes.items()}
 
         hosts, rtt_s = self.hosts, 0.0 if variant == REFERENCE else self._rtt_s
-        entries = {
+        entries: Routes = {
             entry: self._start_entry(variant, entry, tapped=tapped)
             for entry in self._entries_of(variant)
         }
