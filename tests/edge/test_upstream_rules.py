@@ -194,7 +194,7 @@ async def test_removing_an_access_rule_ends_the_forwarded_streams_that_it_allowe
     chosen = {"access": Access(rules), "authentication": Authentication([])}
     async with edge(upstream.address, **chosen) as (_, client):
         calls = client.streaming(), client.channel.unary_stream("/a.B/Watch")(b"")
-        await until(lambda: len(upstream.calls) == 2)
+        await until(lambda: len(upstream.calls) == 2 and upstream.hanging.is_set())
         rules.write_text("# none")
         assert {await in_thread(failing, call) for call in calls} == {Code.UNAUTHENTICATED}
         await until(upstream.cancelled.is_set)
