@@ -1,6 +1,6 @@
 """Thirteen processes on seven hosts go through production's events, on default settings.
 
-It takes about ten minutes, and needs root, iproute2 and nftables. TRIAL_EVENTS=NAME,... selects
+It takes about five minutes, and needs root, iproute2 and nftables. TRIAL_EVENTS=NAME,... selects
 events.
 """
 
