@@ -51,11 +51,10 @@ def test_library_and_benchmark_have_the_same_version_and_pin_each_other() -> Non
     assert LIBRARY["optional-dependencies"]["bench"] == [f"ztransport-bench=={version}"]
 
 
-@pytest.mark.parametrize("project", [LIBRARY, BENCHMARK], ids=["library", "benchmark"])
-def test_neither_library_nor_benchmark_package_registers_a_pytest_plugin(
-    project: dict[str, dict[str, object]],
-) -> None:
-    assert "pytest11" not in project.get("entry-points", {})
+def test_only_the_benchmark_registers_a_pytest_plugin_and_names_it_like_its_module() -> None:
+    assert "pytest11" not in LIBRARY.get("entry-points", {})
+    module = "ztransport_bench.pytest_plugin"
+    assert BENCHMARK["entry-points"]["pytest11"] == {module: module}
 
 
 @pytest.mark.slow
