@@ -20,6 +20,7 @@ LOGGERS: Final = (
     "ztransport.edge",
     "ztransport.gateway",
     "ztransport.members",
+    "ztransport.pubsub",
 )
 """Every logger of the library. A logger's filters do not apply to its children."""
 
