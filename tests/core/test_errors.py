@@ -48,6 +48,7 @@ async def test_the_error_for_an_oversized_message_names_message_bytes_max(backen
 
 
 @every_backend
+@pytest.mark.default_timeouts
 async def test_a_request_error_names_the_subject_peer_and_timeout(backend: Backend) -> None:
     async def sleep(_: Any) -> None:
         await backend.sleep_forever()
@@ -167,6 +168,7 @@ def names_call(error: BaseException, call: str, node: Any) -> bool:
 
 
 @every_backend
+@pytest.mark.default_timeouts
 async def test_errors_of_batches_sends_and_streams_name_the_call_and_the_peer(
     backend: Backend,
 ) -> None:
