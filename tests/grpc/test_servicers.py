@@ -59,8 +59,8 @@ def act(request, context):
                 [p for p in context.invocation_metadata() if p in HEADERS]
             )
         case "peer":
-            left = context.time_remaining()
-            facts = context.peer().rpartition(":")[0], context.peer_identities(), 0 < left < 20
+            is_set = 0 < context.time_remaining() < 2 * TIMEOUT_S
+            facts = context.peer().rpartition(":")[0], context.peer_identities(), is_set
             return Note(text=repr((*facts, context.auth_context())))
         case "content type":
             context.set_trailing_metadata(
