@@ -31,6 +31,10 @@ def _use_stub() -> None:
             and str(node.module).startswith("ztransport")
         )
     ]
+    # The native class has no weak references, so its subclass declares them.
+    for node in tree.body:
+        if isinstance(node, ast.ClassDef) and node.name == "StreamCore":
+            node.body += ast.parse("__slots__ = ()").body
     sys.modules[name] = types.ModuleType(name)
     flags = __future__.annotations.compiler_flag
     exec(compile(tree, stub, "exec", flags), sys.modules[name].__dict__)  # noqa: S102

@@ -19,7 +19,7 @@ import ztransport as zt
 from tests.support import roles
 from tests.support.servers import PLAINTEXT, running_server
 from tests.support.servers import refused as refused
-from tests.support.waiting import until
+from tests.support.waiting import block_until, until
 from ztransport import serving
 
 SECONDS = 60
@@ -224,7 +224,7 @@ def test_a_signal_during_the_shutdown_kills_the_workers():
         stuck, other = json.loads(process.stdout.readline())["workers"]
         os.kill(stuck, signal.SIGSTOP)
         process.terminate()
-        trio.run(roles.until, lambda: other not in children(process))
+        block_until(lambda: other not in children(process))
         process.terminate()
         assert process.wait(SECONDS) == 1
 
@@ -258,7 +258,7 @@ def test_a_shutdown_is_graceful_although_sigterm_ends_a_starting_replacement(tmp
             line = next(line for line in process.stderr if line.startswith("starting "))
             process.terminate()
             # The other worker's exit shows that the shutdown has begun.
-            trio.run(roles.until, lambda: workers[1] not in children(process))
+            block_until(lambda: workers[1] not in children(process))
             os.kill(int(line.split()[1]), signal.SIGTERM)
             assert process.wait(SECONDS) == 0
         finally:
