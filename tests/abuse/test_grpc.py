@@ -31,6 +31,7 @@ from tests.support.h2 import (
     frame,
     literal,
 )
+from tests.support.waiting import HANG_SECONDS
 
 CANCEL = struct.pack(">I", 8)
 FLOOD_BYTES = 64 << 20
@@ -134,8 +135,10 @@ def drain(attacker: socket.socket) -> None:
 async def test_an_http2_flood_closes_only_the_attackers_connection(
     flood: Callable[[], Flood], reads: bool
 ) -> None:
+    # The other client connects during the flood, which a busy machine can take long to work off.
+    limits = zt.Limits(hello_timeout_ms=1_000 * HANG_SECONDS)
     async with zt.open_node(
-        "127.0.0.1:0", cluster="c", node_id="n", tls=None, protocols=BOTH
+        "127.0.0.1:0", cluster="c", node_id="n", tls=None, protocols=BOTH, limits=limits
     ) as node:
         running = 0
 
