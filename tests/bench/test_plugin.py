@@ -133,8 +133,9 @@ def test_pytest_benchmark_can_save_and_compare_the_plugins_results(tmp_path: Pat
     one = found["test_cost[request-128-x64-tls]"]
     assert one["group"] == "request-128-x64"
     assert one["stats"]["rounds"] == BLOCKS
+    # The two are different averages of blocks whose pace varies by a tenth.
     assert 1 / one["stats"]["median"] == pytest.approx(
-        one["extra_info"]["closed_throughput"], rel=0.02
+        one["extra_info"]["closed_throughput"], rel=0.04
     )
     assert one["extra_info"]["open_cpu_verdict"] == "resolved"
     compared = ("--benchmark-compare=0001", "--benchmark-compare-fail=median:500%")

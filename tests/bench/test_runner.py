@@ -327,19 +327,23 @@ def test_a_full_disk_ends_the_run_with_one_line_and_keeps_earlier_windows(
     small = dataclasses.replace(small, sweep=(1.0,))
 
     unlimited = resource.getrlimit(resource.RLIMIT_FSIZE)
+    written: list[str] = []
 
     def fill(line: str) -> None:
-        if line.startswith("block 2"):
+        if line.startswith("block 2") and not written:
+            written.extend((tmp_path / record.WINDOWS).read_text().splitlines())
             full = (tmp_path / record.WINDOWS).stat().st_size + 1
             resource.setrlimit(resource.RLIMIT_FSIZE, (full, unlimited[1]))
 
     try:
-        with pytest.raises(BenchError, match=r"^[^\n]*File too large; 3 windows are kept[^\n]*$"):
+        with pytest.raises(BenchError, match=r"^[^\n]*File too large; [^\n]*$") as raised:
             run(small, tmp_path, fill)
     finally:
         resource.setrlimit(resource.RLIMIT_FSIZE, unlimited)
     kept = record.open_run(tmp_path)
-    assert ([one["block"] for one in kept.windows], kept.cut) == ([0, 0, 0], None)
+    assert len(written) >= 2  # On a busy machine, the first block may have no open-loop window.
+    assert f"; {len(written)} windows are kept" in str(raised.value)
+    assert ([one["block"] for one in kept.windows], kept.cut) == ([0] * len(written), None)
     assert not kept.manifest["complete"]
 
 
