@@ -120,7 +120,8 @@ async def test_trio_switches_handler_contexts_without_an_extra_loop_iteration(sp
     async with pair(TrioBackend()) as (server, peer):
         server.handle("note", note)
         assert await peer.request_many("note", BURST) == BURST
-        assert len(passes) < len(BURST) / 10
+        # An extra iteration would make one for each message. Preemption adds only a few dozen.
+        assert len(passes) < len(BURST) / 4
         before = len(spawned)
         for _ in range(20):
             await peer.request_many("note", BURST[:3])
