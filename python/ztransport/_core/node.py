@@ -6,7 +6,8 @@ import functools
 import inspect
 import logging
 from contextlib import asynccontextmanager, nullcontext
-from typing import TYPE_CHECKING, Any, Final, TypeVar, get_args, overload
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, get_args, overload
 from weakref import WeakSet
 
 from ztransport import _fork
@@ -51,12 +52,12 @@ from ztransport.config import (
 from ztransport.security import TLSConfig
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Sequence
+    from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 
     from ztransport._core.handlers import Handler, StreamHandler
     from ztransport._core.owner import Owner
-    from ztransport._log import Log
-    from ztransport._ztransport import Message, StreamCore, Worker
+    from ztransport._core.tls_reload import Rotation
+    from ztransport._ztransport import Message, StreamCore
     from ztransport.config import Accept, Dial, Protocol, ServedProtocol, ZeebeCompression
 
 
@@ -85,6 +86,7 @@ reports several changes at once.
 _Handler = TypeVar("_Handler", bound="Handler")
 _StreamHandler = TypeVar("_StreamHandler", bound="StreamHandler")
 _Function = TypeVar("_Function")
+_Sample = tuple[str, tuple[str, ...], float]
 
 _LATER: Final[Any] = ...
 """The default for ``handler``, which marks the use of a registration method as a decorator."""
@@ -92,40 +94,83 @@ _LATER: Final[Any] = ...
 after_exit_handlers(Engine.end_threads)
 
 
+@dataclass(frozen=True)
+class _Settings:
+    """The checked arguments of `open_node`."""
+
+    tls: TLSConfig | None
+    idle: IdleStrategy | None
+    drain_timeout: float
+    reuse_port: bool
+    limits: Limits
+    native: dict[str, Any]
+    """Those that the extension takes, by name."""
+
+
 class Node(Rotating):
     """An endpoint that listens, dials and handles calls. Create one with `open_node`."""
 
-    _address = ""
-    _opened_at: float
-    _handlers_due: float
-    """The loop time until which calls without a handler wait for one to be registered."""
+    def __new__(
+        cls, *, settings: _Settings, loop: _loop.Loop, rotation: Rotation | None, **_: object
+    ) -> Self:
+        return super().__new__(
+            cls,
+            loop.engine,
+            peer_class=_peer_class(_loop.running()),
+            stream_class=Stream,
+            material=None if rotation is None else rotation.material,
+            limits=settings.limits.by_name(),
+            **settings.native,
+        )
 
-    _has_early_messages = False
+    def __init__(
+        self,
+        *,
+        settings: _Settings,
+        loop: _loop.Loop,
+        rotation: Rotation | None,
+        loader: _loop.Loader,
+    ) -> None:
+        self._driver, self._loader, self._rotation = _loop.running(), loader, rotation
+        self._log = loop.log
+        self._current_worker, self._waiting_worker = loop.current_worker, loop.waiting_worker
+        self._begin = loop.begin
+        """Starts a background task, which is cancelled when the loop's last node closes."""
 
-    _reuse_port = False
-    _has_grpc = False
-    _dials_tls = False
-    _accepts_plaintext = True
-    _has_peer_metrics = True
-    _companion: tuple[str, Node] | None = None
-    """A second node of the same server, and the label under which this one's metrics include it."""
+        self._address = ""
+        self._limits = settings.limits
+        self._drain_timeout = settings.drain_timeout
+        self._reuse_port = settings.reuse_port
+        self._has_grpc = "grpc" in settings.native["protocols"]
+        self._dials_tls = settings.tls is not None and settings.native["dial"] != "plaintext"
+        self._accepts_plaintext = settings.native["accept"] != "tls"
 
-    _server_samples: Callable[[], Iterable[tuple[str, tuple[str, ...], float]]] | None = None
-    """Yields the metrics of a server that runs on this node, such as a broker."""
+        self._has_peer_metrics = True
+        self._companion: tuple[str, Node] | None = None
+        """A second node of the same server, and its label in this one's metrics."""
+        self._server_samples: Callable[[], Iterable[_Sample]] | None = None
+        """Yields the metrics of a server that runs on this node, such as a broker."""
 
-    _limits: Limits
-    _drain_timeout: float
-    _is_closed = False
-    _closed: Notifier
-    _owner: Owner[Node] | None = None
-    """The task that keeps the node open, if it was opened with ``await`` instead of a block."""
+        self._shutdown = shutdown.Shutdown(self._driver, loop.log)
+        self._is_closed = False
+        self._closed = Notifier(loop.engine)
+        self._owner: Owner[Node] | None = None
+        """The task that keeps the node open, if it was opened with ``await`` instead of a block."""
+        self._memberships: WeakSet[Any] = WeakSet()
+        """The node's open clusters and groups, which are closed together with it."""
 
-    _log: Log
-    _shutdown: shutdown.Shutdown
-    _current_worker: Callable[[], Worker | None]
-    _waiting_worker: Callable[[], Worker | None]
-    _begin: Callable[[Callable[[], Coroutine[Any, Any, None]]], None]
-    """Starts a background task, which is cancelled when the loop's last node closes."""
+        self._health: dict[str, bool] = {}
+        """The health statuses that the program has set, by service."""
+        if self._has_grpc:
+            health.serve(self, self._health)
+
+        self._has_early_messages = False
+        self._opened_at = self._driver.now()
+        self._handlers_due = self._opened_at
+        """The loop time until which calls without a handler wait for one to be registered."""
+        self._expect_handlers(FIRST_HANDLER_SECONDS)
+        self._handle_early(self._handle_when_registered)
+        self._keep_early(self._note_early_message)
 
     def __repr__(self) -> str:
         place = f" at {self.address}" if self.address else ""
@@ -139,16 +184,6 @@ class Node(Rotating):
     @address.setter
     def address(self, address: str) -> None:
         self._address = address
-
-    @functools.cached_property
-    def _memberships(self) -> WeakSet[Any]:
-        """The node's open clusters and groups, which are closed together with it."""
-        return WeakSet()
-
-    @functools.cached_property
-    def _health(self) -> dict[str, bool]:
-        """The health statuses that the program has set, by service."""
-        return {}
 
     async def listen(self, address: str) -> str:
         """Start listening, and return the bound address.
@@ -605,45 +640,13 @@ def _peer_class(driver: _loop.Driver) -> type[Peer]:
 
 
 @asynccontextmanager
-async def _opened(
-    address: str | None,
-    tls: TLSConfig | None,
-    idle: IdleStrategy | None,
-    drain_timeout: float,
-    reuse_port: bool,
-    limits: Limits,
-    settings: dict[str, Any],
-) -> AsyncIterator[Node]:
+async def _opened(address: str | None, settings: _Settings) -> AsyncIterator[Node]:
     driver = _loop.running()
     loader = driver.Loader()
-    rotation, material = await begin(tls, loader)
-    async with driver.serving(idle) as loop:
+    rotation = await begin(settings.tls, loader)
+    async with driver.serving(settings.idle) as loop:
         _fork.loops.add(loop)
-        node = Node(
-            loop.engine,
-            peer_class=_peer_class(driver),
-            stream_class=Stream,
-            material=material,
-            limits=limits.by_name(),
-            **settings,
-        )
-        node._driver, node._loader, node._rotation = driver, loader, rotation
-        node._opened_at, node._begin, node._log = driver.now(), loop.begin, loop.log
-        node._shutdown = shutdown.Shutdown(driver, loop.log)
-        node._current_worker, node._waiting_worker = loop.current_worker, loop.waiting_worker
-        node._reuse_port, node._has_grpc = reuse_port, "grpc" in settings["protocols"]
-        node._dials_tls = tls is not None and settings["dial"] != "plaintext"
-        node._accepts_plaintext = settings["accept"] != "tls"
-        node._limits, node._drain_timeout, node._closed = (
-            limits,
-            drain_timeout,
-            Notifier(loop.engine),
-        )
-        if node._has_grpc:
-            health.serve(node, node._health)
-        node._expect_handlers(FIRST_HANDLER_SECONDS)
-        node._handle_early(node._handle_when_registered)
-        node._keep_early(node._note_early_message)
+        node = Node(settings=settings, loop=loop, rotation=rotation, loader=loader)
         # TLS files are watched during the drain too, so that it does not delay a revocation.
         with (
             loop.running(node._rotate) if rotation and rotation.files else nullcontext(),
@@ -656,7 +659,7 @@ async def _opened(
                     yield node
             finally:
                 if not loop.is_broken:
-                    await node._shut(drain_timeout)
+                    await node._shut(settings.drain_timeout)
 
 
 def open_node(
@@ -726,7 +729,7 @@ def open_node(
         check_choice("idle", idle, get_args(IdleStrategy))
     for name, several in (("roles", roles), ("protocols", protocols)):
         check_several(name, several)
-    settings = {
+    native = {
         "cluster": cluster,
         "node_id": node_id,
         "advertise": str(parse_address(advertise) or advertise) if advertise else "",
@@ -739,7 +742,5 @@ def open_node(
         "zeebe_compression": zeebe_compression,
     }
     check_seconds("drain_timeout", drain_timeout)
-    block = _opened(
-        address, tls, idle, drain_timeout, bool(reuse_port), limits or Limits(), settings
-    )
-    return Openable(block, Node._adopt)
+    settings = _Settings(tls, idle, drain_timeout, bool(reuse_port), limits or Limits(), native)
+    return Openable(_opened(address, settings), Node._adopt)

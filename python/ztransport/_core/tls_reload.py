@@ -34,16 +34,16 @@ A certificate that was not valid yet may have become valid.
 _logger = logging.getLogger("ztransport")
 
 
-async def begin(tls: TLSConfig | None, loader: Loader) -> tuple[Rotation | None, Material | None]:
+async def begin(tls: TLSConfig | None, loader: Loader) -> Rotation | None:
     """Load a new node's TLS settings in a thread, since decrypting a key may take seconds.
 
     Raises the errors of `TLSConfig.load`.
     """
     if tls is None:
-        return None, None
+        return None
     rotation = Rotation(tls)
     rotation.material = await loader.run(rotation.load)
-    return rotation, rotation.material
+    return rotation
 
 
 class Rotation:
