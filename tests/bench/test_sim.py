@@ -95,3 +95,10 @@ def test_the_published_table_names_missed_targets_of_its_own_experiments_only(mo
     assert "Check failed" not in overview(found)
     table.select(found, "idle")[-1]["results"]["bytes_per_member_second"]["max"] = 151.0
     assert overview(found).endswith("max 151 B/s, but must be ≤ 150 B/s.")
+
+
+def test_the_codecs_recorded_times_are_plain_figures_without_a_target() -> None:
+    found = record.read(next((ROOT / record_file.KEPT).glob("gossip-sim-*.json")))
+    timed = [row for row in table._codec(found) if row.found.endswith((" ns", " ms"))]
+    assert len(timed) > len(table.CODEC_TIMINGS)
+    assert {(row.bar, row.holds) for row in timed} == {("", None)}
