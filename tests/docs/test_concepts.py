@@ -5,6 +5,8 @@ import math
 import pkgutil
 import re
 
+import pytest
+
 import ztransport as zt
 from tests.support import tree
 
@@ -30,6 +32,7 @@ def default_of(name, argument):
     return f"{value / 1000 if argument.endswith('_ms') else value:g} s"
 
 
+@pytest.mark.default_timeouts
 def test_each_documented_timeout_has_the_default_of_the_code():
     assert {key: default_of(*key) for key in DOCUMENTED} == DOCUMENTED
 
