@@ -37,6 +37,7 @@ from __future__ import annotations
 
 import logging
 import math
+import time
 from contextlib import asynccontextmanager, contextmanager
 from struct import Struct
 from typing import TYPE_CHECKING, Final
@@ -83,7 +84,14 @@ _LAZY_CREDIT_TIMEOUT_SECONDS_MIN: Final = 1.0
 PUSH_MESSAGES_MAX: Final = 4_096
 """The maximum batch of messages for one subscriber."""
 
+_BURST_GAP_SECONDS: Final = 25e-6
+"""Messages that follow each other this closely have arrived together, and are sent as a batch."""
+
+_LONE_FOLLOWERS_MAX: Final = 8
+"""The most subscribers to which a publisher sends itself. More would delay its confirmation."""
+
 QUEUE_FULL: Final = "the queue is full: publish again later"
+_STOPPING: Final = "the broker is stopping: publish and subscribe elsewhere"
 
 _logger = logging.getLogger("ztransport.broker")
 
@@ -91,7 +99,8 @@ _logger = logging.getLogger("ztransport.broker")
 class _Feed:
     """Sends new messages to all subscribers of a partition that are up to date, from one task.
 
-    Waking each subscriber's own task would cost more than the message.
+    Waking each subscriber's own task would cost more than the message. Waking even one is much of
+    the cost of a lone message, so while messages come one by one, their publisher sends them.
     """
 
     def __init__(self, partition: Partition) -> None:
@@ -99,6 +108,9 @@ class _Feed:
         self._offset = partition.end
         self._followers: dict[zt.Stream, trio.CancelScope] = {}
         self._lead = trio.Lock()
+        self._due = trio.lowlevel.ParkingLot()
+        self._lone_from = math.inf
+        """The time from which a new message counts as lone; infinite while they come in bursts."""
 
     async def follow(self, stream: zt.Stream) -> None:
         """Push new messages to an up-to-date subscriber; return once it lacks credit for one."""
@@ -109,11 +121,29 @@ class _Feed:
                 # The task of one waiting subscriber pushes to all of them. When it leaves, the next
                 # takes over.
                 async with self._lead:
-                    while True:
-                        await self._partition.wait_beyond(self._offset)
-                        self._push()
+                    await self._push_bursts()
             finally:
                 self._followers.pop(stream, None)
+
+    async def _push_bursts(self) -> None:
+        try:
+            while True:
+                # One message that closely follows a lone one makes a burst too.
+                is_lone = self._partition.end == self._offset + 1 and self._lone_from == math.inf
+                self._lone_from = -math.inf if is_lone else math.inf
+                self._push()
+                self._partition._watch(self._appended)  # noqa: SLF001
+                await self._due.park()
+        finally:
+            self._partition._unwatch(self._appended)  # noqa: SLF001
+
+    def _appended(self) -> None:
+        if len(self._followers) > _LONE_FOLLOWERS_MAX or time.monotonic() < self._lone_from:
+            self._due.unpark()
+            return
+        self._push()
+        self._partition._watch(self._appended)  # noqa: SLF001
+        self._lone_from = time.monotonic() + _BURST_GAP_SECONDS
 
     def _push(self) -> None:
         while self._followers and (
@@ -166,16 +196,15 @@ class Broker:
         node.handle("epoch", lambda _: self.topics.epoch)
 
     def _publish_one(self, message: zt.Message) -> bytes:
-        self._refuse_when_draining()
-        metadata = message.metadata
+        if self._is_draining:
+            raise zt.ShuttingDown(_STOPPING)
         try:
-            with self.topics.using(metadata.get("topic", b""), metadata) as partition:
-                offset = partition.end
-                if not partition.append([message.payload]):
-                    raise zt.Overloaded(QUEUE_FULL)
+            offset = self.topics._append(message.metadata, message.payload)  # noqa: SLF001
         except zt.LimitExceeded as error:
             error.passed_on()  # nothing was queued, so the caller may see this error unchanged
             raise
+        if offset is None:
+            raise zt.Overloaded(QUEUE_FULL)
         return OFFSET.pack(offset)
 
     async def _publish(self, stream: zt.Stream) -> None:
@@ -311,7 +340,7 @@ class Broker:
 
     def _refuse_when_draining(self) -> None:
         if self._is_draining:
-            raise zt.ShuttingDown("the broker is stopping: publish and subscribe elsewhere")
+            raise zt.ShuttingDown(_STOPPING)
 
     async def drain(self, timeout: float) -> None:
         """Shut down gracefully, delivering queued messages for up to ``timeout`` seconds.

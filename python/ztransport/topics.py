@@ -138,6 +138,10 @@ class Partition:
         self._bytes_max = bytes_max
         self._subscriptions_max = subscriptions_max
         self._messages: list[bytes] = []
+        """The messages from the offset `_first` on. Those before `begin` are blanked, and removed
+        once they fill half the list, because removing any shifts all the others.
+        """
+        self._first = self._end = begin
         self._bytes = 0
         self._subscriptions: set[Subscription] = set()
         self._absent: dict[Subscription, trio.CancelScope] = {}
@@ -164,6 +168,7 @@ class Partition:
         self._losses: Counter[str] = Counter()
         self._label = label
         self._on_place_lost = on_place_lost
+        self._watchers: set[Callable[[], object]] = set()
         self._appended = ParkingLot()
         self._released = ParkingLot()
         self._refused = ParkingLot()
@@ -171,7 +176,7 @@ class Partition:
         """The offset of the oldest message that is kept."""
 
     def __len__(self) -> int:
-        return len(self._messages)
+        return self._end - self.begin
 
     @property
     def _capacity(self) -> tuple[int, int]:
@@ -201,7 +206,7 @@ class Partition:
     @property
     def end(self) -> int:
         """The offset that the next message gets."""
-        return self.begin + len(self._messages)
+        return self._end
 
     def append(self, batch: Sequence[bytes]) -> int:
         """Queue as many messages as fit, in order, and return their number.
@@ -209,25 +214,41 @@ class Partition:
         To make room, the messages kept for disconnected subscribers are given up, starting with the
         subscriber that is furthest behind.
         """
+        count = len(batch)
+        size = len(batch[0]) if count == 1 else sum(map(len, batch))
+        if (
+            self._end - self.begin + count > self._messages_max
+            or self._bytes + size > self._bytes_max
+        ):
+            count, size = self._admit(batch)
+            batch = batch[:count]
+        self._messages += batch
+        self._end += count
+        self._bytes += size
+        if self._history is not None:
+            queued = self._end - self.begin
+            self._history.trim(self._messages_max - queued, self._bytes_max - self._bytes)
+        if self._watchers and count:
+            watchers, self._watchers = self._watchers, set()
+            for watcher in watchers:
+                watcher()
+        return count
+
+    def _admit(self, batch: Sequence[bytes]) -> tuple[int, int]:
+        """Make room for the first messages, refuse the rest, and return their number and bytes."""
         count, size = self._fitting(batch)
         while count < len(batch) and self._make_room(batch[count], count, size):
             size += len(batch[count])
             count += 1
-        self._messages += batch[:count]
-        self._bytes += size
-        if self._history is not None:
-            self._history.trim(self._messages_max - len(self), self._bytes_max - self._bytes)
-        if count:
-            self._appended.unpark_all()
         # A message that is larger than the whole queue is not refused because of a subscriber.
         if count < len(batch) and len(batch[count]) <= self._bytes_max:
             self._refused_at = self._needed
             self._refused.unpark_all()
-        return count
+        return count, size
 
     def _fitting(self, batch: Sequence[bytes]) -> tuple[int, int]:
         """Return the number and the bytes of the first messages for which there is space."""
-        count = int(min(len(batch), self._messages_max - len(self._messages)))
+        count = int(min(len(batch), self._messages_max - len(self)))
         size = sum(map(len, islice(batch, count)))
         while size > self._bytes_max - self._bytes:
             count -= 1
@@ -248,12 +269,22 @@ class Partition:
 
     def read(self, offset: int, count_max: int) -> list[bytes]:
         """Return at most ``count_max`` messages from ``offset`` on, which stay queued."""
-        start = offset - self.begin
+        if offset < self.begin:
+            return []
+        start = offset - self._first
         return self._messages[start : start + count_max]
+
+    def _watch(self, watcher: Callable[[], object]) -> None:
+        """Call ``watcher`` once, when the next messages are queued."""
+        self._watchers.add(watcher)
+
+    def _unwatch(self, watcher: Callable[[], object]) -> None:
+        self._watchers.discard(watcher)
 
     async def wait_beyond(self, offset: int) -> None:
         """Wait until there is a message at ``offset``."""
         while self.end <= offset:
+            self._watch(self._appended.unpark_all)
             await self._appended.park()
 
     async def wait_full(self) -> None:
@@ -362,9 +393,9 @@ class Partition:
             raise zt.Rejected(BAD_REQUEST, f"{text}: give a position from this partition, or none")
         if self._history and offset < self.begin:
             restored = self._history.take_newest(self.begin - offset)
-            self._messages[:0] = restored
+            self._messages[: self.begin - self._first] = restored
             self._bytes += sum(map(len, restored))
-            self.begin -= len(restored)
+            self._first = self.begin = self.begin - len(restored)
         if places := self._places_of(name):
             # Of several places under one name, its own is the last one that it has reached.
             reached = [place for place in places if place.offset <= offset]
@@ -437,14 +468,24 @@ class Partition:
     def _release(self) -> None:
         """Drop the messages that all subscribers, including disconnected ones, have consumed."""
         begin = min(self._needed, self._places[0].offset) if self._places else self._needed
-        if done := begin - self.begin:
-            size = sum(map(len, islice(self._messages, done)))
-            if self._history is not None:
-                self._history.extend(self._messages[:done], size)
-            self._bytes -= size
-            del self._messages[:done]
-            self.begin = begin
-        self._released.unpark_all()
+        if begin != self.begin:
+            self._drop_before(begin)
+        if self._released:
+            self._released.unpark_all()
+
+    def _drop_before(self, begin: int) -> None:
+        start, stop = self.begin - self._first, begin - self._first
+        dropped = self._messages[start:stop]
+        size = sum(map(len, dropped))
+        if self._history is not None:
+            self._history.extend(dropped, size)
+        self._bytes -= size
+        self.begin = begin
+        if 2 * stop >= len(self._messages):
+            del self._messages[:stop]
+            self._first = begin
+        else:
+            self._messages[start:stop] = [b""] * len(dropped)
 
 
 class _Topic:
@@ -502,8 +543,8 @@ class Topics:
         """Eight random bytes. Offsets are comparable only within one epoch."""
         self._topics_max = topics_max
         self._bounds = (queue_messages_max, queue_bytes_max, subscriptions_max)
-        self._topics: dict[str, _Topic] = {}
-        self._evictable: list[tuple[int, str]] = []
+        self._topics: dict[bytes, _Topic] = {}
+        self._evictable: list[tuple[int, bytes]] = []
         """The sizes and names of the topics that are kept only for disconnected subscribers,
         smallest first.
         """
@@ -531,7 +572,25 @@ class Topics:
             found.users -= 1
             self._remove_if_unused(name)
 
-    def _remove_if_unused(self, name: str) -> None:
+    def _append(self, metadata: Mapping[str, bytes], payload: bytes) -> int | None:
+        """Queue a message for the ``topic`` in its metadata; return its offset, or `None` if full.
+
+        This is `Partition.append` inside `using`, whose generator would cost more than the message.
+        """
+        name = metadata.get("topic", b"")
+        number = partition_of(metadata, self.partitions)
+        topic = self._topics.get(name) or self._new_topic(name)
+        partition = topic.partitions[number]
+        topic.users += 1
+        try:
+            if partition.append((payload,)):
+                return partition._end - 1  # noqa: SLF001
+        finally:
+            topic.users -= 1
+        self._remove_if_unused(name)
+        return None
+
+    def _remove_if_unused(self, name: bytes) -> None:
         topic = self._topics[name]
         self._unlist(name)
         if topic.is_needed():
@@ -544,7 +603,7 @@ class Topics:
             ends = (partition.end for partition in topic.partitions)
             self._forgotten_end = max(self._forgotten_end, *ends)
 
-    def _unlist(self, name: str) -> None:
+    def _unlist(self, name: bytes) -> None:
         topic = self._topics[name]
         if topic.evictable_size is not None:
             del self._evictable[bisect_left(self._evictable, (topic.evictable_size, name))]
@@ -560,19 +619,24 @@ class Topics:
         self._topics[name].users += 1
         return self._topics[name].partitions[number]
 
-    def _place(self, topic: bytes, metadata: Mapping[str, bytes]) -> tuple[int, str]:
+    def _place(self, topic: bytes, metadata: Mapping[str, bytes]) -> tuple[int, bytes]:
         """Return a partition's number and its topic's name, and make the topic if it is new."""
-        number = partition_of(metadata, self.partitions)
-        name = _topic_name(topic)
+        number, name = partition_of(metadata, self.partitions), bytes(topic)
         if name not in self._topics:
-            if len(self._topics) >= self._topics_max:
-                self._evict_topic()
-            numbers = range(self.partitions)
-            self._topics[name] = _Topic([self._new_partition(name, one) for one in numbers])
+            self._new_topic(name)
         return number, name
 
-    def _new_partition(self, name: str, number: int) -> Partition:
-        label, tidy = f"partition {number} of {name!r}", partial(self._remove_if_unused, name)
+    def _new_topic(self, name: bytes) -> _Topic:
+        _check_name(name)
+        if len(self._topics) >= self._topics_max:
+            self._evict_topic()
+        partitions = [self._new_partition(name, number) for number in range(self.partitions)]
+        topic = self._topics[name] = _Topic(partitions)
+        return topic
+
+    def _new_partition(self, name: bytes, number: int) -> Partition:
+        label = f"partition {number} of {name.decode()!r}"
+        tidy = partial(self._remove_if_unused, name)
         made = Partition(*self._bounds, self._forgotten_end, label=label, on_place_lost=tidy)
         made._losses = self._losses  # noqa: SLF001
         made._history = History() if self._keeps_history else None  # noqa: SLF001
@@ -603,11 +667,10 @@ class Topics:
         return iter([one for topic in self._topics.values() for one in topic.partitions])
 
 
-def _topic_name(topic: bytes) -> str:
+def _check_name(topic: bytes) -> None:
     try:
-        name = bytes(topic).decode()
+        name = topic.decode()
     except UnicodeDecodeError:
         name = ""
-    if not 0 < len(topic) <= TOPIC_BYTES_MAX or not name:
+    if len(topic) > TOPIC_BYTES_MAX or not name:
         raise zt.Rejected(BAD_REQUEST, f"a topic is 1 to {TOPIC_BYTES_MAX} bytes of UTF-8")
-    return name

@@ -45,6 +45,30 @@ async def test_every_subscriber_gets_every_message() -> None:
         assert await roles.take(other, 1) == [b"o"]
 
 
+@pytest.mark.parametrize("gap_seconds", [0, 3_600], ids=["all lone", "few lone"])
+async def test_lone_messages_and_bursts_arrive_in_order_while_other_subscribers_stall_or_leave(
+    gap_seconds: float, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("ztransport.broker._BURST_GAP_SECONDS", gap_seconds)
+    published: list[bytes] = []
+    async with (
+        roles.served() as (_, peer),
+        peer.open_stream("subscribe", b"jobs") as stalled,
+        peer.open_stream("subscribe", b"jobs") as leaving,
+        peer.open_stream("subscribe", b"jobs") as reading,
+    ):
+        for stream in (stalled, leaving, reading):
+            assert await roles.offset_of(stream) == 0
+        for step, count in enumerate([1, 1, 1, 5, 1, 1, 2] * 8):
+            batch = [b"%d" % (len(published) + one) * 50_000 for one in range(count)]
+            await peer.request_many("publish", batch, metadata={"topic": b"jobs"})
+            assert await roles.take(reading, count) == batch
+            published += batch
+            if step == 20:
+                leaving.close()
+        assert await roles.take(stalled, len(published)) == published
+
+
 async def test_a_message_is_deleted_once_every_subscriber_has_acknowledged_it() -> None:
     topics = Topics()
     partition = topics.partition(b"jobs", {})

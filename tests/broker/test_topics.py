@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from contextlib import ExitStack
 from typing import Any
 
@@ -92,6 +93,30 @@ async def test_a_message_larger_than_the_whole_queue_does_not_make_the_queue_ful
         await trio.testing.wait_all_tasks_blocked()
         assert nursery.child_tasks
         assert partition.append([bytes(BYTES_MAX)]) == 0
+
+
+def test_acknowledged_messages_are_freed_at_once_but_the_queue_is_shifted_only_rarely() -> None:
+    partition, message = Partition(1_024, 1 << 20, 1), bytes(100)
+    partition.append([message] * 1_024)
+    references, sizes = sys.getrefcount(message), set()
+    with partition.subscribe() as subscription:
+        for offset in range(1, 1_025):
+            partition.acknowledge(subscription, offset)
+            assert sys.getrefcount(message) == references - offset
+            assert partition.read(offset - 1, 1) == []
+            sizes.add(len(partition._messages))
+    assert len(sizes) <= 12
+
+
+async def test_wait_beyond_returns_once_its_offset_is_queued() -> None:
+    partition = Partition(MESSAGES_MAX, BYTES_MAX, SUBSCRIPTIONS_MAX)
+    async with trio.open_nursery() as nursery:
+        for offset in range(3):
+            nursery.start_soon(partition.wait_beyond, offset)
+        for waiting in (3, 2, 1):
+            await trio.testing.wait_all_tasks_blocked()
+            assert len(nursery.child_tasks) == waiting
+            partition.append([b"x"])
 
 
 def test_a_bound_may_be_written_as_a_float() -> None:
