@@ -32,6 +32,7 @@ from __future__ import annotations
 
 import dataclasses
 import logging
+import sys
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -181,8 +182,14 @@ async def _forward(source: zt.Stream, sink: zt.Stream) -> None:
 
 
 async def _acknowledge(source: zt.Stream, sink: zt.Stream) -> None:
-    async for count in sink.acknowledgements():
-        source.acknowledge(count)
+    """Relay acknowledgements until ``sink`` is complete, and raise its error if it fails."""
+    source.acknowledge(sink.acknowledged_count)
+    try:
+        with sink.on_acknowledged(source.acknowledge):
+            await sink.acknowledged(sys.maxsize)
+    except zt.Closed:
+        if sink._is_broken_off:  # noqa: SLF001
+            raise
 
 
 async def _end_subscription(client: zt.Stream, broker: zt.Stream) -> None:
