@@ -26,6 +26,7 @@ from ztransport.config import (
     GroupProtocol,
     check_choice,
     check_range,
+    check_seconds,
     check_type,
 )
 
@@ -241,11 +242,23 @@ class Group:
         Returns when the message is queued. It is never sent again, so it is lost if that peer
         fails. After ``timeout`` seconds it raises `DeadlineExceeded` and has sent nothing.
         """
+        pool = self._pool
+        key = key if key is None or type(key) is bytes else _key_bytes(key)
+        replica = None if pool.is_closing else pool.balancer.pick(pool.now(), key)
         try:
+            if timeout is not REQUEST_TIMEOUT_SECONDS and timeout is not None:
+                check_seconds("timeout", timeout)
+            # A `Call` costs several times as much as a message, so only one that waits gets one.
+            if replica and (peer := replica.peer) and peer._takes_calls:
+                try:
+                    if peer._send(subject, payload, metadata):
+                        return pool.queued(replica)
+                except Error:
+                    pass  # `send_to_one` meets the error again, and reports it.
             with self._call(subject, key, timeout) as call:
-                await send_to_one(call, payload, metadata)
+                return await send_to_one(call, replica, payload, metadata)
         except Error:
-            await before_failing(self._pool.node.engine)
+            await before_failing(pool.node.engine)
             raise
 
     async def send_all(

@@ -1,6 +1,6 @@
 """One-way messages through a group.
 
-A sender yields before it chooses a peer, and then sends without waiting. A refusal therefore always
+A sender first yields if that is due, and then sends without waiting. A refusal therefore always
 means that the peer has no credit, never that the task's time slice is over.
 """
 
@@ -27,12 +27,18 @@ it tries the others again.
 """
 
 
-async def send_to_one(call: Call, payload: Payload, metadata: Metadata | None) -> None:
-    """Send to the peer of the call's key, or else to any healthy peer that has credit."""
+async def send_to_one(
+    call: Call, replica: Replica | None, payload: Payload, metadata: Metadata | None
+) -> None:
+    """Send to the peer of the call's key, or else to any healthy peer that has credit.
+
+    ``replica`` is the balancer's first choice, if it has made one.
+    """
     while True:
         if call.key is None:
             await pause_if_due(call.pool.node.engine)
-        replica = await call.next_replica()
+        if replica is None or not replica.is_connected:
+            replica = await call.next_replica()
         try:
             if call.key is not None:
                 await _send(call, replica, payload, metadata, call.left())
@@ -44,6 +50,7 @@ async def send_to_one(call: Call, payload: Payload, metadata: Metadata | None) -
                 raise
         else:
             return
+        replica = None
 
 
 async def send_to_all(
