@@ -197,6 +197,11 @@ class Log:
         parts = "the group %s avoids %s until it passes a probe: %s", group, peer, reason
         self._connections.write(logging.WARNING, parts, (group, peer))
 
+    def restored(self, group: str, peer: str) -> None:
+        """Log the end of an ejection: as a warning, so that a log shows both ends or neither."""
+        parts = "the group %s uses %s again", group, peer
+        self._connections.write(logging.WARNING, parts, (group, peer, "restored"))
+
     def left(self, node: str, peer: str | None, reason: str | None) -> None:
         """Log the end of a connection that is not redialled."""
         parts = "%s: connection with %s ended: %s", node, peer, reason or CLOSED

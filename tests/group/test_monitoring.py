@@ -1,4 +1,4 @@
-"""A group's Prometheus metrics and trace spans."""
+"""A group's log, Prometheus metrics and trace spans."""
 
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
@@ -12,6 +12,22 @@ from ztransport import tracing
 from ztransport.metrics import Collector
 
 TRIO = TrioBackend()
+
+
+async def test_the_end_of_an_ejection_is_logged_at_the_level_of_its_start(caplog):
+    def refuse(_):
+        raise zt.Overloaded
+
+    async with replicas(TRIO) as (group, a, _, _):
+        a.handle("who", refuse)
+        await responders(group, 60)
+        named(a)
+        while "a" not in await responders(group):
+            pass
+        start, end = [one for one in caplog.records if a.address in one.getMessage()]
+    assert f"avoids {a.address} until it passes a probe" in start.getMessage()
+    assert end.getMessage().endswith(f"uses {a.address} again")
+    assert start.levelname == end.levelname == "WARNING"
 
 
 async def test_each_open_group_of_a_node_has_metrics_by_peer():

@@ -63,9 +63,10 @@ Item = TypeVar("Item", bound=Endpoint)
 
 
 class Balancer(Generic[Item]):
-    """Chooses among the connected endpoints."""
+    """Chooses among the connected endpoints. ``on_restored`` is called when an ejection ends."""
 
-    def __init__(self) -> None:
+    def __init__(self, on_restored: Callable[[Item], object] = id) -> None:
+        self._on_restored = on_restored
         self.healthy: deque[Item] = deque()
         self._ejected: list[Item] = []
 
@@ -98,6 +99,7 @@ class Balancer(Generic[Item]):
             endpoint.is_connected = False
         self.healthy.clear()
         self._ejected.clear()
+        self._on_restored = id  # It may refer to the owner, which a cycle would keep alive.
 
     def pick(self, now: float, key: bytes | None, tried: Collection[Item] = ()) -> Item | None:
         """Choose the least busy peer, or the one that ``key`` hashes to. Ties go round robin."""
@@ -205,6 +207,7 @@ class Balancer(Generic[Item]):
         if endpoint.is_connected:
             self._ejected.remove(endpoint)
             self.healthy.append(endpoint)
+        self._on_restored(endpoint)
 
 
 def _chosen(endpoint: Item, now: float) -> Item:

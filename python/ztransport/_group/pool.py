@@ -115,7 +115,7 @@ class Pool:
         self.is_real_time = node._driver.is_real_time()
         self.now = time.monotonic if self.is_real_time else node._driver.now
         self.replicas: dict[str, Replica] = {}
-        self.balancer: Balancer[Replica] = Balancer()
+        self.balancer: Balancer[Replica] = Balancer(self._log_restoration)
         self.budget = RetryBudget(self.now())
         self.tasks = Tasks(node)
         self.changed = Notifier(node.engine)
@@ -303,6 +303,11 @@ class Pool:
         if self.log is not None:
             with suppress(Exception):  # Log handlers are application code, and may raise.
                 self.log.ejected(self.name, replica.name, reason)
+
+    def _log_restoration(self, replica: Replica) -> None:
+        if self.log is not None and not replica.is_removed:
+            with suppress(Exception):  # Log handlers are application code, and may raise.
+                self.log.restored(self.name, replica.name)
 
     def probe(self, replica: Replica) -> None:
         """Check in the background that a peer's event loop responds; if not, stop using it."""
