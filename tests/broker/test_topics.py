@@ -123,3 +123,37 @@ def test_a_bound_may_be_written_as_a_float() -> None:
     bound: Any = 1e1
     partition = Partition(bound, BYTES_MAX, SUBSCRIPTIONS_MAX)
     assert [partition.append([b""] * 6) for _ in range(3)] == [6, 4, 0]
+
+
+def full_for_absent_subscribers(messages_max, bytes_max):
+    """Return a queue of 4 messages of 10 bytes, kept only for subscribers at offsets 0 and 2."""
+    partition = Partition(messages_max, bytes_max, SUBSCRIPTIONS_MAX)
+    with (
+        partition.subscribe() as present,
+        partition.subscribe("behind"),
+        partition.subscribe("ahead") as ahead,
+    ):
+        assert partition.append(4 * [bytes(10)]) == 4
+        partition.acknowledge(ahead, 2)
+        partition.acknowledge(present, 4)
+    return partition
+
+
+@pytest.mark.parametrize("limits", [(4, 1_000), (1_000, 40)], ids=["messages", "bytes"])
+@pytest.mark.parametrize(
+    ("offered", "queued", "absent"), [(0, 0, 2), (1, 1, 1), (2, 2, 1), (3, 3, 0), (5, 4, 0)]
+)
+async def test_a_full_queue_gives_up_only_the_places_whose_space_it_needs(
+    limits, offered, queued, absent
+):
+    partition = full_for_absent_subscribers(*limits)
+    assert partition.append(offered * [bytes(10)]) == queued
+    assert partition.absent_count == absent
+
+
+@pytest.mark.parametrize(
+    ("size", "queued", "absent"), [(20, 1, 1), (21, 1, 0), (40, 1, 0), (41, 0, 2)]
+)
+async def test_a_message_costs_places_only_if_it_fits_into_the_empty_queue(size, queued, absent):
+    partition = full_for_absent_subscribers(1_000, 40)
+    assert (partition.append([bytes(size)]), partition.absent_count) == (queued, absent)

@@ -83,3 +83,16 @@ async def test_a_groups_block_waits_for_each_call_that_still_runs():
             await until(lambda: len(replies) == 2)
             tasks.start_soon(reply_one_by_one)
     assert results == 2 * [b"done"]
+
+
+@pytest.mark.parametrize("connections_max", [1, 2, 3])
+async def test_a_group_opens_no_more_than_connections_max_to_a_replica(connections_max):
+    async with replicas(TRIO, "a") as (group, node):
+        pool = group._pool
+        pool.connections_max = connections_max
+        (replica,) = pool.replicas.values()
+        for _ in range(4):
+            pool.widen(replica)
+            await until(lambda: not replica.is_widening)
+        assert pool.node.peer_count == connections_max
+        await until(lambda: node.peer_count == connections_max)

@@ -14,6 +14,7 @@ import ztransport.sync as zt
 from tests.support.addresses import free_port
 from tests.support.backends import TrioBackend, pair
 from tests.support.waiting import HANG_SECONDS, block_until
+from ztransport._core import health
 from ztransport.config import REQUEST_TIMEOUT_SECONDS
 
 SOON = 0.02
@@ -209,3 +210,38 @@ async def test_a_handler_counts_as_slow_only_beyond_its_budget(budget_ms, is_slo
         node.handle("work", lambda _: time.sleep(0.06))
         await peer.request("work", b"")
         assert bool(node.statistics().slow_handlers) == is_slow
+
+
+@pytest.mark.parametrize(("budget_ms", "count"), [(0, 1), (1_000 * HANG_SECONDS, 0)])
+def test_a_blocking_nodes_budget_applies_to_its_inline_handlers_and_not_to_threads(
+    client, budget_ms, count
+):
+    with open_node(handler_budget_ms=budget_ms, protocols=("zt/1", "grpc")) as node:
+        node.handle("t.T/Work", lambda _: time.sleep(SOON))
+        peer = client.connect(node.address, protocol="grpc")
+        peer.request("t.T/Work", b"", timeout=None)
+        for _ in range(10):  # The node parses these 2,000 unknown fields in its event loop.
+            peer.request(health.CHECK, b"\x10\0" * 2_000, timeout=None)
+        assert list(node.statistics().slow_handlers) == count * [health.CHECK]
+
+
+def test_a_member_with_a_shorter_leave_timeout_stops_waiting_first(server):
+    def join(node, **how):
+        # At this interval, a leave is retransmitted for minutes.
+        settings = zt.ClusterSettings(gossip_interval_ms=60_000)
+        return zt.open_cluster(node, sealing="none", settings=settings, **how)
+
+    with open_node(node_id="patient") as first, open_node(node_id="hasty") as second:
+        seed = join(server, leave_timeout=0)
+        patient = join(first, seeds=[server.address], leave_timeout=HANG_SECONDS)
+        hasty = join(second, seeds=[server.address], leave_timeout=SOON)
+        block_until(lambda: len(patient.members) > 1 and len(hasty.members) > 1)
+        block_until(lambda: len(seed.members) == 3)
+        (leaving := threading.Thread(target=patient.close)).start()
+        try:
+            time.sleep(5 * SOON)
+            hasty.close()
+            assert leaving.is_alive()
+        finally:
+            first._loop.run(first._inner.aclose)  # This ends the wait.
+            leaving.join()

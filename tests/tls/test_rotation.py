@@ -6,6 +6,7 @@ import datetime
 import logging
 import shutil
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -17,6 +18,8 @@ from tests.support.backends import Backend, TrioBackend, every_backend, open_nod
 from tests.support.mount import Mount, revoke
 from tests.support.mount import issue as issue_for_member
 from tests.support.waiting import until
+from ztransport._backends.base import running
+from ztransport._core import tls_reload
 from ztransport._core.tls_reload import Rotation
 from ztransport.certs import Authority, Leaf, create_authority
 
@@ -354,6 +357,26 @@ async def test_a_cancelled_reload_hides_no_change_from_the_watcher(
     with trio.CancelScope() as scope:
         await rotation.reload(rotation.load, CancelledAfterLoading(), None)
     assert rotation.look() is not None
+    assert rotation.look() is None
+
+
+async def test_a_failed_reload_is_retried_after_ten_seconds_although_no_file_has_changed(
+    authority, tmp_path, monkeypatch
+):
+    def refuse():
+        raise ztransport.ConfigurationError("the certificate is not valid yet")
+
+    clock = SimpleNamespace(monotonic=lambda: now)
+    monkeypatch.setattr(tls_reload, "time", clock)
+    (trust := tmp_path / "trust").write_bytes(authority.certificate_pem)
+    rotation, now = Rotation(ztransport.TLSConfig(trust=(trust,))), 100
+    with pytest.raises(ztransport.ConfigurationError):
+        await rotation.reload(refuse, running().Loader(), None)
+    now = 109.9
+    assert rotation.look() is None
+    now = 110
+    assert rotation.look() is not None
+    now = 1_000
     assert rotation.look() is None
 
 
