@@ -239,6 +239,7 @@ impl Failure {
     }
 }
 
+#[deny(clippy::wildcard_enum_match_arm)]
 fn tls_reason(kind: &tls::ErrorKind) -> &'static str {
     match kind {
         tls::ErrorKind::UntrustedIssuer => "untrusted_issuer",
@@ -255,7 +256,14 @@ fn tls_reason(kind: &tls::ErrorKind) -> &'static str {
         tls::ErrorKind::ALPNRefused => "alpn_refused",
         tls::ErrorKind::BadCertificate => "bad_certificate",
         tls::ErrorKind::PeerAlert(_) => "tls_alert",
-        _ => "tls_protocol",
+        tls::ErrorKind::TLSPeer
+        | tls::ErrorKind::HandshakeTimeout
+        | tls::ErrorKind::NothingShared
+        | tls::ErrorKind::Truncated
+        | tls::ErrorKind::Configuration { .. }
+        | tls::ErrorKind::Protocol
+        | tls::ErrorKind::EarlyBytesExceeded
+        | tls::ErrorKind::Closed => "tls_protocol",
     }
 }
 

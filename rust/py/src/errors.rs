@@ -137,6 +137,7 @@ fn failure_class(kind: &FailureKind) -> &'static str {
     }
 }
 
+#[deny(clippy::wildcard_enum_match_arm)]
 fn tls_class(kind: &ErrorKind) -> &'static str {
     match kind {
         ErrorKind::UntrustedIssuer => "UntrustedIssuer",
@@ -155,7 +156,12 @@ fn tls_class(kind: &ErrorKind) -> &'static str {
         ErrorKind::HandshakeTimeout => "HandshakeTimeout",
         ErrorKind::Truncated => "ConnectionLost",
         ErrorKind::Configuration { .. } => "ConfigurationError",
-        _ => "TLSError",
+        ErrorKind::NothingShared
+        | ErrorKind::BadCertificate
+        | ErrorKind::PeerAlert(_)
+        | ErrorKind::Protocol
+        | ErrorKind::EarlyBytesExceeded
+        | ErrorKind::Closed => "TLSError",
     }
 }
 
