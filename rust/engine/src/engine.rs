@@ -617,10 +617,18 @@ impl<O: Os> Engine<O> {
         self.turn.connections.pause_requests(from)
     }
 
-    /// Whether a connection with paused requests has caught up or ended since the flag was cleared.
+    /// Whether a connection with paused requests has caught up or ended since the last
+    /// [`take_may_resume_requests`](Engine::take_may_resume_requests).
     #[inline]
-    pub fn may_resume_requests(&mut self) -> &mut bool {
-        &mut self.turn.connections.may_resume_requests
+    #[must_use]
+    pub fn may_resume_requests(&self) -> bool {
+        self.turn.connections.may_resume_requests
+    }
+
+    /// Returns [`may_resume_requests`](Engine::may_resume_requests), and clears it.
+    #[inline]
+    pub fn take_may_resume_requests(&mut self) -> bool {
+        std::mem::take(&mut self.turn.connections.may_resume_requests)
     }
 
     /// Replies to a request with a fault. The text is truncated to the protocol's limit.

@@ -40,7 +40,7 @@ fn needs_loop(core: &mut Core) -> bool {
         || core.is_early_due()
         || core.workers().has_more()
         || !core.workers().backlog.is_empty()
-        || *core.engine.may_resume_requests()
+        || core.engine.may_resume_requests()
         || core.senders.has_backlog()
         || core.waits.is_due(core.engine.now())
         || !core.handlers_due.is_empty()

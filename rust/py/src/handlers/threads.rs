@@ -83,8 +83,7 @@ impl CallQueue {
         let _idle = self.engine.get().with(py, |core| {
             let mut state = self.state.lock();
             state.calls.resume();
-            core.wake(state.idle.iter().map(|thread| thread.get().token()));
-            std::mem::take(&mut state.idle)
+            state.wake_idle(core)
         })?;
         self.shortage.get().notify(py)
     }
@@ -95,14 +94,10 @@ impl CallQueue {
         let (_idle, calls) = self.engine.get().with(py, |core| {
             let mut state = self.state.lock();
             state.is_closed = true;
-            core.wake(state.idle.iter().map(|thread| thread.get().token()));
             for key in state.calls.iter().filter_map(Call::key) {
                 core.workers().for_threads.remove(&key);
             }
-            (
-                std::mem::take(&mut state.idle),
-                state.calls.extract(|_| true),
-            )
+            (state.wake_idle(core), state.calls.extract(|_| true))
         })?;
         calls.iter().try_for_each(|call| call.refuse(py))
     }
@@ -168,6 +163,13 @@ impl InThread {
 }
 
 impl State {
+    /// Wakes all idle threads. Returns their waiters for the caller to drop after unlocking the
+    /// engine.
+    fn wake_idle(&mut self, core: &mut Core) -> Vec<Py<Waiter>> {
+        core.wake(self.idle.iter().map(|thread| thread.get().token()));
+        std::mem::take(&mut self.idle)
+    }
+
     /// Removes cancelled calls each time the queue has doubled. Returns them for the caller to drop
     /// after unlocking the engine, since that can run Python code.
     fn sweep(&mut self, core: &mut Core) -> Vec<Call> {

@@ -49,7 +49,7 @@ impl Core {
 pub(crate) fn resume(engine: &Bound<'_, Engine>) -> PyResult<()> {
     let (py, own) = (engine.py(), engine.get());
     let nodes = own.with(py, |core| {
-        take(core.engine.may_resume_requests()).then(|| {
+        core.engine.take_may_resume_requests().then(|| {
             let workers = core.workers();
             workers.backlog.resume();
             workers.scheduler.resume();
