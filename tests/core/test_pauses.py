@@ -99,8 +99,13 @@ async def test_a_groups_call_after_a_pause_waits_for_the_next_connection(backend
 @every_backend
 @pytest.mark.parametrize("call", [request, send])
 @pytest.mark.parametrize("is_async", [False, True])
-async def test_a_handler_that_blocks_forwards_on_the_next_connection(backend, call, is_async):
+@pytest.mark.parametrize("has_output", [False, True])
+async def test_a_handler_that_blocks_forwards_on_the_next_connection(
+    backend, call, is_async, has_output
+):
     def forward(message):
+        for _ in range(3 * has_output):  # Only the first message of a burst is written at once.
+            inbound.send_nowait("other", b"")
         relay.cut()
         pause()
         message.forward(onward)
@@ -111,7 +116,9 @@ async def test_a_handler_that_blocks_forwards_on_the_next_connection(backend, ca
     async with served(backend) as (gateway, relay, seen):
         onward = await gateway.connect(relay.address)
         gateway.handle(SUBJECT, forward_in_task if is_async else forward)
-        await call(await gateway.connect(gateway.address))
+        gateway.handle("other", lambda _: None)
+        inbound = await gateway.connect(gateway.address)
+        await call(inbound)
         await until(lambda: seen == [b"x"])
 
 

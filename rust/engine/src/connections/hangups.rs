@@ -35,10 +35,11 @@ impl<O: Os> Connections<O> {
         }
     }
 
-    /// Reads the clock unless output is pending, so that a burst of calls costs one reading.
+    /// Reads the clock for the first call of a burst. Later calls, which find output pending, read
+    /// it only if the cheap coarse clock shows that the application may have paused between them.
     #[inline]
     pub(crate) fn time_burst(&mut self) {
-        if self.dirty.is_empty() {
+        if self.dirty.is_empty() || self.reactor.has_clock_ticked() {
             self.reactor.read_clock();
         }
     }

@@ -234,6 +234,12 @@ pub trait Clock {
     /// Returns the time since the clock was created.
     fn now(&self) -> Time;
 
+    /// Whether a few milliseconds may have passed since the last call. It is much cheaper than
+    /// [`now`](Clock::now).
+    fn has_ticked(&mut self) -> bool {
+        true
+    }
+
     /// Sets the timer to fire after `nanos`, replacing any earlier setting.
     ///
     /// # Errors

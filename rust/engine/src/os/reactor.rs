@@ -78,6 +78,12 @@ impl<O: Os> Reactor<O> {
         now
     }
 
+    /// See [`Clock::has_ticked`].
+    #[inline]
+    pub(crate) fn has_clock_ticked(&mut self) -> bool {
+        self.deadlines.clock.has_ticked()
+    }
+
     /// Reads the clock without updating the cached time.
     pub(crate) fn clock(&self) -> Time {
         self.deadlines.clock.now()

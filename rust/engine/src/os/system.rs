@@ -11,8 +11,8 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use rustix::buffer::spare_capacity;
 use rustix::event::{PollFd, PollFlags, epoll, poll};
 use rustix::time::{
-    Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
-    timerfd_settime,
+    ClockId, Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, clock_gettime,
+    timerfd_create, timerfd_settime,
 };
 use socket2::{Domain, Protocol, SockAddr, Type};
 use ztransport_proto::time::Time;
@@ -345,6 +345,8 @@ fn in_progress(error: &io::Error) -> bool {
 #[derive(Debug)]
 pub struct SystemClock {
     epoch: Instant,
+    /// The last reading of the coarse clock.
+    tick: Timespec,
     descriptor: OwnedFd,
 }
 
@@ -353,6 +355,7 @@ impl SystemClock {
         let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;
         Ok(SystemClock {
             epoch: Instant::now(),
+            tick: Timespec::default(),
             descriptor: timerfd_create(TimerfdClockId::Monotonic, flags)?,
         })
     }
@@ -362,6 +365,12 @@ impl Clock for SystemClock {
     fn now(&self) -> Time {
         // The cast truncates only after 584 years.
         Time::from_nanos(self.epoch.elapsed().as_nanos() as u64)
+    }
+
+    #[inline]
+    fn has_ticked(&mut self) -> bool {
+        let tick = clock_gettime(ClockId::MonotonicCoarse);
+        std::mem::replace(&mut self.tick, tick) != tick
     }
 
     fn wake_after(&mut self, nanos: u64) -> io::Result<()> {
