@@ -566,7 +566,7 @@ class Node(Rotating):
     @property
     def _has_stopped_calling(self) -> bool:
         """Whether a drain has ended or timed out, so that no connection is worth waiting for."""
-        return self._shutdown.has_timed_out or self._is_drained
+        return self._has_drain_timed_out or self._is_drained
 
     def _own_call(self) -> Message | StreamCore | None:
         """Return the message or stream whose handler runs, or waits for, the current task."""

@@ -57,7 +57,6 @@ class Shutdown:
         self._driver, self._log = driver, log
         self._aborts = 0
         """How often a timeout or the close has cut work short."""
-        self.has_timed_out = False
         self._final: NodeStatistics | None = None
         self._logged: dict[str, int] = {}
 
@@ -68,7 +67,7 @@ class Shutdown:
         if not (has_ended := await self.wait_drained(node, timeout, shield=False)):
             if not cancel:
                 return False
-            if not self.has_timed_out and (count := node._running_handlers()) > 0:
+            if not node._has_drain_timed_out and (count := node._running_handlers()) > 0:
                 self._log.drain_timed_out(node.node_id, timeout, count)
             self._abort(node)
         counted = self._final or node.statistics()
@@ -100,7 +99,6 @@ class Shutdown:
 
     def _abort(self, node: NodeCore) -> None:
         self._aborts += node._running_handlers() > 0
-        self.has_timed_out = True
         node._stop_handlers()
         node._time_out_drain()
 

@@ -384,6 +384,19 @@ impl<O: Os> Engine<O> {
         self.turn.time_out_drain(node);
     }
 
+    /// Whether an open node has begun its drain, which may have ended since.
+    #[inline]
+    #[must_use]
+    pub fn is_draining(&self, node: NodeKey) -> bool {
+        (self.turn.nodes.drain_of(node)).is_some_and(|drain| drain.stage != Stage::Open)
+    }
+
+    /// Whether [`time_out_drain`](Engine::time_out_drain) has been called for an open node.
+    #[must_use]
+    pub fn has_drain_timed_out(&self, node: NodeKey) -> bool {
+        (self.turn.nodes.drain_of(node)).is_some_and(|drain| drain.has_timed_out)
+    }
+
     /// Closes a node immediately: pending calls fail, and all its keys become invalid. Returns its
     /// user data.
     pub fn close_node(&mut self, node: NodeKey) -> Value {

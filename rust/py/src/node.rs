@@ -95,7 +95,6 @@ impl NodeCore {
             peer_waiters: Vec::new(),
             peer_changes: 0,
             peer_count: 0,
-            is_draining: false,
             drained: false,
         };
         let opened = engine
@@ -328,9 +327,8 @@ impl NodeCore {
     /// Returns a waiter for the next change of the handlers; `None` if the node is draining or
     /// closed.
     fn _handlers_changed(&self, py: Python<'_>) -> PyResult<Option<Py<Waiter>>> {
-        self.park(py, |node| {
-            (!node.is_draining).then_some(&mut node.handler_waiters)
-        })
+        let is_open = !self._is_draining(py)?;
+        self.park(py, |node| is_open.then_some(&mut node.handler_waiters))
     }
 
     /// Returns the handler of a subject: its stream handler if `streams` is set, else its message
@@ -436,11 +434,13 @@ impl NodeCore {
     fn _drain(&self, py: Python<'_>) -> PyResult<()> {
         self.notify_handlers(py)?;
         self.engine.get().with(py, |core| {
-            core.update_drain(self.key, |node| node.is_draining = true);
-            if core
-                .node(self.key)
-                .is_some_and(|node| node.routes.is_empty())
-            {
+            let Some(node) = core.node(self.key) else {
+                return;
+            };
+            let (is_handling, serves_nothing) =
+                (node.awaited_handlers() > 0, node.routes.is_empty());
+            core.engine.hold_drain(self.key, is_handling);
+            if serves_nothing {
                 core.engine.note_serves_nothing(self.key);
             }
             core.engine.drain_node(self.key);
@@ -518,7 +518,13 @@ impl NodeCore {
     /// Whether the node has begun its drain, or is closed.
     #[getter]
     fn _is_draining(&self, py: Python<'_>) -> PyResult<bool> {
-        Ok(self.with(py, |node| node.is_draining)?.unwrap_or(true))
+        (self.engine.get()).with(py, |core| core.is_stopping(self.key))
+    }
+
+    /// Whether the node is open, and `_time_out_drain` has been called.
+    #[getter]
+    fn _has_drain_timed_out(&self, py: Python<'_>) -> PyResult<bool> {
+        (self.engine.get()).with(py, |core| core.engine.has_drain_timed_out(self.key))
     }
 
     /// Whether the node's drain has closed its connections, or the node is closed.

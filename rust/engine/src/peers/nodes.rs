@@ -127,6 +127,13 @@ impl<O: Os> Nodes<O> {
             .map_or(Stage::Drained, |node| node.drain.stage)
     }
 
+    /// Returns the state of a node's drain; `None` if the node is closed.
+    #[inline]
+    pub(crate) fn drain_of(&self, key: NodeKey) -> Option<&Drain> {
+        let node = self.get(key.slot).filter(|node| node.key == key)?;
+        Some(&node.drain)
+    }
+
     /// Returns the state of an open node's drain.
     pub(crate) fn drain(&mut self, slot: u32) -> &mut Drain {
         &mut self.nodes[slot as usize].drain

@@ -202,7 +202,7 @@ impl Turn<'_, '_> {
         let (_former, peer_handle) = self.engine.get().with(self.py, |core| {
             let former = core.learn_subjects(self.py, batch);
             core.read_at = (core.engine.now(), self.handler_began);
-            self.is_draining = core.node(batch.node).is_some_and(|node| node.is_draining);
+            self.is_draining = core.engine.is_draining(batch.node);
             let peer = core.peer(batch.peer);
             (
                 former,

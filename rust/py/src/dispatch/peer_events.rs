@@ -281,10 +281,9 @@ fn lost(
 /// Whether a node would miss a peer that is lost. One that drains without handlers would not, and
 /// its peers often shut down with it.
 fn needs_peers(engine: &Bound<'_, Engine>, node: NodeKey) -> PyResult<bool> {
-    let needs = (engine.get()).with_node(engine.py(), node, |node| {
-        !node.is_draining || node.handlers > 0
-    })?;
-    Ok(needs == Some(true))
+    engine.get().with(engine.py(), |core| {
+        !core.is_stopping(node) || core.node(node).is_some_and(|node| node.handlers > 0)
+    })
 }
 
 /// Handles a failed attempt to redial a peer.

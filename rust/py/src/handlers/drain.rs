@@ -123,9 +123,10 @@ impl Core {
     /// peers. Once it is complete, the tasks that wait for it are woken.
     #[inline]
     pub(crate) fn update_drain(&mut self, key: NodeKey, change: impl FnOnce(&mut NodeEntry)) {
+        let is_draining = self.engine.is_draining(key);
         let Some(node) = self.node(key) else { return };
         change(node);
-        if !node.is_draining {
+        if !is_draining {
             return;
         }
         let is_handling = node.awaited_handlers() > 0;

@@ -61,9 +61,7 @@ pub(crate) struct NodeEntry {
     pub(crate) peer_changes: u64,
     /// How many peers are connected.
     pub(crate) peer_count: usize,
-    /// Whether the node has begun its graceful shutdown, and so accepts no new calls.
-    pub(crate) is_draining: bool,
-    /// Whether the engine has finished draining the node's connections.
+    /// Whether the end of the engine's drain has been delivered, and so all events before it.
     pub(crate) drained: bool,
 }
 

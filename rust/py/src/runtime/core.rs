@@ -536,6 +536,11 @@ impl Core {
         NodeEntry::of(&mut self.engine, key)
     }
 
+    /// Whether a node has begun its drain, or is closed.
+    pub(crate) fn is_stopping(&mut self, key: NodeKey) -> bool {
+        self.engine.is_draining(key) || self.node(key).is_none()
+    }
+
     /// Returns the current time on the engine's clock. The engine's cached time may be as old as
     /// its last poll, so this adds the time elapsed since the last batch of events.
     pub(crate) fn clock(&self) -> Time {

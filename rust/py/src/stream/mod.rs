@@ -225,10 +225,8 @@ impl StreamCore {
     /// Whether this node has begun its graceful shutdown.
     #[getter]
     fn is_draining(&self, py: Python<'_>) -> PyResult<bool> {
-        let is_draining = self
-            .engine()
-            .with_node(py, self.peer_handle().node, |node| node.is_draining)?;
-        Ok(is_draining.unwrap_or(true))
+        let node = self.peer_handle().node;
+        self.engine().with(py, |core| core.is_stopping(node))
     }
 
     /// Returns a waiter that completes when the node begins to drain, or its handlers change.
