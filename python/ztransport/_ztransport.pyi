@@ -852,8 +852,9 @@ class Inbox:
 class NodeCore:
     """The handle of one node, and the native base class of `Node`."""
 
-    def __new__(
-        cls,
+    def __new__(cls, node: NodeCore) -> Self: ...
+    @staticmethod
+    def _open(
         engine: Engine,
         *,
         cluster: str,
@@ -870,7 +871,7 @@ class NodeCore:
         dial: str | None,
         protocols: list[str],
         zeebe_compression: str,
-    ) -> Self: ...
+    ) -> NodeCore: ...
     @property
     def engine(self) -> Engine:
         """The engine that all nodes of this event loop share."""

@@ -2,6 +2,8 @@
 
 import asyncio
 import gc
+import warnings
+from pathlib import Path
 
 import pytest
 
@@ -87,6 +89,42 @@ def test_a_dropped_blocking_node_that_only_dials_gives_a_resource_warning():
         del node
         block_until(lambda: gc.collect() == 0)
     loop.do(stack.aclose)
+
+
+async def client_and_peer(server):
+    client = await zt.open_node(None, cluster=CLUSTER, node_id="web", tls=None)
+    return client, await client.connect(server.address)
+
+
+def test_a_dropped_awaited_node_that_only_dials_warns_and_its_peer_keeps_working():
+    async def main():
+        async with open_node(AsyncioBackend()) as server:
+            server.handle("echo", lambda message: message.payload)
+            client, peer = await client_and_peer(server)
+            with pytest.warns(ResourceWarning, match="unclosed <Node web>") as caught:
+                del client
+            assert len(caught) == 1
+            assert await peer.request("echo", b"x") == b"x"
+
+    asyncio.run(main())
+
+
+def test_an_awaited_node_that_listens_is_closed_or_has_a_group_is_dropped_without_a_warning():
+    async def main():
+        server = await zt.open_node("127.0.0.1:0", cluster=CLUSTER, node_id="s", tls=None)
+        server.handle("echo", lambda message: message.payload)
+        closed, _ = await client_and_peer(server)
+        await closed.aclose()
+        client, _ = await client_and_peer(server)
+        async with zt.open_group(client, [server.address]) as group:
+            del server, closed, client
+            assert await group.request("echo", b"x") == b"x"
+        return group
+
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("always", ResourceWarning)
+        asyncio.run(main())
+    assert [str(one.message) for one in caught if "<Node" in str(one.message)] == []
 
 
 @every_backend

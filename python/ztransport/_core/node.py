@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 import inspect
 import logging
+import warnings
 from contextlib import asynccontextmanager, nullcontext
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, get_args, overload
@@ -34,7 +35,7 @@ from ztransport._errors import (
 )
 from ztransport._exit import after_exit_handlers
 from ztransport._formats.addresses import parse as parse_address
-from ztransport._ztransport import Engine, Notifier
+from ztransport._ztransport import Engine, NodeCore, Notifier
 from ztransport.config import (
     COUNT_MAX,
     DRAIN_TIMEOUT_SECONDS,
@@ -83,6 +84,11 @@ GATHER_SECONDS_PER_PEER: Final = 2e-6
 reports several changes at once.
 """
 
+UNCLOSED: Final = (
+    "unclosed {!r} keeps its connections until the program exits: close it, or open one node and"
+    " share it"
+)
+
 _Handler = TypeVar("_Handler", bound="Handler")
 _StreamHandler = TypeVar("_StreamHandler", bound="StreamHandler")
 _Function = TypeVar("_Function")
@@ -113,8 +119,7 @@ class Node(Rotating):
     def __new__(
         cls, *, settings: _Settings, loop: _loop.Loop, rotation: Rotation | None, **_: object
     ) -> Self:
-        return super().__new__(
-            cls,
+        opened = NodeCore._open(
             loop.engine,
             peer_class=_peer_class(_loop.running()),
             stream_class=Stream,
@@ -122,6 +127,7 @@ class Node(Rotating):
             limits=settings.limits.by_name(),
             **settings.native,
         )
+        return super().__new__(cls, opened)
 
     def __init__(
         self,
@@ -171,6 +177,11 @@ class Node(Rotating):
         self._expect_handlers(FIRST_HANDLER_SECONDS)
         self._handle_early(self._handle_when_registered)
         self._keep_early(self._note_early_message)
+
+    def __del__(self) -> None:
+        # The node is not closed here, because its peers may still be in use.
+        if self._owner is not None and not (self._address or self._is_closed):
+            warnings.warn(UNCLOSED.format(self), ResourceWarning, stacklevel=2, source=self)
 
     def __repr__(self) -> str:
         place = f" at {self.address}" if self.address else ""
@@ -584,8 +595,15 @@ class Node(Rotating):
             if self._owner is not None:
                 await self._owner.release()
 
-    def _adopt(self, owner: Owner[Node]) -> None:
+    def _adopt(self, owner: Owner[Node]) -> Node:
+        """Return a second handle with the same state, for the program alone.
+
+        The owner and the node's background tasks refer to the first, so that one is never dropped.
+        """
         self._owner = owner
+        handle = NodeCore.__new__(Node, self)
+        handle.__dict__ = self.__dict__
+        return handle
 
     async def _shut(self, timeout: float) -> None:
         """Drain the node even if this task is cancelled, then abort whatever remains."""

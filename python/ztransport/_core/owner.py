@@ -65,7 +65,7 @@ class Openable(Generic[Held]):
     def __init__(
         self,
         block: AbstractAsyncContextManager[Held],
-        adopt: Callable[[Held, Owner[Held]], None],
+        adopt: Callable[[Held, Owner[Held]], Held],
     ) -> None:
         self._block = block
         self._adopt = adopt
@@ -92,6 +92,4 @@ class Openable(Generic[Held]):
             text = "only asyncio can await open_node, because a Trio task needs a parent"
             raise NotSupported(f"{text}: use `async with`, in a task of your nursery if need be")
         owner = Owner(self._block)
-        held = await owner.entered()
-        self._adopt(held, owner)
-        return held
+        return self._adopt(await owner.entered(), owner)

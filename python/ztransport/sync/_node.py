@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar, overload
 import ztransport as awaited
 from ztransport._backends.asyncio import serving
 from ztransport._core import shutdown
+from ztransport._core.node import UNCLOSED
 from ztransport._errors import ConfigurationError
 from ztransport._ztransport import InThread
 from ztransport.config import (
@@ -58,11 +59,6 @@ STREAM_THREADS: Final = 1_024
 
 STREAMS_NOT_LIMITED: Final = (
     "%s: handler_threads does not limit stream handlers, as it did in 0.1.0: set stream_threads too"
-)
-
-UNCLOSED: Final = (
-    "unclosed {!r} keeps its connections until the program exits: close it, or open one node and"
-    " share it"
 )
 
 _logger = logging.getLogger("ztransport")

@@ -34,14 +34,28 @@ use crate::stream::table;
 
 #[pymethods]
 impl NodeCore {
+    /// Creates another handle of the same node, as an instance of any subclass.
     #[new]
+    fn new(py: Python<'_>, node: &NodeCore) -> NodeCore {
+        NodeCore {
+            engine: node.engine.clone_ref(py),
+            key: node.key,
+            cluster: node.cluster.clone(),
+            node_id: node.node_id.clone(),
+            message_bytes_max: node.message_bytes_max,
+            grpc: Arc::clone(&node.grpc),
+        }
+    }
+
+    /// Opens a node in the engine.
+    #[staticmethod]
     #[pyo3(signature = (engine, *, cluster, node_id, advertise, roles, limits, material, peer_class, stream_class, handler_budget_ms, expose_errors, accept, dial, protocols, zeebe_compression))]
     #[expect(
         clippy::too_many_arguments,
         reason = "they are keyword arguments in Python"
     )]
     #[expect(clippy::needless_pass_by_value, reason = "extracted from Python")]
-    fn new(
+    fn _open(
         engine: &Bound<'_, Engine>,
         cluster: String,
         node_id: String,
