@@ -163,7 +163,7 @@ class Engine:
         cls, backend: Backend, spin_us: int | None, lock: LoopLock | None = None
     ) -> Self: ...
     def fileno(self) -> int:
-        """Return the descriptor that is readable whenever `turn` has work."""
+        """Return the descriptor that is readable whenever `turn` has work; -1 once it is closed."""
     def sockets(self) -> list[int]:
         """Return the descriptors of all sockets. This also works in the child of a fork."""
     def is_here(self) -> bool:
@@ -231,7 +231,7 @@ class Engine:
     def let_go(self) -> None:
         """Clean up after peers and replies that were dropped while the engine was unavailable."""
     def clear(self) -> None:
-        """Close the engine: fail all waits, and drop its references to Python objects."""
+        """Close the engine: fail all waits, and drop its descriptors and Python objects."""
 
 @final
 class LoopLock:

@@ -11,6 +11,7 @@ import ztransport as zt
 import ztransport.sync
 from tests.support.backends import CLUSTER, AsyncioBackend, every_backend, open_node, pair
 from tests.support.waiting import block_until
+from ztransport.sync._loop import shared_loop
 
 
 @every_backend
@@ -140,3 +141,38 @@ async def test_a_failed_transfer_holds_no_view_of_its_buffer(backend):
                 await stream.send_parts([memoryview(memory)])
         memory.clear()  # This raises `BufferError` while a view exists.
         assert raised.value.__traceback__ is not None
+
+
+def descriptors():
+    return {(fd.name, fd.readlink()) for fd in Path("/proc/self/fd").iterdir() if fd.exists()}
+
+
+@every_backend
+async def test_a_closed_node_that_is_still_referenced_holds_no_descriptor(backend):
+    async def rows(stream):
+        await stream.send(b"row")
+
+    before = descriptors()
+    async with pair(backend) as (server, peer):
+        server.handle_stream("rows", rows)
+        stream = await peer.open_stream("rows")
+        assert [row async for row in stream] == [b"row"]
+        stream.close()
+    assert descriptors() <= before
+    with pytest.raises(zt.Closed):
+        await peer.request("rows", b"")
+    with pytest.raises(zt.Closed):
+        await server.connect(server.address)
+
+
+def test_a_closed_blocking_node_that_is_still_referenced_holds_no_descriptor():
+    shared_loop()  # The background loop belongs to the process, and has descriptors of its own.
+    before = descriptors()
+    with ztransport.sync.open_node("127.0.0.1:0", cluster=CLUSTER, node_id="n", tls=None) as node:
+        node.handle("echo", lambda message: message.payload)
+        peer = node.connect(node.address)
+        assert peer.request("echo", b"x") == b"x"
+    # A handler thread that polls the engine lets go of its descriptors when it wakes up.
+    block_until(lambda: descriptors() <= before)
+    with pytest.raises(zt.Closed):
+        peer.request("echo", b"x")

@@ -17,7 +17,7 @@ import trio
 import ztransport
 from tests.support.backends import Backend, TrioBackend, every_backend, open_node, pair
 from tests.support.ipv6 import needs_ipv6
-from ztransport import Node, _errors, _ztransport
+from ztransport import _errors, _ztransport
 from ztransport.testing import loopback_cluster
 
 
@@ -62,9 +62,9 @@ async def test_a_unix_socket_serves_requests_and_is_removed_on_close(
 
 def test_calling_the_node_class_directly_raises_a_type_error():
     with pytest.raises(TypeError):
-        Node()
+        ztransport.Node()
     with pytest.raises(TypeError):
-        Node("127.0.0.1:0", cluster="c", node_id="n", tls=None)
+        ztransport.Node("127.0.0.1:0", cluster="c", node_id="n", tls=None)
 
 
 @every_backend

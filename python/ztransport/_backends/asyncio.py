@@ -288,7 +288,7 @@ class Loop:
         self.engine.flush()
         self.engine.clear()
         # The engine's callbacks refer to this object. Break that reference cycle, which would keep
-        # the engine's descriptors open.
+        # the engine's memory allocated.
         del self.engine
 
     def block(self) -> contextlib.AbstractContextManager[None]:

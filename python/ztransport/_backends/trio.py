@@ -334,7 +334,7 @@ class Loop:
             self.log.tell_rest()
             self.engine.clear()
             # The engine's callbacks refer to this object. Break that reference cycle, which would
-            # keep the engine's descriptors open.
+            # keep the engine's memory allocated.
             del self.engine
             self._failure = None  # Its traceback may hold the engine too.
             self._stopped.set()

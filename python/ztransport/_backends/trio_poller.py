@@ -77,7 +77,7 @@ async def drive(
     finally:
         runner.io_manager = manager
         # The replaced methods refer to the proxy. Break that reference cycle, which would keep the
-        # engine's descriptors open.
+        # engine's memory allocated.
         vars(stand_in).clear()
 
 

@@ -66,6 +66,12 @@ impl Engine {
         self.turn.connections.reactor.os.descriptor()
     }
 
+    /// Closes the poller and the timer. The engine's state can still be read, but it reports no
+    /// more I/O, and [`descriptor`](Engine::descriptor) and [`as_fd`](Engine::as_fd) panic.
+    pub fn close_descriptors(&mut self) {
+        self.turn.connections.reactor.close();
+    }
+
     /// The descriptors of all sockets, which the child of a fork must not keep open.
     #[must_use]
     pub fn sockets(&self) -> Vec<RawFd> {

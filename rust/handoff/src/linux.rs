@@ -1,10 +1,10 @@
 //! Futexes, eventfd and epoll behind the traits of this crate.
 
 use std::io;
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::sync::Arc;
+use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicU32, AtomicUsize};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, epoll, eventfd, poll};
@@ -63,7 +63,15 @@ impl Futex for AtomicU32 {
 }
 
 /// The descriptors that the event loop and the polling application thread block on.
+///
+/// Each operation holds them while it runs. So [`close`](Descriptors::close) takes none away from a
+/// thread that polls, and that thread can still be interrupted.
 pub struct Descriptors {
+    owner: Mutex<Option<Arc<Open>>>,
+    open: Weak<Open>,
+}
+
+struct Open {
     engine: Arc<OwnedFd>,
     /// The epoll set that the event loop waits on. It contains `loop_event` and the engine's
     /// descriptor, which is disabled while another thread polls the engine in the loop's place.
@@ -84,43 +92,65 @@ impl Descriptors {
             let data = epoll::EventData::new_u64(0);
             epoll::add(&watched, source, data, epoll::EventFlags::IN)?;
         }
-        Ok(Descriptors {
+        let open = Arc::new(Open {
             engine,
             watched,
             loop_event,
             poller_event: event()?,
+        });
+        Ok(Descriptors {
+            open: Arc::downgrade(&open),
+            owner: Mutex::new(Some(open)),
         })
     }
 
-    /// Returns the descriptor that is readable when the event loop must poll the engine.
-    pub fn watched(&self) -> BorrowedFd<'_> {
-        self.watched.as_fd()
+    /// Returns the descriptor that is readable when the event loop must poll the engine; `None`
+    /// once it is closed.
+    pub fn watched(&self) -> Option<RawFd> {
+        self.open.upgrade().map(|open| open.watched.as_raw_fd())
+    }
+
+    /// Closes the descriptors as soon as no thread uses them. A poll then returns immediately, so
+    /// every sleeper must be resumed.
+    pub fn close(&self) {
+        if let Ok(mut owner) = self.owner.lock() {
+            *owner = None;
+        }
     }
 }
 
 impl Events for Descriptors {
     fn set_loop_event(&self, is_set: bool) {
-        set(&self.loop_event, is_set);
+        if let Some(open) = self.open.upgrade() {
+            set(&open.loop_event, is_set);
+        }
     }
 
     fn set_loop_watching(&self, is_watching: bool) {
         let mut events = epoll::EventFlags::empty();
         events.set(epoll::EventFlags::IN, is_watching);
-        // `epoll::modify` cannot fail here: it allocates nothing, and both descriptors are open.
-        let data = epoll::EventData::new_u64(0);
-        epoll::modify(&self.watched, &self.engine, data, events).ok();
+        if let Some(open) = self.open.upgrade() {
+            // `epoll::modify` cannot fail here: it allocates nothing, and both descriptors are open.
+            let data = epoll::EventData::new_u64(0);
+            epoll::modify(&open.watched, &open.engine, data, events).ok();
+        }
     }
 
     fn interrupt_poll(&self) {
-        set(&self.poller_event, true);
+        if let Some(open) = self.open.upgrade() {
+            set(&open.poller_event, true);
+        }
     }
 
     fn poll(&self, timeout: Option<Duration>) -> bool {
-        let sources = [self.engine.as_fd(), self.poller_event.as_fd()];
+        let Some(open) = self.open.upgrade() else {
+            return false;
+        };
+        let sources = [open.engine.as_fd(), open.poller_event.as_fd()];
         let mut sources = sources.map(|source| PollFd::from_borrowed_fd(source, PollFlags::IN));
         poll(&mut sources, timespec(timeout).as_ref()).ok();
         if !sources[1].revents().is_empty() {
-            set(&self.poller_event, false);
+            set(&open.poller_event, false);
         }
         !sources[0].revents().is_empty()
     }

@@ -15,7 +15,7 @@
 //! polls that did not pay.
 
 use std::mem::take;
-use std::os::fd::{AsFd, AsRawFd, RawFd};
+use std::os::fd::{AsRawFd, RawFd};
 use std::sync::atomic::Ordering;
 
 use pyo3::prelude::*;
@@ -59,13 +59,13 @@ impl Engine {
         Ok(Engine::wrap(made, backend))
     }
 
-    /// Return the descriptor that is readable whenever `turn` has work.
+    /// Return the descriptor that is readable whenever `turn` has work; -1 once it is closed.
     fn fileno(&self) -> RawFd {
-        let watched = self
-            .backend()
-            .application_threads()
-            .map(ApplicationThreads::watched);
-        watched.unwrap_or(self.descriptor.as_fd()).as_raw_fd()
+        let watched = match self.backend().application_threads() {
+            Some(threads) => threads.descriptors().watched(),
+            None => self.descriptor.upgrade().map(|open| open.as_raw_fd()),
+        };
+        watched.unwrap_or(-1)
     }
 
     /// Return the descriptors of all sockets. This also works in the child of a fork.
@@ -231,14 +231,18 @@ impl Engine {
         self.with(py, |core| self.clean_up_dropped(core))
     }
 
-    /// Close the engine: fail all waits, and drop its references to Python objects.
+    /// Close the engine: fail all waits, and drop its descriptors and Python objects.
     fn clear(&self, py: Python<'_>) -> PyResult<()> {
         let (waiters, _dropped) = self.with(py, |core| {
             self.is_closed.store(true, Ordering::Relaxed);
+            core.engine.close_descriptors();
             let values = core.engine.take_values();
             let dropped = (values, take(&mut core.workers), take(&mut core.early));
             (take(&mut core.waiters), dropped)
         })?;
+        if let Some(threads) = self.backend().application_threads() {
+            threads.descriptors().close();
+        }
         self.backend().resume_deferred(py)?;
         // Nothing is known here of what a waiter stands for. It may be a request that has run.
         let text = "this side closed the node";

@@ -36,6 +36,14 @@ pub(crate) struct Reactor<O: Os> {
     random_state: u64,
 }
 
+impl Reactor<super::System> {
+    /// Closes the poller and the timer.
+    pub(crate) fn close(&mut self) {
+        self.os.close();
+        self.deadlines.clock.close();
+    }
+}
+
 impl<O: Os> Reactor<O> {
     /// Creates a reactor on `os`.
     ///
@@ -127,8 +135,7 @@ impl<O: Os> Reactor<O> {
 
     /// Sets the timer for the earliest deadline.
     pub(crate) fn arm(&mut self) {
-        // Arming could fail only if the timer's descriptor were closed, and it stays open as long
-        // as the engine exists.
+        // Arming could fail only on a closed descriptor, and a closed clock ignores it.
         let armed = self.deadlines.arm(self.now);
         debug_assert!(armed.is_ok(), "the timer descriptor is open");
     }

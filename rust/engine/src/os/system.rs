@@ -65,7 +65,8 @@ fn keep_freed_memory() {
 
 /// Linux: TCP and Unix sockets, epoll, a timer descriptor.
 pub struct System {
-    epoll: Arc<OwnedFd>,
+    /// `None` after `close`.
+    epoll: Option<Arc<OwnedFd>>,
 }
 
 impl System {
@@ -73,12 +74,20 @@ impl System {
         keep_freed_memory();
         let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
         Ok(System {
-            epoll: Arc::new(epoll),
+            epoll: Some(Arc::new(epoll)),
         })
     }
 
     pub(crate) fn descriptor(&self) -> Arc<OwnedFd> {
-        Arc::clone(&self.epoll)
+        Arc::clone(self.epoll().expect("the poller is open"))
+    }
+
+    pub(crate) fn close(&mut self) {
+        self.epoll = None;
+    }
+
+    fn epoll(&self) -> io::Result<&Arc<OwnedFd>> {
+        Ok(self.epoll.as_ref().ok_or(rustix::io::Errno::BADF)?)
     }
 
     /// Whether the epoll descriptor has a ready event, without blocking.
@@ -118,7 +127,7 @@ impl Os for System {
 
     fn add(&self, socket: &SystemSocket, source: Source, writable: bool) -> io::Result<()> {
         let flags = flags(true, writable);
-        Ok(epoll::add(&self.epoll, socket, pack(source), flags)?)
+        Ok(epoll::add(self.epoll()?, socket, pack(source), flags)?)
     }
 
     fn watch(
@@ -129,7 +138,7 @@ impl Os for System {
         writable: bool,
     ) -> io::Result<()> {
         let flags = flags(readable, writable);
-        Ok(epoll::modify(&self.epoll, socket, pack(source), flags)?)
+        Ok(epoll::modify(self.epoll()?, socket, pack(source), flags)?)
     }
 
     fn remove(&self, socket: &SystemSocket) {
@@ -138,17 +147,20 @@ impl Os for System {
 
     fn add_notifier(&self, notifier: BorrowedFd<'_>, source: Source) -> io::Result<()> {
         let flags = flags(true, false);
-        Ok(epoll::add(&self.epoll, notifier, pack(source), flags)?)
+        Ok(epoll::add(self.epoll()?, notifier, pack(source), flags)?)
     }
 
     fn remove_notifier(&self, notifier: BorrowedFd<'_>) {
         // An error only means that the descriptor was not registered.
-        let _ = epoll::delete(&self.epoll, notifier);
+        let _ = self.epoll().map(|poller| epoll::delete(poller, notifier));
     }
 
     fn wait(&self, ready: &mut Vec<Ready>) -> io::Result<()> {
+        let Some(poller) = &self.epoll else {
+            return Ok(());
+        };
         let mut buffer = [const { MaybeUninit::uninit() }; READY_MAX];
-        let events = match epoll::wait(&self.epoll, &mut buffer, Some(&NOW)) {
+        let events = match epoll::wait(poller, &mut buffer, Some(&NOW)) {
             Ok((events, _)) => events,
             Err(rustix::io::Errno::INTR) => return Ok(()),
             Err(error) => return Err(error.into()),
@@ -171,7 +183,7 @@ impl Os for System {
 
 impl AsFd for System {
     fn as_fd(&self) -> BorrowedFd<'_> {
-        self.epoll.as_fd()
+        self.epoll().expect("the poller is open").as_fd()
     }
 }
 
@@ -347,7 +359,8 @@ pub struct SystemClock {
     epoch: Instant,
     /// The last reading of the coarse clock.
     tick: Timespec,
-    descriptor: OwnedFd,
+    /// `None` after `close`.
+    descriptor: Option<OwnedFd>,
 }
 
 impl SystemClock {
@@ -356,8 +369,13 @@ impl SystemClock {
         Ok(SystemClock {
             epoch: Instant::now(),
             tick: Timespec::default(),
-            descriptor: timerfd_create(TimerfdClockId::Monotonic, flags)?,
+            descriptor: Some(timerfd_create(TimerfdClockId::Monotonic, flags)?),
         })
+    }
+
+    /// Closes the timer. The clock can still be read.
+    pub(crate) fn close(&mut self) {
+        self.descriptor = None;
     }
 }
 
@@ -374,19 +392,21 @@ impl Clock for SystemClock {
     }
 
     fn wake_after(&mut self, nanos: u64) -> io::Result<()> {
-        set(self.descriptor.as_fd(), nanos)
+        (self.descriptor.as_ref()).map_or(Ok(()), |timer| set(timer.as_fd(), nanos))
     }
 
     fn acknowledge(&mut self) {
         let mut expirations = [0; 8];
         // The read fails harmlessly if the timer was rearmed after it fired.
-        let _ = rustix::io::read(&self.descriptor, &mut expirations);
+        if let Some(timer) = &self.descriptor {
+            let _ = rustix::io::read(timer, &mut expirations);
+        }
     }
 }
 
 impl AsFd for SystemClock {
     fn as_fd(&self) -> BorrowedFd<'_> {
-        self.descriptor.as_fd()
+        self.descriptor.as_ref().expect("the timer is open").as_fd()
     }
 }
 

@@ -18,7 +18,7 @@
 //! The atomic steps are in `ztransport_handoff`, whose tests check their interleavings with loom.
 
 use std::io;
-use std::os::fd::{BorrowedFd, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 use std::time::Duration;
@@ -56,8 +56,8 @@ impl ApplicationThreads {
         self.lock.get()
     }
 
-    pub(crate) fn watched(&self) -> BorrowedFd<'_> {
-        self.wakeups.events().watched()
+    pub(crate) fn descriptors(&self) -> &Descriptors {
+        self.wakeups.events()
     }
 
     /// Makes the event loop poll the engine and deliver its events. The caller must hold the

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 use std::os::fd::{AsFd, OwnedFd, RawFd};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use pyo3::intern;
@@ -89,7 +89,8 @@ pub(crate) struct Engine {
     /// The owning thread, or 0 if the engine belongs to whichever thread holds the loop lock.
     thread: usize,
     forks: u32,
-    pub(crate) descriptor: Arc<OwnedFd>,
+    /// Weak, so that closing the engine closes the descriptor.
+    pub(crate) descriptor: Weak<OwnedFd>,
     /// Dropped objects whose cleanup in the engine is still pending.
     dropped: Guarded<Vec<Dropped>>,
     /// Incremented whenever a handler or subscription is added or removed, which invalidates cached
@@ -102,7 +103,7 @@ pub(crate) struct Engine {
 
 impl Engine {
     pub(crate) fn wrap(made: engine::Engine, backend: Py<Backend>) -> Engine {
-        let descriptor = made.descriptor();
+        let descriptor = Arc::downgrade(&made.descriptor());
         let read_at = (made.now(), Instant::now());
         let core = Core {
             engine: made,
@@ -205,8 +206,9 @@ impl Engine {
     /// Busy-polls the engine's descriptor for at most `bound_ns`, with the GIL released. Returns
     /// the nanoseconds spent, and whether there is work.
     pub(crate) fn spin_for(&self, py: Python<'_>, bound_ns: u64) -> (u64, bool) {
-        let (began, descriptor) = (Instant::now(), self.descriptor.as_fd());
-        let found = py.detach(|| engine::spin(descriptor, bound_ns));
+        let (began, descriptor) = (Instant::now(), self.descriptor.upgrade());
+        let found =
+            descriptor.is_some_and(|open| py.detach(|| engine::spin(open.as_fd(), bound_ns)));
         (began.elapsed().as_nanos() as u64, found)
     }
 
