@@ -1,4 +1,4 @@
-"""Sends several buffers on a stream as one unit. docs/guide/arrays.md describes the format."""
+"""Sends several buffers on a stream as one unit. docs/reference/messages.md has the format."""
 
 from __future__ import annotations
 
