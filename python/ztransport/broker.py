@@ -1,7 +1,6 @@
 """A broker: it handles requests, queues published messages, and pushes them to subscribers.
 
-This module is also an example to copy. The queues are in `ztransport.topics`, and a client is in
-`ztransport.pubsub`. Usage:
+The queues are in `ztransport.topics`, and a client is in `ztransport.pubsub`. Usage:
 
     async with open_broker("0.0.0.0:9000", cluster="c", node_id="b1", tls=tls) as broker:
         broker.node.handle("orders.count", lambda message: b"%d" % len(orders))
@@ -132,17 +131,17 @@ class _Feed:
                 is_lone = self._partition.end == self._offset + 1 and self._lone_from == math.inf
                 self._lone_from = -math.inf if is_lone else math.inf
                 self._push()
-                self._partition._watch(self._appended)  # noqa: SLF001
+                self._partition._watch(self._appended)
                 await self._due.park()
         finally:
-            self._partition._unwatch(self._appended)  # noqa: SLF001
+            self._partition._unwatch(self._appended)
 
     def _appended(self) -> None:
         if len(self._followers) > _LONE_FOLLOWERS_MAX or time.monotonic() < self._lone_from:
             self._due.unpark()
             return
         self._push()
-        self._partition._watch(self._appended)  # noqa: SLF001
+        self._partition._watch(self._appended)
         self._lone_from = time.monotonic() + _BURST_GAP_SECONDS
 
     def _push(self) -> None:
@@ -189,7 +188,7 @@ class Broker:
         self._departures: WeakValueDictionary[tuple[Partition, str | None], Departures] = (
             WeakValueDictionary()
         )
-        node._server_samples = self._samples  # noqa: SLF001
+        node._server_samples = self._samples
         node.handle("publish", self._publish_one)
         node.handle_stream("publish", self._publish)
         node.handle_stream("subscribe", self._subscribe)
@@ -199,7 +198,7 @@ class Broker:
         if self._is_draining:
             raise zt.ShuttingDown(_STOPPING)
         try:
-            offset = self.topics._append(message.metadata, message.payload)  # noqa: SLF001
+            offset = self.topics._append(message.metadata, message.payload)
         except zt.LimitExceeded as error:
             error.passed_on()  # nothing was queued, so the caller may see this error unchanged
             raise
@@ -251,7 +250,7 @@ class Broker:
             # The subscriber has finished, or a drain is over. It still reads what is under way, and
             # must not get that again.
             stream.finish()
-            with _releasing(stream, start, partition._acknowledge_late, subscription):  # noqa: SLF001
+            with _releasing(stream, start, partition._acknowledge_late, subscription):
                 await stream.acknowledged(stream.sent_count)
 
     @contextmanager
@@ -260,7 +259,7 @@ class Broker:
     ) -> Iterator[Subscription]:
         """Subscribe during the block. A subscriber that did not close its stream can resume."""
         grace, offset = self._subscriber_grace, self._requested_offset(stream)
-        with partition._subscribe(name, grace, offset, stream.peer) as subscription:  # noqa: SLF001
+        with partition._subscribe(name, grace, offset, stream.peer) as subscription:
             try:
                 yield subscription
             finally:
@@ -278,7 +277,7 @@ class Broker:
     def _acknowledging_lazily(self, stream: zt.Stream, partition: Partition) -> Iterator[None]:
         """Let a subscriber delay its acknowledgements, where that cannot fill the queue."""
         if self._credit_timeout >= _LAZY_CREDIT_TIMEOUT_SECONDS_MIN:
-            stream._permit_lazy(*partition._capacity)  # noqa: SLF001
+            stream._permit_lazy(*partition._capacity)
         self._lazy_streams.add(stream)
         try:
             yield
@@ -315,7 +314,7 @@ class Broker:
             with trio.move_on_after(self._credit_timeout):
                 await stream.acknowledged(before + 1)
                 continue
-            if self._window_timeout == math.inf and not partition._is_full:  # noqa: SLF001
+            if self._window_timeout == math.inf and not partition._is_full:
                 await partition.wait_full()  # Others have freed space, so it blocks nobody yet.
             if _progress(stream) == before:
                 raise self._cut_off(stream, partition, "queue_full")
@@ -325,7 +324,7 @@ class Broker:
         self._cuts[reason] += 1
         stalled = f"acknowledged nothing for {self._credit_timeout} s"
         cause = "the queue is full" if reason == "queue_full" else "credit_timeout is set"
-        name, label = _name_of(stream), partition._label  # noqa: SLF001
+        name, label = _name_of(stream), partition._label
         _logger.warning(
             "the subscriber %r of %s is cut off: it %s, and %s", name, label, stalled, cause
         )
@@ -333,7 +332,7 @@ class Broker:
 
     def _samples(self) -> Iterator[tuple[str, tuple[str, ...], float]]:
         """Yield the broker's counters for `ztransport.metrics`."""
-        for reason, count in self.topics._losses.items():  # noqa: SLF001
+        for reason, count in self.topics._losses.items():
             yield "broker_places_lost", (reason,), count
         for reason, count in self._cuts.items():
             yield "broker_subscribers_cut_off", (reason,), count
@@ -352,7 +351,7 @@ class Broker:
         for publisher in self._publishers:
             publisher.cancel()
         for stream in self._lazy_streams:
-            stream._permit_lazy(0, 0)  # noqa: SLF001
+            stream._permit_lazy(0, 0)
         with trio.move_on_after(timeout):
             for partition in self.topics:
                 await partition.wait_delivered()
@@ -378,9 +377,9 @@ def _keeping_history(topics: Topics) -> Iterator[None]:
     async def expire() -> None:
         with timer:
             await trio.sleep_forever()
-        topics._keep_history(False)  # noqa: SLF001
+        topics._keep_history(False)
 
-    topics._keep_history(True)  # noqa: SLF001
+    topics._keep_history(True)
     # A system task, because a nursery would wrap the block's exceptions in a group.
     trio.lowlevel.spawn_system_task(expire)
     try:
@@ -442,7 +441,7 @@ async def open_broker(
     behind and acknowledges nothing for that long is cut off. With ``subscriber_grace``, a lost
     subscriber keeps its place only for that long.
     """
-    serving._require_trio()  # noqa: SLF001
+    serving._require_trio()
     if credit_timeout is not None and not credit_timeout >= 0:
         raise zt.ConfigurationError("credit_timeout is a number of seconds, 0 or more")
     if not subscriber_grace >= 0:

@@ -1,6 +1,6 @@
 """A gateway that routes the requests and streams of clients to brokers.
 
-This module is also an example to copy. Usage:
+Usage:
 
     async with open_gateway(
         "0.0.0.0:9000", brokers=["b1:9000", "b2:9000"], cluster="c", node_id="gateway", tls=tls
@@ -102,7 +102,7 @@ class Gateway:
         self._relays_max = relays_max
         self._relays: set[trio.CancelScope] = set()
         self._is_stopping = False
-        brokers._report_with(node)  # noqa: SLF001
+        brokers._report_with(node)
         node.handle_prefix("", brokers.forward)
         node.handle_stream("publish", self._relay)
         node.handle_stream("subscribe", self._relay)
@@ -188,7 +188,7 @@ async def _acknowledge(source: zt.Stream, sink: zt.Stream) -> None:
         with sink.on_acknowledged(source.acknowledge):
             await sink.acknowledged(sys.maxsize)
     except zt.Closed:
-        if sink._is_broken_off:  # noqa: SLF001
+        if sink._is_broken_off:
             raise
 
 
@@ -303,14 +303,14 @@ class Brokers:
 
     def _report_with(self, node: zt.Node) -> None:
         """Include the node that dials the brokers in the metrics and TLS reloads of ``node``."""
-        node._companion = f"{node.node_id}-brokers", self._node  # noqa: SLF001
+        node._companion = f"{node.node_id}-brokers", self._node
 
     def forward(self, message: zt.Message) -> None:
         """Forward a message to the broker of its partition. Raises like `of`."""
         try:
             broker = self.of(message.metadata)
         except zt.Error:
-            message._note_refused()  # noqa: SLF001 (a one-way message counts as undelivered)
+            message._note_refused()  # A one-way message counts as undelivered.
             raise
         message.forward(broker)
 
@@ -354,7 +354,7 @@ class Brokers:
         """
         address, has_started = self._addresses[number], False
         dial = partial(self._node.connect, address)
-        backoff = Backoff(self._node._limits, trio.current_time, REDIAL_SECONDS)  # noqa: SLF001
+        backoff = Backoff(self._node._limits, trio.current_time, REDIAL_SECONDS)
 
         def tried() -> None:
             nonlocal has_started

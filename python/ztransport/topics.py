@@ -317,10 +317,10 @@ class Partition:
             raise zt.Overloaded(f"the partition has {self._subscriptions_max} subscribers")
         start = self._take_place(name) if offset is None else self._resume(name, offset)
         subscription = Subscription(start, name)
-        subscription._connection = connection  # noqa: SLF001
+        subscription._connection = connection
         for other in self._named.get(name, ()):
-            if other in self._subscriptions and other._connection != connection:  # noqa: SLF001
-                other._replaced_at = max(other.offset, start)  # noqa: SLF001
+            if other in self._subscriptions and other._connection != connection:
+                other._replaced_at = max(other.offset, start)
         self._subscriptions.add(subscription)
         if name is not None:
             self._named.setdefault(name, []).append(subscription)
@@ -340,13 +340,13 @@ class Partition:
         if subscription.is_closed:
             for place in self._places_of(subscription.name):
                 self._remove_place(place)
-        subscription._connection = None  # noqa: SLF001
-        may_return = not (subscription.is_closed or subscription._is_replaced)  # noqa: SLF001
+        subscription._connection = None
+        may_return = not (subscription.is_closed or subscription._is_replaced)
         if subscription.name is not None and grace > 0 and may_return:
             self._keep_place(subscription, grace)
         else:
             self._forget_name(subscription)
-        if subscription._is_replaced and self._places and not self._subscriptions:  # noqa: SLF001
+        if subscription._is_replaced and self._places and not self._subscriptions:
             self._consumed = max(self._consumed, self._places[0].offset)  # Only it held them back.
         self._holding_oldest -= subscription.offset == self._needed
         if not self._holding_oldest:
@@ -380,7 +380,7 @@ class Partition:
         """
         places = self._places_of(name)
         namesakes = self._named.get(name, ())
-        offsets = [one.offset for one in namesakes if not one._is_replaced]  # noqa: SLF001
+        offsets = [one.offset for one in namesakes if not one._is_replaced]
         if not places:
             return min([self._consumed, *offsets])
         self._remove_place(max(places, key=_OFFSET))
@@ -500,12 +500,12 @@ class _Topic:
 
     def history_count(self) -> int:
         """Return the number of consumed messages that are kept."""
-        return sum(len(one._history or ()) for one in self.partitions)  # noqa: SLF001
+        return sum(len(one._history or ()) for one in self.partitions)
 
     def forget_history(self) -> None:
         """Stop keeping consumed messages."""
         for partition in self.partitions:
-            partition._history = None  # noqa: SLF001
+            partition._history = None
 
     def is_needed(self) -> bool:
         """Whether the topic is in use, or has messages not just for disconnected subscribers."""
@@ -584,7 +584,7 @@ class Topics:
         topic.users += 1
         try:
             if partition.append((payload,)):
-                return partition._end - 1  # noqa: SLF001
+                return partition._end - 1
         finally:
             topic.users -= 1
         self._remove_if_unused(name)
@@ -638,15 +638,15 @@ class Topics:
         label = f"partition {number} of {name.decode()!r}"
         tidy = partial(self._remove_if_unused, name)
         made = Partition(*self._bounds, self._forgotten_end, label=label, on_place_lost=tidy)
-        made._losses = self._losses  # noqa: SLF001
-        made._history = History() if self._keeps_history else None  # noqa: SLF001
+        made._losses = self._losses
+        made._history = History() if self._keeps_history else None
         return made
 
     def _keep_history(self, is_kept: bool) -> None:
         """Begin to keep the messages that all subscribers have consumed, or drop them."""
         self._keeps_history = is_kept
         for partition in self:
-            partition._history = History() if is_kept else None  # noqa: SLF001
+            partition._history = History() if is_kept else None
         for name in list(self._topics):
             self._remove_if_unused(name)
 
