@@ -96,6 +96,8 @@ class Peer(PeerHandle):
                 # Under asyncio, awaiting its native future is faster than awaiting the waiter.
                 try:
                     await future
+                except RuntimeError as error:
+                    waiter.throw(error)  # It explains a future that belongs to another loop.
                 except BaseException:
                     waiter.cancel()
                     raise

@@ -180,6 +180,8 @@ class Group:
                     return superseded.result()
                 except BaseException as cause:
                     abandon(pool, replica, waiter, cause)
+                    if waiter is not None and type(cause) is RuntimeError:
+                        waiter.throw(cause)  # It explains a future that belongs to another loop.
                     raise
                 else:
                     if replica.failures:
