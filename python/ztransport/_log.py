@@ -40,6 +40,16 @@ BLOCKED: Final = (
     " grpc.keepalive_timeout_ms and grpc.http2.ping_timeout_ms)"
 )
 
+SLOW: Final = (
+    "the synchronous handler of %r took %d ms and held up the event loop: make it async,"
+    " and move long work to a thread (to_thread)"
+)
+
+UNTAKEN: Final = (
+    "one-way messages on %r from %s are dropped: nothing handles them; correct the subject, or"
+    " handle or subscribe to it"
+)
+
 DRAIN_TIMED_OUT: Final = (
     "%s: drain() timed out after %g s with %d handlers running or queued, and cancels all but"
     " running threads: give it more time, or pass cancel=False to end only the wait"
@@ -76,8 +86,7 @@ class Log:
 
     def slow(self, subject: str, milliseconds: int) -> None:
         """Log a synchronous handler that has blocked the event loop for longer than its budget."""
-        parts = "the synchronous handler of %r took %d ms", subject, milliseconds
-        self._handlers.write(logging.WARNING, parts, subject)
+        self._handlers.write(logging.WARNING, (SLOW, subject, milliseconds), subject)
 
     def loop_blocked(self, node: str, milliseconds: int) -> None:
         """Log that the event loop was blocked for so long that peers may have disconnected."""
@@ -98,8 +107,7 @@ class Log:
 
     def untaken(self, subject: str, sender: str | None) -> None:
         """Log that a peer's one-way messages are dropped, for lack of a handler or subscription."""
-        parts = "one-way messages on %r from %s are dropped: nothing handles them", subject, sender
-        self._peers.write(logging.WARNING, parts, subject)
+        self._peers.write(logging.WARNING, (UNTAKEN, subject, sender), subject)
 
     def abandoned(self, subject: str) -> None:
         """Log that a one-way message is lost, because its handler's task ended before it did."""
