@@ -61,10 +61,12 @@ class Program:
 
     def __init__(self, command: str, folder: Path) -> None:
         path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+        variables = {"PATH": path, "PYTHONUNBUFFERED": "1", "NO_COLOR": "1"}
+        variables["XDG_RUNTIME_DIR"] = str(folder)  # gunicorn puts its control socket there.
         self.process = subprocess.Popen(
             shlex.split(command.replace("\\\n", " ")),
             cwd=folder,
-            env={**os.environ, "PATH": path, "PYTHONUNBUFFERED": "1", "NO_COLOR": "1"},
+            env={**os.environ, **variables},
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,

@@ -134,7 +134,7 @@ def protocols(made: Certificates) -> Iterator[Row]:
     alert = "alert no application protocol"
     yield Row(name, LISTENER, alert, kind, r.foreign_dialer, own, other)
     without = r.listener(r.context_of(made.good, server=True, alpn=None))
-    yield Row(name, DIALER, kind, "end", r.foreign_listener, without, own)
+    yield Row(name, DIALER, kind, "closed without an error", r.foreign_listener, without, own)
     saw = (zt.WrongCluster, zt.WrongCluster)
     there = {"tls": made.config(), "cluster": "another"}
     yield nodes("wrong cluster", LISTENER, saw, made.config(), there)
@@ -144,7 +144,7 @@ def timeouts(made: Certificates) -> Iterator[Row]:
     """Yield the rows in which one side stays silent during the TLS handshake or HELLO."""
     name, kind = "handshake timeout", "HandshakeTimeout"
     own = {"tls": made.config(), "limits": r.SHORT_TIMEOUTS}
-    yield Row(name, DIALER, kind, "end", r.foreign_listener, r.silent, own)
+    yield Row(name, DIALER, kind, "closed without an error", r.foreign_listener, r.silent, own)
     yield Row(name, LISTENER, kind, kind, r.behind_paused_relay, own, {"tls": made.config()})
     name, plain = "HELLO timeout", {"tls": None, "limits": r.SHORT_TIMEOUTS}
     yield Row(name, LISTENER, kind, kind, r.behind_paused_relay, plain, {"tls": None})

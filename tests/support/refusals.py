@@ -185,14 +185,14 @@ def read_fault(connection: socket.socket) -> View:
 
 
 def fault_in(data: bytes) -> str:
-    """Return "fault CODE" for the first FAULT frame in a ZT/1 byte stream, or else "end"."""
+    """Return "fault CODE" for the first FAULT frame in a ZT/1 byte stream, or say there is none."""
     at = len(PREFACE) if data.startswith(PREFACE) else 0
     while len(data) >= at + HEADER.size:
         length, kind, *_ = HEADER.unpack_from(data, at)
         if kind == FAULT:
             return f"fault {int.from_bytes(data[at + 16 : at + 18], 'little')}"
         at += HEADER.size + length
-    return "end"
+    return "closed without an error"
 
 
 def over_tls(connection: socket.socket, context: ssl.SSLContext, **side: Any) -> View:
@@ -203,7 +203,7 @@ def over_tls(connection: socket.socket, context: ssl.SSLContext, **side: Any) ->
     except ssl.SSLError as error:
         return View(words=alert_text(error))
     except OSError:
-        return View(words="end")
+        return View(words="closed without an error")
 
 
 def read_tls_fault(secure: ssl.SSLSocket) -> View:
@@ -218,7 +218,7 @@ def alert_text(error: ssl.SSLError) -> str:
     """Reduce an OpenSSL error to its reason, such as `alert certificate expired`."""
     words = str(error).rpartition("] ")[2].partition(" (_ssl")[0].lower()
     if "eof" in words:
-        return "end"
+        return "closed without an error"
     return words[words.find("alert") :] if "alert" in words else words
 
 
