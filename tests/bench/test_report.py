@@ -12,7 +12,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from tests.support.bench_runs import COSTS, WORKLOADS, manifest, window, write_run
+from tests.support.bench_runs import COSTS, WORKLOADS, disturbed, manifest, window, write_run
 from ztransport_bench import load, report
 from ztransport_bench.analysis import statistics
 from ztransport_bench.analysis.record import WINDOWS, Run, RunDirectory, open_run
@@ -217,24 +217,6 @@ def test_report_on_a_path_without_a_record_gives_a_one_line_error(name: str) -> 
     done = ztransport(name)
     assert (done.returncode, len(done.stderr.splitlines())) == (2, 1)
     assert name in done.stderr
-
-
-REASONS = [
-    "load: other programs took 45 % of the cores, more than 10 %",
-    "steal: the host took 30 % of the cores, more than 5.0 %",
-    "generator-bound: send delay p99 9.1 ms > 2 ms",
-    "overload: 97 % of what was sent was completed",
-]
-
-
-def disturbed(path: Path) -> Path:
-    """Write a run in which other load on the machine made every window invalid."""
-    write_run(path, blocks=6, samples=200)
-    windows = [json.loads(line) for line in (path / WINDOWS).read_text().splitlines()]
-    for number, one in enumerate(windows):
-        one |= {"valid": False, "reasons": [REASONS[number % len(REASONS)]]}
-    (path / WINDOWS).write_text("".join(f"{json.dumps(one)}\n" for one in windows))
-    return path
 
 
 @pytest.mark.slow

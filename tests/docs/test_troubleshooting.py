@@ -409,7 +409,6 @@ async def subscriber_missed(seen):
 
 @section("A call is denied", SLOW)
 async def call_denied(seen):
-    pytest.importorskip("grpc")
     from tests.support import edges
     from ztransport.edge import Access, Rule
     from ztransport.edge.authentication import Authentication
@@ -430,7 +429,6 @@ async def call_denied(seen):
 
 @section("A token of another issuer", SLOW)
 async def foreign_token(seen):
-    pytest.importorskip("grpc")
     from joserfc import jwt
     from joserfc.jwk import ECKey
 
@@ -457,7 +455,7 @@ async def bench_handler(seen):
 
 @section("A busy machine", TOOLS)
 async def busy_machine(seen):
-    from tests.bench.test_report import disturbed
+    from tests.support.bench_runs import disturbed
 
     await output(seen, "-m", "ztransport", "bench", "report", disturbed(seen.folder / "run"))
 

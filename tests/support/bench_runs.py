@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import json
 import math
 import random
 import struct
@@ -18,7 +19,7 @@ from ztransport_bench.analysis.histograms import (
     HEADER,
     VALUE_NS_MAX,
 )
-from ztransport_bench.analysis.record import KIND, SCHEMA_VERSION, Record, RunDirectory
+from ztransport_bench.analysis.record import KIND, SCHEMA_VERSION, WINDOWS, Record, RunDirectory
 
 NEGOTIATED = {"version": "TLSv1.3", "cipher_suite": "TLS_AES_128_GCM_SHA256", "group": "X25519"}
 PROXIES = ("nginx", "haproxy")
@@ -239,4 +240,22 @@ def swept(
                     }
                 )
     run.finish()
+    return path
+
+
+REASONS = [
+    "load: other programs took 45 % of the cores, more than 10 %",
+    "steal: the host took 30 % of the cores, more than 5.0 %",
+    "generator-bound: send delay p99 9.1 ms > 2 ms",
+    "overload: 97 % of what was sent was completed",
+]
+
+
+def disturbed(path: Path) -> Path:
+    """Write a run in which other load on the machine made every window invalid."""
+    write_run(path, blocks=6, samples=200)
+    windows = [json.loads(line) for line in (path / WINDOWS).read_text().splitlines()]
+    for number, one in enumerate(windows):
+        one |= {"valid": False, "reasons": [REASONS[number % len(REASONS)]]}
+    (path / WINDOWS).write_text("".join(f"{json.dumps(one)}\n" for one in windows))
     return path
