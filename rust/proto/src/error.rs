@@ -255,7 +255,10 @@ impl Error {
     /// The reason and the escaped detail on one line, without the remedy.
     #[must_use]
     pub fn cause(&self) -> String {
-        format!("{}: {}", self.reason(), printable(&self.detail))
+        // The peer's detail of a wrong cluster says "this node" and means the peer.
+        let is_quoted = self.from_peer && self.reason == Reason::WrongCluster;
+        let source = if is_quoted { "the peer reports: " } else { "" };
+        format!("{}: {source}{}", self.reason(), printable(&self.detail))
     }
 
     /// The description of the problem, without the remedy. It may contain unescaped text from the

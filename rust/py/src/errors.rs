@@ -106,6 +106,8 @@ fn explain(made: &PyErr, py: Python<'_>, failure: &Failure) -> PyResult<()> {
 
 const WAIT_LONGER: &str = "give it a longer timeout if the peer only needs more time";
 
+const CALL_LESS: &str = "make fewer calls at once, or retry after a pause";
+
 /// The HTTP/2 setting by which a gRPC server limits the headers of a call.
 const HEADER_LIMIT: &str = "SETTINGS_MAX_HEADER_LIST_SIZE";
 const SEND_LESS_METADATA: &str = "send less metadata, or raise the server's limit";
@@ -188,7 +190,7 @@ pub(crate) fn refusal(py: Python<'_>, refusal: &Refusal) -> PyErr {
         // error is `Overloaded`. Any other limit would refuse the same call again.
         Refusal::Limit(name @ ("pending_calls_max" | "pending_bytes_max")) => {
             let text = format!("too much is queued for the peer: the limit {name} is reached");
-            error(py, "Overloaded", &text, None)
+            with_remedy(py, error(py, "Overloaded", &text, None), CALL_LESS)
         }
         Refusal::Limit(HEADER_LIMIT) => {
             let text = format!("the call's metadata exceeds the server's {HEADER_LIMIT}");

@@ -629,6 +629,8 @@ pub(crate) fn in_destructor(act: impl FnOnce(Python<'_>)) {
 
 #[cold]
 fn wrong_thread(py: Python<'_>) -> PyErr {
-    let text = "a node is used only in the thread its loop runs in, and not while it is in use";
+    let text = "a node can be used only in its event loop's thread, and not from inside another of \
+        its calls: use asyncio.run_coroutine_threadsafe or trio.from_thread, or open the node with \
+        ztransport.sync";
     errors::error(py, "WrongThread", text, None)
 }
