@@ -16,13 +16,10 @@ from __future__ import annotations
 
 import sys
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from ztransport_bench import _lazy
 from ztransport_bench._moved import Aliases
-
-if TYPE_CHECKING:
-    from ztransport_bench.analysis.columns import Runs
-    from ztransport_bench.report.answer import Answer
 
 __all__ = ["answer", "latest", "load", "measure", "results"]
 
@@ -33,7 +30,7 @@ sys.meta_path.insert(0, Aliases())
 # The public functions below import lazily, because every measured process imports this package too.
 
 
-def measure(config: Path | str | None = None, /, **settings: Any) -> Runs:
+def measure(config: Path | str | None = None, /, **settings: Any) -> _lazy.Runs:
     """Run a benchmark, write its record and HTML report, and return the results. Raises BenchError.
 
     The settings are the options of `ztransport bench run`, on top of those of a TOML file.
@@ -66,7 +63,7 @@ def _shown(name: str, value: object) -> str:
     return repr(value)
 
 
-def load(path: Path | str) -> Runs:
+def load(path: Path | str) -> _lazy.Runs:
     """Load a stored benchmark run as a table of numpy columns. Raises BenchError."""
     from ztransport_bench.analysis import columns
 
@@ -84,14 +81,14 @@ def latest(*folders: Path | str) -> Path:
     raise BenchError("there is no record yet: run ztransport bench run first")
 
 
-def answer(runs: Runs) -> Answer:
+def answer(runs: _lazy.Runs) -> _lazy.Answer:
     """Summarise a run as the terminal and HTML report do. Print it, or display it in Jupyter."""
     from ztransport_bench.report.answer import of
 
     return of(runs.summary())
 
 
-def results(runs: Runs) -> list[dict[str, Any]]:
+def results(runs: _lazy.Runs) -> list[dict[str, Any]]:
     """Return a run's results as rows for `pandas.DataFrame`, with the columns of `--csv`.
 
     There is one row for each workload, load and variant. `runs` itself holds the raw windows.

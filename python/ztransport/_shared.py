@@ -40,6 +40,7 @@ from ztransport._errors import (
     WrongThread,
 )
 from ztransport._group.statistics import GroupPeerStatistics
+from ztransport._types import Metadata, Payload
 from ztransport.cluster._broker_info import BrokerInfo, broker_info
 from ztransport.cluster._views import ClusterStatistics, Member, MemberEvent, RotationProgress
 from ztransport.config import ClusterSettings, Limits
@@ -76,12 +77,14 @@ __all__: tuple[str, ...] = (
     "Limits",
     "Member",
     "MemberEvent",
+    "Metadata",
     "NameMismatch",
     "NoHandler",
     "NodeStatistics",
     "NotAuthorized",
     "NotSupported",
     "Overloaded",
+    "Payload",
     "PeerStatistics",
     "PlaintextPeer",
     "ProtocolError",

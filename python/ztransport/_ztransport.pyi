@@ -5,15 +5,16 @@ from asyncio import Future
 from collections.abc import Awaitable, Callable, Generator, Iterable, Mapping, Sequence
 from contextvars import Context
 from os import PathLike
-from typing import Any, Protocol, Self, TypeAlias, final
+from typing import Any, Protocol, Self, TypeVar, final
 
-from typing_extensions import Buffer, disjoint_base
+from typing_extensions import disjoint_base
 
 from ztransport._core.peer import Peer
 from ztransport._errors import Error
+from ztransport._types import Metadata, Payload
 from ztransport.statistics import NodeStatistics, PeerStatistics
 
-_Headers: TypeAlias = Mapping[str, bytes] | Iterable[tuple[str, bytes]]
+_Buffer = TypeVar("_Buffer", bound=Payload)
 
 __all__ = [
     "GRPC_RETRIES_MAX",
@@ -529,8 +530,8 @@ class PeerHandle:
     def send_nowait(
         self,
         subject: str,
-        payload: Buffer,
-        metadata: _Headers | None = None,
+        payload: Payload,
+        metadata: Metadata | Iterable[tuple[str, bytes]] | None = None,
     ) -> None:
         """Send a one-way message without waiting.
 
@@ -567,16 +568,16 @@ class PeerHandle:
     def _request(
         self,
         subject: str,
-        payload: Buffer,
+        payload: Payload,
         timeout: float | None,
-        metadata: _Headers | None,
+        metadata: Metadata | Iterable[tuple[str, bytes]] | None,
     ) -> Waiter: ...
     def _request_many(
         self,
         subject: str,
-        payloads: Iterable[Buffer],
+        payloads: Iterable[Payload],
         timeout: float | None,
-        metadata: _Headers | None,
+        metadata: Metadata | Iterable[tuple[str, bytes]] | None,
     ) -> Waiter | list[bytes | Error]: ...
     def _name(self, error: Error, subject: str, timeout: float | None) -> None: ...
     def _name_all(
@@ -585,15 +586,15 @@ class PeerHandle:
     def _send(
         self,
         subject: str,
-        payload: Buffer,
-        metadata: _Headers | None,
+        payload: Payload,
+        metadata: Metadata | Iterable[tuple[str, bytes]] | None,
     ) -> bool | None: ...
     def _send_many(
         self,
         subject: str,
-        payloads: list[Buffer],
+        payloads: list[Payload],
         start: int,
-        metadata: _Headers | None,
+        metadata: Metadata | Iterable[tuple[str, bytes]] | None,
     ) -> int: ...
     def _ticket(self, subject: str) -> Ticket: ...
     def _check_open(self, subject: str) -> bool: ...
@@ -638,14 +639,14 @@ class Message:
     @property
     def metadata(self) -> dict[str, bytes]:
         """The sender's metadata, as a new dictionary."""
-    def set_headers(self, headers: _Headers) -> None:
+    def set_headers(self, headers: Metadata | Iterable[tuple[str, bytes]]) -> None:
         """Set the headers (initial metadata) that a gRPC client gets before the reply.
 
         Give a mapping, or pairs to repeat a name. Names are lower-case; values are text, or any
         bytes if the name ends in ``-bin``. Raises `NotSupported` for what HTTP/2 cannot carry, and
         if the caller is not a gRPC client.
         """
-    def send_headers(self, headers: _Headers | None = None) -> None:
+    def send_headers(self, headers: Metadata | Iterable[tuple[str, bytes]] | None = None) -> None:
         """Send these headers, and any that were set before, to a gRPC client now."""
     def set_compression(self, encoding: str | None) -> None:
         """Compress replies with ``"gzip"`` or ``"deflate"``, if the gRPC client accepts that.
@@ -657,7 +658,7 @@ class Message:
         """The metadata as pairs, in which a gRPC client may repeat a name."""
     @property
     def _is_broken_off(self) -> bool: ...
-    def set_trailers(self, trailers: _Headers) -> None:
+    def set_trailers(self, trailers: Metadata | Iterable[tuple[str, bytes]]) -> None:
         """Set the trailers (trailing metadata) that a gRPC client gets after the reply.
 
         It takes the same values, and raises the same errors, as `set_headers`.
@@ -670,7 +671,7 @@ class Message:
         If the handler raises before the reply is sent, the caller gets that error instead.
         Raises `AlreadyAnswered` the second time and `NotSupported` for a one-way message.
         """
-    def forward(self, peer: PeerHandle, subject: str | None = None) -> None:
+    def forward(self, peer: Peer, subject: str | None = None) -> None:
         """Forward the message to another peer of the same event loop.
 
         The engine relays its reply, error, cancellation and deadline without running Python.
@@ -686,7 +687,7 @@ class Reply:
     If it is dropped unsent, the caller gets a `HandlerFailure`, and it counts as ``unanswered``.
     """
 
-    def send(self, payload: Buffer) -> None:
+    def send(self, payload: Payload) -> None:
         """Reply with a payload. Raises `AlreadyAnswered` the second time."""
     def fault(self, reason: Exception | int, text: str = "") -> None:
         """Reply with an `Error`, or with the code and text of a rejection."""
@@ -716,8 +717,8 @@ class StreamCore:
         cls,
         peer: PeerHandle,
         subject: str,
-        payload: Buffer,
-        metadata: _Headers | None = None,
+        payload: Payload,
+        metadata: Metadata | Iterable[tuple[str, bytes]] | None = None,
     ) -> Self: ...
     @property
     def peer(self) -> Peer:
@@ -734,12 +735,12 @@ class StreamCore:
     @property
     def deadline(self) -> float | None:
         """The deadline of a gRPC call on the event loop's clock, or `None`."""
-    def set_headers(self, headers: _Headers) -> None:
+    def set_headers(self, headers: Metadata | Iterable[tuple[str, bytes]]) -> None:
         """Set the headers for a gRPC client, which are sent when the handler next waits.
 
         It takes the same values, and raises the same errors, as `Message.set_headers`.
         """
-    def send_headers(self, headers: _Headers | None = None) -> None:
+    def send_headers(self, headers: Metadata | Iterable[tuple[str, bytes]] | None = None) -> None:
         """Send these headers, and any that were set before, to a gRPC client now."""
     def set_compression(self, encoding: str | None) -> None:
         """Compress messages with ``"gzip"`` or ``"deflate"``, if the gRPC client accepts that.
@@ -751,7 +752,7 @@ class StreamCore:
         """The metadata as pairs, in which a gRPC client may repeat a name."""
     @property
     def _is_broken_off(self) -> bool: ...
-    def set_trailers(self, trailers: _Headers) -> None:
+    def set_trailers(self, trailers: Metadata | Iterable[tuple[str, bytes]]) -> None:
         """Set the trailers that a gRPC client gets after the last message.
 
         It takes the same values, and raises the same errors, as `Message.set_trailers`.
@@ -772,9 +773,9 @@ class StreamCore:
     @property
     def acknowledged_count(self) -> int:
         """The number of sent messages that the peer has acknowledged."""
-    def send_nowait(self, payload: Buffer) -> None:
+    def send_nowait(self, payload: Payload) -> None:
         """Send a message without waiting. Without credit, it raises `WouldBlock` instead."""
-    def send_many_nowait(self, payloads: list[bytes] | list[Buffer]) -> int:
+    def send_many_nowait(self, payloads: list[_Buffer]) -> int:
         """Send messages in order while there is credit, and return how many were sent.
 
         If some are left, `wait_room` waits for more credit.
@@ -789,8 +790,8 @@ class StreamCore:
         """Whether this node has begun its graceful shutdown."""
     def _open(self) -> bool: ...
     def _open_again(self) -> bool: ...
-    def _send(self, payload: Buffer) -> bool | None: ...
-    def _send_many(self, payloads: list[bytes] | list[Buffer], start: int) -> int: ...
+    def _send(self, payload: Payload) -> bool | None: ...
+    def _send_many(self, payloads: list[bytes] | list[Payload], start: int) -> int: ...
     def _finish(self) -> None: ...
     def acknowledge(self, count: int) -> None:
         """Acknowledge ``count`` messages, counted from the first of the stream.

@@ -37,9 +37,10 @@ from __future__ import annotations
 import logging
 import math
 import time
-from contextlib import asynccontextmanager, contextmanager
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, asynccontextmanager, contextmanager
 from struct import Struct
-from typing import TYPE_CHECKING, Final
+from typing import Final, Unpack
 from weakref import WeakValueDictionary
 
 import trio
@@ -47,17 +48,9 @@ import trio
 import ztransport as zt
 from ztransport import serving
 from ztransport._departures import Departures
-from ztransport.config import DRAIN_TIMEOUT_SECONDS
-from ztransport.topics import SUBSCRIBER_KEY, Topics
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-    from contextlib import AbstractContextManager
-    from typing import Unpack
-
-    from ztransport.config import NodeSettings
-    from ztransport.security import TLSConfig
-    from ztransport.topics import Partition, Subscription
+from ztransport.config import DRAIN_TIMEOUT_SECONDS, NodeSettings
+from ztransport.security import TLSConfig
+from ztransport.topics import SUBSCRIBER_KEY, Partition, Subscription, Topics
 
 __all__ = ["OFFSET", "Broker", "main", "open_broker"]
 
@@ -466,7 +459,7 @@ async def open_broker(
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
-    """Run the command `ztransport broker` until it is stopped."""
+    """Run the command ``ztransport broker`` until it is stopped."""
     serving.run_command("broker", arguments)
 
 

@@ -10,9 +10,10 @@ import datetime
 import ipaddress
 import re
 import tempfile
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING, Literal
+from typing import Literal
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
@@ -22,9 +23,6 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from ztransport._errors import ConfigurationError
 from ztransport._formats.files import check_path, read_bytes, without_mark
 from ztransport._ztransport import Material
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
 
 __all__ = ["Authority", "Leaf", "create_authority", "load_authority", "read_certificates"]
 
@@ -52,7 +50,7 @@ class Leaf:
     """The unencrypted private key, in PKCS#8."""
 
     def write(self, directory: Path, name: str) -> tuple[Path, Path]:
-        """Write `name`.chain.pem and `name`.key.pem into `directory`; the key with mode 0600.
+        """Write ``name``.chain.pem and ``name``.key.pem into ``directory``; the key with mode 0600.
 
         Files of these names are replaced.
         """
@@ -85,7 +83,7 @@ class Authority:
     ) -> Leaf:
         """Issue a leaf for host names, IP addresses and URIs, usable in both roles or in one.
 
-        By default it is valid from five minutes ago for thirty days. Raises ValueError if `names`
+        By default it is valid from five minutes ago for thirty days. Raises ValueError if ``names``
         is empty or has an invalid name.
         """
         if not names:
@@ -117,7 +115,7 @@ class Authority:
         return revocations.public_bytes(serialization.Encoding.PEM)
 
     def write(self, directory: Path) -> tuple[Path, Path]:
-        """Write ca.pem and, with mode 0600, ca.key into `directory`."""
+        """Write ca.pem and, with mode 0600, ca.key into ``directory``."""
         certificate, key = (directory / name for name in AUTHORITY_NAMES)
         certificate.write_bytes(self.certificate_pem)
         _write_private(key, _key_pem(self._key))

@@ -33,9 +33,10 @@ from __future__ import annotations
 import dataclasses
 import logging
 import sys
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final, Unpack
 
 import trio
 
@@ -43,16 +44,9 @@ import ztransport as zt
 from ztransport import serving
 from ztransport._core.redial import Backoff
 from ztransport._departures import Departures
-from ztransport.config import DRAIN_TIMEOUT_SECONDS
+from ztransport.config import DRAIN_TIMEOUT_SECONDS, NodeSettings
+from ztransport.security import TLSConfig
 from ztransport.topics import SUBSCRIBER_KEY, partition_of
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Sequence
-    from contextlib import AbstractAsyncContextManager
-    from typing import Unpack
-
-    from ztransport.config import NodeSettings
-    from ztransport.security import TLSConfig
 
 __all__ = ["Brokers", "Gateway", "main", "open_brokers", "open_gateway"]
 
@@ -461,7 +455,7 @@ async def open_gateway(
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
-    """Run the command `ztransport gateway` until it is stopped."""
+    """Run the command ``ztransport gateway`` until it is stopped."""
     serving.run_command("gateway", arguments)
 
 

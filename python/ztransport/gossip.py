@@ -14,20 +14,16 @@ Send ``seal(encode(messages), …)``, and read ``decode(open(datagram, …).body
 from __future__ import annotations
 
 import dataclasses
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, ClassVar, Final, Literal, NamedTuple
+from typing import Any, ClassVar, Final, Literal, NamedTuple, TypeAlias
 
 from ztransport import _ztransport
 from ztransport._errors import ConfigurationError
 from ztransport.cluster import _base as membership
+from ztransport.cluster._views import MemberState
 from ztransport.config import check_range
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
-    from typing import TypeAlias
-
-    from ztransport.cluster._views import MemberState
 
 Kind = Literal["sealed", "hello", "hello_reply"]
 """The kind of a datagram: messages between members, a hello, or a hello reply."""
@@ -225,7 +221,7 @@ class Summaries:
 
     code: ClassVar[int] = 12
     """The type code of this message on the wire."""
-    members: tuple[Summary, ...]
+    members: Sequence[Summary]
     """One summary per member."""
 
 
@@ -235,7 +231,7 @@ class Want:
 
     code: ClassVar[int] = 13
     """The type code of this message on the wire."""
-    sids: tuple[int, ...]
+    sids: Sequence[int]
     """The ids of those members."""
 
 
@@ -273,11 +269,10 @@ class HelloReply:
     """
 
 
-if TYPE_CHECKING:
-    Message: TypeAlias = (
-        Ping | Ack | PingRequest | Nack | Alive | Suspect | Dead | Left | Refute | Digest | Part
-        | Summaries | Want | Hello | HelloReply
-    )  # fmt: skip
+Message: TypeAlias = (
+    Ping | Ack | PingRequest | Nack | Alive | Suspect | Dead | Left | Refute | Digest | Part
+    | Summaries | Want | Hello | HelloReply
+)  # fmt: skip
 
 _CLASSES: Final = (
     Ping, Ack, PingRequest, Nack, Alive, Suspect, Dead, Left, Refute, Digest, Part, Summaries, Want,

@@ -16,31 +16,26 @@ import dataclasses
 import threading
 import time
 from collections import defaultdict
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, Final, TypeAlias, TypeVar
 
 import sniffio
+from prometheus_client import Metric
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
 from prometheus_client.registry import Collector as PrometheusCollector
 
 from ztransport._core import expiry
 from ztransport._core.node import Node
+from ztransport._core.peer import Peer
 from ztransport._errors import Error, NotSupported
 from ztransport._group.pool import pools_of
 from ztransport.cluster import _metrics as _cluster
 from ztransport.config import check_type
+from ztransport.statistics import GrpcMethod, NodeStatistics
 from ztransport.sync._node import Node as BlockingNode
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
-    from typing import TypeAlias
-
-    from prometheus_client import Metric
-
-    from ztransport._core.peer import Peer
-    from ztransport.statistics import GrpcMethod, NodeStatistics
-
-    Sample: TypeAlias = tuple[str, tuple[str, ...], float | GrpcMethod]
-    """A metric's name, its label values, and its value. The first label, the node, is left out."""
+_Sample: TypeAlias = tuple[str, tuple[str, ...], float | GrpcMethod]
+"""A metric's name, its label values, and its value. The first label, the node, is left out."""
 
 SCRAPE_TIMEOUT_SECONDS: Final = 1.0
 """How long a scrape waits for busy loops before it serves their last values."""
@@ -150,7 +145,7 @@ def _families() -> dict[str, Metric]:
     }
 
 
-def _samples(counted: NodeStatistics) -> Iterator[Sample]:
+def _samples(counted: NodeStatistics) -> Iterator[_Sample]:
     yield "connections", (), counted.connections
     yield "plaintext_connections", (), sum(counted.plaintext_connections.values())
     yield "unconfirmed_messages", (), counted.unconfirmed
@@ -181,7 +176,7 @@ def _samples(counted: NodeStatistics) -> Iterator[Sample]:
             yield "grpc_calls", (method, status), count
 
 
-def _own_samples(node: Node) -> Iterator[Sample]:
+def _own_samples(node: Node) -> Iterator[_Sample]:
     yield "outages_ended", (), node._log.outages_ended[node.node_id]
     if node._rotation is not None:
         for kind, end in zip(expiry.KINDS, node._rotation.material.expiries, strict=True):
@@ -189,7 +184,7 @@ def _own_samples(node: Node) -> Iterator[Sample]:
                 yield "certificate_expiry_timestamp_seconds", (kind,), end
 
 
-def _peer_samples(peers: Iterable[Peer]) -> Iterator[Sample]:
+def _peer_samples(peers: Iterable[Peer]) -> Iterator[_Sample]:
     """Yield samples per peer name, combining its connections, such as one in each direction."""
     by_name = defaultdict(list)
     for peer in peers:
@@ -202,7 +197,7 @@ def _peer_samples(peers: Iterable[Peer]) -> Iterator[Sample]:
         yield "peer_round_trip_seconds", (name,), max(each.rtt_ms for each in counted) / 1e3
 
 
-def _group_samples(node: Node) -> Iterator[Sample]:
+def _group_samples(node: Node) -> Iterator[_Sample]:
     for pool in pools_of(node):
         for name in sorted(pool.replicas)[:PEERS_MAX]:
             labels, counted = (
@@ -230,7 +225,7 @@ class _Reader:
             _check_in_loop()
             self._node, self._soon = node, node.engine.call_soon
         self.label = label or node.node_id
-        self._latest: tuple[float, list[Sample]] | None = time.monotonic(), []
+        self._latest: tuple[float, list[_Sample]] | None = time.monotonic(), []
         self._is_fresh = threading.Event()
         self._is_fresh.set()
         self.refresh()
@@ -247,7 +242,7 @@ class _Reader:
                 self._latest = None
                 self._is_fresh.set()
 
-    def samples(self, deadline: float) -> list[Sample]:
+    def samples(self, deadline: float) -> list[_Sample]:
         """Return fresh samples, or the previous ones at the deadline. A closed node has none."""
         if self._node._is_closed:  # Its loop may have stopped, and would never read.
             return []

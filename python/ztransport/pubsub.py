@@ -16,19 +16,15 @@ import inspect
 import logging
 import math
 import random
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from struct import Struct
-from typing import TYPE_CHECKING, Final, NamedTuple, Self
+from typing import Final, NamedTuple, Self
 
 import sniffio
 import trio
 
 import ztransport as zt
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable
-
-    from typing_extensions import Buffer
 
 __all__ = ["Delivery", "Subscriber", "publish", "subscribe"]
 
@@ -48,7 +44,7 @@ _logger = logging.getLogger("ztransport.pubsub")
 async def publish(
     peer: zt.Peer,
     topic: str,
-    payload: Buffer,
+    payload: zt.Payload,
     *,
     key: bytes | str | None = None,
     partition: int | None = None,

@@ -5,12 +5,13 @@ from __future__ import annotations
 import copy
 import logging
 import os
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
+from os import PathLike
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Literal, Self, TypeAlias, get_args
+from typing import Any, Final, Literal, Self, TypeAlias, get_args
 
 from ztransport._checks import as_names, check_flag
 from ztransport._errors import ConfigurationError
@@ -18,23 +19,19 @@ from ztransport._formats.files import check_path, read_bytes, without_mark
 from ztransport._ztransport import Material
 from ztransport.config import Accept, Dial, check_choice, check_several
 
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from os import PathLike
-
 ClientAuth = Literal["none", "optional", "required"]
 """Whether a listener requests or requires a certificate from dialers."""
 
 Profile = Literal["standard", "strict", "zeebe", "spiffe", "grpcio"]
 """The certificate policy; see `TLSConfig.profile`."""
 
-PEM: TypeAlias = "bytes | str | Callable[[], bytes | str]"
+PEM: TypeAlias = bytes | str | Callable[[], bytes | str]
 """Certificates or a key as bytes (PEM, DER or PKCS#12) or PEM text, or a function for them."""
 
-Password: TypeAlias = "str | bytes | PathLike[str] | Callable[[], str | bytes]"  # noqa: S105 a type
+Password: TypeAlias = str | bytes | PathLike[str] | Callable[[], str | bytes]
 """A password, or where it is: see `TLSConfig.private_key_password`."""
 
-_FileOf: TypeAlias = "Callable[[Any], Path | None]"
+_FileOf: TypeAlias = Callable[[Any], Path | None]
 """Returns the file that the value of a setting names, if it names one."""
 
 PASSWORD_BYTES_MAX: Final = 4096
@@ -86,7 +83,7 @@ class TLSConfig:
     """The key of the certificate for outgoing connections."""
     client_private_key: PEM | None = field(default=None, repr=False)
     """The key for outgoing connections as bytes, or a function that returns them."""
-    trust: tuple[str | PathLike[str] | bytes | Callable[[], bytes], ...] = field(
+    trust: Sequence[str | PathLike[str] | bytes | Callable[[], bytes]] = field(
         default=("chain",), repr=False
     )
     """The certificates that peers are verified against.
@@ -99,7 +96,7 @@ class TLSConfig:
     """Whether a listener requests or requires a certificate from dialers."""
     verify_hostname: bool = True
     """Whether a dialer compares the name it dials with the listener's certificate (RFC 9525)."""
-    allowed_identities: tuple[str, ...] = ()
+    allowed_identities: Sequence[str] = ()
     """Globs of DNS names, addresses or URIs; a peer must have a name that matches one.
 
     A leading ``!`` denies. ``*`` matches within a DNS label or URI path segment, and ``**`` across
@@ -135,7 +132,7 @@ class TLSConfig:
     - ``"grpcio"``: what grpcio accepts, including version 1 roots, and version 1 leaves directly
       below a trusted CA. Faults of the node's own certificate are only warnings.
     """
-    crl_paths: tuple[str | PathLike[str], ...] = ()
+    crl_paths: Sequence[str | PathLike[str]] = ()
     """Files of revocation lists. If there are any, a certificate that none covers is refused."""
     accept: Accept = "tls"
     """Whether listeners accept TLS, plaintext or both, unless ``open_node`` overrides it."""
@@ -156,9 +153,9 @@ class TLSConfig:
 
     Enable it only during an audit: it allows cross-protocol attacks (RFC 9325 section 3.8).
     """
-    cipher_suites: tuple[str, ...] = ()
+    cipher_suites: Sequence[str] = ()
     """TLS 1.3 cipher suites by IANA name, preferred first; empty for the default."""
-    groups: tuple[str, ...] = ()
+    groups: Sequence[str] = ()
     """Key exchange groups by IANA name, preferred first; empty for the default."""
 
     def __post_init__(self) -> None:

@@ -14,18 +14,16 @@ import os
 import select
 import signal
 import sys
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import ExitStack, asynccontextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, get_args
+from typing import get_args
 
 import sniffio
 import trio
 
 import ztransport as zt
 from ztransport.config import DRAIN_TIMEOUT_SECONDS, Accept, Dial
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 
 __all__ = ["ended", "options", "run", "run_command", "tasks", "tls_of"]
 

@@ -2,18 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
-from typing import TYPE_CHECKING
+from typing import Unpack
 
 from ztransport._core.node import Node, open_node
-from ztransport.config import DRAIN_TIMEOUT_SECONDS
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Sequence
-    from typing import Unpack
-
-    from ztransport.config import Limits, NodeSettings
-    from ztransport.security import TLSConfig
+from ztransport.config import DRAIN_TIMEOUT_SECONDS, Limits, NodeSettings
+from ztransport.security import TLSConfig
 
 LOOPBACK_ADDRESS = "127.0.0.1:0"
 

@@ -23,22 +23,19 @@ import sys
 import zlib
 from bisect import bisect_left, insort
 from collections import Counter
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import trio
 from trio.lowlevel import ParkingLot
 
 import ztransport as zt
 from ztransport._history import History
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping, Sequence
-    from contextlib import AbstractContextManager
 
 __all__ = ["Partition", "Subscription", "Topics", "partition_of"]
 

@@ -17,12 +17,13 @@ from __future__ import annotations
 import functools
 import inspect
 import threading
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, Final, cast
+from types import TracebackType
+from typing import Any, Final, Self, cast
 
 from opentelemetry import context, propagate, trace
-from opentelemetry.trace import SpanKind, StatusCode
+from opentelemetry.trace import Span, SpanKind, StatusCode, Tracer, TracerProvider
 
 import ztransport
 from ztransport._buffers import is_buffer
@@ -30,18 +31,8 @@ from ztransport._core.node import Node
 from ztransport._core.peer import Peer
 from ztransport._core.stream import NO_PAYLOAD, Stream
 from ztransport._group.group import Group
-from ztransport._ztransport import InThread
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterator
-    from types import TracebackType
-    from typing import Self
-
-    from opentelemetry.trace import Span, Tracer, TracerProvider
-
-    from ztransport._core.peer import Metadata
-    from ztransport._core.stream import Payload
-    from ztransport._ztransport import Message
+from ztransport._types import Metadata, Payload
+from ztransport._ztransport import InThread, Message
 
 CALLS: Final = {
     "request": SpanKind.CLIENT,

@@ -10,20 +10,17 @@ from __future__ import annotations
 import logging
 import re
 import sys
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
+from ztransport import _lazy
 from ztransport._errors import ConfigurationError
 from ztransport._formats import files as _files
 from ztransport._formats import updates
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from argon2 import PasswordHasher
 
 __all__ = ["read", "users"]
 
@@ -92,7 +89,7 @@ def _check_line(place: str, name: str, hashed: str) -> None:
         )
 
 
-def hasher() -> PasswordHasher:
+def hasher() -> _lazy.PasswordHasher:
     """Return an argon2id hasher with the costs of RFC 9106's second recommendation."""
     try:
         import argon2

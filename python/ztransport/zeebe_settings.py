@@ -8,8 +8,10 @@ from __future__ import annotations
 import logging
 import os
 import re
+from collections.abc import Callable, Iterable, Mapping
+from os import PathLike
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Literal
+from typing import Any, Final, Literal
 
 from ztransport._errors import ConfigurationError
 from ztransport._formats.files import SETTINGS_BYTES_MAX as SETTINGS_BYTES_MAX
@@ -17,10 +19,6 @@ from ztransport._formats.files import check_path
 from ztransport._formats.spring import Properties, variable
 from ztransport.config import CLUSTER_RANGES, ClusterSettings
 from ztransport.security import TLSConfig
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
-    from os import PathLike
 
 Role = Literal["broker", "gateway"]
 

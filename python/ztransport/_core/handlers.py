@@ -5,20 +5,18 @@ from __future__ import annotations
 import functools
 import inspect
 import sys
-from typing import TYPE_CHECKING, Any, TypeVar
+from collections.abc import Awaitable, Callable
+from typing import Any, TypeAlias, TypeVar
 
 from ztransport._buffers import is_buffer
+from ztransport._core.stream import Stream
 from ztransport._errors import ConfigurationError
+from ztransport._types import Payload
+from ztransport._ztransport import Message
 
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-    from typing import TypeAlias
-
-    from ztransport._core.stream import Payload, Stream
-    from ztransport._ztransport import Message
-
-    Handler: TypeAlias = Callable[[Message], Payload | Awaitable[Payload | None] | None]
-    StreamHandler: TypeAlias = Callable[[Stream], Payload | Awaitable[Payload | None] | None]
+Handler: TypeAlias = Callable[[Message], Payload | Awaitable[Payload | None] | None]
+"""A function that takes a `Message` and returns the reply, or an ``async def`` one."""
+StreamHandler: TypeAlias = Callable[[Stream], Payload | Awaitable[Payload | None] | None]
 
 _Function = TypeVar("_Function")
 

@@ -16,8 +16,7 @@ from ztransport.config import REQUEST_TIMEOUT_SECONDS, check_seconds
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from ztransport._core.peer import Metadata
-    from ztransport._core.stream import Payload
+    from ztransport._types import Metadata, Payload
 
 
 class MockClockPeer(Peer):

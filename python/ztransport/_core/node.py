@@ -6,9 +6,10 @@ import functools
 import inspect
 import logging
 import warnings
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager, nullcontext
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, get_args, overload
+from typing import Any, Final, Self, TypeVar, get_args, overload
 from weakref import WeakSet
 
 from ztransport import _fork
@@ -16,14 +17,14 @@ from ztransport._backends import base as _loop
 from ztransport._backends import resolver as _names
 from ztransport._checks import check_flag
 from ztransport._core import health, shutdown
-from ztransport._core.handlers import prepare_handler, wrap_stream_handler
-from ztransport._core.owner import Openable
+from ztransport._core.handlers import Handler, StreamHandler, prepare_handler, wrap_stream_handler
+from ztransport._core.owner import Openable, Owner
 from ztransport._core.peer import Peer
 from ztransport._core.redial import Backoff
 from ztransport._core.sending import pause_if_due
 from ztransport._core.stream import Stream
 from ztransport._core.subscription import Subscription
-from ztransport._core.tls_reload import Rotating, begin
+from ztransport._core.tls_reload import Rotating, Rotation, begin
 from ztransport._errors import (
     ConfigurationError,
     ConnectFailed,
@@ -35,14 +36,19 @@ from ztransport._errors import (
 )
 from ztransport._exit import after_exit_handlers
 from ztransport._formats.addresses import parse as parse_address
-from ztransport._ztransport import Engine, NodeCore, Notifier
+from ztransport._ztransport import Engine, Message, NodeCore, Notifier, StreamCore
 from ztransport.config import (
     COUNT_MAX,
     DRAIN_TIMEOUT_SECONDS,
     HANDLER_BUDGET_MILLISECONDS,
     SUBSCRIPTION_BUFFER_BYTES,
+    Accept,
+    Dial,
     IdleStrategy,
     Limits,
+    Protocol,
+    ServedProtocol,
+    ZeebeCompression,
     check_choice,
     check_range,
     check_seconds,
@@ -51,16 +57,6 @@ from ztransport.config import (
     check_type,
 )
 from ztransport.security import TLSConfig
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Iterable, Sequence
-
-    from ztransport._core.handlers import Handler, StreamHandler
-    from ztransport._core.owner import Owner
-    from ztransport._core.tls_reload import Rotation
-    from ztransport._ztransport import Message, StreamCore
-    from ztransport.config import Accept, Dial, Protocol, ServedProtocol, ZeebeCompression
-
 
 SUBJECT_BYTES_MAX: Final = 255
 RESERVED_PREFIX: Final = "zt/"
@@ -89,8 +85,8 @@ UNCLOSED: Final = (
     " share it"
 )
 
-_Handler = TypeVar("_Handler", bound="Handler")
-_StreamHandler = TypeVar("_StreamHandler", bound="StreamHandler")
+_Handler = TypeVar("_Handler", bound=Handler)
+_StreamHandler = TypeVar("_StreamHandler", bound=StreamHandler)
 _Function = TypeVar("_Function")
 _Sample = tuple[str, tuple[str, ...], float]
 

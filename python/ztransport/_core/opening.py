@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable, Generator
 from contextlib import AbstractAsyncContextManager
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Generator
-    from types import TracebackType
+from types import TracebackType
+from typing import Any, Generic, TypeVar
 
 Opened = TypeVar("Opened", bound=AbstractAsyncContextManager[Any])
 

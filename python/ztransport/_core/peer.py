@@ -2,30 +2,21 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Coroutine, Iterable
 from contextlib import nullcontext
+from datetime import datetime
 from functools import partial
-from typing import TYPE_CHECKING
+from types import TracebackType
+from typing import Any, Self
 
 from ztransport import security
 from ztransport._backends import base as _loop
 from ztransport._core.sending import before_failing, pause_if_due, wait_in_queue
 from ztransport._core.stream import NO_PAYLOAD, Stream
 from ztransport._errors import Error
+from ztransport._types import Metadata, Payload
 from ztransport._ztransport import PeerHandle
 from ztransport.config import REQUEST_TIMEOUT_SECONDS, check_seconds
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
-    from datetime import datetime
-    from types import TracebackType
-    from typing import Any, Self, TypeAlias
-
-    from ztransport._core.stream import Payload
-
-    Metadata: TypeAlias = Mapping[str, bytes] | Sequence[tuple[str, bytes]]
-    """A call's metadata: a mapping or, for gRPC servers only, a list of pairs in which a name may
-    repeat.
-    """
 
 
 class Peer(PeerHandle):

@@ -4,27 +4,19 @@ from __future__ import annotations
 
 import functools
 import sys
+from collections import deque
+from collections.abc import Awaitable, Callable, Generator, Iterable, Iterator
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar, overload
+from types import TracebackType
+from typing import Any, Final, Generic, Self, TypeVar, overload
 
 from ztransport._backends import base as _loop
 from ztransport._core import parts as _parts
 from ztransport._core.sending import pause_if_due, wait_in_queue
 from ztransport._errors import Closed, ConfigurationError, Error, NotSupported
-from ztransport._ztransport import StreamCore
+from ztransport._types import Payload
+from ztransport._ztransport import Notifier, PeerHandle, StreamCore
 from ztransport.config import check_seconds
-
-if TYPE_CHECKING:
-    from collections import deque
-    from collections.abc import Awaitable, Callable, Generator, Iterable, Iterator
-    from types import TracebackType
-    from typing import Self, TypeAlias
-
-    from typing_extensions import Buffer
-
-    from ztransport._ztransport import Notifier, PeerHandle
-
-    Payload: TypeAlias = Buffer
 
 Part = TypeVar("Part")
 

@@ -2,16 +2,11 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from types import TracebackType
+from typing import Self
 
 from ztransport._core.stream import Batches
-from ztransport._ztransport import Inbox
-
-if TYPE_CHECKING:
-    from types import TracebackType
-    from typing import Self
-
-    from ztransport._ztransport import Message
+from ztransport._ztransport import Inbox, Message
 
 
 class Subscription(Inbox):

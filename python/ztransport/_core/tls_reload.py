@@ -10,20 +10,16 @@ import contextlib
 import logging
 import math
 import time
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
 
+from ztransport._backends.base import Driver, Loader
 from ztransport._core import expiry
 from ztransport._core.watcher import WRITTEN_SECONDS, Watcher, stamps, until
 from ztransport._errors import ConfigurationError
-from ztransport._ztransport import NodeCore
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from pathlib import Path
-
-    from ztransport._backends.base import Driver, Loader
-    from ztransport._ztransport import Material
-    from ztransport.security import TLSConfig, _FileOf
+from ztransport._ztransport import Material, NodeCore
+from ztransport.security import TLSConfig, _FileOf
 
 RETRY_INTERVAL_SECONDS: Final = 10.0
 """The interval at which invalid TLS files are loaded again even if they have not changed.

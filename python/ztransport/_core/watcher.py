@@ -4,16 +4,13 @@ from __future__ import annotations
 
 import math
 import threading
-from typing import TYPE_CHECKING, Final, NamedTuple
+from collections.abc import Callable, Iterable
+from pathlib import Path
+from typing import Final, NamedTuple, TypeAlias
 
 from ztransport._backends import base as _loop
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
-    from pathlib import Path
-    from typing import TypeAlias
-
-    Stamps: TypeAlias = dict[Path, "Stamp | None"]
+Stamps: TypeAlias = dict[Path, "Stamp | None"]
 
 CHECK_SECONDS: Final = 0.25
 """The interval at which files are checked for changes."""

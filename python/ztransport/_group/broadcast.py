@@ -11,11 +11,10 @@ from ztransport._ztransport import Notifier
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from ztransport._core.peer import Metadata
-    from ztransport._core.stream import Payload
     from ztransport._group.calls import Call
     from ztransport._group.pool import Tasks
     from ztransport._group.replica import Replica
+    from ztransport._types import Metadata, Payload
 
 Result = TypeVar("Result")
 

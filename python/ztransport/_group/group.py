@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, get_args
+from types import TracebackType
+from typing import Final, Self, get_args
 
 from ztransport._backends import base as _loop
 from ztransport._core.node import Node
 from ztransport._core.opening import Opening
+from ztransport._core.peer import Peer
 from ztransport._core.sending import before_failing, pause_if_due
-from ztransport._core.stream import NO_PAYLOAD
+from ztransport._core.stream import NO_PAYLOAD, Stream
 from ztransport._errors import ConfigurationError, Error
 from ztransport._group.broadcast import Broadcast
 from ztransport._group.calls import Call, StreamCall, abandon, begin, frozen, open_stream
@@ -19,6 +21,10 @@ from ztransport._group.hedging import Hedger, Superseded
 from ztransport._group.pool import STOP_SECONDS, Pool, Tasks
 from ztransport._group.sending import send_to_all, send_to_one
 from ztransport._group.sources import first_dials, source_of
+from ztransport._group.statistics import GroupPeerStatistics
+from ztransport._types import Metadata, Payload
+from ztransport.cluster._base import Cluster
+from ztransport.cluster._views import Member
 from ztransport.config import (
     COUNT_MAX,
     DRAIN_TIMEOUT_SECONDS,
@@ -29,17 +35,6 @@ from ztransport.config import (
     check_seconds,
     check_type,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from types import TracebackType
-    from typing import Self
-
-    from ztransport._core.peer import Metadata, Peer
-    from ztransport._core.stream import Payload, Stream
-    from ztransport._group.statistics import GroupPeerStatistics
-    from ztransport.cluster._base import Cluster
-    from ztransport.cluster._views import Member
 
 FIRST_DIAL_SECONDS: Final = 1.0
 """How long `open_group` waits for its first connection attempts to end."""

@@ -10,7 +10,8 @@ from ztransport._ztransport import Notifier
 
 if TYPE_CHECKING:
     from ztransport._core.node import Node
-    from ztransport._core.peer import Metadata, Peer
+    from ztransport._core.peer import Peer
+    from ztransport._types import Metadata
     from ztransport._ztransport import Waiter
 
 Health = Literal["serving", "not serving", "silent"]

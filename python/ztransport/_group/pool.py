@@ -31,9 +31,10 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator, Mapping
 
     from ztransport._core.node import Node
-    from ztransport._core.peer import Metadata, Peer
+    from ztransport._core.peer import Peer
     from ztransport._group.replica import Target
     from ztransport._log import Log
+    from ztransport._types import Metadata
     from ztransport.config import GroupProtocol
 
 LASTING_SECONDS: Final = 1.0

@@ -16,10 +16,9 @@ from ztransport._group.broadcast import at_replica
 from ztransport._group.calls import report_deadline
 
 if TYPE_CHECKING:
-    from ztransport._core.peer import Metadata
-    from ztransport._core.stream import Payload
     from ztransport._group.calls import Call
     from ztransport._group.replica import Replica
+    from ztransport._types import Metadata, Payload
 
 CREDIT_WAIT_SECONDS: Final = 0.1
 """How long a one-way message without a routing key waits for flow-control credit at one peer before

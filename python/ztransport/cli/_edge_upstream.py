@@ -145,7 +145,7 @@ def _with_own_trust(settings: Settings, shared: zt.TLSConfig) -> dict[str, Any]:
 def _identities(shared: zt.TLSConfig, profile: str, cause: str) -> tuple[str, ...]:
     """Return the patterns for upstreams. One that proves its host name needs no grant as well."""
     if not shared.verify_hostname or profile in ("spiffe", "zeebe"):
-        return shared.allowed_identities
+        return tuple(shared.allowed_identities)
     denials = tuple(one for one in shared.allowed_identities if one.startswith("!"))
     if denials != shared.allowed_identities:
         _logger.warning(

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import sys
-from typing import TYPE_CHECKING, Final
+from collections.abc import Sequence
+from typing import Final
 
 from ztransport._errors import ConfigurationError
 from ztransport.broker import open_broker
@@ -13,9 +14,6 @@ from ztransport.cli._server import SERVER, serve, server_arguments
 from ztransport.cli._settings import Setting, Settings, under
 from ztransport.cli._values import BYTES, COUNT, SECONDS
 from ztransport.topics import Topics
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
 
 TOPICS: Final = under(
     "Topics",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, get_args
@@ -25,8 +26,6 @@ from ztransport.edge.audit import AuditLog, OnFailure
 from ztransport.edge.front import STREAMS_MAX
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
-
     from ztransport.edge.token_endpoint import Issuer
     from ztransport.edge.token_endpoint.server import TokenEndpoint
 

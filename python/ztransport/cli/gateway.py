@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from collections.abc import Sequence
+from typing import Final
 
 from ztransport.cli._command import run_with_settings
 from ztransport.cli._node import NODE_COMMON, node_table
@@ -11,9 +12,6 @@ from ztransport.cli._settings import Setting, Settings, under
 from ztransport.cli._values import COUNT
 from ztransport.cli._workers import WORKERS
 from ztransport.gateway import RELAYS_MAX, WAITING_MAX, open_gateway
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
 
 GATEWAY: Final = under(
     "Brokers",

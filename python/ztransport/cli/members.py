@@ -5,24 +5,20 @@ from __future__ import annotations
 import secrets
 import signal
 import sys
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, Literal
+from pathlib import Path
+from typing import Final, Literal
 
 import trio
 
 import ztransport as zt
 from ztransport._formats import files as _files
 from ztransport.cli._terminal import printable
-from ztransport.cluster._views import _OBSERVER_PROPERTY
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterable
-    from pathlib import Path
-
-    from ztransport.cluster import ClusterProtocol, Sealing, Transport
-    from ztransport.cluster._base import Cluster
-    from ztransport.cluster._views import EventKind, Member
+from ztransport.cluster import ClusterProtocol, Sealing, Transport
+from ztransport.cluster._base import Cluster
+from ztransport.cluster._views import _OBSERVER_PROPERTY, EventKind, Member
 
 KEY_FILE_BYTES_MAX: Final = 4_096
 VALUE_CHARACTERS_MAX: Final = 32

@@ -5,7 +5,8 @@ from __future__ import annotations
 import os
 import select
 import sys
-from typing import TYPE_CHECKING, Annotated, Any, Final
+from collections.abc import Sequence
+from typing import Annotated, Any, Final
 
 import trio
 import typer
@@ -18,9 +19,6 @@ from ztransport.cli._settings import Setting, Settings, under
 from ztransport.cli._terminal import printable
 from ztransport.cli._values import PAIR, SECONDS
 from ztransport.config import REQUEST_TIMEOUT_SECONDS
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
 
 REQUEST: Final = under(
     "Request",

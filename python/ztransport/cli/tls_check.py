@@ -11,9 +11,10 @@ import os
 import re
 import socket
 import ssl
+from collections.abc import Iterator, Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Literal, get_args
+from typing import Any, Final, Literal, get_args
 
 import trio
 from cryptography import x509
@@ -26,12 +27,7 @@ from ztransport._formats import addresses
 from ztransport._formats.files import read_bytes
 from ztransport._ztransport import Material
 from ztransport.config import check_choice
-from ztransport.security import Profile, read_password
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
-
-    from ztransport.security import Password
+from ztransport.security import Password, Profile, read_password
 
 __all__ = ["Choices", "Finding", "check", "describe", "has_errors"]
 

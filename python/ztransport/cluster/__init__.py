@@ -3,26 +3,22 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import AsyncIterator, Generator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, Final, Literal
+from typing import Any, Final, Literal
 
 from ztransport._backends import resolver as _names
+from ztransport._core.node import Node
 from ztransport._core.stream import Done
 from ztransport._errors import Closed, ConfigurationError, Error
 from ztransport._ztransport import Membership
 from ztransport.cluster import _base as membership
-from ztransport.cluster._base import LEAVE_TIMEOUT_SECONDS, KeyRotation
+from ztransport.cluster._base import LEAVE_TIMEOUT_SECONDS, Cluster, KeyRotation
 from ztransport.cluster._views import ClusterStatistics, Member, RotationProgress
 from ztransport.cluster._zeebe import open_zeebe_cluster
 from ztransport.config import DAY_MS, ClusterSettings, check_range, check_seconds, check_type
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Generator, Mapping, Sequence
-
-    from ztransport._core.node import Node
-    from ztransport.cluster._base import Cluster
 
 Sealing = Literal["cluster-key", "none"]
 """How gossip is protected: encrypted with the cluster key, or not at all, which must be chosen

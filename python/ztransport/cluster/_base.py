@@ -5,17 +5,19 @@ from __future__ import annotations
 import logging
 from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final, Self
 from weakref import WeakSet
 
 from ztransport._backends.resolver import engine_form
 from ztransport._backends.udp import host_port
-from ztransport._errors import Closed, ConfigurationError
+from ztransport._core.node import Node
+from ztransport._core.stream import Done
+from ztransport._errors import Closed, ConfigurationError, Error
 from ztransport._ztransport import Notifier
 from ztransport.cluster._report import Report
 from ztransport.cluster._views import (
@@ -24,14 +26,6 @@ from ztransport.cluster._views import (
     MemberEvent,
     RotationProgress,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Generator, Sequence
-    from typing import Self
-
-    from ztransport._core.node import Node
-    from ztransport._core.stream import Done
-    from ztransport._errors import Error
 
 LEAVE_TIMEOUT_SECONDS: Final = 5.0
 """The default time that ``open_cluster`` waits on exit for the leave to be announced."""

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Final, Literal
+from typing import Final, Literal
 
 from ztransport import _ztransport
 from ztransport._errors import ProtocolError
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
 
 BROKER_INFO: Final = "brokerInfo"
 """The name of the member property in which a Zeebe broker publishes its `BrokerInfo`."""

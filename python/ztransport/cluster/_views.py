@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Final, Literal
+from typing import Final, Literal
 
-from ztransport.cluster._broker_info import broker_info
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    from ztransport.cluster._broker_info import BrokerInfo
+from ztransport.cluster._broker_info import BrokerInfo, broker_info
 
 MemberState = Literal["alive", "suspect", "dead", "left"]
 """A member's state. ``alive`` and ``suspect`` count as present."""

@@ -6,8 +6,9 @@ import base64
 import hashlib
 import math
 from collections import OrderedDict
+from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final, Generic, NamedTuple, TypeVar
+from typing import Final, Generic, NamedTuple, TypeVar
 
 import trio
 
@@ -15,10 +16,6 @@ from ztransport._errors import ConfigurationError, Rejected
 from ztransport.edge.calls import Caller
 from ztransport.grpc import Status
 from ztransport.security import Identity
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
 
 REMEMBERED_MAX: Final = 8_192
 """Limit of the verified ``authorization`` headers that an authenticator caches."""

@@ -4,24 +4,20 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections import deque
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import trio
 from google.protobuf.message import DecodeError
 
 from ztransport._errors import Error, Rejected, ShuttingDown
 from ztransport.edge import zeebe
-from ztransport.edge._forwarding import note_reply
+from ztransport.edge._forwarding import Forwarder, note_reply
+from ztransport.edge.calls import Call
+from ztransport.edge.known_jobs import KnownJobs
 from ztransport.grpc import Status
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
-
-    from ztransport.edge._forwarding import Forwarder
-    from ztransport.edge.calls import Call
-    from ztransport.edge.known_jobs import KnownJobs
 
 RETURN_SECONDS: Final = 5.0
 """Time limit for handing a worker's undelivered jobs back to the broker. Any that remain are

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     import ztransport as zt
-    from ztransport._core.peer import Metadata
+    from ztransport._types import Metadata
     from ztransport.edge.calls import Call
 
 Choice = TypeVar("Choice")

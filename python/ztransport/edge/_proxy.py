@@ -6,8 +6,9 @@ import base64
 import functools
 import ipaddress
 import re
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, get_args
+from typing import Final, get_args
 from urllib.parse import unquote_to_bytes
 
 from cryptography import x509
@@ -19,10 +20,6 @@ from ztransport.edge._credentials import ClientCertificate, Proven, thumbprint_o
 from ztransport.edge.calls import Caller, Proof
 from ztransport.grpc import Status
 from ztransport.security import Identity
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-
 
 FORWARDED_MAX: Final = 1_024
 """The size of the caches of parsed proxy headers: one for client certificates, one for addresses.
@@ -39,7 +36,7 @@ class Proxy:
     that it forwards from the client lets every client choose a name.
     """
 
-    peers: tuple[str, ...]
+    peers: Sequence[str]
     """The proxy's addresses (``10.0.0.7``), networks (``10.0.0.0/24``), ``unix``, or DNS names and
     URIs of its client certificate.
     """

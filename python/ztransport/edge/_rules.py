@@ -4,24 +4,20 @@ from __future__ import annotations
 
 import difflib
 import logging
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any, Final, get_args
+from pathlib import Path
+from typing import Any, Final, get_args
 
 import ztransport as zt
 from ztransport._checks import as_names, as_text, check_flag, check_given
 from ztransport._formats.files import TABLE_BYTES_MAX, read_toml
 from ztransport.config import check_choice
 from ztransport.edge import zeebe
-from ztransport.edge.calls import ANONYMOUS, Source
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
-    from pathlib import Path
-
-    from ztransport.edge._credentials import Logins
-    from ztransport.edge.calls import Caller
+from ztransport.edge._credentials import Logins
+from ztransport.edge.calls import ANONYMOUS, Caller, Source
 
 _logger = logging.getLogger("ztransport.edge")
 

@@ -16,15 +16,16 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import ztransport as zt
 from ztransport._checks import check_flag
 from ztransport._formats.files import check_path
 from ztransport.edge import zeebe
+from ztransport.edge._credentials import Logins
 from ztransport.edge._grants import RESOURCE_LENGTH_MAX, Table
 from ztransport.edge._rules import (
     ANYBODY,
@@ -34,17 +35,12 @@ from ztransport.edge._rules import (
     warn_of_missing_logins,
     warn_of_unknown_jobs,
 )
+from ztransport.edge.calls import Call, Caller, Proceed
 from ztransport.edge.revocation import Guard
 from ztransport.edge.watched import Watched
 from ztransport.grpc import Status
 
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Mapping, Sequence
-
-    from ztransport.edge._credentials import Logins
-    from ztransport.edge.calls import Call, Caller, Proceed
-
-    _Check = Callable[[object, tuple[Rule, ...]], None]
+_Check = Callable[[object, tuple[Rule, ...]], None]
 
 __all__ = ["ANYBODY", "Access", "Rule", "read"]
 

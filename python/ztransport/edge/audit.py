@@ -22,9 +22,11 @@ import json
 import logging
 import os
 import time
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, Literal, get_args
+from types import TracebackType
+from typing import Final, Literal, Self, get_args
 
 import trio
 
@@ -37,16 +39,9 @@ from ztransport.config import check_choice, check_range
 from ztransport.edge._audit_file import File
 from ztransport.edge._own_token import REFUSED
 from ztransport.edge._refusals import Refusals
-from ztransport.edge.signed_log import LogChanged, SigningKey, check_order, files_of
+from ztransport.edge.calls import Call, Event, Proceed
+from ztransport.edge.signed_log import LogChanged, SigningKey, Tree, check_order, files_of
 from ztransport.grpc import Status
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Sequence
-    from types import TracebackType
-    from typing import Self
-
-    from ztransport.edge.calls import Call, Event, Proceed
-    from ztransport.edge.signed_log import Tree
 
 __all__ = ["AuditLog", "OnFailure"]
 
@@ -98,7 +93,7 @@ _logger = logging.getLogger("ztransport.audit")
 class AuditLog:
     """An interceptor that logs every call. Use it with ``async with`` under Trio.
 
-    ``key`` is a file created by `ztransport audit key`. It also holds the name of this edge. The
+    ``key`` is a file created by ``ztransport audit key``. It also holds the name of this edge. The
     log rotates to a new file after ``file_bytes_max`` bytes.
 
     While a line or a checkpoint cannot be written, for example because the disk is full,

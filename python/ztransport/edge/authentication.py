@@ -15,11 +15,13 @@ import logging
 import math
 import time
 from collections import Counter
+from collections.abc import Awaitable, Iterable
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, cast, runtime_checkable
 from weakref import WeakKeyDictionary
 
 import trio
 
+import ztransport as zt
 from ztransport._errors import Rejected
 from ztransport.config import check_several
 from ztransport.edge import watched
@@ -36,17 +38,13 @@ from ztransport.edge._credentials import (
     thumbprint_of,
 )
 from ztransport.edge._foreign_tokens import ForeignTokens
+from ztransport.edge._outages import Monitored
 from ztransport.edge._proxy import FORWARDED_FOR, FORWARDED_MAX, Proxy
-from ztransport.edge.calls import ANONYMOUS, Caller, Proof
+from ztransport.edge.calls import ANONYMOUS, Call, Caller, Proceed, Proof
 from ztransport.edge.revocation import Guard
 from ztransport.grpc import Status
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Iterable
-
-    import ztransport as zt
-    from ztransport.edge._outages import Monitored
-    from ztransport.edge.calls import Call, Proceed
     from ztransport.edge.provider import Provider
 
 __all__ = [

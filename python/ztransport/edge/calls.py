@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final, Literal, TypeAlias
+from typing import Final, Literal, TypeAlias
 
+import ztransport as zt
 from ztransport._errors import Rejected
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
-
-    import ztransport as zt
 
 CallerKind = Literal["client", "user", "anonymous"]
 """Whether the caller is a program, a person, or unknown."""

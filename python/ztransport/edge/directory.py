@@ -7,9 +7,11 @@ import math
 import re
 import ssl
 import unicodedata
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar
+from os import PathLike
+from typing import Any, Final, Literal, TypeVar
 from urllib.parse import urlsplit
 
 import ldap3
@@ -23,18 +25,10 @@ from ztransport._checks import check_given
 from ztransport._errors import ConfigurationError, ConnectFailed, Rejected
 from ztransport._formats.files import check_path
 from ztransport.edge._outages import Outages, unavailable
-from ztransport.edge.authentication import Remembered
-from ztransport.edge.passwords import Basic
+from ztransport.edge.authentication import Proven, Remembered, Shown
+from ztransport.edge.passwords import Basic, Found
 from ztransport.edge.trust import client_context
-from ztransport.security import read_password
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-    from os import PathLike
-
-    from ztransport.edge.authentication import Proven, Shown
-    from ztransport.edge.passwords import Found
-    from ztransport.security import Password
+from ztransport.security import Password, read_password
 
 REMEMBERED_SECONDS: Final = 60.0
 """Time for which a successful login and its groups are cached."""

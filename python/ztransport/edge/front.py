@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from abc import ABC, abstractmethod
+from collections.abc import AsyncIterator, Awaitable, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol, runtime_checkable
@@ -13,16 +14,13 @@ import trio
 import ztransport as zt
 from ztransport import serving
 from ztransport.edge import _replies, watched, zeebe
+from ztransport.edge._outages import Monitored
 from ztransport.edge.access import Access
 from ztransport.edge.authentication import Authentication
-from ztransport.edge.calls import Call, chained
+from ztransport.edge.calls import Call, Interceptor, Proceed, chained
 from ztransport.grpc import Status
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Sequence
-
-    from ztransport.edge._outages import Monitored
-    from ztransport.edge.calls import Interceptor, Proceed
     from ztransport.edge.provider import Provider
 
 STREAMS_MAX: Final = 16_384

@@ -10,8 +10,10 @@ unresponsive broker delays one worker of a queue, and is not polled again until 
 from __future__ import annotations
 
 import math
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import trio
 from google.protobuf.message import DecodeError
@@ -19,17 +21,11 @@ from google.protobuf.message import DecodeError
 import ztransport as zt
 from ztransport.edge import zeebe
 from ztransport.edge._delivery import Delivery
+from ztransport.edge._forwarding import Forwarder
+from ztransport.edge.calls import Call
 from ztransport.edge.known_jobs import Job, KnownJobs
-from ztransport.gateway import REDIAL_SECONDS
+from ztransport.gateway import REDIAL_SECONDS, Brokers
 from ztransport.grpc import Status
-
-if TYPE_CHECKING:
-    from collections import deque
-    from collections.abc import Callable, Iterable, Iterator
-
-    from ztransport.edge._forwarding import Forwarder
-    from ztransport.edge.calls import Call
-    from ztransport.gateway import Brokers
 
 ACTIVATE: Final = zeebe.ACTIVATE
 STREAM: Final = zeebe.STREAM

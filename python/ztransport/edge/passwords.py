@@ -7,10 +7,12 @@ import hashlib
 import logging
 import math
 from abc import ABC, abstractmethod
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from functools import lru_cache
+from os import PathLike
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import Final, TypeAlias
 from weakref import WeakValueDictionary
 
 import trio
@@ -19,17 +21,10 @@ from ztransport import users
 from ztransport._errors import Rejected
 from ztransport._formats.files import check_path
 from ztransport.edge.attempts import Attempts
-from ztransport.edge.authentication import Proven, Remembered, refused
-from ztransport.edge.calls import Caller
+from ztransport.edge.authentication import Proven, Remembered, Shown, refused
+from ztransport.edge.calls import Caller, Source
 from ztransport.edge.watched import Watched
 from ztransport.grpc import Status
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable
-    from os import PathLike
-
-    from ztransport.edge.authentication import Shown
-    from ztransport.edge.calls import Source
 
 CHECKS_MAX: Final = 2
 """Limit of concurrent password checks; each argon2 hash needs 64 MiB."""
@@ -157,7 +152,7 @@ class Basic(ABC):
 
 
 class Passwords(Basic):
-    """Authenticates callers by files that `ztransport users` writes. A name may have two passwords.
+    """Authenticates callers by the files of ``ztransport users``. A name may have two passwords.
 
     A file is read again within two seconds after it changes. If it can no longer be used, the log
     says why, and what was read before stays in use.

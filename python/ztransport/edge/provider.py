@@ -10,14 +10,17 @@ import ssl
 import urllib.error
 import urllib.request
 from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from email.utils import parsedate_to_datetime
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from os import PathLike
+from typing import Any, Final, NamedTuple
 from urllib.parse import SplitResult, urlsplit
 
 import trio
 from joserfc.errors import JoseError
-from joserfc.jwk import import_key
+from joserfc.jwa import JWSAlgModel
+from joserfc.jwk import Key, import_key
 
 from ztransport._checks import check_given
 from ztransport._errors import ConfigurationError, ConnectFailed, Error, Rejected
@@ -25,13 +28,6 @@ from ztransport._formats.files import check_path, parse_json, read_bytes
 from ztransport.edge._credentials import NoKeys, refused
 from ztransport.edge.trust import client_context
 from ztransport.grpc import Status
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
-    from os import PathLike
-
-    from joserfc.jwa import JWSAlgModel
-    from joserfc.jwk import Key
 
 KEYS_SECONDS: Final = 300.0
 """Time after which the cached keys are fetched again."""

@@ -7,18 +7,15 @@ of waiting workers, a timer for each stream would be the edge's largest cost.
 from __future__ import annotations
 
 import math
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import trio
 
 from ztransport._errors import Rejected
+from ztransport.edge.calls import Call, Proceed
 from ztransport.grpc import Status
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
-    from ztransport.edge.calls import Call, Proceed
 
 CHECK_SECONDS: Final = 0.5
 """Time between two checks of an open stream."""

@@ -26,35 +26,28 @@ client's headers, and the name of the caller as ``caller``.
 from __future__ import annotations
 
 import itertools
+from collections.abc import AsyncIterator, Awaitable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final, Unpack
+
+import trio
 
 import ztransport as zt
 from ztransport import serving
-from ztransport.config import DRAIN_TIMEOUT_SECONDS
+from ztransport._types import Metadata
+from ztransport.cluster._base import Cluster
+from ztransport.config import DRAIN_TIMEOUT_SECONDS, NodeSettings
 from ztransport.edge import zeebe
 from ztransport.edge._forwarding import Forwarder, Route
-from ztransport.edge.calls import CALLER
+from ztransport.edge.calls import CALLER, Call, Interceptor, Proceed
 from ztransport.edge.front import STREAMS_MAX, Front
 from ztransport.edge.jobs import Jobs
 from ztransport.edge.zeebe import TOPOLOGY
-from ztransport.gateway import open_brokers
+from ztransport.gateway import Brokers, open_brokers
 from ztransport.grpc import Status
+from ztransport.security import TLSConfig
 from ztransport.topics import partition_of
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Sequence
-    from typing import Unpack
-
-    import trio
-
-    from ztransport._core.peer import Metadata
-    from ztransport.cluster._base import Cluster
-    from ztransport.config import NodeSettings
-    from ztransport.edge.calls import Call, Interceptor, Proceed
-    from ztransport.gateway import Brokers
-    from ztransport.security import TLSConfig
 
 __all__ = ["CALL_SECONDS_MAX", "STREAMS_MAX", "TOPOLOGY", "Edge", "open_edge"]
 

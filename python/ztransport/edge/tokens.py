@@ -5,31 +5,25 @@ from __future__ import annotations
 import json
 import math
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from os import PathLike
+from typing import Any, Final, NamedTuple
 
 import trio
 from joserfc import jws
 from joserfc.errors import ClaimError, ExpiredTokenError, JoseError
+from joserfc.jwk import Key
 from joserfc.jwt import JWTClaimsRegistry
 
 from ztransport._checks import as_names, as_text, check_flag, check_given
 from ztransport._errors import ConfigurationError, Rejected
 from ztransport.config import check_seconds
-from ztransport.edge.authentication import Proven, Remembered, refused
+from ztransport.edge.authentication import Proven, Remembered, Shown, refused
 from ztransport.edge.calls import Caller
 from ztransport.edge.provider import ANSWER_SECONDS, KEYS_SECONDS, RETRY_SECONDS, Provider
 from ztransport.grpc import Status
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-    from os import PathLike
-
-    from joserfc.jwk import Key
-
-    from ztransport.edge.authentication import Shown
 
 ALGORITHMS: Final = ("ES256", "RS256", "PS256")
 """Signature algorithms that are accepted by default."""
@@ -95,18 +89,18 @@ class Tokens:
         issuer: str,
         audience: str | Sequence[str] | None,
         *,
-        algorithms: tuple[str, ...] = ALGORITHMS,
-        types: tuple[str, ...] = TYPES,
-        names: tuple[str, ...] = NAMES,
+        algorithms: Sequence[str] = ALGORITHMS,
+        types: Sequence[str] = TYPES,
+        names: Sequence[str] = NAMES,
         jwks_url: str | None = None,
         trust: str | PathLike[str] | None = None,
         leeway: float = LEEWAY_SECONDS,
         clock: Callable[[], float] = time.time,
         required_claims: Mapping[str, str | float] | None = None,
         without_audience: bool = False,
-        groups: tuple[str, ...] = GROUPS,
-        roles: tuple[str, ...] = ROLES,
-        scopes: tuple[str, ...] = SCOPES,
+        groups: Sequence[str] = GROUPS,
+        roles: Sequence[str] = ROLES,
+        scopes: Sequence[str] = SCOPES,
         allow_http: bool = False,
         timeout: float = ANSWER_SECONDS,
     ) -> None:

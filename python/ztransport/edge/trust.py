@@ -6,13 +6,10 @@ import logging
 import os
 import ssl
 from functools import lru_cache
-from typing import TYPE_CHECKING
+from os import PathLike
 
 from ztransport._errors import ConfigurationError
 from ztransport._ztransport import Material
-
-if TYPE_CHECKING:
-    from os import PathLike
 
 _logger = logging.getLogger("ztransport.edge")
 

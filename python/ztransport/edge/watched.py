@@ -8,18 +8,14 @@ import os
 import threading
 import time
 from collections import Counter
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+from collections.abc import Callable, Iterable, Sequence
+from pathlib import Path
+from typing import Any, Final, Generic, TypeVar
 from weakref import WeakSet
 
 import trio
 
-from ztransport._core.watcher import CHECK_SECONDS, WRITTEN_SECONDS, Watcher, stamps, until
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
-    from pathlib import Path
-
-    from ztransport._core.watcher import Stamps
+from ztransport._core.watcher import CHECK_SECONDS, WRITTEN_SECONDS, Stamps, Watcher, stamps, until
 
 LOOK_SECONDS: Final = 0.25
 """Minimum interval between two checks of a file's metadata."""

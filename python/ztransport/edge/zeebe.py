@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 import dataclasses
+from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import ztransport as zt
 from ztransport.edge._zeebe_messages import DecodeError
 from ztransport.edge._zeebe_messages import class_of as class_of
 from ztransport.grpc import Status
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
 
 SERVICE: Final = "gateway_protocol.Gateway"
 

@@ -12,24 +12,17 @@ from __future__ import annotations
 
 import asyncio
 import warnings
-from typing import TYPE_CHECKING, Any, Final, Never
+from collections.abc import Sequence
+from concurrent.futures import Executor
+from typing import Any, Final, Never
 
+from ztransport import _lazy
 from ztransport._core import health
+from ztransport._core.node import Node
 from ztransport._errors import ConfigurationError
+from ztransport.config import Limits
 from ztransport.grpc._credentials import ssl_server_credentials
 from ztransport.grpc._status import Status
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from concurrent.futures import Executor
-
-    import grpc
-
-    from ztransport._core.node import Node
-    from ztransport.config import Limits
-    from ztransport.grpc._server import Server
-    from ztransport.grpc._services import Services
-    from ztransport.grpc._sync_server import SyncServer
 
 __all__ = [
     "HEALTH",
@@ -51,16 +44,16 @@ _USE_SYNC_SERVER: Final = (
 
 def server(
     migration_thread_pool: Executor | None = None,
-    handlers: Sequence[grpc.GenericRpcHandler] | None = None,
+    handlers: Sequence[_lazy.GenericRpcHandler] | None = None,
     interceptors: Sequence[Any] | None = None,
     options: Sequence[tuple[str, Any]] | None = None,
     maximum_concurrent_rpcs: int | None = None,
-    compression: grpc.Compression | None = None,
+    compression: _lazy.Compression | None = None,
     *,
     limits: Limits | None = None,
     expose_errors: bool = True,
     **unknown: Never,
-) -> Server:
+) -> _lazy.Server:
     """Create a server for asyncio, with the arguments and methods of ``grpc.aio.server``.
 
     ``options`` override ``limits``. With ``expose_errors=False`` clients do not get the text of an
@@ -92,16 +85,16 @@ def server(
 
 def sync_server(
     thread_pool: Executor,
-    handlers: Sequence[grpc.GenericRpcHandler] | None = None,
+    handlers: Sequence[_lazy.GenericRpcHandler] | None = None,
     interceptors: Sequence[Any] | None = None,
     options: Sequence[tuple[str, Any]] | None = None,
     maximum_concurrent_rpcs: int | None = None,
-    compression: grpc.Compression | None = None,
+    compression: _lazy.Compression | None = None,
     xds: bool = False,
     *,
     limits: Limits | None = None,
     expose_errors: bool = True,
-) -> SyncServer:
+) -> _lazy.SyncServer:
     """Make a server with the arguments and the blocking methods of ``grpc.server``.
 
     Servicers run in ``thread_pool``. ``xds`` must be false. The other arguments, the warnings and
@@ -130,9 +123,9 @@ def mount(
     interceptors: Sequence[Any] = (),
     thread_pool: Executor | None = None,
     maximum_concurrent_rpcs: int | None = None,
-    compression: grpc.Compression | None = None,
+    compression: _lazy.Compression | None = None,
     expose_errors: bool = True,
-) -> Services:
+) -> _lazy.Services:
     """Serve gRPC servicers on a node, under Trio or asyncio.
 
     Pass the result to ``add_XServicer_to_server``. The node needs ``"grpc"`` in its ``protocols``,

@@ -2,19 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import TYPE_CHECKING, Final, NamedTuple
+from collections.abc import Iterable, Mapping
+from typing import Final, NamedTuple, TypeAlias
 
 import grpc
 
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-    from typing import TypeAlias
+from ztransport._core.stream import Stream
+from ztransport._ztransport import Message
 
-    from ztransport._core.stream import Stream
-    from ztransport._ztransport import Message
-
-    Pairs: TypeAlias = Iterable[tuple[str, str | bytes]]
+Pairs: TypeAlias = Iterable[tuple[str, str | bytes]]
 
 DROPPED: Final = frozenset(
     {

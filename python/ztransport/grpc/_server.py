@@ -5,24 +5,20 @@ from __future__ import annotations
 import asyncio
 import secrets
 from contextlib import AsyncExitStack, suppress
-from typing import TYPE_CHECKING, Any, ClassVar, Final
+from typing import Any, ClassVar, Final
 
 import grpc
 import sniffio
 
 from ztransport._core import health
-from ztransport._core.node import open_node
+from ztransport._core.node import Node, open_node
 from ztransport._errors import ConfigurationError, NotSupported
-from ztransport.config import check_seconds, check_text
+from ztransport._ztransport import Listener
+from ztransport.config import IdleStrategy, check_seconds, check_text
 from ztransport.grpc import _ports
+from ztransport.grpc._options import Options
 from ztransport.grpc._services import Services
 from ztransport.security import TLSConfig
-
-if TYPE_CHECKING:
-    from ztransport._core.node import Node
-    from ztransport._ztransport import Listener
-    from ztransport.config import IdleStrategy
-    from ztransport.grpc._options import Options
 
 FOREVER_SECONDS: Final = 1e9
 

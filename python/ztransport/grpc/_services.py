@@ -6,8 +6,10 @@ import contextvars
 import functools
 import inspect
 import sys
+from collections.abc import Iterable, Mapping, Sequence
+from concurrent.futures import Executor
 from contextlib import aclosing
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import grpc
 import sniffio
@@ -15,7 +17,7 @@ import sniffio
 from ztransport._core.node import Node
 from ztransport._core.stream import Stream
 from ztransport._errors import ConfigurationError, LimitExceeded, Rejected
-from ztransport._ztransport import sole_error
+from ztransport._ztransport import Message, sole_error
 from ztransport.config import COUNT_MAX, check_range
 from ztransport.grpc import _interceptors, _sync_call
 from ztransport.grpc._context import (
@@ -26,20 +28,12 @@ from ztransport.grpc._context import (
     encoding_of,
     unexpected,
 )
-from ztransport.grpc._metadata import CallDetails, received
+from ztransport.grpc._metadata import CallDetails, Metadatum, received
 from ztransport.grpc._method import Method
 from ztransport.grpc._shutdown import Orphans, Unstarted
 from ztransport.grpc._status import Status
 from ztransport.grpc._sync_context import SyncContext
-from ztransport.grpc._threads import Dispatcher, Portal, Queued, shared_pool
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
-    from concurrent.futures import Executor
-
-    from ztransport._ztransport import Message
-    from ztransport.grpc._metadata import Metadatum
-    from ztransport.grpc._threads import Job
+from ztransport.grpc._threads import Dispatcher, Job, Portal, Queued, shared_pool
 
 _TABLE: Final = type(grpc.method_handlers_generic_handler("", {}))
 """The class of the generic handlers that protoc-generated code creates. Their methods are a fixed

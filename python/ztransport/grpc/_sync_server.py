@@ -12,33 +12,28 @@ import functools
 import math
 import threading
 import time
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from enum import Enum
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn, cast
+from typing import Any, Final, NamedTuple, NoReturn, cast
 
 import grpc
 
+from ztransport._core.node import Node
+from ztransport._core.stream import Stream
 from ztransport._errors import ConfigurationError, Error, Rejected
-from ztransport._ztransport import Notifier
+from ztransport._ztransport import Message, Notifier
 from ztransport.config import check_seconds
 from ztransport.grpc import _context, _interceptors
 from ztransport.grpc._context import INTERNAL, UNKNOWN, ServicerFailure
-from ztransport.grpc._metadata import CallDetails, pairs, received
+from ztransport.grpc._metadata import CallDetails, Pairs, pairs, received
+from ztransport.grpc._method import Method
+from ztransport.grpc._options import Options
 from ztransport.grpc._server import CLEANUP_SECONDS, Server
 from ztransport.grpc._sync_context import SyncContext
 from ztransport.grpc._threads import Queued, SerialThread
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping, Sequence
-
-    from ztransport._core.node import Node
-    from ztransport._core.stream import Stream
-    from ztransport._ztransport import Message
-    from ztransport.grpc._metadata import Pairs
-    from ztransport.grpc._method import Method
-    from ztransport.grpc._options import Options
-    from ztransport.security import TLSConfig
+from ztransport.security import TLSConfig
 
 NO_DEADLINE_SECONDS: Final = float(2**63)
 """The wall-clock deadline that ``grpc.server`` reports for a call without a deadline."""

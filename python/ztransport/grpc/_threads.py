@@ -13,22 +13,17 @@ import queue
 import threading
 import time
 from collections import deque
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable
+from concurrent.futures import Executor, Future, ThreadPoolExecutor
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final, TypeAlias
 
 import sniffio
 
+from ztransport._core.node import Node
 from ztransport._ztransport import Wakeup
 
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from concurrent.futures import Executor, Future
-    from typing import TypeAlias
-
-    from ztransport._core.node import Node
-
-    Job: TypeAlias = Callable[[], object]
+Job: TypeAlias = Callable[[], object]
 
 THREADS: Final = 64
 """The size of the shared thread pool, which serves servers that were given no pool."""

@@ -19,12 +19,13 @@ from ztransport._shared import __all__ as __all__
 from ztransport.sync._cluster import Cluster, KeyRotation, MemberEvents, open_cluster
 from ztransport.sync._group import Group, open_group
 from ztransport.sync._loop import timeout
-from ztransport.sync._node import Node, open_node
+from ztransport.sync._node import Handler, Node, open_node
 from ztransport.sync._peer import Message, Peer, Reply, Stream, Subscription
 
 __all__ += (
     "Cluster",
     "Group",
+    "Handler",
     "KeyRotation",
     "MemberEvents",
     "Message",

@@ -3,22 +3,17 @@
 from __future__ import annotations
 
 import functools
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
 
 from ztransport import cluster as on_loop
+from ztransport.cluster import ClusterProtocol, Sealing, Transport
 from ztransport.cluster import _base as membership
 from ztransport.cluster._base import LEAVE_TIMEOUT_SECONDS
-from ztransport.cluster._views import MemberEvent
+from ztransport.cluster._views import ClusterStatistics, Member, MemberEvent, RotationProgress
+from ztransport.config import ClusterSettings
+from ztransport.sync._node import Node
 from ztransport.sync._proxy import Handle, Iterating, Opened, SharedExitStack
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
-    from contextlib import AbstractAsyncContextManager
-
-    from ztransport.cluster import ClusterProtocol, Sealing, Transport
-    from ztransport.cluster._views import ClusterStatistics, Member, RotationProgress
-    from ztransport.config import ClusterSettings
-    from ztransport.sync._node import Node
 
 
 class MemberEvents(Iterating[MemberEvent]):

@@ -2,27 +2,22 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any
 
 import ztransport as awaited
 from ztransport._core.stream import NO_PAYLOAD
+from ztransport._errors import Error
 from ztransport._group.group import FOR_OPENING, check_node
-from ztransport.config import REQUEST_TIMEOUT_SECONDS
+from ztransport._group.statistics import GroupPeerStatistics
+from ztransport._types import Metadata, Payload
+from ztransport.cluster._views import Member
+from ztransport.config import REQUEST_TIMEOUT_SECONDS, GroupProtocol
 from ztransport.sync._cluster import Cluster
 from ztransport.sync._loop import OwnTimeout
 from ztransport.sync._node import Node
 from ztransport.sync._peer import Peer, Stream
 from ztransport.sync._proxy import Block
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Sequence
-
-    from ztransport._core.peer import Metadata
-    from ztransport._core.stream import Payload
-    from ztransport._errors import Error
-    from ztransport._group.statistics import GroupPeerStatistics
-    from ztransport.cluster._views import Member
-    from ztransport.config import GroupProtocol
 
 
 class Group(Block[awaited.Group]):

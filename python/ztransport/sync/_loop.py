@@ -11,8 +11,9 @@ import queue
 import socket
 import threading
 import time
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack, contextmanager, suppress
-from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar, cast
+from typing import Any, Final, ParamSpec, TypeAlias, TypeVar, cast
 
 from ztransport._backends.asyncio import Loader
 from ztransport._buffers import is_buffer, snapshot
@@ -30,12 +31,8 @@ from ztransport.sync._child_exit import call_at_child_exit
 from ztransport.sync._log_thread import LogThread
 from ztransport.sync._selector import Waiting
 
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterator
-    from typing import TypeAlias
-
-    Ended: TypeAlias = queue.SimpleQueue[asyncio.Task[Any]]
-    """The queue through which a waiting thread receives the finished task of its call."""
+Ended: TypeAlias = queue.SimpleQueue[asyncio.Task[Any]]
+"""The queue through which a waiting thread receives the finished task of its call."""
 
 STOP_TIMEOUT_SECONDS: Final = 1.0
 """How long the exiting interpreter waits for the background loop's thread, in case a callback

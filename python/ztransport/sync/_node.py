@@ -7,44 +7,37 @@ import inspect
 import logging
 import threading
 import warnings
-from contextlib import ExitStack
-from typing import TYPE_CHECKING, Any, Final, TypeVar, overload
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import AbstractAsyncContextManager, ExitStack
+from typing import Any, Final, TypeAlias, TypeVar, overload
 
 import ztransport as awaited
 from ztransport._backends.asyncio import serving
 from ztransport._core import shutdown
 from ztransport._core.node import UNCLOSED
 from ztransport._errors import ConfigurationError
+from ztransport._types import Payload
 from ztransport._ztransport import InThread
 from ztransport.config import (
     COUNT_MAX,
     DRAIN_TIMEOUT_SECONDS,
     HANDLER_BUDGET_MILLISECONDS,
     SUBSCRIPTION_BUFFER_BYTES,
+    Accept,
+    Dial,
+    IdleStrategy,
+    Limits,
+    Protocol,
+    ServedProtocol,
+    ZeebeCompression,
     check_range,
 )
-from ztransport.sync._loop import shared_loop
+from ztransport.security import TLSConfig
+from ztransport.statistics import NodeStatistics
+from ztransport.sync._loop import BackgroundLoop, shared_loop
 from ztransport.sync._peer import Message, Peer, Stream, Subscription
 from ztransport.sync._proxy import Opened, SharedExitStack
 from ztransport.sync._threads import CallThreads, Threads
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Sequence
-    from contextlib import AbstractAsyncContextManager
-
-    from ztransport._core.stream import Payload
-    from ztransport.config import (
-        Accept,
-        Dial,
-        IdleStrategy,
-        Limits,
-        Protocol,
-        ServedProtocol,
-        ZeebeCompression,
-    )
-    from ztransport.security import TLSConfig
-    from ztransport.statistics import NodeStatistics
-    from ztransport.sync._loop import BackgroundLoop
 
 
 class _Default(int):
@@ -66,9 +59,12 @@ _logger = logging.getLogger("ztransport")
 LATER: Final[Any] = ...
 """A placeholder for the handler when `Node.handle` is used as a decorator."""
 
+Handler: TypeAlias = Callable[[Message], Payload | None]
+"""A synchronous function that takes a `Message` and returns the reply."""
+
 Result = TypeVar("Result")
-Handling = TypeVar("Handling", bound="Callable[[Message], Payload | None]")
-HandlingStreams = TypeVar("HandlingStreams", bound="Callable[[Stream], Payload | None]")
+Handling = TypeVar("Handling", bound=Handler)
+HandlingStreams = TypeVar("HandlingStreams", bound=Callable[[Stream], Payload | None])
 
 
 class Node(Opened[awaited.Node]):

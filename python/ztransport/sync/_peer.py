@@ -7,32 +7,26 @@ import functools
 import inspect
 import sys
 import threading
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from contextlib import nullcontext, suppress
+from datetime import datetime
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final, TypeVar, overload
+from typing import Any, Final, Self, TypeVar, overload
 
 import ztransport as awaited
 from ztransport._buffers import is_buffer
 from ztransport._core.parts import PARTS_BYTES_MAX, PARTS_MAX
 from ztransport._core.stream import NO_PAYLOAD
 from ztransport._errors import DeadlineExceeded, Error, WouldBlock
+from ztransport._types import Metadata, Payload
 from ztransport.config import REQUEST_TIMEOUT_SECONDS, check_seconds
-from ztransport.sync._loop import OwnTimeout, time_left
+from ztransport.security import Identity, TLSSession
+from ztransport.statistics import PeerStatistics
+from ztransport.sync._loop import BackgroundLoop, OwnTimeout, time_left
 from ztransport.sync._loop import timeout as time_limit
 from ztransport.sync._proxy import Block, Handle, Iterating, Reading
 
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Iterable, Iterator
-    from datetime import datetime
-    from typing import Self
-
-    from ztransport._core.peer import Metadata
-
-    Pairs = Iterable[tuple[str, bytes]]
-    from ztransport._core.stream import Payload
-    from ztransport.security import Identity, TLSSession
-    from ztransport.statistics import PeerStatistics
-    from ztransport.sync._loop import BackgroundLoop
+Pairs = Iterable[tuple[str, bytes]]
 
 Item = TypeVar("Item")
 
@@ -382,12 +376,14 @@ class Stream(Block[awaited.Stream]):
             raise WouldBlock("the stream has no connection or credit to open: call wait_room")
         self._loop.do(self._inner.send_nowait, payload)
 
-    def send_many_nowait(self, payloads: list[Payload]) -> int:
+    def send_many_nowait(self, payloads: Sequence[Payload]) -> int:
         """Send messages in order while there is credit, and return how many were sent.
 
         If some are left, `wait_room` waits for more credit.
         """
-        return self._loop.call(self._inner.send_many_nowait, payloads) if self._open_nowait() else 0
+        if not self._open_nowait():
+            return 0
+        return self._loop.call(self._inner.send_many_nowait, list(payloads))
 
     def wait_room(self) -> None:
         """Wait until there is credit again after a send that would have blocked."""

@@ -3,20 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import threading
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack, suppress
-from typing import TYPE_CHECKING, Generic, TypeVar
+from types import TracebackType
+from typing import Generic, Self, TypeVar
 
 from ztransport._errors import UsedAfterFork
-from ztransport.sync._loop import acquire, expired, time_left
-
-if TYPE_CHECKING:
-    import threading
-    from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-    from types import TracebackType
-    from typing import Self
-
-    from ztransport._ztransport import Engine
-    from ztransport.sync._loop import BackgroundLoop
+from ztransport._ztransport import Engine
+from ztransport.sync._loop import BackgroundLoop, acquire, expired, time_left
 
 Inner = TypeVar("Inner")
 Item = TypeVar("Item")

@@ -6,21 +6,18 @@ import errno
 import json
 import logging
 from collections import Counter
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import h11
 import trio
 
+from ztransport._core.tls_reload import Rotation
 from ztransport._errors import ConfigurationError, TLSError
 from ztransport._ztransport import TlsFilter
 from ztransport.edge.token_endpoint._tls import TlsStream
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Mapping
-
-    from ztransport._core.tls_reload import Rotation
 
 BYTES_MAX: Final = 16 * 1024
 """Size limit of a request's head, and also of its body."""

@@ -4,30 +4,25 @@ from __future__ import annotations
 
 import secrets
 import time
+from collections.abc import Callable
+from os import PathLike
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import trio
 from joserfc import jws, jwt
+from joserfc.jwk import ECKey
 
 from ztransport._checks import check_given
 from ztransport._errors import ConfigurationError, Rejected
 from ztransport._formats.files import check_path
 from ztransport.config import check_seconds
-from ztransport.edge.authentication import Proven, Remembered, refused
+from ztransport.edge.authentication import Proven, Remembered, Shown, refused
 from ztransport.edge.calls import Caller
+from ztransport.edge.passwords import Passwords
 from ztransport.edge.token_endpoint import keys
 from ztransport.edge.tokens import EXPIRED, LEEWAY_SECONDS, WRONG_SIGNATURE, parse, signer
 from ztransport.edge.watched import Watched
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from os import PathLike
-
-    from joserfc.jwk import ECKey
-
-    from ztransport.edge.authentication import Shown
-    from ztransport.edge.passwords import Passwords
 
 AUDIENCE: Final = "zeebe-api"
 

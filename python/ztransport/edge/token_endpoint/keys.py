@@ -7,8 +7,10 @@ import logging
 import math
 import stat
 import time
+from collections.abc import Sequence
 from itertools import pairwise
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from pathlib import Path
+from typing import Any, Final, NamedTuple
 
 from joserfc.errors import JoseError
 from joserfc.jwk import ECKey
@@ -22,10 +24,6 @@ from ztransport._formats.updates import (
     replace,
     warn_if_readable,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from pathlib import Path
 
 ALGORITHM: Final = "ES256"
 

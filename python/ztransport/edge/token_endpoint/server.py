@@ -8,14 +8,16 @@ import logging
 import math
 import socket
 from collections import Counter
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
+from typing import Any, Final, NamedTuple, cast
 from urllib.parse import parse_qsl, unquote_plus, urlsplit
 
 import trio
 
+import ztransport as zt
 from ztransport import serving
 from ztransport._backends.trio import Loader
 from ztransport._core import tls_reload
@@ -24,20 +26,13 @@ from ztransport._formats import addresses
 from ztransport._formats.files import parse_json, without_mark
 from ztransport.edge import watched
 from ztransport.edge.attempts import Attempts
-from ztransport.edge.authentication import Proven, Shown, refused
-from ztransport.edge.calls import Call, Caller, chained
+from ztransport.edge.authentication import Proven, Proxy, Shown, refused
+from ztransport.edge.calls import Call, Caller, Interceptor, chained
 from ztransport.edge.token_endpoint import http
 from ztransport.edge.token_endpoint.http import Request, Response, failure
+from ztransport.edge.token_endpoint.issuer import Issuer
 from ztransport.grpc import Status
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
-
-    import ztransport as zt
-    from ztransport.edge.authentication import Proxy
-    from ztransport.edge.calls import Interceptor
-    from ztransport.edge.token_endpoint.issuer import Issuer
-    from ztransport.security import TLSConfig
+from ztransport.security import TLSConfig
 
 OPERATION: Final = "IssueToken"
 """The ``operation`` of a token request in the audit log."""

@@ -29,8 +29,8 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable
 
     import ztransport as zt
-    from ztransport._core.peer import Metadata
     from ztransport._group.replica import Replica
+    from ztransport._types import Metadata
     from ztransport.edge._own_token import OwnToken
     from ztransport.edge.calls import Call
     from ztransport.edge.upstream._servers import Upstreams

@@ -2,33 +2,27 @@
 
 from __future__ import annotations
 
+from collections.abc import AsyncIterator, Awaitable, Sequence
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Final
+from typing import Final, Unpack
+
+import trio
 
 import ztransport as zt
 from ztransport import serving
 from ztransport._checks import check_flag
-from ztransport.config import DRAIN_TIMEOUT_SECONDS
+from ztransport.config import DRAIN_TIMEOUT_SECONDS, NodeSettings
 from ztransport.edge import zeebe
 from ztransport.edge._forwarding import Forwarder
 from ztransport.edge._own_token import OwnToken
 from ztransport.edge._rules import SEPARATE_TENANTS
+from ztransport.edge.calls import Call, Interceptor, Proceed
 from ztransport.edge.front import STREAMS_MAX, Front
 from ztransport.edge.upstream._route import UpstreamRoute
-from ztransport.edge.upstream._servers import open_upstreams
+from ztransport.edge.upstream._servers import Upstreams, open_upstreams
 from ztransport.edge.upstream.jobs import JobRelay
 from ztransport.grpc import Status
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Sequence
-    from typing import Unpack
-
-    import trio
-
-    from ztransport.config import NodeSettings
-    from ztransport.edge.calls import Call, Interceptor, Proceed
-    from ztransport.edge.upstream._servers import Upstreams
-    from ztransport.security import TLSConfig
+from ztransport.security import TLSConfig
 
 _JOB_METHODS: Final = frozenset(f"{zeebe.SERVICE}/{name}" for name in zeebe.JOB_CALLS)
 

@@ -1,0 +1,15 @@
+"""Types for annotations, whose modules load only when ``typing.get_type_hints`` resolves them."""
+
+import importlib
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from ztransport_bench.analysis.columns import Runs as Runs
+    from ztransport_bench.report.answer import Answer as Answer
+else:
+    _MODULES = {"Runs": "analysis.columns", "Answer": "report.answer"}
+
+    def __getattr__(name):
+        if name not in _MODULES:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        return getattr(importlib.import_module(f"ztransport_bench.{_MODULES[name]}"), name)

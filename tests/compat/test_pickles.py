@@ -1,0 +1,25 @@
+"""Exceptions that a release has pickled still load.
+
+Each errors-COMMIT.pickle maps the name of every exception class of that release to an instance.
+"""
+
+import pickle
+from pathlib import Path
+
+import pytest
+
+import ztransport as zt
+from ztransport import _errors
+
+
+@pytest.mark.parametrize("release", ["80b5ab7", "8e1dee56"])
+def test_pickled_exceptions_load_with_their_class_and_fields(release):
+    stored = Path(__file__).with_name(f"errors-{release}.pickle").read_bytes()
+    assert b"ztransport._errors" in stored
+    errors = pickle.loads(stored)
+    assert len(errors) > 35
+    assert (type(errors["Rejected"]), errors["Rejected"].code) == (zt.Rejected, 404)
+    for name, error in errors.items():
+        assert type(error) is getattr(zt, name, getattr(_errors, name))
+        assert (error.text, error.retry) == ("the text", "unknown")
+        assert (error.peer, error.remedy) == ("b at 127.0.0.1:9000", "the remedy")
