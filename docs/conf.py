@@ -3,11 +3,13 @@
 import __future__
 
 import ast
+import builtins
 import contextlib
 import io
 import re
 import sys
 import types
+import typing
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -22,14 +24,13 @@ def _use_stub() -> None:
     """Import the extension's stub, which has the docstrings, in its place."""
     name, stub = "ztransport._ztransport", PACKAGE / "_ztransport.pyi"
     tree = ast.parse(stub.read_text(encoding="utf-8"))
-    # These imports are only for annotations, and would import the extension.
+    # These imports and the type variables are only for annotations, and would import
+    # the extension.
     tree.body = [
         node
         for node in tree.body
-        if not (
-            isinstance(node, ast.ImportFrom)
-            and str(node.module).startswith("ztransport")
-        )
+        if not isinstance(node, ast.Assign)
+        and not ast.unparse(node).startswith("from ztransport")
     ]
     # The native class has no weak references, so its subclass declares them.
     for node in tree.body:
@@ -80,12 +81,18 @@ def setup(app: Sphinx) -> None:
     app.add_directive("command-help", CommandHelp)
 
 
-sys.path.insert(0, str(PACKAGE.parent))
+sys.path[:0] = [str(PACKAGE.parent), str(Path(__file__).with_name("_ext"))]
 _use_stub()
 
 project = "ztransport"
 html_title = "ztransport"
-extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx_copybutton"]
+extensions = [
+    "myst_parser",
+    "sphinx.ext.autodoc",
+    "sphinx_copybutton",
+    "api_links",
+    "api_pages",
+]
 exclude_patterns = ["_build"]
 
 html_theme = "furo"
@@ -108,3 +115,23 @@ autodoc_member_order = "bysource"
 autodoc_class_signature = "separated"
 python_maximum_signature_line_length = 80
 add_module_names = False
+python_use_unqualified_type_names = True
+autodoc_type_aliases = dict.fromkeys(
+    ("_StreamHandler", "HandlingStreams"), "Callable[[Stream], Any]"
+)
+
+# Every reference must resolve, except to the names of Python and other projects.
+nitpicky = True
+_packages = [
+    *sys.stdlib_module_names,
+    "cryptography",
+    "grpc",
+    "opentelemetry",
+    "prometheus_client",
+    "trio",
+]
+nitpick_ignore_regex = [
+    ("py:.*", rf"({'|'.join(_packages)})\..*"),
+    ("py:.*", "|".join([*dir(builtins), *typing.__all__, "Path", "contextvars"])),
+    ("py:class", r"(.*\.)?(Item|Part|_Buffer)"),  # type variables
+]

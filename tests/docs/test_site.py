@@ -25,9 +25,8 @@ def test_the_site_builds_without_a_warning(tmp_path: Path) -> None:
 
 
 def test_the_api_reference_documents_every_public_name() -> None:
-    pages = "".join(
-        (DOCS / name).read_text(encoding="utf-8")
-        for name in ("reference/api.rst", "reference/modules.rst")
+    pages = "".join(page.read_text(encoding="utf-8") for page in DOCS.glob("reference/api/*.rst"))
+    named = set(
+        re.findall(r"^\.\. (?:auto\w+|py:type):: (?:ztransport\.)?(\w+)", pages, re.MULTILINE)
     )
-    named = set(re.findall(r"^\.\. auto\w+:: (?:ztransport\.)?(\w+)", pages, re.MULTILINE))
     assert not set(zt.__all__) - named - ALIASES

@@ -19,11 +19,25 @@ def output_of(program):
 @pytest.mark.slow
 def test_importing_ztransport_loads_no_submodule_that_is_documented_as_a_separate_import():
     page = tree.text_of("docs/reference/modules.rst")
-    listed = set(re.findall(r"^\.\. auto\w+:: (ztransport\.\w+)", page, re.MULTILINE))
+    listed = set(re.findall(r"`(ztransport\.\w+)`", page))
     assert {"ztransport.gossip", "ztransport.grpc", "ztransport.sync"} <= listed
     loaded = set(output_of("import sys, ztransport; print(*sys.modules)").split())
     assert "ztransport" in loaded
     assert loaded & listed == set()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("module", "packages"),
+    [
+        ("ztransport", "cryptography grpc numpy trio typer typing_extensions"),
+        ("ztransport.grpc", "grpc"),
+        ("ztransport.edge", "argon2 grpc joserfc ldap3"),
+    ],
+)
+def test_annotations_load_no_heavy_package(module, packages):
+    loaded = output_of(f"import sys, {module}; print(*sys.modules)").split()
+    assert set(loaded) & set(packages.split()) == set()
 
 
 @pytest.mark.slow

@@ -1,0 +1,69 @@
+"""Renders the API reference: signatures, docstrings, and the tree of exceptions."""
+
+import re
+from collections.abc import Iterator
+from typing import Any
+
+from docutils import nodes
+from sphinx.application import Sphinx
+from sphinx.ext.napoleon import Config, GoogleDocstring
+from sphinx.util.docutils import SphinxDirective
+from sphinx.util.typing import stringify_annotation
+
+import ztransport
+
+
+def _abbreviated(signature: str) -> str:
+    """Name the aliases, which autodoc expands, and defaults that are functions."""
+    for name in ("Metadata", "Payload"):
+        expanded = stringify_annotation(getattr(ztransport, name), "smart")
+        signature = signature.replace(expanded, name)
+    return re.sub(r"<(?:built-in function|class) '?(\w+)'?>", r"\1", signature)
+
+
+def _abbreviate_signature(*arguments: Any) -> tuple[str, str] | None:
+    parameters, result = arguments[-2:]
+    if not parameters:
+        return None
+    return _abbreviated(parameters), _abbreviated(result or "")
+
+
+def _convert_sections(_app: Sphinx, what: str, *arguments: Any) -> None:
+    """Turn ``Args:``, ``Returns:`` and ``Raises:`` into field lists.
+
+    The Napoleon extension would also convert attributes, and take any text before a
+    colon in their first line for a type.
+    """
+    lines = arguments[-1]
+    if what in ("function", "method"):
+        lines[:] = GoogleDocstring(lines, Config(napoleon_use_rtype=False)).lines()
+
+
+def _tree(error: type[BaseException], depth: int = 0) -> Iterator[str]:
+    """Yield the items of a nested list of an exception and its public subclasses."""
+    built_in = [
+        base.__name__ for base in error.__bases__ if base.__module__ == "builtins"
+    ]
+    also = "".join(f" (``{name}``)" for name in built_in)
+    yield f"{'  ' * depth}- `~ztransport.{error.__name__}`{also}\n"
+    for subclass in sorted(
+        error.__subclasses__(), key=lambda one: one.__name__.lower()
+    ):
+        if subclass.__module__ == "ztransport":
+            yield from _tree(subclass, depth + 1)
+
+
+class ExceptionTree(SphinxDirective):
+    """Inserts the hierarchy of the public exceptions."""
+
+    def run(self) -> list[nodes.Node]:
+        """Return the nested list."""
+        tree = self.parse_text_to_nodes("\n".join(_tree(ztransport.Error)))
+        return [nodes.container("", *tree, classes=["exception-tree"])]
+
+
+def setup(app: Sphinx) -> None:
+    """Register the hooks and the directive."""
+    app.connect("autodoc-process-signature", _abbreviate_signature)
+    app.connect("autodoc-process-docstring", _convert_sections)
+    app.add_directive("exception-tree", ExceptionTree)
