@@ -60,7 +60,7 @@ OWN_TESTS := --dist=worksteal --ignore=tests/bench --ignore=tests/interop --igno
 # The binding has no Rust tests. The other two crates have the simulators and loom, which changes
 # a feature of h2's dependencies, so that Cargo would compile much of the extension again.
 QUICK_CRATES := --workspace $(addprefix --exclude=ztransport-,py handoff sim)
-# Model checkers and simulators run ten times as fast with the code that they explore optimised.
+# Model checkers and simulators are much faster with the code that they explore optimised.
 # The load generator is listed for its features, which the crates were compiled with.
 SLOW_CRATES := $(addprefix --package=ztransport-,gossip handoff load proto sim tls) \
     $(foreach crate,engine gossip handoff proto sim,--config=profile.dev.package.ztransport-$(crate).opt-level=1) \
@@ -76,7 +76,7 @@ STRESS_TESTS := $(sort $(patsubst tests/stress/%/,%,$(dir $(wildcard tests/stres
 STRESS_NAMES := $(STRESS_TESTS) explorer storm fuzz
 COMPARISONS := contenders grpc_calls grpc_servicers grpc_sync_servicers membership sim zeebe
 
-.PHONY: help prerequisites build pgo develop test test-slow test-tools test-oldest test-all lint lint-tools audit docs rustdoc
+.PHONY: help prerequisites build pgo develop test test-slow test-tools test-oldest test-trios test-all lint lint-tools audit docs rustdoc
 .PHONY: bench notebook explore stress compare interop licences scanner grpc-clients wheels lock clean
 .PHONY: proxies edge-tools edge-interop simulators stress-all $(STRESS_NAMES:%=stress-%) $(COMPARISONS:%=compare-%)
 
@@ -146,6 +146,9 @@ test-tools: develop interop scanner grpc-clients # the tests of the benchmark, a
 
 test-oldest: develop grpc-clients # test with every dependency at its lower bound; needs Python 3.11
 	scripts/test_oldest.sh $(VENV) target/oldest --numprocesses=$(PYTEST_WORKERS) $(PYTEST_ARGS)
+
+test-trios: develop # test each release of Trio whose tasks the extension writes to
+	scripts/test_trios.sh $(BIN)/python target/trios $(PYTEST_ARGS)
 
 lint: develop ## check formatting, lints, types and import layers
 	cargo fmt --all --check

@@ -39,7 +39,7 @@ jobs:
         with:
           python-version: "3.11"
       - uses: Swatinem/rust-cache@v2
-      - run: make test-oldest
+      - run: make test-oldest test-trios
 
   test:
     strategy:

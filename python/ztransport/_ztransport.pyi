@@ -37,6 +37,7 @@ __all__ = [
     "Ticket",
     "TlsFilter",
     "Tree",
+    "TrioTasks",
     "Waiter",
     "Wakeup",
     "Worker",
@@ -124,6 +125,33 @@ class _Log(Protocol):
     def left(self, node: str, peer: str | None, reason: str | None, /) -> None: ...
 
 @final
+class TrioTasks:
+    """Suspends and resumes the tasks of one Trio run without running Python code."""
+
+    def __new__(
+        cls,
+        run_context: object,
+        enqueue: Callable[[Any], None],
+        hooks: dict[str, Any],
+        trap: object,
+    ) -> Self: ...
+    def current(self) -> Any:
+        """Return the current task; `None` outside of one."""
+
+    def suspend(self, task: object, abort: object) -> object:
+        """Return the object that ``task`` yields to sleep, with ``abort`` as its abort function."""
+
+    def resume(self, task: object) -> bool:
+        """Reschedule a sleeping task, which is then resumed with `None` instead of an outcome.
+
+        Returns `False` if Trio must do it, because an instrument observes that.
+        """
+
+    @staticmethod
+    def deadline(task: object) -> float:
+        """Return the earliest deadline of the cancel scopes around ``task``."""
+
+@final
 class Backend:
     """The hooks through which the extension calls into its event loop, Trio or asyncio."""
 
@@ -133,8 +161,10 @@ class Backend:
         current_task: Callable[[], Any],
         effective_deadline: Callable[[], float],
         pause: Callable[[Engine], Awaitable[None]],
-        trap: Callable[..., object],
-        is_safe_mode: bool,
+        sleep: Callable[[Waiter], object],
+        trap: Callable[[Any], object] | None,
+        tasks: TrioTasks | None,
+        reads_scopes: bool,
         reschedule: Callable[..., None],
         aborted: Any,
         clock: Callable[[], float],
@@ -365,7 +395,7 @@ class Waiter:
     def check(self) -> None:
         """Raise the outcome if it is an error."""
     def send(self, outcome: Any) -> Any:
-        """Raise the cancellation in ``outcome``, with which Trio resumes a cancelled task."""
+        """End the ``await`` with the ``outcome`` of Trio's `reschedule`, such as a cancellation."""
     def throw(self, kind: Any, value: Any = None, _traceback: Any = None) -> Any:
         """Cancel the awaited operation and raise the exception; asyncio cancels a task this way."""
     @property

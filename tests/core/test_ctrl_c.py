@@ -45,6 +45,8 @@ async def echo(message):
 )
 def test_the_reply_to_an_interrupted_request_ends_no_later_wait(safe_mode, point, monkeypatch):
     monkeypatch.setenv("ZTRANSPORT_SAFE_MODE", safe_mode)
+    if point == "WaitTaskRescheduled":  # Only on an untested Trio does each wait create one.
+        monkeypatch.setattr(trio, "__version__", "0.99.0")
 
     async def main():
         async with pair(TrioBackend()) as (server, peer):

@@ -25,7 +25,7 @@ from weakref import getweakrefcount
 
 if TYPE_CHECKING:
     import asyncio
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Mapping
 
     import trio
 
@@ -114,13 +114,13 @@ class TrioWatch(Watch):
     harmless: ClassVar[set[type]] = set()
     """Instrument classes that do not observe tasks, and so do not prevent reuse."""
 
-    def __init__(self, task: trio.lowlevel.Task) -> None:
-        self._task = task
+    def __init__(self, task: trio.lowlevel.Task, instruments: Mapping[object, None]) -> None:
+        self._task, self._instruments = task, instruments
 
     def begin(self) -> None:
         """Record the task's state."""
         self._strong, self._weak = sys.getrefcount(self._task), getweakrefcount(self._task)
-        self._name, self._instruments = self._task.name, self._task._runner.instruments["_all"]
+        self._name = self._task.name
 
     def is_untouched(self) -> bool:
         """Whether the task is unchanged, and no Trio instrument observes tasks."""
@@ -130,6 +130,11 @@ class TrioWatch(Watch):
             and self._task.name is self._name
             and (not self._instruments or self.harmless.issuperset(map(type, self._instruments)))
         )
+
+    def may_recover(self) -> bool:
+        """Whether the task has new references, which may pass, and no instrument observes it."""
+        is_observed = not self.harmless.issuperset(map(type, self._instruments))
+        return sys.getrefcount(self._task) > self._strong and not is_observed
 
     def touch(self) -> Iterator[None]:
         """For the self-test: reference the task, rename it, and add a Trio instrument."""

@@ -13,6 +13,7 @@ from trio.lowlevel import (
     Abort,
     RunVar,
     add_instrument,
+    cancel_shielded_checkpoint,
     checkpoint,
     current_clock,
     current_task,
@@ -27,10 +28,11 @@ from trio.lowlevel import (
 )
 
 from ztransport._backends import resolver as _names
-from ztransport._backends import trio_poller
+from ztransport._backends import trio_internals, trio_poller
 from ztransport._backends.reuse import NO_REUSE, TrioWatch, Watch, validated
 from ztransport._backends.safe_mode import is_safe_mode
 from ztransport._backends.threads import start_thread
+from ztransport._backends.trio_internals import trap as _trap
 from ztransport._errors import ConfigurationError
 from ztransport._log import INTERVAL_SECONDS, Log
 from ztransport._ztransport import Backend, Engine, Waiter
@@ -241,14 +243,17 @@ class Loop:
     """The engine of one Trio run and the tasks that serve it, shared by all its nodes."""
 
     def __init__(self, idle: IdleStrategy) -> None:
-        self._is_safe_mode = is_safe_mode()
+        self._is_safe_mode = is_safe = is_safe_mode()
+        self._instruments = None if is_safe else trio_internals.instruments()
         self.log = Log(self._call_later)
         backend = Backend.trio(
             current_task=current_task,
             effective_deadline=trio.current_effective_deadline,
             pause=_pause,
-            trap=_sleep_publicly if self._is_safe_mode else _trap(),
-            is_safe_mode=self._is_safe_mode,
+            sleep=_sleep_publicly,
+            trap=None if is_safe else _trap(),
+            tasks=None if is_safe else trio_internals.tasks(),
+            reads_scopes=not is_safe and trio_internals.has_readable_scopes(),
             reschedule=reschedule,
             aborted=Abort.SUCCEEDED,
             clock=trio.current_time,
@@ -343,8 +348,13 @@ class Loop:
     async def _drive(self) -> None:
         try:
             if not self._is_safe_mode:
-                spins = self.idle != "sleep"
-                await trio_poller.drive(self.engine, self._turn, spins=spins, failed=self._break)
+                await trio_poller.drive(
+                    self.engine,
+                    self._turn,
+                    spins=self.idle != "sleep",
+                    is_real_time=is_real_time(),
+                    failed=self._break,
+                )
             # Reached in safe mode, or if `trio_poller` does not recognise this Trio version's
             # internals. Run the engine from ordinary tasks instead.
             self.begin(self._flush)
@@ -430,7 +440,9 @@ class Loop:
         try:
             self._workers[current_task()] = worker
             with trio.CancelScope() as scope:
-                watch = NO_REUSE if self._is_safe_mode else validated(TrioWatch(current_task()))
+                watch = NO_REUSE
+                if self._instruments is not None:
+                    watch = validated(TrioWatch(current_task(), self._instruments))
                 watch.begin()
                 job = worker.start(scope.cancel)
                 while job is not None:
@@ -487,8 +499,12 @@ async def _handle(worker: Worker, job: Job | None, watch: Watch) -> Job | None:
             worker.fail(error)
         else:
             worker.finish(result)
-        following = worker.next() if watch.is_untouched() else None
-        if isinstance(following, Waiter):
+        if watch.is_untouched():
+            following = worker.next()
+        else:
+            job = result = None
+            following = worker.next() if await _recovers(watch) else None
+        if type(following) is Waiter:
             job = result = None
             await following
             del following  # The waiter refers to this task, which would prevent reuse.
@@ -497,6 +513,17 @@ async def _handle(worker: Worker, job: Job | None, watch: Watch) -> Job | None:
         if job is not None and job[2] is not None:
             break
     return job
+
+
+async def _recovers(watch: Watch) -> bool:
+    """Whether a task that looks changed is unchanged at its next step.
+
+    `trio.sleep` ends with a `Cancelled`, whose frames refer to the task until this step has ended.
+    """
+    if not (isinstance(watch, TrioWatch) and watch.may_recover()):
+        return False
+    await cancel_shielded_checkpoint()
+    return watch.is_untouched()
 
 
 @types.coroutine
@@ -525,7 +552,7 @@ def _run_in(context: Context, steps: Coroutine[Any, Any, Result]) -> Generator[A
 
 @enable_ki_protection
 def _sleep_publicly(waiter: Waiter) -> Generator[Any, Any, None]:
-    """Await a waiter using only Trio's public API, for safe mode."""
+    """Await a waiter using only Trio's public API."""
 
     @enable_ki_protection
     async def sleep() -> None:
@@ -533,14 +560,6 @@ def _sleep_publicly(waiter: Waiter) -> Generator[Any, Any, None]:
         waiter.check()
 
     return sleep().__await__()
-
-
-def _trap() -> Callable[[Callable[[Any], Abort]], object]:
-    """Return the class of the object that a Trio task yields to sleep; it has no public name."""
-    sleeping = wait_task_rescheduled(lambda _: Abort.SUCCEEDED)  # noqa: ASYNC105
-    trap = type(sleeping.send(None))
-    sleeping.close()
-    return trap
 
 
 _loop: RunVar[Loop | None] = RunVar("ztransport", None)

@@ -1,17 +1,19 @@
 """Drives an engine from inside Trio's I/O step, which saves a loop iteration for each message.
 
-It relies on Trio's private I/O manager. `drive` first checks that Trio's internals are as expected,
-and returns immediately if not. The backend then uses only tasks and public functions.
+It relies on Trio's private I/O manager. If `trio_internals` finds that to be different, `drive`
+returns immediately. The backend then uses only tasks and public functions.
 """
 
 from __future__ import annotations
 
 import select
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 import trio
-from trio.lowlevel import checkpoint, current_task
+from trio.lowlevel import current_clock, current_task
+
+from ztransport._backends import trio_internals
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -20,27 +22,7 @@ if TYPE_CHECKING:
 
 Events = list[tuple[int, int]]
 
-
-def _run_context() -> Any:
-    """Return Trio's thread-local run state if its internals are as expected, else `None`."""
-    try:
-        from trio._core._io_epoll import EpollIOManager
-        from trio._core._run import GLOBAL_RUN_CONTEXT
-
-        runner: Any = GLOBAL_RUN_CONTEXT.runner
-        manager: Any = runner.io_manager
-        is_known = (
-            GLOBAL_RUN_CONTEXT.task is current_task()
-            # Trio's guest mode is unsupported, because there another thread waits for I/O.
-            and not runner.is_guest
-            and type(manager) is EpollIOManager
-            and hasattr(manager._epoll, "register")
-            and hasattr(runner.deadlines, "expire")
-            and hasattr(manager._registered, "default_factory")
-        )
-    except (ImportError, AttributeError):
-        return None
-    return GLOBAL_RUN_CONTEXT if is_known else None
+_WAIT_SECONDS_MAX: Final = 3600.0
 
 
 async def drive(
@@ -48,13 +30,14 @@ async def drive(
     turn: Callable[[], bool],
     *,
     spins: bool,
+    is_real_time: bool,
     failed: Callable[[BaseException], None],
 ) -> None:
     """Run the engine from Trio's I/O step until cancelled.
 
     Synchronous handlers see the task that called this as Trio's current task.
     """
-    if (context := _run_context()) is None:
+    if (context := trio_internals.poller_context()) is None:
         return
     runner, descriptor = context.runner, engine.fileno()
     manager = runner.io_manager
@@ -63,85 +46,102 @@ async def drive(
         **{name: getattr(manager, name) for name in dir(manager) if not name.startswith("__")}
     )
     try:
-        if await _is_called(stand_in):
+        is_called, shows_its_work = await trio_internals.watch_iteration(stand_in, runner)
+        # A mock clock jumps when Trio's own loop finds that it is idle.
+        stays = shows_its_work and is_real_time
+        if is_called:
             manager._epoll.register(descriptor, select.EPOLLIN)
             # Looking the descriptor up adds it to this defaultdict. That is needed because Trio
             # asks epoll for only as many events as the dictionary has entries.
             manager._registered[descriptor]
             try:
-                _hook(stand_in, manager, context, engine, turn, spins=spins, failed=failed)
+                poller = _Poller(manager, context, engine, turn, failed, spins=spins, stays=stays)
+                stand_in.get_events = poller.get_events
+                stand_in.process_events = poller.process_events
                 await trio.sleep_forever()
             finally:
                 del manager._registered[descriptor]
                 manager._epoll.unregister(descriptor)
     finally:
         runner.io_manager = manager
-        # The replaced methods refer to the proxy. Break that reference cycle, which would keep the
-        # engine's memory allocated.
-        vars(stand_in).clear()
 
 
-async def _is_called(stand_in: SimpleNamespace) -> bool:
-    """Whether a Trio loop iteration calls ``get_events``, then ``process_events``, as expected."""
-    calls: list[tuple[str, object]] = []
+class _Poller:
+    """The two methods of Trio's I/O manager that run the engine.
 
-    def watched(name: str, method: Any) -> Callable[..., Any]:
-        def call(*arguments: Any) -> Any:
-            calls.append((name, [isinstance(each, list) for each in arguments]))
-            return method(*arguments)
+    If it ``stays``, it returns to Trio only when Trio has something to do.
+    """
 
-        return call
+    def __init__(
+        self,
+        manager: Any,
+        context: Any,
+        engine: Engine,
+        turn: Callable[[], bool],
+        failed: Callable[[BaseException], None],
+        *,
+        spins: bool,
+        stays: bool,
+    ) -> None:
+        self._manager, self._context, self._runner = manager, context, context.runner
+        self._flush, self._spin = engine.flush_due, engine.spin if spins else None
+        self._turn, self._failed = turn, failed
+        self._task, self._clock = current_task(), current_clock()
+        self._instruments = trio_internals.instruments()
+        self._stays = stays and self._instruments is not None
+        self._readable = (engine.fileno(), select.EPOLLIN)
+        # `_served` has an event, so that Trio does not take the run to be idle.
+        self._alone, self._served = [self._readable], [self._readable]
+        self._has_more = True
 
-    for name in ("get_events", "process_events"):
-        setattr(stand_in, name, watched(name, getattr(stand_in, name, None)))
-    await checkpoint()
-    return calls == [("get_events", [False]), ("process_events", [True])]
+    def get_events(self, timeout: float) -> Events:
+        """Flush the engine's output, and wait for I/O."""
+        self._flush()
+        manager, runner = self._manager, self._runner
+        while timeout > 0 and not self._has_more:
+            if self._spin is not None:
+                self._spin(timeout)
+            events: Events = manager.get_events(timeout)
+            if (
+                not self._stays
+                or events != self._alone
+                or self._instruments
+                or runner.waiting_for_idle
+            ):
+                return events
+            self._serve()
+            self._flush()
+            if runner.runq or self._has_more or self._instruments:
+                return self._served
+            timeout = runner.deadlines.next_deadline() - self._clock.current_time()
+            if timeout > _WAIT_SECONDS_MAX:  # `min` would cost a call.
+                timeout = _WAIT_SECONDS_MAX
+        events = manager.get_events(0)
+        if self._has_more and self._readable not in events:
+            return [*events, self._readable]
+        return events
 
+    def process_events(self, events: Events) -> None:
+        """Pass Trio its own events, and run the engine if it has work."""
+        if self._readable not in events:
+            self._manager.process_events(events)
+        elif events is not self._served:
+            if len(events) > 1:
+                self._manager.process_events([one for one in events if one != self._readable])
+            self._serve()
 
-def _hook(
-    stand_in: SimpleNamespace,
-    manager: Any,
-    context: Any,
-    engine: Engine,
-    turn: Callable[[], bool],
-    *,
-    spins: bool,
-    failed: Callable[[BaseException], None],
-) -> None:
-    wait: Callable[[float], Events] = manager.get_events
-    process: Callable[[Events], None] = manager.process_events
-    flush, spin, task = engine.flush_due, engine.spin, current_task()
-    expire, now = context.runner.deadlines.expire, context.runner.clock.current_time
-    readable = (engine.fileno(), select.EPOLLIN)
-    has_more = True
-
-    def get_events(timeout: float) -> Events:
-        flush()
-        if has_more:
-            events = wait(0)
-            return events if readable in events else [*events, readable]
-        if spins and timeout > 0:
-            spin(timeout)
-        return wait(timeout)
-
-    def process_events(events: Events) -> None:
-        nonlocal has_more
-        if readable not in events:
-            process(events)
-            return
-        if len(events) > 1:
-            process([event for event in events if event != readable])
+    def _serve(self) -> None:
         # Expire Trio's cancel scopes before the engine runs. Otherwise a call inside an expired
         # scope would raise the engine's own timeout instead of being cancelled.
-        expire(now())
-        context.task = task
+        self._runner.deadlines.expire(self._clock.current_time())
+        self._context.task = self._task
         try:
-            has_more = turn()
+            self._has_more = self._turn()
         except BaseException as error:
-            stand_in.get_events, stand_in.process_events = wait, process
-            manager._epoll.modify(readable[0], 0)
-            failed(error)
+            # The engine is broken, so it must not be used again.
+            self._has_more = False
+            self._flush, self._spin = lambda: None, None
+            self._manager._epoll.modify(self._readable[0], 0)
+            self._failed(error)
         finally:
-            del context.task
-
-    stand_in.get_events, stand_in.process_events = get_events, process_events
+            del self._context.task

@@ -105,6 +105,8 @@ mod _ztransport {
     #[pymodule_export]
     use crate::runtime::notifier::Notifier;
     #[pymodule_export]
+    use crate::runtime::trio::TrioTasks;
+    #[pymodule_export]
     use crate::runtime::wakeup::Wakeup;
     #[pymodule_export]
     use crate::stream::state::StreamCore;

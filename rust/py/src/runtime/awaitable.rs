@@ -58,9 +58,10 @@ impl Waiter {
         }
     }
 
-    /// Raise the cancellation in ``outcome``, with which Trio resumes a cancelled task.
+    /// End the ``await`` with the ``outcome`` of Trio's `reschedule`, such as a cancellation.
     fn send(&self, outcome: &Bound<'_, PyAny>) -> PyResult<Py<PyAny>> {
         let value = outcome.call_method0(intern!(outcome.py(), "unwrap"))?;
+        self.check()?;
         Err(PyStopIteration::new_err((value.unbind(),)))
     }
 
@@ -97,7 +98,9 @@ impl Waiter {
 
     /// Cancel the awaited operation, because the task has stopped waiting for it.
     fn cancel(&self, py: Python<'_>) -> PyResult<()> {
-        self.engine.get().abort(py, self.token)
+        let engine = self.engine.get();
+        engine.backend().release(self.sleeper.bind(py))?;
+        engine.abort(py, self.token)
     }
 
     /// Return the outcome, or raise it if it is an error. It can be taken only once.

@@ -11,7 +11,7 @@ use pyo3::prelude::*;
 
 use crate::errors;
 use crate::runtime::application_threads::{ApplicationThreads, Sleeper};
-use crate::runtime::guarded::Guarded;
+use crate::runtime::trio::{Scopes, TrioTasks};
 
 /// Extra time that a call's timeout gets beyond the deadline of its Trio cancel scope, here and at
 /// the peer. Despite clock rounding, the scope then expires first, and the caller sees `Cancelled`
@@ -23,14 +23,14 @@ enum Kind {
     Trio {
         current_task: Py<PyAny>,
         effective_deadline: Py<PyAny>,
-        /// The last cancel status (Trio's internal record of a task's cancel scopes) found to have
-        /// no deadline. `seconds_left` skips the costly deadline query for it.
-        unbounded: Guarded<Option<Py<PyAny>>>,
+        /// Turns a waiter into an `__await__` iterator, through Trio's public API. It is used only
+        /// if there is no `trap`.
+        sleep: Py<PyAny>,
         /// Turns an abort function into the object that a task yields to Trio in order to sleep.
-        /// With `is_safe_mode`, which avoids Trio's internals, it instead turns a waiter into an
-        /// `__await__` iterator that uses only Trio's public API.
-        trap: Py<PyAny>,
-        is_safe_mode: bool,
+        /// Like `tasks` and `scopes`, it relies on Trio's internals, and is `None` if it must not.
+        trap: Option<Py<PyAny>>,
+        tasks: Option<Py<TrioTasks>>,
+        scopes: Option<Scopes>,
         reschedule: Py<PyAny>,
         /// The value `trio.lowlevel.Abort.SUCCEEDED`.
         aborted: Py<PyAny>,
@@ -66,7 +66,7 @@ pub(crate) struct Backend {
 #[pymethods]
 impl Backend {
     #[staticmethod]
-    #[pyo3(signature = (*, current_task, effective_deadline, pause, trap, is_safe_mode, reschedule, aborted, clock, spawn, resolve, log, soon))]
+    #[pyo3(signature = (*, current_task, effective_deadline, pause, sleep, trap, tasks, reads_scopes, reschedule, aborted, clock, spawn, resolve, log, soon))]
     #[expect(
         clippy::too_many_arguments,
         reason = "they are keyword arguments in Python"
@@ -75,8 +75,10 @@ impl Backend {
         current_task: Py<PyAny>,
         effective_deadline: Py<PyAny>,
         pause: Py<PyAny>,
-        trap: Py<PyAny>,
-        is_safe_mode: bool,
+        sleep: Py<PyAny>,
+        trap: Option<Py<PyAny>>,
+        tasks: Option<Py<TrioTasks>>,
+        reads_scopes: bool,
         reschedule: Py<PyAny>,
         aborted: Py<PyAny>,
         clock: Py<PyAny>,
@@ -85,13 +87,13 @@ impl Backend {
         log: Py<PyAny>,
         soon: Py<PyAny>,
     ) -> Backend {
-        let unbounded = Guarded::default();
         let kind = Kind::Trio {
             current_task,
             effective_deadline,
-            unbounded,
+            sleep,
             trap,
-            is_safe_mode,
+            tasks,
+            scopes: reads_scopes.then(Scopes::default),
             reschedule,
             aborted,
         };
@@ -171,9 +173,13 @@ impl Backend {
 
     /// Returns the object through which the current caller is resumed after a wait: its Trio task,
     /// a new asyncio future, or a [`Sleeper`] for an application thread.
+    #[inline]
     pub(crate) fn sleeper(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
         match &self.kind {
-            Kind::Trio { current_task, .. } => current_task.call0(py),
+            Kind::Trio { current_task, .. } => {
+                let task = self.trio_tasks().and_then(|tasks| tasks.current(py));
+                task.map_or_else(|| current_task.call0(py), Ok)
+            }
             Kind::Asyncio { .. } if self.as_application_thread().is_some() => {
                 Ok(Py::new(py, Sleeper::new())?.into_any())
             }
@@ -202,22 +208,27 @@ impl Backend {
     /// Returns an id of the current task that is unique among live tasks.
     pub(crate) fn task_id(&self, py: Python<'_>) -> PyResult<usize> {
         let task = match &self.kind {
-            Kind::Trio { current_task, .. } => current_task.bind(py).call0()?,
+            Kind::Trio { .. } => self.sleeper(py)?.into_bound(py),
             Kind::Asyncio { .. } => py.import("asyncio")?.call_method0("current_task")?,
         };
         Ok(task.as_ptr() as usize)
     }
 
-    /// Returns the function that awaits a waiter through Trio's public API; `None` unless the
-    /// backend is in safe mode, in which it avoids Trio's internals.
+    #[inline]
+    fn trio_tasks(&self) -> Option<&TrioTasks> {
+        match &self.kind {
+            Kind::Trio { tasks, .. } => tasks.as_ref().map(Py::get),
+            Kind::Asyncio { .. } => None,
+        }
+    }
+
+    /// Returns the function that awaits a waiter through Trio's public API, if that is needed.
     #[inline]
     pub(crate) fn public_sleep(&self) -> Option<&Py<PyAny>> {
         match &self.kind {
             Kind::Trio {
-                trap,
-                is_safe_mode: true,
-                ..
-            } => Some(trap),
+                sleep, trap: None, ..
+            } => Some(sleep),
             _ => None,
         }
     }
@@ -240,34 +251,26 @@ impl Backend {
             let text = "timeout is a number of seconds, not nan";
             return Err(errors::configuration(task.py(), text));
         }
-        let Kind::Trio {
-            effective_deadline,
-            unbounded,
-            is_safe_mode,
-            ..
-        } = &self.kind
-        else {
-            return Ok(own);
+        let deadline = match &self.kind {
+            Kind::Trio {
+                scopes: Some(scopes),
+                ..
+            } => scopes.deadline(task)?,
+            Kind::Trio {
+                effective_deadline, ..
+            } => effective_deadline.bind(task.py()).call0()?.extract()?,
+            Kind::Asyncio { .. } => return Ok(own),
         };
-        let status = (!is_safe_mode).then(|| task.getattr(intern!(task.py(), "_cancel_status")));
-        let status = status.and_then(Result::ok);
-        if let Some(status) = &status
-            && unbounded
-                .lock()
-                .as_ref()
-                .is_some_and(|known| status.is(known))
-        {
-            return Ok(own);
+        match deadline < f64::INFINITY {
+            true => Ok(own.min(deadline - self.now(task.py())? + SCOPE_SLACK_SECONDS)),
+            false => Ok(own),
         }
-        self.seconds_left_in(effective_deadline.bind(task.py()), status, own)
     }
 
     /// Like [`Backend::seconds_left`], for the current task.
     pub(crate) fn seconds_left_here(&self, py: Python<'_>, timeout: Option<f64>) -> PyResult<f64> {
         match &self.kind {
-            Kind::Trio { current_task, .. } => {
-                self.seconds_left(&current_task.bind(py).call0()?, timeout)
-            }
+            Kind::Trio { .. } => self.seconds_left(self.sleeper(py)?.bind(py), timeout),
             Kind::Asyncio { .. } => Ok(timeout.unwrap_or(f64::INFINITY)),
         }
     }
@@ -285,35 +288,16 @@ impl Backend {
         Ok(deadline < f64::INFINITY && deadline <= self.now(py)?)
     }
 
-    fn seconds_left_in(
-        &self,
-        effective_deadline: &Bound<'_, PyAny>,
-        status: Option<Bound<'_, PyAny>>,
-        own: f64,
-    ) -> PyResult<f64> {
-        let scope_deadline: f64 = effective_deadline.call0()?.extract()?;
-        if scope_deadline < f64::INFINITY {
-            let left = scope_deadline - self.now(effective_deadline.py())?;
-            return Ok(own.min(left + SCOPE_SLACK_SECONDS));
-        }
-        self.set_unbounded(status.map(Bound::unbind));
-        Ok(own)
-    }
-
-    /// Remembers that a task's Trio cancel scopes (`status`, compared by identity) have no
-    /// deadline, because querying the deadline costs more than the rest of a call. This lasts until
-    /// the engine is next polled. If a scope gets a deadline meanwhile, the peer receives only the
-    /// call's own timeout, but the scope still cancels the call on time.
-    fn set_unbounded(&self, status: Option<Py<PyAny>>) {
-        if let Kind::Trio { unbounded, .. } = &self.kind {
-            unbounded.with(|known| std::mem::replace(known, status));
-        }
-    }
-
     /// Forgets which Trio cancel scopes had no deadline. It is called each time the engine is
     /// polled, since deadlines may have changed.
     pub(crate) fn forget_scopes(&self) {
-        self.set_unbounded(None);
+        if let Kind::Trio {
+            scopes: Some(scopes),
+            ..
+        } = &self.kind
+        {
+            scopes.forget();
+        }
     }
 
     /// Returns the object that a task yields to its event loop in order to sleep on `waiter`.
@@ -325,7 +309,14 @@ impl Backend {
     ) -> PyResult<Py<PyAny>> {
         let py = waiter.py();
         match &self.kind {
-            Kind::Trio { trap, .. } => trap.call1(py, (waiter,)),
+            Kind::Trio {
+                tasks: Some(tasks), ..
+            } => tasks.get().suspend(sleeper.bind(py), waiter),
+            Kind::Trio {
+                trap: Some(trap), ..
+            } => trap.call1(py, (waiter,)),
+            // Not reached by `await`, which then uses `public_sleep`.
+            Kind::Trio { .. } => Ok(py.None()),
             Kind::Asyncio { .. } => {
                 // asyncio checks this flag to distinguish an awaited future from one that was
                 // yielded by mistake.
@@ -338,18 +329,11 @@ impl Backend {
     /// Wakes the task or thread that `sleeper` stands for.
     #[inline]
     pub(crate) fn resume(&self, sleeper: &Bound<'_, PyAny>) -> PyResult<()> {
-        let py = sleeper.py();
         match &self.kind {
-            Kind::Trio {
-                reschedule,
-                is_safe_mode: true,
-                ..
-            } => reschedule.bind(py).call1((sleeper,)).map(drop),
-            // The `Waiter` holds the outcome, so the task is resumed with a bare `None` instead of
-            // an outcome object, which is cheaper.
-            Kind::Trio { reschedule, .. } => {
-                (reschedule.bind(py).call1((sleeper, py.None()))).map(drop)
-            }
+            Kind::Trio { reschedule, .. } => match self.trio_tasks() {
+                Some(tasks) if tasks.resume(sleeper)? => Ok(()),
+                _ => reschedule.bind(sleeper.py()).call1((sleeper,)).map(drop),
+            },
             Kind::Asyncio { .. } => {
                 let Some(application_threads) = self.application_threads() else {
                     return wake(sleeper);
@@ -364,6 +348,11 @@ impl Backend {
                 Ok(())
             }
         }
+    }
+
+    /// Records that the wait of `sleeper` has ended without `resume`.
+    pub(crate) fn release(&self, sleeper: &Bound<'_, PyAny>) -> PyResult<()> {
+        (self.trio_tasks()).map_or(Ok(()), |tasks| tasks.release(sleeper))
     }
 
     /// Schedules a flush of the output under asyncio. Under Trio, the engine wakes a parked task

@@ -13,6 +13,7 @@ pub(crate) mod notifier;
 pub(crate) mod pacer;
 pub(crate) mod senders;
 pub(crate) mod time_slice;
+pub(crate) mod trio;
 pub(crate) mod waiters;
 pub(crate) mod wakeup;
 
