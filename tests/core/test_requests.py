@@ -72,6 +72,17 @@ def test_a_request_carries_its_subject_metadata_deadline_and_peer(backend: Backe
 
 
 @every_backend
+async def test_similar_metadata_keys_are_not_confused(backend: Backend) -> None:
+    received = []
+    sent = [{f"{first}-{n}": b"1" for first in "abé"} for n in range(100)] * 2
+    async with pair(backend) as (server, peer):
+        server.handle("note", lambda message: received.append(message.metadata))
+        for metadata in sent:
+            await peer.request("note", b"", metadata=metadata)
+    assert received == sent
+
+
+@every_backend
 async def test_metadata_that_cannot_be_encoded_is_refused(backend: Backend) -> None:
     async with pair(backend) as (_, peer):
         for metadata in ({"": b"1"}, {"k" * 256: b""}, {"k": bytes(65_536)}):

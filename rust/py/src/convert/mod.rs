@@ -1,6 +1,7 @@
 //! Conversions of bytes, metadata and times between Python and Rust.
 
 mod buffer;
+mod keys;
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -21,6 +22,9 @@ use crate::errors;
 /// `bytes` payloads up to this size are copied into the connection's output during the call. Larger
 /// ones are not copied: the engine keeps a reference to the Python object.
 const BORROW_BYTES_MAX: usize = 64 * 1024;
+
+/// Most metadata blocks fit in this size, and so need one allocation.
+const METADATA_BYTES_USUAL: usize = 256;
 
 /// A timeout of a day or more is treated as no timeout.
 const TIMEOUT_SECONDS_MAX: f64 = 86_400.0;
@@ -74,7 +78,7 @@ pub(crate) fn body_of_bytes<'a>(bytes: &'a Bound<'_, PyBytes>) -> Body<'a> {
 ///
 /// # Errors
 /// `ConfigurationError` if a key is empty, or a key or value is too long.
-#[inline]
+#[inline(always)]
 pub(crate) fn metadata_block(mapping: Option<&Bound<'_, PyAny>>) -> PyResult<Vec<u8>> {
     match mapping {
         None => Ok(Vec::new()),
@@ -82,8 +86,12 @@ pub(crate) fn metadata_block(mapping: Option<&Bound<'_, PyAny>>) -> PyResult<Vec
     }
 }
 
-#[cold]
+#[inline(never)]
 fn metadata_of(mapping: &Bound<'_, PyAny>) -> PyResult<Vec<u8>> {
+    if let Ok(pairs) = mapping.cast_exact::<PyDict>() {
+        // A copy, because a value's `__buffer__` or another thread could change the dictionary.
+        return encode(pairs.copy()?.into_iter().map(Ok));
+    }
     let Ok(pairs) = mapping.cast::<PyMapping>() else {
         let text = format!("metadata maps str to bytes; it is not {}", mapping.repr()?);
         return Err(PyTypeError::new_err(text));
@@ -103,19 +111,29 @@ pub(crate) fn header_block(pairs: &Bound<'_, PyAny>) -> PyResult<Vec<u8>> {
 }
 
 fn block_of(pairs: &Bound<'_, PyAny>) -> PyResult<Vec<u8>> {
-    let mut block = Vec::new();
-    for pair in pairs.try_iter()? {
-        let (key, value): (Bound<'_, PyAny>, Bound<'_, PyAny>) = pair?.extract()?;
-        let Ok(key) = key.extract::<String>() else {
-            let text = format!("the keys of metadata are str, not {}", key.repr()?);
+    encode(pairs.try_iter()?.map(|pair| pair?.extract()))
+}
+
+fn encode<'py>(
+    pairs: impl Iterator<Item = PyResult<(Bound<'py, PyAny>, Bound<'py, PyAny>)>>,
+) -> PyResult<Vec<u8>> {
+    let mut block = Vec::with_capacity(METADATA_BYTES_USUAL);
+    for pair in pairs {
+        let (name, value) = pair?;
+        let Some(key) = name
+            .cast::<PyString>()
+            .ok()
+            .and_then(|key| key.to_str().ok())
+        else {
+            let text = format!("the keys of metadata are str, not {}", name.repr()?);
             return Err(PyTypeError::new_err(text));
         };
         let mut held = None;
-        let value = body_under(&value, Some(&key), &mut held)?;
+        let value = body_under(&value, Some(key), &mut held)?;
         let is_short = u16::try_from(value.size()).is_ok();
         if !(is_short && metadata::append(&mut block, key.as_bytes(), value.as_slice())) {
             let text = format!("the metadata pair {key:?} has an empty key or is too long");
-            return Err(errors::configuration(pairs.py(), &text));
+            return Err(errors::configuration(name.py(), &text));
         }
     }
     Ok(block)
@@ -140,7 +158,7 @@ pub(crate) fn fit_trace_context(block: &mut Cow<'_, [u8]>, bytes_max: usize) {
 pub(crate) fn metadata_dict<'py>(py: Python<'py>, block: &[u8]) -> PyResult<Bound<'py, PyDict>> {
     let pairs = PyDict::new(py);
     for (key, value) in metadata::pairs(&ztransport_grpc::joined(block)) {
-        pairs.set_item(String::from_utf8_lossy(key), PyBytes::new(py, value))?;
+        pairs.set_item(keys::string(py, key), PyBytes::new(py, value))?;
     }
     Ok(pairs)
 }
@@ -150,12 +168,7 @@ pub(crate) type Pair<'py> = (Bound<'py, PyString>, Bound<'py, PyBytes>);
 
 /// Decodes a metadata block into its entries, keeping their order and repeated keys.
 pub(crate) fn metadata_pairs<'py>(py: Python<'py>, block: &[u8]) -> Vec<Pair<'py>> {
-    let pair = |(key, value)| {
-        (
-            PyString::new(py, &String::from_utf8_lossy(key)),
-            PyBytes::new(py, value),
-        )
-    };
+    let pair = |(key, value)| (keys::string(py, key), PyBytes::new(py, value));
     metadata::pairs(block).map(pair).collect()
 }
 
