@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 import ztransport as zt
-from tests.support.backends import Backend, every_backend, open_node, pair
+from tests.support.backends import Backend, TrioBackend, every_backend, open_node, pair
 
 
 async def send_forever(stream: Any) -> None:
@@ -401,6 +401,44 @@ async def test_send_many_nowait_sends_as_many_messages_as_credit_allows(backend:
             peer = await client.connect(server.address)
             async with peer.open_stream("jobs") as stream:
                 assert [chunk async for chunk in stream] == sent
+
+
+@every_backend
+async def test_long_runs_of_mixed_buffers_on_two_streams_arrive_whole(backend: Backend) -> None:
+    def messages(name: bytes) -> list[Any]:
+        plain = [b"%s%d" % (name, number) for number in range(900)]
+        return [bytearray(one) if at in {0, 300, 301, 899} else one for at, one in enumerate(plain)]
+
+    async def send(stream: Any) -> None:
+        left = messages(stream.payload)
+        while left := left[stream.send_many_nowait(left) :]:
+            await stream.wait_room()
+
+    async with pair(backend) as (server, peer):
+        server.handle_stream("rows", send)
+        async with peer.open_stream("rows", b"a") as one, peer.open_stream("rows", b"b") as other:
+            assert [row async for row in other] == messages(b"b")
+            assert [row async for row in one] == messages(b"a")
+
+
+async def test_acknowledgements_that_arrive_together_are_reported_once() -> None:
+    async def acknowledge_each(stream: Any) -> None:
+        count = 0
+        async for rows in stream.batches(hold=True):
+            count += len(rows)
+            for number in range(1, 101) if count == 100 else ():
+                stream.acknowledge(number)
+
+    counts: list[int] = []
+    async with pair(TrioBackend()) as (server, peer):
+        server.handle_stream("rows", acknowledge_each)
+        async with peer.open_stream("rows") as stream:
+            with stream.on_acknowledged(counts.append):
+                await stream.send_many([b"row"] * 100)
+                await stream.acknowledged(100)
+    assert counts == sorted(set(counts))
+    assert counts[-1] == 100
+    assert len(counts) < 50
 
 
 @every_backend

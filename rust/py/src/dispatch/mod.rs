@@ -171,8 +171,16 @@ impl Turn<'_, '_> {
         self.begin_slice();
         self.begin(batch)?;
         let mut events = std::mem::take(&mut batch.events);
-        for event in &mut events {
+        let mut rest = events.iter_mut();
+        while let Some(event) = rest.next() {
             let delivered = match event {
+                Event::StreamData { id, payload } => self.end_run().and_then(|()| {
+                    streams::receive(self.engine, batch, *id, payload, &mut rest, self.is_behind)
+                }),
+                // Counts are cumulative, so only the last of consecutive ones matters.
+                Event::StreamAcknowledged { id, .. } if matches!(rest.as_slice(), [Event::StreamAcknowledged { id: next, .. }, ..] if next == id) => {
+                    Ok(())
+                }
                 Event::Send {
                     subject,
                     metadata,

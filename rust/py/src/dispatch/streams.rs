@@ -1,5 +1,6 @@
 //! Delivers the engine's stream events: openings, data, acknowledgements, ends and resets.
 
+use std::slice::IterMut;
 use std::sync::Arc;
 
 use pyo3::exceptions::PyException;
@@ -7,7 +8,7 @@ use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use ztransport_engine::{Batch, ConnectionKey, Failure};
-use ztransport_proto::event::{Event, Metadata};
+use ztransport_proto::event::{Event, Metadata, Payload};
 use ztransport_proto::fault::{FaultCode, Retry};
 use ztransport_proto::time::Time;
 
@@ -78,6 +79,31 @@ pub(crate) fn accept(
     start_handlers(own.engine.bind(py), key.0)
 }
 
+/// Buffers the message `first` of the stream `id`, and those of its messages that `rest` begins
+/// with, so that the stream is looked up and its reader woken only once.
+pub(crate) fn receive(
+    engine: &Bound<'_, Engine>,
+    batch: &Batch,
+    id: u64,
+    first: &Payload,
+    rest: &mut IterMut<'_, Event>,
+    is_behind: bool,
+) -> PyResult<()> {
+    let chunk = |payload: &Payload| PyBytes::new(engine.py(), batch.bytes(payload)).unbind();
+    let mut chunks = vec![chunk(first)];
+    while let [Event::StreamData { id: next, payload }, ..] = rest.as_slice()
+        && *next == id
+    {
+        chunks.push(chunk(payload));
+        rest.next();
+    }
+    let stream = find(engine, (batch.connection, id))?;
+    let behind = is_behind.then_some(batch.connection);
+    apply(engine, behind, stream, |stream| {
+        stream.get().received(stream.py(), chunks)
+    })
+}
+
 /// Applies an event to its stream. Events for streams that have already ended are ignored. While the
 /// turn `is_behind`, what the reader can see waits for the connection's backlog.
 pub(crate) fn handle(
@@ -89,13 +115,6 @@ pub(crate) fn handle(
     let (py, connection) = (engine.py(), batch.connection);
     let behind = is_behind.then_some(connection);
     match event {
-        Event::StreamData { id, payload } => {
-            let chunk = PyBytes::new(py, batch.bytes(&payload)).unbind();
-            let stream = find(engine, (connection, id))?;
-            apply(engine, behind, stream, |stream| {
-                stream.get().received(stream.py(), chunk)
-            })
-        }
         Event::StreamEnd { id } => {
             let stream = find(engine, (connection, id))?;
             apply(engine, behind, stream, |stream| {

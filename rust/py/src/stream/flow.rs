@@ -1,9 +1,12 @@
 //! Sending, reading, acknowledging and closing on a stream, and waking the tasks that wait for
 //! each.
 
+use std::iter::once;
+
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use ztransport_engine::{NodeKey, Refusal};
+use ztransport_proto::event::Body;
 use ztransport_proto::fault::{FaultCode, Retry};
 use ztransport_proto::flow_control::Progress;
 
@@ -27,21 +30,39 @@ impl StreamCore {
     /// Sends a message, or returns `false` if it must wait for credit. `is_last` marks the last
     /// message of a Python call, which may be written immediately.
     pub(crate) fn send(&self, payload: &Bound<'_, PyAny>, is_last: bool) -> PyResult<bool> {
-        let py = payload.py();
         let mut held = None;
         let body = convert::deferred_body(payload, &mut held)?;
+        self.send_bodies(payload.py(), once(body), is_last, &mut 0)
+    }
+
+    /// Like `send`, for several messages. It adds the number of those that it has sent to `count`,
+    /// also if it fails, and returns whether that is all.
+    #[inline(always)]
+    pub(crate) fn send_bodies<'a>(
+        &self,
+        py: Python<'_>,
+        bodies: impl Iterator<Item = Body<'a>>,
+        is_last: bool,
+        count: &mut usize,
+    ) -> PyResult<bool> {
         let key = (self.state).with(|state| state.key.filter(|_| state.failure.is_none()));
         let Some((connection, id)) = key else {
             self.engine().check_caller(py)?;
             return self.check_open(py).map(|()| false);
         };
+        let is_replayed = self.peer_handle().is_grpc_server();
         let sent = self.engine().with(py, |core| {
             if core.senders.must_queue(|| self.flow()) {
                 return Err(Refusal::WouldBlock);
             }
-            let kept = self.peer_handle().is_grpc_server().then(|| body.clone());
-            let sent = core.engine.stream_send(connection, id, body);
-            let sent = self.state.with(|state| state.note_sent(sent, kept));
+            let sent = self.state.with(|state| {
+                for body in bodies {
+                    let kept = is_replayed.then(|| body.clone());
+                    state.note_sent(core.engine.stream_send(connection, id, body), kept)?;
+                    *count += 1;
+                }
+                Ok(())
+            });
             if sent.is_ok() {
                 core.pace(is_last);
             } else if let Err(Refusal::WouldBlock) = sent {
@@ -53,15 +74,17 @@ impl StreamCore {
         match sent {
             Ok(()) => Ok(true),
             Err(Refusal::WouldBlock) => Ok(false),
-            Err(refusal) => {
-                self.check_open(py)?;
-                Err(match refusal {
-                    // The connection has ended, and the event that says why is still queued.
-                    Refusal::Unknown => self.raised(py, &StreamError::Lost(None)),
-                    _ => self.annotate(py, errors::refusal(py, &refusal)),
-                })
-            }
+            Err(refusal) => Err(self.refused(py, &refusal)),
         }
+    }
+
+    #[cold]
+    fn refused(&self, py: Python<'_>, refusal: &Refusal) -> PyErr {
+        self.check_open(py).err().unwrap_or_else(|| match refusal {
+            // The connection has ended, and the event that says why is still queued.
+            Refusal::Unknown => self.raised(py, &StreamError::Lost(None)),
+            _ => self.annotate(py, errors::refusal(py, refusal)),
+        })
     }
 
     pub(crate) fn check_open(&self, py: Python<'_>) -> PyResult<()> {
@@ -277,12 +300,12 @@ impl StreamCore {
         self.wake_everyone(py)
     }
 
-    pub(crate) fn received(&self, py: Python<'_>, chunk: Py<PyBytes>) -> PyResult<()> {
+    pub(crate) fn received(&self, py: Python<'_>, chunks: Vec<Py<PyBytes>>) -> PyResult<()> {
         let unwanted = self.state.with(|state| {
             if state.left {
-                return Some(chunk);
+                return Some(chunks);
             }
-            state.chunks.push_back(chunk);
+            state.chunks.extend(chunks);
             None
         });
         if unwanted.is_none() {

@@ -6,6 +6,7 @@ pub(crate) mod outbound;
 pub(crate) mod state;
 pub(crate) mod table;
 
+use std::iter::once;
 use std::sync::OnceLock;
 
 use pyo3::prelude::*;
@@ -27,6 +28,9 @@ use crate::runtime::guarded::Guarded;
 use crate::runtime::senders::Flow;
 use crate::stream::state::{Outbound, State, StreamCore, StreamError};
 use crate::stream::table::StreamRef;
+
+/// The most messages that are sent for one locking of the engine.
+const RUN_MESSAGES_MAX: usize = 256;
 
 #[pymethods]
 impl StreamCore {
@@ -290,11 +294,20 @@ impl StreamCore {
     ///
     /// If some are left, `wait_room` waits for more credit.
     fn send_many_nowait(&self, payloads: &Bound<'_, PyList>) -> PyResult<usize> {
-        let mut sent = 0;
-        while let Ok(payload) = payloads.get_item(sent)
-            && self.send(&payload, sent + 1 == payloads.len())?
-        {
-            sent += 1;
+        let (py, mut sent, mut has_room) = (payloads.py(), 0, true);
+        while has_room && sent < payloads.len() {
+            let ahead = payloads.iter().skip(sent).take(RUN_MESSAGES_MAX);
+            let run: Vec<_> = ahead.map_while(|one| one.cast_into().ok()).collect();
+            let is_last = sent + run.len().max(1) == payloads.len();
+            has_room = if run.is_empty() {
+                // Another buffer than `bytes` may run Python code, so it is not part of a run.
+                let (payload, mut held) = (payloads.get_item(sent)?, None);
+                let body = convert::deferred_body(&payload, &mut held)?;
+                self.send_bodies(py, once(body), is_last, &mut sent)?
+            } else {
+                let bodies = run.iter().map(convert::body_of_bytes);
+                self.send_bodies(py, bodies, is_last, &mut sent)?
+            };
         }
         Ok(sent)
     }
@@ -334,17 +347,25 @@ impl StreamCore {
     /// are removed from this stream but not acknowledged. Returns whether all were forwarded, or
     /// `None` if none had arrived.
     fn _forward(&self, py: Python<'_>, sink: &StreamCore) -> PyResult<Option<bool>> {
-        let first = |state: &mut State| state.chunks.front().map(|chunk| chunk.clone_ref(py));
+        let first = |state: &mut State| {
+            let run = state.chunks.iter().take(RUN_MESSAGES_MAX);
+            let run: Vec<_> = run.map(|chunk| chunk.bind(py).clone()).collect();
+            (!run.is_empty()).then_some(run)
+        };
         let mut next = self.read(py, first)?;
         if next.is_none() {
             return Ok(None);
         }
-        while let Some(chunk) = &next
-            && sink.send(chunk.bind(py), false)?
-        {
-            let mut state = self.state.lock();
-            state.take(py, true);
-            next = first(&mut state);
+        while let Some(run) = &next {
+            let (bodies, mut count) = (run.iter().map(convert::body_of_bytes), 0);
+            let has_room = sink.send_bodies(py, bodies, false, &mut count);
+            next = self.state.with(|state| {
+                (0..count).for_each(|_| drop(state.take(py, true)));
+                first(state)
+            });
+            if !has_room? {
+                break;
+            }
         }
         self.advance(py)?;
         Ok(Some(next.is_none()))
