@@ -680,7 +680,7 @@ impl<O: Os> Engine<O> {
     /// `WouldBlock` without credit, buffer space or a connection. Retry after `Event::SubjectCredit`,
     /// `PeerEvent::SendReady`, `PeerEvent::Up` or `PeerEvent::GoingAway`. `NoPeer`; `Draining`;
     /// `NodeDraining`.
-    #[inline]
+    #[inline(always)]
     pub fn send(
         &mut self,
         peer: PeerKey,

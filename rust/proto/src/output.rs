@@ -61,7 +61,7 @@ impl Output {
     }
 
     /// Queues a frame behind all earlier ones. Its body is `fields` followed by `payload`.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn put(&mut self, header: Header, fields: &[u8], payload: &[u8]) {
         let length = fields.len() + payload.len();
         if length >= OUTPUT_MARK_BYTES {

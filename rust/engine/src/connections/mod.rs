@@ -141,7 +141,7 @@ impl<O: Os> Connections<O> {
 
     /// Returns the slab index of a connection; `None` if it has closed, even if its socket is still
     /// open for a lingering close.
-    #[inline]
+    #[inline(always)]
     pub(super) fn slot_of(&self, key: ConnectionKey) -> Option<usize> {
         let slot = key.slot as usize;
         let conn = self.connections.get(slot)?;
@@ -199,7 +199,7 @@ impl<O: Os> Connections<O> {
     ///
     /// # Errors
     /// `Unknown` if the connection has ended; otherwise the codec's error.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn command<T>(
         &mut self,
         key: ConnectionKey,
@@ -218,7 +218,7 @@ impl<O: Os> Connections<O> {
     /// Updates the pending-output list, the poller and the timer after a connection was accessed.
     /// If the connection already has output pending, the update is left to the flush, so many
     /// commands cost one update.
-    #[inline]
+    #[inline(always)]
     fn changed(&mut self, slot: usize) {
         let conn = &self.connections[slot];
         if !conn.dirty || conn.has_large_output() {

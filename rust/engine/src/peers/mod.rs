@@ -99,7 +99,7 @@ impl Peer {
     }
 
     /// Returns the connection on which a one-way message on `subject` can be sent in order.
-    #[inline]
+    #[inline(always)]
     fn connection_for<O: Os>(
         &self,
         connections: &Connections<O>,

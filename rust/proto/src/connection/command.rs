@@ -16,6 +16,7 @@ use crate::request::Status;
 impl Connection {
     /// Validates a new request, one-way message or stream opening against the connection's state
     /// and the peer's size limits. Flow control is checked separately.
+    #[inline(always)]
     pub(super) fn check_message(
         &self,
         subject: u16,
@@ -119,7 +120,7 @@ impl Connection {
     /// Writes a message to the send buffer as a single frame. If the message needs fragments, or
     /// must follow queued messages of the same subject or stream, it goes into their send queue
     /// ("lane") instead.
-    #[inline]
+    #[inline(always)]
     pub(super) fn put_message(
         &mut self,
         key: Key,

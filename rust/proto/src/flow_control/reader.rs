@@ -43,7 +43,7 @@ pub struct StreamLedger {
 impl StreamLedger {
     /// Records that the reader took a message of `bytes` from the buffer. With `hold`, the message
     /// is not acknowledged automatically, but only by a call of `acknowledge`.
-    #[inline]
+    #[inline(always)]
     pub fn take(&mut self, bytes: usize, hold: bool) {
         self.unfinished.push_back(bytes as u32);
         self.progress.taken += 1;
@@ -216,7 +216,7 @@ impl<S: Copy> SubscriptionLedger<S> {
 
     /// Records that the subscriber took the oldest buffered message, of size `bytes`. Returns the
     /// flow-control credit that is now due to senders.
-    #[inline]
+    #[inline(always)]
     pub fn take(&mut self, bytes: u64) -> Vec<Credit<S>> {
         self.bytes -= bytes;
         let (count, bytes) = (self.partial.0 + 1, self.partial.1 + bytes);

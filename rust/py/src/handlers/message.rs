@@ -64,6 +64,8 @@ pub(crate) struct Received {
 pub(crate) struct Message {
     pub(crate) peer_handle: Py<PeerHandle>,
     pub(crate) subject: Py<PyString>,
+    /// The message body.
+    #[pyo3(get)]
     payload: Py<PyBytes>,
     pub(crate) envelope: Envelope,
     state: AtomicU8,
@@ -76,12 +78,6 @@ pub(crate) struct Message {
 
 #[pymethods]
 impl Message {
-    /// The message body.
-    #[getter]
-    fn payload(&self, py: Python<'_>) -> Py<PyBytes> {
-        self.payload.clone_ref(py)
-    }
-
     /// The subject that the message was sent on.
     #[getter]
     fn subject(&self, py: Python<'_>) -> Py<PyString> {

@@ -14,7 +14,7 @@ impl PeerHandle {
     /// Sends a one-way message. Returns `false`, having sent nothing, if it must wait for credit or
     /// a connection, and `None` if the task must first yield to the event loop. `is_first` and
     /// `is_last` give the message's position among those of one Python call, such as `send_many`.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn try_send(
         &self,
         subject: &str,

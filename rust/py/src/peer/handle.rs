@@ -323,6 +323,7 @@ impl PeerHandle {
     }
 
     /// Adds this peer and the failed call's kind and subject to an exception.
+    #[cold]
     pub(crate) fn annotate(
         &self,
         py: Python<'_>,
@@ -358,6 +359,7 @@ impl PeerHandle {
     }
 
     /// Converts the engine's refusal of a call to an exception that names the call and this peer.
+    #[cold]
     pub(crate) fn refused_call(
         &self,
         py: Python<'_>,
@@ -370,6 +372,7 @@ impl PeerHandle {
     }
 
     /// Converts the engine's refusal of a command for this peer to an exception.
+    #[cold]
     pub(crate) fn refused(&self, py: Python<'_>, refusal: &Refusal) -> PyErr {
         match refusal {
             Refusal::NoPeer => self.gone_error(py),

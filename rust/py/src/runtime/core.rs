@@ -279,7 +279,7 @@ impl Engine {
 
     /// Raises `WrongThread` in a thread that may not use the engine, and `UsedAfterFork` in a
     /// forked child.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn check_caller(&self, py: Python<'_>) -> PyResult<()> {
         match self.is_own_thread() && self.is_usable() {
             true => Ok(()),
@@ -287,7 +287,7 @@ impl Engine {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn is_own_thread(&self) -> bool {
         let holds_lock = || {
             self.backend()
@@ -298,7 +298,7 @@ impl Engine {
     }
 
     /// Returns `false` in the child of a fork, and once the interpreter is exiting.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn is_usable(&self) -> bool {
         self.forks == FORKS.load(Ordering::Relaxed) && !interpreter_exit::has_begun()
     }
@@ -354,7 +354,7 @@ impl Engine {
     /// may run without yielding. Returns `false` if the task must [`pause`](Engine::pause) first.
     /// Threads of `ztransport.sync` never pause, because the event loop can run between their
     /// calls.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn may_send(&self, py: Python<'_>, bytes: usize, is_first: bool) -> PyResult<bool> {
         self.check_caller(py)?;
         if !self.backend().has_futures() {
@@ -379,7 +379,7 @@ impl Engine {
 
     /// Counts a received message against the time for which the task may run without yielding.
     /// Returns `false` if the task must yield to the event loop first.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn may_receive(&self) -> bool {
         self.backend().as_application_thread().is_some() || self.slice.admits(0)
     }

@@ -24,7 +24,7 @@ impl<T: Send> Guarded<T> {
     }
 
     /// Runs `act` under the lock. Its result is dropped only after unlocking.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn with<R>(&self, act: impl FnOnce(&mut T) -> R) -> R {
         act(&mut self.lock())
     }

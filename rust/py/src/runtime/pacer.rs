@@ -22,7 +22,7 @@ pub(crate) struct Pacer {
 
 impl Pacer {
     /// Counts a message, and returns whether to write now.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn is_due(&mut self) -> bool {
         self.messages += 1;
         if self.messages > PRECISE_READS_MAX {

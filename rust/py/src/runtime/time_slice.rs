@@ -75,13 +75,13 @@ impl TimeSlice {
 
     /// Counts a message against the slice. Returns `false` if the task must yield first. The first
     /// message of a slice is always admitted.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn admits(&self, bytes: usize) -> bool {
         self.admits_unless(bytes, None::<fn() -> bool>)
     }
 
     /// Like `admits`, for a sender under Trio, whose slice ends early if it `is_cancelled`.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn admits_unless(
         &self,
         bytes: usize,
@@ -113,6 +113,7 @@ impl TimeSlice {
     }
 
     /// Whether a Trio sender's slice has lasted as long as its burst had before, or is cancelled.
+    #[inline(never)]
     fn ends_early(&self, now_ns: u64, is_cancelled: impl FnOnce() -> bool) -> bool {
         let (began_ns, checked_ns) = (self.began_ns.load(Relaxed), self.checked_ns.load(Relaxed));
         if now_ns - checked_ns.max(began_ns) < CHECKPOINT_NANOS {
@@ -156,7 +157,7 @@ impl TimeSlice {
     }
 }
 
-#[inline]
+#[inline(always)]
 fn now(clock: ClockId) -> u64 {
     let time = clock_gettime(clock);
     time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
