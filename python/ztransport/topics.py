@@ -211,25 +211,36 @@ class Partition:
         To make room, the messages kept for disconnected subscribers are given up, starting with the
         subscriber that is furthest behind.
         """
-        count = len(batch)
-        size = len(batch[0]) if count == 1 else sum(map(len, batch))
-        if (
-            self._end - self.begin + count > self._messages_max
-            or self._bytes + size > self._bytes_max
-        ):
+        count, size = len(batch), sum(map(len, batch))
+        if len(self) + count > self._messages_max or self._bytes + size > self._bytes_max:
             count, size = self._admit(batch)
             batch = batch[:count]
         self._messages += batch
         self._end += count
         self._bytes += size
+        if count:
+            self._after_append()
+        return count
+
+    def _append_one(self, message: bytes) -> int | None:
+        """Queue a message if it fits without making room, and return its offset."""
+        offset, size = self._end, self._bytes + len(message)
+        if offset - self.begin + 1 > self._messages_max or size > self._bytes_max:
+            return None
+        self._messages.append(message)
+        self._end, self._bytes = offset + 1, size
+        if self._watchers or self._history is not None:
+            self._after_append()
+        return offset
+
+    def _after_append(self) -> None:
         if self._history is not None:
             queued = self._end - self.begin
             self._history.trim(self._messages_max - queued, self._bytes_max - self._bytes)
-        if self._watchers and count:
+        if self._watchers:
             watchers, self._watchers = self._watchers, set()
             for watcher in watchers:
                 watcher()
-        return count
 
     def _admit(self, batch: Sequence[bytes]) -> tuple[int, int]:
         """Make room for the first messages, refuse the rest, and return their number and bytes."""
@@ -458,7 +469,7 @@ class Partition:
         After the last subscriber has left, the unconsumed messages stay.
         """
         offsets = [one.offset for one in self._subscriptions]
-        self._needed = min(offsets, default=self._consumed)
+        self._needed = min(offsets) if offsets else self._consumed
         self._consumed = max(self._consumed, self._needed)
         self._holding_oldest = offsets.count(self._needed)
 
@@ -570,22 +581,16 @@ class Topics:
             self._remove_if_unused(name)
 
     def _append(self, metadata: Mapping[str, bytes], payload: bytes) -> int | None:
-        """Queue a message for the ``topic`` in its metadata; return its offset, or `None` if full.
-
-        This is `Partition.append` inside `using`, whose generator would cost more than the message.
-        """
+        """Queue a message for the metadata's ``topic``; return its offset, or `None` if full."""
         name = metadata.get("topic", b"")
-        number = partition_of(metadata, self.partitions)
-        topic = self._topics.get(name) or self._new_topic(name)
-        partition = topic.partitions[number]
-        topic.users += 1
-        try:
-            if partition.append((payload,)):
-                return partition._end - 1
-        finally:
-            topic.users -= 1
-        self._remove_if_unused(name)
-        return None
+        # A message that fits keeps its topic alive, and `using` would cost several times as much.
+        if (topic := self._topics.get(name)) is not None:
+            is_routed = self.partitions > 1 or "partition" in metadata
+            number = partition_of(metadata, self.partitions) if is_routed else 0
+            if (offset := topic.partitions[number]._append_one(payload)) is not None:
+                return offset
+        with self.using(name, metadata) as partition:
+            return partition.end - 1 if partition.append([payload]) else None
 
     def _remove_if_unused(self, name: bytes) -> None:
         topic = self._topics[name]
@@ -620,16 +625,12 @@ class Topics:
         """Return a partition's number and its topic's name, and make the topic if it is new."""
         number, name = partition_of(metadata, self.partitions), bytes(topic)
         if name not in self._topics:
-            self._new_topic(name)
+            _check_name(name)
+            if len(self._topics) >= self._topics_max:
+                self._evict_topic()
+            numbers = range(self.partitions)
+            self._topics[name] = _Topic([self._new_partition(name, one) for one in numbers])
         return number, name
-
-    def _new_topic(self, name: bytes) -> _Topic:
-        _check_name(name)
-        if len(self._topics) >= self._topics_max:
-            self._evict_topic()
-        partitions = [self._new_partition(name, number) for number in range(self.partitions)]
-        topic = self._topics[name] = _Topic(partitions)
-        return topic
 
     def _new_partition(self, name: bytes, number: int) -> Partition:
         label = f"partition {number} of {name.decode()!r}"

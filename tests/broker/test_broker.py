@@ -69,6 +69,20 @@ async def test_lone_messages_and_bursts_arrive_in_order_while_other_subscribers_
         assert await roles.take(stalled, len(published)) == published
 
 
+@pytest.mark.parametrize("partitions", [1, 3])
+async def test_a_publish_request_is_routed_alike_to_a_new_and_to_an_existing_topic(
+    partitions: int,
+) -> None:
+    topics, route = Topics(partitions=partitions), {"key": b"customer-7"}
+    async with roles.served(topics) as (_, peer):
+        for offset in range(2):
+            with pytest.raises(zt.Rejected, match="a partition is a number below"):
+                await peer.request("publish", b"", metadata={"topic": b"t", "partition": b"3"})
+            reply = await peer.request("publish", b"m", metadata={"topic": b"t", **route})
+            assert reply == OFFSET.pack(offset)
+        assert topics.partition(b"t", route).read(0, 9) == [b"m", b"m"]
+
+
 async def test_a_message_is_deleted_once_every_subscriber_has_acknowledged_it() -> None:
     topics = Topics()
     partition = topics.partition(b"jobs", {})

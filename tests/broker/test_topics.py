@@ -20,6 +20,7 @@ BATCHES = st.lists(st.integers(0, 12).map(bytes), max_size=9)
 STEPS = st.lists(
     st.one_of(
         st.tuples(st.just("append"), BATCHES),
+        st.tuples(st.just("append_one"), st.integers(0, 12).map(bytes)),
         st.tuples(st.just("subscribe"), st.none()),
         st.tuples(st.just("leave"), st.integers(0, 2)),
         st.tuples(st.just("acknowledge"), st.tuples(st.integers(0, 2), st.integers(0, 9))),
@@ -46,6 +47,12 @@ class Model:
         ]
         assert self.partition.append(batch) == max(fitting)
         self.taken += batch[: max(fitting)]
+
+    def append_one(self, message: bytes) -> None:
+        queued = [*self.taken[self.partition.begin :], message]
+        fits = len(queued) <= MESSAGES_MAX and sum(map(len, queued)) <= BYTES_MAX
+        assert self.partition._append_one(message) == (len(self.taken) if fits else None)
+        self.taken += [message] * fits
 
     def subscribe(self, _: None) -> None:
         if len(self.present) < SUBSCRIPTIONS_MAX:
