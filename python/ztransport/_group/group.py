@@ -59,6 +59,7 @@ class Group:
 
     def __init__(self, pool: Pool) -> None:
         self._pool = pool
+        self._engine = pool.node.engine
         self._hedger = Hedger(pool)
         self._broadcasts = Tasks(pool.node)
 
@@ -135,7 +136,7 @@ class Group:
 
         Raises what `Peer.request` does. The error is `retry_safe` only if no attempt has run.
         """
-        pool, call = self._pool, None
+        pool, hedger, call = self._pool, self._hedger, None
         payload = payload if type(payload) is bytes else frozen(pool, payload)
         key = key if key is None or type(key) is bytes else _key_bytes(key)
         if pool.is_closing:
@@ -157,14 +158,16 @@ class Group:
                 try:
                     waiter = begin(pool, replica, subject, payload, timeout, metadata)
                     if idempotent:
-                        left = pool.node.engine.seconds_left(timeout)
+                        left = self._engine.seconds_left(timeout)
                         attempt = now, left, replica, peer, subject, key, payload, metadata
-                        self._hedger.watch(waiter, attempt)
+                        hedger.attempts[waiter] = attempt
+                        if now + left * 0.5 < hedger.scan_at:
+                            hedger.scan_earlier(now + left * 0.5)
                     await (waiter.future or waiter)  # asyncio awaits its own futures fastest.
                     reply: bytes = waiter.unwrap()
                 except Error as error:
                     call = call or Call(pool, subject, key, now, timeout, idempotent)
-                    call.has_run |= self._hedger.has_backup(waiter)
+                    call.has_run |= hedger.has_backup(waiter)
                     call.report(replica, peer, error)
                     # The deadline of an enclosing Trio cancel scope is sent with the request. If
                     # that has expired, raise the cancellation instead of retrying.
@@ -184,8 +187,8 @@ class Group:
                     return reply
                 finally:
                     replica.running -= 1
-                    if idempotent:
-                        self._hedger.forget(waiter)
+                    if idempotent and hedger.attempts.pop(waiter, None) is None:
+                        hedger.end_race(waiter)
                 replica = None
         except Error:
             await before_failing(pool.node.engine)
@@ -245,15 +248,16 @@ class Group:
         try:
             if timeout is not REQUEST_TIMEOUT_SECONDS and timeout is not None:
                 check_seconds("timeout", timeout)
-            # A `Call` costs several times as much as a message, so only one that waits gets one.
-            if replica and (peer := replica.peer) and peer._takes_calls:
+            # A `Call` costs several times as much as a message, so first try without one.
+            if replica and not replica.is_ejected and (peer := replica.peer) and peer._takes_calls:
                 try:
                     if peer._send(subject, payload, metadata):
-                        return pool.queued(replica)
+                        replica.calls += 1
+                        return
                 except Error:
                     pass  # `send_to_one` meets the error again, and reports it.
             with self._call(subject, key, timeout) as call:
-                return await send_to_one(call, replica, payload, metadata)
+                await send_to_one(call, replica, payload, metadata)
         except Error:
             await before_failing(pool.node.engine)
             raise
