@@ -57,7 +57,8 @@ async def publish(
     the last error. It never queues a message twice: an error that is not `retry_safe`, such as a
     connection that breaks before the reply, is raised at once.
     """
-    metadata = {"topic": _encoded(topic), **_route(key, partition)}
+    metadata = {} if key is None and partition is None else _route(key, partition)
+    metadata["topic"] = _encoded(topic)
     began, left, pause = _now(), timeout, _PAUSE_SECONDS_MIN
     while True:
         try:
@@ -95,11 +96,12 @@ class _Feed:
         self.stream = stream
         self.start, self.epoch = _POSITION.unpack(first)
         self.offset: int = self.start
+        self.first_new = 0
+        """The offset of the first message that is no duplicate."""
 
-    @property
     def has_ended(self) -> bool:
         """Whether nothing more will arrive. Messages may still be unread."""
-        return self.stream.is_closed or self.stream.is_peer_finished
+        return self.stream._is_closed or self.stream.is_peer_finished
 
     def acknowledge(self) -> None:
         """Acknowledge all that was read."""
@@ -132,19 +134,21 @@ class Subscriber:
     async def __anext__(self) -> Delivery:
         """Acknowledge the previous message, and return the next. A cancelled call consumes none."""
         while not self._is_closed:
-            if self._feed is not None and self._feed.has_ended:
+            if self._feed is not None and self._feed.has_ended():
                 await self._look_ahead(self._feed)
             feed = self._feed or await self._resume()
             try:
-                payload = await anext(feed.stream)
+                payload = await feed.stream.__anext__()
             except (StopAsyncIteration, *_INTERRUPTED):
                 _abandon(feed.stream)
                 self._feed = None
                 continue
-            feed.offset += 1
-            if feed.offset > _POSITION.unpack(self._position)[0]:  # Otherwise it is a duplicate.
-                self._position = _POSITION.pack(feed.offset, feed.epoch)
-                return Delivery(payload, feed.offset - 1, self._position)
+            offset = feed.offset
+            feed.offset = offset + 1
+            if offset >= feed.first_new:
+                self._position = _POSITION.pack(offset + 1, feed.epoch)
+                # The constructor of a named tuple is Python code, and costs twice as much.
+                return tuple.__new__(Delivery, (payload, offset, self._position))
         raise StopAsyncIteration
 
     async def unsubscribe(self) -> None:
@@ -152,7 +156,7 @@ class Subscriber:
         while not self._is_closed:
             feed = self._feed or await self._resume()
             with suppress(*_INTERRUPTED):
-                if not feed.has_ended:
+                if not feed.has_ended():
                     feed.acknowledge()
                     feed.stream.finish()
                     async for _ in feed.stream.batches(hold=True):
@@ -188,6 +192,7 @@ class Subscriber:
                 await told
         if missed != 0 or not self._position:
             self._position = _POSITION.pack(feed.start, feed.epoch)
+        feed.first_new = _POSITION.unpack(self._position)[0]
         self._feed, self._successor = feed, None
         return feed
 
