@@ -20,6 +20,7 @@ from ztransport_bench.comparisons.contenders.protocol import (
     EACH,
     IDLE,
     KEEPALIVE,
+    LONE,
     PARTS,
     PING,
     Sample,
@@ -136,6 +137,17 @@ def squeezed(table: str) -> str:
     return re.sub(" +", " ", table)
 
 
+def test_the_broker_is_compared_with_nats_server_by_cpu_time_and_by_rate() -> None:
+    found = {
+        Cell("zt-trio", LONE): [Sample(300, 0, 1.0, server_cpu_s=0.6)],
+        Cell("nats", LONE): [Sample(100, 0, 1.0, server_cpu_s=0.1)],
+    }
+    assert re.sub(r" \[.*?\]", "", squeezed(tables.ratios(found))).splitlines()[2:] == [
+        "| broker, lone messages | nats-server, per server CPU second | 0.50 |",
+        "| broker, lone messages | rate of nats-py | 3.0 |",
+    ]
+
+
 def test_speed_ratios_are_computed_round_by_round_against_the_fastest_other_transport() -> None:
     found = samples(
         {
@@ -204,6 +216,7 @@ def test_every_contender_completes_messages_in_each_of_its_workloads(
         pytest.skip("`make compare NAME=contenders` installs it")
     kept = tmp_path / "record.json"
     works = f"ping,calls64,each128,oneway128,many64-waits,connections256,{PARTS}"
+    works += ",publish-streamed,publish-confirmed,publish-lone"
     options = ["--only", contender, "--works", works, "--placements", "cross"]
     options += ["--environment", str(ROOT / ENVIRONMENT), "--record", str(kept)]
     assert main([*options, "--rounds", "1", "--seconds", "0.1"]) == 0

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import os
 import subprocess
+import time
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
@@ -16,16 +17,20 @@ from typing import Any
 
 import nats
 import uvloop
+from nats.js import api
 
 from ztransport_bench.comparisons.contenders import awaiting
 from ztransport_bench.comparisons.contenders.frames import Tally
 from ztransport_bench.comparisons.contenders.protocol import (
+    CONFIRMED,
     EVERY_WORK,
+    PUBLISHING,
     Config,
     Sample,
     free_port,
     measure_sends,
 )
+from ztransport_bench.comparisons.contenders.publishing import BURST, Job, measure_publishing
 
 UNCONFIRMED_BYTES_MAX = 8 << 20
 UNCONFIRMED_MESSAGES_MAX = 8_192
@@ -35,11 +40,18 @@ many messages or bytes.
 
 TIMEOUT_S = 30
 
+STORED_MESSAGES_MAX = 131_072
+"""The bound of a JetStream stream, which is the default of ztransport's queues."""
+
+MESSAGES_PER_ACKNOWLEDGEMENT = 256
+"""A JetStream subscriber acknowledges this many messages at once, which is its cheapest way."""
+
 
 def serve(config: Config, ready: Callable[[int], None]) -> None:
     """Run nats-server and a client that replies, until the process group is terminated."""
     config = replace(config, port=free_port(config))
     command = ["nats-server", "--addr", config.host, "--port", str(config.port)]
+    command += ["--jetstream", "--store_dir", f"{config.folder}/jetstream-{config.port}"]
     if config.chain_path is not None and config.key_path is not None:
         command += ["--tls", "--tlscert", config.chain_path, "--tlskey", config.key_path]
     own = os.sched_getaffinity(0)
@@ -81,7 +93,66 @@ async def _serve(config: Config, ready: Callable[[int], None]) -> None:
     await asyncio.Event().wait()
 
 
+class _Subscriber:
+    """Counts the messages of a subscription, and lets the publisher wait for them."""
+
+    def __init__(self) -> None:
+        self._count = self._awaited = 0
+        self._reached = asyncio.Event()
+
+    async def take(self, _: Any) -> None:
+        self._count += 1
+        if self._count == self._awaited:
+            self._reached.set()
+
+    async def take_and_acknowledge(self, message: Any) -> None:
+        await self.take(message)
+        if self._count % MESSAGES_PER_ACKNOWLEDGEMENT == 0:
+            await message.ack()
+
+    async def receive(self, count: int) -> None:
+        self._awaited += count
+        self._reached.clear()
+        if self._count < self._awaited:
+            await self._reached.wait()
+
+
+async def _together(jobs: list[Job]) -> None:
+    await asyncio.gather(*(job() for job in jobs))
+
+
+async def _drive_publishing(config: Config) -> Sample:
+    """Publish through core NATS, or with confirmations through JetStream in memory."""
+    subject, subscriber = f"topic{time.monotonic_ns()}", _Subscriber()
+    async with await _connect(config) as outgoing, await _connect(config) as incoming:
+        if config.work == CONFIRMED:
+            await _subscribe_to_stream(incoming.jetstream(timeout=TIMEOUT_S), subject, subscriber)
+            publish = partial(outgoing.jetstream(timeout=TIMEOUT_S).publish, subject)
+        else:
+            await incoming.subscribe(subject, cb=subscriber.take)
+            publish = partial(outgoing.publish, subject)
+        await incoming.flush()
+        return await measure_publishing(config, publish, subscriber.receive, _together)
+
+
+async def _subscribe_to_stream(jetstream: Any, subject: str, subscriber: _Subscriber) -> None:
+    await jetstream.add_stream(
+        name=subject,
+        subjects=[subject],
+        storage=api.StorageType.MEMORY,
+        max_msgs=STORED_MESSAGES_MAX,
+    )
+    # The long wait keeps JetStream from redelivering while other systems are measured.
+    consumer = api.ConsumerConfig(
+        ack_policy=api.AckPolicy.ALL, max_ack_pending=2 * BURST, ack_wait=600
+    )
+    take = subscriber.take_and_acknowledge
+    await jetstream.subscribe(subject, cb=take, manual_ack=True, config=consumer)
+
+
 async def _drive(config: Config) -> Sample:
+    if config.work in PUBLISHING:
+        return await _drive_publishing(config)
     work = EVERY_WORK[config.work]
     async with await _connect(config) as client:
         if work.callers:

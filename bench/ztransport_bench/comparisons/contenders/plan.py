@@ -37,9 +37,9 @@ class Entry:
 FRAMED = frozenset(works.WORKS)
 COMMON = frozenset({works.PING, works.CALLS, works.EACH, works.BULK_64K, works.BULK_1M})
 AWAITED = frozenset(works.ALL_WORKS)
-TRIO_ONLY = frozenset({works.FANOUT, works.KEEPALIVE})
+TRIO_ONLY = frozenset({works.FANOUT, works.KEEPALIVE, *works.PUBLISHING})
 TRIO, UVLOOP, SYNC = "zt-trio", "zt-uvloop", "zt-sync"
-PICOWS, ZMQ, SSL = "picows", "pyzmq", "ssl"
+PICOWS, ZMQ, NATS, SSL = "picows", "pyzmq", "nats", "ssl"
 
 OURS = {
     UVLOOP: Entry("**ztransport** on uvloop", AWAITED - TRIO_ONLY),
@@ -52,7 +52,7 @@ PEERS = {
     PICOWS: Entry("picows", COMMON | {works.SPREAD}, "picows"),
     ZMQ: Entry("pyzmq, blocking", COMMON | {works.FANOUT}, "pyzmq"),
     "zenoh": Entry("zenoh", COMMON, "eclipse-zenoh"),
-    "nats": Entry("nats-py", COMMON, "nats-py", "nats-server"),
+    NATS: Entry("nats-py", COMMON | {*works.PUBLISHING}, "nats-py", "nats-server"),
     "grpc": Entry("grpc.aio", COMMON, "grpcio"),
 }
 BASELINES = {SSL: Entry("blocking `ssl`", frozenset({works.PARTS}))}
@@ -78,6 +78,7 @@ DEFAULT_WORKS = (
     works.MANY_CONTEXT,
     works.MANY_WAITS,
     works.FANOUT,
+    *works.PUBLISHING,
     works.SPREAD,
     works.PARTS,
     works.KEEPALIVE,
@@ -139,7 +140,7 @@ def _configurations(contender: str, work: str) -> Iterator[tuple[str, str]]:
         # Also measure with both sides on one core, because on two cores the client's speed decides
         # how often the server sleeps.
         yield TLS, SAME
-    if work == works.PING and contender in OURS.keys() - {SYNC}:
+    if work in (works.PING, works.LONE) and contender in OURS.keys() - {SYNC}:
         yield TLS, SLEEP
 
 

@@ -147,7 +147,8 @@ class Stage:
     def _config(self, cell: Cell) -> Config:
         config = self.secured if cell.security == TLS else Config()
         config = replace(config, idle=PLACEMENTS[cell.placement], protocol=cell.protocol)
-        return replace(config, cores=sorted({self.client_core, self.server_core}))
+        cores = sorted({self.client_core, self.server_core})
+        return replace(config, cores=cores, folder=str(self.folder))
 
     def _driver_config(self, cell: Cell, server: Role, driver: Role) -> Config:
         """Wait until the server listens, and return the configuration for its client process."""

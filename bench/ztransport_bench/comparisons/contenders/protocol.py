@@ -42,6 +42,10 @@ FANOUT = "fanout500"
 SPREAD = "connections256"
 PARTS = "parts100m"
 KEEPALIVE = "keepalive10000"
+STREAMED = "publish-streamed"
+CONFIRMED = "publish-confirmed"
+LONE = "publish-lone"
+PUBLISHING = (STREAMED, CONFIRMED, LONE)
 
 SUBSCRIBERS = 500
 SETTLE_S_MAX = 5.0
@@ -85,6 +89,9 @@ ALL_WORKS = WORKS | {
     MANY_CONTEXT: Work(128, callers=1, subject="context"),
     MANY_WAITS: Work(128, callers=1, subject="waits"),
     FANOUT: Work(128, callers=1, window_s=LONG_WINDOW_S),
+    STREAMED: Work(128, callers=1, window_s=LONG_WINDOW_S),
+    CONFIRMED: Work(128, callers=64, window_s=LONG_WINDOW_S),
+    LONE: Work(128, callers=1),
     SPREAD: Work(128, callers=256, window_s=LONG_WINDOW_S),
     PARTS: Work(100_000_000, callers=1, subject="parts", window_s=LONG_WINDOW_S),
     KEEPALIVE: Work(0, window_s=None),
@@ -132,6 +139,8 @@ class Config:
     """Whether the parent process requests each measurement on standard input. If not, the client
     takes a single measurement of `seconds`.
     """
+    folder: str = "."
+    """A folder for a server's files, which is removed after the comparison."""
 
     def server_context(self) -> ssl.SSLContext | None:
         """TLS 1.3 for a server on Python's ssl; None for plaintext."""

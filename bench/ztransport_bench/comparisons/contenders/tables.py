@@ -13,6 +13,7 @@ from ztransport_bench.comparisons.contenders import protocol as works
 from ztransport_bench.comparisons.contenders import rounds
 from ztransport_bench.comparisons.contenders.plan import (
     CONTENDERS,
+    NATS,
     PEERS,
     PICOWS,
     SSL,
@@ -91,6 +92,22 @@ def _comparisons() -> Iterator[Comparison]:
     yield Comparison(
         "broker fan-out", Cell(TRIO, works.FANOUT), base, proxy, rounds.per_server_second
     )
+    yield from _comparisons_with_nats()
+
+
+def _comparisons_with_nats() -> Iterator[Comparison]:
+    for base, figure in (
+        ("nats-server, per server CPU second", rounds.per_server_second),
+        ("rate of nats-py", rounds.rate),
+    ):
+        for title, work, placement in (
+            ("broker, streamed messages", works.STREAMED, CROSS),
+            ("broker, confirmed messages", works.CONFIRMED, CROSS),
+            ("broker, lone messages", works.LONE, CROSS),
+            ('the same with `idle="sleep"`', works.LONE, SLEEP),
+        ):
+            cell = Cell(TRIO, work, placement=placement)
+            yield Comparison(title, cell, base, [Cell(NATS, work)], figure)
 
 
 def samples_of(record: Record) -> Samples:

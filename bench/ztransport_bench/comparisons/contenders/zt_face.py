@@ -20,6 +20,7 @@ from ztransport_bench.comparisons.contenders.frames import Tally
 from ztransport_bench.comparisons.contenders.protocol import (
     ALL_WORKS,
     CALLS,
+    CONFIRMED,
     CONNECT,
     CONNECT_8,
     EVERY_WORK,
@@ -31,6 +32,7 @@ from ztransport_bench.comparisons.contenders.protocol import (
     MANY_CONTEXT,
     MANY_WAITS,
     PARTS,
+    PUBLISHING,
     SPREAD,
     SUBSCRIBERS,
     Config,
@@ -41,6 +43,7 @@ from ztransport_bench.comparisons.contenders.protocol import (
     measure_sends,
     sample_of,
 )
+from ztransport_bench.comparisons.contenders.publishing import measure_publishing
 from ztransport_bench.comparisons.windows import Phase, repeat
 from ztransport_bench.host import environment
 from ztransport_bench.host.processes import port_of
@@ -162,6 +165,8 @@ async def _drive(loop: Face, config: Config) -> Sample:
             return await _drive_connects(loop, config, node, address)
         if config.work == FANOUT:
             return await _drive_fanout(config, node, address)
+        if config.work in PUBLISHING:
+            return await _drive_publishing(loop, config, node, address)
         if config.work == SPREAD:
             return await _drive_spread(loop, config, node, address)
         if config.work == KEEPALIVE:
@@ -241,6 +246,25 @@ async def _drive_fanout(config: Config, node: Any, address: str) -> Sample:
                 await anext(subscriber)
 
         return await measure_calls(config, partial(repeat, publish), SUBSCRIBERS)
+
+
+async def _drive_publishing(loop: Face, config: Config, node: Any, address: str) -> Sample:
+    """Publish by request or on a stream, to a subscriber that has its own connection."""
+    topic = b"%d" % time.monotonic_ns()
+    publisher, subscriber = [await node.connect(address, pooled=False) for _ in range(2)]
+    async with (
+        publisher.open_stream("publish", topic) as outgoing,
+        subscriber.open_stream("subscribe", topic) as incoming,
+    ):
+        await anext(incoming)
+
+        async def receive(count: int) -> None:
+            for _ in range(count):
+                await anext(incoming)
+
+        confirmed = partial(publisher.request, "publish", metadata={"topic": topic})
+        publish = confirmed if config.work == CONFIRMED else outgoing.send
+        return await measure_publishing(config, publish, receive, loop.together)
 
 
 async def _drive_spread(loop: Face, config: Config, node: Any, address: str) -> Sample:
