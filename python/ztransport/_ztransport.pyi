@@ -565,7 +565,22 @@ class PeerHandle:
     ) -> None:
         """Send a one-way message without waiting.
 
-        Without credit or a connection, it sends nothing and raises `WouldBlock`.
+        Args:
+            subject: The name that selects the peer's handler or subscription: 1 to 255 bytes.
+            payload: The message, as `bytes` or another buffer.
+            metadata: Names and `bytes` values, which the peer finds in `Message.metadata`.
+                Default: none.
+
+        Raises:
+            WouldBlock: There is no credit or no connection. Nothing was sent.
+            Error: As for `Peer.send`.
+
+        Example::
+
+            try:
+                peer.send_nowait("temperature", b"21")
+            except zt.WouldBlock:
+                print("dropped a reading")
         """
     @property
     def is_up(self) -> bool:
@@ -672,16 +687,31 @@ class Message:
     def set_headers(self, headers: Metadata | Iterable[tuple[str, bytes]]) -> None:
         """Set the headers (initial metadata) that a gRPC client gets before the reply.
 
-        Give a mapping, or pairs to repeat a name. Names are lower-case; values are text, or any
-        bytes if the name ends in ``-bin``. Raises `NotSupported` for what HTTP/2 cannot carry, and
-        if the caller is not a gRPC client.
+        Args:
+            headers: A mapping, or pairs to repeat a name. Names are lower-case. Values are `bytes`,
+                and must be printable ASCII unless the name ends in ``-bin``.
+
+        Raises:
+            NotSupported: The caller is not a gRPC client, or HTTP/2 cannot carry a name or a value.
         """
     def send_headers(self, headers: Metadata | Iterable[tuple[str, bytes]] | None = None) -> None:
-        """Send these headers, and any that were set before, to a gRPC client now."""
-    def set_compression(self, encoding: str | None) -> None:
-        """Compress replies with ``"gzip"`` or ``"deflate"``, if the gRPC client accepts that.
+        """Send these headers, and any that were set before, to a gRPC client now.
 
-        Call it before the headers are sent. `None` turns compression off for the next messages.
+        Args:
+            headers: As for `set_headers`. Default: none.
+
+        Raises:
+            NotSupported: As for `set_headers`.
+        """
+    def set_compression(self, encoding: str | None) -> None:
+        """Compress replies, if the gRPC client accepts that. Call it before the headers are sent.
+
+        Args:
+            encoding: ``"gzip"`` or ``"deflate"``. `None` turns compression off for the next
+                messages.
+
+        Raises:
+            NotSupported: The caller is not a gRPC client.
         """
     @property
     def metadata_pairs(self) -> list[tuple[str, bytes]]:
@@ -691,7 +721,11 @@ class Message:
     def set_trailers(self, trailers: Metadata | Iterable[tuple[str, bytes]]) -> None:
         """Set the trailers (trailing metadata) that a gRPC client gets after the reply.
 
-        It takes the same values, and raises the same errors, as `set_headers`.
+        Args:
+            trailers: As for `set_headers`.
+
+        Raises:
+            NotSupported: As for `set_headers`.
         """
     def _note_refused(self) -> None: ...
     def _relay_metadata(self, waiter: Waiter) -> None: ...
@@ -699,14 +733,34 @@ class Message:
         """Return a `Reply` to send later. The handler's return value is then ignored.
 
         If the handler raises before the reply is sent, the caller gets that error instead.
-        Raises `AlreadyAnswered` the second time and `NotSupported` for a one-way message.
+
+        Raises:
+            AlreadyAnswered: The message was already replied to, deferred or forwarded.
+            NotSupported: It is a one-way message.
+
+        Example::
+
+            waiting: list[zt.Reply] = []
+            node.handle("jobs.take", lambda message: waiting.append(message.defer()))
         """
     def forward(self, peer: Peer, subject: str | None = None) -> None:
         """Forward the message to another peer of the same event loop.
 
         The engine relays its reply, error, cancellation and deadline without running Python.
-        One-way messages are forwarded in order. Raises `AlreadyAnswered` the second time, and
-        whatever a request or send would raise; the message then still awaits a reply.
+        One-way messages are forwarded in order.
+
+        Args:
+            peer: The next hop.
+            subject: The subject there. Default: that of this message.
+
+        Raises:
+            AlreadyAnswered: The message was already replied to, deferred or forwarded.
+            Error: The peer cannot take it, as for `Peer.request` or `Peer.send`. The message then
+                still awaits a reply.
+
+        Example::
+
+            node.handle("orders.get", lambda message: message.forward(peer))
         """
 
 @final
@@ -718,9 +772,34 @@ class Reply:
     """
 
     def send(self, payload: Payload) -> None:
-        """Reply with a payload. Raises `AlreadyAnswered` the second time."""
+        """Reply with a payload.
+
+        Args:
+            payload: The reply, as `bytes` or another buffer. If it is too large, the caller gets
+                `LimitExceeded`.
+
+        Raises:
+            AlreadyAnswered: The reply was sent before.
+
+        Example::
+
+            reply.send(b"job 7")
+        """
     def fault(self, reason: Exception | int, text: str = "") -> None:
-        """Reply with an `Error`, or with the code and text of a rejection."""
+        """Reply with an `Error`, or with the code and text of a rejection.
+
+        Args:
+            reason: An `Error`, or the code of a `Rejected`: 0 to 61,439.
+            text: The text of the rejection. Default: empty.
+
+        Raises:
+            AlreadyAnswered: The reply was sent before.
+            TypeError: ``reason`` is neither an `Error` nor a code.
+
+        Example::
+
+            reply.fault(404, "no more jobs")
+        """
 
 @final
 class Ticket:
@@ -768,14 +847,31 @@ class StreamCore:
     def set_headers(self, headers: Metadata | Iterable[tuple[str, bytes]]) -> None:
         """Set the headers for a gRPC client, which are sent when the handler next waits.
 
-        It takes the same values, and raises the same errors, as `Message.set_headers`.
+        Args:
+            headers: A mapping, or pairs to repeat a name. Names are lower-case. Values are `bytes`,
+                and must be printable ASCII unless the name ends in ``-bin``.
+
+        Raises:
+            NotSupported: The caller is not a gRPC client, or HTTP/2 cannot carry a name or a value.
         """
     def send_headers(self, headers: Metadata | Iterable[tuple[str, bytes]] | None = None) -> None:
-        """Send these headers, and any that were set before, to a gRPC client now."""
-    def set_compression(self, encoding: str | None) -> None:
-        """Compress messages with ``"gzip"`` or ``"deflate"``, if the gRPC client accepts that.
+        """Send these headers, and any that were set before, to a gRPC client now.
 
-        Call it before the headers are sent. `None` turns compression off for the next messages.
+        Args:
+            headers: As for `set_headers`. Default: none.
+
+        Raises:
+            NotSupported: As for `set_headers`.
+        """
+    def set_compression(self, encoding: str | None) -> None:
+        """Compress messages, if the gRPC client accepts that. Call it before the headers are sent.
+
+        Args:
+            encoding: ``"gzip"`` or ``"deflate"``. `None` turns compression off for the next
+                messages.
+
+        Raises:
+            NotSupported: The caller is not a gRPC client.
         """
     @property
     def metadata_pairs(self) -> list[tuple[str, bytes]]:
@@ -785,7 +881,11 @@ class StreamCore:
     def set_trailers(self, trailers: Metadata | Iterable[tuple[str, bytes]]) -> None:
         """Set the trailers that a gRPC client gets after the last message.
 
-        It takes the same values, and raises the same errors, as `Message.set_trailers`.
+        Args:
+            trailers: As for `set_headers`.
+
+        Raises:
+            NotSupported: As for `set_headers`.
         """
     @property
     def headers(self) -> tuple[tuple[str, bytes], ...] | None:
@@ -804,11 +904,25 @@ class StreamCore:
     def acknowledged_count(self) -> int:
         """The number of sent messages that the peer has acknowledged."""
     def send_nowait(self, payload: Payload) -> None:
-        """Send a message without waiting. Without credit, it raises `WouldBlock` instead."""
+        """Send a message without waiting.
+
+        Args:
+            payload: The message, as `bytes` or another buffer.
+
+        Raises:
+            WouldBlock: There is no credit. Nothing was sent.
+            Error: As for `Stream.send`.
+        """
     def send_many_nowait(self, payloads: list[_Buffer]) -> int:
         """Send messages in order while there is credit, and return how many were sent.
 
-        If some are left, `wait_room` waits for more credit.
+        If some are left, `Stream.wait_room` waits for more credit.
+
+        Args:
+            payloads: A list of messages, each `bytes` or another buffer.
+
+        Raises:
+            Error: As for `Stream.send`.
         """
     @property
     def is_peer_finished(self) -> bool:
@@ -827,8 +941,13 @@ class StreamCore:
         """Acknowledge ``count`` messages, counted from the first of the stream.
 
         Use it with ``batches(hold=True)``. The peer is notified immediately, unless the stream has
-        ended. Repeating a count has no effect; one beyond the messages received raises
-        `ConfigurationError`.
+        ended.
+
+        Args:
+            count: The total so far. Repeating a count has no effect.
+
+        Raises:
+            ConfigurationError: Fewer messages were received.
         """
     def _next(self) -> bytes | None: ...
     def _batch(self, hold: bool = False) -> list[bytes] | None: ...
@@ -848,7 +967,15 @@ class StreamCore:
         It is false if the peer has left the stream through an exception or a cancellation.
         """
     def reset(self, error: Exception) -> None:
-        """Abort the stream. The peer gets ``error``, as if a handler had raised it."""
+        """Abort the stream.
+
+        Args:
+            error: The peer gets it as if a handler had raised it.
+
+        Example::
+
+            stream.reset(zt.Rejected(413, "the upload is too long"))
+        """
     def _abort(self) -> None: ...
     @property
     def _is_left_open(self) -> bool: ...

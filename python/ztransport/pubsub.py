@@ -52,10 +52,30 @@ async def publish(
 ) -> int:
     """Queue a message at a broker, and return its offset.
 
-    ``key`` or ``partition`` selects the partition; the default is 0. While the broker is
-    unreachable, restarting or full, the call is retried for ``timeout`` seconds, and then raises
-    the last error. It never queues a message twice: an error that is not `retry_safe`, such as a
-    connection that breaks before the reply, is raised at once.
+    While the broker is unreachable, restarting or full, the call is retried. It never queues a
+    message twice: an error that is not `Error.retry_safe` is raised at once.
+
+    Args:
+        peer: A broker, or a gateway in front of brokers.
+        topic: The topic's name. The broker creates it on first use.
+        payload: The message, as `bytes` or another buffer.
+        key: Selects the partition by its hash. Default: none.
+        partition: Selects the partition by its number. Default: 0.
+        timeout: Seconds for all attempts together, after which the last error is raised.
+            Default: 30. `None` retries until ``peer`` is closed.
+
+    Raises:
+        Overloaded: The queue stayed full.
+        ShuttingDown: The broker did not come back in time.
+        DeadlineExceeded: No reply arrived within ``timeout``.
+        ConnectionLost: The connection ended before the reply arrived, or ``peer`` is closed.
+        Rejected: The topic's name or the partition is invalid.
+        LimitExceeded: The message is too large, or the broker has too many topics.
+        ConfigurationError: Both ``key`` and ``partition`` are given.
+
+    Example::
+
+        offset = await pubsub.publish(broker, "orders", b"tea", key="customer-12")
     """
     metadata = {} if key is None and partition is None else _route(key, partition)
     metadata["topic"] = _encoded(topic)
@@ -260,10 +280,33 @@ async def subscribe(
     the next one is requested, or when the block ends without an exception.
 
     The broker keeps the subscriber's place under its node id, also after the block, until
-    `Subscriber.unsubscribe`. ``position``, a stored `Delivery.position`, overrides that place.
+    `Subscriber.unsubscribe`.
 
-    A gap is logged, and ``on_gap`` is called or awaited before the next message. It gets the number
-    of messages that the broker has dropped, or `None` if the broker has restarted.
+    Args:
+        peer: A broker, or a gateway in front of brokers.
+        topic: The topic's name. The broker creates it on first use.
+        key: Selects the partition by its hash. Default: none.
+        partition: Selects the partition by its number. Default: 0.
+        position: A stored `Delivery.position` to resume after. Default: the subscriber's place, or
+            else the oldest message that is not consumed.
+        on_gap: A function that is called or awaited before the first message after a gap. It gets
+            the number of messages that the broker has dropped, or `None` if the broker has
+            restarted. By default, a gap is only logged.
+
+    Raises:
+        Rejected: The topic's name or the partition is invalid, or ``position`` is beyond the
+            partition's end.
+        LimitExceeded: The broker has too many topics.
+        Closed: ``peer`` is closed.
+        NotSupported: The broker is too old to report positions.
+        ConfigurationError: Both ``key`` and ``partition`` are given, or ``position`` is not a
+            position.
+
+    Example::
+
+        async with pubsub.subscribe(broker, "orders") as orders:
+            async for order in orders:
+                print(order.offset, order.payload)
     """
     given: object = position  # Callers without type checks may pass anything.
     if position and not (isinstance(given, bytes) and len(given) == _POSITION.size):

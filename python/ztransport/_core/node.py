@@ -197,7 +197,16 @@ class Node(Rotating):
 
         Use it on a node that was opened with ``None``, to register handlers before calls arrive.
 
-        If that fails, the `ConfigurationError` is also an `OSError` with ``errno``.
+        Args:
+            address: ``host:port``, ``[v6]:port`` or ``unix:path``. Port 0 picks a free port.
+
+        Raises:
+            ConfigurationError: The address is invalid. If it cannot be bound, the error is also an
+                `OSError` with ``errno``.
+
+        Example::
+
+            print(await node.listen("127.0.0.1:0"))
         """
         check_text("address", address, "127.0.0.1:9000")
         places = await _names.places(address, self._driver.look_up)
@@ -223,8 +232,7 @@ class Node(Rotating):
     ) -> _Handler | Callable[[_Handler], _Handler]:
         """Register ``handler`` for requests and one-way messages on ``subject``.
 
-        The handler takes a `Message` and returns the reply. It replaces an earlier handler of the
-        subject. Without ``handler``, this is a decorator: ``@node.handle("orders")``.
+        It replaces an earlier handler of the subject.
 
         A synchronous handler runs inline on the event loop, which is fastest. It must not block;
         slow ones are counted and logged. An ``async def`` handler, or an awaitable that a
@@ -238,6 +246,23 @@ class Node(Rotating):
         Each call runs in one copy of the `contextvars` context in which the node was opened, from
         its decorators to the log record of its failure. Async handlers start in the order of their
         messages.
+
+        Args:
+            subject: The name that callers use: 1 to 255 bytes, and not below ``zt/``.
+            handler: A function that takes a `Message` and returns the reply. `None` is an empty
+                reply. By default, the call returns a decorator.
+
+        Raises:
+            ConfigurationError: The subject is empty, too long or reserved, or the handler is not
+                callable.
+
+        Example::
+
+            @node.handle("orders.get")
+            async def get_order(message: zt.Message) -> bytes:
+                if message.payload != b"7":
+                    raise zt.Rejected(404, "no such order")
+                return b"tea"
         """
         name = _subject(subject)
 
@@ -255,8 +280,19 @@ class Node(Rotating):
     ) -> _Handler | Callable[[_Handler], _Handler]:
         """Register ``handler``, like `handle`, for all subjects that start with ``prefix``.
 
-        A subject's own handler wins over any prefix, and a longer prefix over a shorter one. No
-        prefix matches the reserved subjects below ``zt/``.
+        A subject's own handler wins over any prefix, and a longer prefix over a shorter one.
+
+        Args:
+            prefix: The start of the subjects. ``""`` matches all but the reserved ones below
+                ``zt/``.
+            handler: A function as for `handle`. By default, the call returns a decorator.
+
+        Raises:
+            ConfigurationError: The prefix is reserved, or the handler is invalid.
+
+        Example::
+
+            node.handle_prefix("orders.", lambda message: message.subject.encode())
         """
         check_text("prefix", prefix, "orders.")
         _check_reserved(prefix)
@@ -281,6 +317,21 @@ class Node(Rotating):
         If the peer resets the stream or disconnects, the handler gets an error at its next use of
         the stream. A handler that is waiting for something else is cancelled, unless the peer has
         sent messages and finished its side. A gRPC client that cancels always cancels the handler.
+
+        Args:
+            subject: The name that callers use: 1 to 255 bytes, and not below ``zt/``.
+            handler: A function that takes the `Stream`. By default, the call returns a decorator.
+
+        Raises:
+            ConfigurationError: The subject is empty, too long or reserved, or the handler is not
+                callable.
+
+        Example::
+
+            @node.handle_stream("shout")
+            async def shout(stream: zt.Stream) -> None:
+                async for line in stream:
+                    await stream.send(line.upper())
         """
         name = _subject(subject)
 
@@ -300,6 +351,13 @@ class Node(Rotating):
 
         A gRPC call of any kind arrives here as a stream, unless its method has a handler of its own
         or a longer prefix of `handle_prefix`. So a proxy needs no schema.
+
+        Args:
+            prefix: The start of the subjects.
+            handler: A function as for `handle_stream`. By default, the call returns a decorator.
+
+        Raises:
+            ConfigurationError: The prefix is reserved, or the handler is invalid.
         """
         check_text("prefix", prefix, "orders.")
         _check_reserved(prefix)
@@ -312,8 +370,14 @@ class Node(Rotating):
     def set_health(self, serving: bool | None, service: str = "") -> None:
         """Set what gRPC health checks report for a service, or for the whole node.
 
-        ``None`` restores the default: a service is serving if it has a handler and the node was not
-        set to `False`, and the node is serving if it has any handler.
+        Args:
+            serving: The status. `None` restores the default: a service is serving if it has a
+                handler and the node was not set to `False`, and the node is serving if it has any
+                handler.
+            service: A name such as ``"shop.Orders"``. Default: the whole node.
+
+        Raises:
+            ConfigurationError: The node's ``protocols`` do not include ``"grpc"``.
         """
         self._check_grpc("set_health")
         check_type("serving", serving, bool)
@@ -336,22 +400,49 @@ class Node(Rotating):
             raise ConfigurationError(f'{what} needs a node with protocols=("zt/1", "grpc")')
 
     def remove_handler(self, subject: str) -> None:
-        """Remove the handler of ``subject``. Callers get `NoHandler` unless a prefix matches.
+        """Remove the handler of ``subject``. Running calls continue.
 
-        Running calls continue. Raises `ConfigurationError` if there is no such handler.
+        Callers get `NoHandler` unless a prefix matches.
+
+        Args:
+            subject: What was given to `handle`.
+
+        Raises:
+            ConfigurationError: There is no such handler.
         """
         _check_removed(self._remove_handler(subject), f"the subject {subject!r}")
 
     def remove_prefix_handler(self, prefix: str) -> None:
-        """Remove the handler that `handle_prefix` registered for ``prefix``."""
+        """Remove the handler of a prefix. Running calls continue.
+
+        Args:
+            prefix: What was given to `handle_prefix`.
+
+        Raises:
+            ConfigurationError: There is no such handler.
+        """
         _check_removed(self._remove_prefix_handler(prefix), f"the prefix {prefix!r}")
 
     def remove_stream_handler(self, subject: str) -> None:
-        """Remove the stream handler of ``subject``. Open streams continue."""
+        """Remove the stream handler of ``subject``. Open streams continue.
+
+        Args:
+            subject: What was given to `handle_stream`.
+
+        Raises:
+            ConfigurationError: There is no such handler.
+        """
         _check_removed(self._remove_stream_handler(subject), f"streams on {subject!r}")
 
     def remove_stream_prefix_handler(self, prefix: str) -> None:
-        """Remove the stream handler of a prefix. Open streams continue."""
+        """Remove the stream handler of a prefix. Open streams continue.
+
+        Args:
+            prefix: What was given to `handle_stream_prefix`.
+
+        Raises:
+            ConfigurationError: There is no such handler.
+        """
         _check_removed(self._remove_stream_prefix_handler(prefix), f"streams below {prefix!r}")
 
     @property
@@ -442,10 +533,20 @@ class Node(Rotating):
     ) -> Subscription:
         """Receive the one-way messages of a subject, which can have one subscription at a time.
 
-        While ``buffer_bytes_max`` or more are unread, senders get no further credit. What they
-        send with earlier credit is kept as well: nothing is dropped.
+        Args:
+            subject: The name that senders use: 1 to 255 bytes, and not below ``zt/``.
+            buffer_bytes_max: While this many bytes or more are unread, senders get no further
+                credit. What they send with earlier credit is kept as well: nothing is dropped.
+                Default: 64 MiB.
 
-        Raises `ConfigurationError` if the subject has a subscriber.
+        Raises:
+            ConfigurationError: The subject is invalid, or has a subscriber.
+
+        Example::
+
+            async with node.subscribe("temperature") as readings:
+                async for message in readings:
+                    print(message.payload)
         """
         check_range("buffer_bytes_max", buffer_bytes_max, 0, COUNT_MAX)
         subscription = Subscription(self, _subject(subject), buffer_bytes_max)
@@ -463,35 +564,48 @@ class Node(Rotating):
         protocol: Protocol = "zt/1",
         server_name: str | None = None,
     ) -> Peer:
-        """Dial ``host:port``, ``[v6]:port`` or ``unix:path``, and return after the handshake.
+        """Dial an address, and return the peer after the handshake.
 
-        A link-local address has its zone, by name or index: ``[fe80::1%eth0]:9000``.
+        A pooled peer reconnects automatically. While it does, `connect` returns it immediately and
+        cuts its backoff short, up to four times a second. Its calls wait until their timeouts.
 
-        With ``wait=30``, an unreachable peer is retried for 30 seconds, so that programs can start
-        in any order. By default, the first failure is raised.
+        An unpooled peer has its own connection and ends with it. The connection closes once nothing
+        refers to the peer, its messages or its streams.
 
-        With ``pooled``, the same address returns the same peer, which reconnects automatically.
-        While it reconnects it is returned immediately, and calls wait until their timeouts. Calling
-        `connect` then cuts its backoff short, up to four times a second. An unpooled peer has its
-        own connection and ends with it; the connection closes once nothing refers to the peer, its
-        messages or its streams.
-
-        Peers are shared only within a ``pool``. Another pool name gives a second connection to the
-        same address, with its own flow control.
-
-        ``protocol="zeebe"`` dials with Zeebe's protocol. It supports requests and one-way messages.
-        Streams and metadata raise `NotSupported`, and cancellation does not reach the peer.
-
-        ``protocol="grpc"`` dials a gRPC server. Subjects are its methods, such as
-        ``package.Service/Method``, and payloads are serialized messages. One-way messages raise
-        `NotSupported`. ``server_name`` is also the host that calls name, even in plaintext.
-
-        ``server_name`` is the name or address to verify in the listener's certificate, if it
-        differs from the dialled one, as with a tunnel or NAT. `Member.address` does not need it.
+        Zeebe's protocol has requests and one-way messages, but no streams, metadata or
+        cancellation. A gRPC server takes requests and streams: subjects are its methods, such as
+        ``package.Service/Method``, and payloads are serialized messages.
 
         If the call is cancelled, a pooled dial continues for the next caller; any other is aborted.
 
-        Raises `ConnectFailed`, `WrongCluster`, `HandshakeTimeout` or another `TLSError`.
+        Args:
+            address: ``host:port``, ``[v6]:port`` or ``unix:path``. A link-local address has its
+                zone, by name or index: ``[fe80::1%eth0]:9000``.
+            wait: Seconds for which an unreachable peer is retried, so that programs can start in
+                any order. Default: 0, which raises the first failure.
+            pooled: Whether the same address returns the same peer, which reconnects.
+                Default: `True`.
+            pool: Peers are shared only within a pool. Another name gives a second connection to the
+                same address, with its own flow control. Default: ``""``.
+            protocol: ``"zt/1"``, ``"zeebe"`` or ``"grpc"``. Default: ``"zt/1"``.
+            server_name: The name or address to verify in the listener's certificate, as behind a
+                tunnel or NAT. gRPC calls also name it as their host, even in plaintext.
+                Default: the dialled host. `Member.address` needs no other.
+
+        Raises:
+            ConnectFailed: The address refuses connections, is unreachable, or does not resolve.
+            ConnectionLost: The connection ended during the handshake.
+            WrongCluster: The peer has another cluster name.
+            HandshakeTimeout: The handshake did not finish in time.
+            TLSError: One side has refused the other. The subclass gives the reason.
+            ProtocolError: The listener speaks another protocol.
+            ShuttingDown: The peer is shutting down, or this node has drained.
+            ConfigurationError: An argument is invalid.
+
+        Example::
+
+            peer = await node.connect("127.0.0.1:9000", wait=30)
+            print(peer.node_id)
         """
         check_text("address", address, "127.0.0.1:9000")
         check_text("pool", pool, "uploads")
@@ -551,17 +665,28 @@ class Node(Rotating):
     async def drain(self, timeout: float | None = None, *, cancel: bool = True) -> bool:
         """Shut down gracefully, giving running calls and handlers up to ``timeout`` seconds.
 
-        The default is the node's ``drain_timeout``, and at least 5 seconds.
-
         The node stops accepting connections and notifies its peers. While its handlers run, it can
-        still call and dial. At the timeout their tasks are cancelled, and no handler starts later.
-        With ``cancel=False`` the timeout only ends the wait, and a later call can wait again.
+        still call and dial. If the call is cancelled, the node keeps draining.
 
-        Returns `True` if all calls and handlers finished, and every one-way message that it sent
-        was confirmed by its peer. What the drain gives up is logged. ``statistics()`` counts the
-        messages that are ``unfinished`` here, ``unconfirmed``, or forwarded and ``undelivered``.
+        What the drain gives up is logged. `statistics` counts the messages that are ``unfinished``
+        here, ``unconfirmed``, or forwarded and ``undelivered``.
 
-        If the call is cancelled, the node keeps draining.
+        Args:
+            timeout: Seconds to wait. Default: the node's ``drain_timeout``, and at least 5.
+            cancel: Whether the timeout cancels the handlers' tasks, and keeps further handlers from
+                starting. With `False` it only ends the wait, and a later call can wait again.
+                Default: `True`.
+
+        Returns:
+            `True` if all calls and handlers finished, and every one-way message that the node sent
+            was confirmed by its peer. A timeout gives `False`, and raises nothing.
+
+        Raises:
+            Closed: The node is closed.
+
+        Example::
+
+            is_complete = await node.drain(timeout=20)
         """
         if timeout is None:
             timeout = max(self._drain_timeout, DRAIN_TIMEOUT_SECONDS)
@@ -697,35 +822,52 @@ def open_node(
 ) -> Openable[Node]:
     """Open a node in the running loop, for the duration of an ``async with`` block.
 
-    Under asyncio, ``node = await open_node(…)`` keeps it open until `Node.aclose` instead.
+    Under asyncio, ``node = await open_node(…)`` keeps it open until `Node.aclose` instead. Dropping
+    such a node gives a `ResourceWarning` if it only dials.
 
-    The address is ``host:port``, ``[v6]:port`` or ``unix:path``. Port 0 picks a free port, and
-    ``None`` opens a node that only dials. Peers must have the same ``cluster`` name. ``node_id``
-    names this node. ``tls`` is a `TLSConfig`, or ``None`` for plaintext.
+    Args:
+        address: Where to listen: ``host:port``, ``[v6]:port`` or ``unix:path``. Port 0 picks a free
+            port, and `None` opens a node that only dials.
+        cluster: A name that all peers must share.
+        node_id: This node's name.
+        tls: A `TLSConfig`, or `None` for plaintext.
+        roles: Roles to advertise to peers, which can verify them against the certificate.
+            Default: none.
+        advertise: The address that others should dial, behind NAT or a load balancer. Port 0 means
+            the bound port. Default: the listening address.
+        limits: Message sizes, flow-control windows and timeouts. Default: those of `Limits`.
+        idle: Whether the loop busy-polls before it sleeps. ``"spin"`` polls for up to 150 µs,
+            ``"adaptive"`` only during ping-pong traffic, and ``"sleep"`` never. The nodes of a loop
+            share it. Default: that of the open nodes, and ``"adaptive"`` for the first.
+        handler_budget_ms: Synchronous handlers that take longer are counted and logged.
+            Default: 50.
+        expose_errors: Whether a caller gets the text of a handler's exception. Default: `False`.
+        drain_timeout: Seconds to wait on exit for running calls and handlers, even if the block is
+            cancelled. What remains is then logged and aborted. Default: 5.
+        accept: What to accept during a migration to TLS: ``"tls"``, ``"plaintext"``, or
+            ``"permissive"`` for both on one port. A plaintext peer has no verified identity.
+            Default: `TLSConfig.accept`, and plaintext without ``tls``.
+        dial: How to dial: ``"tls"`` or ``"plaintext"``. Default: `TLSConfig.dial`, and plaintext
+            without ``tls``.
+        protocols: What the port serves. Add ``"zeebe"`` for Zeebe's cluster messaging, or
+            ``"grpc"`` for gRPC clients. These name no cluster, so anyone who can connect can call.
+            Default: only ``"zt/1"``.
+        zeebe_compression: Must match Zeebe's ``messageCompression``. Default: ``"none"``.
+        reuse_port: Whether to share one TCP port among all processes that set it. The kernel
+            spreads connections over them. Such a node cannot be a member of a cluster.
+            Default: `False`.
 
-    Optional settings:
+    Raises:
+        ConfigurationError: A setting is invalid, such as ``accept="tls"`` without ``tls``. If the
+            address cannot be bound, it is also an `OSError` with ``errno``.
+        NotSupported: The call is awaited under Trio.
 
-    - ``advertise``: the address that others should dial, behind NAT or a load balancer. Port 0
-      means the bound port.
-    - ``drain_timeout``: seconds to wait on exit for running calls and handlers, even if the
-      block is cancelled. What remains is then logged and aborted.
-    - ``limits``: message sizes, flow-control windows and timeouts; see `Limits`.
-    - ``expose_errors``: send the text of a handler's exception to its caller.
-    - ``roles``: roles to advertise to peers, which can verify them against the certificate.
-    - ``accept``, ``dial``: the mode of incoming and outgoing connections during a migration to TLS.
-      ``accept="permissive"`` accepts both on one port. A plaintext peer has no verified identity.
-    - ``protocols``: add ``"zeebe"`` to accept Zeebe's cluster messaging on the same port, or
-      ``"grpc"`` for gRPC clients. These name no cluster, so anyone who can connect can call.
-    - ``zeebe_compression``: must match Zeebe's ``messageCompression``.
-    - ``reuse_port``: share one TCP port among all processes that set it; the kernel spreads
-      connections over them. Such a node cannot be a member of a cluster.
-    - ``idle``: whether the loop busy-polls before it sleeps. ``"spin"`` polls for up to 150 µs,
-      ``"adaptive"`` only during ping-pong traffic, and ``"sleep"`` never. The nodes of a loop
-      share it: the default is that of the open ones, and ``"adaptive"`` for the first.
-    - ``handler_budget_ms``: synchronous handlers that take longer are counted and logged.
+    Example::
 
-    Raises `ConfigurationError` for invalid settings, such as ``accept="tls"`` without ``tls``.
-    If the address cannot be bound, it is also an `OSError` with ``errno``.
+        async with zt.open_node("127.0.0.1:0", cluster="shop", node_id="a", tls=None) as node:
+            node.handle("orders.get", lambda message: b"tea")
+            peer = await node.connect(node.address)
+            print(await peer.request("orders.get", b"7"))
     """
     if address is not None:
         check_text("address", address, "127.0.0.1:9000")

@@ -20,10 +20,13 @@ from ztransport.config import REQUEST_TIMEOUT_SECONDS, check_seconds
 
 
 class Peer(PeerHandle):
-    """The other side of a connection.
+    """The other side of a connection. Get one from `Node.connect` or `Message.peer`.
 
     A peer that was dialled with ``pooled=True`` reconnects automatically. Any other ends with its
-    connection.
+    connection. An ``async with`` block closes it on exit, unless it has other users.
+
+    Besides the errors that they list, its calls raise `ConfigurationError` for an invalid subject,
+    and `TypeError` for an argument of the wrong type, such as a `str` payload.
     """
 
     __slots__ = ("_begin", "_users")
@@ -66,18 +69,45 @@ class Peer(PeerHandle):
     ) -> bytes:
         """Send a request and return the reply.
 
-        ``timeout`` is in seconds and is propagated to the peer, as is the deadline of enclosing
-        Trio cancel scopes. The call waits while the peer reconnects.
+        The call waits while the peer reconnects. After an error, `Error.retry_safe` says whether a
+        retry is safe.
 
         Cancelling the call cancels the peer's handler, and a late reply is dropped. The handler may
         or may not have done its work.
 
-        Raises `DeadlineExceeded`, `ConnectionLost`, or the peer's error: `NoHandler`,
-        `HandlerFailure`, `Rejected`, `NotAuthorized`, `Overloaded`, `ShuttingDown`. `Overloaded` is
-        also raised locally if too many calls are queued (`Limits.pending_calls_max`).
+        Args:
+            subject: The name that selects the peer's handler: 1 to 255 bytes.
+            payload: The message, as `bytes` or another buffer.
+            timeout: Seconds to wait for the reply. It is propagated to the peer, as is the deadline
+                of enclosing Trio cancel scopes. Default: 5. `None` waits forever.
+            metadata: Names and `bytes` values, which the peer finds in `Message.metadata`.
+                Default: none.
 
-        To a gRPC server this is a unary call. It returns a `GrpcReply`, and raises `Rejected` for
-        any status but OK.
+        Returns:
+            The reply. To a gRPC server this is a unary call, which returns a `GrpcReply`.
+
+        Raises:
+            Rejected: The handler has rejected the request, or a gRPC server's status is not OK.
+            HandlerFailure: The handler has raised an exception that is not an `Error`.
+            NoHandler: The peer has no handler for the subject.
+            NotAuthorized: The peer does not allow this call.
+            DeadlineExceeded: No reply arrived within ``timeout``.
+            Overloaded: The peer has no capacity, or too many calls are queued for it here
+                (`Limits.pending_calls_max`).
+            LimitExceeded: The request, its metadata or the reply is larger than its receiver
+                accepts.
+            ShuttingDown: The peer or this node is shutting down.
+            ConnectionLost: The connection ended before the reply arrived. Some causes raise
+                `ProtocolError` or `TLSError` instead.
+            Closed: This side has closed the peer or the node.
+            NotSupported: There is metadata for a peer with Zeebe's protocol.
+
+        Example::
+
+            try:
+                order = await peer.request("orders.get", b"7", timeout=1.0)
+            except zt.Rejected as error:
+                print(error.code, error.text)
         """
         try:
             waiter = self._request(subject, payload, timeout, metadata)
@@ -109,8 +139,21 @@ class Peer(PeerHandle):
     ) -> list[bytes | Error]:
         """Send concurrent requests and return the replies in order, each `bytes` or an `Error`.
 
-        This is the fastest way to send many requests. Cancelling cancels all that are outstanding.
-        A batch may have any size: it counts as one request against `Limits.pending_calls_max`.
+        This is the fastest way to send many requests. Check the results: the errors that `request`
+        would raise are returned in place of the replies. Cancelling cancels all that are
+        outstanding.
+
+        Args:
+            subject: The name that selects the peer's handler: 1 to 255 bytes.
+            payloads: One message for each request. A batch may have any size: it counts as one
+                request against `Limits.pending_calls_max`.
+            timeout: Seconds to wait for all replies. Default: 5. `None` waits forever.
+            metadata: Names and `bytes` values, sent with each message. Default: none.
+
+        Example::
+
+            results = await peer.request_many("orders.get", [b"7", b"8"])
+            failures = [result for result in results if isinstance(result, zt.Error)]
         """
         try:
             results = self._request_many(subject, payloads, timeout, metadata)
@@ -135,11 +178,31 @@ class Peer(PeerHandle):
     ) -> None:
         """Send a one-way message, waiting for credit or a connection if necessary.
 
-        Returns when the message is queued, not when it has arrived. After ``timeout`` seconds it
-        raises `DeadlineExceeded`. If it times out or is cancelled, it has sent nothing.
+        Returns when the message is queued, not when it has arrived. If it fails or is cancelled, it
+        has sent nothing.
 
         A task that sends continuously yields at least every millisecond. Under Trio, it notices its
         cancellation or deadline within 0.1 ms.
+
+        Args:
+            subject: The name that selects the peer's handler or subscription: 1 to 255 bytes.
+            payload: The message, as `bytes` or another buffer.
+            metadata: Names and `bytes` values, which the peer finds in `Message.metadata`.
+                Default: none.
+            timeout: Seconds to wait for credit or a connection. Default: `None`, which waits
+                forever.
+
+        Raises:
+            DeadlineExceeded: The message was not queued within ``timeout``.
+            LimitExceeded: The message or its metadata is larger than the peer accepts.
+            ShuttingDown: The peer has shut down, and is not pooled.
+            ConnectionLost: The connection has ended, and the peer is not pooled.
+            Closed: This side has closed the peer or the node.
+            NotSupported: The peer uses gRPC, or there is metadata for a peer with Zeebe's protocol.
+
+        Example::
+
+            await peer.send("temperature", b"21", metadata={"room": b"kitchen"})
         """
         if timeout is not None:
             check_seconds("timeout", timeout)
@@ -156,7 +219,20 @@ class Peer(PeerHandle):
     ) -> None:
         """Send one-way messages in order, waiting for credit as needed.
 
-        If it is cancelled, it may have sent only the first messages.
+        This is much cheaper than sending them one by one. It has no timeout. If it fails or is
+        cancelled, it may have sent the first messages.
+
+        Args:
+            subject: The name that selects the peer's handler or subscription: 1 to 255 bytes.
+            payloads: The messages, each `bytes` or another buffer.
+            metadata: Names and `bytes` values, sent with each message. Default: none.
+
+        Raises:
+            Error: As for `send`.
+
+        Example::
+
+            await peer.send_many("temperature", [b"20", b"21", b"23"])
         """
         items, sent = list(payloads), 0
         while (sent := self._send_many(subject, items, sent, metadata)) < len(items):
@@ -167,7 +243,14 @@ class Peer(PeerHandle):
     async def wait_room(self, subject: str) -> None:
         """Wait until a message on ``subject`` may be sent again after `WouldBlock`.
 
-        Returns immediately if no send is blocked. Cancelling has no side effects.
+        Returns immediately if the peer is connected and no send is blocked. Cancelling has no side
+        effects.
+
+        Args:
+            subject: The subject of the send that was refused.
+
+        Raises:
+            Error: The peer has ended for good, as for `send`.
         """
         await pause_if_due(self._engine)
         await wait_in_queue(self._ticket(subject), partial(self._check_open, subject))
@@ -184,12 +267,36 @@ class Peer(PeerHandle):
 
         Without a block, write ``stream = await peer.open_stream(…)`` and call `Stream.close` later.
 
-        ``payload`` is what the peer's handler finds in ``stream.payload``. Opening waits for a
-        connection and for credit, and raises `DeadlineExceeded` after ``timeout`` seconds. An open
-        stream has no timeout.
+        Opening waits for a connection and for credit, but not for the peer's handler. An error from
+        the peer, such as `NoHandler`, is raised by a later use of the stream.
 
         To a gRPC server this is a call of any kind. A ``payload`` that is given is its first
         message, and ``timeout`` is the deadline of the whole call.
+
+        Args:
+            subject: The name that selects the peer's handler: 1 to 255 bytes.
+            payload: What the peer's handler finds in `Stream.payload`. Default: empty.
+            metadata: Names and `bytes` values, which the peer finds in `Stream.metadata`.
+                Default: none.
+            timeout: Seconds to wait for the opening. An open stream has no timeout.
+                Default: `None`, which waits forever.
+
+        Raises:
+            DeadlineExceeded: The stream did not open within ``timeout``.
+            LimitExceeded: The payload or the metadata is too large, or the peer's
+                `Limits.streams_max` is reached.
+            ShuttingDown: This node has drained, or the peer has shut down and is not pooled.
+            ConnectionLost: The connection has ended, and the peer is not pooled.
+            Closed: This side has closed the peer or the node.
+            NotSupported: The peer uses Zeebe's protocol, or is a gRPC client.
+
+        Example::
+
+            async with peer.open_stream("shout") as stream:
+                await stream.send(b"hello")
+                stream.finish()
+                async for line in stream:
+                    print(line)
         """
         return Stream(self, subject, payload, metadata)._opened_within(timeout)
 

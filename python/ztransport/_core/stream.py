@@ -177,8 +177,22 @@ class Stream(StreamCore):
     def batches(self, *, hold: bool = False) -> Batches[bytes]:
         """Iterate over lists of the messages that have arrived, which is faster.
 
-        With ``hold``, only `acknowledge` acknowledges messages, for example once they are stored.
-        The sender continues meanwhile. Closing a stream with held messages resets it.
+        Args:
+            hold: With `True`, only `acknowledge` acknowledges messages, for example once they are
+                stored. The sender continues meanwhile. Closing a stream with held messages resets
+                it. By default, requesting the next list acknowledges the previous one.
+
+        Raises:
+            ConnectionLost: The connection has ended.
+            Error: The peer has reset the stream with this error.
+
+        Example::
+
+            count = 0
+            async for batch in stream.batches(hold=True):
+                print(batch)
+                count += len(batch)
+                stream.acknowledge(count)
         """
         take = functools.partial(self._batch, hold)
         return Batches(take, self._readable)
@@ -186,9 +200,23 @@ class Stream(StreamCore):
     async def send(self, payload: Payload, *, timeout: float | None = None) -> None:
         """Send a message, waiting for credit if necessary.
 
-        After ``timeout`` seconds it raises `DeadlineExceeded`, and the stream stays usable. If it
-        times out or is cancelled, it has sent nothing. It yields to other tasks as `Peer.send`
-        does.
+        If it times out or is cancelled, it has sent nothing, and the stream stays usable. It yields
+        to other tasks as `Peer.send` does.
+
+        Args:
+            payload: The message, as `bytes` or another buffer.
+            timeout: Seconds to wait for credit. Default: `None`, which waits forever.
+
+        Raises:
+            DeadlineExceeded: The message was not queued within ``timeout``.
+            LimitExceeded: The message is larger than the peer accepts.
+            Closed: This side has finished or closed the stream.
+            ConnectionLost: The connection has ended.
+            Error: The peer has reset the stream with this error.
+
+        Example::
+
+            await stream.send(b"hello", timeout=10)
         """
         if timeout is not None:
             check_seconds("timeout", timeout)
@@ -198,7 +226,13 @@ class Stream(StreamCore):
     async def send_many(self, payloads: Iterable[Payload]) -> None:
         """Send messages in order, waiting for credit as needed.
 
-        If it is cancelled, it may have sent only the first messages.
+        It has no timeout. If it fails or is cancelled, it may have sent the first messages.
+
+        Args:
+            payloads: The messages, each `bytes` or another buffer.
+
+        Raises:
+            Error: As for `send`.
         """
         items, sent = list(payloads), 0
         while (sent := self._send_many(items, sent)) < len(items):
@@ -211,6 +245,19 @@ class Stream(StreamCore):
         They are copied piece by piece as credit arrives, so leave them unchanged until this
         returns. Units of several tasks are sent one after another. If it fails or is cancelled
         after it has begun to send, it resets the stream.
+
+        Args:
+            parts: The buffers, such as a header and a NumPy array.
+
+        Raises:
+            BufferError: A part is not contiguous.
+            LimitExceeded: There are more than 1,048,576 parts.
+            ConfigurationError: Another message was sent on the stream in the middle of the unit.
+            Error: As for `send`.
+
+        Example::
+
+            await stream.send_parts([b"header", bytes(1_000)])
         """
         try:
             await _parts.send(self, parts)
@@ -230,12 +277,19 @@ class Stream(StreamCore):
     ) -> list[Any] | None:
         """Return the next unit of `send_parts`, or `None` if the peer has finished.
 
-        ``allocate(size)`` is called for each part in order, and returns the writable buffer of
-        exactly that many bytes which the part is received into.
+        If it fails or is cancelled after the unit has begun to arrive, it resets the stream.
 
-        Raises `LimitExceeded`, before anything is allocated, if the parts together exceed
-        ``bytes_max`` (default: 64 MiB). If it fails or is cancelled after the unit has begun to
-        arrive, it resets the stream.
+        Args:
+            bytes_max: The maximum size of all parts together. Default: 64 MiB.
+            allocate: A function that is called with the size of each part in order, and returns a
+                writable buffer of exactly that size. Default: `bytearray`.
+
+        Raises:
+            LimitExceeded: The parts exceed ``bytes_max``. Nothing was allocated.
+            ProtocolError: The peer did not use `send_parts`, or finished in the middle of a unit.
+            ConfigurationError: ``allocate`` returned a buffer that does not fit.
+            ConnectionLost: The connection has ended.
+            Error: The peer has reset the stream with this error.
         """
         try:
             return await _parts.receive(self, bytes_max, allocate)
@@ -247,7 +301,13 @@ class Stream(StreamCore):
         """Send the peer's messages on another stream, until the peer finishes.
 
         A message is taken only when ``sink`` accepts it, so a slow sink costs no extra memory. The
-        messages are held, as with ``batches(hold=True)``. ``sink`` is not finished.
+        messages are held, as with ``batches(hold=True)``.
+
+        Args:
+            sink: The stream to send on. It is not finished afterwards.
+
+        Raises:
+            Error: As for reading this stream, or for `send` on ``sink``.
         """
         with suppress(StopAsyncIteration):
             while True:
@@ -282,6 +342,19 @@ class Stream(StreamCore):
         """Wait until the peer has acknowledged the first ``count`` messages.
 
         Cancelling has no effect on the stream.
+
+        Args:
+            count: The total so far. `sent_count` waits for all that were sent.
+
+        Raises:
+            Closed: The stream has ended with fewer acknowledged.
+            ConnectionLost: The connection has ended.
+            Error: The peer has reset the stream with this error.
+
+        Example::
+
+            await stream.send_many([b"one", b"two"])
+            await stream.acknowledged(stream.sent_count)
         """
         await pause_if_due(self.peer._engine)
         while (waiter := self._acknowledged(count)) is not None:
@@ -298,8 +371,14 @@ class Stream(StreamCore):
     def on_acknowledged(self, callback: Callable[[int], object]) -> Iterator[None]:
         """Call ``callback(count)`` when the acknowledged count increases, inside a ``with`` block.
 
-        This costs less than a task that iterates over `acknowledgements`. The callback runs in the
-        event loop and must not block; what it raises is logged. A stream has one at a time.
+        This costs less than a task that iterates over `acknowledgements`.
+
+        Args:
+            callback: A function that takes the count. It runs in the event loop and must not block;
+                what it raises is logged.
+
+        Raises:
+            ConfigurationError: The stream has a callback already.
         """
         if hasattr(self, "_on_acknowledged"):
             raise ConfigurationError("this stream has a callback: call both from one function")

@@ -43,13 +43,24 @@ class Subscription(Inbox):
         return message
 
     def batches(self) -> Batches[Message]:
-        """Iterate over lists of all messages that have arrived, which is cheaper."""
+        """Iterate over lists of all messages that have arrived, which is cheaper.
+
+        Example::
+
+            async for batch in subscription.batches():
+                print([message.payload for message in batch])
+        """
         return Batches(self._messages, self._readable)
 
     def payloads(self) -> Batches[bytes]:
         """Iterate over lists of payloads, which is the fastest way to receive.
 
         From the first list on, the subscription keeps only payloads.
+
+        Example::
+
+            async for payloads in subscription.payloads():
+                print(b"".join(payloads))
         """
         return Batches(self._payloads, self._readable)
 

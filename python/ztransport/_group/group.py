@@ -102,7 +102,12 @@ class Group:
         Calls that go to it directly are not retried, and do not count towards its health. A peer
         ends with its connection: look it up for each call.
 
-        Raises `ConnectFailed` if no peer is connected.
+        Args:
+            key: A routing key, as for `request`.
+
+        Raises:
+            ConnectFailed: No peer is connected.
+            Closed: The group is closed.
         """
         pool, hashed = self._pool, _key_bytes(key)
         while not pool.is_closing and (replica := pool.balancer.owner(pool.now(), hashed)):
@@ -126,15 +131,31 @@ class Group:
     ) -> bytes:
         """Send a request to the least busy healthy peer, and return the reply.
 
-        With ``key``, all clients choose the same peer for as long as it is healthy.
+        An error that is `Error.retry_safe` is retried at another peer. Retries that add load are
+        limited to a fifth of the calls; beyond that, the error is raised. It is ``retry_safe`` only
+        if no attempt has run.
 
-        A `retry_safe` error is retried at another peer. An ``idempotent`` request is also retried
-        after a lost connection, and gets a second attempt if half of ``timeout`` passes without a
-        reply. ``timeout`` covers all attempts. Retries that add load are limited to a fifth of the
-        calls; beyond that, the error is raised. The deadline of a Trio cancel scope counts as a
-        timeout.
+        Args:
+            subject: The name that selects the peer's handler: 1 to 255 bytes.
+            payload: The message, as `bytes` or another buffer.
+            key: A routing key. All clients choose the same peer for it, as long as that is healthy.
+                Default: none.
+            idempotent: Whether the request may run twice. It is then also retried after a lost
+                connection, and gets a second attempt if half of ``timeout`` passes without a reply.
+                Default: `False`.
+            timeout: Seconds for all attempts together. The deadline of a Trio cancel scope counts
+                as a timeout. Default: 5. `None` waits forever.
+            metadata: Names and `bytes` values, which the peer finds in `Message.metadata`.
+                Default: none.
 
-        Raises what `Peer.request` does. The error is `retry_safe` only if no attempt has run.
+        Raises:
+            DeadlineExceeded: No reply arrived within ``timeout``, or no peer was connected.
+            Closed: The group is closed.
+            Error: As for `Peer.request`.
+
+        Example::
+
+            order = await group.request("orders.get", b"7", key="customer-12", idempotent=True)
         """
         pool, hedger, call = self._pool, self._hedger, None
         payload = payload if type(payload) is bytes else frozen(pool, payload)
@@ -209,12 +230,28 @@ class Group:
     ) -> dict[str, bytes | Error]:
         """Send a request to every peer, and return each one's reply or `Error` by name.
 
-        With ``quorum``, it returns as soon as that many have replied. The other requests are
-        missing from the result and continue until ``timeout``, as they do if this call is
-        cancelled. If the quorum is not reached, it returns all results and does not raise: count
-        the replies.
-
         Ejected peers get the request too. An unreachable one has its last error in the result.
+
+        Args:
+            subject: The name that selects the peer's handler: 1 to 255 bytes.
+            payload: The message, as `bytes` or another buffer.
+            quorum: Return as soon as this many have replied. The other requests are missing from
+                the result and continue until ``timeout``, as they do if this call is cancelled. If
+                the quorum is not reached, all results are returned and nothing is raised: count the
+                replies. Default: wait for all.
+            timeout: Seconds to wait for the replies. Default: 5. `None` waits forever.
+            metadata: Names and `bytes` values, which the peer finds in `Message.metadata`.
+                Default: none.
+
+        Raises:
+            DeadlineExceeded: No peer was connected within ``timeout``.
+            Closed: The group is closed.
+            ShuttingDown: This node has drained, and no peer is connected.
+
+        Example::
+
+            results = await group.request_all("orders.put", b"tea", quorum=2)
+            is_stored = sum(isinstance(result, bytes) for result in results.values()) >= 2
         """
         if quorum is not None:
             check_range("quorum", quorum, 1, COUNT_MAX)
@@ -240,7 +277,25 @@ class Group:
         """Send a one-way message to a healthy peer that has credit, or to the peer of ``key``.
 
         Returns when the message is queued. It is never sent again, so it is lost if that peer
-        fails. After ``timeout`` seconds it raises `DeadlineExceeded` and has sent nothing.
+        fails.
+
+        Args:
+            subject: The name that selects the peer's handler or subscription: 1 to 255 bytes.
+            payload: The message, as `bytes` or another buffer.
+            key: A routing key. All clients choose the same peer for it, as long as that is healthy.
+                Default: none.
+            timeout: Seconds to wait for credit or a connection. Default: 5. `None` waits forever.
+            metadata: Names and `bytes` values, which the peer finds in `Message.metadata`.
+                Default: none.
+
+        Raises:
+            DeadlineExceeded: The message was not queued within ``timeout``. Nothing was sent.
+            Closed: The group is closed.
+            Error: As for `Peer.send`.
+
+        Example::
+
+            await group.send("temperature", b"21", key="kitchen")
         """
         pool = self._pool
         key = key if key is None or type(key) is bytes else _key_bytes(key)
@@ -272,8 +327,27 @@ class Group:
     ) -> dict[str, Error | None]:
         """Send a one-way message to every peer, waiting for credit for up to ``timeout`` seconds.
 
-        Returns by name `None` where the message was queued, and otherwise the `Error`. A peer
-        without credit does not delay the message to those that have some.
+        A peer without credit does not delay the message to those that have some.
+
+        Args:
+            subject: The name that selects the peers' handlers or subscriptions: 1 to 255 bytes.
+            payload: The message, as `bytes` or another buffer.
+            timeout: Seconds to wait for credit or a connection. Default: 5. `None` waits forever.
+            metadata: Names and `bytes` values, which the peer finds in `Message.metadata`.
+                Default: none.
+
+        Returns:
+            By the name of each peer, `None` if the message was queued, and otherwise the `Error`.
+
+        Raises:
+            DeadlineExceeded: No peer was connected within ``timeout``.
+            Closed: The group is closed.
+            ShuttingDown: This node has drained, and no peer is connected.
+
+        Example::
+
+            results = await group.send_all("cache.clear", b"orders")
+            missed = [name for name, error in results.items() if error is not None]
         """
         try:
             with self._call(subject, None, timeout) as call:
@@ -293,11 +367,33 @@ class Group:
     ) -> Opening[Stream]:
         """Open a stream at the healthy peer with the fewest streams, or at the peer of ``key``.
 
-        Use it with ``async with``, or await it and close the stream later. ``timeout`` is for the
-        opening. An open stream stays with its peer, and fails with it.
+        Use it with ``async with``, or await it and close the stream later. An open stream stays
+        with its peer, and fails with it.
 
         With gRPC, a ``payload`` and a ``timeout`` that are given are the first message and the
         deadline of the whole call. A call that a server has not processed moves to another.
+
+        Args:
+            subject: The name that selects the peer's handler: 1 to 255 bytes.
+            payload: What the peer's handler finds in `Stream.payload`. Default: empty.
+            key: A routing key. All clients choose the same peer for it, as long as that is healthy.
+                Default: none.
+            timeout: Seconds to wait for the opening. Default: 5. `None` waits forever.
+            metadata: Names and `bytes` values, which the peer finds in `Stream.metadata`.
+                Default: none.
+
+        Raises:
+            DeadlineExceeded: The stream did not open within ``timeout``.
+            Closed: The group is closed.
+            Error: As for `Peer.open_stream`.
+
+        Example::
+
+            async with group.open_stream("shout", key="kitchen") as stream:
+                await stream.send(b"hello")
+                stream.finish()
+                async for line in stream:
+                    print(line)
         """
         seconds = None if timeout is FOR_OPENING else timeout
         return self._open_stream(subject, payload, key, timeout, seconds, metadata)
@@ -375,24 +471,33 @@ def open_group(
     name: str | None = None,
     protocol: GroupProtocol = "zt/1",
 ) -> Opening[Group]:
-    """Connect to a set of replicas. Use it with ``async with``, or await it and call ``aclose``.
+    """Connect to a set of replicas.
 
-    ``source`` is one of:
+    Use it with ``async with``, or await it and call `Group.aclose`. Opening waits up to a second
+    for the cluster's join and the first connections, and succeeds without any.
 
-    - a list of addresses, each of which is one peer;
-    - ``"name:port"``: all addresses of a DNS name, resolved every five seconds. Certificates are
-      verified against the name. If it stops resolving, its last addresses are kept;
-    - a `Cluster`: its members for which ``where(member)`` is true, including this one.
+    A DNS name is resolved every five seconds, and certificates are verified against it. If it stops
+    resolving, its last addresses are kept.
 
-    Opening waits up to a second for the cluster's join and the first connections, and succeeds
-    without any. ``name`` labels the group in errors, logs and metrics; by default it is taken from
-    the source.
+    Args:
+        node: The node that dials.
+        source: A list of addresses, each of which is one peer. Or ``"name:port"``, for all
+            addresses of a DNS name. Or a `Cluster`, for its members, including this one.
+        where: A function that takes a `Member` of the cluster, and returns whether it belongs to
+            the group. Default: all do.
+        name: The group's label in errors, logs and metrics. Default: taken from the source.
+        protocol: With ``"grpc"``, the replicas are gRPC servers, as for `Node.connect`. Each gets a
+            health check every second. One that is ``NOT_SERVING`` or silent gets calls only if no
+            other can. Default: ``"zt/1"``.
 
-    With ``protocol="grpc"`` the replicas are gRPC servers, as for `Node.connect`. Each gets a
-    health check every second. One that is ``NOT_SERVING`` or silent gets calls only if no other
-    can.
+    Raises:
+        ConfigurationError: An argument is invalid, such as an empty list.
+        Closed: The node is closed.
 
-    Raises `ConfigurationError` for invalid arguments.
+    Example::
+
+        async with zt.open_group(node, ["127.0.0.1:9000", "127.0.0.1:9001"]) as orders:
+            print(await orders.request("orders.get", b"7"))
     """
     check_node(node, Node)
     check_type("name", name, str)

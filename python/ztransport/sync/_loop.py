@@ -87,7 +87,15 @@ def timeout(seconds: float) -> Iterator[None]:
     """Make blocking calls in the block raise `DeadlineExceeded` once ``seconds`` have passed.
 
     It applies to this thread's calls, and not in a child that it forks. An inner block cannot
-    extend an outer one::
+    extend an outer one.
+
+    Args:
+        seconds: The time for the whole block.
+
+    Raises:
+        ConfigurationError: ``seconds`` is negative, or not a number.
+
+    Example::
 
         with zt.timeout(5.0):
             message = next(subscription)

@@ -145,7 +145,16 @@ class Node(Opened[awaited.Node]):
 
         Use it on a node that was opened with ``None``, to register handlers before calls arrive.
 
-        If that fails, the `ConfigurationError` is also an `OSError` with ``errno``.
+        Args:
+            address: ``host:port``, ``[v6]:port`` or ``unix:path``. Port 0 picks a free port.
+
+        Raises:
+            ConfigurationError: The address is invalid. If it cannot be bound, the error is also an
+                `OSError` with ``errno``.
+
+        Example::
+
+            print(node.listen("127.0.0.1:0"))
         """
         return self._loop.run(self._inner.listen, address)
 
@@ -162,11 +171,27 @@ class Node(Opened[awaited.Node]):
     ) -> Handling | Callable[[Handling], Handling]:
         """Register ``handler`` for requests and one-way messages on ``subject``.
 
-        The handler is a synchronous function that returns the reply. It runs in one of the node's
-        ``handler_threads`` and may block; further calls wait for a thread. It is not cancelled when
-        its caller times out.
+        It replaces an earlier handler of the subject.
 
-        Without ``handler`` it is a decorator: ``@node.handle("orders")``.
+        The handler runs in one of the node's ``handler_threads`` and may block; further calls wait
+        for a thread. It is not cancelled when its caller times out.
+
+        Args:
+            subject: The name that callers use: 1 to 255 bytes, and not below ``zt/``.
+            handler: A synchronous function that takes a `Message` and returns the reply. `None` is
+                an empty reply. By default, the call returns a decorator.
+
+        Raises:
+            ConfigurationError: The subject is empty, too long or reserved, or the handler is not a
+                synchronous function.
+
+        Example::
+
+            @node.handle("orders.get")
+            def get_order(message: zt.Message) -> bytes:
+                if message.payload != b"7":
+                    raise zt.Rejected(404, "no such order")
+                return b"tea"
         """
         registered: Handling = self._register(self._inner.handle, subject, handler, Message)
         return registered
@@ -180,8 +205,19 @@ class Node(Opened[awaited.Node]):
     ) -> Handling | Callable[[Handling], Handling]:
         """Register ``handler``, like `handle`, for all subjects that start with ``prefix``.
 
-        A subject's own handler wins over any prefix, and a longer prefix over a shorter one. No
-        prefix matches the reserved subjects below ``zt/``.
+        A subject's own handler wins over any prefix, and a longer prefix over a shorter one.
+
+        Args:
+            prefix: The start of the subjects. ``""`` matches all but the reserved ones below
+                ``zt/``.
+            handler: A function as for `handle`. By default, the call returns a decorator.
+
+        Raises:
+            ConfigurationError: The prefix is reserved, or the handler is invalid.
+
+        Example::
+
+            node.handle_prefix("orders.", lambda message: message.subject.encode())
         """
         registered: Handling = self._register(self._inner.handle_prefix, prefix, handler, Message)
         return registered
@@ -196,6 +232,21 @@ class Node(Opened[awaited.Node]):
         """Serve streams on ``subject``: ``def handler(stream)``, each in one of ``stream_threads``.
 
         When it returns the stream is finished; when it raises the stream is reset.
+
+        Args:
+            subject: The name that callers use: 1 to 255 bytes, and not below ``zt/``.
+            handler: A function that takes the `Stream`. By default, the call returns a decorator.
+
+        Raises:
+            ConfigurationError: The subject is empty, too long or reserved, or the handler is not a
+                synchronous function.
+
+        Example::
+
+            @node.handle_stream("shout")
+            def shout(stream: zt.Stream) -> None:
+                for line in stream:
+                    stream.send(line.upper())
         """
         registered: HandlingStreams = self._register(
             self._inner.handle_stream, subject, handler, Stream
@@ -213,6 +264,13 @@ class Node(Opened[awaited.Node]):
 
         A gRPC call of any kind arrives here as a stream, unless its method has a handler of its own
         or a longer prefix of `handle_prefix`. So a proxy needs no schema.
+
+        Args:
+            prefix: The start of the subjects.
+            handler: A function as for `handle_stream`. By default, the call returns a decorator.
+
+        Raises:
+            ConfigurationError: The prefix is reserved, or the handler is invalid.
         """
         registered: HandlingStreams = self._register(
             self._inner.handle_stream_prefix, prefix, handler, Stream
@@ -222,28 +280,61 @@ class Node(Opened[awaited.Node]):
     def set_health(self, serving: bool | None, service: str = "") -> None:
         """Set what gRPC health checks report for a service, or for the whole node.
 
-        ``None`` restores the default: a service is serving if it has a handler and the node was not
-        set to `False`, and the node is serving if it has any handler.
+        Args:
+            serving: The status. `None` restores the default: a service is serving if it has a
+                handler and the node was not set to `False`, and the node is serving if it has any
+                handler.
+            service: A name such as ``"shop.Orders"``. Default: the whole node.
+
+        Raises:
+            ConfigurationError: The node's ``protocols`` do not include ``"grpc"``.
         """
         self._loop.call(self._inner.set_health, serving, service)
 
     def remove_handler(self, subject: str) -> None:
-        """Remove the handler of ``subject``. Callers get `NoHandler` unless a prefix matches.
+        """Remove the handler of ``subject``. Running calls continue.
 
-        Running calls continue. Raises `ConfigurationError` if there is no such handler.
+        Callers get `NoHandler` unless a prefix matches.
+
+        Args:
+            subject: What was given to `handle`.
+
+        Raises:
+            ConfigurationError: There is no such handler.
         """
         self._loop.do(self._inner.remove_handler, subject)
 
     def remove_prefix_handler(self, prefix: str) -> None:
-        """Remove the handler that `handle_prefix` registered for ``prefix``."""
+        """Remove the handler of a prefix. Running calls continue.
+
+        Args:
+            prefix: What was given to `handle_prefix`.
+
+        Raises:
+            ConfigurationError: There is no such handler.
+        """
         self._loop.do(self._inner.remove_prefix_handler, prefix)
 
     def remove_stream_handler(self, subject: str) -> None:
-        """Remove the stream handler of ``subject``. Open streams continue."""
+        """Remove the stream handler of ``subject``. Open streams continue.
+
+        Args:
+            subject: What was given to `handle_stream`.
+
+        Raises:
+            ConfigurationError: There is no such handler.
+        """
         self._loop.do(self._inner.remove_stream_handler, subject)
 
     def remove_stream_prefix_handler(self, prefix: str) -> None:
-        """Remove the stream handler of a prefix. Open streams continue."""
+        """Remove the stream handler of a prefix. Open streams continue.
+
+        Args:
+            prefix: What was given to `handle_stream_prefix`.
+
+        Raises:
+            ConfigurationError: There is no such handler.
+        """
         self._loop.do(self._inner.remove_stream_prefix_handler, prefix)
 
     def subscribe(
@@ -251,10 +342,20 @@ class Node(Opened[awaited.Node]):
     ) -> Subscription:
         """Receive the one-way messages of a subject, which can have one subscription at a time.
 
-        While ``buffer_bytes_max`` or more are unread, senders get no further credit. What they
-        send with earlier credit is kept as well: nothing is dropped.
+        Args:
+            subject: The name that senders use: 1 to 255 bytes, and not below ``zt/``.
+            buffer_bytes_max: While this many bytes or more are unread, senders get no further
+                credit. What they send with earlier credit is kept as well: nothing is dropped.
+                Default: 64 MiB.
 
-        Raises `ConfigurationError` if the subject has a subscriber.
+        Raises:
+            ConfigurationError: The subject is invalid, or has a subscriber.
+
+        Example::
+
+            with node.subscribe("temperature") as readings:
+                for message in readings:
+                    print(message.payload)
         """
         inner = self._loop.call(self._inner.subscribe, subject, buffer_bytes_max=buffer_bytes_max)
         return Subscription(inner, self._loop)
@@ -269,17 +370,46 @@ class Node(Opened[awaited.Node]):
         protocol: Protocol = "zt/1",
         server_name: str | None = None,
     ) -> Peer:
-        """Dial ``host:port``, ``[v6]:port`` or ``unix:path``, and return after the handshake.
+        """Dial an address, and return the peer after the handshake.
 
-        With ``wait=30``, an unreachable peer is retried for 30 seconds, so that programs can start
-        in any order.
+        A pooled peer reconnects automatically. While it does, `connect` returns it immediately and
+        cuts its backoff short, up to four times a second. Its calls wait until their timeouts.
 
-        With ``pooled``, the same address returns the same peer, which reconnects automatically.
-        While it reconnects it is returned immediately, and calls wait until their timeouts.
+        An unpooled peer has its own connection and ends with it. The connection closes once nothing
+        refers to the peer, its messages or its streams.
 
-        ``pool``, ``protocol`` and ``server_name`` are those of `ztransport.Node.connect`.
+        Zeebe's protocol has requests and one-way messages, but no streams, metadata or
+        cancellation. A gRPC server takes requests and streams: subjects are its methods, such as
+        ``package.Service/Method``, and payloads are serialized messages.
 
-        Raises `ConnectFailed`, `WrongCluster`, `HandshakeTimeout` or another `TLSError`.
+        Args:
+            address: ``host:port``, ``[v6]:port`` or ``unix:path``. A link-local address has its
+                zone, by name or index: ``[fe80::1%eth0]:9000``.
+            wait: Seconds for which an unreachable peer is retried, so that programs can start in
+                any order. Default: 0, which raises the first failure.
+            pooled: Whether the same address returns the same peer, which reconnects.
+                Default: `True`.
+            pool: Peers are shared only within a pool. Another name gives a second connection to the
+                same address, with its own flow control. Default: ``""``.
+            protocol: ``"zt/1"``, ``"zeebe"`` or ``"grpc"``. Default: ``"zt/1"``.
+            server_name: The name or address to verify in the listener's certificate, as behind a
+                tunnel or NAT. gRPC calls also name it as their host, even in plaintext.
+                Default: the dialled host. `Member.address` needs no other.
+
+        Raises:
+            ConnectFailed: The address refuses connections, is unreachable, or does not resolve.
+            ConnectionLost: The connection ended during the handshake.
+            WrongCluster: The peer has another cluster name.
+            HandshakeTimeout: The handshake did not finish in time.
+            TLSError: One side has refused the other. The subclass gives the reason.
+            ProtocolError: The listener speaks another protocol.
+            ShuttingDown: The peer is shutting down, or this node has drained.
+            ConfigurationError: An argument is invalid.
+
+        Example::
+
+            peer = node.connect("127.0.0.1:9000", wait=30)
+            print(peer.node_id)
         """
         inner = self._loop.run(
             self._inner.connect,
@@ -295,13 +425,27 @@ class Node(Opened[awaited.Node]):
     def drain(self, timeout: float | None = None, *, cancel: bool = True) -> bool:
         """Shut down gracefully, giving running calls and handlers up to ``timeout`` seconds.
 
-        The default is the node's ``drain_timeout``, and at least 5 seconds.
+        The node stops accepting connections and notifies its peers. While its handlers run, it can
+        still call and dial.
 
-        While its handlers run, the node can still call and dial. None starts after the timeout.
-        With ``cancel=False`` the timeout only ends the wait, and a later call can wait again.
+        What the drain gives up is logged. `statistics` counts the messages that are ``unfinished``
+        here, ``unconfirmed``, or forwarded and ``undelivered``.
 
-        Returns `True` if all calls and handlers finished, and every one-way message that it sent
-        was confirmed.
+        Args:
+            timeout: Seconds to wait. Default: the node's ``drain_timeout``, and at least 5.
+            cancel: Whether the timeout keeps further handlers from starting. With `False` it only
+                ends the wait, and a later call can wait again. Default: `True`.
+
+        Returns:
+            `True` if all calls and handlers finished, and every one-way message that the node sent
+            was confirmed by its peer. A timeout gives `False`, and raises nothing.
+
+        Raises:
+            Closed: The node is closed.
+
+        Example::
+
+            is_complete = node.drain(timeout=20)
         """
         drain = functools.partial(self._inner.drain, timeout, cancel=cancel)
         return self._loop.run(self._excluding_caller(drain))
@@ -402,11 +546,53 @@ def open_node(
 ) -> Node:
     """Open a node in the background loop of this process.
 
-    Use it in a ``with`` block, or keep it for as long as the program runs. The parameters are those
-    of `ztransport.open_node`. ``handler_threads`` limits how many handlers of requests and one-way
-    messages run at once, and ``stream_threads`` how many stream handlers do (default: 1,024, or
-    ``handler_threads`` if that is more). Threads start when they are needed. The first node of a
-    process has ``idle="sleep"`` by default.
+    Use it in a ``with`` block, or keep it for as long as the program runs.
+
+    Args:
+        address: Where to listen: ``host:port``, ``[v6]:port`` or ``unix:path``. Port 0 picks a free
+            port, and `None` opens a node that only dials.
+        cluster: A name that all peers must share.
+        node_id: This node's name.
+        tls: A `TLSConfig`, or `None` for plaintext.
+        roles: Roles to advertise to peers, which can verify them against the certificate.
+            Default: none.
+        advertise: The address that others should dial, behind NAT or a load balancer. Port 0 means
+            the bound port. Default: the listening address.
+        limits: Message sizes, flow-control windows and timeouts. Default: those of `Limits`.
+        idle: Whether the loop busy-polls before it sleeps. ``"spin"`` polls for up to 150 µs,
+            ``"adaptive"`` only during ping-pong traffic, and ``"sleep"`` never. The nodes of a loop
+            share it. Default: that of the open nodes, and ``"sleep"`` for the first.
+        handler_budget_ms: Has no effect on handlers that run in threads. Default: 50.
+        expose_errors: Whether a caller gets the text of a handler's exception. Default: `False`.
+        drain_timeout: Seconds to wait on exit for running calls and handlers. What remains is then
+            logged and aborted. Default: 5.
+        accept: What to accept during a migration to TLS: ``"tls"``, ``"plaintext"``, or
+            ``"permissive"`` for both on one port. A plaintext peer has no verified identity.
+            Default: `TLSConfig.accept`, and plaintext without ``tls``.
+        dial: How to dial: ``"tls"`` or ``"plaintext"``. Default: `TLSConfig.dial`, and plaintext
+            without ``tls``.
+        protocols: What the port serves. Add ``"zeebe"`` for Zeebe's cluster messaging, or
+            ``"grpc"`` for gRPC clients. These name no cluster, so anyone who can connect can call.
+            Default: only ``"zt/1"``.
+        zeebe_compression: Must match Zeebe's ``messageCompression``. Default: ``"none"``.
+        handler_threads: How many handlers of requests and one-way messages run at once. Threads
+            start when they are needed. Default: 16.
+        stream_threads: How many stream handlers run at once. Default: 1,024, or ``handler_threads``
+            if that is more.
+        reuse_port: Whether to share one TCP port among all processes that set it. The kernel
+            spreads connections over them. Such a node cannot be a member of a cluster.
+            Default: `False`.
+
+    Raises:
+        ConfigurationError: A setting is invalid, such as ``accept="tls"`` without ``tls``. If the
+            address cannot be bound, it is also an `OSError` with ``errno``.
+
+    Example::
+
+        with zt.open_node("127.0.0.1:0", cluster="shop", node_id="a", tls=None) as node:
+            node.handle("orders.get", lambda message: b"tea")
+            peer = node.connect(node.address)
+            print(peer.request("orders.get", b"7"))
     """
     check_range("handler_threads", handler_threads, 1, COUNT_MAX)
     is_ambiguous = stream_threads is None and handler_threads is not HANDLER_THREADS

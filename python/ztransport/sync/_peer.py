@@ -42,11 +42,36 @@ class Reply(Handle[awaited.Reply]):
     __slots__ = ()
 
     def send(self, payload: Payload) -> None:
-        """Reply with a payload. Raises `AlreadyAnswered` the second time."""
+        """Reply with a payload.
+
+        Args:
+            payload: The reply, as `bytes` or another buffer. If it is too large, the caller gets
+                `LimitExceeded`.
+
+        Raises:
+            AlreadyAnswered: The reply was sent before.
+
+        Example::
+
+            reply.send(b"job 7")
+        """
         self._loop.do(self._inner.send, payload)
 
     def fault(self, reason: Exception | int, text: str = "") -> None:
-        """Reply with an `Error`, or with the code and text of a rejection."""
+        """Reply with an `Error`, or with the code and text of a rejection.
+
+        Args:
+            reason: An `Error`, or the code of a `Rejected`: 0 to 61,439.
+            text: The text of the rejection. Default: empty.
+
+        Raises:
+            AlreadyAnswered: The reply was sent before.
+            TypeError: ``reason`` is neither an `Error` nor a code.
+
+        Example::
+
+            reply.fault(404, "no more jobs")
+        """
         self._loop.do(self._inner.fault, reason, text)
 
 
@@ -83,27 +108,46 @@ class Message(Handle[awaited.Message]):
     def set_headers(self, headers: Metadata | Pairs) -> None:
         """Set the headers (initial metadata) that a gRPC client gets before the reply.
 
-        Give a mapping, or pairs to repeat a name. Names are lower-case; values are text, or any
-        bytes if the name ends in ``-bin``. Raises `NotSupported` for what HTTP/2 cannot carry, and
-        if the caller is not a gRPC client.
+        Args:
+            headers: A mapping, or pairs to repeat a name. Names are lower-case. Values are `bytes`,
+                and must be printable ASCII unless the name ends in ``-bin``.
+
+        Raises:
+            NotSupported: The caller is not a gRPC client, or HTTP/2 cannot carry a name or a value.
         """
         self._loop.call(self._inner.set_headers, headers)
 
     def set_trailers(self, trailers: Metadata | Pairs) -> None:
         """Set the trailers (trailing metadata) that a gRPC client gets after the reply.
 
-        It takes the same values, and raises the same errors, as `set_headers`.
+        Args:
+            trailers: As for `set_headers`.
+
+        Raises:
+            NotSupported: As for `set_headers`.
         """
         self._loop.call(self._inner.set_trailers, trailers)
 
     def send_headers(self, headers: Metadata | Pairs = ()) -> None:
-        """Send these headers, and any that were set before, to a gRPC client now."""
+        """Send these headers, and any that were set before, to a gRPC client now.
+
+        Args:
+            headers: As for `set_headers`. Default: none.
+
+        Raises:
+            NotSupported: As for `set_headers`.
+        """
         self._loop.call(self._inner.send_headers, headers)
 
     def set_compression(self, encoding: str | None) -> None:
-        """Compress replies with ``"gzip"`` or ``"deflate"``, if the gRPC client accepts that.
+        """Compress replies, if the gRPC client accepts that. Call it before the headers are sent.
 
-        Call it before the headers are sent. `None` turns compression off for the next messages.
+        Args:
+            encoding: ``"gzip"`` or ``"deflate"``. `None` turns compression off for the next
+                messages.
+
+        Raises:
+            NotSupported: The caller is not a gRPC client.
         """
         self._loop.call(self._inner.set_compression, encoding)
 
@@ -116,12 +160,37 @@ class Message(Handle[awaited.Message]):
         """Return a `Reply` to send later. The handler's return value is then ignored.
 
         If the handler raises before the reply is sent, the caller gets that error instead.
-        Raises `AlreadyAnswered` the second time and `NotSupported` for a one-way message.
+
+        Raises:
+            AlreadyAnswered: The message was already replied to, deferred or forwarded.
+            NotSupported: It is a one-way message.
+
+        Example::
+
+            waiting: list[zt.Reply] = []
+            node.handle("jobs.take", lambda message: waiting.append(message.defer()))
         """
         return Reply(self._loop.call(self._inner.defer), self._loop)
 
     def forward(self, peer: Peer, subject: str | None = None) -> None:
-        """Forward the message to another peer, which replies in place of the handler."""
+        """Forward the message to another peer, which replies in place of the handler.
+
+        The engine relays its reply, error, cancellation and deadline without running Python.
+        One-way messages are forwarded in order.
+
+        Args:
+            peer: The next hop.
+            subject: The subject there. Default: that of this message.
+
+        Raises:
+            AlreadyAnswered: The message was already replied to, deferred or forwarded.
+            Error: The peer cannot take it, as for `Peer.request` or `Peer.send`. The message then
+                still awaits a reply.
+
+        Example::
+
+            node.handle("orders.get", lambda message: message.forward(peer))
+        """
         self._loop.do(self._inner.forward, peer._inner, subject)
 
 
@@ -180,8 +249,22 @@ class Stream(Block[awaited.Stream]):
     def batches(self, *, hold: bool = False) -> Iterator[list[bytes]]:
         """Iterate over lists of the messages that have arrived, which is faster.
 
-        With ``hold``, only `acknowledge` acknowledges messages, for example once they are stored.
-        The sender continues meanwhile. Closing a stream with held messages resets it.
+        Args:
+            hold: With `True`, only `acknowledge` acknowledges messages, for example once they are
+                stored. The sender continues meanwhile. Closing a stream with held messages resets
+                it. By default, requesting the next list acknowledges the previous one.
+
+        Raises:
+            ConnectionLost: The connection has ended.
+            Error: The peer has reset the stream with this error.
+
+        Example::
+
+            count = 0
+            for batch in stream.batches(hold=True):
+                print(batch)
+                count += len(batch)
+                stream.acknowledge(count)
         """
         take = functools.partial(self._inner._batch, hold)
         return self._reading(take, self._inner.batches(hold=hold))
@@ -220,25 +303,46 @@ class Stream(Block[awaited.Stream]):
     def set_headers(self, headers: Metadata | Pairs) -> None:
         """Set the headers for a gRPC client, which are sent when the handler next waits.
 
-        It takes the same values, and raises the same errors, as `Message.set_headers`.
+        Args:
+            headers: A mapping, or pairs to repeat a name. Names are lower-case. Values are `bytes`,
+                and must be printable ASCII unless the name ends in ``-bin``.
+
+        Raises:
+            NotSupported: The caller is not a gRPC client, or HTTP/2 cannot carry a name or a value.
         """
         self._loop.call(self._inner.set_headers, headers)
 
     def set_trailers(self, trailers: Metadata | Pairs) -> None:
         """Set the trailers that a gRPC client gets after the last message.
 
-        It takes the same values, and raises the same errors, as `Message.set_trailers`.
+        Args:
+            trailers: As for `set_headers`.
+
+        Raises:
+            NotSupported: As for `set_headers`.
         """
         self._loop.call(self._inner.set_trailers, trailers)
 
     def send_headers(self, headers: Metadata | Pairs = ()) -> None:
-        """Send these headers, and any that were set before, to a gRPC client now."""
+        """Send these headers, and any that were set before, to a gRPC client now.
+
+        Args:
+            headers: As for `set_headers`. Default: none.
+
+        Raises:
+            NotSupported: As for `set_headers`.
+        """
         self._loop.call(self._inner.send_headers, headers)
 
     def set_compression(self, encoding: str | None) -> None:
-        """Compress messages with ``"gzip"`` or ``"deflate"``, if the gRPC client accepts that.
+        """Compress messages, if the gRPC client accepts that. Call it before the headers are sent.
 
-        Call it before the headers are sent. `None` turns compression off for the next messages.
+        Args:
+            encoding: ``"gzip"`` or ``"deflate"``. `None` turns compression off for the next
+                messages.
+
+        Raises:
+            NotSupported: The caller is not a gRPC client.
         """
         self._loop.call(self._inner.set_compression, encoding)
 
@@ -293,7 +397,15 @@ class Stream(Block[awaited.Stream]):
         return self._inner.is_closed_by_peer
 
     def reset(self, error: Exception) -> None:
-        """Abort the stream. The peer gets ``error``, as if a handler had raised it."""
+        """Abort the stream.
+
+        Args:
+            error: The peer gets it as if a handler had raised it.
+
+        Example::
+
+            stream.reset(zt.Rejected(413, "the upload is too long"))
+        """
         self._loop.call(self._inner.reset, error)
 
     @property
@@ -313,14 +425,35 @@ class Stream(Block[awaited.Stream]):
         """Send the peer's messages on another stream, until the peer finishes.
 
         A message is taken only when ``sink`` accepts it, so a slow sink costs no extra memory. The
-        messages are held, as with ``batches(hold=True)``. ``sink`` is not finished.
+        messages are held, as with ``batches(hold=True)``.
+
+        Args:
+            sink: The stream to send on. It is not finished afterwards.
+
+        Raises:
+            Error: As for reading this stream, or for `send` on ``sink``.
         """
         self._loop.run(self._opened.forward, sink._opened)
 
     def send(self, payload: Payload, *, timeout: float | None = None) -> None:
         """Send a message, waiting for credit if necessary.
 
-        After ``timeout`` seconds it raises `DeadlineExceeded` and has sent nothing.
+        If it times out, it has sent nothing, and the stream stays usable.
+
+        Args:
+            payload: The message, as `bytes` or another buffer.
+            timeout: Seconds to wait for credit. Default: `None`, which waits forever.
+
+        Raises:
+            DeadlineExceeded: The message was not queued within ``timeout``.
+            LimitExceeded: The message is larger than the peer accepts.
+            Closed: This side has finished or closed the stream.
+            ConnectionLost: The connection has ended.
+            Error: The peer has reset the stream with this error.
+
+        Example::
+
+            stream.send(b"hello", timeout=10)
         """
         if timeout is not None:
             check_seconds("timeout", timeout)
@@ -333,13 +466,37 @@ class Stream(Block[awaited.Stream]):
                 self._loop.do(inner.send, payload, timeout=left)
 
     def send_many(self, payloads: Iterable[Payload]) -> None:
-        """Send messages in order, waiting for credit as needed."""
+        """Send messages in order, waiting for credit as needed.
+
+        It has no timeout. If it fails or is interrupted, it may have sent the first messages.
+
+        Args:
+            payloads: The messages, each `bytes` or another buffer.
+
+        Raises:
+            Error: As for `send`.
+        """
         self._loop.do(self._opened.send_many, list(payloads))
 
     def send_parts(self, parts: Iterable[Payload]) -> None:
         """Send contiguous buffers of any size as one unit, for the peer's `receive_parts`.
 
-        If it fails or is interrupted after it has begun to send, it resets the stream.
+        They are copied piece by piece as credit arrives, so leave them unchanged until this
+        returns. Units of several threads are sent one after another. If it fails or is interrupted
+        after it has begun to send, it resets the stream.
+
+        Args:
+            parts: The buffers, such as a header and a NumPy array.
+
+        Raises:
+            BufferError: A part is not contiguous.
+            LimitExceeded: There are more than 1,048,576 parts.
+            ConfigurationError: Another message was sent on the stream in the middle of the unit.
+            Error: As for `send`.
+
+        Example::
+
+            stream.send_parts([b"header", bytes(1_000)])
         """
         # Consume a generator in the calling thread, because it may block and must not stall the
         # background loop.
@@ -364,14 +521,34 @@ class Stream(Block[awaited.Stream]):
     ) -> list[Any] | None:
         """Return the next unit of `send_parts`, or `None` if the peer has finished.
 
-        ``allocate(size)`` returns the writable buffer for each part. It runs in the background
-        thread, and must not block. Raises `LimitExceeded` if the parts exceed ``bytes_max``.
+        If it fails or is interrupted after the unit has begun to arrive, it resets the stream.
+
+        Args:
+            bytes_max: The maximum size of all parts together. Default: 64 MiB.
+            allocate: A function that is called with the size of each part in order, and returns a
+                writable buffer of exactly that size. It runs in the background thread, and must not
+                block. Default: `bytearray`.
+
+        Raises:
+            LimitExceeded: The parts exceed ``bytes_max``. Nothing was allocated.
+            ProtocolError: The peer did not use `send_parts`, or finished in the middle of a unit.
+            ConfigurationError: ``allocate`` returned a buffer that does not fit.
+            ConnectionLost: The connection has ended.
+            Error: The peer has reset the stream with this error.
         """
         receive = functools.partial(self._opened.receive_parts, allocate=allocate)
         return self._loop.run(receive, bytes_max=bytes_max)
 
     def send_nowait(self, payload: Payload) -> None:
-        """Send a message without waiting. Without credit, it raises `WouldBlock` instead."""
+        """Send a message without waiting.
+
+        Args:
+            payload: The message, as `bytes` or another buffer.
+
+        Raises:
+            WouldBlock: There is no credit. Nothing was sent.
+            Error: As for `Stream.send`.
+        """
         if not self._open_nowait():
             raise WouldBlock("the stream has no connection or credit to open: call wait_room")
         self._loop.do(self._inner.send_nowait, payload)
@@ -379,7 +556,13 @@ class Stream(Block[awaited.Stream]):
     def send_many_nowait(self, payloads: Sequence[Payload]) -> int:
         """Send messages in order while there is credit, and return how many were sent.
 
-        If some are left, `wait_room` waits for more credit.
+        If some are left, `Stream.wait_room` waits for more credit.
+
+        Args:
+            payloads: A list of messages, each `bytes` or another buffer.
+
+        Raises:
+            Error: As for `Stream.send`.
         """
         if not self._open_nowait():
             return 0
@@ -393,13 +576,32 @@ class Stream(Block[awaited.Stream]):
         """Acknowledge ``count`` messages, counted from the first of the stream.
 
         Use it with ``batches(hold=True)``. The peer is notified immediately, unless the stream has
-        ended. Repeating a count has no effect; one beyond the messages received raises
-        `ConfigurationError`.
+        ended.
+
+        Args:
+            count: The total so far. Repeating a count has no effect.
+
+        Raises:
+            ConfigurationError: Fewer messages were received.
         """
         self._loop.do(self._opened.acknowledge, count)
 
     def acknowledged(self, count: int) -> None:
-        """Wait until the peer has acknowledged the first ``count`` messages."""
+        """Wait until the peer has acknowledged the first ``count`` messages.
+
+        Args:
+            count: The total so far. `sent_count` waits for all that were sent.
+
+        Raises:
+            Closed: The stream has ended with fewer acknowledged.
+            ConnectionLost: The connection has ended.
+            Error: The peer has reset the stream with this error.
+
+        Example::
+
+            stream.send_many([b"one", b"two"])
+            stream.acknowledged(stream.sent_count)
+        """
         self._loop.run(self._opened.acknowledged, count)
 
     def acknowledgements(self) -> Iterator[int]:
@@ -452,7 +654,13 @@ class Subscription(Block[awaited.Subscription]):
         return Message(self._messages.__next__(), self._loop)
 
     def batches(self) -> Iterator[list[Message]]:
-        """Iterate over lists of all messages that have arrived, which is cheaper."""
+        """Iterate over lists of all messages that have arrived, which is cheaper.
+
+        Example::
+
+            for batch in subscription.batches():
+                print([message.payload for message in batch])
+        """
         return map(self._wrapped, self._reading(self._inner._messages, self._inner.batches()))
 
     def _wrapped(self, batch: list[awaited.Message]) -> list[Message]:
@@ -462,6 +670,11 @@ class Subscription(Block[awaited.Subscription]):
         """Iterate over lists of payloads, which is the fastest way to receive.
 
         From the first list on, the subscription keeps only payloads.
+
+        Example::
+
+            for payloads in subscription.payloads():
+                print(b"".join(payloads))
         """
         return self._reading(self._inner._payloads, self._inner.payloads())
 
@@ -484,10 +697,13 @@ class Subscription(Block[awaited.Subscription]):
 
 
 class Peer(Block[awaited.Peer]):
-    """The other side of a connection.
+    """The other side of a connection. Get one from `Node.connect` or `Message.peer`.
 
-    A peer that was dialled with ``pooled=True`` reconnects automatically. A ``with`` block closes
-    it on exit, unless it has other users.
+    A peer that was dialled with ``pooled=True`` reconnects automatically. Any other ends with its
+    connection. A ``with`` block closes it on exit, unless it has other users.
+
+    Besides the errors that they list, its calls raise `ConfigurationError` for an invalid subject,
+    and `TypeError` for an argument of the wrong type, such as a `str` payload.
     """
 
     __slots__ = ()
@@ -505,9 +721,42 @@ class Peer(Block[awaited.Peer]):
     ) -> bytes:
         """Send a request and return the reply.
 
-        ``timeout`` is in seconds and is propagated to the peer. Raises `DeadlineExceeded`,
-        `ConnectionLost`, or the peer's error: `NoHandler`, `HandlerFailure`, `Rejected`,
-        `NotAuthorized`, `Overloaded`, `ShuttingDown`.
+        The call waits while the peer reconnects. After an error, `Error.retry_safe` says whether a
+        retry is safe.
+
+        Args:
+            subject: The name that selects the peer's handler: 1 to 255 bytes.
+            payload: The message, as `bytes` or another buffer.
+            timeout: Seconds to wait for the reply. It is propagated to the peer, as is the deadline
+                of an enclosing `ztransport.sync.timeout` block. Default: 5. `None` waits forever.
+            metadata: Names and `bytes` values, which the peer finds in `Message.metadata`.
+                Default: none.
+
+        Returns:
+            The reply. To a gRPC server this is a unary call, which returns a `GrpcReply`.
+
+        Raises:
+            Rejected: The handler has rejected the request, or a gRPC server's status is not OK.
+            HandlerFailure: The handler has raised an exception that is not an `Error`.
+            NoHandler: The peer has no handler for the subject.
+            NotAuthorized: The peer does not allow this call.
+            DeadlineExceeded: No reply arrived within ``timeout``.
+            Overloaded: The peer has no capacity, or too many calls are queued for it here
+                (`Limits.pending_calls_max`).
+            LimitExceeded: The request, its metadata or the reply is larger than its receiver
+                accepts.
+            ShuttingDown: The peer or this node is shutting down.
+            ConnectionLost: The connection ended before the reply arrived. Some causes raise
+                `ProtocolError` or `TLSError` instead.
+            Closed: This side has closed the peer or the node.
+            NotSupported: There is metadata for a peer with Zeebe's protocol.
+
+        Example::
+
+            try:
+                order = peer.request("orders.get", b"7", timeout=1.0)
+            except zt.Rejected as error:
+                print(error.code, error.text)
         """
         inner = self._inner
         if awaited.Peer.request is _UNTRACED:
@@ -532,7 +781,23 @@ class Peer(Block[awaited.Peer]):
         timeout: float | None = REQUEST_TIMEOUT_SECONDS,
         metadata: Metadata | None = None,
     ) -> list[bytes | Error]:
-        """Send concurrent requests and return the replies in order, each `bytes` or an `Error`."""
+        """Send concurrent requests and return the replies in order, each `bytes` or an `Error`.
+
+        This is the fastest way to send many requests. Check the results: the errors that `request`
+        would raise are returned in place of the replies.
+
+        Args:
+            subject: The name that selects the peer's handler: 1 to 255 bytes.
+            payloads: One message for each request. A batch may have any size: it counts as one
+                request against `Limits.pending_calls_max`.
+            timeout: Seconds to wait for all replies. Default: 5. `None` waits forever.
+            metadata: Names and `bytes` values, sent with each message. Default: none.
+
+        Example::
+
+            results = peer.request_many("orders.get", [b"7", b"8"])
+            failures = [result for result in results if isinstance(result, zt.Error)]
+        """
         listed = list(payloads)
         with OwnTimeout(timeout) as left:
             return self._loop.run(
@@ -549,8 +814,28 @@ class Peer(Block[awaited.Peer]):
     ) -> None:
         """Send a one-way message, waiting for credit or a connection if necessary.
 
-        Returns when the message is queued, not when it has arrived. After ``timeout`` seconds it
-        raises `DeadlineExceeded` and has sent nothing.
+        Returns when the message is queued, not when it has arrived. If it fails, it has sent
+        nothing.
+
+        Args:
+            subject: The name that selects the peer's handler or subscription: 1 to 255 bytes.
+            payload: The message, as `bytes` or another buffer.
+            metadata: Names and `bytes` values, which the peer finds in `Message.metadata`.
+                Default: none.
+            timeout: Seconds to wait for credit or a connection. Default: `None`, which waits
+                forever.
+
+        Raises:
+            DeadlineExceeded: The message was not queued within ``timeout``.
+            LimitExceeded: The message or its metadata is larger than the peer accepts.
+            ShuttingDown: The peer has shut down, and is not pooled.
+            ConnectionLost: The connection has ended, and the peer is not pooled.
+            Closed: This side has closed the peer or the node.
+            NotSupported: The peer uses gRPC, or there is metadata for a peer with Zeebe's protocol.
+
+        Example::
+
+            peer.send("temperature", b"21", metadata={"room": b"kitchen"})
         """
         if timeout is not None:
             check_seconds("timeout", timeout)
@@ -565,7 +850,22 @@ class Peer(Block[awaited.Peer]):
     def send_nowait(self, subject: str, payload: Payload, metadata: Metadata | None = None) -> None:
         """Send a one-way message without waiting.
 
-        Without credit or a connection, it sends nothing and raises `WouldBlock`.
+        Args:
+            subject: The name that selects the peer's handler or subscription: 1 to 255 bytes.
+            payload: The message, as `bytes` or another buffer.
+            metadata: Names and `bytes` values, which the peer finds in `Message.metadata`.
+                Default: none.
+
+        Raises:
+            WouldBlock: There is no credit or no connection. Nothing was sent.
+            Error: As for `Peer.send`.
+
+        Example::
+
+            try:
+                peer.send_nowait("temperature", b"21")
+            except zt.WouldBlock:
+                print("dropped a reading")
         """
         inner = self._inner
         if inner._engine.call(inner.send_nowait, subject, payload, metadata) is NotImplemented:
@@ -576,12 +876,34 @@ class Peer(Block[awaited.Peer]):
     ) -> None:
         """Send one-way messages in order, waiting for credit as needed.
 
-        This is much cheaper than sending them one by one.
+        This is much cheaper than sending them one by one. It has no timeout. If it fails or is
+        interrupted, it may have sent the first messages.
+
+        Args:
+            subject: The name that selects the peer's handler or subscription: 1 to 255 bytes.
+            payloads: The messages, each `bytes` or another buffer.
+            metadata: Names and `bytes` values, sent with each message. Default: none.
+
+        Raises:
+            Error: As for `send`.
+
+        Example::
+
+            peer.send_many("temperature", [b"20", b"21", b"23"])
         """
         self._loop.do(self._inner.send_many, subject, list(payloads), metadata=metadata)
 
     def wait_room(self, subject: str) -> None:
-        """Wait until a message on ``subject`` may be sent again after `WouldBlock`."""
+        """Wait until a message on ``subject`` may be sent again after `WouldBlock`.
+
+        Returns immediately if the peer is connected and no send is blocked.
+
+        Args:
+            subject: The subject of the send that was refused.
+
+        Raises:
+            Error: The peer has ended for good, as for `send`.
+        """
         self._loop.run(self._inner.wait_room, subject)
 
     def open_stream(
@@ -596,9 +918,36 @@ class Peer(Block[awaited.Peer]):
 
         Without a block it opens when it is first used; call `Stream.close` later.
 
-        Opening raises `DeadlineExceeded` after ``timeout`` seconds. An open stream has no timeout,
-        except at a gRPC server: there ``timeout`` is the deadline of the whole call, and a
-        ``payload`` that is given is its first message.
+        Opening waits for a connection and for credit, but not for the peer's handler. An error from
+        the peer, such as `NoHandler`, is raised by a later use of the stream.
+
+        To a gRPC server this is a call of any kind. A ``payload`` that is given is its first
+        message, and ``timeout`` is the deadline of the whole call.
+
+        Args:
+            subject: The name that selects the peer's handler: 1 to 255 bytes.
+            payload: What the peer's handler finds in `Stream.payload`. Default: empty.
+            metadata: Names and `bytes` values, which the peer finds in `Stream.metadata`.
+                Default: none.
+            timeout: Seconds to wait for the opening. An open stream has no timeout.
+                Default: `None`, which waits forever.
+
+        Raises:
+            DeadlineExceeded: The stream did not open within ``timeout``.
+            LimitExceeded: The payload or the metadata is too large, or the peer's
+                `Limits.streams_max` is reached.
+            ShuttingDown: This node has drained, or the peer has shut down and is not pooled.
+            ConnectionLost: The connection has ended, and the peer is not pooled.
+            Closed: This side has closed the peer or the node.
+            NotSupported: The peer uses Zeebe's protocol, or is a gRPC client.
+
+        Example::
+
+            with peer.open_stream("shout") as stream:
+                stream.send(b"hello")
+                stream.finish()
+                for line in stream:
+                    print(line)
         """
         inner = self._inner.open_stream(subject, payload, metadata=metadata, timeout=timeout)
         return Stream(inner, self._loop)

@@ -111,14 +111,23 @@ impl Message {
 
     /// Set the headers (initial metadata) that a gRPC client gets before the reply.
     ///
-    /// Give a mapping, or pairs to repeat a name. Names are lower-case; values are text, or any
-    /// bytes if the name ends in ``-bin``. Raises `NotSupported` for what HTTP/2 cannot carry, and
-    /// if the caller is not a gRPC client.
+    /// Args:
+    ///     headers: A mapping, or pairs to repeat a name. Names are lower-case. Values are `bytes`,
+    ///         and must be printable ASCII unless the name ends in ``-bin``.
+    ///
+    /// Raises:
+    ///     NotSupported: The caller is not a gRPC client, or HTTP/2 cannot carry a name or a value.
     fn set_headers(&self, py: Python<'_>, headers: &Bound<'_, PyAny>) -> PyResult<()> {
         self.response(py)?.set_headers(Some(headers), false)
     }
 
     /// Send these headers, and any that were set before, to a gRPC client now.
+    ///
+    /// Args:
+    ///     headers: As for `set_headers`. Default: none.
+    ///
+    /// Raises:
+    ///     NotSupported: As for `set_headers`.
     #[pyo3(signature = (headers = None))]
     fn send_headers(&self, py: Python<'_>, headers: Option<&Bound<'_, PyAny>>) -> PyResult<()> {
         self.response(py)?.set_headers(headers, true)
@@ -126,14 +135,23 @@ impl Message {
 
     /// Set the trailers (trailing metadata) that a gRPC client gets after the reply.
     ///
-    /// It takes the same values, and raises the same errors, as `set_headers`.
+    /// Args:
+    ///     trailers: As for `set_headers`.
+    ///
+    /// Raises:
+    ///     NotSupported: As for `set_headers`.
     fn set_trailers(&self, py: Python<'_>, trailers: &Bound<'_, PyAny>) -> PyResult<()> {
         self.response(py)?.set_trailers(trailers)
     }
 
-    /// Compress replies with ``"gzip"`` or ``"deflate"``, if the gRPC client accepts that.
+    /// Compress replies, if the gRPC client accepts that. Call it before the headers are sent.
     ///
-    /// Call it before the headers are sent. `None` turns compression off for the next messages.
+    /// Args:
+    ///     encoding: ``"gzip"`` or ``"deflate"``. `None` turns compression off for the next
+    ///         messages.
+    ///
+    /// Raises:
+    ///     NotSupported: The caller is not a gRPC client.
     fn set_compression(&self, py: Python<'_>, encoding: Option<&str>) -> PyResult<()> {
         self.response(py)?.set_compression(encoding)
     }
@@ -159,7 +177,15 @@ impl Message {
     /// Return a `Reply` to send later. The handler's return value is then ignored.
     ///
     /// If the handler raises before the reply is sent, the caller gets that error instead.
-    /// Raises `AlreadyAnswered` the second time and `NotSupported` for a one-way message.
+    ///
+    /// Raises:
+    ///     AlreadyAnswered: The message was already replied to, deferred or forwarded.
+    ///     NotSupported: It is a one-way message.
+    ///
+    /// Example::
+    ///
+    ///     waiting: list[zt.Reply] = []
+    ///     node.handle("jobs.take", lambda message: waiting.append(message.defer()))
     fn defer(&self, py: Python<'_>) -> PyResult<Reply> {
         let request = self.request_key().ok_or_else(|| one_way(py))?;
         self.claim(py)?;
@@ -170,8 +196,20 @@ impl Message {
     /// Forward the message to another peer of the same event loop.
     ///
     /// The engine relays its reply, error, cancellation and deadline without running Python.
-    /// One-way messages are forwarded in order. Raises `AlreadyAnswered` the second time, and
-    /// whatever a request or send would raise; the message then still awaits a reply.
+    /// One-way messages are forwarded in order.
+    ///
+    /// Args:
+    ///     peer: The next hop.
+    ///     subject: The subject there. Default: that of this message.
+    ///
+    /// Raises:
+    ///     AlreadyAnswered: The message was already replied to, deferred or forwarded.
+    ///     Error: The peer cannot take it, as for `Peer.request` or `Peer.send`. The message then
+    ///         still awaits a reply.
+    ///
+    /// Example::
+    ///
+    ///     node.handle("orders.get", lambda message: message.forward(peer))
     #[pyo3(signature = (peer, subject = None))]
     fn forward(
         &self,

@@ -53,7 +53,18 @@ pub(crate) struct Reply {
 
 #[pymethods]
 impl Reply {
-    /// Reply with a payload. Raises `AlreadyAnswered` the second time.
+    /// Reply with a payload.
+    ///
+    /// Args:
+    ///     payload: The reply, as `bytes` or another buffer. If it is too large, the caller gets
+    ///         `LimitExceeded`.
+    ///
+    /// Raises:
+    ///     AlreadyAnswered: The reply was sent before.
+    ///
+    /// Example::
+    ///
+    ///     reply.send(b"job 7")
     fn send(&self, payload: &Bound<'_, PyAny>) -> PyResult<()> {
         let mut held = None;
         let body = convert::deferred_body(payload, &mut held)?;
@@ -64,6 +75,18 @@ impl Reply {
     }
 
     /// Reply with an `Error`, or with the code and text of a rejection.
+    ///
+    /// Args:
+    ///     reason: An `Error`, or the code of a `Rejected`: 0 to 61,439.
+    ///     text: The text of the rejection. Default: empty.
+    ///
+    /// Raises:
+    ///     AlreadyAnswered: The reply was sent before.
+    ///     TypeError: ``reason`` is neither an `Error` nor a code.
+    ///
+    /// Example::
+    ///
+    ///     reply.fault(404, "no more jobs")
     #[pyo3(signature = (reason, text = ""))]
     fn fault(&self, reason: &Bound<'_, PyAny>, text: &str) -> PyResult<()> {
         let chosen = faults::chosen_fault(reason, text)?;

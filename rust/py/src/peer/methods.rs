@@ -56,7 +56,22 @@ impl PeerHandle {
 
     /// Send a one-way message without waiting.
     ///
-    /// Without credit or a connection, it sends nothing and raises `WouldBlock`.
+    /// Args:
+    ///     subject: The name that selects the peer's handler or subscription: 1 to 255 bytes.
+    ///     payload: The message, as `bytes` or another buffer.
+    ///     metadata: Names and `bytes` values, which the peer finds in `Message.metadata`.
+    ///         Default: none.
+    ///
+    /// Raises:
+    ///     WouldBlock: There is no credit or no connection. Nothing was sent.
+    ///     Error: As for `Peer.send`.
+    ///
+    /// Example::
+    ///
+    ///     try:
+    ///         peer.send_nowait("temperature", b"21")
+    ///     except zt.WouldBlock:
+    ///         print("dropped a reading")
     #[pyo3(signature = (subject, payload, metadata = None))]
     fn send_nowait(
         &self,

@@ -106,12 +106,23 @@ impl StreamCore {
 
     /// Set the headers for a gRPC client, which are sent when the handler next waits.
     ///
-    /// It takes the same values, and raises the same errors, as `Message.set_headers`.
+    /// Args:
+    ///     headers: A mapping, or pairs to repeat a name. Names are lower-case. Values are `bytes`,
+    ///         and must be printable ASCII unless the name ends in ``-bin``.
+    ///
+    /// Raises:
+    ///     NotSupported: The caller is not a gRPC client, or HTTP/2 cannot carry a name or a value.
     fn set_headers(&self, py: Python<'_>, headers: &Bound<'_, PyAny>) -> PyResult<()> {
         self.response(py)?.set_headers(Some(headers), true)
     }
 
     /// Send these headers, and any that were set before, to a gRPC client now.
+    ///
+    /// Args:
+    ///     headers: As for `set_headers`. Default: none.
+    ///
+    /// Raises:
+    ///     NotSupported: As for `set_headers`.
     #[pyo3(signature = (headers = None))]
     fn send_headers(&self, py: Python<'_>, headers: Option<&Bound<'_, PyAny>>) -> PyResult<()> {
         self.response(py)?.set_headers(headers, true)
@@ -119,14 +130,23 @@ impl StreamCore {
 
     /// Set the trailers that a gRPC client gets after the last message.
     ///
-    /// It takes the same values, and raises the same errors, as `Message.set_trailers`.
+    /// Args:
+    ///     trailers: As for `set_headers`.
+    ///
+    /// Raises:
+    ///     NotSupported: As for `set_headers`.
     fn set_trailers(&self, py: Python<'_>, trailers: &Bound<'_, PyAny>) -> PyResult<()> {
         self.response(py)?.set_trailers(trailers)
     }
 
-    /// Compress messages with ``"gzip"`` or ``"deflate"``, if the gRPC client accepts that.
+    /// Compress messages, if the gRPC client accepts that. Call it before the headers are sent.
     ///
-    /// Call it before the headers are sent. `None` turns compression off for the next messages.
+    /// Args:
+    ///     encoding: ``"gzip"`` or ``"deflate"``. `None` turns compression off for the next
+    ///         messages.
+    ///
+    /// Raises:
+    ///     NotSupported: The caller is not a gRPC client.
     fn set_compression(&self, py: Python<'_>, encoding: Option<&str>) -> PyResult<()> {
         self.response(py)?.set_compression(encoding)
     }
@@ -259,7 +279,14 @@ impl StreamCore {
         Ok(!awaits_retry || Self::open(slf)?)
     }
 
-    /// Send a message without waiting. Without credit, it raises `WouldBlock` instead.
+    /// Send a message without waiting.
+    ///
+    /// Args:
+    ///     payload: The message, as `bytes` or another buffer.
+    ///
+    /// Raises:
+    ///     WouldBlock: There is no credit. Nothing was sent.
+    ///     Error: As for `Stream.send`.
     fn send_nowait(&self, payload: &Bound<'_, PyAny>) -> PyResult<()> {
         match self.send(payload, true)? {
             true => Ok(()),
@@ -292,7 +319,13 @@ impl StreamCore {
 
     /// Send messages in order while there is credit, and return how many were sent.
     ///
-    /// If some are left, `wait_room` waits for more credit.
+    /// If some are left, `Stream.wait_room` waits for more credit.
+    ///
+    /// Args:
+    ///     payloads: A list of messages, each `bytes` or another buffer.
+    ///
+    /// Raises:
+    ///     Error: As for `Stream.send`.
     fn send_many_nowait(&self, payloads: &Bound<'_, PyList>) -> PyResult<usize> {
         let (py, mut sent, mut has_room) = (payloads.py(), 0, true);
         while has_room && sent < payloads.len() {
@@ -374,8 +407,13 @@ impl StreamCore {
     /// Acknowledge ``count`` messages, counted from the first of the stream.
     ///
     /// Use it with ``batches(hold=True)``. The peer is notified immediately, unless the stream has
-    /// ended. Repeating a count has no effect; one beyond the messages received raises
-    /// `ConfigurationError`.
+    /// ended.
+    ///
+    /// Args:
+    ///     count: The total so far. Repeating a count has no effect.
+    ///
+    /// Raises:
+    ///     ConfigurationError: Fewer messages were received.
     #[pyo3(name = "acknowledge")]
     fn release(&self, py: Python<'_>, count: u64) -> PyResult<()> {
         self.engine().check_caller(py)?;
@@ -478,7 +516,14 @@ impl StreamCore {
         dropped::retain(slf)
     }
 
-    /// Abort the stream. The peer gets ``error``, as if a handler had raised it.
+    /// Abort the stream.
+    ///
+    /// Args:
+    ///     error: The peer gets it as if a handler had raised it.
+    ///
+    /// Example::
+    ///
+    ///     stream.reset(zt.Rejected(413, "the upload is too long"))
     #[pyo3(name = "reset")]
     fn reset_with(&self, error: &Bound<'_, PyAny>) -> PyResult<()> {
         self.reset(error.py(), &faults::to_fault(error, false))
