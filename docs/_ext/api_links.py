@@ -48,6 +48,8 @@ class Names:
         for full in (name, *(module + name for module in modules)):
             if full in self._documented:
                 return full
+        if name.isalpha() and name.islower():  # such as `bytes`, which is also a field
+            return None
         found = self._endings.get(name, ())
         return found[0] if len(found) == 1 else None
 

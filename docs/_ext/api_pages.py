@@ -58,8 +58,7 @@ class ExceptionTree(SphinxDirective):
 
     def run(self) -> list[nodes.Node]:
         """Return the nested list."""
-        tree = self.parse_text_to_nodes("\n".join(_tree(ztransport.Error)))
-        return [nodes.container("", *tree, classes=["exception-tree"])]
+        return self.parse_text_to_nodes("\n".join(_tree(ztransport.Error)))
 
 
 def setup(app: Sphinx) -> None:

@@ -26,6 +26,9 @@ def build(source: Path, site: Path, *options: str) -> subprocess.CompletedProces
 def test_the_site_builds_without_a_warning(tmp_path: Path) -> None:
     ran = build(DOCS, tmp_path)
     assert ran.returncode == 0, ran.stderr
+    # A built-in type must not link to a field of the same name.
+    page = (tmp_path / "reference/api/peers.html").read_text(encoding="utf-8")
+    assert not re.findall(r'title="ztransport[\w.]*\.(?:bytes|float|int|list|str)"', page)
 
 
 LINKS = {
