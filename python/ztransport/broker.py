@@ -48,6 +48,7 @@ import trio
 import ztransport as zt
 from ztransport import serving
 from ztransport._departures import Departures
+from ztransport._ztransport import Notifier
 from ztransport.config import DRAIN_TIMEOUT_SECONDS, NodeSettings
 from ztransport.security import TLSConfig
 from ztransport.topics import SUBSCRIBER_KEY, Partition, Subscription, Topics
@@ -95,12 +96,12 @@ class _Feed:
     the cost of a lone message, so while messages come one by one, their publisher sends them.
     """
 
-    def __init__(self, partition: Partition) -> None:
+    def __init__(self, partition: Partition, node: zt.Node) -> None:
         self._partition = partition
         self._offset = partition.end
         self._followers: dict[zt.Stream, trio.CancelScope] = {}
         self._lead = trio.Lock()
-        self._due = trio.lowlevel.ParkingLot()
+        self._due = Notifier(node.engine)  # It wakes a task without Trio's Python code.
         self._lone_from = math.inf
         """The time from which a new message counts as lone; infinite while they come in bursts."""
 
@@ -125,13 +126,13 @@ class _Feed:
                 self._lone_from = -math.inf if is_lone else math.inf
                 self._push()
                 self._partition._watch(self._appended)
-                await self._due.park()
+                await self._due.wait()
         finally:
             self._partition._unwatch(self._appended)
 
     def _appended(self) -> None:
         if len(self._followers) > _LONE_FOLLOWERS_MAX or time.monotonic() < self._lone_from:
-            self._due.unpark()
+            self._due.notify()
             return
         self._push()
         self._partition._watch(self._appended)
@@ -279,7 +280,7 @@ class Broker:
 
     async def _push(self, stream: zt.Stream, partition: Partition, start: int) -> None:
         """Send the queued messages from offset ``start`` on, as the subscriber's credit allows."""
-        feed = self._feeds.setdefault(partition, _Feed(partition))
+        feed = self._feeds.setdefault(partition, _Feed(partition, self.node))
         while True:
             # Subtract one: the stream's first message held the starting offset, not a queued
             # message.
