@@ -17,7 +17,6 @@ from typing import Any
 
 import nats
 import uvloop
-from nats.js import api
 
 from ztransport_bench.comparisons.contenders import awaiting
 from ztransport_bench.comparisons.contenders.frames import Tally
@@ -139,12 +138,12 @@ async def _subscribe_to_stream(jetstream: Any, subject: str, subscriber: _Subscr
     await jetstream.add_stream(
         name=subject,
         subjects=[subject],
-        storage=api.StorageType.MEMORY,
+        storage=nats.js.api.StorageType.MEMORY,
         max_msgs=STORED_MESSAGES_MAX,
     )
     # The long wait keeps JetStream from redelivering while other systems are measured.
-    consumer = api.ConsumerConfig(
-        ack_policy=api.AckPolicy.ALL, max_ack_pending=2 * BURST, ack_wait=600
+    consumer = nats.js.api.ConsumerConfig(
+        ack_policy=nats.js.api.AckPolicy.ALL, max_ack_pending=2 * BURST, ack_wait=600
     )
     take = subscriber.take_and_acknowledge
     await jetstream.subscribe(subject, cb=take, manual_ack=True, config=consumer)
