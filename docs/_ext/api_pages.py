@@ -11,6 +11,7 @@ from sphinx.util.docutils import SphinxDirective
 from sphinx.util.typing import stringify_annotation
 
 import ztransport
+from ztransport import _errors
 
 
 def _abbreviated(signature: str) -> str:
@@ -49,7 +50,7 @@ def _tree(error: type[BaseException], depth: int = 0) -> Iterator[str]:
     for subclass in sorted(
         error.__subclasses__(), key=lambda one: one.__name__.lower()
     ):
-        if subclass.__module__ == "ztransport":
+        if subclass.__name__ in ztransport.__all__:
             yield from _tree(subclass, depth + 1)
 
 
@@ -63,6 +64,10 @@ class ExceptionTree(SphinxDirective):
 
 def setup(app: Sphinx) -> None:
     """Register the hooks and the directive."""
+    # Autodoc reads the docstrings of attributes from the source of a class's module.
+    for kind in vars(_errors).values():
+        if isinstance(kind, type) and issubclass(kind, ztransport.Error):
+            kind.__module__ = _errors.__name__
     app.connect("autodoc-process-signature", _abbreviate_signature)
     app.connect("autodoc-process-docstring", _convert_sections)
     app.add_directive("exception-tree", ExceptionTree)

@@ -1,48 +1,21 @@
-"""The exceptions as the library's modules and old pickles import them, and their helpers.
+"""Exceptions: one class for each case that a caller would handle differently.
 
-`ztransport` defines the public ones, before it imports any module.
+Only `Error.retry_safe` says whether a retry is safe. A class does not: an error may come from a
+call that a handler made, or from a connection that ended while the handler ran. Where a built-in
+exception has the same meaning, the class also derives from it, so ``except TimeoutError`` works.
 """
 
 import re
 import sys
-from typing import Final
+from typing import ClassVar, Final, Literal, Self
 
-from ztransport import ALPNRefused as ALPNRefused
-from ztransport import AlreadyAnswered as AlreadyAnswered
-from ztransport import CertificateExpired as CertificateExpired
-from ztransport import CertificateNotYetValid as CertificateNotYetValid
-from ztransport import CertificateRevoked as CertificateRevoked
-from ztransport import CertificateVersion as CertificateVersion
-from ztransport import ClientCertificateRequired as ClientCertificateRequired
-from ztransport import Closed as Closed
-from ztransport import ConfigurationError as ConfigurationError
-from ztransport import ConnectFailed as ConnectFailed
-from ztransport import ConnectionLost as ConnectionLost
-from ztransport import DeadlineExceeded as DeadlineExceeded
-from ztransport import Error as Error
-from ztransport import HandlerFailure as HandlerFailure
-from ztransport import HandshakeTimeout as HandshakeTimeout
-from ztransport import IdentityNotAllowed as IdentityNotAllowed
-from ztransport import LimitExceeded as LimitExceeded
-from ztransport import NameMismatch as NameMismatch
-from ztransport import NoHandler as NoHandler
-from ztransport import NotAuthorized as NotAuthorized
-from ztransport import NotSupported as NotSupported
-from ztransport import Overloaded as Overloaded
-from ztransport import PlaintextPeer as PlaintextPeer
-from ztransport import ProtocolError as ProtocolError
-from ztransport import ProtocolVersionRefused as ProtocolVersionRefused
-from ztransport import Reject as Reject
-from ztransport import Rejected as Rejected
-from ztransport import ShuttingDown as ShuttingDown
-from ztransport import TLSError as TLSError
-from ztransport import TLSPeer as TLSPeer
-from ztransport import UntrustedIssuer as UntrustedIssuer
-from ztransport import UsedAfterFork as UsedAfterFork
-from ztransport import WouldBlock as WouldBlock
-from ztransport import WrongCluster as WrongCluster
-from ztransport import WrongKeyUsage as WrongKeyUsage
-from ztransport import WrongThread as WrongThread
+RetryClass = Literal["not_started", "unknown", "failed"]
+
+REJECTED_WIRE_MIN: Final = 0x1000
+"""The number that is added to the code of a `Rejected` error on the wire."""
+
+REJECTED_CODE_MAX: Final = 0xFFFF - REJECTED_WIRE_MIN
+"""The largest code of a rejection."""
 
 _KEY_MATERIAL: Final = re.compile(
     r"-----BEGIN.*"
@@ -59,10 +32,10 @@ Broker, gateway and edge are excluded, because they are handlers themselves.
 """
 
 
-def is_created_by_application() -> bool:
+def _is_created_by_application() -> bool:
     """Whether the code that is calling an error's constructor is outside the library."""
     frame = sys._getframe().f_back
-    while frame is not None and frame.f_globals.get("__name__") == "ztransport":
+    while frame is not None and frame.f_globals is globals():
         frame = frame.f_back
     return frame is not None and not _LIBRARY.match(str(frame.f_globals.get("__name__")))
 
@@ -70,6 +43,364 @@ def is_created_by_application() -> bool:
 def redacted(text: str) -> str:
     """Return a message with any private keys or PEM blocks in it replaced by a placeholder."""
     return _KEY_MATERIAL.sub("(key material, not shown)", text)
+
+
+class Error(Exception):
+    """The base class of all exceptions of this package.
+
+    ``retry`` is the state of the work: ``"not_started"`` (a retry is safe), ``"unknown"`` or
+    ``"failed"`` (it started and failed). Decide on a retry by `retry_safe`, not by the class.
+    """
+
+    fault_code: int = 1
+    """The code that is sent to the peer when a handler raises this."""
+
+    retry_default: ClassVar[RetryClass] = "failed"
+    """The value of `retry` for errors of this class that are created without one."""
+
+    peer: str | None = None
+    """The peer involved: its address, and its node id if known."""
+
+    remedy: str = ""
+    """A suggested fix; may be empty."""
+
+    headers: tuple[tuple[str, bytes], ...] = ()
+    """The headers of a gRPC server's response, as in `GrpcReply`."""
+
+    trailers: tuple[tuple[str, bytes], ...] = ()
+    """The trailers of a gRPC server's response, as in `GrpcReply`."""
+
+    _call: tuple[str, str, str] | tuple[str, str, str, float | None] | None = None
+    """The failed call: its kind, its subject, its peer and, for a request, its timeout."""
+
+    _is_passed_on = False
+
+    _is_deliberate = False
+    """Whether application code created this error. The Rust extension clears it on the errors that
+    it creates.
+    """
+
+    def __init__(self, text: str = "", retry: RetryClass | None = None) -> None:
+        super().__init__(text)
+        self._is_deliberate = _is_created_by_application()
+        self.text = text
+        """The message, without the `remedy` and the `request` that ``str()`` appends."""
+        self.cause = text
+        """The cause of the failure, in one line."""
+        self.retry: RetryClass = self.retry_default if retry is None else retry
+        """The state of the work: ``"not_started"``, ``"unknown"`` or ``"failed"``."""
+
+    @property
+    def request(self) -> str:
+        """The failed call, with its subject, peer and timeout; may be empty."""
+        if self._call is None:
+            return ""
+        kind, subject, peer, *timeout = self._call
+        bound = f", timeout={timeout[0]}" if timeout else ""
+        return f"{kind} {subject!r} to {peer}{bound}"
+
+    def __str__(self) -> str:
+        # Do not repeat a remedy that the text already ends with.
+        advice = "" if self.text.endswith(self.remedy) else f"; {self.remedy}"
+        call = f" ({self.request})" if self._call else ""
+        return f"{self.text}{advice}{call}"
+
+    @property
+    def retry_safe(self) -> bool:
+        """Whether the work was never started, so that a retry cannot do it twice."""
+        return self.retry == "not_started"
+
+    def passed_on(self) -> Self:
+        """Propagate this error unchanged to a handler's caller: ``raise error.passed_on()``.
+
+        By default, an error that escapes from a handler's nested call is logged, and the caller
+        gets it with `retry_safe` false, because the handler may have done work before that call.
+        The caller gets its text only with ``expose_errors``. A `Rejected` keeps its code and text.
+        """
+        self._is_passed_on = True
+        return self
+
+    def _retry_after_handler(self) -> RetryClass:
+        """Return the `retry` value to send to the caller of a handler that raised this error.
+
+        If the library raised it, "not_started" says only that one operation inside the handler has
+        not started. The handler may have done work before that operation, so the caller gets
+        "unknown".
+        """
+        has_only_forwarded = self._call is not None and self._call[0] == "forward"
+        is_vouched_for = self._is_deliberate or self._is_passed_on or has_only_forwarded
+        return "unknown" if self.retry_safe and not is_vouched_for else self.retry
+
+    def _has_escaped(self) -> bool:
+        """Whether this error came from a call that a handler made, without `passed_on`."""
+        is_of_a_call = self._call[0] != "forward" if self._call else self.peer is not None
+        return is_of_a_call and not self._is_passed_on
+
+    def _is_regular(self) -> bool:
+        """Whether this error is a handler's intended reply, and so is not logged as a failure."""
+        if self._is_passed_on:
+            return True
+        # An error with the fault code of `HandlerFailure` is always logged, because the caller is
+        # told to look into this node's log.
+        return not self._has_escaped() and self.fault_code != HandlerFailure.fault_code
+
+
+class HandlerFailure(Error):
+    """The peer's handler raised something that is not an `Error`, or returned no bytes.
+
+    Unless ``retry_safe`` is true, retry only work that is idempotent.
+    """
+
+
+class NoHandler(Error, LookupError):
+    """The peer has no handler for this subject.
+
+    If ``retry_safe`` is true, retry once a handler is registered.
+    """
+
+    fault_code = 2
+    retry_default: ClassVar[RetryClass] = "not_started"
+
+
+class NotAuthorized(Error, PermissionError):
+    """The caller is not allowed to do this."""
+
+    fault_code = 3
+    retry_default: ClassVar[RetryClass] = "not_started"
+
+
+class DeadlineExceeded(Error, TimeoutError):
+    """The deadline passed before the reply arrived. The work may or may not have been done."""
+
+    fault_code = 4
+    retry_default: ClassVar[RetryClass] = "unknown"
+
+
+class Overloaded(Error):
+    """The peer has no capacity now. Retry later if ``retry_safe`` is true, as it usually is."""
+
+    fault_code = 5
+    retry_default: ClassVar[RetryClass] = "not_started"
+
+
+class ShuttingDown(Error):
+    """The peer or this node is shutting down. If ``retry_safe`` is true, call another peer.
+
+    Otherwise the shutdown may have cut off a handler that had begun its work.
+    """
+
+    fault_code = 6
+    retry_default: ClassVar[RetryClass] = "not_started"
+
+
+class ProtocolError(Error):
+    """One side violated the protocol, and the connection was closed."""
+
+    fault_code: int = 7
+    retry_default: ClassVar[RetryClass] = "unknown"
+
+
+class WrongCluster(Error, ConnectionError):
+    """The peer has another cluster name."""
+
+    fault_code = 9
+    retry_default: ClassVar[RetryClass] = "not_started"
+
+
+class LimitExceeded(Error):
+    """A named limit was reached, for example by a message larger than the peer accepts.
+
+    A retry of a call that is too large fails again. If the reply was too large, the handler has
+    run, and ``retry_safe`` is false.
+    """
+
+    fault_code = 10
+    retry_default: ClassVar[RetryClass] = "not_started"
+
+    _limit: str | None = None
+    """The name of the limit, if this node has refused the call. A group decides by it."""
+
+
+def _is_code(code: object) -> bool:
+    return isinstance(code, int) and 0 <= code <= REJECTED_CODE_MAX
+
+
+class Rejected(Error):
+    """A handler rejected the call, with an application-defined code and text.
+
+    The caller gets an equal exception, unchanged through any number of hops. The code is from 0 to
+    61,439. A retry gets the same result until the cause is gone. From a gRPC server, they are the
+    code and the message of its status.
+    """
+
+    def __init__(self, code: int, text: str = "", retry: RetryClass | None = None) -> None:
+        if type(code).__name__ == "StatusCode":  # grpcio's enum, whose values are (code, name)
+            code = code.value[0]  # type: ignore[attr-defined]
+        if not _is_code(code):
+            wrong = f"a rejection's code is from 0 to {REJECTED_CODE_MAX}, not {code!r}"
+            raise ConfigurationError(f'{wrong}: write Rejected(404, "no such order")')
+        super().__init__(text, retry)
+        self.code = code
+        """The application's code, or the status code of a gRPC server."""
+        self.fault_code = REJECTED_WIRE_MIN + code
+
+    def __str__(self) -> str:
+        return f"rejected with code {self.code}: {super().__str__()}"
+
+    def _has_escaped(self) -> bool:
+        return False
+
+    def __reduce__(self) -> tuple[type["Rejected"], tuple[int, str], dict[str, object]]:
+        return type(self), (self.code, self.text), self.__dict__
+
+
+Reject = Rejected
+
+
+class ConnectionLost(Error, ConnectionError):
+    """The connection closed before the reply arrived.
+
+    Check ``retry_safe``: it is false once the call may have reached a handler.
+    """
+
+    fault_code: int = 11
+    retry_default: ClassVar[RetryClass] = "unknown"
+
+
+class Closed(ConnectionLost):
+    """This side has closed the peer, the stream or the node."""
+
+    retry_default: ClassVar[RetryClass] = "not_started"
+
+
+class ConnectFailed(Error, ConnectionError):
+    """No connection could be made: refused, unreachable or unknown."""
+
+    fault_code = 11
+    retry_default: ClassVar[RetryClass] = "not_started"
+
+
+class WouldBlock(Error, BlockingIOError):
+    """There is no credit, buffer space or connection now. If ``retry_safe``, wait and retry."""
+
+    fault_code = 5
+    retry_default: ClassVar[RetryClass] = "not_started"
+
+
+class NotSupported(Error, NotImplementedError):
+    """The peer or this event loop does not support the operation."""
+
+    retry_default: ClassVar[RetryClass] = "not_started"
+
+
+class ConfigurationError(Error, ValueError):
+    """An argument or setting is invalid. The message says how to fix it."""
+
+    retry_default: ClassVar[RetryClass] = "not_started"
+
+    def __init__(self, text: str = "", retry: RetryClass | None = None) -> None:
+        # The text may quote a value, which could be a key that was passed in the wrong place.
+        super().__init__(redacted(str(text)), retry)
+
+    def _has_escaped(self) -> bool:
+        """Keep this error's text from a handler's caller, unless `passed_on` was called.
+
+        The text names local files and addresses.
+        """
+        return not self._is_passed_on
+
+
+class AlreadyAnswered(Error, RuntimeError):
+    """The message was already replied to, deferred or forwarded."""
+
+
+class WrongThread(Error, RuntimeError):
+    """A node was used from a thread other than that of its event loop."""
+
+    retry_default: ClassVar[RetryClass] = "not_started"
+
+
+class UsedAfterFork(Error, RuntimeError):
+    """A node was used in a child process after ``os.fork``.
+
+    Both processes would use the same sequence numbers and nonces: open a node in the child.
+    """
+
+    retry_default: ClassVar[RetryClass] = "not_started"
+
+
+class TLSError(Error, ConnectionError):
+    """A TLS failure; the base class of the more specific ones.
+
+    It can also end a connection with running calls, so check ``retry_safe``.
+    """
+
+    retry_default: ClassVar[RetryClass] = "not_started"
+
+
+class UntrustedIssuer(TLSError):
+    """A certificate is not signed by a trusted CA."""
+
+
+class CertificateExpired(TLSError):
+    """A certificate is no longer valid, or a clock is wrong."""
+
+
+class CertificateNotYetValid(TLSError):
+    """A certificate is not valid yet, or a clock is wrong."""
+
+
+class NameMismatch(TLSError):
+    """The listener's certificate does not hold the name that was dialled."""
+
+
+class CertificateRevoked(TLSError):
+    """A certificate was revoked by its issuer."""
+
+
+class WrongKeyUsage(TLSError):
+    """A certificate is not for this use: listening, dialling or signing handshakes."""
+
+
+class CertificateVersion(TLSError):
+    """A certificate has an X.509 version below 3, which has no extensions.
+
+    The other side learns only that its certificate is unacceptable and raises `TLSError`.
+    """
+
+
+class IdentityNotAllowed(TLSError):
+    """None of the peer's verified names is allowed, or matches its node id or role."""
+
+
+class ClientCertificateRequired(TLSError):
+    """The listener requires a certificate and the dialer has none."""
+
+
+class PlaintextPeer(TLSError):
+    """The peer speaks plaintext where TLS is expected."""
+
+
+class TLSPeer(TLSError):
+    """The peer speaks TLS where plaintext is expected."""
+
+
+class ProtocolVersionRefused(TLSError):
+    """The two sides share no version of TLS (only 1.3 is supported) or of ZT."""
+
+
+class ALPNRefused(TLSError):
+    """The two sides share no application protocol."""
+
+
+class HandshakeTimeout(TLSError, TimeoutError):
+    """The TLS handshake or the HELLO exchange did not finish in time."""
+
+
+# Tracebacks and pickles name a public class as programs import it. Older pickles name this module.
+for _kind in list(globals().values()):
+    if isinstance(_kind, type) and issubclass(_kind, Error):
+        _kind.__module__ = "ztransport"
 
 
 class _MessageStalled(ConnectionLost, ProtocolError):

@@ -80,7 +80,8 @@ def fields_of(cls):
 
     Python keeps no docstring for these at run time; the site and editors read it from the source.
     """
-    body = class_definitions(cls.__module__)[cls.__name__].body
+    module = "ztransport._errors" if cls.__module__ == "ztransport" else cls.__module__
+    body = class_definitions(module)[cls.__name__].body
     constructors = [node.body for node in body if getattr(node, "name", None) == "__init__"]
     for block in (body, *constructors):
         for node, following in itertools.pairwise([*block, None]):

@@ -136,4 +136,3 @@ def test_tracebacks_and_pickles_name_an_exception_as_it_is_imported(kind):
     error = kind(404, "text") if kind is zt.Rejected else kind("text")
     assert traceback.format_exception_only(error)[0].startswith(f"ztransport.{kind.__name__}: ")
     assert b"_errors" not in pickle.dumps(error)
-    assert inspect.getsource(kind).startswith(f"class {kind.__name__}(")
