@@ -50,6 +50,10 @@ UNTAKEN: Final = (
     " handle or subscribe to it"
 )
 
+STREAMS_OUTLAST: Final = (
+    "%s: drain() timed out after %g s with %d streams still open: leave the blocks of streams and "
+    "of pubsub.subscribe before you drain"
+)
 DRAIN_TIMED_OUT: Final = (
     "%s: drain() timed out after %g s with %d handlers running or queued, and cancels all but"
     " running threads: give it more time, or pass cancel=False to end only the wait"
@@ -127,6 +131,10 @@ class Log:
     def drain_timed_out(self, node: str, seconds: float, handlers: int) -> None:
         """Log that the timeout of a call of `drain` cancels handlers."""
         self._handlers.write(logging.WARNING, (DRAIN_TIMED_OUT, node, seconds, handlers), object())
+
+    def streams_outlast_drain(self, node: str, seconds: float, streams: int) -> None:
+        """Log that a call of `drain` has waited in vain for the program's own streams."""
+        self._handlers.write(logging.WARNING, (STREAMS_OUTLAST, node, seconds, streams), object())
 
     def undelivered(self, subject: str, count: int, reason: str) -> None:
         """Log one-way messages that were waiting to be forwarded when their next hop failed."""

@@ -22,7 +22,7 @@ import ztransport as zt
 import ztransport.sync
 from tests.support import roles, tree
 from tests.support.tls import config
-from tests.support.waiting import block_until, until
+from tests.support.waiting import HANG_SECONDS, block_until, until
 from ztransport import certs
 from ztransport.cluster import open_cluster
 from ztransport.pubsub import publish, subscribe
@@ -134,6 +134,17 @@ input()
             with seen.raises(zt.ConnectionLost):
                 await peer.request("buy", b"")
             await seen.logged("redials")
+
+
+@section("A server restarts")
+async def server_restarts(seen):
+    async with node("web") as web:
+        async with node("shop", "127.0.0.1:0", drain_timeout=HANG_SECONDS) as shop:
+            address = shop.address
+            await web.connect(address)
+        await seen.logged("redials")
+        async with node("shop", address):
+            await seen.logged("reachable again")
 
 
 @section("A member stays alone", SLOW)
@@ -313,6 +324,15 @@ async def drain_times_out(seen):
         peer = await web.connect(shop.address)
         with seen.raises(zt.ShuttingDown):
             await peer.request("buy", b"")
+
+
+@section("A drain waits for a stream")
+async def drain_waits_for_stream(seen):
+    async with node("shop", "127.0.0.1:0") as shop, node("web") as web:
+        shop.handle_stream("news", lambda _: trio.Event().wait())
+        peer = await web.connect(shop.address)
+        async with peer.open_stream("news"):
+            assert not await web.drain(0.01)
 
 
 @section("Messages may be lost")

@@ -67,8 +67,8 @@ class Shutdown:
         if not (has_ended := await self.wait_drained(node, timeout, shield=False)):
             if not cancel:
                 return False
-            if not node._has_drain_timed_out and (count := node._running_handlers()) > 0:
-                self._log.drain_timed_out(node.node_id, timeout, count)
+            if not node._has_drain_timed_out:
+                self._report_timeout(node, timeout)
             self._abort(node)
         counted = self._final or node.statistics()
         if has_ended and aborts == self._aborts and counted.unconfirmed == counted.undelivered == 0:
@@ -101,6 +101,13 @@ class Shutdown:
         self._aborts += node._running_handlers() > 0
         node._stop_handlers()
         node._time_out_drain()
+
+    def _report_timeout(self, node: NodeCore, timeout: float) -> None:
+        """Log what has kept a drain from ending, unless that is one-way messages."""
+        if (count := node._running_handlers()) > 0:
+            self._log.drain_timed_out(node.node_id, timeout, count)
+        elif (count := sum(peer.statistics().streams_open for peer in node._peers())) > 0:
+            self._log.streams_outlast_drain(node.node_id, timeout, count)
 
     def _report(self, node: NodeCore, counted: NodeStatistics, unread: int = 0) -> None:
         """Log how many messages are unconfirmed, unfinished or unread, unless 0 or unchanged."""
