@@ -92,9 +92,10 @@ impl Inbox {
     /// long that it must first yield to the event loop.
     fn _next(&self, py: Python<'_>) -> PyResult<Option<Py<PyAny>>> {
         self.engine.get().check_caller(py)?;
-        self.check_messages(py)?;
         let taken = self.state.with(|state| {
-            if state.items.is_empty() {
+            if state.payloads_only {
+                return Ok(None);
+            } else if state.items.is_empty() {
                 return state.nothing();
             }
             let may_go_on = self.engine.get().may_receive();
@@ -105,7 +106,7 @@ impl Inbox {
             Ok(Some((item, state.ledger.take(bytes))))
         })?;
         let Some((item, due)) = taken else {
-            return Ok(None);
+            return self.check_messages(py).map(|()| None);
         };
         if !due.is_empty() {
             self.release(py, due)?;

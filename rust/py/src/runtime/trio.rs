@@ -73,7 +73,8 @@ impl TrioTasks {
         let py = task.py();
         self.release(task)?;
         let hooks = self.hooks.bind(py);
-        if hooks.contains(intern!(py, "task_scheduled"))? {
+        // One entry lists all instruments, and is always there.
+        if hooks.len() > 1 && hooks.contains(intern!(py, "task_scheduled"))? {
             return Ok(false);
         }
         let send = (task.getattr(intern!(py, "coro"))?).getattr(intern!(py, "send"))?;
