@@ -4,20 +4,14 @@ from __future__ import annotations
 
 from typing import Any
 
-from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis.intervals import Estimate
 from ztransport_bench.analysis.record import Record
-from ztransport_bench.analysis.statistics import Summary
 from ztransport_bench.comparisons.contenders import protocol as works
 from ztransport_bench.comparisons.contenders import rounds, tables
 from ztransport_bench.comparisons.contenders.plan import PEERS, TRIO, UVLOOP
 from ztransport_bench.comparisons.contenders.processes import SLEEP, TLS, Cell
 from ztransport_bench.comparisons.zeebe import plan as zeebe
-from ztransport_bench.report import claims, overview, words
 from ztransport_bench.report.markdown import quantities
-from ztransport_bench.report.sweep import main_sweep, paired, sweep_of
-
-PIPELINED = "request-128-x64"
 
 
 def request_rates(record: Record) -> str:
@@ -25,10 +19,10 @@ def request_rates(record: Record) -> str:
     samples = tables.samples_of(record)
     others = {name: samples[cell] for name in PEERS if (cell := Cell(name, works.CALLS)) in samples}
     best = max(others, key=lambda name: _level(others[name]).median)
-    own = _rate(samples[Cell(UVLOOP, works.CALLS)])
+    trio, uvloop = (_rate(samples[Cell(name, works.CALLS)]) for name in (TRIO, UVLOOP))
     text = (
-        f"Two processes on uvloop complete {own} encrypted requests a second, "
-        f"with 64 in flight. The fastest of {len(others)} other Python transports, "
+        f"With 64 in flight, two processes complete {trio} encrypted requests a second under Trio, "
+        f"and {uvloop} on uvloop. The fastest of {len(others)} other Python transports, "
         f"{_name(best)}, completes {_rate(others[best])}"
     )
     if "grpc" in others and best != "grpc":
@@ -45,28 +39,6 @@ def rates_without_polling(record: Record) -> str:
     return (
         "With one request in flight, ztransport gains from busy polling: with "
         f'`idle="sleep"`, its rate is {uvloop} on uvloop and {trio} on Trio.'
-    )
-
-
-def proxy_cost(summary: Summary) -> str:
-    """Return a sentence comparing in-process TLS with TLS at a proxy, or else with plaintext."""
-    if (cluster := main_sweep(summary)).is_cluster and cluster.closed and cluster.proxies[0]:
-        own, other = (overview.added(cluster.closed, one) for one in (st.TLS, cluster.proxies[0]))
-        return (
-            f"With 64 clients, a gateway and a broker, TLS on every hop adds {own} of CPU time to "
-            f"a request, and {words.way(cluster.proxies[0])} adds {other}."
-        )
-    # The README's other figures are of this workload.
-    pipelined = sweep_of(summary, PIPELINED)
-    sweep = pipelined if pipelined.closed else main_sweep(summary)
-    proxy = sweep.proxies[0]
-    found = paired(sweep.closed, st.TLS, proxy, st.THROUGHPUT) if proxy else None
-    if proxy is None or found is None or not found.is_resolved:
-        return claims.sentences(sweep, ())[:2][-1]
-    return (
-        f"With {'64 in flight' if sweep is pipelined else sweep.title}, TLS in the "
-        f"process serves {words.supported(found.ratio, 2)} times as many requests as "
-        f"{words.way(proxy)}{' on the same core' * sweep.proxy_shares_core}."
     )
 
 

@@ -67,8 +67,11 @@ def section(record: Path, summary: Summary) -> str:
 
 
 def costs(record: Path, summary: Summary) -> str:
-    """Build the README's copy of the screen that the run printed, between its marker comments."""
-    return _marked("costs", record, ["```text", str(answer.of(summary)), "```"])
+    """Build the README's chart and answer, between their marker comments."""
+    found = answer.of(summary)
+    setting = answer.SETTING if main_sweep(summary).is_cluster else "The server only echoes."
+    lines = [f"![{COSTS_TITLE}]({COSTS_CHART})", "", f"> {found.recommendation}", ""]
+    return _marked("costs", record, [*lines, f"{setting} {found.conditions}"])
 
 
 def grpc(record: Path, summary: Summary) -> str:
@@ -226,7 +229,6 @@ def _sections_of_run(record: Path, summary: Summary) -> list[tuple[Path, str]]:
         raise SystemExit(f"{record} is of an emulated processor: measure on real hardware")
     _check_commit(record, summary.manifest["environment"])
     return [
-        (README, _marked("proxy", record, [readme.proxy_cost(summary)], "")),
         (README, costs(record, summary)),
         (PAGE, section(record, summary)),
         (PAGE, grpc(record, summary)),
