@@ -50,6 +50,10 @@ class Error(Exception):
 
     ``retry`` is the state of the work: ``"not_started"`` (a retry is safe), ``"unknown"`` or
     ``"failed"`` (it started and failed). Decide on a retry by `retry_safe`, not by the class.
+
+    A handler raises one with a text, and optionally with another ``retry`` than its class has::
+
+        raise zt.Overloaded("the queue is full")
     """
 
     fault_code: int = 1
@@ -231,6 +235,10 @@ class Rejected(Error):
     The caller gets an equal exception, unchanged through any number of hops. The code is from 0 to
     61,439. A retry gets the same result until the cause is gone. From a gRPC server, they are the
     code and the message of its status.
+
+    Example::
+
+        raise zt.Rejected(404, "no such order")
     """
 
     def __init__(self, code: int, text: str = "", retry: RetryClass | None = None) -> None:
