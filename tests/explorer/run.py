@@ -167,14 +167,16 @@ class Run:
 
     def execute(self, scenario):
         """Run the scenario under the schedule, and check the ledger."""
-        close, log_undelivered = zt.Node._close, Log.undelivered
+        construct, close, log_undelivered = zt.Node.__init__, zt.Node._close, Log.undelivered
 
-        def opened(node, engine, **_):
+        def opened(node, **arguments):
+            engine = node.engine
             if not self.nodes:
                 engine.expire_slices(self._schedule.seed, self.random.choice(SLICE_CHECKS))
                 if self.is_tiny:
                     engine._limit_tasks(TINY_TASKS)
             self.nodes.add(node)
+            construct(node, **arguments)
 
         def closing(node):
             if node in self.nodes:
