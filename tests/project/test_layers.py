@@ -64,7 +64,5 @@ def python_imports(folder):
 @pytest.mark.parametrize("folder", ["python", "bench"])
 def test_python_modules_have_no_import_cycle_even_for_annotations(folder):
     graph = python_imports(tree.ROOT / folder)
-    # The package defines the exceptions before it imports any module, and this one re-exports them.
-    graph.get("ztransport._errors", set()).discard("ztransport")
     assert any(graph.values())
     graphlib.TopologicalSorter(graph).prepare()
