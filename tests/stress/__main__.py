@@ -44,6 +44,7 @@ def main() -> int:
     parsed, others = _parser().parse_known_args()
     values = vars(parsed)
     flags = [str(values.pop("path")), "-m", "stress", "--capture=no", "--verbose"]
+    flags.append("--override-ini=faulthandler_timeout=0")  # A stress test may run for hours.
     parts = filter(None, [*values.pop("parts", ()), *(values.get("only") or "").split(",")])
     values["only"] = ",".join(FORMER_CODES.get(part.upper(), part) for part in parts)
     for name, value in values.items():
