@@ -584,7 +584,8 @@ class Topics:
         """Queue a message for the metadata's ``topic``; return its offset, or `None` if full."""
         name = metadata.get("topic", b"")
         # A message that fits keeps its topic alive, and `using` would cost several times as much.
-        if (topic := self._topics.get(name)) is not None:
+        # A subclass may override `using`, and so must see every message.
+        if type(self) is Topics and (topic := self._topics.get(name)) is not None:
             is_routed = self.partitions > 1 or "partition" in metadata
             number = partition_of(metadata, self.partitions) if is_routed else 0
             if (offset := topic.partitions[number]._append_one(payload)) is not None:

@@ -189,6 +189,19 @@ async def test_a_message_larger_than_the_queue_is_refused_and_the_queue_stays_us
         await roles.publish(peer, b"jobs", [b"x" * 8])
 
 
+async def test_a_subclass_of_topics_sees_every_publish_request() -> None:
+    class Watched(Topics):
+        def using(self, topic, metadata):
+            used.append(topic)
+            return super().using(topic, metadata)
+
+    used: list[bytes] = []
+    async with roles.served(Watched()) as (_, peer):
+        for message in FIVE:
+            await peer.request("publish", message, metadata={"topic": b"orders"})
+    assert used == [b"orders"] * 5
+
+
 async def test_a_publish_request_returns_the_messages_offset() -> None:
     async with roles.served() as (broker, peer):
         broker.node.handle("double", lambda message: message.payload * 2)
