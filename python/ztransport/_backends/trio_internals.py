@@ -110,7 +110,8 @@ def has_readable_scopes() -> bool:
             outer.cancel()
             results.append(agrees())
             inner.shield, inner.deadline = True, math.inf
-            return all(results) and agrees()
+            results.append(agrees())
+        return all(results)
 
     return bool(_attempt(self_test))
 

@@ -109,9 +109,9 @@ class _Poller:
                 or runner.waiting_for_idle
             ):
                 return events
-            self._serve()
+            has_more = self._serve()
             self._flush()
-            if runner.runq or self._has_more or self._instruments:
+            if runner.runq or has_more or self._instruments:
                 return self._served
             timeout = runner.deadlines.next_deadline() - self._clock.current_time()
             if timeout > _WAIT_SECONDS_MAX:  # `min` would cost a call.
@@ -130,7 +130,8 @@ class _Poller:
                 self._manager.process_events([one for one in events if one != self._readable])
             self._serve()
 
-    def _serve(self) -> None:
+    def _serve(self) -> bool:
+        """Run one turn of the engine, and return whether it has more work."""
         # Expire Trio's cancel scopes before the engine runs. Otherwise a call inside an expired
         # scope would raise the engine's own timeout instead of being cancelled.
         self._runner.deadlines.expire(self._clock.current_time())
@@ -145,3 +146,4 @@ class _Poller:
             self._failed(error)
         finally:
             del self._context.task
+        return self._has_more
