@@ -1,6 +1,7 @@
 """The stress tests' pytest plugin runs them only on request, and fails a missed limit."""
 
 import json
+import os
 import subprocess
 import sys
 
@@ -69,3 +70,14 @@ def test_the_record_joins_the_rows_of_tables_that_name_the_same_mark(run, tmp_pa
     run("-m", "stress", "--only=met")
     table = "| Loop | s |\n|---|---:|\n| trio | 1 |\n| uvloop | 1 |\n\nOne run."
     assert json.loads((tmp_path / "record.json").read_text())["tables"] == {"delays": table}
+
+
+def test_the_stress_command_lifts_the_time_limit_of_ordinary_tests(tmp_path):
+    (tmp_path / "report_limit.py").write_text(
+        "def pytest_configure(config): print('limit', config.getini('faulthandler_timeout'))"
+    )
+    command = [sys.executable, "-m", "tests.stress", "mixed_versions", "--collect-only"]
+    command += ["-preport_limit", f"--record={tmp_path}/record.json"]
+    variables = {**os.environ, "PYTHONPATH": str(tmp_path)}
+    ran = subprocess.run(command, cwd=ROOT, env=variables, capture_output=True, check=True)
+    assert b"limit 0.0\n" in ran.stdout

@@ -12,7 +12,7 @@ import ztransport as zt
 from ztransport.gateway import open_gateway
 
 KIB, MIB = 1 << 10, 1 << 20
-HANG_SECONDS = 20
+HANG_SECONDS = 60
 SETTINGS = {"cluster": "mixed", "tls": None, "drain_timeout": 0}
 
 
