@@ -23,9 +23,8 @@ LIMITS = zt.Limits(
 
 
 def _open(address: str | None, node_id: str, **options: Any) -> Any:
-    return zt.open_node(
-        address, cluster=CLUSTER, node_id=node_id, tls=None, limits=LIMITS, **options
-    )
+    options = {"limits": LIMITS, **options}
+    return zt.open_node(address, cluster=CLUSTER, node_id=node_id, tls=None, **options)
 
 
 def _block(_: Any) -> bytes:
@@ -95,7 +94,11 @@ async def test_a_blocking_handler_is_reported_as_slow_and_causes_no_disconnect()
 async def test_a_faulty_handler_fails_only_its_own_call(
     handler: Any, expected: type[zt.Error]
 ) -> None:
-    async with _open("127.0.0.1:0", "server") as server, _open(None, "caller") as caller:
+    limits = zt.Limits(message_bytes_max=LIMITS.message_bytes_max)  # Liveness is not under test.
+    async with (
+        _open("127.0.0.1:0", "server", limits=limits) as server,
+        _open(None, "caller", limits=limits) as caller,
+    ):
         server.handle("wrong", handler)
         server.handle("largest", lambda _: bytes(LIMITS.message_bytes_max))
         peer = await caller.connect(server.address)

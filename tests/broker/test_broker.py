@@ -362,6 +362,7 @@ def test_subscribers_that_stall_at_different_messages_are_cut_off_at_the_same_ti
             partition.append([b"m"] * 5)
             for count, stream in enumerate(streams, 2):
                 await roles.take(stream, count)
+                stream.acknowledge(count - 1)  # Otherwise a timer sends it, at any later moment.
             await peer.request("epoch", b"")  # The acknowledgements arrive before its reply.
             await trio.testing.wait_all_tasks_blocked()
             assert partition.append([b"m"]) == 0

@@ -95,7 +95,8 @@ def test_a_log_filter_that_raises_does_not_stop_the_node(
         backend.run(main)
     finally:
         logger.removeFilter(refuse)
-    assert [one.exc_type for one in unraisable] == [LookupError]
+    # On a busy machine, the filter also sees the warning of a slow handler.
+    assert {one.exc_type for one in unraisable} == {LookupError}
 
 
 def test_awaiting_a_cancelled_future_fails_only_that_handlers_request() -> None:
