@@ -212,26 +212,21 @@ class Partition:
         subscriber that is furthest behind.
         """
         count, size = len(batch), sum(map(len, batch))
-        if len(self) + count > self._messages_max or self._bytes + size > self._bytes_max:
+        queued = self._end - self.begin
+        if queued + count > self._messages_max or self._bytes + size > self._bytes_max:
             count, size = self._admit(batch)
             batch = batch[:count]
         self._messages += batch
         self._end += count
         self._bytes += size
-        if count:
+        if count and (self._watchers or self._history is not None):
             self._after_append()
         return count
 
-    def _append_one(self, message: bytes) -> int | None:
-        """Queue a message if it fits without making room, and return its offset."""
-        offset, size = self._end, self._bytes + len(message)
-        if offset - self.begin + 1 > self._messages_max or size > self._bytes_max:
-            return None
-        self._messages.append(message)
-        self._end, self._bytes = offset + 1, size
-        if self._watchers or self._history is not None:
-            self._after_append()
-        return offset
+    def _has_space_for(self, message: bytes) -> bool:
+        """Whether a message fits without making room."""
+        is_short = self._end - self.begin + 1 <= self._messages_max
+        return is_short and self._bytes + len(message) <= self._bytes_max
 
     def _after_append(self) -> None:
         if self._history is not None:
@@ -588,8 +583,8 @@ class Topics:
         if type(self) is Topics and (topic := self._topics.get(name)) is not None:
             is_routed = self.partitions > 1 or "partition" in metadata
             number = partition_of(metadata, self.partitions) if is_routed else 0
-            if (offset := topic.partitions[number]._append_one(payload)) is not None:
-                return offset
+            if (partition := topic.partitions[number])._has_space_for(payload):
+                return partition._end - 1 if partition.append([payload]) else None
         with self.using(name, metadata) as partition:
             return partition.end - 1 if partition.append([payload]) else None
 

@@ -51,8 +51,10 @@ class Model:
     def append_one(self, message: bytes) -> None:
         queued = [*self.taken[self.partition.begin :], message]
         fits = len(queued) <= MESSAGES_MAX and sum(map(len, queued)) <= BYTES_MAX
-        assert self.partition._append_one(message) == (len(self.taken) if fits else None)
-        self.taken += [message] * fits
+        assert self.partition._has_space_for(message) == fits
+        if fits:
+            assert self.partition.append([message]) == 1
+            self.taken.append(message)
 
     def subscribe(self, _: None) -> None:
         if len(self.present) < SUBSCRIPTIONS_MAX:
