@@ -304,6 +304,41 @@ async def test_one_way_messages_that_a_zeebe_listener_fails_are_counted_and_logg
         assert client.statistics().unconfirmed == 3
 
 
+async def test_a_drain_counts_the_last_one_way_messages_that_a_zeebe_listener_refuses():
+    backend = BACKENDS[0]
+    async with open_node(backend, protocols=BOTH) as server, open_node(backend, None) as client:
+        server.handle("event", lambda _: None)
+        peer = await client.connect(server.address, protocol="zeebe")
+        # A new node holds such calls for a while, in case their handler comes.
+        with pytest.raises(ztransport.NoHandler):
+            await peer.request("evnet", b"")
+        await peer.send_many("event", [b""] * 5)
+        await peer.send_many("evnet", [b""] * 3)
+        is_drained, lost = await client.drain(), client.statistics().unconfirmed
+        await server.drain()
+        # A listener that has fallen behind refuses them too late, and counts them itself.
+        assert lost + server.statistics().unroutable >= 3
+        assert is_drained == (not lost)
+
+
+async def test_a_zeebe_listener_counts_the_messages_that_it_refuses_after_their_sender_left():
+    has_left = trio.Event()
+
+    async def refuse(_):
+        await has_left.wait()
+        raise ztransport.Overloaded("try later")
+
+    backend = BACKENDS[0]
+    async with open_node(backend, protocols=BOTH) as server, open_node(backend, None) as client:
+        server.handle("event", refuse)
+        peer = await client.connect(server.address, protocol="zeebe")
+        await peer.send_many("event", [b""] * 3)
+        await client.drain()
+        has_left.set()
+        await server.drain()
+        assert server.statistics().unroutable == 3
+
+
 async def test_unread_one_way_messages_of_a_broken_zeebe_connection_are_counted(caplog):
     listener = trio.socket.socket()
     await listener.bind(("127.0.0.1", 0))

@@ -56,6 +56,9 @@ pub struct Statistics {
     pub expired: u64,
     /// Incoming requests that were refused without reaching the application.
     pub dropped_unstarted: u64,
+    /// Zeebe requests that were refused after their dialer was told that they had been read. Any
+    /// may be a one-way message whose loss the dialer cannot count.
+    pub late_refusals: u64,
     /// Our one-way messages that the peer has not yet reported as delivered or consumed.
     pub unconfirmed: u64,
     /// Our requests that await a reply.
@@ -124,6 +127,7 @@ impl Statistics {
         self.late_answers += other.late_answers;
         self.expired += other.expired;
         self.dropped_unstarted += other.dropped_unstarted;
+        self.late_refusals += other.late_refusals;
         self.unconfirmed += other.unconfirmed;
         self.requests_in_flight += other.requests_in_flight;
         self.requests_running += other.requests_running;

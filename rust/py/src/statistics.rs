@@ -260,7 +260,7 @@ impl NodeStatistics {
             unconfirmed: counted.protocol.unconfirmed,
             possibly_lost: counted.possibly_lost,
             undelivered: counted.undelivered + own.unforwarded,
-            unroutable: own.unroutable,
+            unroutable: own.unroutable + counted.protocol.late_refusals,
             unfinished: own.abandoned + u64::try_from(own.handling).unwrap_or(0),
             long_waits: own.long_waits.clone(),
             unanswered: own.unanswered,

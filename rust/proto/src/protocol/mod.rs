@@ -194,9 +194,7 @@ impl Codec {
     /// [`Connection::confirm`].
     #[inline]
     pub fn confirm(&mut self) {
-        if let Some(codec) = self.zt() {
-            codec.confirm();
-        }
+        per_protocol!(self, _codec => _codec.confirm(), _codec.confirm(), ());
     }
 
     /// Prepares for an imminent close: ZT/1 sends all pending credit and acknowledgements, and an
@@ -437,6 +435,10 @@ impl Codec {
             match (code, retry) {
                 (FaultCode::NoHandler, Retry::Unknown | Retry::Failed) => {
                     codec.fault(id, FaultCode::HandlerFailure, text)
+                }
+                (_, Retry::NotStarted) => {
+                    codec.note_refusal(id);
+                    codec.fault(id, code, text)
                 }
                 _ => codec.fault(id, code, text),
             },

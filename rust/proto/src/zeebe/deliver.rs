@@ -68,7 +68,7 @@ impl Connection {
         events: &mut Vec<Event>,
     ) {
         match name {
-            heartbeat::SETUP_SUBJECT => self.reply_to_setup(head, received.as_slice()),
+            heartbeat::SETUP_SUBJECT => self.reply_to_setup(head, received.as_slice(), events),
             heartbeat::HEARTBEAT_SUBJECT => self.reply_to_heartbeat(head),
             _ if self.draining => self.decline(head, "the node is shutting down"),
             _ if name.is_empty() || name.len() > SUBJECT_NAME_BYTES_MAX => {
@@ -100,10 +100,31 @@ impl Connection {
         self.put_reply(id, head.id, &Body::Borrowed(payload), status);
     }
 
-    fn reply_to_setup(&mut self, head: &Head, payload: &[u8]) {
+    /// A dialer closes at the reply to its barrier. So that reply waits until the application has
+    /// seen the earlier `events`, or the dialer would miss the refusal of a one-way message (W-79).
+    fn reply_to_setup(&mut self, head: &Head, payload: &[u8], events: &[Event]) {
         self.has_received_barrier = self.statistics.received.requests.messages > 0;
         let reply = self.heartbeat.reply_to_setup(payload);
-        self.reply_directly(head, &reply, status::OK);
+        let id = self.incoming.begin(head.id, 0, head.length);
+        self.held_barriers.push((id, head.id, reply));
+        if !self.has_received_barrier || events.is_empty() {
+            self.confirm();
+        }
+    }
+
+    /// Records that all requests parsed so far have reached the application, and replies to the
+    /// barriers that followed them.
+    #[inline]
+    pub fn confirm(&mut self) {
+        for (id, wire, reply) in std::mem::take(&mut self.held_barriers) {
+            self.put_reply(id, wire, &Body::Borrowed(&reply), status::OK);
+            self.confirmed_id = id;
+        }
+    }
+
+    /// Counts the refusal of the request `id` if it comes too late for a dialer that has shut down.
+    pub fn note_refusal(&mut self, id: u64) {
+        self.statistics.late_refusals += u64::from(id < self.confirmed_id && self.is_open(id));
     }
 
     /// Handles a request that arrives on a connection that we dialled, where normally only replies

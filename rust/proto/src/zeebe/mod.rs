@@ -104,6 +104,11 @@ pub struct Connection {
     /// Whether the peer has followed its messages with a heartbeat setup request (a "barrier"),
     /// whose reply proves that we have read them. A peer sends that when it shuts down gracefully.
     has_received_barrier: bool,
+    /// The barriers whose replies await [`confirm`](Self::confirm): local id, wire id and reply.
+    held_barriers: Vec<(u64, u64, Vec<u8>)>,
+    /// The local id of the last barrier that has a reply. The dialer may be gone before it reads
+    /// the reply to a one-way message with a lower id.
+    confirmed_id: u64,
 }
 
 impl Connection {
@@ -141,6 +146,8 @@ impl Connection {
             is_broken: false,
             barrier: None,
             has_received_barrier: false,
+            held_barriers: Vec::new(),
+            confirmed_id: 0,
             settings,
         };
         if role == Role::Dialer {
@@ -286,6 +293,7 @@ impl Connection {
     #[cold]
     fn fail(&mut self) {
         self.output.clear();
+        self.held_barriers.clear();
         self.stage = Stage::Closed;
         (self.partial, self.decompressed, self.full) = (None, Vec::new(), false);
         (self.blocked, self.awaits_replies) = (BTreeSet::new(), false);

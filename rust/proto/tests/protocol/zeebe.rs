@@ -87,6 +87,7 @@ impl Side {
     }
 
     fn write(&mut self) -> Vec<u8> {
+        self.codec.confirm();
         let mut out = Vec::new();
         loop {
             let chunk = self.codec.poll_output(self.now);
@@ -549,6 +550,45 @@ fn w_79_a_dialer_shutting_down_waits_for_proof_that_its_one_way_messages_were_re
     assert_eq!(acceptor.requests().len(), 1, "the barrier is not delivered");
     exchange(&mut dialer, &mut acceptor);
     assert_eq!(is_known(&dialer), (true, true));
+}
+
+#[test]
+fn w_79_the_refusal_of_a_one_way_message_precedes_the_proof_that_it_was_read() {
+    let (mut dialer, mut acceptor) = pair(Compression::None, without_heartbeats());
+    let subject = dialer.codec.subject("s").unwrap();
+    let sent = dialer.codec.send(subject, Body::Borrowed(b"x"), &[]);
+    sent.unwrap();
+    dialer.codec.goaway(FaultCode::ShuttingDown, "");
+    acceptor.read(&dialer.write()).unwrap();
+    let (id, code) = (acceptor.requests()[0], FaultCode::Overloaded);
+    let refused = acceptor.codec.fault(id, code, Retry::NotStarted, "");
+    refused.unwrap();
+    for byte in acceptor.write() {
+        assert!(!dialer.codec.is_drained());
+        dialer.read(&[byte]).unwrap();
+    }
+    assert!(dialer.codec.is_drained());
+    assert_eq!(dialer.codec.statistics().unconfirmed, 1);
+    assert_eq!(acceptor.codec.statistics().late_refusals, 0);
+}
+
+#[test]
+fn w_79_a_listener_counts_what_it_refuses_after_the_proof_that_it_was_read() {
+    let (mut dialer, mut acceptor) = pair(Compression::None, without_heartbeats());
+    let subject = dialer.codec.subject("s").unwrap();
+    for _ in 0..2 {
+        let sent = dialer.codec.send(subject, Body::Borrowed(b"x"), &[]);
+        sent.unwrap();
+    }
+    dialer.codec.goaway(FaultCode::ShuttingDown, "");
+    exchange(&mut dialer, &mut acceptor);
+    assert!(dialer.codec.is_drained());
+    let retries = [Retry::NotStarted, Retry::Failed];
+    for (id, retry) in acceptor.requests().into_iter().zip(retries) {
+        let failed = acceptor.codec.fault(id, FaultCode::Overloaded, retry, "");
+        failed.unwrap();
+    }
+    assert_eq!(acceptor.codec.statistics().late_refusals, 1);
 }
 
 /// Both running requests and unsent replies count against `request_window_count`, at which the
