@@ -18,6 +18,8 @@ from ztransport_bench.plan import variants, workloads
 from ztransport_bench.plan.settings import Settings, profile_of
 from ztransport_bench.report import answer, compare, page, provisional
 from ztransport_bench.run import stack
+from ztransport_bench.run.calibration import Calibration
+from ztransport_bench.run.schedule import Schedule
 from ztransport_bench.run.session import Session
 
 QUICK = workloads.profile("quick")
@@ -81,6 +83,13 @@ def test_the_default_run_opens_with_the_cluster_and_keeps_the_earlier_workloads(
     assert QUICK.blocks_of("grpc-128") == QUICK.blocks_of("connections-64-x1") == range(3, 9)
     order = QUICK.work("cluster-json")
     assert (len(order.payload), "items" in json.loads(order.payload)) == (order.payload_bytes, True)
+
+
+def test_the_opening_blocks_leave_latency_to_the_later_ones():
+    found = dict.fromkeys(QUICK.workloads, Calibration(0.001, {}, True, 0.0))
+    for part, blocks in ((QUICK.opening(), set()), (QUICK, set(range(3, QUICK.blocks)))):
+        places = Schedule(part.resolved({}), found, {"cluster-echo": [2_000]}, 1).places()
+        assert {one.block for one in places if one.cell.rate} == blocks
 
 
 def test_windows_at_a_low_rate_grow_until_there_is_a_p99_unless_seconds_is_given():

@@ -221,12 +221,13 @@ class Profile:
 
     @property
     def opening_blocks(self) -> int:
-        """The number of blocks at the start that measure only the leading workloads."""
+        """The number of blocks at the start that measure only the leading workloads' throughput."""
         return min(OPENING_BLOCKS, max(0, self.blocks - SPARSE_BLOCKS)) if self.leading else 0
 
     def opening(self) -> Profile:
         """Return the plan of the `opening_blocks` alone."""
-        return replace(self, workloads=self.leading, blocks=self.opening_blocks)
+        lead = self.leading
+        return replace(self, workloads=lead, throughput_only=lead, blocks=self.opening_blocks)
 
     def blocks_of(self, name: str) -> range:
         """The numbers of the blocks (repetitions) in which the named workload is measured.
@@ -236,6 +237,12 @@ class Profile:
         if name not in self.sparse or not self.leading:
             return range(self.blocks)
         return range(self.opening_blocks, self.blocks)[:SPARSE_BLOCKS]
+
+    def open_blocks_of(self, name: str) -> list[int]:
+        """The numbers of the blocks that also measure the named workload in open loop."""
+        if name in self.throughput_only:
+            return []
+        return [one for one in self.blocks_of(name) if one >= self.opening_blocks]
 
     def latency_rate_of(self, name: str) -> float | None:
         """The one rate at which the named workload's latency is measured; None for a sweep."""
@@ -282,9 +289,9 @@ class Profile:
     def _seconds_expected_of(self, name: str) -> float:
         rates = len(self.rates) if len(self.rates) > 1 or self.targets else len(self.steps) or 1
         open_s = rates * self.open_s + sum(self.open_s_at(one) - self.open_s for one in self.rates)
-        open_s *= name not in self.throughput_only
-        block_s = open_s * OPEN_OVERHEAD + self.closed_s_of(name) * CLOSED_OVERHEAD
-        return len(self.blocks_of(name)) * block_s * self._count_of(name)
+        open_s *= len(self.open_blocks_of(name))
+        closed_s = len(self.blocks_of(name)) * self.closed_s_of(name)
+        return (open_s * OPEN_OVERHEAD + closed_s * CLOSED_OVERHEAD) * self._count_of(name)
 
     @property
     def start_s(self) -> float:

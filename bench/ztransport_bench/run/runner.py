@@ -31,9 +31,10 @@ REPEATS_SHARE_MAX = 0.5
 """The fraction of a run's spare time that may go to repeating disturbed measurements. The rest is
 for calibration and for measurements that overrun.
 """
-PROVISIONAL_S = 22.0
-"""The first provisional result follows the opening blocks, or else the first block. After this many
-seconds it is shown as soon as the current pass over the variants ends.
+PROVISIONAL_S, OPENING_S = 22.0, 27.0
+"""The first provisional result follows the first block, or the opening blocks if there are any.
+After this many seconds it is shown as soon as the current pass over the variants ends. The opening
+gets longer, because its passes are short and each further block narrows the interval severalfold.
 """
 
 Told = Callable[[str], None]
@@ -144,11 +145,11 @@ class _Run:
     def _measure_block(self, places: list[Place]) -> None:
         """Take one repetition's measurements, then redo disturbed ones while time allows."""
         disturbed = []
+        due = self._started + (OPENING_S if self._profile.opening_blocks else PROVISIONAL_S)
         for before, place in pairwise([places[0], *places]):
             if place.block and time.monotonic() > self._end:
                 return
-            is_due = time.monotonic() - self._started > PROVISIONAL_S
-            if is_due and not self._has_shown and not place.is_in_round_of(before):
+            if time.monotonic() > due and not self._has_shown and not place.is_in_round_of(before):
                 self._show()
             if not self._measure_place(place) and self._schedule.is_only_window(place.cell):
                 disturbed.append(place)

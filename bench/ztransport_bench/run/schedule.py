@@ -52,7 +52,7 @@ class Schedule:
                 rate,
                 self._closed(name)[1] if rate is None else 1,
                 {*self._variants[name], *reference},
-                profile.blocks_of(name),
+                profile.blocks_of(name) if rate is None else profile.open_blocks_of(name),
             )
             for name in profile.workloads
             for rate in (*closed, *self._sweeps.get(name, ()))
