@@ -1,9 +1,11 @@
 """Each proxy gets a core of its own where there are cores to spare."""
 
+from functools import partial
+
 import pytest
 
 from ztransport_bench.host import machine
-from ztransport_bench.host.placement import assigned, speeds, topology
+from ztransport_bench.host.placement import assigned, siblings_of, speeds, topology
 
 
 def single(core):
@@ -74,6 +76,51 @@ def test_the_record_has_the_smt_threads_and_efficiency_cores_of_a_hybrid_process
         (folder := tmp_path / f"system/cpu/cpu{core}/topology").mkdir(parents=True)
         (folder / "thread_siblings_list").write_text(text)
     assert topology([0, 1, 2, 3], tmp_path) == {"smt_threads": [[0, 1]], "slow_cores": [2, 3]}
+
+
+CAPACITY, KHZ = "cpu_capacity", "cpufreq/cpuinfo_max_freq"
+THREADS = "topology/thread_siblings_list"
+# Values of real machines, by core, as the hwloc and util-linux projects have recorded them. Then
+# the cores of the generator, broker, gateway and proxy, and the number of slow cores.
+RECORDED = {
+    "Cortex-A510, A710, A715 and X3": (
+        {CAPACITY: [280] * 3 + [855] * 4 + [1024]},
+        (3, 7, 4, 5, 7),
+    ),
+    "NVIDIA GB10": (
+        {CAPACITY: [718] * 5 + [997] * 5 + [731] * 5 + [1017] * 4 + [1024]},
+        (5, 6, 7, 8, 10),
+    ),
+    "Intel, 6 performance and 8 efficiency cores": (
+        {
+            KHZ: [100_000 * one for one in [50] * 4 + [52, 52, 50, 50] * 2 + [39] * 8],
+            THREADS: [f"{one & ~1}-{one | 1}" for one in range(12)] + [*range(12, 20)],
+        },
+        (0, 2, 4, 6, 8),
+    ),
+    "AMD EPYC 7451": (
+        {KHZ: [2_300_000] * 96, THREADS: [f"{one},{one + 48}" for one in range(48)] * 2},
+        (0, 1, 2, 3, 0),
+    ),
+    "Dell E4310": ({KHZ: [2_667_000] * 4, THREADS: ["0,2", "1,3"] * 2}, (0, 1, 1, 1, 0)),
+    "ARM server whose lists end in a null byte": (
+        {CAPACITY: [1024] * 128, THREADS: [f"{one}\n\0" for one in range(128)]},
+        (0, 1, 2, 3, 0),
+    ),
+}
+
+
+@pytest.mark.parametrize(("files", "expected"), RECORDED.values(), ids=RECORDED)
+def test_a_cluster_gets_the_fast_physical_cores_of_a_recorded_machine(tmp_path, files, expected):
+    for name, values in files.items():
+        for core, value in enumerate(values):
+            file = tmp_path / f"system/cpu/cpu{core}" / name
+            file.parent.mkdir(parents=True, exist_ok=True)
+            file.write_text(str(value))
+    usable, siblings = list(range(len(values))), partial(siblings_of, devices=tmp_path)
+    (found,) = assigned(usable, siblings, speed=speeds(usable, tmp_path), is_cluster=True)
+    cores = [found[role] for role in ("generator", "broker", "gateway", "server_proxy")]
+    assert (*cores, len(topology(usable, tmp_path)["slow_cores"])) == expected
 
 
 def test_throttling_is_read_from_the_cgroups_that_have_a_quota(tmp_path, monkeypatch):

@@ -121,9 +121,9 @@ def siblings_of(core: int, devices: Path = DEVICES) -> set[int]:
 
 
 def parsed_list(text: str) -> set[int]:
-    """The numbers of a kernel list such as "0,2-3"."""
+    """The numbers of a kernel list such as "0,2-3". Some kernels end it with a null byte."""
     found: set[int] = set()
-    for part in filter(None, text.strip().split(",")):
+    for part in filter(None, text.strip("\0\n ").split(",")):
         low, _, high = part.partition("-")
         found |= set(range(int(low), int(high or low) + 1))
     return found
