@@ -1,5 +1,7 @@
 """A group's timeouts, limits and reports hold at their boundaries."""
 
+import math
+
 import pytest
 import trio
 import trio.testing
@@ -8,6 +10,7 @@ import ztransport as zt
 from tests.support.backends import TrioBackend, open_node
 from tests.support.replicas import replicas
 from tests.support.waiting import HANG_SECONDS, until
+from ztransport._group.health import Check
 
 TRIO = TrioBackend()
 
@@ -83,6 +86,15 @@ async def test_a_groups_block_waits_for_each_call_that_still_runs():
             await until(lambda: len(replies) == 2)
             tasks.start_soon(reply_one_by_one)
     assert results == 2 * [b"done"]
+
+
+async def test_the_wait_for_a_health_check_can_be_cancelled():
+    async with replicas(TRIO, "a") as (group, node):
+        peer = group.peers[node.address]
+        with trio.CancelScope() as scope:
+            scope.cancel()
+            await Check(group._pool.node, peer).result(peer, math.inf)
+        assert scope.cancelled_caught
 
 
 @pytest.mark.parametrize("connections_max", [1, 2, 3])

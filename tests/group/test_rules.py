@@ -105,6 +105,13 @@ def test_an_ejected_peer_returns_after_a_probe_the_ejection_period_and_a_trial_c
     assert shares(balancer, 1)["a"] == 15
 
 
+def test_an_ejected_peer_gets_its_trial_call_even_if_it_is_the_busiest():
+    balancer, a, _ = connected("ab")
+    balancer.failed(a, 0, is_timeout=True)
+    a.is_responsive, a.running = True, 1
+    assert shares(balancer, 1) == {"a": 1, "b": 29}
+
+
 def test_the_trial_call_to_an_ejected_peer_uses_only_a_key_that_hashes_to_that_peer():
     balancer, a, _, _ = connected("abc")
     before = owners(balancer)

@@ -97,3 +97,32 @@ def test_a_node_opened_before_the_patches_warns_once_with_the_remedy():
     command = [sys.executable, "-c", PATCHED_LATE]
     done = subprocess.run(command, capture_output=True, text=True, timeout=HANG_SECONDS, check=True)
     assert done.stderr.count("open nodes after the patches") == 1
+
+
+SUBSCRIBED = """
+import gevent.monkey
+
+gevent.monkey.patch_all()
+import ztransport.sync as zt
+
+with zt.open_node("127.0.0.1:0", cluster="c", node_id="web", tls=None) as node:
+    events, peer = node.subscribe("event"), node.connect(node.address)
+    readers = [gevent.spawn(lambda: next(events).payload) for _ in range(3)]
+    for payload in (b"a", b"b", b"c"):
+        peer.send("event", payload)
+    print(sorted(reader.get() for reader in readers))
+    peer.send("event", b"d")
+    print([message.payload for message in next(events.batches())])
+    peer.send("event", b"e")
+    print(next(events.payloads()))
+    events.close()
+    print(list(events.payloads()))
+"""
+
+
+@pytest.mark.slow
+def test_greenlets_share_a_subscription_and_each_message_goes_to_one():
+    pytest.importorskip("gevent")
+    command = [sys.executable, "-c", SUBSCRIBED]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=HANG_SECONDS, check=True)
+    assert done.stdout.splitlines() == ["[b'a', b'b', b'c']", "[b'd']", "[b'e']", "[]"]
