@@ -139,6 +139,15 @@ def test_the_summary_gives_the_added_cpu_time_and_then_what_it_means():
     assert "1 request each" not in text
 
 
+def test_the_summary_says_that_time_was_up_only_if_planned_blocks_are_missing():
+    run = default_run(blocks=9)
+    windows = [one for one in run.windows if one["load"] == "closed" or one["block"] >= 3]
+    for kept, said in ((9, False), (8, True)):
+        own = Run(Path("made"), run.manifest, [one for one in windows if one["block"] < kept])
+        text = " ".join(str(answer.of(statistics.summarise(own))).split())
+        assert ("Time was up" in text, "after 8 of 9 blocks" in text) == (said, said)
+
+
 def test_the_summary_follows_the_placement_and_names_smt_and_throttling():
     assert "3 server cores" in screen(cores=SHARED | {"gateway": 2, "server_proxy": 3})
     assert "SMT threads of one core" in " ".join(screen(machine={"smt_threads": [[0, 1]]}).split())

@@ -175,14 +175,21 @@ def _of_proxies(manifest: Record) -> Iterator[str]:
         yield f"Third-party builds from PyPI: {', '.join(repacks)}."
 
 
+def _is_in_every_block(scene: st.Scene, scenario: Record) -> bool:
+    """Sparse workloads get fewer blocks, and the opening blocks measure no latency."""
+    if scene.workload in (scenario.get("lead") or ()):
+        return scene.rate is None
+    return scene.workload not in (scenario.get("sparse") or ())
+
+
 def _of_blocks(summary: Summary) -> Iterator[str]:
     rows = [costs for scene in summary.scenes for costs in scene.costs]
     if any(scene.rough for scene in summary.scenes):
         yield "Rough: the machine was busy, so disturbed windows are used too. See bench doctor."
-    sparse = summary.manifest["scenario"].get("sparse") or {}
-    full = [scene for scene in summary.scenes if scene.workload not in sparse] or summary.scenes
+    scenario = summary.manifest["scenario"]
+    full = [one for one in summary.scenes if _is_in_every_block(one, scenario)] or summary.scenes
     blocks = min((costs.blocks for scene in full for costs in scene.costs), default=0)
-    planned = summary.manifest["scenario"]["blocks_asked"]
+    planned = scenario["blocks_asked"]
     if not summary.manifest["complete"]:
         yield f"The run is not finished: {blocks} of {planned} blocks."
     elif blocks < planned:
