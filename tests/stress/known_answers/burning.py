@@ -27,8 +27,8 @@ from ztransport_bench.run.session import Session
 __all__ = ["burned", "ratio", "repeats"]
 
 BURN_SHARE = 0.05
-GENERATIONS, BLOCKS_PER_GENERATION = 40, 3
-REPEATS, GENERATIONS_PER_REPEAT = 40, 4
+GENERATIONS, BLOCKS_PER_GENERATION = 120, 1
+REPEATS, GENERATIONS_PER_REPEAT = 40, 12
 CALLED_DIFFERENT_MAX = 3
 FOUND_MIN = 30
 WINDOW_S, WARM_UP_S, CALIBRATION_S = 0.2, 0.05, 0.5
@@ -44,7 +44,7 @@ def burned() -> list[Finding]:
     """Benchmark a plaintext broker, identical copies of it, and one that wastes 5 % more CPU.
 
     Many short runs are resampled from the measurement windows of one long run. Each has 12 blocks,
-    in which every broker is measured once: three from each of four starts of all processes.
+    in which every broker is measured once. As in a real run, each block starts new processes.
     """
     os.environ[burner.VARIABLE] = "0"
     with Session(COMPARED, {"broker"}) as session:
