@@ -31,7 +31,7 @@ GENERATIONS, BLOCKS_PER_GENERATION = 120, 1
 REPEATS, GENERATIONS_PER_REPEAT = 40, 12
 CALLED_DIFFERENT_MAX = 3
 FOUND_MIN = 30
-WINDOW_S, WARM_UP_S, CALIBRATION_S = 0.2, 0.05, 0.5
+ROUNDS, WINDOW_S, WARM_UP_S, CALIBRATION_S = 4, 0.05, 0.05, 0.5
 SEED = 20261122
 
 PLAIN = variants.VARIANTS["plain"]
@@ -43,8 +43,9 @@ COMPARED = [PLAIN, *(variants.VARIANTS[name] for name in variants.TWINS), BURNED
 def burned() -> list[Finding]:
     """Benchmark a plaintext broker, identical copies of it, and one that wastes 5 % more CPU.
 
-    Many short runs are resampled from the measurement windows of one long run. Each has 12 blocks,
-    in which every broker is measured once. As in a real run, each block starts new processes.
+    Many short runs are resampled from the measurement windows of one long run. Each has 12 blocks.
+    As for a real run's CPU figures, a block starts new processes and has rounds of short windows.
+    The rate is fixed, so that the wasted time stays the same share of a request's cost.
     """
     os.environ[burner.VARIABLE] = "0"
     with Session(COMPARED, {"broker"}) as session:
@@ -101,15 +102,15 @@ def _windows(session: Session, rate: float) -> Iterator[Record]:
     begin = time.monotonic()
     by_name = {variant.name: variant for variant in COMPARED}
     blocks = GENERATIONS * BLOCKS_PER_GENERATION
-    for place in plan(list(by_name), [Series(WORK.name, rate)], blocks, SEED):
+    for place in plan(list(by_name), [Series(WORK.name, rate, ROUNDS)], blocks, SEED):
         generation = place.block // BLOCKS_PER_GENERATION
         if generation != session.generation:
             session.restart(generation)
         if place.order == 0 and place.block and place.block % 10 == 0:
             left = (time.monotonic() - begin) / place.block * (blocks - place.block)
             print(f"burning: block {place.block + 1}/{blocks}, {left:.0f} s left")
-        seed = schedule_seed(place, SEED)
-        asked = Asked(by_name[place.cell.variant], WORK, rate, WINDOW_S, WARM_UP_S, seed)
+        variant, seed = by_name[place.cell.variant], schedule_seed(place, SEED)
+        asked = Asked(variant, WORK, rate, WINDOW_S, WARM_UP_S, seed, keeps_connections=True)
         yield from _until_valid(session, place, asked)
 
 
