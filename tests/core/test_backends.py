@@ -169,12 +169,12 @@ def test_a_hanging_private_key_callback_does_not_prevent_process_exit(
     backend: AsyncioBackend, hanging_call: int, authority: Authority
 ) -> None:
     leaf = authority.issue(["127.0.0.1"])
-    resume, calls, is_hanging = threading.Event(), 0, threading.Event()
+    resume, is_hanging = threading.Event(), threading.Event()
+    threads: list[threading.Thread] = []
 
     def fetch() -> bytes:
-        nonlocal calls
-        calls += 1
-        if calls == hanging_call:
+        threads.append(threading.current_thread())
+        if len(threads) == hanging_call:
             is_hanging.set()
             resume.wait(10)
             is_hanging.clear()
@@ -194,10 +194,10 @@ def test_a_hanging_private_key_callback_does_not_prevent_process_exit(
     backend.run(main)
     assert is_hanging.is_set(), "the event loop waited for the callback"
     # The interpreter would wait for a non-daemon thread at exit.
-    left = [thread for thread in threading.enumerate() if thread.name == "ztransport-tls"]
-    assert [thread.daemon for thread in left] == [True]
+    assert [thread.daemon for thread in threads] == hanging_call * [True]
     resume.set()
-    left[0].join()
+    for thread in threads:
+        thread.join()
 
 
 @asyncio_loops
