@@ -19,6 +19,7 @@ from tests.support.backends import (
     open_node,
     pair,
 )
+from tests.support.waiting import until
 from ztransport._backends import asyncio as on_asyncio
 
 
@@ -294,6 +295,33 @@ async def test_a_handlers_drain_waits_for_deferred_replies_except_its_own(
         deferred[0].send(b"late")
         await ended.wait()
     assert outcomes == [True]
+
+
+@every_backend
+@pytest.mark.parametrize("protocol", ["zt/1", "zeebe", "grpc"])
+async def test_a_handler_that_has_drained_and_replied_outlives_its_connection(backend, protocol):
+    ended, steps = backend.Event(), []
+
+    async def stop(message):
+        try:
+            await server.drain(HANG_SECONDS)
+            message.defer().send(b"stopped")
+            await until(lambda: server.statistics().closed)
+            for _ in range(20):
+                await backend.checkpoint()
+            steps.append("cleaned up")
+        finally:
+            ended.set()
+
+    async with (
+        open_node(backend, protocols=("zt/1", "zeebe", "grpc")) as server,
+        open_node(backend, None) as client,
+    ):
+        server.handle("a.B/Stop", stop)
+        peer = await client.connect(server.address, protocol=protocol)
+        assert await peer.request("a.B/Stop", b"") == b"stopped"
+        await ended.wait()
+    assert steps == ["cleaned up"]
 
 
 @pytest.mark.parametrize("kind", ["send", "request", "open_stream"])

@@ -101,6 +101,7 @@ impl NodeCore {
             drain_waiters: Vec::new(),
             handlers: 0,
             excused: Vec::new(),
+            once_excused: Vec::new(),
             on_stop: Vec::new(),
             call_queue: None,
             early: None,

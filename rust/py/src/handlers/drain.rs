@@ -58,6 +58,9 @@ impl Core {
         }
         self.update_drain(key, |node| {
             node.counters.handling -= i64::from(is_one_way(new.call.bind(py)));
+            if !node.once_excused.iter().any(|call| call.is(&new.call)) {
+                node.once_excused.push(new.call.clone_ref(py));
+            }
             node.excused.push(new);
         });
     }
@@ -88,12 +91,12 @@ impl Core {
         }
     }
 
-    /// Lets the excused handlers whose requests are answered outlive their callers' connections,
-    /// because their own drain closes those.
+    /// Lets the handlers that have drained their node, and answered their requests, outlive their
+    /// callers' connections, because their own drain closes those.
     pub(crate) fn detach_answered(&mut self, py: Python<'_>, key: NodeKey) {
         let Some(node) = self.node(key) else { return };
-        let answered = node.excused.iter().filter_map(|excused| {
-            let message = excused.call.bind(py).cast::<Message>().ok()?.get();
+        let answered = node.once_excused.iter().filter_map(|call| {
+            let message = call.bind(py).cast::<Message>().ok()?.get();
             message.request_key().filter(|_| !message.awaits_reply())
         });
         for request in answered.collect::<Vec<_>>() {

@@ -42,6 +42,8 @@ pub(crate) struct NodeEntry {
     /// The number of handlers that are queued or running, in a task or a thread.
     pub(crate) handlers: i64,
     pub(crate) excused: Vec<Excused>,
+    /// The calls whose handlers have ever been excused. Their connections may end after the drain.
+    pub(crate) once_excused: Vec<Py<PyAny>>,
     /// The callbacks that refuse calls which wait outside the binding, when the handlers stop.
     pub(crate) on_stop: Vec<Py<PyAny>>,
     /// The `CallQueue` of the node's handler threads. It is stored untyped because it belongs to a
