@@ -466,6 +466,19 @@ async def test_a_peer_without_credit_does_not_block_sends_to_other_peers(backend
 
 
 @every_backend
+async def test_a_keyed_send_that_timed_out_goes_to_no_other_peer_if_its_timer_was_early(backend):
+    async with replicas(backend, "ab") as (group, a, b):
+        key, unread = await key_of(group, a), a.subscribe("note", buffer_bytes_max=0)
+        b.handle("note", lambda _: None)
+        now = group._pool.now()
+        group._pool.now = lambda: now  # uvloop's timers can fire before the group's deadline.
+        with pytest.raises(zt.DeadlineExceeded):  # noqa: PT012
+            for _ in range(200):
+                await group.send("note", bytes(50_000), key=key, timeout=0.05)
+        unread.close()
+
+
+@every_backend
 def test_a_busy_sender_never_waits_at_a_peer_without_credit_while_another_has_some(
     backend, monkeypatch
 ):

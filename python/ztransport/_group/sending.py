@@ -44,12 +44,19 @@ async def send_to_one(
             elif not _send_to_any(call, replica, payload, metadata):
                 await _send(call, replica, payload, metadata, min(call.left(), CREDIT_WAIT_SECONDS))
         except Error as error:
-            is_still_waiting = isinstance(error, DeadlineExceeded) and call.left() > 0
-            if not is_still_waiting and not call.retries(replica, error):
+            if not _tries_again(call, replica, error):
+                call.final(error)
                 raise
         else:
             return
         replica = None
+
+
+def _tries_again(call: Call, replica: Replica, error: Error) -> bool:
+    if isinstance(error, DeadlineExceeded):
+        # A keyed message has waited its whole timeout, even if uvloop's timer was early.
+        return call.key is None and call.left() > 0
+    return call.retries(replica, error)
 
 
 async def send_to_all(
