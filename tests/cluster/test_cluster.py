@@ -547,6 +547,7 @@ async def test_seed_host_names_are_resolved_and_unknown_ones_skipped(backend: Ba
 
 
 @every_backend
+@pytest.mark.filterwarnings("ignore:.*use of fork.. may lead to deadlocks:DeprecationWarning")
 async def test_a_cluster_object_raises_used_after_fork_in_a_forked_child(backend: Backend) -> None:
     async with member(backend, "a") as a, member(backend, "b", a) as b:
         child = os.fork()

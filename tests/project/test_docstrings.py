@@ -41,16 +41,17 @@ def public_classes():
             if getattr(value, "__module__", None) == module.__name__ and not name.startswith("_")
         ]
         for name in getattr(module, "__all__", defined):
-            if inspect.isclass(cls := getattr(module, name)):
+            cls = getattr(module, name)
+            if inspect.isclass(cls) and own_bases(cls):  # `Payload` is a standard class's alias.
                 yield f"{module.__name__}.{name}", cls
-
-
-PUBLIC_CLASSES = dict(public_classes())
 
 
 def own_bases(cls):
     """Return a class and those of its bases that this package defines."""
     return [base for base in cls.__mro__ if base.__module__.partition(".")[0] == "ztransport"]
+
+
+PUBLIC_CLASSES = dict(public_classes())
 
 
 def runtime_docstrings(cls):
