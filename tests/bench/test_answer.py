@@ -4,6 +4,7 @@ import csv
 import itertools
 import subprocess
 import sys
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -301,6 +302,22 @@ def test_notes_do_not_push_a_default_runs_rows_off_the_screen(notes):
     assert max(map(len, lines)) <= 80
     for name, *_ in (row for one in found.sections for row in one.grid.rows):
         assert any(line.startswith(name) for line in lines)
+
+
+@pytest.mark.parametrize("part", ["recommendation", "caption", "conditions"])
+def test_a_paragraph_is_truncated_only_when_the_screen_is_full(part):
+    found = of_windows([window("tls", load="closed")])
+    for count in range(1, 40):
+        text = str(replace(found, **{part: " ".join(["x" * 70] * count)}))
+        lines = text.splitlines()
+        assert len(lines) < 30
+        assert text.count("x" * 70) == count or sum(map(bool, lines)) == 29
+
+
+def test_every_note_is_shown_if_there_is_room():
+    notes = [f"Note{number}." for number in range(8)]
+    text = str(replace(of_windows([window("tls", load="closed")]), notes=notes))
+    assert all(one in text for one in notes)
 
 
 def test_a_report_prints_on_an_ascii_only_terminal(record):

@@ -21,8 +21,9 @@ __all__ = ["Answer", "Sweep", "main_sweep", "of", "sentences", "sweep_of"]
 LINES_MAX = 29
 """The summary's height in lines. The command adds one with the HTML report's path, for 30 in all.
 """
-NOTES_MAX, PARAGRAPH_LINES_MAX, REMARK_LINES_MAX = 4, 5, 2
-HEAD_LINES_MAX, NOTE_LINES_MIN = 8, 2
+HEAD_LINES_MIN, CAPTION_LINES_MIN, NOTE_LINES_MIN = 8, 5, 2
+"""The lines that a paragraph keeps even if the tables must then lose rows."""
+REMARK_LINES_MAX = 2
 SETTING = (
     "A cluster is 64 clients, a gateway and a broker under Trio, with 128 B requests. Its JSON "
     "handler parses, yields once and writes JSON."
@@ -65,19 +66,27 @@ class Answer:
 
     def __str__(self) -> str:
         """Format within `LINES_MAX` lines of `WIDTH` columns, leaving the rest to --verbose."""
-        head = self._head(HEAD_LINES_MAX)
-        notes = [words.shortened(one, 2 * words.WIDTH) for one in self.notes[:NOTES_MAX]]
-        caption = words.wrapped(self.caption, PARAGRAPH_LINES_MAX)
-        body = [*head, *self._tables(), *caption]
-        room = LINES_MAX - sum(map(bool, body))
-        facts = " ".join([self.conditions, *notes])
-        last = words.wrapped(facts, max(NOTE_LINES_MIN, min(PARAGRAPH_LINES_MAX, room)))
-        lines, foot = [*body, *last], [*caption, *last]
+        head, foot = self._paragraphs()
+        lines = [*head, *self._tables(), *foot]
         while len(lines) > LINES_MAX and "" in lines:
             lines.remove("")
         if (excess := len(lines) - LINES_MAX) > 0:
             lines = list(filter(None, [*head, *self._tables(excess + 1), MORE, *foot]))
         return "\n".join(lines)
+
+    def _paragraphs(self) -> tuple[list[str], list[str]]:
+        """Wrap the text above and below the tables, and truncate it only if the screen is full."""
+
+        def room(*others: str) -> int:
+            return LINES_MAX - sum(map(bool, [*self._tables(), *others]))
+
+        notes = (words.shortened(one, 2 * words.WIDTH) for one in self.notes)
+        facts = " ".join([self.conditions, *notes])
+        head, caption = self._head(HEAD_LINES_MIN), words.wrapped(self.caption, CAPTION_LINES_MIN)
+        last = words.wrapped(facts, max(NOTE_LINES_MIN, room(*head, *caption)))
+        head = self._head(max(HEAD_LINES_MIN, room(self.title, *caption, *last)))
+        caption = words.wrapped(self.caption, max(CAPTION_LINES_MIN, room(*head, *last)))
+        return head, [*caption, *last]
 
     def _unabridged(self) -> str:
         """Format the whole summary, for a log that need not fit a screen."""
