@@ -152,6 +152,21 @@ def test_an_unreachable_variant_fails_verification_in_one_line(running: Session)
         running.verify(PROXIED)
 
 
+def test_a_generator_that_stalls_through_a_window_does_not_fail_the_variant(running, monkeypatch):
+    (agent,) = running.hosts.generators
+    prepare, result, stalls = agent.prepare, agent.result, []
+
+    def prepare_stalled(spec):
+        prepare(dataclasses.replace(spec, calls_max=0) if stalls else spec)
+
+    monkeypatch.setattr(agent, "prepare", prepare_stalled)
+    monkeypatch.setattr(agent, "result", lambda: {**result(), **(stalls.pop() if stalls else {})})
+    stalls.append({"seconds": 1.0})
+    running.verify(PROXIED)
+    stalls.append({"seconds": 1.0})
+    assert measured(running).measured.said["completed"] > 0
+
+
 def test_a_gateway_workload_uses_a_plaintext_broker_even_in_the_mutual_tls_variant():
     mtls = variants.VARIANTS["mtls"]
     with Session([mtls], {"broker", "gateway"}) as opened:

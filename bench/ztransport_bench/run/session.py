@@ -30,6 +30,7 @@ __all__ = ["Outcome", "Session"]
 
 PROBE_S = 0.05
 PROBE_BYTES = 128
+STALLS_MAX = 4
 TARGET_CALLS, TARGET_S = 3, 2.0
 """Checking an external target takes up to `TARGET_CALLS` sequential calls, which must start within
 `TARGET_S` seconds.
@@ -352,6 +353,13 @@ class Session:
         return Outcome(self.generation, measured, (*ended, *failures))
 
     def _measured(self, spec: Asked) -> Measured:
+        """Measure a window, and repeat it if the generator stalled from its start to its end."""
+        for _ in range(STALLS_MAX):
+            if not _has_stalled(spec, measured := self._measured_once(spec)):
+                break
+        return measured
+
+    def _measured_once(self, spec: Asked) -> Measured:
         generators = self.hosts.generators
         # Strip the message bodies from the request: each host already has them, and they can be
         # large.
@@ -378,6 +386,13 @@ class Session:
     def _read(self, spec: Asked) -> dict[str, cpu.Reading]:
         readings = {one.name: one.read(spec.variant, spec.work.via) for one in self.hosts.all}
         return {host: one for host, one in readings.items() if one is not None}
+
+
+def _has_stalled(spec: Asked, measured: Measured) -> bool:
+    """Whether a closed loop's time passed before its first send, which says nothing of a server."""
+    result = measured.said
+    is_empty = not (result["sent"] or result["errors"])
+    return spec.rate is None and is_empty and result["seconds"] >= spec.seconds
 
 
 def _started(
