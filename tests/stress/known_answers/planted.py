@@ -18,6 +18,7 @@ from ztransport_bench.run.stack import VARIANT_VARIABLE
 
 SMALL, LARGE = 0.03, 0.15
 RUNS, FOUND_MIN, INVENTED_MAX = 5, 4, 1
+COMPARISONS_MAX = 3
 STEPS = 2_000
 VARIABLE = "PLANTED"
 """An environment variable, such as ``plain=0.03`` for 3 % more work in the variant ``plain``."""
@@ -71,18 +72,21 @@ def _finding(share: float, found: list[statistics.Comparison]) -> Finding:
 
 def gated() -> list[Finding]:
     """Check that `bench compare` passes unchanged code, and fails a 15 % slower handler."""
-    runs = []
-    for share in (0.0, 0.0, LARGE):
-        print(f"gated: run {len(runs) + 1}/3")
-        runs.append(_run((PLAIN,), PLAIN, share))
-    findings = []
-    for run, share in zip(runs[1:], (0.0, LARGE), strict=True):
-        found = compare.of(runs[0], run)
+    return [_gated(share) for share in (0.0, LARGE)]
+
+
+def _gated(share: float) -> Finding:
+    """Compare two runs, and measure both again if `bench compare` asks for that, as a user does."""
+    shown = []
+    for _ in range(COMPARISONS_MAX):
+        print(f"gated: two runs, with {share:.0%} planted in the second")
+        found = compare.of(*(_run((PLAIN,), PLAIN, own) for own in (0.0, share)))
         (change,) = found.changes
-        fails = bool(found.regressions or found.faults)
-        shown = (
+        shown.append(
             f"{change.ratio.median - 1:+.1%}, before the reference {change.b / change.a - 1:+.1%}"
         )
-        what, wanted = f"bench compare with {share:.0%} planted", "fails" if share else "passes"
-        findings.append(Finding(what, shown, wanted, fails == bool(share)))
-    return findings
+        if not found.doubts:
+            break
+    fails = bool(found.regressions or found.faults)
+    what, wanted = f"bench compare with {share:.0%} planted", "fails" if share else "passes"
+    return Finding(what, "; measured again: ".join(shown), wanted, fails == bool(share))
