@@ -66,19 +66,20 @@ class Answer:
 
     def __str__(self) -> str:
         """Format within `LINES_MAX` lines of `WIDTH` columns, leaving the rest to --verbose."""
-        head, foot = self._paragraphs()
-        lines = [*head, *self._tables(), *foot]
+        tables = list(self._tables())
+        head, foot = self._paragraphs(tables)
+        lines = [*head, *tables, *foot]
         while len(lines) > LINES_MAX and "" in lines:
             lines.remove("")
         if (excess := len(lines) - LINES_MAX) > 0:
             lines = list(filter(None, [*head, *self._tables(excess + 1), MORE, *foot]))
         return "\n".join(lines)
 
-    def _paragraphs(self) -> tuple[list[str], list[str]]:
+    def _paragraphs(self, tables: list[str]) -> tuple[list[str], list[str]]:
         """Wrap the text above and below the tables, and truncate it only if the screen is full."""
 
         def room(*others: str) -> int:
-            return LINES_MAX - sum(map(bool, [*self._tables(), *others]))
+            return LINES_MAX - sum(map(bool, [*tables, *others]))
 
         notes = (words.shortened(one, 2 * words.WIDTH) for one in self.notes)
         facts = " ".join([self.conditions, *notes])
