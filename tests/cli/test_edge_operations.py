@@ -101,8 +101,10 @@ def test_readiness_and_metrics_report_a_stopped_upstream_and_a_failing_audit_log
 
     upstream.stop()
     (stage.folder / "audit/000001.jsonl").unlink()
-    stage.authorization(edge["token_url"], "worker")
     block_until(lambda: get(edge["metrics"], "/readyz")[1].count("\n") == 2)
+    with pytest.raises(urllib.error.HTTPError, match="503") as refused:
+        stage.authorization(edge["token_url"], "worker")
+    refused.value.close()
     assert get(edge["metrics"], "/readyz")[0] == 503
     assert get(edge["metrics"], "/livez") == (200, "ok\n")
     found = metrics(edge["metrics"])
