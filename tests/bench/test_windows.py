@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import trio
 
 from ztransport_bench.comparisons import windows
 from ztransport_bench.host import environment
 
 
-async def test_a_closed_loop_records_one_latency_per_call() -> None:
+async def test_a_closed_loop_records_one_latency_per_call(monkeypatch) -> None:
     calls = 0
+    monkeypatch.setattr(windows, "time", SimpleNamespace(perf_counter_ns=lambda: calls * 500_000))
 
     async def call() -> None:
         nonlocal calls
@@ -18,7 +21,7 @@ async def test_a_closed_loop_records_one_latency_per_call() -> None:
 
     phase = windows.phase(0.002)
     await windows.repeat(call, phase)
-    assert calls == len(phase.latencies_ns) > 0
+    assert (calls, phase.latencies_ns) == (4, [500_000] * 4)
 
 
 def test_a_window_has_a_p99_only_with_at_least_100_calls() -> None:

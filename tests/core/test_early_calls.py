@@ -13,6 +13,14 @@ from tests.support.backends import Backend, every_backend, pair
 from ztransport._core import node as _node
 
 
+@pytest.fixture
+def long_grace_period(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep a busy machine from using up the grace period."""
+    monkeypatch.setattr(_node, "FIRST_HANDLER_SECONDS", 3_600.0)
+    monkeypatch.setattr(_node, "NEXT_HANDLER_SECONDS", 3_600.0)
+
+
+@pytest.mark.usefixtures("long_grace_period")
 @every_backend
 async def test_early_requests_and_streams_wait_for_handlers_to_be_registered(
     backend: Backend,
@@ -43,6 +51,7 @@ async def test_early_requests_and_streams_wait_for_handlers_to_be_registered(
         assert sorted(replies) == [b"early", b"row"]
 
 
+@pytest.mark.usefixtures("long_grace_period")
 @every_backend
 async def test_a_request_waiting_for_its_handler_keeps_waiting_when_another_subject_gets_one(
     backend: Backend,
@@ -77,6 +86,7 @@ async def test_requests_fail_with_no_handler_after_the_startup_grace_period(
             await peer.request("echo", b"")
 
 
+@pytest.mark.usefixtures("long_grace_period")
 @every_backend
 async def test_a_drain_fails_requests_that_still_wait_for_a_handler(backend: Backend) -> None:
     async with pair(backend) as (server, peer), backend.tasks() as tasks:
