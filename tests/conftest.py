@@ -14,7 +14,7 @@ import hypothesis
 import pytest
 import trio
 
-from tests.support import leftovers, stress, timeouts, tools, without_grpcio
+from tests.support import leftovers, stall_warnings, stress, timeouts, tools, without_grpcio
 from tests.support.waiting import HANG_SECONDS
 from ztransport import certs
 
@@ -32,6 +32,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
+    config.pluginmanager.register(stall_warnings)
     config.pluginmanager.register(stress)
     config.pluginmanager.register(timeouts)
     config.pluginmanager.register(tools)

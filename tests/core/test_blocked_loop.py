@@ -11,6 +11,8 @@ import ztransport.sync
 from tests.abuse import wire
 from tests.support.backends import CLUSTER, TrioBackend, every_backend, open_node
 
+pytestmark = pytest.mark.stall_warnings
+
 SHORT_LIVENESS = zt.Limits(liveness_timeout_ms=300, ping_interval_ms=100)
 
 

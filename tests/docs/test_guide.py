@@ -89,7 +89,9 @@ class Program:
             if not (line := self.process.stdout.readline()):
                 self.end()
                 break
-            self.printed += line
+            # A handler that a busy machine preempts is reported as slow.
+            if "held up the event loop" not in line:
+                self.printed += line
         self.check()
 
     def check(self) -> None:

@@ -230,7 +230,7 @@ async def request_times_out(seen):
             await peer.request("buy", b"", timeout=0.05)
 
 
-@section("The event loop is blocked", SLOW)
+@section("The event loop is blocked", SLOW, pytest.mark.stall_warnings)
 async def loop_blocked(seen):
     impatient = zt.Limits(liveness_timeout_ms=300, ping_interval_ms=100)
     async with server() as shop, client(limits=impatient) as web:
