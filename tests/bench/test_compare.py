@@ -99,6 +99,16 @@ def test_a_loss_that_is_mostly_the_correction_for_drift_asks_to_measure_again(co
     assert found.verdict.endswith("can explain that: measure again.")
 
 
+@pytest.mark.parametrize(
+    ("speed", "cost", "doubts"), [(0.77, 1.08, 1), (1, 1.08, 0), (0.72, 0.9, 0)]
+)
+def test_a_loss_that_only_the_correction_keeps_within_the_threshold_asks_to_measure_again(
+    speed, cost, doubts
+):
+    found = compare.of(run_of(), run_of(speed, cost))
+    assert (found.regressions, found.faults, len(found.doubts)) == ([], [], doubts)
+
+
 def test_a_barely_significant_loss_counts_alone_but_not_as_one_of_many_figures():
     change = compare.Change("", "tls", "throughput", 100, 85, Estimate(0.85, 0.74, 0.98, 12, 12))
     assert [change.is_confirmed(0.1, among) for among in (1, 36)] == [True, False]

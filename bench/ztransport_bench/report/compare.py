@@ -54,14 +54,21 @@ class Change:
 
     def is_worse_than(self, threshold: float) -> bool:
         """Whether B is significantly worse than A, by more than the fraction `threshold`."""
-        return self.ratio.excludes_one and self._exceeds(threshold)
+        return self.ratio.excludes_one and self._exceeds(self.ratio.median, threshold)
 
     def _may_be_worse_than(self, threshold: float) -> bool:
-        """Whether a loss beyond `threshold` is significant, or has too few blocks to tell."""
-        return self._exceeds(threshold) and (self.ratio.excludes_one or not self.ratio.has_verdict)
+        """Whether a loss beyond `threshold` is significant, or has too few blocks to tell.
 
-    def _exceeds(self, threshold: float) -> bool:
-        return self._loss(self.ratio.median) > threshold + self.allowance
+        The correction for drift understates a loss if the workload slows down less than the
+        reference, so it is enough that the measured loss is beyond `threshold`.
+        """
+        ratio = self.ratio
+        is_loss = self._loss(ratio.median) > 0 and (ratio.excludes_one or not ratio.has_verdict)
+        worse = max(ratio.median, self.b / self.a, key=self._loss)
+        return is_loss and self._exceeds(worse, threshold)
+
+    def _exceeds(self, ratio: float, threshold: float) -> bool:
+        return self._loss(ratio) > threshold + self.allowance
 
     def is_confirmed(self, threshold: float, among: int) -> bool:
         """Whether a loss also shows without the correction for drift, and is more than chance.
