@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.bench_runs import manifest, window
-from ztransport_bench import measure
+from ztransport_bench import measure, report
 from ztransport_bench.analysis import statistics
 from ztransport_bench.analysis.record import Run
 from ztransport_bench.host.errors import InvalidMeasurement
@@ -120,6 +120,26 @@ def default_run(blocks=6, works=PLAIN_US, cores=SHARED, machine=(), reasons=()):
 
 def screen(**changes):
     return str(answer.of(statistics.summarise(default_run(**changes))))
+
+
+@pytest.mark.parametrize(
+    ("work", "load", "is_used"),
+    [
+        ("cluster-echo", "open", True),
+        ("connect-128", "closed", True),
+        ("connections-64-x1", "open", False),
+    ],
+)
+def test_one_disturbed_window_makes_the_summary_rough_only_if_a_figure_uses_it(work, load, is_used):
+    run = default_run(works=PLAIN_US | {"connect-128": 100})
+    latencies = [one for one in run.windows if one["load"] == "open"]
+    run.windows.extend(one | {"workload": "connections-64-x1"} for one in latencies)
+    first = next(one for one in run.windows if (one["workload"], one["load"]) == (work, load))
+    first.update(valid=False, reasons=["generator-bound: send delay p99 2.4 ms > 2 ms"])
+    summary = statistics.summarise(run)
+    text = str(answer.of(summary))
+    assert ("busy machine" in text, "Rough" in text) == (is_used, is_used)
+    assert "rough: the machine was busy" in report.details(summary)
 
 
 def test_the_summary_gives_the_added_cpu_time_and_then_what_it_means():

@@ -5,7 +5,7 @@ from __future__ import annotations
 import html
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 from ztransport_bench.analysis import statistics as st
@@ -139,6 +139,7 @@ def of(summary: Summary) -> Answer:
         caption += [*_generator_delay(sweep), *(claims if sweep.has_targets else ())]
     if sweep.is_echo and not (sweep.is_cluster and scenes[1:]):
         caption.append("The server only echoes.")
+    relevant = _without_unused_rough_results(summary)
     return Answer(
         title=f"{label}: {title}" if label else title,
         recommendation=budget.recommendation(summary),
@@ -148,9 +149,20 @@ def of(summary: Summary) -> Answer:
         others=others,
         sentences=claims,
         caption=" ".join(caption),
-        conditions=conditions.line(summary),
-        notes=conditions.notes(summary),
+        conditions=conditions.line(relevant),
+        notes=conditions.notes(relevant),
     )
+
+
+def _without_unused_rough_results(summary: Summary) -> Summary:
+    """Drop the rough latencies of workloads that are only recorded: no figure here uses them.
+
+    They have no block to spare, so one disturbed window would make the whole answer rough.
+    """
+    if not (shown := summary.manifest["scenario"].get("shown")):
+        return summary
+    kept = [one for one in summary.scenes if one.workload in shown or not (one.rate and one.rough)]
+    return replace(summary, scenes=kept)
 
 
 def _outcomes(summary: Summary, shown: Sequence[Scene]) -> Iterator[str]:
