@@ -170,6 +170,35 @@ def test_the_probes_for_a_latency_tail_last_20_latencies():
     assert (lengths, found.tail_s) == ({0.4}, 0)
 
 
+@pytest.mark.parametrize("in_flight", [None, 64])
+@pytest.mark.parametrize("busy_s", [2e-4, 1e-3, 5e-3])
+def test_all_blocks_fit_into_the_run_if_64_clients_queue_for_a_busy_handler(
+    busy_s, in_flight, monkeypatch
+):
+    profile = profile_of(Settings(pattern="cluster", in_flight=in_flight))
+    work = replace(profile.custom, handler=Handler("m:f", ()))
+    profile, taken_s = replace(profile, custom=work).resolved({}), []
+    monkeypatch.setattr(calibration, "time", SimpleNamespace(monotonic=lambda: sum(taken_s)))
+
+    def measure(asked):
+        queue_s = asked.work.in_flight * busy_s if asked.work.handler and not asked.rate else 0
+        taken_s.append(1.1 * asked.seconds + 2 * queue_s)  # the warm-up drains too
+        seconds = asked.seconds + queue_s
+        said = {"completed": seconds / busy_s, "seconds": seconds, "errors": {}}
+        said["in_flight_mean"] = asked.work.in_flight
+        return SimpleNamespace(measured=SimpleNamespace(said=said))
+
+    found = Calibrator(SimpleNamespace(measure=measure), profile, work).calibrate()
+    schedule = Schedule(profile, {work.name: found}, {work.name: [20, 50, 100]}, seed=1)
+    taken_s.clear()
+    for place in schedule.places():
+        measure(schedule.asked(place, 1 / busy_s))
+    starts_s = profile.start_s * len(profile.variants) * profile.blocks
+    assert sum(taken_s) + starts_s < profile.seconds_max
+    planned_s = sum(schedule.expected_s(one.cell) for one in schedule.places())
+    assert planned_s == pytest.approx(sum(taken_s), rel=0.05)
+
+
 def test_late_replies_of_the_built_in_echo_lengthen_no_window():
     assert window_lengths(WORK, [0.1]) == pytest.approx((0.03, 0.5))
 

@@ -296,7 +296,8 @@ class Profile:
     @property
     def start_s(self) -> float:
         """The time spent on starting one variant's processes, averaged per repetition."""
-        return 0.0 if self.targets else START_S / self.blocks_per_generation
+        servers = 2 if self.custom and self.custom.is_cluster else 1
+        return 0.0 if self.targets else servers * START_S / self.blocks_per_generation
 
     @property
     def seconds_max(self) -> float:

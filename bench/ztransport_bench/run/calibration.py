@@ -42,6 +42,8 @@ fixed at `FEW_IN_FLIGHT` or less. The load then ramps up and drains quickly. Hal
 gives twice as many paired measurements, closer together in time.
 """
 ROUNDS_MAX = 60
+DRAIN_SHARE_MAX = 0.25
+"""The share of a run's spare time that may go to `Calibration.drain_s`, before rounds are cut."""
 LATENCIES, LATENCIES_MIN, GROWN_S_MAX = 20, 5, 4.0
 """A closed-loop measurement lasts at least `LATENCIES` times the message latency, because the
 server idles for one latency of it. If that exceeds `GROWN_S_MAX` seconds, the measurement is
@@ -98,6 +100,10 @@ class Calibration:
 
     In a short window that wait would read as a low throughput, or as overload.
     """
+    drain_s: float = 0.0
+    """How long a closed-loop window of the user's workload waits for the messages in flight, after
+    its warm-up and at its end. With 64 clients and a busy handler, that exceeds the window.
+    """
 
 
 class Calibrator:
@@ -109,6 +115,8 @@ class Calibrator:
         self._names = list(self._variants)
         self._failure = "it does not answer"
         self._overhead_s, self._tail_s = math.inf, 0.0
+        self._overruns_s: dict[int, list[float]] = {}
+        """How much longer than planned each closed-loop window took, by concurrency."""
 
     def calibrate(self) -> Calibration:
         """Measure the latency, and find the concurrency for peak throughput unless it is fixed."""
@@ -136,9 +144,17 @@ class Calibrator:
             name: found.in_flight.get(name, found.in_flight[first]) for name in self._names
         }
         blocked_s = work.handler.blocked_s if work.handler else 0.0
-        return Calibration(
-            latency_s, in_flight, found.is_plateau, blocked_s, self._overhead_s, self._tail_s
-        )
+        drain_s = self._drain_of(first, in_flight[first]) if work.name == CUSTOM else 0.0
+        waits_s = self._overhead_s, self._tail_s, drain_s
+        return Calibration(latency_s, in_flight, found.is_plateau, blocked_s, *waits_s)
+
+    def _drain_of(self, name: str, in_flight: int) -> float:
+        """Measure `Calibration.drain_s`, from the windows so far if there are enough."""
+        work = self._work.with_in_flight(in_flight)
+        overruns_s = self._overruns_s.setdefault(work.in_flight, [])
+        for _ in range(PROBES - len(overruns_s)):
+            self._closed(name, work, SHORT_WINDOW_S)
+        return max(0.0, median(overruns_s or [0.0]) - self._overhead_s)
 
     def _tail_of(self, name: str, latency_s: float) -> float:
         """Measure a variant's `Calibration.tail_s`, as a median that one stall cannot raise."""
@@ -236,8 +252,9 @@ class Calibrator:
             self._failure = str(next(iter(outcome.mishaps), errors))
             return None
         result = outcome.measured.said
-        measuring_s = result["seconds"] + KEPT_WARM_UP_SHARE * seconds
-        self._overhead_s = min(self._overhead_s, max(0.0, time.monotonic() - begun - measuring_s))
+        taken_s = time.monotonic() - begun - KEPT_WARM_UP_SHARE * seconds
+        self._overhead_s = min(self._overhead_s, max(0.0, taken_s - result["seconds"]))
+        self._overruns_s.setdefault(work.in_flight, []).append(taken_s - seconds)
         return result
 
     def _cannot_carry(self) -> BenchError:
@@ -296,7 +313,9 @@ def closed_windows(profile: Profile, name: str, found: Calibration) -> tuple[flo
     has_few = work.handler or (work.window_is_fixed and work.in_flight <= FEW_IN_FLIGHT)
     short_s = max(SHORT_WINDOW_S if has_few else WINDOW_S, 2 * found.overhead_s)
     seconds = max(min(short_s, total_s), total_s / ROUNDS_MAX, grown_s)
-    return seconds, max(1, round(total_s / seconds))
+    spare_s = DRAIN_SHARE_MAX * profile.spare_s / (profile.blocks * len(profile.variants))
+    rounds = min(total_s / seconds, (total_s + spare_s) / (seconds + found.drain_s))
+    return seconds, max(1, round(rounds))
 
 
 def _grown_s(wait_s: float) -> float:

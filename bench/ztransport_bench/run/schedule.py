@@ -69,7 +69,8 @@ class Schedule:
     def expected_s(self, cell: Cell) -> float:
         """The seconds that a measurement takes, with warm-up and the wait for the last reply."""
         found = self._calibrations[cell.workload]
-        wait_s = max(found.latency_s, found.tail_s)
+        is_queued = cell.rate is None and cell.variant != variants.REFERENCE.name
+        wait_s = max(found.latency_s, found.tail_s, found.drain_s if is_queued else 0.0)
         return self._seconds(cell) * (1 + KEPT_WARM_UP_SHARE) + wait_s + found.overhead_s
 
     def asked(self, place: Place, peak: float) -> Asked:
