@@ -33,6 +33,7 @@ DEFAULT_PROFILE = "quick"
 PYTEST_BENCHMARK = ("benchmark", "pytest_benchmark.plugin")  # its names when autoloaded and with -p
 MARKER = "ztransport_benchmark"
 SKIPPED = "measures for minutes: give --benchmark or --benchmark=PROFILE"
+SHADOWED = "--benchmark is this project's own option: rename it, or use `ztransport bench run`"
 WITH_LATENCY = ("request-128", "request-128-x64")
 """Workloads that pytest measures in open loop even if the profile asks only for their throughput,
 because tests written for earlier releases read their latency.
@@ -184,7 +185,12 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     def cells_of(marks: Sequence[pytest.Mark]) -> list[Cell]:
         own = _settings(metafunc.definition, marks)
         if (key := repr(own)) not in known:
-            known[key] = _cells(metafunc.config, own)
+            try:
+                known[key] = _cells(metafunc.config, own)
+            except pytest.UsageError as error:
+                raise pytest.Collector.CollectError(
+                    f"{metafunc.definition.name}: {error}"
+                ) from None
         return known[key]
 
     marked = [call.marks for call in metafunc._calls] or [[]]
@@ -201,7 +207,7 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Skip the marked tests without `--benchmark`; with it, register them with pytest-benchmark."""
     if config.getoption(DESTINATION, None) is None:
-        _skip(items, SKIPPED)
+        _skip(items, SHADOWED if config.getoption(FLAG, None) else SKIPPED)
     elif any(map(config.pluginmanager.has_plugin, PYTEST_BENCHMARK)):
         for item in _marked(items):
             _register_with_pytest_benchmark(item)

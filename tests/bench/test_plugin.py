@@ -289,6 +289,29 @@ def test_a_projects_own_benchmark_option_wins_and_an_unused_plugin_imports_nothi
 
 
 @pytest.mark.slow
+def test_a_skip_says_that_the_benchmark_option_is_the_projects_own(tmp_path):
+    (tmp_path / "conftest.py").write_text(
+        "def pytest_addoption(parser): parser.addoption('--benchmark', action='store_true')\n"
+    )
+    (tmp_path / "test_own.py").write_text(
+        "import pytest\n@pytest.mark.ztransport_benchmark\ndef test_own(): pass\n"
+    )
+    assert "this project's own option" in run_pytest(tmp_path, "--benchmark", "-rs").stdout
+
+
+@pytest.mark.slow
+def test_a_misspelled_setting_of_a_marker_names_its_test_without_a_traceback(tmp_path):
+    (tmp_path / "test_own.py").write_text(
+        "import pytest\n"
+        "@pytest.mark.ztransport_benchmark(patern='cluster')\n"
+        "def test_orders(ztransport_cost): pass\n"
+    )
+    text = run_pytest(tmp_path).stdout
+    assert re.search(r"test_orders: .*did you mean pattern", text)
+    assert "pytest_plugin.py" not in text
+
+
+@pytest.mark.slow
 def test_each_parameter_is_measured_with_the_settings_of_its_own_marker(tmp_path):
     (tmp_path / "test_own.py").write_text(
         "import pytest\n"
