@@ -142,6 +142,28 @@ def test_one_disturbed_window_makes_the_summary_rough_only_if_a_figure_uses_it(w
     assert "rough: the machine was busy" in report.details(summary)
 
 
+def test_an_interrupted_run_does_not_recommend_a_variant_for_being_measured_first():
+    run = default_run(blocks=1)
+    run.manifest["complete"] = False
+    run.windows[:] = [
+        one for one in run.windows if one["load"] == "closed" or "proxy" in one["variant"]
+    ]
+    text = answer.of(statistics.summarise(run)).recommendation
+    assert text.startswith("Too few repetitions to choose between TLS in the process and ")
+
+
+def test_the_cpu_time_of_a_slow_handler_keeps_the_digit_in_which_variants_differ():
+    table = answer.of(statistics.summarise(default_run(works={"cluster-json": 1_049}))).table
+    shown = {row[0]: row[table.headers.index("server CPU")] for row in table.rows}
+    assert (shown["plaintext"], shown["TLS at nginx"]) == ("1.05 ms", "1.10 ms")
+
+
+def test_compare_names_the_load_after_a_long_title():
+    run = default_run()
+    run.manifest["scenario"]["titles"]["cluster-echo"] = "long " * 20 + "title"
+    assert "title at 2,000 messages/s" in str(compare.of(run, run))
+
+
 def test_the_summary_gives_the_added_cpu_time_and_then_what_it_means():
     lines = screen().splitlines()
     assert (len(lines) < 30, max(map(len, lines)) <= 80) == (True, True)

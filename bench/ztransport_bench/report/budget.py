@@ -155,7 +155,12 @@ def recommendation(summary: Summary, rate: float | None = None, p99_s: float | N
     p99_s = p99_s or summary.manifest.get("p99_budget_s")
     rate = rate or (sweep.stated.rate if sweep.stated else None) or 0.0
     unmeasured = []
-    if not (points := at_rate(summary, rate)):
+    points = at_rate(summary, rate)
+    # In an interrupted round, a variant must not win because it was the first to be measured.
+    is_partial = not summary.manifest["complete"] and len(points) < len(
+        {*sweep.variants} - {*TWINS}
+    )
+    if is_partial or not points:
         points = _by_throughput(summary, rate)
         option = f"--rate {rate:.0f}" if rate else "--rate"
         unmeasured, p99_s = [f"For latency, measure with {option}."], None

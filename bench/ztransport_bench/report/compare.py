@@ -161,7 +161,7 @@ class RunComparison:
     def __str__(self) -> str:
         lines = [line for one in self.headings for line in words.wrapped(one, 2)]
         for title, grid in self.tables:
-            lines += ["", words.shortened(title), *words.aligned(grid)]
+            lines += ["", *words.wrapped(title), *words.aligned(grid)]
         return "\n".join([*lines, "", *words.wrapped(self.verdict)])
 
     def _repr_html_(self) -> str:

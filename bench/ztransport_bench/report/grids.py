@@ -23,6 +23,7 @@ METRIC_TITLES = {st.THROUGHPUT: "messages/s", st.CPU: "CPU", st.SERVER_CPU: "ser
 OUTCOMES = ("rejected", "failed", "unfinished")
 OPTIONAL = ("MB/s", "achieved/s", "p90", "server cores", "server CPU", "limited by", "p50")
 """The columns that the terminal drops, in this order, until a table fits its width."""
+THREE_DIGITS_US = 100
 
 Column = tuple[str, Callable[[Costs], str]]
 NO_CPU: Column = "CPU", lambda _: "unknown"
@@ -36,9 +37,15 @@ def throughput(scene: Scene | None, variants: Sequence[str], *, is_brief: bool =
     if is_brief:
         change = f"vs {words.way(scene.baseline)}", _change(scene, st.THROUGHPUT, is_brief=True)[1]
     rate: Column = "messages/s", lambda one: words.supported(one.throughput)
-    cpu: Column = "server CPU", lambda one: words.supported_duration(one.server_cpu_us)
+    cpu: Column = "server CPU", _server_cpu
     columns = [rate, change, limit, size, NO_CPU if scene.has_targets else cpu, *_outcomes(scene)]
     return _grid(_kind(scene), scene, variants, columns)
+
+
+def _server_cpu(costs: Costs) -> str:
+    # Beside a handler's time, encryption adds a few percent, which two digits would misstate.
+    us = costs.server_cpu_us
+    return words.supported_duration(us, 3 if us and us.median >= THREE_DIGITS_US else 2)
 
 
 def grpc(scene: Scene) -> Grid:

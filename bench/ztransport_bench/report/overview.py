@@ -25,7 +25,7 @@ __all__ = [
 HANDLER_US = 200
 """The CPU time of the handler for which the summary estimates the cost."""
 UNITS = {
-    CLUSTER_ECHO: ("for each request", 1),
+    CLUSTER_ECHO: ("for each request, at full load", 1),
     MANY_CLIENTS: ("for each request", 1),
     "request-64k-x4": ("for each KiB in or out of a hop", 2 * 64),
     "connect-128": ("for each new connection", 1),

@@ -253,7 +253,7 @@ def supported_interval(one: Estimate, digits_min: int = 2, digits_max: int = 3) 
     return [f"{round(value, decimals):,.{max(0, decimals)}f}" for value in values]
 
 
-def supported_duration(us: Estimate | None) -> str:
+def supported_duration(us: Estimate | None, digits_max: int = 2) -> str:
     """Format microseconds with the digits that their interval supports, or else as a range."""
     if us is None:
         return UNKNOWN
@@ -262,7 +262,7 @@ def supported_duration(us: Estimate | None) -> str:
         low, high = (f"{float(f'{end / scale:.1g}'):,g}" for end in (us.low, us.high))
         return f"{low} to {high} {unit}"
     scale, unit = _unit(abs(us.median))
-    return f"{supported(us.scaled(1 / scale), 2)} {unit}"
+    return f"{supported(us.scaled(1 / scale), digits_max)} {unit}"
 
 
 def estimate(one: Estimate | None, digits: int = 2) -> str:
