@@ -84,6 +84,10 @@ two of these periods without a stream.
 
 STOPPING: Final = "the gateway is stopping: use another"
 
+_COLLECT_SECONDS_MIN: Final = 0.25
+_COLLECT_SECONDS_MAX: Final = 3.0
+"""The bounds of a stop's wait for delayed acknowledgements, which ``drain_timeout`` sets."""
+
 
 class Gateway:
     """Routes the calls that a node receives to brokers. Create one with `open_gateway`."""
@@ -95,6 +99,7 @@ class Gateway:
         """The brokers to which calls are forwarded."""
         self._relays_max = relays_max
         self._relays: set[trio.CancelScope] = set()
+        self._relay_ended = trio.lowlevel.ParkingLot()
         self._is_stopping = False
         brokers._report_with(node)
         node.handle_prefix("", brokers.forward)
@@ -115,25 +120,50 @@ class Gateway:
             self._relays.add(scope)
             try:
                 async with self.brokers.onward(stream) as onward:
-                    await _join(stream, onward)
+                    try:
+                        await _join(stream, onward)
+                    finally:
+                        if scope.cancel_called:
+                            await _collect_acknowledgements(stream, onward)
             except zt.Error as error:
                 error.passed_on()
                 raise
             finally:
                 self._relays.remove(scope)
+                self._relay_ended.unpark_all()
         if scope.cancelled_caught:
             raise zt.ShuttingDown(STOPPING, "unknown")  # The broker may have seen the stream.
 
     def stop_relays(self) -> None:
-        """End all forwarded streams with `ShuttingDown`, and refuse new ones."""
+        """End all forwarded streams with `ShuttingDown`, and refuse new ones.
+
+        Each subscription first forwards the acknowledgements that its subscriber has delayed.
+        """
         self._is_stopping = True
         for relay in self._relays:
             relay.cancel()
+
+    async def _wait_relays_ended(self, seconds: float) -> None:
+        with trio.move_on_after(seconds, shield=True):
+            while self._relays:
+                await self._relay_ended.park()
+
+
+async def _collect_acknowledgements(client: zt.Stream, broker: zt.Stream) -> None:
+    """Forward what a subscriber has delayed, or the broker would deliver those messages again."""
+    broker._forward_laziness(None)
+    if client.acknowledged_count < client.sent_count and not client.is_closed:
+        # The subscriber may never finish all that was sent. But it acknowledges what it has
+        # finished as soon as its permission ends, and so before it refuses this request.
+        with trio.CancelScope(shield=True), suppress(zt.Error):
+            await client.peer.request("zt/ping", b"", timeout=_COLLECT_SECONDS_MAX)
+    broker.acknowledge(client.acknowledged_count)
 
 
 async def _join(client: zt.Stream, broker: zt.Stream) -> None:
     """Forward both directions, so that each side sees what it would see without a gateway."""
     directions = (client, broker), (broker, client)
+    broker._forward_laziness(client)
     try:
         async with serving.tasks() as tasks:
             for source, sink in directions:
@@ -452,6 +482,8 @@ async def open_gateway(
             yield gateway
         finally:
             gateway.stop_relays()
+            if drain_timeout < _COLLECT_SECONDS_MIN:
+                await gateway._wait_relays_ended(_COLLECT_SECONDS_MIN - drain_timeout)
 
 
 def main(arguments: Sequence[str] | None = None) -> None:

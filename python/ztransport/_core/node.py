@@ -59,6 +59,9 @@ from ztransport.config import (
 from ztransport.security import TLSConfig
 
 SUBJECT_BYTES_MAX: Final = 255
+_PING_SUBJECT: Final = "zt/ping"
+"""The subject of a request that only makes a round trip. It never has a handler."""
+
 RESERVED_PREFIX: Final = "zt/"
 
 UNREACHABLE: Final = (ConnectFailed, ConnectionLost, HandshakeTimeout, ShuttingDown)
@@ -520,7 +523,7 @@ class Node(Rotating):
         """Hold a call until its handler is registered, which a starting program may do late."""
         is_stream = isinstance(call, Stream)
         while (handler := self._handler(call.subject, is_stream)) is None:
-            if not await self._wait_for_handlers():
+            if call.subject == _PING_SUBJECT or not await self._wait_for_handlers():
                 break
         if handler is None:
             self._handle_early(None)

@@ -312,7 +312,7 @@ class Stream(StreamCore):
         with suppress(StopAsyncIteration):
             while True:
                 if (is_accepted := self._forward(sink)) is None:
-                    await self._readable()
+                    await self._readable(sink)
                 elif not is_accepted:
                     await sink.wait_room()
 

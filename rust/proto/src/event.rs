@@ -163,6 +163,16 @@ pub enum Event {
         /// The stream's id.
         id: u64,
     },
+    /// A stream's sender has permitted lazy acknowledgements, which implies a queue of at least
+    /// this size (W-96). With zeros, the permission has ended.
+    StreamLazy {
+        /// The stream's id.
+        id: u64,
+        /// The messages that the queue holds.
+        count_max: u64,
+        /// The bytes that the queue holds.
+        bytes_max: u64,
+    },
     /// Both sides have finished a stream and consumed all its messages. It has no further events.
     StreamClosed {
         /// The stream's id.

@@ -233,6 +233,11 @@ impl Streams {
         slots.flatten().map(|slot| &slot.stream)
     }
 
+    pub(crate) fn lazy_ids(&self) -> Vec<u64> {
+        let slots = self.ours.slots.iter().chain(&self.theirs.slots).flatten();
+        (slots.filter_map(|slot| slot.stream.is_lazy.then_some(slot.id))).collect()
+    }
+
     /// Removes a stream, if it exists, and frees the bytes that its messages count against each
     /// side's connection budget.
     pub(crate) fn remove(&mut self, id: u64, ours: &mut Held, theirs: &mut Held) {

@@ -244,13 +244,13 @@ impl Connection {
     /// consumed. Otherwise finished messages are acknowledged after a short delay (W-32, W-38). A
     /// lazy stream has a longer delay, also when everything is consumed (W-96).
     pub fn release_stream(&mut self, id: u64, count: u32, bytes: u64) {
-        let (window, is_draining) = (self.settings.limits.stream_window(), self.is_draining());
+        let window = self.settings.limits.stream_window();
         let Some(stream) = self.streams.get_mut(id) else {
             return;
         };
         let is_first = count > 0 && !stream.received.owes_count();
         stream.received.release(count.into(), bytes);
-        let is_lazy = stream.is_lazy && !is_draining;
+        let is_lazy = stream.is_lazy;
         if (stream.received.is_idle() && !is_lazy) || stream.received.is_due(window) {
             self.flush_credit_stream(id);
         } else if is_first {

@@ -66,7 +66,7 @@ impl Connection {
         self.phase = Phase::GoAwaySent;
         self.output
             .put_control(Header::new(Kind::GoAway, 0, 0, 0), body);
-        self.report_streams();
+        self.end_all_laziness();
         self.put_confirm();
     }
 
@@ -82,7 +82,7 @@ impl Connection {
         self.goaway_received = true;
         self.refusal.get_or_insert(SendError::GoingAway);
         self.report_subjects();
-        self.report_streams();
+        self.end_all_laziness();
         events.push(Event::GoAway {
             code,
             text: frame.payload(2..frame.len()),

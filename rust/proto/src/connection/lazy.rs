@@ -6,6 +6,7 @@
 use super::Connection;
 use super::input::Frame;
 use crate::error::Error;
+use crate::event::Event;
 use crate::frame::{Header, Kind, LAZY};
 use crate::hello::LAZY_ACK;
 
@@ -35,11 +36,9 @@ impl Connection {
 
     pub(super) fn handle_lazy(&mut self, frame: Frame<'_>) -> Result<(), Error> {
         let id = frame.header.id;
-        match self.streams.get_mut(id) {
-            Some(stream) if frame.body() == [1] => {
-                stream.is_lazy = stream.is_sending() && !stream.peer_ended;
-            }
-            _ => self.end_laziness(id),
+        match frame.body() == [1] && !self.is_draining() {
+            true => self.begin_laziness(id),
+            false => self.end_laziness(id),
         }
         self.reports.lazy_frames += 1;
         match self.reports.lazy_frames <= 2 * self.streams.opened() {
@@ -48,11 +47,39 @@ impl Connection {
         }
     }
 
+    fn begin_laziness(&mut self, id: u64) {
+        if let Some(stream) = self.streams.get_mut(id)
+            && stream.is_sending()
+            && !stream.peer_ended
+            && !std::mem::replace(&mut stream.is_lazy, true)
+        {
+            let delayed = self.settings.limits.stream_window().unreported_max();
+            self.pending.push(Event::StreamLazy {
+                id,
+                count_max: delayed.count * REPORTS_PER_QUEUE_MIN,
+                bytes_max: delayed.bytes * REPORTS_PER_QUEUE_MIN,
+            });
+        }
+    }
+
     /// Makes a lazy stream an ordinary one, and sends the acknowledgement that it owes.
     pub(super) fn end_laziness(&mut self, id: u64) {
-        let stream = self.streams.get_mut(id);
+        let stream = self.streams.get_mut(id).filter(|stream| !stream.reset_sent);
         if stream.is_some_and(|stream| std::mem::take(&mut stream.is_lazy)) {
+            self.pending.push(Event::StreamLazy {
+                id,
+                count_max: 0,
+                bytes_max: 0,
+            });
             self.flush_credit_stream(id);
+        }
+    }
+
+    /// Sends all delayed acknowledgements at either side's GOAWAY, after which no stream is lazy.
+    pub(super) fn end_all_laziness(&mut self) {
+        self.report_streams();
+        for id in self.streams.lazy_ids() {
+            self.end_laziness(id);
         }
     }
 }

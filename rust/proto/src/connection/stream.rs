@@ -126,6 +126,7 @@ impl Connection {
         self.assembly.remove(Key::Stream(id));
         self.output.lanes.remove(Key::Stream(id));
         self.remove_stream(id);
+        self.drop_pending_events(id);
         if must_notify {
             let text = frame.payload(2..frame.len());
             let retry = match frame.header.has(REFUSED) && !self.streams.is_theirs(id) {
@@ -154,6 +155,14 @@ impl Connection {
             return self.charge_overhead();
         }
         Ok(())
+    }
+
+    /// Keeps a stream's queued events from following its reset.
+    fn drop_pending_events(&mut self, stream: u64) {
+        self.pending.retain(|event| match *event {
+            Event::StreamClosed { id } | Event::StreamLazy { id, .. } => id != stream,
+            _ => true,
+        });
     }
 
     fn remove_stream(&mut self, id: u64) {
@@ -265,7 +274,7 @@ impl Connection {
             .filter(|stream| stream.is_sending());
         let stream = stream.ok_or(SendError::Unknown)?;
         stream.finished = true;
-        stream.is_lazy = false;
+        self.end_laziness(id);
         self.unblock(Flow::Stream(id));
         self.flush_credit_stream(id);
         if self.put_last(Header::new(Kind::StreamEnd, 0, 0, id), Vec::new()) {
@@ -292,8 +301,7 @@ impl Connection {
 
     fn put_reset(&mut self, id: u64, flags: u8, code: FaultCode, text: &str) {
         self.flush_credit_stream(id);
-        self.pending
-            .retain(|event| *event != Event::StreamClosed { id });
+        self.drop_pending_events(id);
         let Some(stream) = self.streams.get_mut(id).filter(|stream| !stream.reset_sent) else {
             return;
         };

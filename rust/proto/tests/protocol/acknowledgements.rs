@@ -196,6 +196,48 @@ fn w_96_the_delay_ends_on_leaving_draining_and_withdrawal() {
     }
 }
 
+/// Returns the sizes of the dialer's queue that the acceptor has reported since the last call.
+fn reported_queues(pair: &mut Pair) -> Vec<(u64, u64)> {
+    let queue = |event| match event {
+        Event::StreamLazy {
+            count_max,
+            bytes_max,
+            ..
+        } => Some((count_max, bytes_max)),
+        _ => None,
+    };
+    pair.acceptor
+        .take_events()
+        .into_iter()
+        .filter_map(queue)
+        .collect()
+}
+
+#[test]
+fn w_96_a_reader_learns_the_smallest_queue_that_permits_laziness() {
+    let (count, bytes) = reported_queues(&mut finished_one(u64::MAX, u64::MAX).0)[0];
+    assert!(!is_acknowledged(&mut finished_one(count, bytes).0));
+    assert!(is_acknowledged(&mut finished_one(count - 1, bytes).0));
+    assert!(is_acknowledged(&mut finished_one(count, bytes - 1).0));
+}
+
+#[test]
+fn w_96_a_reader_learns_that_laziness_has_ended() {
+    let endings: [fn(&mut Pair, u64); 5] = [
+        |pair, id| pair.dialer.connection.permit_lazy(id, 0, 0),
+        |pair, id| pair.dialer.connection.stream_finish(id).unwrap(),
+        |pair, id| pair.acceptor.connection.stream_finish(id).unwrap(),
+        |pair, _| pair.dialer.connection.goaway(FaultCode::ShuttingDown, ""),
+        |pair, _| pair.acceptor.connection.goaway(FaultCode::ShuttingDown, ""),
+    ];
+    for (number, end) in endings.into_iter().enumerate() {
+        let (mut pair, id) = finished_one(u64::MAX, u64::MAX);
+        end(&mut pair, id);
+        pair.advance(1);
+        assert_eq!(reported_queues(&mut pair)[1..], [(0, 0)], "ending {number}");
+    }
+}
+
 #[test]
 fn w_96_an_older_peer_is_sent_no_lazy_frame() {
     let mut hello = hello_frame(&settings("old", Limits::default()));

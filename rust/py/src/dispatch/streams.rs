@@ -126,6 +126,13 @@ pub(crate) fn handle(
         }
         Event::StreamAcknowledged { id, count } => find(engine, (connection, id))?
             .map_or(Ok(()), |stream| acknowledge(stream.bind(py), count)),
+        Event::StreamLazy {
+            id,
+            count_max,
+            bytes_max,
+        } => with(engine, (connection, id), |stream| {
+            stream.update_laziness(py, |laziness| laziness.queue = (count_max, bytes_max))
+        }),
         Event::StreamReset {
             id,
             code,

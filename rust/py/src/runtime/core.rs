@@ -423,20 +423,26 @@ impl Engine {
         token: Option<u64>,
         text: &str,
     ) -> PyResult<()> {
-        let Some(token) = token else { return Ok(()) };
-        let Some(first) = self.with(py, |core| core.waiters.waiter(py, token))? else {
-            return Ok(());
+        match token {
+            Some(token) if self.is_waiting(py, token)? => Err(errors::configuration(py, text)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether a task sleeps on the waiter of `token`, and has not been cancelled.
+    pub(crate) fn is_waiting(&self, py: Python<'_>, token: u64) -> PyResult<bool> {
+        let Some(waiter) = self.with(py, |core| core.waiters.waiter(py, token))? else {
+            return Ok(false);
         };
-        if first.get().is_unawaited() {
-            return Ok(());
+        if !self.backend().has_futures() {
+            return Ok(!waiter.get().is_unawaited());
         }
         // A cancelled asyncio task removes its waiter only when it next runs, so the waiter may be
         // stale. Its future shows whether it was cancelled.
-        let sleeper = first.get().sleeper.bind(py);
-        if self.backend().has_futures() && sleeper.call_method0("cancelled")?.is_truthy()? {
-            return Ok(());
-        }
-        Err(errors::configuration(py, text))
+        let sleeper = waiter.get().sleeper.bind(py);
+        Ok(!sleeper
+            .call_method0(intern!(py, "cancelled"))?
+            .is_truthy()?)
     }
 }
 

@@ -309,7 +309,7 @@ impl StreamCore {
             None
         });
         if unwanted.is_none() {
-            return self.wake_reader(py);
+            return self.forward_or_wake(py);
         }
         let text = "nobody reads this stream";
         self.reset(py, &Fault::new(FaultCode::Cancelled, Retry::Unknown, text))

@@ -2,6 +2,7 @@
 
 mod dropped;
 mod flow;
+mod forward;
 pub(crate) mod outbound;
 pub(crate) mod state;
 pub(crate) mod table;
@@ -26,7 +27,7 @@ use crate::routing::node::NodeEntry;
 use crate::runtime::core::{Engine, Waiter};
 use crate::runtime::guarded::Guarded;
 use crate::runtime::senders::Flow;
-use crate::stream::state::{Outbound, State, StreamCore, StreamError};
+use crate::stream::state::{Outbound, StreamCore, StreamError};
 use crate::stream::table::StreamRef;
 
 /// The most messages that are sent for one locking of the engine.
@@ -380,28 +381,14 @@ impl StreamCore {
     /// are removed from this stream but not acknowledged. Returns whether all were forwarded, or
     /// `None` if none had arrived.
     fn _forward(&self, py: Python<'_>, sink: &StreamCore) -> PyResult<Option<bool>> {
-        let first = |state: &mut State| {
-            let run = state.chunks.iter().take(RUN_MESSAGES_MAX);
-            let run: Vec<_> = run.map(|chunk| chunk.bind(py).clone()).collect();
-            (!run.is_empty()).then_some(run)
-        };
-        let mut next = self.read(py, first)?;
-        if next.is_none() {
-            return Ok(None);
-        }
-        while let Some(run) = &next {
-            let (bodies, mut count) = (run.iter().map(convert::body_of_bytes), 0);
-            let has_room = sink.send_bodies(py, bodies, false, &mut count);
-            next = self.state.with(|state| {
-                (0..count).for_each(|_| drop(state.take(py, true)));
-                first(state)
-            });
-            if !has_room? {
-                break;
-            }
-        }
-        self.advance(py)?;
-        Ok(Some(next.is_none()))
+        self.forward(py, sink)
+    }
+
+    /// Lets the reader of `sink` acknowledge lazily whenever this stream's sender permits that.
+    /// `None` withdraws the permission.
+    fn _forward_laziness(&self, py: Python<'_>, sink: Option<&StreamCore>) -> PyResult<()> {
+        let key = sink.and_then(|sink| sink.state.lock().key);
+        self.update_laziness(py, |laziness| laziness.sink = key)
     }
 
     /// Acknowledge ``count`` messages, counted from the first of the stream.
@@ -441,7 +428,13 @@ impl StreamCore {
     }
 
     /// Returns an awaitable that completes when there is a message to read, or the stream ends.
-    fn _readable(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
+    /// Messages that `sink` accepts are forwarded to it meanwhile, and do not end the wait.
+    #[pyo3(signature = (sink = None))]
+    fn _readable(
+        &self,
+        py: Python<'_>,
+        sink: Option<&Bound<'_, StreamCore>>,
+    ) -> PyResult<Py<PyAny>> {
         if !self.state.lock().chunks.is_empty() {
             return Engine::pause(self.peer_handle().engine.bind(py));
         }
@@ -450,8 +443,14 @@ impl StreamCore {
         let reader = self.state.lock().reader;
         self.engine().check_one_reader(py, reader, text)?;
         self.report_demand(py)?;
-        self.park(py, |state, token| state.reader = Some(token))
-            .map(Py::into_any)
+        let sink = sink
+            .map(|sink| PyWeakrefReference::new(sink))
+            .transpose()?
+            .map(Bound::unbind);
+        self.park(py, |state, token| {
+            (state.reader, state.sink) = (Some(token), sink)
+        })
+        .map(Py::into_any)
     }
 
     /// Returns a `Ticket`: the task's place in the queue of those that wait for credit on this

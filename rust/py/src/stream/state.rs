@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 
 use pyo3::exceptions::PyStopAsyncIteration;
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyString};
+use pyo3::types::{PyBytes, PyString, PyWeakrefReference};
 use ztransport_engine::Failure;
 use ztransport_grpc::{Replay, Retries};
 use ztransport_proto::event::Metadata;
@@ -23,6 +23,7 @@ use crate::runtime::Key;
 use crate::runtime::core::Engine;
 use crate::runtime::guarded::Guarded;
 use crate::runtime::senders::Flow;
+use crate::stream::forward::Laziness;
 
 #[derive(Default)]
 pub(crate) struct State {
@@ -45,6 +46,10 @@ pub(crate) struct State {
     pub(crate) sent: u64,
     pub(crate) acknowledged: u64,
     pub(crate) reader: Option<u64>,
+    /// The stream to which `reader` forwards messages. The reference is weak, because the garbage
+    /// collector cannot see it, and two streams may forward to each other.
+    pub(crate) sink: Option<Py<PyWeakrefReference>>,
+    pub(crate) laziness: Laziness,
     /// The tasks that wait for acknowledgements, each as the count that it waits for and its token.
     pub(crate) acknowledgements: BTreeSet<(u64, u64)>,
     /// The places of the tasks that have waited to open the stream.
