@@ -136,6 +136,11 @@ class Log:
         """Log that a call of `drain` has waited in vain for the program's own streams."""
         self._handlers.write(logging.WARNING, (STREAMS_OUTLAST, node, seconds, streams), object())
 
+    def stream_cut(self, subject: str, count: int, why: str) -> None:
+        """Log that a stream which the program has dropped ends with unacknowledged messages."""
+        text = "a dropped stream on %r ends with %d messages unacknowledged: %s"
+        self._peers.write(logging.WARNING, (text, subject, count, why), (subject, text))
+
     def undelivered(self, subject: str, count: int, reason: str) -> None:
         """Log one-way messages that were waiting to be forwarded when their next hop failed."""
         parts = "%d forwarded one-way messages on %r were lost: %s", count, subject, reason

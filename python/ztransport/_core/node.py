@@ -17,6 +17,7 @@ from ztransport._backends import base as _loop
 from ztransport._backends import resolver as _names
 from ztransport._checks import check_flag
 from ztransport._core import health, shutdown
+from ztransport._core.dropped import close_dropped
 from ztransport._core.handlers import Handler, StreamHandler, prepare_handler, wrap_stream_handler
 from ztransport._core.owner import Openable, Owner
 from ztransport._core.peer import Peer
@@ -122,6 +123,7 @@ class Node(Rotating):
             loop.engine,
             peer_class=_peer_class(_loop.running()),
             stream_class=Stream,
+            close_dropped=functools.partial(close_dropped, loop, settings.limits),
             material=None if rotation is None else rotation.material,
             limits=settings.limits.by_name(),
             **settings.native,

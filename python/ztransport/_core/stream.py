@@ -52,7 +52,8 @@ class Stream(StreamCore):
     acknowledges nothing more and resets the stream. The peer's next use of it raises. A call to a
     gRPC server is cancelled unless the server has ended it.
 
-    A stream that nothing refers to any more is closed, and acknowledges nothing more.
+    A stream that nothing refers to any more acknowledges nothing more, and is closed. If this side
+    has sent messages and finished, that waits until the handler has ended.
     """
 
     __slots__ = (
@@ -157,12 +158,9 @@ class Stream(StreamCore):
     def __del__(self) -> None:
         # A finalizer may run in any thread, and inside any call, so the event loop does the work.
         if self._is_left_open:
+            self._outer_error = None
             with suppress(RuntimeError):  # The loop has ended.
                 self.peer._engine.call_soon(self._close_dropped)
-
-    def _close_dropped(self) -> None:
-        if self._is_left_open:
-            self._end(has_failed=not self._retain())
 
     def __aiter__(self) -> Self:
         """Iterate over the peer's messages."""

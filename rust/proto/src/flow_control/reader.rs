@@ -71,6 +71,11 @@ impl StreamLedger {
         self.held > self.finished
     }
 
+    /// Makes all messages taken so far wait for an explicit acknowledgement.
+    pub fn hold(&mut self) {
+        self.held = self.taken();
+    }
+
     /// Acknowledges all messages that the reader has taken, unless one of them awaits an explicit
     /// acknowledgement: acknowledgements are cumulative, so they cannot skip it.
     #[inline]

@@ -97,9 +97,7 @@ pub(crate) fn receive(
         chunks.push(chunk(payload));
         rest.next();
     }
-    let stream = find(engine, (batch.connection, id))?;
-    let behind = is_behind.then_some(batch.connection);
-    apply(engine, behind, stream, |stream| {
+    deliver(engine, (batch.connection, id), is_behind, |stream| {
         stream.get().received(stream.py(), chunks)
     })
 }
@@ -115,17 +113,17 @@ pub(crate) fn handle(
     let (py, connection) = (engine.py(), batch.connection);
     let behind = is_behind.then_some(connection);
     match event {
-        Event::StreamEnd { id } => {
-            let stream = find(engine, (connection, id))?;
-            apply(engine, behind, stream, |stream| {
-                stream.get().end_received(stream.py())
-            })
-        }
+        Event::StreamEnd { id } => deliver(engine, (connection, id), is_behind, |stream| {
+            stream.get().end_received(stream.py())
+        }),
         Event::StreamCredit { id } => {
             with(engine, (connection, id), |stream| stream.wake_senders(py))
         }
-        Event::StreamAcknowledged { id, count } => find(engine, (connection, id))?
-            .map_or(Ok(()), |stream| acknowledge(stream.bind(py), count)),
+        Event::StreamAcknowledged { id, count } => {
+            deliver(engine, (connection, id), false, move |stream| {
+                acknowledge(stream, count)
+            })
+        }
         Event::StreamLazy {
             id,
             count_max,
@@ -172,6 +170,27 @@ pub(crate) fn handle(
         }
         _ => Ok(()),
     }
+}
+
+/// Like `apply`, for the stream `key`. One that is being collected gets the event from its finalizer.
+#[inline]
+fn deliver(
+    engine: &Bound<'_, Engine>,
+    key: Key,
+    is_behind: bool,
+    act: impl FnOnce(&Bound<'_, StreamCore>) -> PyResult<()> + Send + Sync + 'static,
+) -> PyResult<()> {
+    if let stream @ Some(_) = find(engine, key)? {
+        return apply(engine, is_behind.then_some(key.0), stream, act);
+    }
+    engine.get().with(engine.py(), |core| {
+        let stream = core
+            .connection(key.0)
+            .and_then(|entry| entry.streams.get_mut(&key.1));
+        if let Some(StreamRef::Missed(events)) = stream {
+            events.push(Box::new(act));
+        }
+    })
 }
 
 /// Acts on a stream, if there is one: now, or after the backlog of the connection `behind`.

@@ -3,9 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use pyo3::prelude::*;
-use ztransport_proto::fault::{FaultCode, Retry};
 
-use crate::faults::Fault;
 use crate::stream::state::StreamCore;
 use crate::stream::table::StreamRef;
 
@@ -19,13 +17,29 @@ impl StreamCore {
         let state = self.state.lock();
         state.key.is_some() && state.failure.is_none() && !(state.left && state.ended)
     }
+
+    /// Whether a dropped stream may be closed gracefully. An exception may have caused the drop, so
+    /// that must neither acknowledge a message, nor make a partial upload look complete.
+    pub(crate) fn is_complete(&self) -> bool {
+        let state = self.state.lock();
+        let has_sent_all = state.finished || (state.ended && state.sent == 0);
+        has_sent_all && state.chunks.is_empty() && state.ledger.is_settled()
+    }
 }
 
-/// Makes the connection hold a dropped stream until it has ended.
-///
-/// Returns whether it may be closed gracefully. An exception may have caused the drop, so that must
-/// neither acknowledge a message, nor make a partial upload look complete.
-pub(crate) fn retain(stream: &Bound<'_, StreamCore>) -> PyResult<bool> {
+pub(crate) fn close(stream: &Bound<'_, StreamCore>) -> PyResult<()> {
+    let (py, own) = (stream.py(), stream.get());
+    if !own.is_left_open() {
+        return Ok(());
+    }
+    let node = own.peer_handle().node;
+    let close = (own.engine()).with_node(py, node, |node| node.close_dropped.clone_ref(py))?;
+    close.map_or(Ok(()), |close| close.call1(py, (stream,)).map(drop))
+}
+
+/// Makes the connection hold a dropped stream until it has ended, and applies the events that it
+/// has missed. Returns whether this side has finished; `None` if the stream is closed already.
+pub(crate) fn retain(stream: &Bound<'_, StreamCore>) -> PyResult<Option<bool>> {
     let (py, own) = (stream.py(), stream.get());
     let (connection, id) = own.key(py)?;
     let former = own.engine().with(py, |core| {
@@ -33,12 +47,15 @@ pub(crate) fn retain(stream: &Bound<'_, StreamCore>) -> PyResult<bool> {
         let strong = StreamRef::Strong(stream.clone().unbind());
         Some(std::mem::replace(kept, strong))
     })?;
-    if let Some(StreamRef::Missed) = former {
-        let text = "nobody reads this stream";
-        own.reset(py, &Fault::new(FaultCode::Aborted, Retry::Unknown, text))?;
+    match former {
+        None => return Ok(None),
+        Some(StreamRef::Missed(events)) => events.into_iter().try_for_each(|act| act(stream))?,
+        Some(_) => {}
     }
     Ok(own.state.with(|state| {
-        let has_sent_all = state.finished || (state.ended && state.sent == 0);
-        has_sent_all && state.chunks.is_empty() && state.ledger.is_settled()
+        if state.finished && state.sent > 0 {
+            state.ledger.hold(); // Discarding the handler's messages must not acknowledge these.
+        }
+        (!state.left).then_some(state.finished)
     }))
 }

@@ -285,6 +285,8 @@ impl StreamCore {
     /// Records that the peer has finished its side, and wakes the reader.
     pub(crate) fn end_received(&self, py: Python<'_>) -> PyResult<()> {
         self.state.lock().ended = true;
+        // A dropped stream waits for this together with its acknowledgements.
+        self.wake_acknowledged(py, u64::MAX)?;
         self.wake_reader(py)
     }
 

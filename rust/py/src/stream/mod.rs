@@ -510,9 +510,20 @@ impl StreamCore {
         self.is_left_open()
     }
 
-    /// Keeps a dropped stream until it has ended. Returns whether its work was complete.
-    fn _retain(slf: &Bound<'_, Self>) -> PyResult<bool> {
+    /// Passes a dropped stream to its node's `close_dropped`, unless it has ended meanwhile.
+    fn _close_dropped(slf: &Bound<'_, Self>) -> PyResult<()> {
+        dropped::close(slf)
+    }
+
+    /// Keeps a dropped stream until it has ended. Returns whether this side has finished, or `None`
+    /// if nothing is left to wait for.
+    fn _retain(slf: &Bound<'_, Self>) -> PyResult<Option<bool>> {
         dropped::retain(slf)
+    }
+
+    /// Closes a dropped stream, and resets it unless its work is complete.
+    fn _release(&self, py: Python<'_>) -> PyResult<()> {
+        self.leave(py, !self.is_complete())
     }
 
     /// Abort the stream.

@@ -35,10 +35,12 @@ pub(crate) enum StreamRef {
     Strong(Py<StreamCore>),
     /// A stream that this side has opened. It closes once the program no longer refers to it.
     Weak(Py<PyWeakrefReference>),
-    /// A dropped stream that has missed an event. The garbage collector clears weak references
+    /// The events that a dropped stream has missed. The garbage collector clears weak references
     /// before it runs finalizers.
-    Missed,
+    Missed(Vec<MissedEvent>),
 }
+
+pub(crate) type MissedEvent = Box<dyn FnOnce(&Bound<'_, StreamCore>) -> PyResult<()> + Send + Sync>;
 
 impl StreamRef {
     /// Returns the stream for the delivery of an event; `None` if it is being collected.
@@ -47,10 +49,10 @@ impl StreamRef {
         let stream = match self {
             StreamRef::Strong(stream) => return Some(stream.clone_ref(py)),
             StreamRef::Weak(weak) => weak.bind(py).upgrade_as().ok().flatten(),
-            StreamRef::Missed => None,
+            StreamRef::Missed(_) => return None,
         };
         if stream.is_none() {
-            *self = StreamRef::Missed;
+            *self = StreamRef::Missed(Vec::new());
         }
         stream.map(Bound::unbind)
     }
