@@ -13,8 +13,8 @@ from trio._core import _run
 import ztransport as zt
 from tests.support import tree
 from tests.support.backends import HANG_SECONDS, TrioBackend, open_node, pair
+from ztransport._backends import reuse, trio_fallbacks, trio_internals
 from ztransport._backends import trio as on_trio
-from ztransport._backends import trio_internals
 from ztransport._backends.safe_mode import is_safe_mode
 
 FACE = TrioBackend()
@@ -60,8 +60,24 @@ def rescheduled(monkeypatch):
     return names
 
 
+@pytest.fixture
+def logged(monkeypatch, caplog):
+    """Return a function that lists the fallbacks that were logged at INFO."""
+    monkeypatch.setattr(trio_fallbacks, "_logged", set())
+    caplog.set_level("INFO", "ztransport")
+    return lambda: [
+        one.message
+        for one in caplog.records
+        if (one.module, one.levelname) == ("trio_fallbacks", "INFO")
+    ]
+
+
+def test_the_installed_trio_is_a_tested_release():
+    remedy = "admit it as docs/internals/architecture.md describes under Trio's internals"
+    assert trio.__version__ in trio_internals.TESTED_VERSIONS, remedy
+
+
 async def test_every_self_test_passes_on_a_tested_trio():
-    assert trio.__version__ in trio_internals.TESTED_VERSIONS
     assert trio_internals.trap() is not None
     assert trio_internals.tasks() is not None
     assert trio_internals.has_readable_scopes()
@@ -77,6 +93,47 @@ def test_the_tested_versions_are_those_that_the_tests_install():
 def test_on_a_tested_trio_the_extension_resumes_tasks_itself(rescheduled):
     FACE.run(exercise)
     assert rescheduled == []
+
+
+@pytest.mark.parametrize("version", ["0.35.1", "0.27.12", "0.35.0.post1"])
+def test_a_patch_release_has_no_fallback(version, rescheduled, logged, monkeypatch):
+    monkeypatch.setattr(trio, "__version__", version)
+    FACE.run(exercise)
+    assert rescheduled == logged() == trio.run(on_trio.find_fallbacks) == []
+
+
+@pytest.mark.parametrize(
+    ("version", "safe_mode", "expected"),
+    [
+        ("0.99.0", "0", "for resuming, because Trio 0.99.0 is untested: upgrade"),
+        ("0.35.0", "1", "polling, because ZTRANSPORT_SAFE_MODE is set: unset it"),
+    ],
+)
+def test_a_process_logs_its_fallbacks_once(version, safe_mode, expected, logged, monkeypatch):
+    monkeypatch.setattr(trio, "__version__", version)
+    monkeypatch.setenv("ZTRANSPORT_SAFE_MODE", safe_mode)
+    FACE.run(exercise)
+    FACE.run(exercise)
+    (line,) = logged()
+    assert expected in line
+
+
+@pytest.mark.parametrize("use", ["task reuse", "polling"])
+def test_an_exception_in_a_self_test_is_only_a_fallback(use, logged, monkeypatch):
+    def fail(*_):
+        raise RuntimeError("this Trio differs")
+
+    monkeypatch.setattr(reuse, "_is_watchable", {})
+    if use == "polling":
+        monkeypatch.setattr(_run.TheIOManager, "new", property(fail), raising=False)
+    elif reuse.TrioWatch.is_supported:
+        monkeypatch.setattr(trio.lowlevel, "add_instrument", fail)
+    else:
+        pytest.skip("this interpreter reuses no tasks")
+    FACE.run(exercise)
+    (line,) = logged()
+    assert f"for {use}, because a self-test has failed" in line
+    assert trio.run(on_trio.find_fallbacks) == [use]
 
 
 @pytest.mark.parametrize("version", ["0.99.0", f"{trio.__version__}+dev"])
@@ -225,16 +282,28 @@ PRIVATE_NAMES = [
 @pytest.mark.slow
 @pytest.mark.parametrize("name", PRIVATE_NAMES)
 def test_a_copy_of_trio_with_a_private_name_changed_works(name, tmp_path):
+    exercise_copy(rf"\b{name}\b", f"{name}_renamed", tmp_path)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("method", ["get_events", "process_events"])
+def test_a_copy_of_trio_that_calls_its_poller_with_keywords_works(method, tmp_path):
+    exercise_copy(rf"\.{method}\((timeout|events)\)", rf".{method}(\1=\1)", tmp_path)
+
+
+def exercise_copy(pattern, replacement, tmp_path):
+    """Run `exercise` on a copy of Trio whose source is changed."""
     leave_out = shutil.ignore_patterns("_tests", "__pycache__")
     copy = shutil.copytree(Path(trio.__file__).parent, tmp_path / "trio", ignore=leave_out)
     renamed = 0
     for path in copy.rglob("*.py"):
-        text, count = re.subn(rf"\b{name}\b", f"{name}_renamed", path.read_text())
+        text, count = re.subn(pattern, replacement, path.read_text())
         path.write_text(text)
         renamed += count
     assert renamed
     program = (
         f"import sys; sys.path.insert(0, {str(tmp_path)!r}); import trio, {__name__} as tests;"
-        "assert trio.__file__.startswith(sys.path[0]); trio.run(tests.exercise)"
+        "assert trio.__file__.startswith(sys.path[0]); trio.run(tests.exercise);"
+        "assert trio.run(tests.on_trio.find_fallbacks)"
     )
     subprocess.run([sys.executable, "-c", program], cwd=tree.ROOT, check=True, timeout=HANG_SECONDS)

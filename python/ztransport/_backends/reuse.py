@@ -159,6 +159,11 @@ def _refer_to(watch: AsyncioWatch | TrioWatch) -> Iterator[None]:
         del kept
 
 
+def has_failed(kind: type) -> bool:
+    """Whether the self-test has shown that tasks of this class cannot be reused."""
+    return _is_watchable.get(kind) is False
+
+
 def validated(watch: AsyncioWatch | TrioWatch) -> Watch:
     """Return ``watch`` if it is known to detect all changes to its task, and else `NO_REUSE`.
 
@@ -175,7 +180,7 @@ def validated(watch: AsyncioWatch | TrioWatch) -> Watch:
         if watch.is_untouched():
             noticed = [not watch.is_untouched() for _ in watch.touch()]
             _is_watchable[kind] = all(noticed)
-    except (AttributeError, LookupError, TypeError):
+    except Exception:
         _is_watchable[kind] = False
     # Never reuse the task that ran the self-test: it may be left in a state that hides a handler's
     # changes.

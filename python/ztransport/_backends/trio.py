@@ -28,8 +28,8 @@ from trio.lowlevel import (
 )
 
 from ztransport._backends import resolver as _names
-from ztransport._backends import trio_internals, trio_poller
-from ztransport._backends.reuse import NO_REUSE, TrioWatch, Watch, validated
+from ztransport._backends import trio_fallbacks, trio_internals, trio_poller
+from ztransport._backends.reuse import NO_REUSE, TrioWatch, Watch, has_failed, validated
 from ztransport._backends.safe_mode import is_safe_mode
 from ztransport._backends.threads import start_thread
 from ztransport._backends.trio_internals import trap as _trap
@@ -245,15 +245,26 @@ class Loop:
     def __init__(self, idle: IdleStrategy) -> None:
         self._is_safe_mode = is_safe = is_safe_mode()
         self._instruments = None if is_safe else trio_internals.instruments()
+        trap = None if is_safe else _trap()
+        tasks = None if is_safe else trio_internals.tasks()
+        reads_scopes = not is_safe and trio_internals.has_readable_scopes()
+        works = {
+            "sleeping": trap is not None,
+            "resuming": tasks is not None,
+            "deadlines": reads_scopes,
+            "task reuse": self._instruments is not None,
+        }
+        self.fallbacks = [use for use, is_used in works.items() if not is_used]
+        """The uses of Trio's internals that this run does without."""
         self.log = Log(self._call_later)
         backend = Backend.trio(
             current_task=current_task,
             effective_deadline=trio.current_effective_deadline,
             pause=_pause,
             sleep=_sleep_publicly,
-            trap=None if is_safe else _trap(),
-            tasks=None if is_safe else trio_internals.tasks(),
-            reads_scopes=not is_safe and trio_internals.has_readable_scopes(),
+            trap=trap,
+            tasks=tasks,
+            reads_scopes=reads_scopes,
             reschedule=reschedule,
             aborted=Abort.SUCCEEDED,
             clock=trio.current_time,
@@ -272,6 +283,7 @@ class Loop:
         self._is_failure_raised = False
         self._nursery: trio.Nursery | None = None
         self._started = trio.Event()
+        self._tested = trio.Event()
         self._stopped = trio.Event()
 
     async def start(self) -> None:
@@ -354,9 +366,11 @@ class Loop:
                     spins=self.idle != "sleep",
                     is_real_time=is_real_time(),
                     failed=self._break,
+                    began=lambda stays: self._fall_back([] if stays else ["staying in the poller"]),
                 )
             # Reached in safe mode, or if `trio_poller` does not recognise this Trio version's
             # internals. Run the engine from ordinary tasks instead.
+            self._fall_back(["polling"])
             self.begin(self._flush)
             with _spinning(self.engine, self.idle):
                 await self._pump()
@@ -364,6 +378,22 @@ class Loop:
             raise
         except BaseException as error:
             self._break(error)
+
+    def _fall_back(self, uses: list[str]) -> None:
+        """Add ``uses`` to the fallbacks, and log all that were found so far."""
+        self.fallbacks += uses
+        trio_fallbacks.log_once(self.fallbacks)
+        self._tested.set()
+
+    def _watch(self) -> Watch:
+        """Return what decides whether the current task may run another handler."""
+        if self._instruments is None:
+            return NO_REUSE
+        watch = validated(TrioWatch(current_task(), self._instruments))
+        if watch is NO_REUSE and has_failed(trio.lowlevel.Task):
+            self._instruments = None
+            self._fall_back(["task reuse"])
+        return watch
 
     @enable_ki_protection
     async def _guard(self, serve: Callable[..., Awaitable[None]], *arguments: Any) -> None:
@@ -440,9 +470,7 @@ class Loop:
         try:
             self._workers[current_task()] = worker
             with trio.CancelScope() as scope:
-                watch = NO_REUSE
-                if self._instruments is not None:
-                    watch = validated(TrioWatch(current_task(), self._instruments))
+                watch = self._watch()
                 watch.begin()
                 job = worker.start(scope.cancel)
                 while job is not None:
@@ -589,3 +617,11 @@ async def serving(idle: IdleStrategy | None) -> AsyncIterator[Loop]:
         if loop.users == 0:
             _loop.set(None)
             await loop.stop()
+
+
+async def find_fallbacks() -> list[str]:
+    """Run all self-tests, in a Trio run without nodes, and return the uses that fall back."""
+    async with serving("sleep") as loop:
+        await loop._tested.wait()
+        loop._watch()
+        return loop.fallbacks

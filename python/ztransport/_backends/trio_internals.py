@@ -8,6 +8,7 @@ Safe mode calls none of them.
 from __future__ import annotations
 
 import math
+import re
 from collections import deque
 from collections.abc import Sized
 from types import SimpleNamespace
@@ -22,9 +23,14 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
 TESTED_VERSIONS: Final = frozenset(f"0.{minor}.0" for minor in range(27, 36))
-"""The releases that `make test-trios` runs. Only there are a task's private fields written, because
-a self-test cannot show all that Trio's scheduler expects of them.
+"""The releases that `make test-trios` runs. A task's private fields are written only there and in
+their patch releases, because a self-test cannot show all that Trio's scheduler expects of them.
 """
+
+
+def is_admitted() -> bool:
+    """Whether this Trio is a tested release, or a patch release of one."""
+    return re.sub(r"\.\d+(\.post\d+)?$", ".0", trio.__version__) in TESTED_VERSIONS
 
 
 def _attempt(self_test: Callable[[], Any]) -> Any:
@@ -76,7 +82,7 @@ def tasks() -> TrioTasks | None:
         hooks = getattr(runner.instruments, "data", runner.instruments)
         return TrioTasks(context, runner.runq.append, hooks, make_trap(None))
 
-    found: TrioTasks | None = _attempt(self_test) if trio.__version__ in TESTED_VERSIONS else None
+    found: TrioTasks | None = _attempt(self_test) if is_admitted() else None
     return found
 
 
@@ -136,6 +142,7 @@ def poller_context() -> Any:
             # In guest mode another thread waits for I/O.
             not runner.is_guest
             and type(manager) is EpollIOManager
+            and _is_replaceable(runner)
             and hasattr(manager._epoll, "register")
             and hasattr(manager._registered, "default_factory")
             and runner.deadlines.expire(-math.inf) is False
@@ -143,6 +150,19 @@ def poller_context() -> Any:
         return context if is_known else None
 
     return _attempt(self_test)
+
+
+def copy_of(manager: object) -> SimpleNamespace:
+    """Return a stand-in for the I/O manager, whose methods can be overridden."""
+    names = (name for name in dir(manager) if not name.startswith("__"))
+    return SimpleNamespace(**{name: getattr(manager, name) for name in names})
+
+
+def _is_replaceable(runner: Any) -> bool:
+    manager = runner.io_manager
+    runner.io_manager = copy_of(manager)
+    runner.io_manager = manager
+    return True
 
 
 async def watch_iteration(stand_in: SimpleNamespace, runner: Any) -> tuple[bool, bool]:
@@ -160,10 +180,10 @@ async def watch_iteration(stand_in: SimpleNamespace, runner: Any) -> tuple[bool,
         return has_deadline and task in runner.runq and isinstance(runner.waiting_for_idle, Sized)
 
     def watched(name: str, method: Any) -> Callable[..., Any]:
-        def call(*arguments: Any) -> Any:
-            calls.append((name, [isinstance(each, list) for each in arguments]))
+        def call(*arguments: Any, **keywords: Any) -> Any:
+            calls.append((name, [*(isinstance(each, list) for each in arguments), *keywords]))
             shown.append(_attempt(shows_its_work))
-            return method(*arguments)
+            return method(*arguments, **keywords)
 
         return call
 

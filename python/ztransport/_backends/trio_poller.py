@@ -7,7 +7,6 @@ returns immediately. The backend then uses only tasks and public functions.
 from __future__ import annotations
 
 import select
-from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final
 
 import trio
@@ -32,19 +31,18 @@ async def drive(
     spins: bool,
     is_real_time: bool,
     failed: Callable[[BaseException], None],
+    began: Callable[[bool], None],
 ) -> None:
     """Run the engine from Trio's I/O step until cancelled.
 
-    Synchronous handlers see the task that called this as Trio's current task.
+    Synchronous handlers see the task that called this as Trio's current task. Once the self-test
+    has passed, ``began`` gets whether Trio shows enough of its work to stay in the poller.
     """
     if (context := trio_internals.poller_context()) is None:
         return
     runner, descriptor = context.runner, engine.fileno()
     manager = runner.io_manager
-    # Replace the I/O manager, for this run only, by a proxy whose methods can be overridden.
-    runner.io_manager = stand_in = SimpleNamespace(
-        **{name: getattr(manager, name) for name in dir(manager) if not name.startswith("__")}
-    )
+    runner.io_manager = stand_in = trio_internals.copy_of(manager)
     try:
         is_called, shows_its_work = await trio_internals.watch_iteration(stand_in, runner)
         # A mock clock jumps when Trio's own loop finds that it is idle.
@@ -58,6 +56,7 @@ async def drive(
                 poller = _Poller(manager, context, engine, turn, failed, spins=spins, stays=stays)
                 stand_in.get_events = poller.get_events
                 stand_in.process_events = poller.process_events
+                began(shows_its_work)
                 await trio.sleep_forever()
             finally:
                 del manager._registered[descriptor]
