@@ -12,7 +12,7 @@ import pytest
 from ztransport_bench import proxies
 from ztransport_bench.diagnostics import doctor
 from ztransport_bench.diagnostics.doctor import Finding
-from ztransport_bench.host import machine, placement
+from ztransport_bench.host import environment, machine, placement
 from ztransport_bench.plan import listing, variants, workloads
 
 DOCTOR = "ztransport_bench.diagnostics.doctor"
@@ -43,7 +43,7 @@ def test_findings_are_printed_with_the_most_severe_first() -> None:
         ]
     )
     assert shown.splitlines() == [
-        "spoils   b: bad → mend it",
+        "error    b: bad → mend it",
         "warning  c: doubtful → look",
         "good     a: fine",
     ]
@@ -99,6 +99,18 @@ def test_a_debug_build_of_the_extension_or_generator_invalidates_a_measurement(
         findings = found("build", monkeypatch)
         assert [finding.what.split()[1] for finding in findings] == expected
         assert {finding.level for finding in findings} <= {doctor.SPOILS}
+
+
+def test_a_fallback_from_trios_internals_is_a_warning_and_is_recorded(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.delenv("ZTRANSPORT_SAFE_MODE", raising=False)
+    assert [finding.level for finding in found("trio", monkeypatch)] == [doctor.GOOD]
+    monkeypatch.setattr("trio.__version__", "0.99.0")
+    (finding,) = found("trio", monkeypatch)
+    assert finding.level == doctor.WARNING
+    assert "for resuming, because Trio 0.99.0 is untested" in finding.what
+    assert environment.collect()["trio_fallbacks"] == ["resuming"]
 
 
 def test_a_missing_proxy_is_a_warning_with_its_remedy(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -202,3 +202,13 @@ def test_pinning_a_process_skips_a_thread_that_has_exited(monkeypatch):
         monkeypatch.setattr(psutil.Process, "threads", lambda _: threads)
         environment.pin(live.pid, core := min(os.sched_getaffinity(0)))
         assert os.sched_getaffinity(live.pid) == {core}
+
+
+def test_a_core_whose_number_exceeds_the_cpu_count_is_pinned_as_named(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    pinned: set[int] = set()
+    monkeypatch.setattr(os, "cpu_count", lambda: 4)
+    monkeypatch.setattr(os, "sched_setaffinity", lambda _, cores: pinned.update(cores))
+    environment.pin(os.getpid(), 6)
+    assert pinned == {6}

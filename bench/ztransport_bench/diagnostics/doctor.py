@@ -11,7 +11,9 @@ from pathlib import Path
 from typing import Literal
 
 import psutil
+import trio
 
+from ztransport._backends import trio_fallbacks
 from ztransport._ztransport import built_with
 from ztransport_bench import proxies
 from ztransport_bench.analysis.validity import FOREIGN_SHARE_MAX, STEAL_SHARE_MAX
@@ -28,6 +30,7 @@ TEMPERATURE_C_MAX = 85.0
 GOOD: Level = "good"
 WARNING: Level = "warning"
 SPOILS: Level = "spoils"
+_LABELS = {GOOD: "good", WARNING: "warning", SPOILS: "error"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,13 +52,13 @@ def text(findings: list[Finding]) -> str:
     """Format the findings, one per line, the most severe first."""
     order: list[Level] = [SPOILS, WARNING, GOOD]
     ranked = sorted(findings, key=lambda finding: order.index(finding.level))
-    width = max(len(finding.level) for finding in findings)
+    width = max(len(_LABELS[finding.level]) for finding in findings)
     return "\n".join(_line(finding, width) for finding in ranked)
 
 
 def _line(finding: Finding, width: int) -> str:
     remedy = f" → {finding.remedy}" if finding.remedy else ""
-    return f"{finding.level.ljust(width)}  {finding.subject}: {finding.what}{remedy}"
+    return f"{_LABELS[finding.level].ljust(width)}  {finding.subject}: {finding.what}{remedy}"
 
 
 def _cores() -> Iterator[Finding]:
@@ -192,6 +195,15 @@ def _build() -> Iterator[Finding]:
             )
 
 
+def _trio() -> Iterator[Finding]:
+    if uses := ", ".join(environment._trio_fallbacks()):
+        cause, remedy = trio_fallbacks.explain()
+        what = f"ztransport falls back to its slower public API for {uses}, because {cause}"
+        yield Finding(WARNING, "Trio", what, remedy)
+    else:
+        yield Finding(GOOD, "Trio", f"{trio.__version__} passes ztransport's self-tests")
+
+
 def _proxies() -> Iterator[Finding]:
     tools, missing = proxies.found()
     for name, tool in tools.items():
@@ -208,5 +220,6 @@ CHECKS: tuple[Callable[[], Iterator[Finding]], ...] = (
     _memory,
     _limits,
     _build,
+    _trio,
     _proxies,
 )

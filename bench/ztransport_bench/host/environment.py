@@ -11,14 +11,17 @@ import ssl
 import subprocess
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import cache
 from importlib import metadata, resources
 from pathlib import Path
 
 import psutil
+import trio
 
 import ztransport as zt
+from ztransport._backends.trio import find_fallbacks
 from ztransport._ztransport import built_with
 from ztransport_bench.host import generator, machine, placement
 
@@ -93,6 +96,7 @@ def collect() -> Environment:
         "openssl_of_python": ssl.OPENSSL_VERSION,
         "built_with": built_with(),
         "idle": idle_strategies(),
+        "trio_fallbacks": _trio_fallbacks(),
         "packages": {name: _version(name) for name in PACKAGES},
         "architecture": platform.machine(),
         "cpu_model": _cpu_model(info),
@@ -153,11 +157,16 @@ def resident_bytes(pid: int) -> int:
 
 
 def pin(pid: int, core: int) -> None:
-    """Pin all threads of a process to one core. The number wraps around the CPU count."""
-    cores = {core % (os.cpu_count() or 1)}
+    """Pin all threads of a process to one core."""
     for thread in psutil.Process(pid).threads():
         with suppress(ProcessLookupError):  # the thread ended after it was listed
-            os.sched_setaffinity(thread.id, cores)
+            os.sched_setaffinity(thread.id, {core})
+
+
+def _trio_fallbacks() -> list[str]:
+    """Name the uses of Trio's internals for which ztransport falls back to the public API."""
+    with ThreadPoolExecutor(1) as thread:  # The caller's thread may run an event loop.
+        return thread.submit(trio.run, find_fallbacks).result()
 
 
 def _cpu_model(info: str) -> str | None:
