@@ -143,3 +143,16 @@ def test_a_child_process_does_not_inherit_the_variables_that_start_a_tracer(tmp_
         assert child.line() == "[]"
     finally:
         child.close()
+
+
+@pytest.mark.slow
+def test_descendants_are_found_on_a_kernel_without_lists_of_children(tmp_path, monkeypatch):
+    def without_lists(name):
+        return tmp_path / "missing" if str(name).endswith("/children") else Path(name)
+
+    parent = processes.Role("parent", [sys.executable, "-c", PARENT + WAITS], tmp_path / "log")
+    with contextlib.closing(parent):
+        child = int(parent.line())
+        monkeypatch.setattr(processes, "Path", without_lists)
+        assert parent.pids == [parent.pid, child]
+    assert processes.tree_of(parent.pid) == [parent.pid]

@@ -20,10 +20,12 @@ import threading
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from types import MappingProxyType
 from typing import IO, Any
+
+import psutil
 
 from ztransport_bench.host import environment
 from ztransport_bench.host.errors import BenchError, HandlerError, InvalidMeasurement
@@ -263,12 +265,17 @@ def port_of(address: str) -> int:
 
 def tree_of(pid: int) -> list[int]:
     """A process and all its descendants that are not about to end."""
-    try:
-        children = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
-    except OSError:
-        return [pid]
-    living = (int(child) for child in children if not _is_ending(int(child)))
+    living = (child for child in _children_of(pid) if not _is_ending(child))
     return [pid, *(found for child in living for found in tree_of(child))]
+
+
+def _children_of(pid: int) -> list[int]:
+    with suppress(OSError):
+        return [*map(int, Path(f"/proc/{pid}/task/{pid}/children").read_text().split())]
+    # Some kernels lack that file. psutil reads every process's parent instead, which is slower.
+    with suppress(psutil.NoSuchProcess):
+        return [child.pid for child in psutil.Process(pid).children()]
+    return []
 
 
 def _is_ending(pid: int) -> bool:
