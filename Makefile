@@ -39,19 +39,26 @@ WHEEL_TOOLS := target/wheels-tools
 AUDIT_TOOLS := target/audit-tools
 CONTENDERS := target/contenders
 
+# These make one word for the shell, whatever characters the path has.
+quoted = '$(subst ','\'',$(1))'
+absolute = $(call quoted,$(abspath $(1)))
+# A name or a path with ~ is left to the shell.
+BASE_PYTHON := $(if $(shell test -x $(call quoted,$(PYTHON)) && echo path),$(call quoted,$(PYTHON)),$(PYTHON))
+
 # A free-threaded Python has no wheel of grpcio, and compiling it takes long. So it is left out there
 # and the tests that need it are skipped, unless a new .venv is made with GRPCIO=yes.
-ABI_FLAGS := $(shell $(firstword $(wildcard $(BIN)/python) $(PYTHON)) -c 'import sys; print(sys.abiflags)' 2>/dev/null)
+ABI_FLAGS := $(shell $(or $(wildcard $(BIN)/python),$(BASE_PYTHON)) -c 'import sys; print(sys.abiflags)' 2>/dev/null)
 FREE_THREADED := $(findstring t,$(ABI_FLAGS))
 GRPCIO ?= $(if $(FREE_THREADED),no,yes)
 WITHOUT_GRPCIO := $(filter no,$(GRPCIO))
 LOCKED = $(if $(WITHOUT_GRPCIO),<(awk '/^[a-z]/ { keep = !/^grpcio/ } keep' $^),$^)
 
-# Cargo shows its progress; pip stays quiet, because all packages are installed already.
-DEVELOP = PIP_QUIET=1 VIRTUAL_ENV=$(abspath $(VENV)) $(abspath $(BIN))/maturin develop --locked
+# Cargo shows its progress. pip stays quiet and offline, because the locked packages are installed.
+DEVELOP = PIP_QUIET=1 PIP_NO_INDEX=1 VIRTUAL_ENV=$(call absolute,$(VENV)) \
+    $(call absolute,$(BIN)/maturin) develop --locked
 # `maturin develop` always installs the dependencies, and grpcio is one of the benchmark's.
 DEVELOP_BENCH = cd bench && $(if $(WITHOUT_GRPCIO),$(DEVELOP_ALONE),$(DEVELOP) $(1))
-DEVELOP_ALONE = PATH="$(abspath $(BIN)):$$PATH" MATURIN_PEP517_ARGS="--locked --profile $(if $(1),release,dev)" \
+DEVELOP_ALONE = PATH=$(call absolute,$(BIN)):"$$PATH" MATURIN_PEP517_ARGS="--locked --profile $(if $(1),release,dev)" \
     python -m pip install --quiet --no-deps --no-build-isolation --editable .
 # Importing grpcio would turn the GIL on. Without bytecode, each process would compile the sources.
 PYTEST = PYTHONDONTWRITEBYTECODE= $(if $(FREE_THREADED),PYTHON_GIL=0) $(BIN)/python -m pytest \
@@ -86,32 +93,33 @@ help:
 	@printf '\n%s\n' "Names for stress: $(STRESS_NAMES)" "Names for compare: $(COMPARISONS)" | fmt -w 96
 
 prerequisites:
-	@scripts/prerequisites.sh $(PYTHON)
+	@scripts/prerequisites.sh $(BASE_PYTHON)
 
 $(RUNTIME_STAMP): requirements/runtime.txt
 $(TEST_STAMP): requirements/test.txt | $(RUNTIME_STAMP)
 $(VENV_STAMP): requirements/dev.txt | $(TEST_STAMP)
 $(VENV)/.stamp-notebook: requirements/notebook.txt | $(RUNTIME_STAMP)
 $(RUNTIME_STAMP) $(TEST_STAMP) $(VENV_STAMP) $(VENV)/.stamp-notebook:
-	@scripts/prerequisites.sh $(PYTHON)
-	@test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check --require-hashes -r $(LOCKED)
+	@scripts/prerequisites.sh $(BASE_PYTHON)
+	scripts/install_locked.sh $(BASE_PYTHON) $(VENV) $(LOCKED)
 	touch $@
 
 # A build is stamped with the time at which it began, so that files edited meanwhile are newer.
 $(BUILD_STAMP): $(BUILD_SOURCES) | $(RUNTIME_STAMP)
-	@scripts/prerequisites.sh $(PYTHON)
+	@scripts/prerequisites.sh $(BASE_PYTHON)
 	@echo "Compiling the library and the benchmark: minutes the first time, seconds later"
 	@rm -f $(CURRENT_STAMP) && touch $@.begun
-	CARGO=$(abspath scripts/cargo_both.sh) $(DEVELOP) --release
+	CARGO=$(call absolute,scripts/cargo_both.sh) $(DEVELOP) --release
 	$(call DEVELOP_BENCH,--release)
+	@scripts/fix_launchers.sh $(VENV)
 	@touch -r $@.begun $(CURRENT_STAMP) && mv $@.begun $@
 
 $(CURRENT_STAMP): $(BUILD_SOURCES) | $(RUNTIME_STAMP)
-	@scripts/prerequisites.sh $(PYTHON)
+	@scripts/prerequisites.sh $(BASE_PYTHON)
 	@rm -f $(BUILD_STAMP) && touch $@.begun
 	$(DEVELOP)
 	$(call DEVELOP_BENCH)
+	@scripts/fix_launchers.sh $(VENV)
 	@mv $@.begun $@
 
 build: $(VENV_STAMP) $(BUILD_STAMP) ## create .venv and install optimised builds of both packages
@@ -119,6 +127,7 @@ build: $(VENV_STAMP) $(BUILD_STAMP) ## create .venv and install optimised builds
 # It lasts until the next change of the Rust sources.
 pgo: $(BUILD_STAMP) ## make the library's build profile-guided, which is faster (12 minutes)
 	$(BIN)/python -m scripts.pgo
+	@scripts/fix_launchers.sh $(VENV)
 
 # Keeps an optimised build that is current. Otherwise it installs the development profile, which
 # compiles faster and shares its crates with the Rust tests.
@@ -160,12 +169,12 @@ lint: develop ## check formatting, lints, types and import layers
 	$(BIN)/python -m mypy.stubtest ztransport._ztransport
 
 lint-tools: prerequisites # cargo-deny without advisories, actionlint, and the list of licences
-	deny=$$(scripts/tool.sh cargo-deny) && $$deny --locked check licenses bans sources
-	lint=$$(scripts/tool.sh actionlint) && $$lint
-	$(PYTHON) scripts/licences.py --check
+	deny=$$(scripts/tool.sh cargo-deny) && "$$deny" --locked check licenses bans sources
+	lint=$$(scripts/tool.sh actionlint) && "$$lint"
+	$(BASE_PYTHON) scripts/licences.py --check
 
 audit: lint-tools $(AUDIT_TOOLS)/.installed ## check the dependencies' licences and known vulnerabilities
-	deny=$$(scripts/tool.sh cargo-deny) && $$deny --locked check advisories
+	deny=$$(scripts/tool.sh cargo-deny) && "$$deny" --locked check advisories
 	$(AUDIT_TOOLS)/bin/pip-audit --disable-pip --require-hashes --requirement requirements/dev.txt
 
 # A run starts over a hundred servers. Without bytecode, as under PYTHONDONTWRITEBYTECODE, each
@@ -249,18 +258,16 @@ $(WHEEL_TOOLS)/.installed: requirements/wheels.txt
 $(AUDIT_TOOLS)/.installed: requirements/audit.txt
 $(CONTENDERS)/.installed: requirements/contenders.txt
 $(SCANNER)/.installed $(WHEEL_TOOLS)/.installed $(AUDIT_TOOLS)/.installed $(CONTENDERS)/.installed:
-	$(PYTHON) -m venv $(@D)
-	$(@D)/bin/python -m pip install --quiet --disable-pip-version-check --require-hashes -r $^
+	scripts/install_locked.sh $(BASE_PYTHON) $(@D) $^
 	touch $@
 
 # Links the installed nats-server, or else unpacks the distribution's. Without either, NATS is skipped.
 $(CONTENDERS)/bin/nats-server: | $(CONTENDERS)/.installed
 	-if found=$$(command -v nats-server); then ln -sf "$$found" $@; else \
-	    cd $(CONTENDERS) && apt-get -qq download nats-server && dpkg-deb --extract nats-server_*.deb nats \
-	    && ln -sf ../nats/usr/sbin/nats-server bin/; fi
+	    scripts/unpack_debian.sh $(CONTENDERS)/nats nats-server && ln -sf ../nats/usr/sbin/nats-server $@; fi
 
 wheels: prerequisites $(RUNTIME_STAMP) $(WHEEL_TOOLS)/.installed ## build wheels for x86-64 and ARM and run them; WHEELS_ARGS=--help
-	PATH="$(abspath $(WHEEL_TOOLS))/bin:$$PATH" python -m scripts.wheels $(WHEELS_ARGS)
+	PATH=$(call absolute,$(WHEEL_TOOLS)/bin):"$$PATH" python -m scripts.wheels $(WHEELS_ARGS)
 
 docs: $(VENV_STAMP) ## build the documentation
 	$(BIN)/sphinx-build --quiet --fail-on-warning --keep-going docs $(DOCS)
@@ -279,7 +286,7 @@ stress-fuzz: prerequisites $(TOOLS)/bin/cargo-fuzz
 	@for target in $(FUZZ_TARGETS); do \
 	    echo "fuzzing $$target for $(FUZZ_SECONDS) s"; \
 	    mkdir -p target/fuzz/$$target; \
-	    RUSTC_BOOTSTRAP=1 PATH="$(abspath $(TOOLS))/bin:$$PATH" cargo fuzz run --fuzz-dir rust/fuzz -s none $$target \
+	    RUSTC_BOOTSTRAP=1 PATH=$(call absolute,$(TOOLS)/bin):"$$PATH" cargo fuzz run --fuzz-dir rust/fuzz -s none $$target \
 	        target/fuzz/$$target rust/fuzz/corpus/$$target \
 	        -- -max_total_time=$(FUZZ_SECONDS) -max_len=65536 -print_final_stats=1; \
 	done

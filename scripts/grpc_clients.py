@@ -29,9 +29,9 @@ GO_PLUGINS = (
     "google.golang.org/protobuf/cmd/protoc-gen-go@v1.36.12",
     "google.golang.org/grpc/cmd/protoc-gen-go-grpc@v1.6.0",
 )
-DIRECTORY_PACKAGES = ("slapd", "libodbc2", "libltdl7", "libwrap0")
+DIRECTORY_PACKAGES = ("slapd",)
 ETCD_PACKAGES = ("etcd-server", "etcd-client")
-H2LOAD_PACKAGES = ("nghttp2-client", "libc-ares2", "libev4", "libjemalloc2", "libnghttp2-14")
+H2LOAD_PACKAGES = ("nghttp2-client",)
 GATEWAY_PROTOCOL = "io.camunda:zeebe-gateway-protocol-impl:8.9.0"  # Apache-2.0
 KEYCLOAK = "org.keycloak:keycloak-quarkus-dist:26.7.3:zip"
 GRPC_GO = "google.golang.org/grpc@v1.86.0"
@@ -182,15 +182,7 @@ def keycloak(folder: Path) -> None:
 
 def debian(packages: tuple[str, ...], folder: Path) -> None:
     """Download and unpack Debian packages, without needing root."""
-    # Use private package lists, since the machine's may be absent or outdated.
-    lists = folder / "lists"
-    (lists / "partial").mkdir(parents=True)
-    apt = ("apt-get", "-o", f"Dir::State::Lists={lists}", "-o", f"Dir::Cache={lists}")
-    run(folder, *apt, "update")
-    run(folder, *apt, "download", *packages)
-    shutil.rmtree(lists)
-    for package in folder.glob("*.deb"):
-        run(folder, "dpkg-deb", "--extract", package, folder)
+    run(folder, ROOT / "scripts/unpack_debian.sh", folder, *packages)
 
 
 BUILDERS: dict[str, tuple[str, Callable[[Path], None], tuple[Path, ...]]] = {

@@ -25,10 +25,22 @@ elif ! "$python" -c 'import ensurepip, venv' >/dev/null 2>&1; then
     miss "the venv module of $python: on Debian, apt-get install python3-venv"
 fi
 
-if ! has cargo; then
-    miss "cargo: install stable Rust 1.88 or newer (rustup or your distribution)"
-elif ! cargo --version | awk '{ split($2, v, "."); exit !(v[1] > 1 || (v[1] == 1 && v[2] >= 88)) }'; then
-    miss "$(cargo --version | cut -d' ' -f1-2) is older than 1.88: update stable Rust"
+# Prints the command that gives this machine a current Rust.
+rust_command() {
+    if has rustup; then
+        echo "rustup update stable && rustup default stable"
+    elif [ -f "${CARGO_HOME:-${HOME:-}/.cargo}/env" ]; then # installed, but not on this shell's PATH
+        printf '. %q\n' "${CARGO_HOME:-${HOME:-}/.cargo}/env"
+    else
+        echo "curl --proto '=https' --tlsv1.2 -sSf https://sh.rustup.rs | sh && . ~/.cargo/env"
+    fi
+}
+
+# Without a toolchain, rustup's cargo exists but fails.
+if ! version=$(cargo --version 2>/dev/null); then
+    miss "cargo, of Rust 1.88 or newer. Run: $(rust_command)"
+elif ! awk '{ split($2, v, "."); exit !(v[1] > 1 || (v[1] == 1 && v[2] >= 88)) }' <<<"$version"; then
+    miss "${version%% (*} is older than 1.88. Run: $(rust_command)"
 fi
 
 if ! has cc && ! has gcc && ! has clang; then

@@ -6,17 +6,17 @@ available, that is no error: the benchmark then uses its built-in relay, and not
 
 from __future__ import annotations
 
+import os
 import shlex
 import shutil
 import subprocess
-import tempfile
 from pathlib import Path
 
 from ztransport_bench import proxies
 from ztransport_bench.proxies.model import UNPACKED
 
 DEBIAN = {"nginx": ("nginx", "libnginx-mod-stream"), "haproxy": ("haproxy",)}
-STEP_S_MAX = 120
+CONDA_S_MAX = 120
 LAUNCHER = '#!/bin/sh\nLD_LIBRARY_PATH={libraries} exec {program} "$@"\n'
 
 
@@ -26,32 +26,15 @@ def missing() -> list[str]:
     return [name for name in DEBIAN if name not in tools or tools[name].is_repack]
 
 
-def run(*command: str | Path) -> None:
+def run(*command: str | Path, timeout: float | None = None) -> None:
     """Run a step quietly. Raises OSError or SubprocessError."""
-    subprocess.run(command, check=True, capture_output=True, timeout=STEP_S_MAX)
+    subprocess.run(command, check=True, capture_output=True, timeout=timeout)
 
 
 def from_debian(names: list[str]) -> None:
     """Download the packages and the libraries that the system lacks, and unpack them."""
-    with tempfile.TemporaryDirectory() as folder:
-        lists, archives = Path(folder, "lists"), Path(folder, "archives")
-        for one in (lists, archives):
-            (one / "partial").mkdir(parents=True)
-        private = (f"Dir::State::lists={lists}", f"Dir::Cache={folder}", "Debug::NoLocking=true")
-        apt = ["apt-get", *(f"--option={one}" for one in private)]
-        run(*apt, "update")
-        packages = [package for name in names for package in DEBIAN[name]]
-        run(
-            *apt,
-            "install",
-            "--download-only",
-            "--reinstall",
-            "--no-install-recommends",
-            "--yes",
-            *packages,
-        )
-        for package in archives.glob("*.deb"):
-            run("dpkg-deb", "--extract", package, UNPACKED)
+    packages = [package for name in names for package in DEBIAN[name]]
+    run(Path(__file__).with_name("unpack_debian.sh"), UNPACKED, *packages)
     for name in names:
         link(name, UNPACKED / "usr/sbin" / name)
 
@@ -60,15 +43,17 @@ def from_conda_forge(names: list[str]) -> None:
     """Install nginx; conda-forge has no HAProxy."""
     if "nginx" in names:
         prefix = UNPACKED / "conda"
-        run(
-            "micromamba", "create", "--yes", "--channel", "conda-forge", "--prefix", prefix, "nginx"
-        )
+        shutil.rmtree(prefix, ignore_errors=True)  # what an interrupted attempt has left
+        options = "--yes", "--channel", "conda-forge", "--prefix", prefix
+        run("micromamba", "create", *options, "nginx", timeout=CONDA_S_MAX)
         link("nginx", next(prefix.glob("sbin/nginx"), prefix / "bin/nginx"))
 
 
 def link(name: str, program: Path) -> None:
     """Write a launcher script that runs a program with the unpacked shared libraries."""
-    libraries = ":".join(map(str, [UNPACKED / "usr/lib", *UNPACKED.glob("**/lib/*-linux-gnu*")]))
+    folders = [UNPACKED / "usr/lib", *UNPACKED.glob("**/lib/*-linux-gnu*")]
+    # The loader would split an absolute path at a semicolon.
+    libraries = ":".join(f"$ORIGIN/{os.path.relpath(one, program.parent)}" for one in folders)
     script = UNPACKED / "bin" / name
     script.write_text(
         LAUNCHER.format(libraries=shlex.quote(libraries), program=shlex.quote(str(program)))

@@ -13,9 +13,8 @@ if [ ! -d "$venv/$packages" ]; then
 fi
 
 if ! cmp --silent requirements/oldest.txt "$oldest/installed.txt"; then
-    "$venv/bin/python" -m venv --clear "$oldest"
-    "$oldest/bin/python" -m pip install --quiet --disable-pip-version-check --no-compile \
-        --require-hashes -r requirements/oldest.txt
+    rm -rf "$oldest"
+    scripts/install_locked.sh "$venv/bin/python" "$oldest" requirements/oldest.txt --no-compile
     cp requirements/oldest.txt "$oldest/installed.txt"
 fi
 
@@ -23,7 +22,10 @@ fi
 rm -rf "$oldest/$packages"/ztransport*
 cp -r "$venv/$packages"/ztransport* "$oldest/$packages"
 ln -sf "$(realpath "$venv/bin/ztransport-load")" "$oldest/bin"
-sed "1s|.*|#!$oldest/bin/python|" "$venv/bin/ztransport" >"$oldest/bin/ztransport"
+cat >"$oldest/bin/ztransport" <<'END'
+#!/bin/sh
+exec "${0%/*}/python" -P -m ztransport "$@"
+END
 chmod +x "$oldest/bin/ztransport"
 
 tests=(

@@ -27,7 +27,7 @@ HERE = [
     for name in KINDS
 ]
 MESHES = [parameter for parameter in HERE if "mtls" in KINDS[str(parameter.values[0])].shapes]
-FAKE = "#!{python}\nimport sys\nsys.stderr.write('''{output}''')\n"
+FAKE = "#!/bin/sh\nprintf %s '{output}' >&2\n"
 NGINX = "nginx version: nginx/1.28.0\nbuilt with OpenSSL 3.5.0\n --with-stream_ssl_module"
 HAPROXY = """\
 HAProxy version 2.8.25-5cf5d0683 2026/06/01 - https://haproxy.org/
@@ -46,11 +46,10 @@ def files(tmp_path: Path) -> tls_settings.Files:
 @pytest.fixture
 def fake_program(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[str, str], Path]:
     """Return a function that puts a fake program, with given version output, on an empty PATH."""
-    python = sys.executable
 
     def put(name: str, output: str) -> Path:
         program = tmp_path / name
-        program.write_text(FAKE.format(python=python, output=output))
+        program.write_text(FAKE.format(output=output))
         program.chmod(0o755)
         return program
 

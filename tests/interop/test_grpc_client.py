@@ -6,17 +6,17 @@ through a peer and through a group, on every event loop.
 
 from contextlib import asynccontextmanager
 
-import grpc
 import pytest
 
 import ztransport as zt
 from tests.stress.edge_upstream.stage import Stage
 from tests.support.backends import every_backend, open_node
+from tests.support.protos import compiled
 from ztransport.grpc import Status
 
 pytestmark = pytest.mark.slow
 
-protos = grpc.protos("tests/interop/peers/interop.proto")
+protos, _ = compiled("tests/interop/peers/interop.proto")
 
 UNARY, DUPLEX = "grpc.testing.TestService/UnaryCall", "grpc.testing.TestService/FullDuplexCall"
 SENT, RECEIVED = (27_182, 8, 1_828, 45_904), (31_415, 9, 2_653, 58_979)

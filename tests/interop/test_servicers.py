@@ -10,10 +10,11 @@ import pytest
 from grpc_reflection.v1alpha import reflection
 
 import ztransport as zt
+from tests.support.protos import compiled
 from tests.support.tls import LOOPBACK, config
 from tests.support.tools import built
 
-protos, services = grpc.protos_and_services("tests/interop/peers/interop.proto")
+protos, services = compiled("tests/interop/peers/interop.proto")
 
 SECONDS = 60
 CASES = (

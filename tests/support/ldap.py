@@ -23,22 +23,22 @@ class Slapd:
 
     def __init__(self, folder: Path, authority: Authority) -> None:
         unpacked = built("slapd")
-        (library,) = unpacked.glob("usr/lib/*-linux-gnu")
-        self.environment = {**os.environ, "LD_LIBRARY_PATH": str(library)}
+        libraries = ":".join(map(str, unpacked.glob("**/lib/*-linux-gnu")))
+        self.environment = {**os.environ, "LD_LIBRARY_PATH": libraries}
         self.program = str(unpacked / "usr/sbin/slapd")
         self.folder, self.trust = folder, folder / "ca.pem"
         self.trust.write_bytes(authority.certificate_pem)
         chain, key = authority.issue(LOOPBACK).write(folder, "slapd")
         schema = unpacked / "etc/ldap/schema"
         (folder / "slapd.conf").write_text(
-            f"include {schema}/core.schema\n"
-            f"include {schema}/cosine.schema\n"
-            f"include {schema}/nis.schema\n"
-            f"include {schema}/inetorgperson.schema\n"
+            f'include "{schema}/core.schema"\n'
+            f'include "{schema}/cosine.schema"\n'
+            f'include "{schema}/nis.schema"\n'
+            f'include "{schema}/inetorgperson.schema"\n'
             f"TLSCACertificateFile {self.trust}\n"
             f"TLSCertificateFile {chain}\n"
             f"TLSCertificateKeyFile {key}\n"
-            f"modulepath {unpacked}/usr/lib/ldap\n"
+            f'modulepath "{unpacked}/usr/lib/ldap"\n'
             "moduleload back_mdb\n"
             "allow bind_anon_cred bind_anon_dn\n"  # like directories that accept empty passwords
             f"database mdb\nsuffix {DOMAIN}\ndirectory {folder}\nrootdn {DOMAIN}\nrootpw admin\n"

@@ -10,8 +10,9 @@ import trio
 
 import ztransport as zt
 from tests.support.grpc_client import BOTH, TIMEOUT_S
+from tests.support.protos import compiled
 
-protos, services = grpc.protos_and_services("tests/support/echo.proto")
+protos, services = compiled("tests/support/echo.proto")
 Note = protos.Note
 
 SYNC_SERVERS = {"grpc.server": grpc.server, "sync_server": zt.grpc.sync_server}

@@ -154,7 +154,7 @@ def loads(contenders: list[Contender], token: str, core: int) -> dict[h2load.Cel
 
 def harness_in(folder: Path) -> h2load.Harness:
     home = built("h2load")
-    libraries = f"LD_LIBRARY_PATH={next(home.glob('usr/lib/*-linux-gnu'))}"
+    libraries = "LD_LIBRARY_PATH=" + ":".join(map(str, home.glob("**/lib/*-linux-gnu")))
     return h2load.Harness(folder, program=("env", libraries, str(home / "usr/bin/h2load")))
 
 

@@ -2,6 +2,7 @@
 
 import datetime
 import os
+import shlex
 import signal
 import subprocess
 import sys
@@ -91,7 +92,8 @@ class Site(ExitStack):
         self.running[host] = []
         for role in HOSTS[host]:
             name = f"{role}-{host}"
-            line = f"exec {sys.executable} -m {self._command(role, host)} >>{name}.out"
+            python = shlex.quote(sys.executable)
+            line = f"exec {python} -m {self._command(role, host)} >>{name}.out"
             words = self._shell(host, f"cd {self.folder}; {mounts}{line}")
             log = self.folder / f"{name}.log"
             self.running[host].append(Program(name, words, log, variables=variables))
