@@ -35,17 +35,23 @@ fn main() -> Result<(), Box<dyn Error>> {
     );
     println!("cargo::rerun-if-changed={}", path.display());
     println!("cargo::rerun-if-changed=build.rs");
-    link_exit_hook();
-    Ok(())
+    link_exit_hook()
 }
 
-fn link_exit_hook() {
+fn link_exit_hook() -> Result<(), Box<dyn Error>> {
     const SOURCE: &str = "src/runtime/interpreter_exit.c";
-    for object in cc::Build::new().file(SOURCE).compile_intermediates() {
-        println!("cargo::rustc-link-arg={}", object.display());
+    let object = Path::new(&env::var("OUT_DIR")?).join("interpreter_exit.o");
+    // With GCC's -flto, the linker leaves the hook undefined. The flag that turns it off must
+    // follow the user's CFLAGS, and `cc::Build::flag` would put it before them.
+    let mut command = cc::Build::new().try_get_compiler()?.to_command();
+    command.args(["-fno-lto", "-c", SOURCE, "-o"]).arg(&object);
+    if !command.status()?.success() {
+        return Err(format!("the C compiler failed on {SOURCE}").into());
     }
+    println!("cargo::rustc-link-arg={}", object.display());
     println!("cargo::rustc-link-arg=-Wl,--wrap=_Unwind_GetLanguageSpecificData");
     println!("cargo::rerun-if-changed={SOURCE}");
+    Ok(())
 }
 
 /// Finds the workspace's `Cargo.lock`, which Cargo writes before it runs a build script.
