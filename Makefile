@@ -69,9 +69,11 @@ OWN_TESTS := --dist=worksteal --ignore=tests/bench --ignore=tests/interop --igno
 QUICK_CRATES := --workspace $(addprefix --exclude=ztransport-,py handoff sim)
 # Model checkers and simulators are much faster with the code that they explore optimised.
 # The load generator is listed for its features, which the crates were compiled with.
-SLOW_CRATES := $(addprefix --package=ztransport-,gossip handoff load proto sim tls) \
+SLOW_NAMES := gossip handoff proto sim tls
+SLOW_CRATES := $(addprefix --package=ztransport-,$(SLOW_NAMES) load) \
     $(foreach crate,engine gossip handoff proto sim,--config=profile.dev.package.ztransport-$(crate).opt-level=1) \
     --config=profile.dev.package.loom.opt-level=1
+OTHER_CRATES := --workspace $(addprefix --exclude=ztransport-,py $(SLOW_NAMES))
 # A Rust test has no watchdog of its own.
 CARGO_TEST := timeout --foreground --verbose 30m cargo test --locked
 
@@ -142,8 +144,9 @@ test: $(TEST_STAMP) $(CURRENT_STAMP) ## run the quick tests of Rust and Python
 test-all: test test-slow test-tools ## also run the slow tests, simulators, and tests with other programs
 
 test-slow: develop # the rest of the tests that need only Python and Rust
-	$(CARGO_TEST) $(QUICK_CRATES) --doc --quiet
-	$(CARGO_TEST) --package=ztransport-handoff --doc --quiet
+	$(CARGO_TEST) $(OTHER_CRATES) --doc --quiet
+	$(CARGO_TEST) $(OTHER_CRATES) --tests --quiet -- --ignored
+	$(CARGO_TEST) $(SLOW_CRATES) --doc --quiet
 	$(CARGO_TEST) $(SLOW_CRATES) --tests --quiet -- --include-ignored
 	$(PYTEST) $(OWN_TESTS) -m "slow and not tools" $(PYTEST_ARGS)
 	ZTRANSPORT_SAFE_MODE=1 $(PYTEST) --dist=worksteal -m "not tools" tests/core $(PYTEST_ARGS)

@@ -10,14 +10,18 @@ permissions:
   contents: read
 
 jobs:
+  # Warnings are errors here, and each Rust release adds some, so the toolchain is pinned.
   lint:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
+    env:
+      RUSTUP_TOOLCHAIN: "1.95.0"
     steps:
       - uses: actions/checkout@v5
       - uses: actions/setup-python@v6
         with:
           python-version: "3.11"
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
       - uses: Swatinem/rust-cache@v2
       - run: make lint docs rustdoc
       - run: cargo check --locked --manifest-path rust/fuzz/Cargo.toml
@@ -92,6 +96,11 @@ jobs:
         with:
           node-version: "22"
       - uses: Swatinem/rust-cache@v2
+      - name: Install the programs whose tests would be skipped
+        run: |
+          sudo apt-get update -qq
+          sudo apt-get install -qq --no-install-recommends nghttp2-client openssh-server stunnel4
+          make target/contenders/bin/nats-server
       - run: make test-tools
 
   audit:

@@ -41,7 +41,34 @@ jobs:
             results/*.json
             rust/fuzz/artifacts
 
-  # The job above skips this test, because its Python has the GIL.
+  # The first job skips the trial, which needs root for its network namespaces.
+  trial:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+      - uses: Swatinem/rust-cache@v2
+      - run: sudo apt-get update -qq && sudo apt-get install -qq iproute2 nftables
+      - run: make build
+      - run: sudo unshare --net --mount true # fails where the trial would skip itself
+      - run: sudo .venv/bin/python -m tests.stress trial
+
+  # Elsewhere the tests raise the requests' default timeout, which can hide a stalled call.
+  default-timeout:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+      - uses: Swatinem/rust-cache@v2
+      - run: make test PYTEST_WORKERS=2 PYTEST_ARGS="-p no:tests.support.timeouts"
+
+  # The first job skips this test, because its Python has the GIL.
   thread-scaling:
     runs-on: ubuntu-24.04
     timeout-minutes: 45

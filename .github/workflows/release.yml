@@ -26,7 +26,7 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.11"
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
       - run: make wheels WHEELS_ARGS="--processor ${{ matrix.processor }}"
       - uses: actions/upload-artifact@v6
         with:

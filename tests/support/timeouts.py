@@ -2,6 +2,9 @@
 
 A test of that default has the marker `default_timeouts`. For any other, a request that is never
 answered is a hang, which its watchdog reports, and not an error that it might accept.
+
+A call that stalls until some timer fires can then pass, so the nightly job also runs the quick
+tests without this plugin: `-p no:tests.support.timeouts`.
 """
 
 import inspect
