@@ -45,6 +45,11 @@ absolute = $(call quoted,$(abspath $(1)))
 # A name or a path with ~ is left to the shell.
 BASE_PYTHON := $(if $(shell test -x $(call quoted,$(PYTHON)) && echo path),$(call quoted,$(PYTHON)),$(PYTHON))
 
+# Rust's default linker, lld, takes a % in the output's path for a placeholder. GNU ld does not.
+ifneq ($(findstring %,$(CURDIR)),)
+export CARGO_BUILD_RUSTFLAGS := -Clink-arg=-fuse-ld=bfd
+endif
+
 # A free-threaded Python has no wheel of grpcio, and compiling it takes long. So it is left out there
 # and the tests that need it are skipped, unless a new .venv is made with GRPCIO=yes.
 ABI_FLAGS := $(shell $(or $(wildcard $(BIN)/python),$(BASE_PYTHON)) -c 'import sys; print(sys.abiflags)' 2>/dev/null)

@@ -17,11 +17,15 @@ from tests.support import tree
 
 AWKWARD = """José's "new" $HOME `x` (1) [a] & b; #50% *\\n!"""
 METADATA = "maturin-1.dist-info/METADATA"
-# This package takes maturin's place, because compiling takes minutes.
+# This package takes maturin's place, and links an empty program: the real build takes minutes.
 RECORDING_MATURIN = {
-    "recorder.py": """import os
+    "recorder.py": """import os, subprocess
 def main():
     print("paths:", os.environ["VIRTUAL_ENV"], os.environ.get("CARGO"))
+    with open("main.rs", "w") as source:
+        source.write("fn main() {}")
+    flags = os.environ.get("CARGO_BUILD_RUSTFLAGS", "").split()
+    return subprocess.call(["rustc", *flags, "main.rs", "--out-dir", os.getcwd()])
 """,
     METADATA: "Metadata-Version: 2.1\nName: maturin\nVersion: 1\n",
     "maturin-1.dist-info/WHEEL": "Wheel-Version: 1.0\nRoot-Is-Purelib: true\n",
