@@ -24,7 +24,7 @@ COMMAND = (Path(sys.executable).with_name("ztransport"), "bench", "run")
 SHORT = {"blocks": 1, "seconds": 0.2, "variant": "tls"}
 DOCUMENT = {"order": 17, "items": ["tea", "müsli"]}
 HANDLERS = """
-import asyncio, itertools, json, pathlib, time, trio
+import asyncio, itertools, json, os, pathlib, time, trio
 import ztransport as zt
 
 def parse(message):
@@ -49,6 +49,13 @@ def raises(message):
 
 def raises_later(message, calls=itertools.count()):
     return b"%d" % (1 // (20 - next(calls)))
+
+async def lacks_a_field(message):
+    await asyncio.sleep(0.001)
+    return {}["grand_total"]
+
+def names_its_variant(message):
+    pathlib.Path(os.environ["BENCH_VARIANT"] + ".db").touch()
 
 def returns_a_dict(message):
     return {}
@@ -272,3 +279,16 @@ def test_the_example_files_of_the_benchmark_guide_work(tmp_path, monkeypatch, ca
     (mark,) = runpy.run_path("test_orders.py")["test_orders_are_fast_enough"].pytestmark
     for chosen in (Settings(**mark.kwargs), settings.read(Path("orders.toml"))):
         assert profile_of(chosen).custom.handler.name == "my_module:handle"
+
+
+@pytest.mark.slow
+def test_every_process_that_runs_the_handler_has_the_name_of_its_variant(tmp_path):
+    ztransport_bench.measure(handler="mine:names_its_variant", in_flight=1, **SHORT)
+    assert {one.stem for one in tmp_path.glob("*.db")} == {"check", "tls"}
+
+
+@pytest.mark.slow
+def test_a_handler_that_fails_under_both_event_loops_shows_both_errors():
+    both = r"(?s)under trio: RuntimeError.*under asyncio: KeyError: 'grand_total'"
+    with pytest.raises(HandlerError, match=both):
+        ztransport_bench.measure(pattern="cluster", handler="mine:lacks_a_field", **SHORT)

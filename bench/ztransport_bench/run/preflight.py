@@ -19,7 +19,7 @@ from ztransport_bench.plan.workloads import Workload
 from ztransport_bench.run import refusals, server
 from ztransport_bench.run.bodies import Supply
 from ztransport_bench.run.driver import CLUSTER
-from ztransport_bench.run.stack import grpc_command
+from ztransport_bench.run.stack import VARIANT_VARIABLE, grpc_command
 
 __all__ = ["checked_bodies", "checked_handler", "raise_failure", "shipped", "write_job"]
 
@@ -86,8 +86,9 @@ def checked_handler(work: Workload, samples: list[bytes]) -> Workload:
         command = [sys.executable, "-m", server.__name__, str(job), "--check", "--cluster", CLUSTER]
         if work.protocol == GRPC:
             command = [*grpc_command(work.server, job), "--check", "--plaintext"]
+        log, variables = folder / "check.log", {VARIANT_VARIABLE: "check"}
         try:
-            with closing(Role(work.handler.title, command, folder / "check.log")) as program:
+            with closing(Role(work.handler.title, command, log, variables=variables)) as program:
                 found = program.answer(CHECK_S_MAX)
         finally:
             raise_failure(work.handler, job)

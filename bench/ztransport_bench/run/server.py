@@ -90,7 +90,17 @@ class Failures(logging.Handler):
     def keep(self, error: BaseException) -> None:
         """Save an exception, unless it is a deliberate rejection or another was saved before."""
         if not isinstance(error, REJECTIONS) and not self.file.exists():
-            self.file.write_text(user_code.described(error), "utf-8", "backslashreplace")
+            self.save(user_code.described(error))
+
+    def save(self, text: str) -> None:
+        """Save the description of a failure, in place of an earlier one."""
+        self.file.write_text(text, "utf-8", "backslashreplace")
+
+    def take(self) -> str:
+        """Remove and return the saved failure; empty if there is none."""
+        text = self.file.read_text("utf-8") if self.file.exists() else ""
+        self.file.unlink(missing_ok=True)
+        return text
 
     def watched(self, function: Function) -> Function:
         """Wrap a sync or async function so that its exceptions are saved and re-raised."""
@@ -198,16 +208,28 @@ async def _timed(job: Job, handle: Function, samples: Iterator[bytes]) -> dict[s
 def _check(job: Job, handle: Function, failures: Failures) -> dict[str, object]:
     """Find an event loop that can run the handler: its awaitables may work in only one."""
     loops = ["asyncio", "trio"] if _is_async(handle) and not job.is_cluster else ["trio", "asyncio"]
-    errors, samples = [], itertools.cycle(job.samples)
+    errors, tracebacks, samples = [], dict[str, str](), itertools.cycle(job.samples)
     for loop in [job.handler.loop] if job.handler.loop else loops:
         try:
             timed = _run(loop, partial(_timed, job, handle, samples))
         except zt.Error as error:
             errors.append(error)
+            tracebacks[loop] = failures.take()
         else:
-            failures.file.unlink(missing_ok=True)
+            failures.take()
             return {"loop": loop, "code": user_code.digest(), **timed}
+    if any(tracebacks.values()):
+        causes = zip(tracebacks.items(), errors, strict=True)
+        failures.save(_by_loop({loop: text or str(error) for (loop, text), error in causes}))
     return {"error": f"{job.handler.title} does not answer: {errors[0]}"}
+
+
+def _by_loop(causes: dict[str, str]) -> str:
+    """Join each event loop's failure, since the wrong loop's would hide the handler's own."""
+    first, *others = causes.values()
+    if all(other == first for other in others):
+        return first
+    return "\n".join(f"under {loop}: {cause.rstrip()}" for loop, cause in causes.items())
 
 
 def main() -> None:
