@@ -34,6 +34,9 @@ PYTEST_BENCHMARK = ("benchmark", "pytest_benchmark.plugin")  # its names when au
 MARKER = "ztransport_benchmark"
 SKIPPED = "measures for minutes: give --benchmark or --benchmark=PROFILE"
 SHADOWED = "--benchmark is this project's own option: rename it, or use `ztransport bench run`"
+UNUSED = f"{FLAG} measured nothing: mark a test `{MARKER}` and let it take `ztransport_cost`"
+OF_THE_ID = ("profile", "workload", "variant", "without", "pattern", "rate")
+"""The settings that choose a test's workloads and variants, and that name no file."""
 WITH_LATENCY = ("request-128", "request-128-x64")
 """Workloads that pytest measures in open loop even if the profile asks only for their throughput,
 because tests written for earlier releases read their latency.
@@ -239,7 +242,11 @@ def ztransport_cost(request: pytest.FixtureRequest, ztransport_cell: Cell) -> Co
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     """Print each run's summary and the path of its HTML page."""
-    for found in _measured(terminalreporter.config):
+    config = terminalreporter.config
+    is_asked = config.getoption(DESTINATION, None) and not config.getoption("collectonly")
+    if is_asked and not config.stash[MEASUREMENTS]:
+        terminalreporter.write_line(UNUSED)
+    for found in _measured(config):
         from ztransport_bench.report import answer
 
         terminalreporter.section("what encryption costs")
@@ -319,13 +326,29 @@ def _job(config: pytest.Config, own: dict[str, Any]) -> Job:
 def _cells(config: pytest.Config, own: dict[str, Any]) -> list[Cell]:
     from ztransport_bench import proxies
 
-    job = _job(config, own)
-    tools = proxies.found()[0] if config.getoption(DESTINATION, None) else {}
+    is_skipped = config.getoption(DESTINATION, None) is None
+    job = _job(config, _without_files(own) if is_skipped else own)
+    tools = {} if is_skipped else proxies.found()[0]
     # A multi-host run uses the proxies of the remote hosts, so ignore the local ones.
     if job.settings.scheduler or job.settings.hosts:
         tools = {}
     profile = job.profile.resolved(tools)
     return [Cell(work, one.name) for work in profile.workloads for one in profile.variants_of(work)]
+
+
+def _without_files(own: dict[str, Any]) -> dict[str, Any]:
+    """Reduce a skipped test's settings, so that a missing file cannot fail its collection."""
+    from ztransport_bench.plan import settings
+
+    known = {one.name for one in dataclasses.fields(settings.Settings)}
+    given = {name for name, value in own.items() if value is not None}
+    # An unknown name stays, so that a misspelling is reported without the flag too.
+    kept = {name: own[name] for name in given if name in OF_THE_ID or name not in known}
+    if given & {*settings.OF_A_WORKLOAD}:
+        kept["size"] = settings.SIZE
+    if given & {"servicer", "server"}:
+        kept["pattern"] = "grpc"
+    return kept
 
 
 def _cell_of(item: pytest.Item) -> Cell | None:

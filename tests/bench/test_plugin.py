@@ -322,3 +322,22 @@ def test_each_parameter_is_measured_with_the_settings_of_its_own_marker(tmp_path
     )
     text = run_pytest(tmp_path, "--collect-only", "-q", "--benchmark").stdout
     assert re.findall(r"test_own\[(.*)\]", text) == ["custom-plain-1", "custom-tls-2"]
+
+
+@pytest.mark.slow
+def test_a_skipped_benchmark_reads_none_of_its_files_and_keeps_its_id(tmp_path):
+    (tmp_path / "test_own.py").write_text(
+        "import pytest\n"
+        "@pytest.mark.ztransport_benchmark(\n"
+        "    payload='absent.json', handler='absent:f', csv='absent/out.csv', variant='tls')\n"
+        "def test_orders(ztransport_cost): pass\n"
+        "def test_unit(): pass\n"
+    )
+    selected = ("test_own.py::test_orders[custom-tls]", "test_own.py::test_unit")
+    assert "1 passed, 1 skipped" in run_pytest(tmp_path, *selected).stdout
+
+
+@pytest.mark.slow
+def test_the_benchmark_flag_without_a_marked_test_says_that_nothing_was_measured(tmp_path):
+    (tmp_path / "test_own.py").write_text("def test_unit(): pass\n")
+    assert "--benchmark measured nothing" in run_pytest(tmp_path, "--benchmark").stdout
