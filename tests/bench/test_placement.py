@@ -4,7 +4,7 @@ from functools import partial
 
 import pytest
 
-from ztransport_bench.host import machine
+from ztransport_bench.host import cpu, machine
 from ztransport_bench.host.placement import assigned, siblings_of, speeds, topology
 
 
@@ -69,6 +69,17 @@ def test_the_fast_cores_of_a_mixed_processor_are_preferred(tmp_path, name, value
     assert (found["generator"], found["broker"]) == fast
 
 
+def test_a_core_that_is_slower_than_the_servers_is_not_spare():
+    speed = dict.fromkeys(range(10), 0.5) | {0: 1.0, 1: 1.0}
+    (found,) = assigned(list(speed), single, speed=speed, is_cluster=True)
+    assert set(found.values()) == {0, 1}
+
+
+def test_cores_that_a_container_renumbers_are_read_together():
+    stat = "cpu 6 0 0 12 0 0 0 2\ncpu0 1 0 0 8 0 0 0 1\ncpu1 5 0 0 4 0 0 0 1\n"
+    assert cpu.ticks(stat, {4, 6}) == cpu.Ticks(all=20, stolen=2, busy=6)
+
+
 def test_the_record_has_the_smt_threads_and_efficiency_cores_of_a_hybrid_processor(tmp_path):
     (tmp_path / "cpu_atom").mkdir()
     (tmp_path / "cpu_atom/cpus").write_text("2-3\n")
@@ -85,7 +96,7 @@ THREADS = "topology/thread_siblings_list"
 RECORDED = {
     "Cortex-A510, A710, A715 and X3": (
         {CAPACITY: [280] * 3 + [855] * 4 + [1024]},
-        (3, 7, 4, 5, 7),
+        (3, 7, 7, 7, 7),
     ),
     "NVIDIA GB10": (
         {CAPACITY: [718] * 5 + [997] * 5 + [731] * 5 + [1017] * 4 + [1024]},

@@ -201,10 +201,13 @@ def unmeasured() -> dict[str, object]:
 
 
 def ticks(stat: str, cores: Collection[int]) -> Ticks:
-    """Add up the lines of some cores in the text of /proc/stat."""
+    """Add up the lines of some cores in the text of /proc/stat.
+
+    A container may renumber its cores there, as lxcfs does. The sum of all is then used.
+    """
+    rows = {row[0]: row[1 : COUNTED + 1] for row in map(str.split, stat.splitlines()) if row}
     wanted = {f"cpu{core}" for core in cores}
-    rows = [line.split() for line in stat.splitlines()]
-    columns = [[int(n) for n in row[1 : COUNTED + 1]] for row in rows if row and row[0] in wanted]
+    columns = [map(int, rows[name]) for name in (wanted if wanted <= rows.keys() else ["cpu"])]
     total = [sum(column) for column in zip(*columns, strict=True)]
     stolen = total[STEAL]
     return Ticks(sum(total), stolen, sum(total) - total[IDLE] - total[IOWAIT] - stolen)

@@ -54,7 +54,7 @@ def assigned(
     to a cluster's gateway, then to the server's proxy, then to the clients' proxies. A role without
     one shares the core of what it forwards to, and a client's proxy its generator's. A hardware
     thread of a used core is not spare, nor is a core that the CPU quota does not cover. Cores of a
-    higher `speed` are taken first.
+    higher `speed` are taken first, and one that is slower than the server's is not spare.
     """
     rank = {core: -(speed or {}).get(core, 1.0) for core in usable}
     usable = sorted(usable, key=rank.__getitem__)
@@ -63,7 +63,7 @@ def assigned(
         client, server = server, client
     cores = [client, server]
     for core in usable:
-        if not siblings(core) & set(cores):
+        if rank[core] <= rank[server] and not siblings(core) & set(cores):
             cores.append(core)
     spare = iter(cores[2 : None if quota is None else int(quota)])
     clients = [client, *(next(spare, client) for _ in range(generators - 1))]
