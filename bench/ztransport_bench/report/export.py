@@ -4,25 +4,126 @@ from __future__ import annotations
 
 import csv
 import os
-from collections.abc import Iterator
+from collections.abc import Callable
 from pathlib import Path
+from typing import NamedTuple
 
 from ztransport_bench.analysis import statistics as st
-from ztransport_bench.analysis.statistics import Costs, Scene, Summary
+from ztransport_bench.analysis.intervals import Estimate
+from ztransport_bench.analysis.statistics import Comparison, Costs, Scene, Summary
 from ztransport_bench.host.errors import BenchError
 
 __all__ = ["rows", "writable", "write_csv"]
 
-COLUMNS = (
-    *("label", "workload", "title", "variant", "load", "offered_rate", "messages_per_second"),
-    *("throughput_ratio", "throughput_ratio_low", "throughput_ratio_high", "verdict"),
-    *("p50_us", "p99_us", "cores", "server_cores", "cpu_us_per_message"),
-    *("overloaded", "server_saturated", "generator_saturated", "rough", "blocks"),
-    *("finding", "limited_by", "in_flight", "bytes_per_second", "server_process_us_per_message"),
-    *("p99_low_us", "p99_high_us", "send_delay_p50_us"),
-    *("offered", "rejected", "failed", "unfinished", "statuses"),
-    *("server_cpu_us_per_message", "p90_us"),
-)
+
+class _Row(NamedTuple):
+    label: str
+    scene: Scene
+    costs: Costs
+
+    @property
+    def change(self) -> Comparison | None:
+        return self.scene.between(self.costs.variant, self.scene.baseline, st.THROUGHPUT)
+
+    @property
+    def p99(self) -> Estimate | None:
+        """The p99, if it has an interval."""
+        found = self.costs.p99_us
+        return found if found and found.generations > 1 else None
+
+
+class _Column(NamedTuple):
+    meaning: str
+    """The column's entry in the manual."""
+    value: Callable[[_Row], object]
+
+
+# Programs read the CSV by position too, so a new column goes at the end.
+_COLUMNS = {
+    "label": _Column("the run's `--label`", lambda row: row.label),
+    "workload": _Column("the preset's name, or `custom`", lambda row: row.scene.workload),
+    "title": _Column("the workload in words", lambda row: row.scene.title),
+    "variant": _Column("the name of the variant or target", lambda row: row.costs.variant),
+    "load": _Column("`open` at an offered rate, `closed` at full load", lambda row: row.scene.load),
+    "offered_rate": _Column("messages a second offered in open loop", lambda row: row.scene.rate),
+    "messages_per_second": _Column(
+        "the throughput achieved", lambda row: _estimate(row.costs.throughput)
+    ),
+    "throughput_ratio": _Column(
+        "closed-loop throughput over that of plaintext, or of the first target",
+        lambda row: row.change and row.change.ratio.median,
+    ),
+    "throughput_ratio_low": _Column(
+        "the lower end of that ratio's 95 % interval",
+        lambda row: row.change and row.change.ratio.low,
+    ),
+    "throughput_ratio_high": _Column(
+        "the upper end of that ratio's 95 % interval",
+        lambda row: row.change and row.change.ratio.high,
+    ),
+    "verdict": _Column(
+        "on the throughput ratio: `resolved`, `not resolved` or `too few blocks`",
+        lambda row: row.change and row.change.verdict,
+    ),
+    "p50_us": _Column("the median latency", lambda row: row.costs.response_us[0.5]),
+    "p99_us": _Column("the 99th percentile of latency", lambda row: row.costs.response_us[0.99]),
+    "cores": _Column("cores used, the clients' included", lambda row: row.costs.cores),
+    "server_cores": _Column(
+        "cores used by the servers and their proxies", lambda row: row.costs.server_cores
+    ),
+    "cpu_us_per_message": _Column(
+        "CPU time, the clients' included", lambda row: _estimate(row.costs.cpu_us)
+    ),
+    "overloaded": _Column(
+        "whether it fell behind the offered rate", lambda row: row.costs.is_overloaded
+    ),
+    "server_saturated": _Column(
+        "whether a core of the server's side was 90 % busy",
+        lambda row: row.costs.server_is_saturated,
+    ),
+    "generator_saturated": _Column(
+        "whether the load generator's core was the limit",
+        lambda row: row.costs.generator_is_saturated,
+    ),
+    "rough": _Column("whether disturbed windows had to be used", lambda row: row.costs.rough),
+    "blocks": _Column("the number of usable blocks", lambda row: row.costs.blocks_counted),
+    "finding": _Column(
+        "on the throughput ratio: `difference`, `tie` or `inconclusive`",
+        lambda row: row.change and row.change.finding,
+    ),
+    "limited_by": _Column("the bottleneck of a closed loop", lambda row: row.costs.limited_by),
+    "in_flight": _Column("the concurrency of a closed loop", lambda row: row.costs.in_flight),
+    "bytes_per_second": _Column(
+        "payload bytes in both directions", lambda row: row.costs.bytes_per_second
+    ),
+    "server_process_us_per_message": _Column(
+        "CPU time of the process that runs the handler",
+        lambda row: row.costs.role_cpu_us.get("broker"),
+    ),
+    "p99_low_us": _Column(
+        "the lower end of the p99's 95 % interval", lambda row: row.p99 and row.p99.low
+    ),
+    "p99_high_us": _Column(
+        "the upper end of the p99's 95 % interval", lambda row: row.p99 and row.p99.high
+    ),
+    "send_delay_p50_us": _Column(
+        "the load generator's median delay, which the latency includes",
+        lambda row: row.costs.send_delay_us.get(0.5),
+    ),
+    "offered": _Column("the messages of all windows", lambda row: row.costs.offered),
+    "rejected": _Column("messages that the server rejected", lambda row: row.costs.rejected),
+    "failed": _Column("messages that ended with another error", lambda row: row.costs.failed),
+    "unfinished": _Column("messages that got no reply in time", lambda row: row.costs.unfinished),
+    "statuses": _Column(
+        "gRPC statuses other than OK, as `NAME=COUNT`",
+        lambda row: " ".join(f"{name}={count}" for name, count in row.costs.statuses.items()),
+    ),
+    "server_cpu_us_per_message": _Column(
+        "CPU time of the servers and their proxies", lambda row: _estimate(row.costs.server_cpu_us)
+    ),
+    "p90_us": _Column("the 90th percentile of latency", lambda row: row.costs.response_us[0.9]),
+}
+COLUMNS = tuple(_COLUMNS)
 FORMULA_STARTS = ("=", "+", "-", "@")
 
 
@@ -37,7 +138,7 @@ def rows(summary: Summary) -> list[dict[str, object]]:
     """Return the table's rows, each with the keys `COLUMNS`. An unknown figure is None."""
     label = summary.manifest.get("label") or ""
     return [
-        dict(zip(COLUMNS, (label, *_values(scene, costs)), strict=True))
+        {name: column.value(_Row(label, scene, costs)) for name, column in _COLUMNS.items()}
         for scene in summary.scenes
         for costs in scene.costs
     ]
@@ -54,23 +155,8 @@ def write_csv(path: Path, summary: Summary) -> None:
         raise BenchError(f"{path}: {error.strerror}; name another file with --csv") from None
 
 
-def _values(scene: Scene, costs: Costs) -> Iterator[object]:
-    yield from (scene.workload, scene.title, costs.variant, scene.load, scene.rate)
-    yield costs.throughput and costs.throughput.median
-    one = scene.between(costs.variant, scene.baseline, st.THROUGHPUT)
-    yield from (one.ratio.median, one.ratio.low, one.ratio.high, one.verdict) if one else [None] * 4
-    yield from (costs.response_us[0.5], costs.response_us[0.99], costs.cores, costs.server_cores)
-    yield costs.cpu_us and costs.cpu_us.median
-    yield from (costs.is_overloaded, costs.server_is_saturated, costs.generator_is_saturated)
-    yield from (costs.rough, costs.blocks_counted)
-    yield from (one and one.finding, costs.limited_by, costs.in_flight, costs.bytes_per_second)
-    yield costs.role_cpu_us.get("broker")
-    p99 = costs.p99_us
-    yield from (p99.low, p99.high) if p99 and p99.generations > 1 else (None, None)
-    yield costs.send_delay_us.get(0.5)
-    yield from (costs.offered, costs.rejected, costs.failed, costs.unfinished)
-    yield " ".join(f"{name}={count}" for name, count in costs.statuses.items())
-    yield from (costs.server_cpu_us and costs.server_cpu_us.median, costs.response_us[0.9])
+def _estimate(found: Estimate | None) -> float | None:
+    return found.median if found else None
 
 
 def _cell(value: object) -> object:
