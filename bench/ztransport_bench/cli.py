@@ -408,7 +408,7 @@ def doctor_command() -> None:
 
 @app.command("wiretap")
 def wiretap_command() -> None:
-    """Tap every hop of every variant and show which of them can be read."""
+    """Tap each hop between a client and a server, and show which can be read."""
     tools, missing = proxies.found()
     taps, marker = wiretap.prove(wiretap.possible(tools))
     typer.echo(wiretap.table(taps, marker))

@@ -9,16 +9,17 @@ from pathlib import Path
 import pytest
 
 from tests.support.bench_runs import manifest, window
-from ztransport_bench import measure, report
+from ztransport_bench import measure, proxies, report
 from ztransport_bench.analysis import statistics
 from ztransport_bench.analysis.record import Run
-from ztransport_bench.host.errors import InvalidMeasurement
+from ztransport_bench.host.errors import BenchError, InvalidMeasurement
 from ztransport_bench.host.progress import Progress
 from ztransport_bench.plan import variants, workloads
 from ztransport_bench.plan.settings import Settings, profile_of
 from ztransport_bench.report import answer, compare, page, provisional
 from ztransport_bench.run import stack
 from ztransport_bench.run.calibration import Calibration
+from ztransport_bench.run.driver import Asked
 from ztransport_bench.run.schedule import Schedule
 from ztransport_bench.run.session import Session
 
@@ -50,6 +51,38 @@ def test_a_capture_of_the_inner_hop_shows_the_payload_behind_a_proxy_but_not_wit
             ("broker", "plain", True),
         ],
     }
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("proxy", ["nginx", "envoy", "haproxy", "relay"])
+def test_a_mesh_hides_the_payload_between_its_sidecars_and_pays_for_all_three_proxies(proxy):
+    if reason := proxies.found()[1].get(proxy):
+        pytest.skip(reason)
+    mesh = cluster(f"proxy-sidecars:{proxy}")
+    with Session([mesh], ()) as session:
+        session.begin(0)
+        spent = session.measure(
+            Asked(mesh, QUICK.work("cluster-echo"), None, 0.1, 0)
+        ).measured.spent
+    hops = session.cluster_hops[mesh.name]
+    assert [(one["destination"], one["security"], one["payload_visible"]) for one in hops] == [
+        ("proxy", "tls", False),
+        ("gateway", "plain", True),
+        ("gateway sidecar", "plain", True),
+        ("broker sidecar", "mtls", False),
+        ("broker", "plain", True),
+    ]
+    each = [
+        spent.parts[0].cpu_s[one] for one in ("server_proxy", "gateway_sidecar", "broker_sidecar")
+    ]
+    assert all(each)
+    assert spent.cpu_s["server_proxy"] == pytest.approx(sum(each))
+
+
+def test_a_mesh_exists_only_in_a_cluster():
+    with pytest.raises(BenchError, match="proxy-sidecars:nginx needs --pattern cluster"):
+        profile_of(Settings(size=128, variant="proxy-sidecars:nginx"))
+    assert all(one.is_cluster for one in QUICK.resolved({}).all_variants if one.has_sidecars)
 
 
 @pytest.mark.slow

@@ -220,7 +220,11 @@ def test_the_default_run_measures_grpc_six_times_on_each_variant_that_supports_i
     own = [one for one in places if one.cell.workload == "grpc-128"]
     assert len({one.block for one in own}) == 6
     others = {one.cell.variant for one in places if "grpc" not in one.cell.workload}
-    assert others ^ {one.cell.variant for one in own} == {"edge", "proxy-mtls:nginx"}
+    assert others ^ {one.cell.variant for one in own} == {
+        "edge",
+        "proxy-mtls:nginx",
+        "proxy-sidecars:nginx",
+    }
 
 
 def test_the_documented_nginx_conf_has_the_settings_that_the_benchmark_measures():

@@ -69,6 +69,12 @@ def test_the_fast_cores_of_a_mixed_processor_are_preferred(tmp_path, name, value
     assert (found["generator"], found["broker"]) == fast
 
 
+@pytest.mark.parametrize(("count", "cores"), [(2, (1, 1)), (6, (2, 1)), (7, (5, 6))])
+def test_sidecars_share_their_servers_cores_unless_both_can_have_their_own(count, cores):
+    (found,) = assigned(list(range(count)), single, is_cluster=True)
+    assert (found["gateway_sidecar"], found["broker_sidecar"]) == cores
+
+
 def test_a_core_that_is_slower_than_the_servers_is_not_spare():
     speed = dict.fromkeys(range(10), 0.5) | {0: 1.0, 1: 1.0}
     (found,) = assigned(list(speed), single, speed=speed, is_cluster=True)

@@ -23,7 +23,7 @@ ROOT = Path(__file__).resolve().parents[2]
 OURS, THEIRS = "ztransport_bench.pytest_plugin", "pytest_benchmark.plugin"
 KNOWN = "known_run"
 WORKS = 9
-CELLS_WITHOUT_PROXY = 2 * 5 + 5 * 6 + 2 * 5  # In the cluster, direct and gRPC workloads.
+CELLS_WITHOUT_PROXY = 2 * 6 + 5 * 6 + 2 * 5  # In the cluster, direct and gRPC workloads.
 CELLS = CELLS_WITHOUT_PROXY + 2 * any(
     name in ("nginx", "haproxy", "envoy") and not tool.is_repack
     for name, tool in proxies.found()[0].items()

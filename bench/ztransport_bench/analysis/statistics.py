@@ -63,7 +63,7 @@ __all__ = [
 
 PLAIN, TWIN_1, TWIN_2, TLS, MTLS = "plain", "plain-twin-1", "plain-twin-2", "tls", "mtls"
 PROXY_PLAIN, PROXY_TLS, PROXY_MESH = "proxy-plain:", "proxy-tls:", "proxy-mesh:"
-PROXY_MTLS = "proxy-mtls:"
+PROXY_MTLS, PROXY_SIDECARS = "proxy-mtls:", "proxy-sidecars:"
 
 METRICS = {"open": (CPU, SERVER_CPU, P50, P99), "closed": (CPU, SERVER_CPU, THROUGHPUT)}
 
@@ -332,7 +332,7 @@ def _pairs(variants: Sequence[str], baseline: str) -> Iterator[tuple[str, str, s
             pairs += [(PROXIED, name, PROXY_PLAIN + proxy), (HEADLINE, name, TLS)]
         elif name.startswith(PROXY_MTLS):
             pairs += [(PROXIED, name, PROXY_PLAIN + proxy), (HEADLINE, name, MTLS)]
-        elif name == EDGE:
+        elif name == EDGE or name.startswith(PROXY_SIDECARS):
             pairs.append((HEADLINE, name, TLS))
     return (pair for pair in pairs if pair[1] in variants and pair[2] in variants)
 

@@ -57,11 +57,14 @@ class Tap:
 
 
 def possible(tools: Collection[str]) -> list[Variant]:
-    """List the ZT/1 variants that the installed proxies allow, without plaintext's duplicates."""
+    """List the ZT/1 variants that the installed proxies allow, without plaintext's duplicates.
+
+    A mesh needs a cluster, whose hops each run captures itself.
+    """
     every = [
         one
         for one in variants.VARIANTS.values()
-        if one.name not in (*variants.TWINS, variants.EDGE)
+        if one.name not in (*variants.TWINS, variants.EDGE) and not one.has_sidecars
     ]
     return [one for one in every if one.proxy is None or one.proxy in tools]
 

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from ztransport_bench.host import environment, machine
-from ztransport_bench.host.placement import ON_CLIENT, ROLES
+from ztransport_bench.host.placement import ON_CLIENT, ROLES, SIDECAR_ROLES
 
 __all__ = [
     "Reading",
@@ -95,14 +95,14 @@ class Spent:
     @property
     def server_busy_share(self) -> float:
         """The fraction of the time that the busiest server core ran the benchmark's processes."""
-        return self._busy([role for role in ROLES if role not in ON_CLIENT])
+        return self._busy({*ROLES, *SIDECAR_ROLES} - {*ON_CLIENT})
 
     def _busy(self, roles: Collection[str]) -> float:
         hosts = self.parts or [self]
         return max(host._on_core_of(role) for host in hosts for role in roles) / self.seconds
 
     def _on_core_of(self, role: str) -> float:
-        if self.cpu_s[role] is None:
+        if self.cpu_s.get(role) is None:
             return 0.0
         core = self.cores[role]
         return sum(used or 0.0 for one, used in self.cpu_s.items() if self.cores[one] == core)
@@ -171,6 +171,9 @@ def pooled(recent: Sequence[Spent]) -> Spent:
 def combined(hosts: Sequence[Spent], seconds: float) -> Spent:
     """Sum the hosts' CPU use in one measurement. Steal and other load are the worst host's."""
     used = {role: [own for one in hosts if (own := one.cpu_s[role]) is not None] for role in ROLES}
+    used["server_proxy"] += filter(
+        None, (host.cpu_s.get(role) for host in hosts for role in SIDECAR_ROLES)
+    )
     worst = max(hosts, key=lambda one: one.foreign_share - one.foreign_error)
     return Spent(
         seconds=max(1e-9, seconds),

@@ -24,6 +24,8 @@ __all__ = [
 
 ROLES = ("generator", "client_proxy", "server_proxy", "gateway", "broker")
 ON_CLIENT = ("generator", "client_proxy")
+GATEWAY_SIDECAR, BROKER_SIDECAR = SIDECAR_ROLES = "gateway_sidecar", "broker_sidecar"
+"""The roles of a mesh's inner proxies. A record counts their CPU time as the server proxy's."""
 DEVICES = Path("/sys/devices")
 SLOW_SHARE = 0.9
 """A core is slow below this share of the fastest. Cores of one kind differ by a few percent."""
@@ -51,10 +53,11 @@ def assigned(
     """Return the core of each process role, as one mapping for each load generator of a machine.
 
     The first generator and the server get a core each. Spare cores go to further generators, then
-    to a cluster's gateway, then to the server's proxy, then to the clients' proxies. A role without
-    one shares the core of what it forwards to, and a client's proxy its generator's. A hardware
-    thread of a used core is not spare, nor is a core that the CPU quota does not cover. Cores of a
-    higher `speed` are taken first, and one that is slower than the server's is not spare.
+    to a cluster's gateway, then to the server's proxy, then to the clients' proxies, then to both
+    sidecars. A role without one shares the core of the server or generator that it belongs to.
+
+    Cores of a higher `speed` are taken first. A core is not spare if it is slower than the
+    server's, a hardware thread of a used core, or beyond the CPU quota.
     """
     rank = {core: -(speed or {}).get(core, 1.0) for core in usable}
     usable = sorted(usable, key=rank.__getitem__)
@@ -69,7 +72,11 @@ def assigned(
     clients = [client, *(next(spare, client) for _ in range(generators - 1))]
     gateway = next(spare, server) if is_cluster else server
     shared = {"server_proxy": next(spare, gateway), "gateway": gateway, "broker": server}
-    return [{"generator": core, "client_proxy": next(spare, core), **shared} for core in clients]
+    own = [{"generator": core, "client_proxy": next(spare, core)} for core in clients]
+    if is_cluster:
+        left = list(spare)
+        shared |= zip(SIDECAR_ROLES, left[:2] if left[1:] else (gateway, server), strict=True)
+    return [roles | shared for roles in own]
 
 
 def speeds(usable: list[int], devices: Path = DEVICES) -> dict[int, float]:

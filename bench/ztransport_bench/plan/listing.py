@@ -18,6 +18,7 @@ SHAPES: dict[str | None, str] = {
     "tls": "TLS – proxy – plaintext",
     "mesh": "plaintext – proxy – TLS – proxy – plaintext",
     "mtls": "plaintext – proxy – mutual TLS – proxy – plaintext",
+    "sidecars": "TLS – proxy – gateway – sidecars, mutual TLS – broker",
 }
 DIRECT = {
     "plain": "plaintext to the broker",
@@ -75,7 +76,8 @@ def _variants(missing: dict[str, str]) -> list[list[str]]:
         [
             one.name,
             DIRECT.get(one.name) or SHAPES[one.shape],
-            ", ".join(own for own in (ZT, GRPC) if variants.carries(one.name, own)),
+            ", ".join(own for own in (ZT, GRPC) if variants.carries(one.name, own))
+            or f"{ZT} (cluster)",
             "no" if one.proxy in missing else "yes",
         ]
         for one in variants.VARIANTS.values()

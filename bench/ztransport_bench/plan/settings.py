@@ -38,8 +38,8 @@ CUSTOM = "custom"
 PATTERNS = {
     "request": "request/reply",
     "publish": "publish",
-    "gateway": "request/reply through a gateway",
-    "cluster": "request/reply through a cluster",
+    "gateway": "gateway",
+    "cluster": "cluster",
     "connect": "new connection and one request",
     "grpc": "gRPC",
 }
@@ -181,9 +181,7 @@ def profile_of(settings: Settings) -> Profile:
         names = tuple(variants.of_target(one).name for one in endpoints)
         profile = dataclasses.replace(profile, targets=endpoints, variants=names)
     for name in settings.names("variant"):
-        if not any(variants.carries(name, one) for one in profile.protocols):
-            has = "has no gRPC" if GRPC in profile.protocols else "needs --pattern grpc"
-            raise BenchError(f"--variant {name} {has}: see ztransport bench list")
+        _require_measurable(name, profile)
     rates = sorted({_rate(one, profile.open_s) for one in _listed(settings.rate)})
     return dataclasses.replace(
         profile,
@@ -193,6 +191,16 @@ def profile_of(settings: Settings) -> Profile:
         p99_s=budget(settings.p99),
         label=None if settings.label is None else str(settings.label),
     )
+
+
+def _require_measurable(variant: str, profile: Profile) -> None:
+    if any(variants.carries(variant, group) for group in profile.groups):
+        return
+    if profile.groups == {GRPC}:
+        cause = "has no gRPC"
+    else:
+        cause = f"needs --pattern {GRPC if variant == variants.EDGE else variants.CLUSTER}"
+    raise BenchError(f"--variant {variant} {cause}: see ztransport bench list")
 
 
 def _targets(settings: Settings) -> tuple[Target, ...]:

@@ -6,7 +6,9 @@ the hop without encryption and `proxy-tls` terminates TLS at the proxy. `proxy-m
 proxy on the client's host and TLS between the two; `proxy-mtls` is such a pair with mutual TLS.
 
 A variant encrypts the hop between client and server. Only in the pattern `cluster` do `tls` and
-`mtls` also encrypt the hop from gateway to broker.
+`mtls` also encrypt the hop from gateway to broker. That pattern alone has `proxy-sidecars`, a
+service mesh: TLS ends at a proxy in front, and gateway and broker each have a sidecar proxy, with
+mutual TLS between the two.
 
 gRPC has the same variants, in separate processes, except those that need two proxies or a proxy
 without HTTP/2. It also has `edge`, where ztransport's edge terminates TLS, checks a token and a
@@ -47,6 +49,7 @@ PLAIN, TLS, MTLS, EDGE = "plain", "tls", "mtls", "edge"
 TWINS = ("plain-twin-1", "plain-twin-2")
 AUTO = "auto"
 CLUSTER = "cluster"
+SIDECARS = "sidecars"
 TARGET = "target:"
 """The prefix for an external target whose name collides with that of a built-in variant."""
 PREFERRED = ("nginx", "haproxy", "envoy")
@@ -104,12 +107,15 @@ class Variant:
         if via_gateway or self.is_cluster:
             roles.append("gateway")
             securities.append(self.behind_gateway)
+        if self.has_sidecars:
+            roles += ["gateway sidecar", "broker sidecar"]
+            securities += [MTLS, PLAIN]
         ends = pairwise([*roles, "broker"])
         return [Hop(*two, security) for two, security in zip(ends, securities, strict=True)]
 
     @property
     def behind_gateway(self) -> str:
-        """The security of the hop from a gateway to its broker."""
+        """The security with which a gateway dials, and its broker listens."""
         return self.listened if self.is_cluster else PLAIN
 
     def speaking(self, protocol: str) -> Variant:
@@ -120,6 +126,11 @@ class Variant:
     def has_front(self) -> bool:
         """Whether a proxy or the edge is in front of the server."""
         return self.shape is not None
+
+    @property
+    def has_sidecars(self) -> bool:
+        """Whether a pair of proxies encrypts the hop from gateway to broker."""
+        return self.shape == SIDECARS
 
     @property
     def listened(self) -> str:
@@ -151,7 +162,12 @@ def _variants() -> list[Variant]:
     direct = [Variant(name, PLAIN) for name in (PLAIN, *TWINS)]
     direct += [Variant(name, name) for name in (TLS, MTLS)]
     proxied = [
-        Variant(f"proxy-{shape}:{kind.name}", TLS if shape == "tls" else PLAIN, shape, kind.name)
+        Variant(
+            f"proxy-{shape}:{kind.name}",
+            TLS if shape in (TLS, SIDECARS) else PLAIN,
+            shape,
+            kind.name,
+        )
         for kind in KINDS.values()
         for shape in kind.shapes
     ]
@@ -172,10 +188,15 @@ def of_target(target: Target) -> Variant:
 
 
 def carries(name: str, protocol: str) -> bool:
-    """Whether the named variant exists for a protocol. The proxy in the name may be `auto`."""
-    if protocol == ZT:
-        return name != EDGE
+    """Whether the named variant exists for a protocol, or for `CLUSTER`.
+
+    The proxy in the name may be `auto`.
+    """
     shape, _, proxy = name.partition(":")
+    if shape == f"proxy-{SIDECARS}":
+        return protocol == CLUSTER
+    if protocol != GRPC:
+        return name != EDGE
     return not proxy or (shape in ("proxy-plain", "proxy-tls") and proxy in (AUTO, *PREFERRED))
 
 
@@ -192,7 +213,7 @@ def resolved(
     names: Sequence[str],
     tools: Mapping[str, Tool],
     without: Collection[str] = (),
-    protocols: Collection[str] = (ZT, GRPC),
+    protocols: Collection[str] = (ZT, GRPC, CLUSTER),
 ) -> list[Variant]:
     """Look up variants by name, choosing a proxy for `auto` and dropping those in `without`.
 
@@ -220,6 +241,6 @@ def _automatic(
     wanted = [name for name in PREFERRED if name not in without]
     present = [name for name in wanted if name in tools]
     own = [name for name in present if not tools[name].is_repack]
-    if ZT in protocols:
+    if ZT in protocols or CLUSTER in protocols:
         return own[:1] or ["relay"]
     return own or present[:1] or wanted[:1] or ["relay"]

@@ -86,6 +86,11 @@ class Workload:
         return self.pattern == variants.CLUSTER
 
     @property
+    def group(self) -> str:
+        """The `Variant.group` that serves the workload."""
+        return variants.CLUSTER if self.is_cluster else self.protocol
+
+    @property
     def traffic(self) -> str:
         """The load generator's pattern."""
         return "request" if self.is_cluster or self.pattern == "grpc" else self.pattern
@@ -175,11 +180,16 @@ class Profile:
         """The wire protocols that the workloads use."""
         return {self.work(name).protocol for name in self.workloads}
 
+    @property
+    def groups(self) -> set[str]:
+        """Each `Variant.group` that the workloads need."""
+        return {self.work(name).group for name in self.workloads}
+
     def resolved(self, tools: Mapping[str, Tool]) -> Profile:
         """Return a copy with `auto` replaced by real proxies, and only measurable variants."""
         if self.targets:
             return self
-        found = variants.resolved(self.variants, tools, self.without, self.protocols)
+        found = variants.resolved(self.variants, tools, self.without, self.groups)
         return replace(self, variants=tuple(one.name for one in found)).skipping(())
 
     def skipping(self, keys: Collection[str]) -> Profile:
@@ -199,9 +209,7 @@ class Profile:
                 one for one in map(variants.of_target, self.targets) if one.name in self.variants
             ]
         work = self.work(name)
-        able = variants.chosen(
-            [one for one in self.variants if variants.carries(one, work.protocol)]
-        )
+        able = variants.chosen([one for one in self.variants if variants.carries(one, work.group)])
         own = (
             replace(one, protocol=work.protocol, is_cluster=work.is_cluster)
             for one in able
@@ -271,7 +279,7 @@ class Profile:
     def seconds_expected(self) -> float:
         """The expected duration of the whole run with a fast handler, excluding calibration."""
         starts = {
-            (block, self.work(name).protocol, self.work(name).is_cluster): self._count_of(name)
+            (block, self.work(name).group): self._count_of(name)
             for name in self.workloads
             for block in self.blocks_of(name)
         }
@@ -280,10 +288,10 @@ class Profile:
 
     def _count_of(self, name: str) -> int:
         """Count a workload's variants. Unlike `variants_of`, this works before `resolved`."""
-        protocol = self.work(name).protocol
+        group = self.work(name).group
         omitted = tuple(f"proxy-{shape}:" for shape in self.lead_without if name in self.lead)
         return sum(
-            variants.carries(one, protocol) and not one.startswith(omitted) for one in self.variants
+            variants.carries(one, group) and not one.startswith(omitted) for one in self.variants
         )
 
     def _seconds_expected_of(self, name: str) -> float:

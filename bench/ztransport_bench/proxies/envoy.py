@@ -164,4 +164,4 @@ def command(tool: Tool, folder: Path) -> list[str]:
     return [tool.path, "-c", str(folder / "envoy.json"), *options]
 
 
-ENVOY = Kind("envoy", find, configure, command, ("plain", "tls", "mesh", "mtls"))
+ENVOY = Kind("envoy", find, configure, command, ("plain", "tls", "mesh", "mtls", "sidecars"))

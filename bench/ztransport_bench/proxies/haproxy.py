@@ -98,4 +98,4 @@ def command(tool: Tool, folder: Path) -> list[str]:
     return [tool.path, "-db", "-f", str(folder / "haproxy.cfg")]
 
 
-HAPROXY = Kind("haproxy", find, configure, command, ("plain", "tls", "mtls"))
+HAPROXY = Kind("haproxy", find, configure, command, ("plain", "tls", "mtls", "sidecars"))

@@ -189,4 +189,6 @@ def command(tool: Tool, folder: Path) -> list[str]:
 
 
 # nginx's master listens before its worker exists, so readiness needs both processes.
-NGINX = Kind("nginx", find, configure, command, ("plain", "tls", "mesh", "mtls"), processes_min=2)
+NGINX = Kind(
+    "nginx", find, configure, command, ("plain", "tls", "mesh", "mtls", "sidecars"), processes_min=2
+)

@@ -56,7 +56,7 @@ def command(tool: Tool, folder: Path) -> list[str]:
     return [tool.path, "relay", str(folder / "relay.json")]
 
 
-RELAY = Kind("relay", find, configure, command, ("plain", "tls", "mtls"))
+RELAY = Kind("relay", find, configure, command, ("plain", "tls", "mtls", "sidecars"))
 
 
 def delaying(seconds: float) -> Kind:

@@ -20,6 +20,7 @@ from ztransport_bench.analysis.intervals import Estimate
 from ztransport_bench.analysis.record import Run
 from ztransport_bench.analysis.statistics import Costs, Scene, Summary
 from ztransport_bench.host.errors import BenchError
+from ztransport_bench.host.placement import BROKER_SIDECAR
 from ztransport_bench.plan.variants import REFERENCE
 from ztransport_bench.report import conditions, sweep, words
 from ztransport_bench.report.words import Grid
@@ -187,6 +188,11 @@ class _Side:
         """Whether the run searched the concurrency, and found the peak."""
         found = self.run.manifest["scenario"].get("calibration", {}).get(self.scene.workload, {})
         return bool(found.get("is_plateau"))
+
+    def predates(self, variant: str) -> bool:
+        """Whether the run is of a release that lacked the variant, so that it is not missing."""
+        cores = self.run.manifest["scenario"].get("cluster_placement", {})
+        return variant.startswith(st.PROXY_SIDECARS) and BROKER_SIDECAR not in cores
 
     def is_handler_bound(self, rate: float) -> bool:
         """Whether, at this throughput, the user's handler takes most of a message's time."""
@@ -396,6 +402,8 @@ def _faults(sides: Sequence[_Side], gated: set[str], threshold: float) -> Iterat
     scene = sides[0].scene
     for before in filter(coverage.answers, scene.costs):
         after = sides[1].scene.of(before.variant)
+        if after is None and sides[1].predates(before.variant):
+            continue
         if fault := _fault(before, after, gated & {*_metrics(scene)}, threshold):
             yield f"{words.way(before.variant)} {fault}"
 

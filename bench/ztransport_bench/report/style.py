@@ -31,6 +31,7 @@ MARKERS = {
     st.PROXY_TLS: "^",
     st.PROXY_MESH: "s",
     st.PROXY_MTLS: "P",
+    st.PROXY_SIDECARS: "X",
     st.TWIN_1: "v",
     st.TWIN_2: "<",
 }

@@ -113,4 +113,5 @@ def cheapest(found: list[Choice]) -> Choice | None:
 
 
 def _encrypts(variant: str) -> bool:
-    return variant.startswith((st.TLS, st.MTLS, st.PROXY_TLS, st.PROXY_MESH, st.PROXY_MTLS))
+    proxied = st.PROXY_TLS, st.PROXY_MESH, st.PROXY_MTLS, st.PROXY_SIDECARS
+    return variant.startswith((st.TLS, st.MTLS, *proxied))

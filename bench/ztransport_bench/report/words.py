@@ -125,6 +125,7 @@ def way(variant: str) -> str:
         "proxy-tls": f"TLS at {name}",
         "proxy-mesh": f"TLS, {name.split(' ')[-1]} pair",
         "proxy-mtls": f"mutual TLS, {name.split(' ')[-1]} pair",
+        "proxy-sidecars": f"{name.split(' ')[-1]} mesh",
     }
     return words.get(variant.partition(":")[0], variant.removeprefix(TARGET))
 

@@ -76,7 +76,8 @@ class Hosts:
     def missing(self, variant: Variant) -> str | None:
         """Explain why a variant's proxy cannot run; None if it can."""
         pair = self.generators if variant.encrypts_between_proxies else ()
-        for agent in (self.proxy, *pair):
+        sidecars = (self.gateway, self.broker) if variant.has_sidecars else ()
+        for agent in (self.proxy, *pair, *sidecars):
             if reason := agent.proxies()[1].get(str(variant.proxy)):
                 return reason if self.is_local else f"{agent.name}: {reason}"
         return None

@@ -15,7 +15,7 @@ from typing import Any, Self
 from ztransport_bench.analysis import histograms, validity
 from ztransport_bench.host import cpu, tls_settings
 from ztransport_bench.host.errors import BenchError, HandlerError, InvalidMeasurement
-from ztransport_bench.host.placement import placement
+from ztransport_bench.host.placement import BROKER_SIDECAR, GATEWAY_SIDECAR, placement
 from ztransport_bench.plan.payloads import Bodies
 from ztransport_bench.plan.targets import GRPC
 from ztransport_bench.plan.variants import EDGE, PLAIN, REFERENCE, Hop, Variant
@@ -228,9 +228,27 @@ class Session:
         clients = (self.hosts.proxy,) if variant.has_front else self.hosts.generators
         if entry == "broker":
             return broker.start_server(variant, entry, None, public=clients != (broker,))
-        behind = broker.start_server(variant, BACKEND, None, public=gateway is not broker)
-        behind = gateway.start_tap(variant, "broker", behind) if tapped else behind
+        behind = self._start_backend(variant, tapped=tapped)
         return gateway.start_server(variant, entry, behind, public=clients != (gateway,))
+
+    def _start_backend(self, variant: Variant, *, tapped: bool) -> Endpoint:
+        """Start a gateway's broker and any sidecars; return the address that the gateway dials."""
+
+        def dialled_by(agent: Agent, role: str, listener: Endpoint) -> Endpoint:
+            return agent.start_tap(variant, role, listener) if tapped else listener
+
+        def sidecar(agent: Agent, role: str, upstream: Endpoint, *, public: bool) -> Endpoint:
+            routes = agent.start_proxy(variant, role, {BACKEND: upstream}, public=public)
+            return dialled_by(gateway, role.replace("_", " "), routes[BACKEND])
+
+        broker, gateway = self.hosts.broker, self.hosts.gateway
+        caller = broker if variant.has_sidecars else gateway
+        behind = broker.start_server(variant, BACKEND, None, public=caller is not broker)
+        behind = dialled_by(caller, "broker", behind)
+        if variant.has_sidecars:
+            behind = sidecar(broker, BROKER_SIDECAR, behind, public=gateway is not broker)
+            behind = sidecar(gateway, GATEWAY_SIDECAR, behind, public=False)
+        return behind
 
     def _stop(self, variant: Variant) -> None:
         for agent in self.hosts.all:

@@ -11,7 +11,12 @@ from typing import NamedTuple
 
 from ztransport_bench.host import environment, tls_settings
 from ztransport_bench.host.errors import BenchError
-from ztransport_bench.host.placement import Placement
+from ztransport_bench.host.placement import (
+    BROKER_SIDECAR,
+    GATEWAY_SIDECAR,
+    SIDECAR_ROLES,
+    Placement,
+)
 from ztransport_bench.host.processes import (
     LOOPBACK,
     Program,
@@ -98,13 +103,12 @@ class Stack:
         unknown.
         """
         for role, program in self.programs.items():
-            named = (
-                f"{role.replace('_', ' ')} {program.title}" if "proxy" in role else program.title
-            )
+            is_proxy = role.endswith("proxy") or role in SIDECAR_ROLES
+            named = f"{role.replace('_', ' ')} {program.title}" if is_proxy else program.title
             if program.ended is not None:
                 return f"{named} {program.ended}"
             known, now = set(self.pids[role]), set(tree_of(self.pids[role][0]))
-            if known != now and role.endswith("proxy"):
+            if known != now and is_proxy:
                 gone, new = len(known - now), len(now - known)
                 return f"{named}: {gone} of its processes ended and {new} began"
         return None
@@ -190,9 +194,9 @@ class Stack:
         return Leg(
             site.ports.take(),
             upstream.port,
-            accepts_tls=role == "server_proxy" and self.variant.shape != PLAIN,
-            dials_tls=role == "client_proxy",
-            mutual=role != NETWORK and self.variant.is_mutual,
+            accepts_tls=role in ("server_proxy", BROKER_SIDECAR) and self.variant.shape != PLAIN,
+            dials_tls=role in ("client_proxy", GATEWAY_SIDECAR),
+            mutual=role in SIDECAR_ROLES or (role != NETWORK and self.variant.is_mutual),
             host=host,
             upstream_host=upstream.host,
             is_grpc=role != NETWORK and self.variant.protocol == GRPC,

@@ -35,8 +35,10 @@ class Capture:
         facts = {"payload_visible": any(payload in one for two in used for one in two)}
         if not used or not all(towards.startswith(HANDSHAKE_RECORD) for towards, _ in used):
             return {"security": PLAIN, **facts}
+        # The check that a proxy listens makes it dial, and then abandon the handshake.
+        used = [two for two in used if max(_sealed_sizes(two[0])) > len(payload)] or used
         tap = Tap(0, [_records(one) for one, _ in used], [_records(one) for _, one in used])
-        is_mutual = all(_first_sealed_bytes(one) > FINISHED_BYTES_MAX for one, _ in used)
+        is_mutual = all(_sealed_sizes(one)[0] > FINISHED_BYTES_MAX for one, _ in used)
         return {"security": MTLS if is_mutual else TLS, **facts, **tap.found()}
 
 
@@ -46,12 +48,12 @@ def _records(stream: bytes) -> Records:
     return records
 
 
-def _first_sealed_bytes(stream: bytes) -> int:
-    """Return the length of the first encrypted record; 0 if there is none."""
-    at = 0
+def _sealed_sizes(stream: bytes) -> list[int]:
+    """Return the length of each encrypted record; a single 0 if there is none."""
+    at, sizes = 0, []
     while at + HEADER_BYTES <= len(stream):
         length = int.from_bytes(stream[at + 3 : at + HEADER_BYTES], "big")
         if stream[at] == APPLICATION_RECORD:
-            return length
+            sizes.append(length)
         at += HEADER_BYTES + length
-    return 0
+    return sizes or [0]
