@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import cache
 from itertools import chain
-from statistics import median
+from statistics import median, stdev
 
 __all__ = ["BACKLOG_S", "Capacity", "Measure", "search"]
 
@@ -21,6 +22,8 @@ A single variant must reach its threshold in every round.
 """
 GAIN_MIN = 1.05
 """The least gain, for all variants together, that makes a last step the peak."""
+STANDARD_ERRORS = 2.5
+"""The reach of a median's 95 % interval, in standard errors of the mean."""
 QUEUEING = 20
 BACKLOG_S = 0.5
 """The longest queueing delay that raising the concurrency may cause at a server. More would end in
@@ -59,14 +62,12 @@ def search(
         if not (pairs := _pairs(climbing, level, rounds, measure)):
             return Capacity(chosen, is_plateau=False)
         gains = {name: [high / low for low, high in own] for name, own in pairs.items()}
-        # Use the median gain, so that a single slow measurement neither ends the search nor
-        # prolongs it.
-        together = median(chain.from_iterable(gains.values()))
         growing = [name for name, own in gains.items() if min(own) >= OWN_GROWTH_MIN]
         waits_s = {name: higher / own[-1][1] for name, own in pairs.items()}
         # If messages mostly wait in queues, require a larger gain: a small one is noise, and a
         # longer queue slows every later measurement.
         is_queueing = min(waits_s.values()) > QUEUEING * latency_s
+        together = _gain(list(chain.from_iterable(gains.values())), is_cautious=is_queueing)
         rising = [name for name, own in gains.items() if max(own) >= DECLINE]
         keep, proceed = (GROWTH_MIN, OWN_GROWTH_MIN) if is_queueing else (GAIN_MIN, GROWTH_MIN)
         if growing or together >= keep:
@@ -78,15 +79,28 @@ def search(
     return Capacity(chosen, is_plateau=not climbing)
 
 
+def _gain(gains: Sequence[float], *, is_cautious: bool) -> float:
+    """Return the median gain, so that one slow measurement neither ends nor prolongs the search.
+
+    If `is_cautious`, return only the part of it that exceeds the noise between the measurements.
+    """
+    if not is_cautious or len(gains) < 2:
+        return median(gains)
+    error = stdev(map(math.log, gains)) / math.sqrt(len(gains))
+    return median(gains) / math.exp(STANDARD_ERRORS * error)
+
+
 def _pairs(
     variants: Sequence[str], level: int, rounds: int, measure: Measure
 ) -> dict[str, list[tuple[float, float]]]:
     """Measure throughput at concurrency `level` and the next step, dropping variants that fail."""
     found: dict[str, list[tuple[float, float]]] = {name: [] for name in variants}
-    for _ in range(rounds):
+    for number in range(rounds):
+        # The second of a pair finds warm caches, which would pass for a gain.
+        first, second = (level * STEP, level) if number % 2 else (level, level * STEP)
         for name in list(found):
-            if (low := measure(name, level)) and (high := measure(name, level * STEP)):
-                found[name].append((low, high))
+            if (early := measure(name, first)) and (late := measure(name, second)):
+                found[name].append((early, late) if first == level else (late, early))
             else:
                 del found[name]
     return found
