@@ -209,7 +209,9 @@ def _targets(settings: Settings) -> tuple[Target, ...]:
         raise BenchError("--capacity searches the number that --in-flight fixes: give one of them")
     if not (found := targets.parsed(settings.target)):
         return found
-    flags = settings.given(*NOT_FOR_TARGETS) + ["--cipher"] * (settings.cipher != Settings.cipher)
+    flags = settings.given(*NOT_FOR_TARGETS)
+    if settings.cipher != Settings.cipher:
+        flags.append("--cipher")
     if flags:
         raise BenchError(f"{flags[0]} is for servers that the run starts: not with --target")
     if not (settings.capacity or settings.given("rate", "in_flight")):

@@ -64,7 +64,7 @@ class Target:
     @property
     def url(self) -> str:
         """The target's scheme and address, without the query, which may hold secrets."""
-        scheme = ("grpc" if self.protocol == GRPC else "zt") + "s" * self.is_encrypted
+        scheme = ("grpc" if self.protocol == GRPC else "zt") + ("s" if self.is_encrypted else "")
         return f"{scheme}://{address(self.host, self.port)}"
 
     @property

@@ -183,7 +183,7 @@ def of_target(target: Target) -> Variant:
     """Return the variant in which the load generator dials an external `--target` endpoint."""
     is_taken = target.name in {name.partition(":")[0] for name in (*VARIANTS, REFERENCE.name)}
     dialled = MTLS if target.is_mutual else TLS if target.is_encrypted else PLAIN
-    name = TARGET * is_taken + target.name
+    name = TARGET + target.name if is_taken else target.name
     return Variant(name, dialled, protocol=target.protocol, target=target)
 
 

@@ -111,11 +111,10 @@ def _network(manifest: Record) -> Iterator[str]:
     if cores and not hosts and not manifest["scenario"].get("targets"):
         used = len(_used_cores(manifest)) or 2
         unit = "SMT threads" if environment.get("machine", {}).get("smt_threads") else "cores"
-        yield (
-            "1 core for both sides"
-            if cores == 1
-            else f"{f'{used} of ' * (cores > used)}{cores} {unit}"
-        )
+        if cores == 1:
+            yield "1 core for both sides"
+        else:
+            yield f"{used} of {cores} {unit}" if cores > used else f"{cores} {unit}"
 
 
 def _used_cores(placed: Record) -> set[int]:
@@ -176,7 +175,7 @@ def _of_proxies(manifest: Record) -> Iterator[str]:
 
 
 def _is_in_every_block(scene: st.Scene, scenario: Record) -> bool:
-    """Sparse workloads get fewer blocks, and the opening blocks measure no latency."""
+    """Sparse workloads get fewer blocks, and older records open with blocks without latency."""
     if scene.workload in (scenario.get("lead") or ()):
         return scene.rate is None
     return scene.workload not in (scenario.get("sparse") or ())

@@ -62,7 +62,7 @@ class Session:
         rtt_s: float = 0.0,
         with_reference: bool = False,
     ) -> None:
-        self._references = [REFERENCE] * with_reference
+        self._references = [REFERENCE] if with_reference else []
         self._recent = defaultdict[str, deque[cpu.Spent]](partial(deque, maxlen=cpu.POOLED_TICKS))
         self.variants, self._entries = list(variants), sorted(entries)
         self.hosts = hosts or Hosts.local()

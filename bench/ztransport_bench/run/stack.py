@@ -149,7 +149,8 @@ class Stack:
         first_core = site.cores(self.variant)["generator"] if self.boots_aside else core
         program = Role(title, command, errors, core=first_core, variables=variables)
         self._cleanup.callback(program.close)
-        self._stateless += [program] * (site.job is None)
+        if site.job is None:
+            self._stateless.append(program)
         status = program.answer()
         for fault in (status.get("error"), *(one.get("away") for one in status.get("brokers", ()))):
             if fault is not None:
