@@ -280,7 +280,8 @@ def _skip_reason(run: Run, cell: Cell) -> str | None:
 
     is_grpc = cell.workload in (run.manifest["scenario"].get("grpc") or ())
     key = Variant(cell.variant, "").speaking("grpc").key if is_grpc else cell.variant
-    key += " (cluster)" * (cell.workload in run.manifest["scenario"].get("cluster", ()))
+    if cell.workload in run.manifest["scenario"].get("cluster", ()):
+        key = Variant(cell.variant, "", is_cluster=True).key
     reason: str | None = run.manifest.get("skipped", {}).get(key)
     return reason
 
@@ -319,7 +320,10 @@ def _job(config: pytest.Config, own: dict[str, Any]) -> Job:
     if job.profile.custom is None:
         every = tuple(dict.fromkeys([*job.profile.workloads, *named]))
         closed = tuple(one for one in job.profile.throughput_only if one not in WITH_LATENCY)
-        job.profile = dataclasses.replace(job.profile, workloads=every, throughput_only=closed)
+        # A test may assert on any workload, so none is cut to one round.
+        job.profile = dataclasses.replace(
+            job.profile, workloads=every, throughput_only=closed, one_round=()
+        )
     return job
 
 

@@ -17,7 +17,7 @@ from ztransport_bench.analysis.record import Run, open_run
 from ztransport_bench.comparisons import update_docs
 from ztransport_bench.host.cpu import unmeasured
 from ztransport_bench.plan import variants, workloads
-from ztransport_bench.report import answer, budget, export, words
+from ztransport_bench.report import answer, budget, cost_grid, export, words
 
 GENERATOR_BOUND = {"client_busy_share": 0.99, "server_busy_share": 0.3, "cpu_us": {"generator": 5}}
 
@@ -119,10 +119,11 @@ def test_rejected_failed_and_unfinished_messages_are_counted_in_the_table():
     assert "40,000 (80 %)" in str(found)
 
 
-def test_the_summary_states_the_load_generators_share_of_the_latency():
+def test_the_verbose_report_states_the_load_generators_part_of_the_latency():
     one = window(latencies_ns=[100_000] * 100)
     one["histograms"]["send_delay"] = encoded([30_000] * 100)
-    assert "own delay is 30 % of the first p50" in of_windows([one]).caption
+    (scene,) = statistics.summarise(Run(Path("made"), manifest(), [one])).scenes
+    assert rows_of(cost_grid(scene))["plaintext"]["generator's delay, p50"] == "30 µs"
 
 
 def test_dask_workers_on_one_machine_are_not_counted_as_separate_hosts():
@@ -186,26 +187,21 @@ def default_run(change=lambda one: one, **facts):
     return of_windows(windows, scenario=scenario, **facts)
 
 
-def test_a_default_run_answers_first_and_then_shows_throughput_added_cpu_and_latency():
+def test_a_default_run_answers_first_and_then_shows_the_stated_rate_and_full_load():
     found = default_run()
     assert found.recommendation == (
-        "Use TLS in the process, with or without client certificates. It adds 3.0 µs of server CPU "
-        "time to a request, against 30 µs for TLS at nginx. With 64 clients and an echo it serves "
-        "2.8 times as many requests as TLS at nginx on the same core, and 20 % fewer requests than "
-        "plaintext. A load of 5,000 requests a second takes about 8 % of its capacity and uses "
-        "0.08 server cores."
+        "Use TLS in the process, with or without client certificates. At 5,000 requests a second "
+        "it adds 3.0 ±0.1 µs of server CPU time to a request, and 30.0 ±0.4 µs to the median "
+        "latency. TLS at nginx adds 30 ±1 µs and 300 ±10 µs."
     )
-    assert str(found).splitlines()[1].startswith("Use TLS in the process")
-    cpu, throughput, latency = (one.grid.rows for one in found.sections)
+    stated, cpu, throughput = (one.grid.rows for one in found.sections)
     assert throughput[0][1:] == ["83,300", "-20 % ±1", "-20 % ±1", "-71 % ±1"]
-    assert [(row[1], row[3]) for row in cpu] == [
-        ("3.0 µs", "30 µs"),
-        ("+1 %", "+14 %"),
-        ("0.50 µs", "5.0 µs"),
-        ("250 µs", "2,500 µs"),
+    assert [(row[0], row[2], row[4]) for row in cpu] == [
+        ("echo at full load", "+3.0 ±0.1", "+30 ±1"),
+        ("each new connection", "+250 ±1", "+2,500 ±10"),
     ]
-    assert latency[0] == ["median", "120 µs", "150 µs", "150 µs", "420 µs"]
-    assert found.sections[1].remark == (
+    assert stated[1][:3] == ["median latency, µs", "120", "+30.0 ±0.4"]
+    assert found.sections[2].remark.endswith(
         'The load generator, not the server, limited "new connection, 128 B, 16 at a time" for '
         "plaintext."
     )
@@ -336,7 +332,7 @@ def test_the_recommendation_interpolates_latency_between_the_offered_rates(summa
 
 def test_a_rate_that_was_not_offered_is_judged_by_throughput_and_gets_no_latency(summary):
     text = " ".join(budget.advice(summary, 150_000, 1).split())
-    assert "150,000 messages a second takes about 75 % of its capacity." in text
+    assert "It carries 150,000 messages a second. At 110,000 messages a second it adds" in text
     assert "Ruled out: TLS at nginx (reached 100,000/s)" in text
     assert "For latency, measure with --rate 150000." in text
 

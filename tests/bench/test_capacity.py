@@ -51,6 +51,21 @@ def test_the_search_does_not_raise_concurrency_for_small_gains_once_messages_que
     assert (found.in_flight, found.is_plateau) == ({"plain": 64}, True)
 
 
+def test_noise_rarely_raises_the_concurrency_once_messages_queue():
+    servers, source = dict.fromkeys("abcdef", lambda count: 1e5 * count**0.03), random.Random(1)
+    noisy = {"start": 4_096, "latency_s": 4e-4, "rounds": 4}
+    found = [
+        search(servers, noise=lambda: source.lognormvariate(0, 0.2), **noisy) for _ in range(100)
+    ]
+    assert sum(one.in_flight["a"] > 4_096 for one in found) <= 5
+
+
+def test_the_search_takes_no_gain_from_warm_caches():
+    second_is_faster = itertools.cycle([1, 1.2]).__next__
+    found = search({"plain": lambda _: 1e5}, rounds=4, noise=second_is_faster)
+    assert found.in_flight == {"plain": 64}
+
+
 def test_the_search_keeps_the_lower_concurrency_if_a_step_loses_throughput():
     assert search({"plain": lambda count: 1e6 / count**0.2}).in_flight == {"plain": 64}
 
@@ -124,6 +139,15 @@ def test_an_open_loop_window_lasts_half_a_second_or_five_times_the_latency_if_lo
     assert calibration.open_window_s(QUICK, 1_000, 0.4) == 2
 
 
+@pytest.mark.parametrize(("rate", "rounds"), [(100, 2), (2_000, 25), (9_000, 4), (10_000, 1)])
+def test_a_stated_rate_gets_short_windows_unless_they_would_be_too_empty_or_hide_a_queue(
+    rate, rounds
+):
+    found = Calibration(1e-4, {}, False, 0, least_rate=10_000)
+    windows = calibration.open_windows(replace(QUICK, rates=(rate,)), WORK.name, rate, found)
+    assert windows == (pytest.approx(1 / rounds), rounds)
+
+
 def window_lengths(work, waits_s, mean_s=0.002):
     """Calibrate on a server whose last replies take `waits_s`, and a single message 0.1 ms."""
     waits_s = itertools.cycle(waits_s)
@@ -145,7 +169,7 @@ def window_lengths(work, waits_s, mean_s=0.002):
 
 @pytest.mark.parametrize(
     ("waits_s", "mean_s", "lengths"),
-    [([0.1], 0.002, (2, 2)), ([0, 0, 1], 0.002, (0.015, 0.5)), ([0.3], 0.16, (0.015, 0.5))],
+    [([0.1], 0.002, (2, 2)), ([0, 0, 1], 0.002, (0.015, 0.1)), ([0.3], 0.16, (0.015, 0.1))],
     ids=["tail", "stall", "queue"],
 )
 def test_windows_grow_with_a_handlers_latency_tail_but_not_for_a_stall_or_a_queue(
@@ -200,7 +224,7 @@ def test_all_blocks_fit_into_the_run_if_64_clients_queue_for_a_busy_handler(
 
 
 def test_late_replies_of_the_built_in_echo_lengthen_no_window():
-    assert window_lengths(WORK, [0.1]) == pytest.approx((0.03, 0.5))
+    assert window_lengths(WORK, [0.1]) == pytest.approx((0.03, 0.5 / 12))
 
 
 def test_an_open_loop_window_ends_before_a_payload_functions_bodies_run_out():

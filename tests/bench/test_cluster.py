@@ -4,6 +4,7 @@ import dataclasses
 import io
 import itertools
 import json
+from collections import Counter
 from pathlib import Path
 
 import pytest
@@ -18,10 +19,12 @@ from ztransport_bench.plan import variants, workloads
 from ztransport_bench.plan.settings import Settings, profile_of
 from ztransport_bench.report import answer, compare, page, provisional
 from ztransport_bench.run import stack
+from ztransport_bench.run.blocks import Cell
 from ztransport_bench.run.calibration import Calibration
 from ztransport_bench.run.driver import Asked
 from ztransport_bench.run.schedule import Schedule
 from ztransport_bench.run.session import Session
+from ztransport_bench.run.tap.hop import Capture
 
 QUICK = workloads.profile("quick")
 ADDED_US = {"plain": 0, "plain-twin-1": 0, "tls": 5, "mtls": 5, "proxy-tls:nginx": 45}
@@ -79,6 +82,21 @@ def test_a_mesh_hides_the_payload_between_its_sidecars_and_pays_for_all_three_pr
     assert spent.cpu_s["server_proxy"] == pytest.approx(sum(each))
 
 
+@pytest.mark.slow
+def test_an_abandoned_handshake_does_not_change_what_a_capture_shows(monkeypatch):
+    real = Capture.found
+
+    def with_abandoned(capture, payload):
+        towards, back = capture.connections[0]
+        capture.connections.insert(0, (towards[: 5 + int.from_bytes(towards[3:5])], back))
+        return real(capture, payload)
+
+    monkeypatch.setattr(Capture, "found", with_abandoned)
+    with Session([cluster("mtls")], ()) as session:
+        session.begin(0)
+    assert [one["security"] for one in session.cluster_hops["mtls"]] == ["mtls", "mtls"]
+
+
 def test_a_mesh_exists_only_in_a_cluster():
     with pytest.raises(BenchError, match="proxy-sidecars:nginx needs --pattern cluster"):
         profile_of(Settings(size=128, variant="proxy-sidecars:nginx"))
@@ -118,11 +136,31 @@ def test_the_default_run_opens_with_the_cluster_and_keeps_the_earlier_workloads(
     assert (len(order.payload), "items" in json.loads(order.payload)) == (order.payload_bytes, True)
 
 
-def test_the_opening_blocks_leave_latency_to_the_later_ones():
-    found = dict.fromkeys(QUICK.workloads, Calibration(0.001, {}, True, 0.0))
-    for part, blocks in ((QUICK.opening(), set()), (QUICK, set(range(3, QUICK.blocks)))):
-        places = Schedule(part.resolved({}), found, {"cluster-echo": [2_000]}, 1).places()
-        assert {one.block for one in places if one.cell.rate} == blocks
+def test_the_stated_rate_has_rounds_from_the_first_block_on_and_unshown_workloads_have_one():
+    found = dict.fromkeys(QUICK.workloads, Calibration(0.0005, {}, True, 0.0, least_rate=2e4))
+
+    def rounds(profile, workload, rate):
+        places = Schedule(profile.resolved({}), found, {"cluster-echo": [2_000]}, 1).places()
+        cell = Cell("tls", workload, "open" if rate else "closed", rate)
+        return list(Counter(one.block for one in places if one.cell == cell).values())
+
+    assert rounds(QUICK.opening(), "cluster-echo", 2_000) == [6] * 3
+    assert rounds(QUICK, "cluster-echo", 2_000) == [6] * 3 + [12] * (QUICK.blocks - 3)
+    assert rounds(QUICK, "request-128", None) == [1] * 6
+
+
+def test_the_variants_of_a_round_share_arrival_times_that_no_other_round_has():
+    profile = profile_of(Settings(pattern="publish", rate=2_000, blocks=1)).resolved({})
+    found = {"custom": Calibration(0.0005, {}, True, 0.0, least_rate=2e4)}
+    schedule = Schedule(profile, found, {"custom": [2_000]}, 1)
+    lines = [
+        (one.round, schedule.asked(one, 1e5)._load(""))
+        for one in schedule.places()
+        if one.cell.rate
+    ]
+    seeds = {(number, line["load"]["seed"]) for number, line in lines}
+    assert len(seeds) == len({seed for _, seed in seeds}) == 25
+    assert len({line["keep"] for _, line in lines}) == 1
 
 
 def test_windows_at_a_low_rate_grow_until_there_is_a_p99_unless_seconds_is_given():
@@ -203,11 +241,9 @@ def test_the_summary_gives_the_added_cpu_time_and_then_what_it_means():
     text = " ".join(screen().split())
     for part in (
         "Use TLS in the process on every hop,",
-        "adds 5.0 µs of server CPU time to a request, against 45 µs for TLS at nginx",
-        "-17 % with an echo (nginx: -64 %), and by -6 % with a JSON handler (nginx: -38 %)",
-        "uses 0.06 server cores",
-        "to a 200 µs handler, estimated +2 % +2 % +20 %",
-        "requests/s, 1 server core ",
+        "At 2,000 requests a second it adds 5.0 ±0.1 µs of server CPU time to a request",
+        "TLS at nginx with plaintext behind it adds 45 ±1 µs",
+        "The servers had 1 core, shared with their proxies.",
         "90th percentile",
     ):
         assert part in text
@@ -224,7 +260,9 @@ def test_the_summary_says_that_time_was_up_only_if_planned_blocks_are_missing():
 
 
 def test_the_summary_follows_the_placement_and_names_smt_and_throttling():
-    assert "3 server cores" in screen(cores=SHARED | {"gateway": 2, "server_proxy": 3})
+    text = " ".join(screen(cores=SHARED | {"gateway": 2, "server_proxy": 3}).split())
+    assert "A cluster's servers had 2 cores; the proxy in front had its own core." in text
+    assert "The other servers had 1 core, shared with their proxies." in text
     assert "SMT threads of one core" in " ".join(screen(machine={"smt_threads": [[0, 1]]}).split())
     assert "quota throttled 30 of" in " ".join(screen(reasons=["throttled: quota"]).split())
 

@@ -108,7 +108,7 @@ def test_the_page_has_its_charts_and_every_cell_of_the_verbose_tables(
     text: str, summary: Summary
 ) -> None:
     found = Reader(text)
-    assert found.tags["svg"] == 2
+    assert found.tags["svg"] == 3
     cells = set(re.findall(r"<td[^>]*>(.*?)</td>", text))
     for scene in summary.scenes:
         for grid in (report.cost_grid(scene), report.part_grid(scene)):
@@ -265,7 +265,7 @@ def test_the_page_has_the_recommendation_then_the_charts_then_the_tables(text, s
     body = text[text.index("<body>") :]
     assert re.search(r"</h1>\s*<p[^>]*>(.*?)</p>", body)[1] == answer.of(summary).recommendation
     captions = re.findall(r"<figcaption>(\w+)", body[: body.index("<table")])
-    assert captions == ["Throughput", "Latency"]
+    assert captions == ["Cost", "Throughput", "Latency"]
 
 
 def test_the_first_chart_shows_the_paired_interval_of_each_workload_and_main_variant(tmp_path):
@@ -279,9 +279,23 @@ def test_the_first_chart_shows_the_paired_interval_of_each_workload_and_main_var
     }
 
 
+def test_a_percentile_is_drawn_with_its_interval_or_not_at_all(run, summary):
+    sweep = answer.main_sweep(summary)
+    bars = panel_of(charts.percentiles(sweep)).collections[0].get_segments()
+    plain = sweep.stated.of("plain")
+    wanted = [(one.low, one.high) for one in (plain.p50_us, plain.p90_us, plain.p99_us)]
+    assert [tuple(bar[:, 1]) for bar in bars] == wanted
+    short = Run(run.path, run.manifest, [one for one in run.windows if one["block"] < 2])
+    assert "<figcaption>Latency" not in page.render(short, statistics.summarise(short))
+
+
 def test_one_outlier_does_not_flatten_the_latency_chart():
     slowest = {"plain": 200_000, "tls": 300_000, "mtls": 400_000_000}
-    windows = [window(name, latencies_ns=[10**5] * 980 + [ns] * 20) for name, ns in slowest.items()]
+    windows = [
+        window(name, block, latencies_ns=[10**5] * 980 + [ns] * 20)
+        for name, ns in slowest.items()
+        for block in range(BLOCKS)
+    ]
     summary = statistics.summarise(Run(Path("made"), manifest(), windows))
     panel = panel_of(charts.percentiles(answer.main_sweep(summary)))
     assert panel.get_ylim()[1] < 5_000

@@ -22,8 +22,8 @@ from ztransport_bench import proxies
 ROOT = Path(__file__).resolve().parents[2]
 OURS, THEIRS = "ztransport_bench.pytest_plugin", "pytest_benchmark.plugin"
 KNOWN = "known_run"
-WORKS = 9
-CELLS_WITHOUT_PROXY = 2 * 6 + 5 * 6 + 2 * 5  # In the cluster, direct and gRPC workloads.
+WORKS = 10
+CELLS_WITHOUT_PROXY = 3 * 6 + 5 * 6 + 2 * 5  # In the cluster, direct and gRPC workloads.
 CELLS = CELLS_WITHOUT_PROXY + 2 * any(
     name in ("nginx", "haproxy", "envoy") and not tool.is_repack
     for name, tool in proxies.found()[0].items()

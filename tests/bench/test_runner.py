@@ -451,6 +451,12 @@ def test_a_run_stops_at_its_time_limit_and_keeps_what_it_has_measured(
     assert slow.windows(monkeypatch) == [CELLS, 4]
 
 
+@pytest.mark.parametrize("given", [{"blocks": 7}, {"works": TINY.workloads}])
+def test_a_users_run_measures_every_block_however_long_it_takes(monkeypatch, given):
+    profile = options.changed(TINY, **given)
+    assert VirtualRun(profile, AN_HOUR_S, []).windows(monkeypatch) == [CELLS] * profile.blocks
+
+
 def test_a_run_measures_every_variant_at_least_once_however_long_it_takes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

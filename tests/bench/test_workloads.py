@@ -115,8 +115,8 @@ def test_only_variants_that_are_compared_with_each_other_share_a_seed_for_arriva
     assert len(set.union(*seeds.values())) == len(seeds) == 2 * 3
 
 
-def test_the_default_run_ends_within_four_minutes():
-    assert QUICK.seconds_max <= 232
+def test_the_default_run_ends_within_four_and_a_half_minutes():
+    assert QUICK.seconds_max <= 255
 
 
 def test_the_default_run_leads_with_64_clients_and_searches_no_concurrency():

@@ -18,6 +18,7 @@ __all__ = [
     "GENERATOR",
     "IN_FLIGHT",
     "P50",
+    "P90",
     "P99",
     "PROXY",
     "SERVER",
@@ -33,7 +34,8 @@ __all__ = [
 ]
 
 CPU, SERVER_CPU, THROUGHPUT, P50, P99 = "cpu", "server_cpu", "throughput", "p50", "p99"
-SHARES = {P50: 0.5, "p90": 0.9, P99: 0.99}
+P90 = "p90"
+SHARES = {P50: 0.5, P90: 0.9, P99: 0.99}
 SERVER, PROXY, GENERATOR, IN_FLIGHT = "server", "proxy", "load generator", "in flight"
 """The possible bottlenecks of a closed-loop measurement. `IN_FLIGHT` means that nothing was
 saturated, so the number of concurrent messages limited throughput.

@@ -21,7 +21,16 @@ from typing import Any
 from ztransport_bench.analysis import histograms, intervals, metrics, validity
 from ztransport_bench.analysis.histograms import Histogram
 from ztransport_bench.analysis.intervals import Estimate, Percentile
-from ztransport_bench.analysis.metrics import CPU, P50, P99, SERVER_CPU, THROUGHPUT, cores, value
+from ztransport_bench.analysis.metrics import (
+    CPU,
+    P50,
+    P90,
+    P99,
+    SERVER_CPU,
+    THROUGHPUT,
+    cores,
+    value,
+)
 from ztransport_bench.analysis.record import Record, Run
 from ztransport_bench.host.placement import ROLES
 from ztransport_bench.plan.variants import EDGE, REFERENCE
@@ -35,6 +44,7 @@ __all__ = [
     "METRICS",
     "MTLS",
     "P50",
+    "P90",
     "P99",
     "PLAIN",
     "PROXIED",
@@ -65,7 +75,7 @@ PLAIN, TWIN_1, TWIN_2, TLS, MTLS = "plain", "plain-twin-1", "plain-twin-2", "tls
 PROXY_PLAIN, PROXY_TLS, PROXY_MESH = "proxy-plain:", "proxy-tls:", "proxy-mesh:"
 PROXY_MTLS, PROXY_SIDECARS = "proxy-mtls:", "proxy-sidecars:"
 
-METRICS = {"open": (CPU, SERVER_CPU, P50, P99), "closed": (CPU, SERVER_CPU, THROUGHPUT)}
+METRICS = {"open": (CPU, SERVER_CPU, P50, P90, P99), "closed": (CPU, SERVER_CPU, THROUGHPUT)}
 
 TOTAL, FLOOR, TWIN = "total", "noise floor", "second twin"
 HOP, CRYPTO, PROXIED, HEADLINE = "hop", "crypto", "proxied crypto", "headline"

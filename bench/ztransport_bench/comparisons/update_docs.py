@@ -23,7 +23,7 @@ from ztransport_bench.comparisons.contenders import tables
 from ztransport_bench.comparisons.membership import table as membership_table
 from ztransport_bench.comparisons.sim import overview as sim_overview
 from ztransport_bench.comparisons.zeebe import table as zeebe_table
-from ztransport_bench.report import answer, claims, conditions, grid_text, grids
+from ztransport_bench.report import _cores, answer, claims, conditions, grid_text, grids
 from ztransport_bench.report.sweep import grpc_scene, main_sweep, sweep_of
 
 __all__ = [
@@ -43,7 +43,7 @@ COMPARISONS = Path("docs/benchmarks/comparisons.md")
 GRPC_CHART = PAGE.with_name("grpc.svg")
 COSTS_CHART = PAGE.with_name("costs.svg")
 CONTENDERS_CHART = PAGE.with_name("contenders.svg")
-COSTS_TITLE = "Throughput with TLS in the process and at a proxy, compared with plaintext"
+COSTS_TITLE = "The CPU time and latency that TLS adds in the process and at proxies"
 CONTENDERS_TITLE = "Rates of ztransport and other Python transports in four workloads"
 
 
@@ -68,10 +68,13 @@ def section(record: Path, summary: Summary) -> str:
 
 def costs(record: Path, summary: Summary) -> str:
     """Build the README's chart and answer, between their marker comments."""
-    found = answer.of(summary)
-    setting = answer.SETTING if main_sweep(summary).is_cluster else "The server only echoes."
+    found, sweep = answer.of(summary), main_sweep(summary)
+    setting = (
+        f"{answer.SETTING} The broker echoes." if sweep.is_cluster else "The server only echoes."
+    )
+    cores = _cores.sentences(summary.manifest, sweep.rates)
     lines = [f"![{COSTS_TITLE}]({COSTS_CHART})", "", f"> {found.recommendation}", ""]
-    return _marked("costs", record, [*lines, f"{setting} {found.conditions}"])
+    return _marked("costs", record, [*lines, f"{setting} {cores} {found.conditions}"])
 
 
 def grpc(record: Path, summary: Summary) -> str:
@@ -238,7 +241,8 @@ def _sections_of_run(record: Path, summary: Summary) -> list[tuple[Path, str]]:
 def _draw_run(summary: Summary) -> None:
     from ztransport_bench.report import charts
 
-    figure = charts.overview(summary) or charts.throughput(main_sweep(summary))
+    sweep = main_sweep(summary)
+    figure = charts.added(sweep) or charts.overview(summary) or charts.throughput(sweep)
     drawn = charts.svg(figure, "costs", COSTS_TITLE)
     COSTS_CHART.write_text(drawn.replace("currentColor", charts.INK), encoding="utf-8")
     if chart := grpc_chart(summary):

@@ -43,6 +43,8 @@ def changed(
         without=tuple(without),
         lead_without=() if only else profile.lead_without,
         open_s_is_fixed=seconds is not None,
+        one_round=profile.one_round if seconds is None else (),
+        has_time_limit=profile.has_time_limit and blocks is None,
         workloads=_each_once(works or profile.workloads),
         closed_factors=profile.closed_factors if seconds is None else (1.0, 1.0),
         blocks=blocks or profile.blocks,

@@ -33,8 +33,11 @@ SPARSE_BLOCKS = 6
 """The number of blocks (repetitions) for a workload listed in `Profile.sparse`: the minimum for a
 verdict on significance.
 """
-OPENING_BLOCKS = 3
-"""The number of blocks that measure only `Profile.lead`, to give a first interval early."""
+OPENING_BLOCKS, OPENING_SHARE = 3, 0.5
+"""The number of blocks that measure only `Profile.lead`, and their share of the usual rounds. They
+give a first interval early.
+"""
+ONE_ROUND_S = 0.015
 P99_SAMPLES, P99_WINDOW_S_MAX = 1_200, 2.5
 """A p99 needs 1,000 samples. The windows at a rate that the user chose grow, up to this many
 seconds, until all blocks together expect `P99_SAMPLES`.
@@ -138,8 +141,14 @@ class Profile:
     lead_rate: float | None = None
     lead_without: tuple[str, ...] = ()
     featured: tuple[str, ...] = ()
+    featured_rate: float | None = None
+    one_round: tuple[str, ...] = ()
+    stated_s: float = 0.0
     open_s_is_fixed: bool = False
-    """Whether the user chose the length of the windows, which then do not grow for a p99."""
+    """Whether the user chose `open_s`, which then holds for every rate."""
+    has_time_limit: bool = True
+    """Whether the run ends after `seconds_max`, even if blocks are missing."""
+    is_opening: bool = False
     focus: Table = field(default_factory=dict)
     targets: tuple[Target, ...] = ()
     """External endpoints to measure instead of starting servers. `variants` holds their names."""
@@ -164,7 +173,8 @@ class Profile:
     def focused(self) -> Profile:
         """Return the plan for workloads that the user names or describes, instead of the suite."""
         whole = replace(self, latency_rate=None, throughput_only=(), sparse=(), focus={})
-        return replace(whole, lead=(), featured=(), **_frozen(self.focus))
+        whole = replace(whole, lead=(), featured=(), one_round=(), has_time_limit=False)
+        return replace(whole, **_frozen(self.focus))
 
     def work(self, name: str) -> Workload:
         """Look up a workload by name: the user's own, or a preset."""
@@ -213,7 +223,7 @@ class Profile:
         own = (
             replace(one, protocol=work.protocol, is_cluster=work.is_cluster)
             for one in able
-            if name not in self.lead or one.shape not in self.lead_without
+            if name not in self.shown or one.shape not in self.lead_without
         )
         return [one for one in own if one.key not in self.skipped]
 
@@ -228,14 +238,24 @@ class Profile:
         return tuple(name for name in self.workloads if name in self.lead)
 
     @property
+    def shown(self) -> tuple[str, ...]:
+        """The workloads of `lead` and `featured` that this run measures."""
+        return tuple(name for name in self.workloads if name in (*self.lead, *self.featured))
+
+    @property
     def opening_blocks(self) -> int:
-        """The number of blocks at the start that measure only the leading workloads' throughput."""
+        """The number of blocks at the start that briefly measure only the leading workloads."""
+        if self.is_opening:
+            return self.blocks
         return min(OPENING_BLOCKS, max(0, self.blocks - SPARSE_BLOCKS)) if self.leading else 0
 
     def opening(self) -> Profile:
         """Return the plan of the `opening_blocks` alone."""
-        lead = self.leading
-        return replace(self, workloads=lead, throughput_only=lead, blocks=self.opening_blocks)
+        return replace(self, workloads=self.leading, blocks=self.opening_blocks, is_opening=True)
+
+    def share_of(self, block: int) -> float:
+        """The part of the usual rounds that a block gets."""
+        return OPENING_SHARE if block < self.opening_blocks else 1.0
 
     def blocks_of(self, name: str) -> range:
         """The numbers of the blocks (repetitions) in which the named workload is measured.
@@ -248,19 +268,26 @@ class Profile:
 
     def open_blocks_of(self, name: str) -> list[int]:
         """The numbers of the blocks that also measure the named workload in open loop."""
-        if name in self.throughput_only:
-            return []
-        return [one for one in self.blocks_of(name) if one >= self.opening_blocks]
+        return [] if name in self.throughput_only else list(self.blocks_of(name))
 
     def latency_rate_of(self, name: str) -> float | None:
         """The one rate at which the named workload's latency is measured; None for a sweep."""
+        if name in self.featured:
+            return self.featured_rate
         return self.lead_rate if name in self.lead else self.latency_rate
 
-    def open_s_at(self, rate: float) -> float:
-        """The planned length of an open-loop window at this rate."""
-        if self.open_s_is_fixed or rate not in self.rates:
+    def open_s_at(self, rate: float, name: str = "") -> float:
+        """The seconds of open-loop measurement per variant and repetition, at this rate."""
+        if self.open_s_is_fixed:
             return self.open_s
-        return max(self.open_s, min(P99_WINDOW_S_MAX, P99_SAMPLES / rate / self.blocks))
+        is_stated = name in self.shown or self.rates == (rate,)
+        seconds = max(self.open_s, self.stated_s) if is_stated else self.open_s
+        for_p99_s = P99_SAMPLES / rate / self.blocks
+        if rate in self.rates:
+            return max(seconds, min(P99_WINDOW_S_MAX, for_p99_s))
+        if self.rates and self.stated_s:  # the rest of the sweep gives time to the user's rate
+            return max(seconds / 2, min(seconds, for_p99_s))
+        return seconds
 
     @property
     def steps(self) -> tuple[float, ...]:
@@ -272,7 +299,9 @@ class Profile:
 
     def closed_s_of(self, name: str) -> float:
         """The seconds of closed-loop measurement per variant and repetition, for this workload."""
-        longer = (*self.leading, *self.featured) if self.leading else self.workloads[:1]
+        if name in self.one_round:
+            return min(self.closed_s, ONE_ROUND_S)
+        longer = self.shown if self.leading else self.workloads[:1]
         return self.closed_s * self.closed_factors[name not in longer]
 
     @property
@@ -289,16 +318,17 @@ class Profile:
     def _count_of(self, name: str) -> int:
         """Count a workload's variants. Unlike `variants_of`, this works before `resolved`."""
         group = self.work(name).group
-        omitted = tuple(f"proxy-{shape}:" for shape in self.lead_without if name in self.lead)
+        omitted = tuple(f"proxy-{shape}:" for shape in self.lead_without if name in self.shown)
         return sum(
             variants.carries(one, group) and not one.startswith(omitted) for one in self.variants
         )
 
     def _seconds_expected_of(self, name: str) -> float:
         rates = len(self.rates) if len(self.rates) > 1 or self.targets else len(self.steps) or 1
-        open_s = rates * self.open_s + sum(self.open_s_at(one) - self.open_s for one in self.rates)
-        open_s *= len(self.open_blocks_of(name))
-        closed_s = len(self.blocks_of(name)) * self.closed_s_of(name)
+        known = self.rates or tuple(filter(None, [self.latency_rate_of(name)]))
+        open_s = (rates - len(known)) * self.open_s + sum(self.open_s_at(at, name) for at in known)
+        open_s *= sum(map(self.share_of, self.open_blocks_of(name)))
+        closed_s = self.closed_s_of(name) * sum(map(self.share_of, self.blocks_of(name)))
         return (open_s * OPEN_OVERHEAD + closed_s * CLOSED_OVERHEAD) * self._count_of(name)
 
     @property
@@ -309,7 +339,7 @@ class Profile:
 
     @property
     def seconds_max(self) -> float:
-        """The run's time limit, at which it ends with the repetitions measured so far."""
+        """The time at which a run that `has_time_limit` ends with the blocks that it has."""
         return self.seconds_expected + self.spare_s
 
 

@@ -11,7 +11,7 @@ from typing import NamedTuple
 from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis.statistics import Scene, Summary
 from ztransport_bench.plan.variants import TWINS
-from ztransport_bench.report import budget, conditions, grids, overview, words
+from ztransport_bench.report import _added, _cores, budget, conditions, grids, overview, words
 from ztransport_bench.report.claims import sentences
 from ztransport_bench.report.sweep import Sweep, main_sweep, sweep_of
 from ztransport_bench.report.words import Grid
@@ -23,11 +23,9 @@ LINES_MAX = 29
 """
 HEAD_LINES_MIN, CAPTION_LINES_MIN, NOTE_LINES_MIN = 8, 5, 2
 """The lines that a paragraph keeps even if the tables must then lose rows."""
-REMARK_LINES_MAX = 2
-SETTING = (
-    "A cluster is 64 clients, a gateway and a broker under Trio, with 128 B requests. Its JSON "
-    "handler parses, yields once and writes JSON."
-)
+REMARK_LINES_MAX = 5
+SETTING = "A cluster is 64 clients, a gateway and a broker under Trio, with 128 B requests."
+MESH = "A mesh has three proxies."
 TITLE = "What encryption costs on this machine"
 MORE = "More variants or workloads: see --verbose."
 OUTCOMES = ("failed", "unfinished", "rejected")
@@ -85,7 +83,7 @@ class Answer:
         facts = " ".join([self.conditions, *notes])
         head, caption = self._head(HEAD_LINES_MIN), words.wrapped(self.caption, CAPTION_LINES_MIN)
         last = words.wrapped(facts, max(NOTE_LINES_MIN, room(*head, *caption)))
-        head = self._head(max(HEAD_LINES_MIN, room(self.title, *caption, *last)))
+        head = self._head(max(HEAD_LINES_MIN, room(*self._title(), *caption, *last)))
         caption = words.wrapped(self.caption, max(CAPTION_LINES_MIN, room(*head, *last)))
         return head, [*caption, *last]
 
@@ -96,7 +94,11 @@ class Answer:
         return "\n".join([*self._head(), *self._tables(), *lines])
 
     def _head(self, lines_max: int | None = None) -> list[str]:
-        return [words.shortened(self.title), "", *words.wrapped(self.recommendation, lines_max), ""]
+        return [*self._title(), *words.wrapped(self.recommendation, lines_max), ""]
+
+    def _title(self) -> list[str]:
+        """Return two lines: a long title takes the blank one, so that it keeps its handler."""
+        return [*words.wrapped(self.title, 2), ""][:2]
 
     def _tables(self, fewer: int = 0) -> Iterator[str]:
         """Yield the tables' lines, with `fewer` rows taken from the ends of the longest ones."""
@@ -117,52 +119,72 @@ def of(summary: Summary) -> Answer:
     sweep, label = main_sweep(summary), summary.manifest.get("label")
     # The most important variants come first, because a long table is truncated.
     variants = list(dict.fromkeys([*sweep.leading, *sweep.variants]))
-    without_controls = [one for one in variants if one not in TWINS or sweep.closed is None]
-    table = grids.throughput(sweep.closed, variants)
-    at_rate = grids.at_rate(sweep.stated, without_controls or variants)
+    without_controls = [name for name in variants if name not in TWINS or sweep.closed is None]
+    rated = without_controls or variants
     scenes, claims = overview.closed_scenes(summary, sweep), sentences(sweep)
-    caption = list(_outcomes(summary, [*scenes, *filter(None, [sweep.stated])]))
+    shown = [*scenes, *filter(None, [sweep.stated])]
+    cores = _cores.sentences(summary.manifest, scenes)
     if len(scenes) > 1:
+        shown += [scene for scene in summary.scenes if overview.cpu_title(scene, sweep)]
         title, others = TITLE, overview.throughput(scenes, sweep)
         sections = [
-            Section(overview.added_cpu([one for one in summary.scenes if not one.rate], sweep)),
-            Section(others, overview.generator_limits(scenes, sweep)),
-            Section(overview.latency(sweep)),
+            Section(overview.latency(sweep), _inner_hops(sweep, sweep.columns)),
+            Section(overview.added_cpu(summary.scenes, sweep)),
+            Section(others, f"{cores} {overview.generator_limits(scenes, sweep)}".strip()),
         ]
-        caption += [*_precision(scenes[0]), *[SETTING] * sweep.is_cluster]
     else:
-        title, others = sweep.title + ": capacity" * sweep.is_capacity, Grid([], [])
+        title, others = (
+            f"{sweep.title}: capacity" if sweep.is_capacity else sweep.title,
+            Grid([], []),
+        )
         sections = [
-            Section(grids.throughput(sweep.closed, variants, is_brief=True)),
-            Section(at_rate),
+            Section(grids.added_at_rate(sweep.stated, rated), _inner_hops(sweep, variants)),
+            Section(grids.throughput(sweep.closed, variants, is_brief=True), cores),
         ]
-        caption += [*_generator_delay(sweep), *(claims if sweep.has_targets else ())]
-    if sweep.is_echo and not (sweep.is_cluster and scenes[1:]):
-        caption.append("The server only echoes.")
-    relevant = _without_unused_rough_results(summary)
+    shown = [scene for scene in summary.scenes if any(scene is own for own in shown)]
+    # A rough result that the summary does not show must not cast doubt on the others.
+    relevant = replace(
+        summary, scenes=[scene for scene in summary.scenes if not scene.rough or scene in shown]
+    )
     return Answer(
         title=f"{label}: {title}" if label else title,
         recommendation=budget.recommendation(summary),
-        sections=[one for one in sections if one.grid.rows],
-        table=table,
-        at_rate=at_rate,
+        sections=[section for section in sections if section.grid.rows],
+        table=grids.throughput(sweep.closed, variants),
+        at_rate=grids.at_rate(sweep.stated, rated),
         others=others,
         sentences=claims,
-        caption=" ".join(caption),
+        caption=" ".join([*_outcomes(summary, shown), *_legend(sweep, scenes)]),
         conditions=conditions.line(relevant),
         notes=conditions.notes(relevant),
     )
 
 
-def _without_unused_rough_results(summary: Summary) -> Summary:
-    """Drop the rough latencies of workloads that are only recorded: no figure here uses them.
+def _inner_hops(sweep: Sweep, variants: Sequence[str]) -> str:
+    """Name the variants that encrypt only the client's hop; empty if there are none."""
+    if not (names := [words.way(name) for name in variants if sweep.has_plaintext_inside(name)]):
+        return ""
+    if not sweep.is_cluster:
+        return "Every variant has plaintext from gateway to broker: see --pattern cluster."
+    return f"Plaintext from gateway to broker: {'; '.join(names)}."
 
-    They have no block to spare, so one disturbed window would make the whole answer rough.
-    """
-    if not (shown := summary.manifest["scenario"].get("shown")):
-        return summary
-    kept = [one for one in summary.scenes if one.workload in shown or not (one.rate and one.rough)]
-    return replace(summary, scenes=kept)
+
+def _legend(sweep: Sweep, closed: Sequence[Scene]) -> Iterator[str]:
+    """Explain the tables, which show the main workload and the `closed` results."""
+    if sweep.has_targets:
+        yield from sentences(sweep)
+        return
+    scenes = list(filter(None, (sweep.stated, sweep.closed)))
+    if any(found.ratio.generations > 1 for scene in scenes for found in scene.comparisons):
+        yield "± is the 95 % interval."
+    if closed[1:] and (control := _added.of(scenes[0], st.TWIN_1, st.SERVER_CPU)):
+        yield f"Two identical servers differed by {_added.text(control, '')} µs."
+    if closed[1:] and sweep.is_cluster:
+        yield SETTING
+    elif sweep.is_echo:
+        yield "The server only echoes."
+    if sweep.mesh:
+        yield MESH
 
 
 def _outcomes(summary: Summary, shown: Sequence[Scene]) -> Iterator[str]:
@@ -183,19 +205,7 @@ def _outcomes(summary: Summary, shown: Sequence[Scene]) -> Iterator[str]:
             yield f"{name.capitalize()}: {named}."
     if rows and not any(lost.values()):
         every = (one for scene in summary.scenes for one in scene.costs)
-        has_others = any(one.unfinished or one.rejected for one in every)
-        others = ", except at other rates: see --verbose" * has_others
-        yield f"None rejected, failed or unfinished{others}."
-
-
-def _precision(scene: Scene) -> Iterator[str]:
-    if any(one.ratio.has_verdict for one in scene.comparisons):
-        yield "± is the 95 % interval."
-    if control := scene.between(st.TWIN_1, st.PLAIN, st.THROUGHPUT):
-        yield f"Two identical servers differed by {words.percent(control.ratio.median - 1)}."
-
-
-def _generator_delay(sweep: Sweep) -> Iterator[str]:
-    first = sweep.stated.costs[0] if sweep.stated else None
-    if first and (delay := first.send_delay_us.get(0.5)) and (p50 := first.response_us[0.5]):
-        yield f"The load generator's own delay is {words.percent(delay / p50)} of the first p50."
+        if any(costs.unfinished or costs.rejected for costs in every):
+            yield "None rejected, failed or unfinished, except at other rates: see --verbose."
+        else:
+            yield "None rejected, failed or unfinished."

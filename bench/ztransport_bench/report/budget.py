@@ -1,29 +1,29 @@
 """The recommendation: which encrypted variant carries a rate within a latency budget, and why.
 
 A variant that fails, is overloaded, saturates its core or rejects what another serves is never
-offered. It meets a budget only if the whole interval of its p99 does. Among the rest, the paired
-comparison of the server side's CPU time decides. TLS and mutual TLS in the process are one answer.
+offered. It meets a budget only if the whole interval of its p99 does. The module `_choice`
+decides among the rest.
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from typing import Any
 
 import numpy as np
 
 from ztransport_bench.analysis import intervals, metrics, validity
-from ztransport_bench.analysis import statistics as st
-from ztransport_bench.analysis.statistics import Comparison, Costs, Scene, Summary
-from ztransport_bench.plan.variants import EDGE, TWINS, VARIANTS
-from ztransport_bench.report import overview, words
+from ztransport_bench.analysis.statistics import Costs, Scene, Summary
+from ztransport_bench.plan.variants import TWINS, VARIANTS
+from ztransport_bench.report import _choice, words
 from ztransport_bench.report.sweep import (
-    CLUSTER_JSON,
-    MANY_CLIENTS,
+    CLUSTER_ECHO,
+    CLUSTER_LARGE,
+    MAIN_WORKLOADS,
     Sweep,
     main_sweep,
-    paired,
     sweep_of,
 )
 from ztransport_bench.report.words import Grid
@@ -32,16 +32,13 @@ __all__ = ["Point", "advice", "at_rate", "recommendation"]
 
 MEETS, UNSURE, MISSES = "within", "inconclusive", "over"
 FAILED, OVERLOADED, SATURATED = "messages failed", "overloaded", "saturated"
-IN_PROCESS = (st.TLS, st.MTLS)
-TIMES_MIN = 1.5
-"""From this ratio on, a sentence says "times as many" instead of a percentage."""
 
 
 @dataclass(frozen=True, slots=True)
 class Point:
     """A variant's latency and CPU use at one offered rate, NaN if unknown.
 
-    `fault` is the reason why it cannot sustain that rate, if any.
+    `fault` is the reason why it cannot sustain that rate, and `doubt` why the run cannot tell.
     """
 
     variant: str
@@ -52,6 +49,7 @@ class Point:
     p99_high_us: float = math.nan
     cores: float = math.nan
     server_cores: float = math.nan
+    doubt: str | None = None
 
     @property
     def is_encrypted(self) -> bool:
@@ -62,6 +60,8 @@ class Point:
         """Classify the p99 interval against a budget: within, over or inconclusive."""
         if self.fault is not None:
             return MISSES
+        if self.doubt is not None:
+            return UNSURE
         if budget_s is None or self.p99_high_us <= 1e6 * budget_s:
             return MEETS
         return MISSES if self.p99_low_us > 1e6 * budget_s else UNSURE
@@ -69,7 +69,10 @@ class Point:
 
 def at_rate(summary: Summary, rate: float) -> list[Point]:
     """Interpolate each variant's figures at a rate; empty outside the measured rates."""
-    sweep = main_sweep(summary)
+    return _at_rate(summary, main_sweep(summary), rate)
+
+
+def _at_rate(summary: Summary, sweep: Sweep, rate: float) -> list[Point]:
     below = [one for one in sweep.rates if (one.rate or 0) <= rate][-1:]
     above = [one for one in sweep.rates if (one.rate or 0) >= rate][:1]
     if not below or not above:
@@ -78,24 +81,28 @@ def at_rate(summary: Summary, rate: float) -> list[Point]:
     for variant in (one for one in sweep.variants if one not in TWINS):
         low, high = (scene.of(variant) for scene in ends)
         if low and high:
-            columns = zip(_figures(low), _figures(high), strict=True)
-            rates = [one.rate or 0 for one in ends]
-            figures = (float(np.interp(rate, rates, two)) for two in columns)
+            rates, (first, last) = [scene.rate or 0 for scene in ends], map(_figures, (low, high))
+            figures: dict[str, Any] = {
+                name: float(np.interp(rate, rates, (first[name], last[name]))) for name in first
+            }
             fault = _fault(sweep, high, rate) or _rejects_more(ends[-1], variant)
             has_failed = _has_failed(summary, variant, rates[-1])
-            points.append(Point(variant, FAILED if has_failed else fault, *figures))
+            points.append(Point(variant, FAILED if has_failed else fault, **figures))
     return points
 
 
-def _figures(costs: Costs) -> list[float]:
-    """Return the numeric fields of a `Point`, in order, for one measured rate."""
-    p99 = costs.p99_us
-    figures = [
-        *(costs.response_us[0.5], costs.response_us[0.99]),
-        *((p99.low, p99.high) if p99 and p99.has_verdict else (None, None)),
-        *(costs.cores, costs.server_cores),
-    ]
-    return [math.nan if one is None else one for one in figures]
+def _figures(costs: Costs) -> dict[str, float]:
+    """Return the numeric fields of a `Point` for one measured rate."""
+    p99 = costs.p99_us if costs.p99_us and costs.p99_us.has_verdict else None
+    figures = {
+        "p50_us": costs.response_us[0.5],
+        "p99_us": costs.response_us[0.99],
+        "p99_low_us": p99.low if p99 else None,
+        "p99_high_us": p99.high if p99 else None,
+        "cores": costs.cores,
+        "server_cores": costs.server_cores,
+    }
+    return {name: math.nan if value is None else value for name, value in figures.items()}
 
 
 def _has_failed(summary: Summary, variant: str, rate: float) -> bool:
@@ -136,189 +143,120 @@ def _rejected(costs: Costs) -> float:
     return costs.rejected / max(1, costs.offered)
 
 
-def _by_throughput(summary: Summary, rate: float) -> list[Point]:
+def _by_throughput(summary: Summary, sweep: Sweep, rate: float) -> Iterator[Point]:
     """Judge the variants at a rate that was not offered, by their throughput alone."""
-    sweep, points = main_sweep(summary), []
-    for variant in (one for one in sweep.variants if one not in TWINS):
+    lower = [scene for scene in sweep.rates if (scene.rate or 0) <= rate]
+    for variant in (name for name in sweep.variants if name not in TWINS):
+        costs, most = sweep.in_closed_loop(variant), sweep.throughput(variant)
         if _has_failed(summary, variant, rate):
-            points.append(Point(variant, FAILED))
-        elif most := sweep.throughput(variant):
-            is_full = rate >= validity.SATURATED_SHARE * most
-            fault = f"reached {words.count(most)}/s" if is_full else None
-            points.append(Point(variant, fault or _rejects_more(sweep.closed, variant)))
-    return points
+            yield Point(variant, FAILED)
+        elif costs is None or not most:
+            continue
+        elif rate < validity.SATURATED_SHARE * most:
+            yield Point(variant, _rejects_more(sweep.closed, variant))
+        elif _is_exhausted(sweep, costs) or any(_overloads(scene, variant) for scene in lower):
+            yield Point(variant, f"reached {words.count(most)}/s")
+        else:
+            held = f"with {costs.in_flight:,} in flight" if costs.in_flight else "in closed loop"
+            yield Point(variant, None, doubt=f"reached {words.count(most)}/s {held}")
+
+
+def _overloads(scene: Scene, variant: str) -> bool:
+    costs = scene.of(variant)
+    return costs is not None and costs.is_overloaded and costs.server_is_saturated
 
 
 def recommendation(summary: Summary, rate: float | None = None, p99_s: float | None = None) -> str:
     """Recommend a variant for a rate and p99 budget; by default those of the run."""
-    sweep = main_sweep(summary)
-    p99_s = p99_s or summary.manifest.get("p99_budget_s")
-    rate = rate or (sweep.stated.rate if sweep.stated else None) or 0.0
-    unmeasured = []
-    points = at_rate(summary, rate)
+    sweep, advice = main_sweep(summary), list[str]()
+    p99_s, rate = p99_s or summary.manifest.get("p99_budget_s"), rate or _stated_rate(sweep)
+    points = _at_rate(summary, sweep, rate)
     # In an interrupted round, a variant must not win because it was the first to be measured.
-    is_partial = not summary.manifest["complete"] and len(points) < len(
-        {*sweep.variants} - {*TWINS}
-    )
-    if is_partial or not points:
-        points = _by_throughput(summary, rate)
-        option = f"--rate {rate:.0f}" if rate else "--rate"
-        unmeasured, p99_s = [f"For latency, measure with {option}."], None
+    is_partial = len(points) < len({*sweep.variants} - {*TWINS})
+    if not points or (is_partial and not summary.manifest["complete"]):
+        points, p99_s = list(_by_throughput(summary, sweep, rate)), None
+        advice.append(_how_to_measure(summary, sweep, rate))
     if not points:
-        return " ".join(["No recommendation: too little was measured.", *unmeasured])
+        return " ".join(["No recommendation: too little was measured.", *advice])
+    offered = [point for point in points if point.is_encrypted or sweep.has_targets]
+    choice = _choice_sentences(summary, _nearest(sweep, rate), offered, rate, p99_s)
+    return " ".join([*choice, *_ruled_out(offered, p99_s), *_rejections(sweep), *advice])
+
+
+def _stated_rate(sweep: Sweep) -> float:
+    return (sweep.stated.rate if sweep.stated else None) or 0.0
+
+
+def _nearest(sweep: Sweep, rate: float) -> Sweep:
+    """State the measured rate that is nearest to `rate`, since costs depend on the rate."""
+    nearest = min(sweep.rates, key=lambda scene: abs((scene.rate or 0) - rate), default=None)
+    return replace(sweep, stated=nearest)
+
+
+def _how_to_measure(summary: Summary, sweep: Sweep, rate: float) -> str:
+    """Name the options that measure the same workload at a rate."""
+    option = f"--rate {rate:.0f}" if rate else "--rate"
+    if summary.manifest["scenario"].get("custom"):
+        return f"For latency, repeat the run with {option}."
+    if sweep.workload == CLUSTER_ECHO:
+        return f"For latency, measure with --pattern cluster {option}."
+    if sweep.workload in ("", *MAIN_WORKLOADS):
+        return f"For latency, measure with {option}."
+    return f"For latency, measure with --workload {sweep.workload} {option}."
+
+
+def _choice_sentences(
+    summary: Summary, sweep: Sweep, offered: Sequence[Point], rate: float, p99_s: float | None
+) -> Iterator[str]:
     load = f"{rate:,.0f} {sweep.noun} a second" if rate else "the load"
-    load += f" with p99 within {words.duration(1e6 * p99_s)}" if p99_s else ""
-    offered = [one for one in points if one.is_encrypted or sweep.has_targets]
-    able = [one for one in offered if one.judged(p99_s) == MEETS]
+    if p99_s:
+        load += f" with p99 within {words.duration(1e6 * p99_s)}"
+    able = {point.variant: point for point in offered if point.judged(p99_s) == MEETS}
     if sweep.has_targets:
-        choice = [_of_targets(sweep, able, rate, load)]
-    elif able:
-        choice = list(_choice(summary, [one.variant for one in able], rate, p99_s))
+        yield _of_targets(list(able.values()), load)
+    elif not able:
+        yield _no_choice(sweep, offered, rate, load)
     else:
-        choice = [_no_choice(sweep, offered, rate, load)]
-    return " ".join([*choice, *_others(offered, p99_s), *_rejections(sweep), *unmeasured])
+        choice = _choice.choose(sweep, list(able))
+        yield _choice.verdict(sweep, choice.best, list(able))
+        if rate != _stated_rate(sweep):
+            yield f"It carries {rate:,.0f} {sweep.noun} a second."
+        if p99_s:
+            yield f"Its p99 stays within {words.duration(1e6 * p99_s)}."
+        yield from _choice.reasons(sweep, choice)
+        if sweep.workload != CLUSTER_LARGE:
+            yield from _at_large_size(summary, choice, list(able))
 
 
-def _of_targets(sweep: Sweep, able: Sequence[Point], rate: float, load: str) -> str:
+def _at_large_size(summary: Summary, choice: _choice.Choice, able: list[str]) -> Iterator[str]:
+    large = sweep_of(summary, CLUSTER_LARGE)
+    points = _at_rate(summary, large, _stated_rate(large))
+    carrying = [point.variant for point in points if point.variant in able and not point.fault]
+    return _choice.at_large_size(choice, large, carrying)
+
+
+def _of_targets(able: Sequence[Point], load: str) -> str:
     """Name the external endpoints that meet the budget. Their CPU use is unknown."""
-    named = []
-    for one in able:
-        p50 = None if math.isnan(one.p50_us) else f"p50 {words.duration(one.p50_us)}"
-        facts = ", ".join(filter(None, (p50, _share(sweep, one.variant, rate))))
-        named.append(words.way(one.variant) + f" ({facts})" * bool(facts))
+    named = [
+        words.way(point.variant)
+        if math.isnan(point.p50_us)
+        else f"{words.way(point.variant)} (p50 {words.duration(point.p50_us)})"
+        for point in able
+    ]
     if not named:
         return f"No target is shown to carry {load}."
     return f"Use {' or '.join(named)}: {'each' if named[1:] else 'it'} carries {load}."
 
 
-def _choice(summary: Summary, able: list[str], rate: float, p99_s: float | None) -> Iterator[str]:
-    """Name the cheapest of the `able` variants and those as cheap, then the reasons."""
-    sweep = main_sweep(summary)
-    has_both = set(IN_PROCESS) <= set(able)
-    answers = [one for one in able if not (has_both and one == st.MTLS)]
-    cheapest = [one for one in answers if not any(_costs_more(sweep, one, own) for own in answers)]
-    first, *equals = cheapest or answers
-    ways = [words.way(one) for one in (first, *equals)]
-    names = " or ".join(ways)
-    names += " on every hop" * (sweep.is_cluster and not equals and first in IN_PROCESS)
-    if equals and not _has_verdicts(sweep):
-        yield f"Too few repetitions to choose between {' and '.join(ways)}."
-        return
-    if equals:
-        yield f"Use {names}: this run shows no difference in their server CPU time."
-    elif has_both and first == st.TLS:
-        yield f"Use {names}, with or without client certificates."
-    else:
-        yield f"Use {names}."
-    subject, working = words.way(first) if equals else "it", sweep_of(summary, CLUSTER_JSON)
-    yield from _added(sweep, first, subject)
-    if first in IN_PROCESS and working.closed and sweep.is_echo:
-        yield from _transfer([sweep, working], first)
-    else:
-        yield from _reasons(sweep, first, subject)
-    if share := _share(sweep, first, rate):
-        used = next((one.server_cores for one in at_rate(summary, rate) if one.variant == first), 0)
-        cores = f" and uses {used:.2f} server cores" * (used > 0)
-        yield f"A load of {rate:,.0f} {sweep.noun} a second takes {share}{cores}."
-    elif rate:
-        yield f"It carries {rate:,.0f} {sweep.noun} a second."
-    if p99_s:
-        yield f"Its p99 stays within {words.duration(1e6 * p99_s)}."
+def _is_exhausted(sweep: Sweep, costs: Costs) -> bool:
+    """Whether a throughput is the capacity of the server's side.
 
-
-def _added(sweep: Sweep, chosen: str, subject: str) -> Iterator[str]:
-    """State the CPU time that the chosen variant adds to a request, and that a proxy adds."""
-    if not sweep.closed or (own := overview.added(sweep.closed, chosen)) == words.UNKNOWN:
-        return
-    text = f"{subject[0].upper()}{subject[1:]} adds {own} of server CPU time to a {sweep.noun[:-1]}"
-    if (proxy := sweep.proxies[0]) and proxy != chosen:
-        text += f", against {overview.added(sweep.closed, proxy)} for {words.way(proxy)}"
-        text += " with plaintext behind it" * sweep.is_cluster
-    yield f"{text}."
-
-
-def _transfer(sweeps: Sequence[Sweep], chosen: str) -> Iterator[str]:
-    """State what the added CPU time does to the throughput of the echo and of the JSON handler."""
-    parts = []
-    for sweep, name in zip(sweeps, ("an echo", "a JSON handler"), strict=True):
-        proxy = sweep.proxies[0] or ""
-        own, other = (paired(sweep.closed, one, st.PLAIN, st.THROUGHPUT) for one in (chosen, proxy))
-        rival = f" ({words.proxy(proxy)}: {words.signed(other.ratio.median)})" if other else ""
-        parts += [f"{words.signed(own.ratio.median)} with {name}{rival}"] if own else []
-    if parts:
-        yield f"Throughput changes by {', and by '.join(parts)}."
-
-
-def _has_verdicts(sweep: Sweep) -> bool:
-    scenes = filter(None, (sweep.closed, sweep.stated))
-    return any(one.ratio.has_verdict for scene in scenes for one in scene.comparisons)
-
-
-def _costs_more(sweep: Sweep, own: str, other: str) -> bool:
-    """Whether the paired comparison shows that `own` needs more CPU on the server's side."""
-    found = _difference(sweep, own, other) if own != other else None
-    return found is not None and found.ratio.median > 1
-
-
-def _difference(sweep: Sweep, own: str, other: str) -> Comparison | None:
-    """Return a significant ratio of server CPU time: at the stated rate, or else in closed loop."""
-    found = (paired(one, own, other, st.SERVER_CPU) for one in (sweep.stated, sweep.closed))
-    return next((one for one in found if one and one.finding == intervals.DIFFERENCE), None)
-
-
-def _reasons(sweep: Sweep, chosen: str, subject: str) -> Iterator[str]:
-    """Compare the chosen variant with its main alternative and with plaintext."""
-    proxy = sweep.proxies[0] or sweep.proxies[1]
-    rival = (proxy or sweep.best(EDGE)) if chosen in IN_PROCESS else sweep.best(st.TLS)
-    phrases = [
-        one for other in (rival, st.PLAIN) if other and (one := _against(sweep, chosen, other))
-    ]
-    if phrases[1:] and phrases[0].split()[0] == phrases[1].split()[0]:
-        phrases[1] = phrases[1].partition(" ")[2]  # the same verb
-    if phrases:
-        text = f"{subject} {', and '.join(phrases)}."
-        has_clients = sweep.workload == MANY_CLIENTS
-        yield f"With 64 clients and an echo {text}" if has_clients else text[0].upper() + text[1:]
-
-
-def _against(sweep: Sweep, own: str, other: str) -> str | None:
-    """Phrase a significant difference in throughput, or else in CPU time."""
-    is_shared = other not in (st.PLAIN, *IN_PROCESS) and sweep.proxy_shares_core
-    name = words.way(other) + " on the same core" * is_shared
-    found = paired(sweep.closed, own, other, st.THROUGHPUT)
-    is_cheaper = other != st.PLAIN and _costs_more(sweep, other, own)
-    # A proxy on a core of its own may carry more and yet cost more, which is then the reason.
-    if (
-        found
-        and found.finding == intervals.DIFFERENCE
-        and not (is_cheaper and found.ratio.median < 1)
-    ):
-        ratio = found.ratio.median
-        if ratio >= TIMES_MIN:
-            return f"serves {words.supported(found.ratio, 2)} times as many {sweep.noun} as {name}"
-        change = words.signed(ratio)[1:]
-        return f"serves {change} {'more' if ratio > 1 else 'fewer'} {sweep.noun} than {name}"
-    if cpu := _difference(sweep, own, other):
-        change = words.signed(cpu.ratio.median)[1:]
-        return f"needs {change} {'more' if cpu.ratio.median > 1 else 'less'} server CPU than {name}"
-    return None
-
-
-def _share(sweep: Sweep, variant: str, rate: float) -> str | None:
-    """Phrase the share of a variant's capacity that a rate takes; None if that is unknown."""
-    costs, most = sweep.in_closed_loop(variant), sweep.throughput(variant)
-    if not costs or not most or not 0 < rate <= most:
-        return None
-    if (percent := 100 * rate / most) < 1:
-        return "under 1 % of its capacity"
-    return f"{'about' if _is_server_bound(costs) else 'at most'} {percent:.0f} % of its capacity"
-
-
-def _is_server_bound(costs: Costs) -> bool:
-    """Whether the server's side was the bottleneck; if not, its capacity exceeds the throughput."""
+    At a fixed concurrency it is not, even on a full core: with more in flight, more is batched.
+    """
     if costs.limited_by is None:  # an open loop
         return costs.server_is_saturated
-    return not any(one in costs.limited_by for one in (metrics.GENERATOR, metrics.IN_FLIGHT))
+    others = metrics.GENERATOR, metrics.IN_FLIGHT
+    return sweep.is_capacity and not any(limit in costs.limited_by for limit in others)
 
 
 def _no_choice(sweep: Sweep, encrypted: Sequence[Point], rate: float, load: str) -> str:
@@ -329,7 +267,7 @@ def _no_choice(sweep: Sweep, encrypted: Sequence[Point], rate: float, load: str)
     rows = [own for scene in scenes for one in encrypted if (own := scene.of(one.variant))]
     reached = ((one.throughput.median, one.variant) for one in rows if one.throughput)
     capacity, best = max(reached, default=(0.0, ""))
-    is_known = any(_is_server_bound(one) for one in rows if one.variant == best)
+    is_known = any(_is_exhausted(sweep, one) for one in rows if one.variant == best)
     if not is_known or capacity >= rate or not all(one.fault for one in encrypted):
         return f"No encrypted variant is shown to carry {load}."
     return (
@@ -338,7 +276,7 @@ def _no_choice(sweep: Sweep, encrypted: Sequence[Point], rate: float, load: str)
     )
 
 
-def _others(points: Sequence[Point], p99_s: float | None) -> Iterator[str]:
+def _ruled_out(points: Sequence[Point], p99_s: float | None) -> Iterator[str]:
     for status, opening in ((UNSURE, "Inconclusive for"), (MISSES, "Ruled out:")):
         own = [one for one in points if one.judged(p99_s) == status]
         if named := [f"{words.way(one.variant)} ({_why(one, status)})" for one in own]:
@@ -346,11 +284,12 @@ def _others(points: Sequence[Point], p99_s: float | None) -> Iterator[str]:
 
 
 def _why(point: Point, status: str) -> str:
-    if point.fault or math.isnan(point.p99_high_us):
-        lacking = "samples" if math.isnan(point.p99_us) else "blocks"
-        return point.fault or f"too few {lacking} for p99" + ": raise --seconds" * (
-            lacking == "samples"
-        )
+    if reason := point.fault or point.doubt:
+        return reason
+    if math.isnan(point.p99_us):
+        return "too few samples for p99: raise --seconds"
+    if math.isnan(point.p99_high_us):
+        return "too few blocks for p99"
     if status == MISSES:
         return f"p99 {words.duration(point.p99_us)}"
     return f"p99 up to {words.duration(point.p99_high_us)}"
@@ -368,14 +307,13 @@ def advice(summary: Summary, rate: float, p99_ms: float) -> str:
     rows = [
         [
             words.way(one.variant),
-            (_share(sweep, one.variant, rate) or words.UNKNOWN).removesuffix(" of its capacity"),
             *map(words.duration, (one.p50_us, one.p99_us, one.p99_high_us)),
             "unknown" if math.isnan(one.server_cores) else f"{one.server_cores:.2f}",
             one.fault or one.judged(p99_ms / 1e3),
         ]
-        for one in at_rate(summary, rate) or _by_throughput(summary, rate)
+        for one in at_rate(summary, rate) or _by_throughput(summary, sweep, rate)
     ]
-    headers = [f"at {rate:,.0f} messages/s", "of capacity", "p50", "p99", "up to", "server cores"]
+    headers = [f"at {rate:,.0f} messages/s", "p50", "p99", "up to", "server cores"]
     table = words.narrowed(Grid([*headers, "budget"], rows), ["server cores"])
     chosen = words.wrapped(recommendation(summary, rate, p99_ms / 1e3))
     return "\n".join([*chosen, "", *words.aligned(table)])

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from statistics import median_low
 from typing import Any
 
@@ -12,19 +12,30 @@ from matplotlib.figure import Figure
 from matplotlib.patches import Patch
 from matplotlib.ticker import EngFormatter, FixedLocator, FuncFormatter, LogLocator, NullLocator
 
+from ztransport_bench.analysis import metrics
 from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis.intervals import Estimate
 from ztransport_bench.analysis.statistics import Comparison, Costs, Scene, Summary
 from ztransport_bench.plan.variants import TWINS
-from ztransport_bench.report import style, words
+from ztransport_bench.report import _added, style, words
 from ztransport_bench.report.overview import closed_scenes, is_generator_bound
 from ztransport_bench.report.sweep import Sweep, main_sweep
 
-__all__ = ["cores", "cpu_per_call", "latency", "overview", "percentiles", "svg", "throughput"]
+__all__ = [
+    "added",
+    "cores",
+    "cpu_per_call",
+    "latency",
+    "overview",
+    "percentiles",
+    "svg",
+    "throughput",
+]
 
 WIDTH_INCHES, ROW_INCHES, PLOT_INCHES = 4.6, 0.42, 2.7
 BAR_INCHES, HEADING_BARS, HEADING_CHARACTERS_MAX = 0.19, 2.1, 54
-SHARES = (0.5, 0.9, 0.99, 0.999)
+SHARES = {share: name for name, share in metrics.SHARES.items()}
+SPREAD = 0.3
 OUTLIER_FACTOR = 10
 """A latency axis ends at this multiple of the variants' typical worst value."""
 INK, GRID = "#777777", "#88888840"
@@ -39,8 +50,51 @@ STYLE = {
     **dict.fromkeys(("xtick.color", "ytick.color"), INK),
 }
 
-Curves = Mapping[str, Sequence[tuple[float, float, str]]]
-"""Each variant's points: x, y, and its overload or saturation there, if any."""
+Curves = Mapping[str, Sequence[tuple[float, Estimate, str]]]
+"""Each variant's points: x, y with its interval, and its overload or saturation there, if any."""
+
+
+def added(sweep: Sweep) -> Figure | None:
+    """Plot the CPU time and latency that each variant adds to plaintext at the stated rate.
+
+    Returns None if nothing can be compared with an interval.
+    """
+    groups = {
+        metric: own
+        for metric in (st.SERVER_CPU, st.P50)
+        if (own := dict(_additions(sweep, metric)))
+    }
+    if not groups or sweep.stated is None:
+        return None
+    bars = sum(len(own) + HEADING_BARS + 1 for own in groups.values())
+    with mpl.rc_context(STYLE):
+        figure = Figure((WIDTH_INCHES, 0.4 + BAR_INCHES * bars), layout="constrained")
+        panels = figure.subplots(len(groups), squeeze=False).flat
+        for panel, (metric, own) in zip(panels, groups.items(), strict=True):
+            _draw_additions(panel, own)
+            panel.set_title(f"added {_added.TITLES[metric]}, µs", fontsize=9, weight="bold")
+        load = f"{sweep.stated.rate:,.0f} {sweep.noun} a second"
+        figure.supxlabel(f"over plaintext at {load}, with 95 % intervals", fontsize=9)
+    return figure
+
+
+def _additions(sweep: Sweep, metric: str) -> Iterator[tuple[str, Estimate]]:
+    for name in sweep.variants:
+        more = _added.of(sweep.stated, name, metric)
+        if name not in TWINS and more and more.has_verdict:
+            yield name, more
+
+
+def _draw_additions(panel: Axes, additions: Mapping[str, Estimate]) -> None:
+    for place, (name, more) in enumerate(additions.items()):
+        panel.barh(place, more.median, 0.7, color=_colour(name))
+        panel.plot([more.low, more.high], [place] * 2, color=INK, linewidth=1.5)
+        edges = panel.get_yaxis_transform()
+        panel.text(1.02, place, _added.text(more), transform=edges, va="center", fontsize=9)
+    panel.set_yticks(range(len(additions)), list(map(words.brief_way, additions)))
+    panel.tick_params(labelsize=9, left=False)
+    panel.locator_params(axis="x", nbins=4)
+    panel.invert_yaxis()
 
 
 def overview(summary: Summary) -> Figure | None:
@@ -79,7 +133,9 @@ def overview(summary: Summary) -> Figure | None:
         panel.spines["left"].set_visible(False)
         panel.spines["bottom"].set_bounds(0, most)
         baseline = words.shortened(words.way(groups[0][0].baseline), 16)
-        panel.set_xlabel(f"share of {baseline}'s throughput, with 95 % intervals", fontsize=9)
+        panel.set_xlabel(
+            f"share of {baseline}'s throughput at full load, with 95 % intervals", fontsize=9
+        )
     return figure
 
 
@@ -88,7 +144,8 @@ def _draw_workload(panel: Axes, top: float, scene: Scene, changes: Sequence[Comp
     edges, base = panel.get_yaxis_transform(), scene.of(scene.baseline)
     figure = words.supported(base.throughput if base else None)
     rate = f"{words.way(scene.baseline)}: {figure} a second"
-    rate += ", limited by the load generator" * is_generator_bound(scene, scene.baseline)
+    if is_generator_bound(scene, scene.baseline):
+        rate += ", limited by the load generator"
     text: dict[str, Any] = {"va": "center", "fontsize": 9, "in_layout": False}
     title = words.shortened(scene.title, HEADING_CHARACTERS_MAX)
     panel.text(0, top + 0.3, title, transform=edges, weight="bold", **text)
@@ -108,17 +165,26 @@ def _draw_workload(panel: Axes, top: float, scene: Scene, changes: Sequence[Comp
 def percentiles(sweep: Sweep) -> Figure:
     """Plot each variant's latency by percentile, at the rate that the summary states."""
     rows = [one for one in (sweep.stated.costs if sweep.stated else ()) if one.variant not in TWINS]
+    # The variants stand side by side, so that their intervals do not cover each other.
     curves = {
-        one.variant: [
-            (place, us, "") for place, share in enumerate(SHARES) if (us := one.response_us[share])
+        costs.variant: [
+            (place + SPREAD * ((number + 0.5) / len(rows) - 0.5), us, "")
+            for place, share in enumerate(SHARES)
+            if (us := _percentile(costs, share))
         ]
-        for one in rows
+        for number, costs in enumerate(rows)
     }
     with mpl.rc_context(STYLE):
         figure, panel = _curves(curves)
         panel.set_xticks(range(len(SHARES)), [f"p{100 * one:g}" for one in SHARES])
-        _latency_axis(panel, curves, "latency")
+        _latency_axis(panel, curves, "latency, with 95 % intervals")
     return figure
+
+
+def _percentile(costs: Costs, share: float) -> Estimate | None:
+    """Return a percentile of the latency, or None if it has no reliable interval."""
+    found: Estimate | None = getattr(costs, f"{SHARES[share]}_us") if share in SHARES else None
+    return found if found and found.has_verdict else None
 
 
 def _latency_axis(panel: Axes, curves: Curves, label: str) -> None:
@@ -126,15 +192,17 @@ def _latency_axis(panel: Axes, curves: Curves, label: str) -> None:
     panel.set_ylabel(label)
     if not (times := [[us for _, us, _ in own] for own in curves.values() if own]):
         return
-    low, worst = min(map(min, times)), sorted(map(max, times))
+    low = min(us.low for own in times for us in own)
+    worst = sorted(max(us.high for us in own) for own in times)
     high = min(worst[-1], OUTLIER_FACTOR * median_low(worst))
     panel.set_yscale("log")
     panel.set_ylim(low / 1.3, high * 1.3)
     panel.yaxis.set_major_locator(LogLocator(subs=(1,) if high > 300 * low else (1, 2, 5)))
     panel.yaxis.set_minor_locator(NullLocator())
     panel.yaxis.set_major_formatter(FuncFormatter(lambda us, _: words.duration(us)))
-    beyond = [(name, own[-1]) for name, own in curves.items() if own and own[-1][1] > high * 1.3]
-    notes = (f"{words.way(name)} reaches {words.duration(us)}" for name, (_, us, _) in beyond)
+    ends = {name: own[-1][1].high for name, own in curves.items() if own}
+    beyond = {name: us for name, us in ends.items() if us > high * 1.3}
+    notes = (f"{words.way(name)} reaches {words.duration(us)}" for name, us in beyond.items())
     panel.set_title("\n".join(notes), fontsize=9)
 
 
@@ -189,16 +257,16 @@ def cpu_per_call(scene: Scene) -> Figure:
 
 def latency(sweep: Sweep, share: float = 0.99) -> Figure:
     """A percentile of the response time against the offered rate; at a single rate as bars."""
-    if len(sweep.rates) == 1 and share in (0.5, 0.99):
+    if len(sweep.rates) == 1:
         label = f"p{100 * share:g} latency in µs at {sweep.rates[0].rate:,.0f} messages/s"
         return _bars(
             sweep.rates[0],
-            lambda one: one.p50_us if share == 0.5 else one.p99_us,
+            lambda costs: _percentile(costs, share),
             words.supported_duration,
             label,
         )
     with mpl.rc_context(STYLE):
-        curves = _by_rate(sweep, lambda costs: costs.response_us[share])
+        curves = _by_rate(sweep, lambda costs: _percentile(costs, share))
         figure, panel = _against_rate(sweep, curves)
         _latency_axis(panel, curves, f"p{100 * share:g} latency")
     return figure
@@ -210,7 +278,7 @@ def cores(sweep: Sweep) -> Figure:
         label = f"server cores at {sweep.rates[0].rate:,.0f} messages/s"
         return _bars(sweep.rates[0], _cores, "{0.median:.2f}".format, label)
     with mpl.rc_context(STYLE):
-        figure, panel = _against_rate(sweep, _by_rate(sweep, lambda costs: costs.server_cores))
+        figure, panel = _against_rate(sweep, _by_rate(sweep, _cores))
         panel.set(ylabel="server cores", ylim=(0, None))
     return figure
 
@@ -226,7 +294,7 @@ def svg(figure: Figure, name: str, described: str) -> str:
         return style.svg(figure, name, described).replace(INK, "currentColor")
 
 
-def _by_rate(sweep: Sweep, value: Callable[[Costs], float | None]) -> Curves:
+def _by_rate(sweep: Sweep, value: Callable[[Costs], Estimate | None]) -> Curves:
     return {
         variant: [
             (scene.rate or 0, y, words.state(costs))
@@ -267,12 +335,15 @@ def _curves(curves: Curves) -> tuple[Figure, Axes]:
     return figure, panel
 
 
-def _line(panel: Axes, variant: str, points: Sequence[tuple[float, float, str]]) -> None:
+def _line(panel: Axes, variant: str, points: Sequence[tuple[float, Estimate, str]]) -> None:
     """Draw one variant's curve, with a ring around each point of saturation or overload."""
     if not points:
         return
-    xs, ys, marks = zip(*points, strict=True)
-    dashes = "--" if variant.startswith((st.MTLS, st.PROXY_MTLS, st.PROXY_MESH)) else "-"
+    xs, estimates, marks = zip(*points, strict=True)
+    ys, lows, highs = zip(*((own.median, own.low, own.high) for own in estimates), strict=True)
+    panel.vlines(xs, lows, highs, color=_colour(variant), linewidth=1)
+    dashed = st.MTLS, st.PROXY_MTLS, st.PROXY_MESH, st.PROXY_SIDECARS
+    dashes = "--" if variant.startswith(dashed) else "-"
     marker = style.marker(variant) or "D"
     panel.plot(
         xs, ys, dashes, color=_colour(variant), marker=marker, ms=4, label=words.way(variant)

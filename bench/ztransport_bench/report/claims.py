@@ -30,7 +30,7 @@ def sentences(sweep: Sweep, at_rate: Sequence[str] = (st.SERVER_CPU, st.P50)) ->
     pair_counterpart = st.MTLS if pair and pair.startswith(st.PROXY_MTLS) else st.TLS
     first = sweep.best(st.TLS) or sweep.best(st.MTLS) or single or pair or st.TLS
     # Only the first sentence that mentions a proxy says whether the proxy shared the server's core.
-    shared = ", which shares one core with the server" * sweep.proxy_shares_core
+    shared = ", which shares one core with the server" if sweep.proxy_shares_core else ""
     wanted = [
         ("plaintext", first, st.PLAIN, at_rate),
         (_proxy(sweep, single or "") + shared, st.TLS, single, at_rate),
@@ -40,6 +40,7 @@ def sentences(sweep: Sweep, at_rate: Sequence[str] = (st.SERVER_CPU, st.P50)) ->
             pair,
             (),
         ),
+        (f"the {words.way(sweep.mesh or '')}", st.TLS, sweep.mesh, at_rate),
         ("the edge, which also checks and audits each call", st.TLS, EDGE, ()),
     ]
     found = [

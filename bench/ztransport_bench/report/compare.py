@@ -22,7 +22,7 @@ from ztransport_bench.analysis.statistics import Costs, Scene, Summary
 from ztransport_bench.host.errors import BenchError
 from ztransport_bench.host.placement import BROKER_SIDECAR
 from ztransport_bench.plan.variants import REFERENCE
-from ztransport_bench.report import conditions, sweep, words
+from ztransport_bench.report import _cores, conditions, sweep, words
 from ztransport_bench.report.words import Grid
 
 __all__ = ["Change", "RunComparison", "of"]
@@ -109,9 +109,15 @@ class RunComparison:
         lines = [
             line
             for letter, name, one in zip("AB", self.names, self.summaries, strict=True)
-            for line in (f"{letter}: {name}", conditions.line(one), *conditions.notes(one))
+            for line in (
+                f"{letter}: {name}",
+                conditions.line(one),
+                _cores.sentences(one.manifest, one.scenes),
+                *conditions.notes(one),
+            )
+            if line
         ]
-        return [*lines, *[self.method] * self.is_gated]
+        return [*lines, self.method] if self.is_gated else lines
 
     @property
     def tables(self) -> list[tuple[str, Grid]]:
@@ -128,7 +134,7 @@ class RunComparison:
     def verdict(self) -> str:
         """A sentence that states whether B passes, and why not."""
         count, limit = len(self.regressions), f"the threshold of {100 * self.threshold:g} %"
-        found = f"{count or 'No'} regression{'s' * (count > 1)} beyond {limit}"
+        found = f"{count or 'No'} regression{'s' if count > 1 else ''} beyond {limit}"
         found = found if self.is_gated else "Nothing is judged without --threshold"
         parts = [f"{found}, but B fails: {'; '.join(self.faults)}." if self.faults else f"{found}."]
         if _processors_differ(*self.summaries):
@@ -157,10 +163,12 @@ class RunComparison:
         ]
 
     def _remark(self, one: Change) -> str:
-        return "measure again" if one in self.doubts else "other concurrency" * bool(one.allowance)
+        if one in self.doubts:
+            return "measure again"
+        return "other concurrency" if one.allowance else ""
 
     def __str__(self) -> str:
-        lines = [line for one in self.headings for line in words.wrapped(one, 2)]
+        lines = [line for one in self.headings for line in words.wrapped(one, 3)]
         for title, grid in self.tables:
             lines += ["", *words.wrapped(title), *words.aligned(grid)]
         return "\n".join([*lines, "", *words.wrapped(self.verdict)])

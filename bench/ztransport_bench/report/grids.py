@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis.intervals import Estimate
 from ztransport_bench.analysis.statistics import Costs, Scene
-from ztransport_bench.report import words
+from ztransport_bench.report import _added, words
 from ztransport_bench.report.words import UNKNOWN, Grid
 
 __all__ = ["OPTIONAL", "ROLE_TITLES", "at_rate", "costs", "grpc", "parts", "throughput"]
@@ -21,7 +21,10 @@ PART_TITLES = {
 }
 METRIC_TITLES = {st.THROUGHPUT: "messages/s", st.CPU: "CPU", st.SERVER_CPU: "server CPU"}
 OUTCOMES = ("rejected", "failed", "unfinished")
-OPTIONAL = ("MB/s", "achieved/s", "p90", "server cores", "server CPU", "limited by", "p50")
+OPTIONAL = (
+    *("MB/s", "achieved/s", "p90", "server cores", "server CPU", "limited by", "p50"),
+    *("CPU µs", "p50 µs"),
+)
 """The columns that the terminal drops, in this order, until a table fits its width."""
 THREE_DIGITS_US = 100
 
@@ -39,7 +42,8 @@ def throughput(scene: Scene | None, variants: Sequence[str], *, is_brief: bool =
     rate: Column = "messages/s", lambda one: words.supported(one.throughput)
     cpu: Column = "server CPU", _server_cpu
     columns = [rate, change, limit, size, NO_CPU if scene.has_targets else cpu, *_outcomes(scene)]
-    return _grid(_kind(scene), scene, variants, columns)
+    title = "at full load" if is_brief and not scene.has_targets else _kind(scene)
+    return _grid(title, scene, variants, columns)
 
 
 def _server_cpu(costs: Costs) -> str:
@@ -49,7 +53,7 @@ def _server_cpu(costs: Costs) -> str:
 
 
 def grpc(scene: Scene) -> Grid:
-    """Tabulate each gRPC variant's capacity and its server-side CPU time per call."""
+    """Tabulate each gRPC variant's throughput and its server-side CPU time per call."""
     rate: Column = "calls/s", lambda one: _two_digits(one.throughput)
     cpu = [_share("server µs", "broker"), _share("proxy µs", "server_proxy")]
     both = "CPU of both vs plaintext", _change(scene, st.SERVER_CPU)[1]
@@ -71,6 +75,22 @@ def at_rate(scene: Scene | None, variants: Sequence[str]) -> Grid:
     ]
     columns += [*more, *_state(scene), *_outcomes(scene)]
     return _grid(f"at {scene.rate or 0:,.0f} messages/s", scene, variants, columns)
+
+
+def added_at_rate(scene: Scene | None, variants: Sequence[str]) -> Grid:
+    """Like `at_rate`, but begin with the CPU time and latency that a variant adds to plaintext."""
+    if scene is None or not scene.of(st.PLAIN):
+        return at_rate(scene, variants)
+    columns: list[Column] = [
+        ("CPU µs", lambda one: _added.cell(scene, one.variant, st.SERVER_CPU)),
+        ("p50 µs", lambda one: _added.cell(scene, one.variant, st.P50)),
+        ("p90", lambda one: words.supported_duration(one.p90_us)),
+        ("p99", lambda one: words.supported_duration(one.p99_us)),
+        *_cores(),
+        ("achieved/s", _rate),
+    ]
+    title = f"at {scene.rate or 0:,.0f} messages/s"
+    return _grid(title, scene, variants, [*columns, *_state(scene), *_outcomes(scene)])
 
 
 def costs(scene: Scene) -> Grid:

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import replace
 
-from ztransport_bench.analysis import intervals, metrics
+from ztransport_bench.analysis import metrics
 from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis.statistics import Scene, Summary
-from ztransport_bench.report import words
-from ztransport_bench.report.sweep import CLUSTER_ECHO, MANY_CLIENTS, Sweep
+from ztransport_bench.report import _added, words
+from ztransport_bench.report.sweep import CLUSTER_ECHO, CLUSTER_LARGE, MANY_CLIENTS, Sweep
 from ztransport_bench.report.words import UNKNOWN, Grid
 
 __all__ = [
@@ -22,15 +21,7 @@ __all__ = [
     "throughput",
 ]
 
-HANDLER_US = 200
-"""The CPU time of the handler for which the summary estimates the cost."""
-UNITS = {
-    CLUSTER_ECHO: ("for each request, at full load", 1),
-    MANY_CLIENTS: ("for each request", 1),
-    "request-64k-x4": ("for each KiB in or out of a hop", 2 * 64),
-    "connect-128": ("for each new connection", 1),
-}
-"""The workloads whose CPU time is dominated by one kind of work, and its units in one request."""
+CONNECT = "connect-128"
 
 
 def closed_scenes(summary: Summary, main: Sweep) -> list[Scene]:
@@ -44,13 +35,7 @@ def closed_scenes(summary: Summary, main: Sweep) -> list[Scene]:
 def throughput(scenes: Sequence[Scene], main: Sweep) -> Grid:
     """Tabulate each workload's throughput in plaintext, and each variant's change from it."""
     rows = [[scene.title, *(_change(scene, one) for one in main.columns)] for scene in scenes]
-    return Grid(
-        [
-            f"{main.noun}/s, {main.cores} server core{'s' * (main.cores > 1)}",
-            *map(words.heading, main.columns),
-        ],
-        rows,
-    )
+    return Grid([f"full load, {main.noun}/s", *map(words.heading, main.columns)], rows)
 
 
 def generator_limits(scenes: Sequence[Scene], main: Sweep) -> str:
@@ -68,41 +53,41 @@ def generator_limits(scenes: Sequence[Scene], main: Sweep) -> str:
 
 
 def added_cpu(scenes: Sequence[Scene], main: Sweep) -> Grid:
-    """Tabulate the CPU time that each variant adds on the server's side, its proxy's included."""
-    variants = [one for one in main.columns if one != st.PLAIN]
-    known = {scene.workload: scene for scene in scenes if scene.of(st.PLAIN) and variants}
+    """Tabulate the server's and proxies' CPU time under the other loads that `cpu_title` names."""
     rows = [
-        [title, *(added(known[name], one, units) for one in variants)]
-        for name, (title, units) in UNITS.items()
-        if name in known and not (name == MANY_CLIENTS and CLUSTER_ECHO in known)
+        [title, *(_added.cell(scene, name, st.SERVER_CPU) for name in main.columns)]
+        for scene in sorted(scenes, key=lambda scene: scene.rate is None)
+        if (title := cpu_title(scene, main))
     ]
-    if rows and main.closed and main.workload in (CLUSTER_ECHO, MANY_CLIENTS):
-        shares = (_with_handler(main.closed, one) for one in variants)
-        rows.insert(1, [f"to a {HANDLER_US} µs handler, estimated", *shares])
-    return Grid(
-        ["server and proxy CPU time added", *map(words.heading, variants)],
-        rows,
-    )
+    return Grid(["server CPU time, µs", *map(words.heading, main.columns)], rows)
+
+
+def cpu_title(scene: Scene, main: Sweep) -> str | None:
+    """Name a result's row in `added_cpu`; None if it has none."""
+    if scene is main.closed:
+        return f"{_name(main)} at full load"
+    if scene.workload == CLUSTER_LARGE != main.workload and scene.rate:
+        return f"64 KiB at {scene.rate:,.0f}/s"
+    return "each new connection" if scene.workload == CONNECT and not scene.rate else None
+
+
+def _name(main: Sweep) -> str:
+    return "echo" if main.workload in (CLUSTER_ECHO, MANY_CLIENTS) else main.workload
 
 
 def latency(main: Sweep) -> Grid:
-    """Tabulate the main workload's median and p99 latency at the stated rate."""
+    """Tabulate the main workload's CPU time and latency at the stated rate."""
     if (scene := main.stated) is None:
         return Grid([], [])
     costs = list(filter(None, map(scene.of, main.columns)))
     rows = [
-        ["median", *(words.supported_duration(one.p50_us) for one in costs)],
-        ["90th percentile", *(words.supported_duration(one.p90_us) for one in costs)],
-        ["99th percentile", *(words.supported_duration(one.p99_us) for one in costs)],
+        [f"{title}, µs", *(_added.cell(scene, own.variant, metric) for own in costs)]
+        for metric, title in _added.TITLES.items()
     ]
-    if all(one.server_cores for one in costs):
-        rows.append(["server cores used", *(f"{one.server_cores:.2f}" for one in costs)])
     if any(states := list(map(words.state, costs))):
         rows.append(["state", *states])
-    title = f"latency of the first at {scene.rate or 0:,.0f}/s"
-    if main.workload in (CLUSTER_ECHO, MANY_CLIENTS):
-        title = f"echo latency at {scene.rate or 0:,.0f}/s"
-    return Grid([title, *(words.heading(one.variant) for one in costs)], rows)
+    title = f"{_name(main)} at {scene.rate or 0:,.0f}/s"
+    return Grid([title, *(words.heading(own.variant) for own in costs)], rows)
 
 
 def is_generator_bound(scene: Scene, variant: str) -> bool:
@@ -118,27 +103,7 @@ def _change(scene: Scene, variant: str) -> str:
     return words.supported(costs.throughput if costs else None)
 
 
-def _with_handler(scene: Scene, variant: str) -> str:
-    """Estimate the share of CPU time that a variant adds if a handler takes `HANDLER_US` more."""
-    plain, found = scene.of(st.PLAIN), scene.between(variant, st.PLAIN, st.SERVER_CPU)
-    if not (plain and plain.server_cpu_us and found):
-        return UNKNOWN
-    base = plain.server_cpu_us.median
-    return words.signed(1 + (found.ratio.median - 1) * base / (base + HANDLER_US))
-
-
 def added(scene: Scene, variant: str, units: int = 1) -> str:
-    """Format the CPU time that a variant adds on the server's side, with its interval if unsure."""
-    plain, found = scene.of(st.PLAIN), scene.between(variant, st.PLAIN, st.SERVER_CPU)
-    if not (plain and plain.server_cpu_us and found):
-        return UNKNOWN
-    ratio, base = found.ratio, plain.server_cpu_us
-    # The machine's speed scales the added time, so the interval covers plaintext's too.
-    spread = (base.high - base.low) / 2 / base.median * abs(ratio.median - 1)
-    more = replace(
-        ratio, median=ratio.median - 1, low=ratio.low - 1 - spread, high=ratio.high - 1 + spread
-    )
-    more = more.scaled(base.median / units)
-    if ratio.has_verdict and found.finding != intervals.DIFFERENCE:
-        return f"{more.median:.1f} µs ±{max(more.high - more.median, more.median - more.low):.1f}"
-    return f"{words.supported(more, 2)} µs"
+    """Format the CPU time that a variant adds on the server's side, with its interval."""
+    more = _added.of(scene, variant, st.SERVER_CPU)
+    return f"{_added.text(more.scaled(1 / units), '')} µs" if more else UNKNOWN

@@ -13,14 +13,25 @@ from ztransport_bench.analysis.record import Record, Run, write_whole
 from ztransport_bench.analysis.statistics import Scene, Summary
 from ztransport_bench.host.errors import BenchError
 from ztransport_bench.plan.variants import TWINS, VARIANTS, Hop
-from ztransport_bench.report import answer, charts, claims, conditions, grids, verbose, words
+from ztransport_bench.report import (
+    _cores,
+    answer,
+    charts,
+    claims,
+    conditions,
+    grids,
+    verbose,
+    words,
+)
 from ztransport_bench.report.compare import RunComparison
+from ztransport_bench.report.overview import closed_scenes
 from ztransport_bench.report.sweep import grpc_scene
 from ztransport_bench.report.words import Grid
 
 __all__ = ["PAGE", "build", "build_comparison", "render"]
 
 PAGE = "page.html"
+THROUGHPUT = "Throughput at full load"
 COLUMNS_MAX = 7
 """The most columns of figures that fit the page. A wider table is split."""
 
@@ -30,6 +41,7 @@ class Chart(NamedTuple):
 
     svg: str
     caption: str
+    remark: str = ""
 
 
 class Section(NamedTuple):
@@ -38,6 +50,7 @@ class Section(NamedTuple):
     title: str
     grids: list[Grid]
     reasons: list[str]
+    remark: str = ""
 
 
 def build(run: Run, summary: Summary) -> Path:
@@ -61,7 +74,7 @@ def render(run: Run, summary: Summary) -> str:
         has_rings=len(answer.main_sweep(summary).rates) > 1,
         topologies=_topologies(summary),
         grpc=_grpc(summary),
-        sections=list(map(_section, summary.scenes)),
+        sections=[_section(summary, scene) for scene in summary.scenes],
         manifest=summary.manifest,
         reproduce=conditions.command(summary.manifest),
         facts=_facts(summary),
@@ -105,27 +118,31 @@ def _write(path: Path, text: str, remedy: str) -> Path:
 
 
 def _charts(summary: Summary) -> Iterator[Chart]:
-    """Draw the throughput of all workloads, then the main workload's latency."""
+    """Draw the cost at the stated rate, then the throughput at full load, then the latency."""
     sweep = answer.main_sweep(summary)
-    overview = charts.overview(summary) or (sweep.closed and charts.throughput(sweep))
-    drawn = {"Throughput": overview} if overview else {}
+    drawn = {
+        "Cost at the stated rate": charts.added(sweep),
+        THROUGHPUT: charts.overview(summary) or charts.throughput(sweep),
+    }
     if sweep.stated:
         drawn[f"Latency: {words.title(sweep.stated)}"] = charts.percentiles(sweep)
     if len(sweep.rates) > 1:
         drawn["p99 latency against offered rate"] = charts.latency(sweep, 0.99)
         if not sweep.has_targets:
             drawn["Server cores against offered rate"] = charts.cores(sweep)
+    remarks = {THROUGHPUT: _cores.sentences(summary.manifest, closed_scenes(summary, sweep))}
     for number, (caption, figure) in enumerate(drawn.items()):
-        yield Chart(charts.svg(figure, f"chart{number}", caption), caption)
+        if figure and figure.axes[0].has_data():
+            svg = charts.svg(figure, f"chart{number}", caption)
+            yield Chart(svg, caption, remarks.get(caption, ""))
 
 
 def _topologies(summary: Summary) -> dict[str, list[Hop]]:
     """Return the hops of each variant of the main workload, by its display name."""
-    sweep, custom = answer.main_sweep(summary), summary.manifest["scenario"].get("custom") or {}
-    via_gateway = custom.get("via", sweep.workload).startswith("gateway")
+    sweep = answer.main_sweep(summary)
     return {
         words.way(name): replace(VARIANTS[name], is_cluster=sweep.is_cluster).hops(
-            via_gateway=via_gateway
+            via_gateway=sweep.has_gateway
         )
         for name in sweep.variants
         if name in VARIANTS and name not in TWINS
@@ -139,14 +156,15 @@ def _grpc(summary: Summary) -> dict[str, object] | None:
     return {
         "title": words.marked(scene.title, scene),
         "table": grids.grpc(scene),
-        "sentence": claims.of_grpc(scene),
+        "sentence": f"{claims.of_grpc(scene)} {_cores.sentences(summary.manifest, [scene])}",
         "chart": Chart(charts.svg(charts.cpu_per_call(scene), "grpc", caption), caption),
     }
 
 
-def _section(scene: Scene) -> Section:
+def _section(summary: Summary, scene: Scene) -> Section:
     tables = [*_split(grids.costs(scene)), grids.parts(scene)]
-    return Section(words.marked(words.title(scene), scene), tables, verbose.reasons(scene))
+    cores = _cores.sentences(summary.manifest, [scene])
+    return Section(words.marked(words.title(scene), scene), tables, verbose.reasons(scene), cores)
 
 
 def _split(grid: Grid) -> Iterator[Grid]:

@@ -6,15 +6,15 @@ from dataclasses import dataclass, replace
 
 from ztransport_bench.analysis import intervals
 from ztransport_bench.analysis import statistics as st
-from ztransport_bench.analysis.record import Record
 from ztransport_bench.analysis.statistics import Comparison, Costs, Scene, Summary
-from ztransport_bench.plan.variants import EDGE, TWINS
+from ztransport_bench.plan.variants import EDGE, PLAIN, TWINS, VARIANTS
+from ztransport_bench.report import _cores
 
 __all__ = ["MANY_CLIENTS", "Sweep", "grpc_scene", "main_sweep", "paired", "sweep_of"]
 
 MANY_CLIENTS = "connections-64-x1"
 """The workload that earlier default runs lead with."""
-CLUSTER_ECHO, CLUSTER_JSON = "cluster-echo", "cluster-json"
+CLUSTER_ECHO, CLUSTER_JSON, CLUSTER_LARGE = "cluster-echo", "cluster-json", "cluster-64k"
 MAIN_WORKLOADS = ("request-128", "request-128-x64")
 COLUMNS_MAX = 4
 
@@ -41,7 +41,8 @@ class Sweep:
     is_cluster: bool = False
     is_echo: bool = False
     cores: int = 1
-    """The number of cores that the server's side had, its proxy's included."""
+    """The number of cores that the servers had, without any that only a proxy had."""
+    has_gateway: bool = False
 
     @property
     def noun(self) -> str:
@@ -60,19 +61,30 @@ class Sweep:
         return self.best(st.PROXY_TLS), self.best(st.PROXY_MTLS) or self.best(st.PROXY_MESH)
 
     @property
+    def mesh(self) -> str | None:
+        """The name of the fastest variant with sidecars."""
+        return self.best(st.PROXY_SIDECARS)
+
+    def has_plaintext_inside(self, variant: str) -> bool:
+        """Whether an encrypted variant leaves the hop from gateway to broker in plaintext."""
+        if not self.has_gateway or (own := VARIANTS.get(variant)) is None or own.has_sidecars:
+            return False
+        return own.is_encrypted and replace(own, is_cluster=self.is_cluster).behind_gateway == PLAIN
+
+    @property
     def leading(self) -> list[str]:
         """The most important variants, which are kept when a table must be shortened."""
-        wanted = (st.PLAIN, st.TWIN_1, st.TLS, st.MTLS, *self.proxies, EDGE)
+        wanted = (st.PLAIN, st.TWIN_1, st.TLS, st.MTLS, *self.proxies, self.mesh, EDGE)
         return [one for one in self.variants if one in wanted]
 
     @property
     def columns(self) -> list[str]:
         """The few variants that a table or chart of several workloads has room for."""
         proxy = self.proxies[0] or self.proxies[1]
-        wanted = (st.PLAIN, st.TLS, st.MTLS, proxy)
+        wanted = (st.PLAIN, st.TLS, st.MTLS, proxy, self.mesh)
         others = [one for one in self.variants if one not in (*wanted, *TWINS)]
         own = [one for one in self.variants if one in wanted]
-        return [*own, *others][:COLUMNS_MAX] or self.variants
+        return [*own, *others][: max(COLUMNS_MAX, len(own))] or self.variants
 
     def in_closed_loop(self, variant: str) -> Costs | None:
         """Return a variant's closed-loop results, or None if it has none."""
@@ -119,17 +131,16 @@ def sweep_of(summary: Summary, workload: str) -> Sweep:
     rates = [scene for scene in scenes if scene.load == "open"]
     wanted = [scene for scene in rates if scene.rate in scenario.get("rates_asked", ())] or rates
     carried = list(filter(_is_carried, wanted))
-    cores, custom = _server_cores(summary.manifest, workload), scenario.get("custom") or {}
-    proxy = cores.pop("server_proxy")
-    has_proxy = any(one.role_cpu_us.get("server_proxy") for own in scenes for one in own.costs)
+    cores, custom = _cores.of_servers(summary.manifest, workload), scenario.get("custom") or {}
     return Sweep(
         title=scenes[0].title if scenes else "Nothing is measured yet",
         closed=next((scene for scene in scenes if scene.load == "closed"), None),
         rates=rates,
         stated=carried[-1] if carried else next(iter(wanted), None),
         is_capacity=scenario.get("calibration", {}).get(workload, {}).get("is_plateau", False),
-        proxy_shares_core=proxy in cores.values(),
-        cores=len({*cores.values(), *[proxy] * has_proxy}),
+        proxy_shares_core=_cores.core_of(summary.manifest, workload, "server_proxy") in cores,
+        cores=len(cores),
+        has_gateway=_cores.has_gateway(summary.manifest, workload),
         is_cluster=workload in scenario.get("cluster", ()),
         is_echo=not (custom.get("handler") or scenario.get("targets") or workload == CLUSTER_JSON)
         and "publish" not in custom.get("pattern", workload),
@@ -171,17 +182,3 @@ def grpc_scene(summary: Summary) -> Scene | None:
     scenario = summary.manifest["scenario"]
     names = () if scenario.get("targets") else scenario.get("grpc") or ()
     return next(filter(None, (sweep_of(summary, name).closed for name in names)), None)
-
-
-def _server_cores(manifest: Record, workload: str) -> dict[str, tuple[object, object]]:
-    """Return the machine and core of each role on the server's side of a workload."""
-    is_cluster = workload in manifest["scenario"].get("cluster", ())
-    key = "cluster_placement" if is_cluster else "placement"
-    found = {}
-    for role in ("server_proxy", "broker", *["gateway"] * is_cluster):
-        hosts = manifest.get("hosts", {}).items()
-        own = (one for one in hosts if role.removeprefix("server_") in one[1]["roles"])
-        name, host = next(own, ("", manifest["scenario"]))
-        cores = host.get(key) or manifest["scenario"].get(key, {})
-        found[role] = host.get("machine_id") or name, cores.get(role)
-    return found

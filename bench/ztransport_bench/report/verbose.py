@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ztransport.cli._terminal import printable
 from ztransport_bench.analysis.statistics import Scene, Summary
-from ztransport_bench.report import claims, conditions, grids, words
+from ztransport_bench.report import _cores, claims, conditions, grids, words
 from ztransport_bench.report.markdown import grid_text
 from ztransport_bench.report.sweep import grpc_scene
 
@@ -26,10 +26,11 @@ def details(summary: Summary) -> str:
     parts = [MEASURED_AS, *(f"Note: {line}" for line in conditions.caveats(summary))]
     if grpc := grpc_scene(summary):
         parts += ["", printable(words.marked(grpc.title, grpc)), grid_text(grids.grpc(grpc))]
-        parts += filter(None, [claims.of_grpc(grpc)])
+        parts += filter(None, [claims.of_grpc(grpc), _cores.sentences(summary.manifest, [grpc])])
     for scene in summary.scenes:
         title = printable(words.marked(words.title(scene), scene))
         parts += ["", title, grid_text(grids.costs(scene))]
+        parts += filter(None, [_cores.sentences(summary.manifest, [scene])])
         parts += [f"invalid, {printable(line)}" for line in reasons(scene)]
         if (apart := grids.parts(scene)).rows:
             parts += ["", grid_text(apart)]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import re
 import textwrap
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
@@ -98,8 +99,8 @@ def narrowed(grid: Grid, optional: Sequence[str]) -> Grid:
 
 
 def wrapped(text: str, lines_max: int | None = None) -> list[str]:
-    """Wrap text to `WIDTH`, without separating a percent sign from its number."""
-    glued = printable(text).replace(" %", "\0%")
+    """Wrap text to `WIDTH`, without separating a number from its interval or unit."""
+    glued = re.sub(r"(?<=\d) (?=%|±|µs)", "\0", printable(text))
     lines = textwrap.wrap(
         glued, WIDTH, max_lines=lines_max, placeholder=" ...", break_on_hyphens=False
     )
@@ -164,7 +165,7 @@ def state(costs: Costs) -> str:
         return "overloaded"
     if costs.server_is_saturated:
         return "saturated"
-    return "load generator saturated" * costs.generator_is_saturated
+    return "load generator saturated" if costs.generator_is_saturated else ""
 
 
 def listed(names: Sequence[str]) -> str:

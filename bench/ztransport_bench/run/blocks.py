@@ -50,6 +50,8 @@ class Series:
     """The names of the variants to measure, which may include the reference echo; None for all."""
     blocks: Container[int] | None = None
     """The numbers of the blocks (repetitions) that measure this workload and load; None for all."""
+    first_round: int = 0
+    """The rounds before this one belong to an earlier series of the same workload and load."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,9 +92,9 @@ def _rounds(
     variants: Sequence[str], series: Series, rng: random.Random
 ) -> Iterator[tuple[int, Cell]]:
     load = CLOSED if series.rate is None else OPEN
-    for number in range(series.rounds):
+    for number in range(series.first_round, series.rounds):
         has_reference = load == CLOSED and number % REFERENCE_EVERY == 0
-        names = [*variants, *[REFERENCE.name] * has_reference]
+        names = [*variants, REFERENCE.name] if has_reference else variants
         names = [one for one in names if series.variants is None or one in series.variants]
         for name in rng.sample(names, len(names)):
             yield number, Cell(name, series.workload, load, series.rate)

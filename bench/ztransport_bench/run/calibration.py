@@ -42,6 +42,14 @@ fixed at `FEW_IN_FLIGHT` or less. The load then ramps up and drains quickly. Hal
 gives twice as many paired measurements, closer together in time.
 """
 ROUNDS_MAX = 60
+OPEN_WINDOW_S, HANDLER_WINDOW_S, OPEN_ROUNDS_MAX = 0.04, 0.1, 25
+"""The length of one open-loop measurement, with the built-in echo and with the user's handler. A
+handler may stall, and a window counts only the messages that are due before its end.
+"""
+OPEN_SENDS_MIN, QUEUE_ERROR_MAX = 40, 0.05
+"""An open-loop measurement expects at least this many messages, and enough of them that starting
+with an empty queue lowers the mean wait by at most this share.
+"""
 DRAIN_SHARE_MAX = 0.25
 """The share of a run's spare time that may go to `Calibration.drain_s`, before rounds are cut."""
 LATENCIES, LATENCIES_MIN, GROWN_S_MAX = 20, 5, 4.0
@@ -104,6 +112,8 @@ class Calibration:
     """How long a closed-loop window of the user's workload waits for the messages in flight, after
     its warm-up and at its end. With 64 clients and a busy handler, that exceeds the window.
     """
+    least_rate: float = 0.0
+    """The closed-loop throughput of the variant with the longest path; 0 if it is unknown."""
 
 
 class Calibrator:
@@ -146,7 +156,14 @@ class Calibrator:
         blocked_s = work.handler.blocked_s if work.handler else 0.0
         drain_s = self._drain_of(first, in_flight[first]) if work.name == CUSTOM else 0.0
         waits_s = self._overhead_s, self._tail_s, drain_s
-        return Calibration(latency_s, in_flight, found.is_plateau, blocked_s, *waits_s)
+        least_rate = self._least_rate(in_flight, latency_s)
+        return Calibration(latency_s, in_flight, found.is_plateau, blocked_s, *waits_s, least_rate)
+
+    def _least_rate(self, in_flight: dict[str, int], latency_s: float) -> float:
+        if self._profile.targets or self._work.name in self._profile.throughput_only:
+            return 0.0
+        name, seconds = self._names[-1], max(WINDOW_S, _grown_s(latency_s))
+        return self._rate(name, self._work.with_in_flight(in_flight[name]), seconds) or 0.0
 
     def _drain_of(self, name: str, in_flight: int) -> float:
         """Measure `Calibration.drain_s`, from the windows so far if there are enough."""
@@ -296,7 +313,7 @@ def title(work: Workload, found: Calibration) -> str:
         return work.title
     parts = [work.title]
     if counts := set(found.in_flight.values()):
-        parts.append(f"{'up to ' * (len(counts) > 1)}{max(counts):,} in flight")
+        parts.append(f"{'up to ' if len(counts) > 1 else ''}{max(counts):,} in flight")
     if work.senders > 1 and work.pattern != "connect":
         parts[-1] += f" on {work.senders:,} connections"
     if work.protocol == GRPC and (work.handler or work.server != "ztransport"):
@@ -323,9 +340,29 @@ def _grown_s(wait_s: float) -> float:
     return min(LATENCIES * wait_s, max(GROWN_S_MAX, LATENCIES_MIN * wait_s))
 
 
-def open_window_s(profile: Profile, rate: float, latency_s: float, tail_s: float = 0.0) -> float:
-    """Return the length in seconds of one open-loop measurement at this rate."""
-    seconds = max(profile.open_s_at(rate), LATENCIES_MIN * latency_s, _grown_s(tail_s))
+def open_windows(profile: Profile, name: str, rate: float, found: Calibration) -> tuple[float, int]:
+    """Return an open-loop measurement's seconds, and how many a variant gets per repetition."""
+    total_s = open_window_s(profile, rate, found.latency_s, found.tail_s, name)
+    if name in profile.one_round or rate >= found.least_rate:
+        return total_s, 1
+    # Over n arrivals, an M/M/1 queue that starts empty is too short by load / (1 - load)² / n.
+    load = rate / found.least_rate
+    sends = max(OPEN_SENDS_MIN, load / (1 - load) ** 2 / QUEUE_ERROR_MAX)
+    seconds = max(
+        HANDLER_WINDOW_S if profile.work(name).handler else OPEN_WINDOW_S,
+        sends / rate,
+        _grown_s(max(found.latency_s, found.tail_s)),
+        2 * found.overhead_s,
+    )
+    rounds = min(OPEN_ROUNDS_MAX, max(1, math.floor(total_s / seconds)))
+    return total_s / rounds, rounds
+
+
+def open_window_s(
+    profile: Profile, rate: float, latency_s: float, tail_s: float = 0.0, name: str = ""
+) -> float:
+    """Return a variant's seconds at this rate per repetition, which `open_windows` divides."""
+    seconds = max(profile.open_s_at(rate, name), LATENCIES_MIN * latency_s, _grown_s(tail_s))
     return min(seconds, _sends_max(profile.custom) / rate)
 
 

@@ -36,6 +36,7 @@ WAIT_S_MAX = 30.0
 IN_FLIGHT_MAX = 65_536
 KEPT_WARM_UP_SHARE = 0.1
 """The warm-up on connections that are already open, as a fraction of the measurement's length."""
+SEEDS_PER_ROUND = 1 << 16  # one for each load generator
 CLUSTER, SUBJECT, TOPIC = "bench", "echo", "bench"
 GRPC_ECHO = "ztransport.bench.Echo/Echo"
 
@@ -61,6 +62,8 @@ class Asked:
     """Whether the connections stay open for later measurements of the same variant and workload."""
     calls_max: int | None = None
     """If set, a closed loop ends after this many calls."""
+    round: int = 0
+    """Each round has other arrival times, but the topic and connections of its `seed`."""
 
     @property
     def subject(self) -> str:
@@ -128,7 +131,8 @@ class Asked:
     def _load(self, peer: str) -> dict[str, Any]:
         load: dict[str, Any] = {"mode": "closed"}
         if self.rate is not None:
-            load = {"mode": "open", "rate": self.rate, "arrivals": "poisson", "seed": self.seed}
+            seed = self.seed + self.round * SEEDS_PER_ROUND
+            load = {"mode": "open", "rate": self.rate, "arrivals": "poisson", "seed": seed}
         kept = f"{peer} {self.work.name} {self.work.senders} {self.subject}"
         return {
             "protocol": self.variant.protocol,

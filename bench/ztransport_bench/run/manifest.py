@@ -112,6 +112,7 @@ def _scenario(profile: Profile, names: list[str], placement: Record) -> Record:
         "blocks_asked": profile.blocks,
         "seconds": profile.open_s + profile.closed_s,
         "open_s": profile.open_s,
+        "stated_s": profile.stated_s,
         "closed_s": profile.closed_s,
         "warm_up_s": profile.warm_up_s,
         "blocks_per_generation": profile.blocks_per_generation,
@@ -138,12 +139,11 @@ def _cluster(profile: Profile, placement: Record) -> Record:
     """Describe the workloads of the pattern `cluster`; empty if there are none."""
     if not (names := [one for one in profile.workloads if profile.work(one).is_cluster]):
         return {}
-    shown = [one for one in profile.workloads if one in (*profile.lead, *profile.featured)]
     return {
         "cluster": names,
         "cluster_placement": placement,
         "lead": list(profile.leading),
-        "shown": shown if profile.leading else [],
+        "shown": list(profile.shown) if profile.leading else [],
     }
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Callable
 from dataclasses import asdict, replace
@@ -31,11 +32,12 @@ REPEATS_SHARE_MAX = 0.5
 """The fraction of a run's spare time that may go to repeating disturbed measurements. The rest is
 for calibration and for measurements that overrun.
 """
-PROVISIONAL_S, OPENING_S = 22.0, 27.0
+PROVISIONAL_S, OPENING_S = 22.0, 25.0
 """The first provisional result follows the first block, or the opening blocks if there are any.
 After this many seconds it is shown as soon as the current pass over the variants ends. The opening
 gets longer, because its passes are short and each further block narrows the interval severalfold.
 """
+FIRST_ROUNDS_S = 3.0
 
 Told = Callable[[str], None]
 Shown = Callable[[RunDirectory], None]
@@ -126,10 +128,11 @@ class _Run:
         # for the `BLOCKS_MIN` that a verdict on significance needs.
         needed = time.monotonic() + sum(planned_s[:BLOCKS_MIN])
         self._end = max(self._started + profile.seconds_expected, needed) + profile.spare_s
+        self._deadline = self._end if profile.has_time_limit else math.inf
         first = self._generation
         for number, places in enumerate(blocks):
             generation = first + number // profile.blocks_per_generation
-            if number and time.monotonic() > self._end:
+            if number and time.monotonic() > self._deadline:
                 break
             if generation != self._session.generation:
                 self._session.restart(generation)
@@ -146,8 +149,10 @@ class _Run:
         """Take one repetition's measurements, then redo disturbed ones while time allows."""
         disturbed = []
         due = self._started + (OPENING_S if self._profile.opening_blocks else PROVISIONAL_S)
+        if not self._record.windows:  # even after a slow calibration, show more than one round
+            due = max(due, time.monotonic() + FIRST_ROUNDS_S)
         for before, place in pairwise([places[0], *places]):
-            if place.block and time.monotonic() > self._end:
+            if place.block and time.monotonic() > self._deadline:
                 return
             if time.monotonic() > due and not self._has_shown and not place.is_in_round_of(before):
                 self._show()
@@ -205,7 +210,7 @@ class _Run:
     def _measure_place(self, place: Place) -> bool:
         """Take and store one scheduled measurement; return False if other load disturbed it."""
         cell = place.cell
-        left_s = round(max(0.0, min(self._left_s, self._end - time.monotonic())))
+        left_s = round(max(0.0, min(self._left_s, self._deadline - time.monotonic())))
         self._progress(
             f"block {place.block + 1}/{self._profile.blocks}, "
             f"{left_s // 60}:{left_s % 60:02d} left: {cell.variant}, {cell.workload}, "

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Mapping, Sequence
 
 from ztransport_bench.plan import variants
@@ -39,32 +40,45 @@ class Schedule:
         }
 
     def places(self) -> Iterator[Place]:
-        """Yield every planned measurement in running order.
-
-        A workload's closed loop comes first, because its open loop needs the peak throughput.
-        """
+        """Yield every planned measurement in running order."""
         profile = self._profile
-        closed = [None] if profile.closed_s else []
-        reference = [] if profile.targets else [variants.REFERENCE.name]
         series = [
-            Series(
-                name,
-                rate,
-                self._closed(name)[1] if rate is None else 1,
-                {*self._variants[name], *reference},
-                profile.blocks_of(name) if rate is None else profile.open_blocks_of(name),
-            )
+            one
             for name in profile.workloads
-            for rate in (*closed, *self._sweeps.get(name, ()))
+            for block in profile.blocks_of(name)
+            for one in self._series(name, block)
         ]
         return blocks.plan(profile.variants, series, profile.blocks, self._seed)
+
+    def _series(self, name: str, block: int) -> Iterator[Series]:
+        """Yield a workload's loads in one block.
+
+        One closed-loop round comes first, because an open loop needs the peak throughput. One rate
+        follows at once, so that the first answer has it. A rate that may overload a variant comes
+        last, so that its backlog spoils no other load.
+        """
+        profile, least = self._profile, self._calibrations[name].least_rate
+        names = {*self._variants[name], *([] if profile.targets else [variants.REFERENCE.name])}
+
+        def series(rate: float | None, first_round: int = 0) -> Series:
+            rounds = math.ceil(profile.share_of(block) * self._windows(name, rate)[1])
+            return Series(name, rate, rounds, names, [block], first_round)
+
+        rates = self._sweeps.get(name, ()) if block in profile.open_blocks_of(name) else ()
+        early = [rate for rate in rates if rate in (profile.rates or rates) and rate < least][:1]
+        if profile.closed_s:
+            yield Series(name, None, 1, names, [block])
+        yield from map(series, early)
+        if profile.closed_s:
+            yield series(None, first_round=1)
+        yield from (series(rate) for rate in rates if rate not in early)
 
     def is_only_window(self, cell: Cell) -> bool:
         """Whether a variant, workload and load are measured only once per repetition.
 
         If so, one invalid measurement loses that whole repetition for them.
         """
-        return cell.rate is not None or self._closed(cell.workload)[1] == 1
+        return self._windows(cell.workload, cell.rate)[1] == 1
 
     def expected_s(self, cell: Cell) -> float:
         """The seconds that a measurement takes, with warm-up and the wait for the last reply."""
@@ -91,14 +105,14 @@ class Schedule:
             blocks.schedule_seed(place, self._seed),
             calibration.in_flight_max(work, cell.rate or 0, peak, found.latency_s),
             keeps_connections=True,
+            round=place.round,
         )
 
-    def _closed(self, name: str) -> tuple[float, int]:
-        return calibration.closed_windows(self._profile, name, self._calibrations[name])
+    def _windows(self, name: str, rate: float | None) -> tuple[float, int]:
+        if rate is None:
+            return calibration.closed_windows(self._profile, name, self._calibrations[name])
+        return calibration.open_windows(self._profile, name, rate, self._calibrations[name])
 
     def _seconds(self, cell: Cell) -> float:
-        if cell.rate is not None:
-            own = self._calibrations[cell.workload]
-            return calibration.open_window_s(self._profile, cell.rate, own.latency_s, own.tail_s)
-        seconds = self._closed(cell.workload)[0]
+        seconds = self._windows(cell.workload, cell.rate)[0]
         return min(seconds, REFERENCE_S_MAX) if cell.variant == variants.REFERENCE.name else seconds

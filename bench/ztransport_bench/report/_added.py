@@ -1,0 +1,72 @@
+"""The CPU time and latency that a variant adds to plaintext, with their intervals."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import replace
+
+from ztransport_bench.analysis import statistics as st
+from ztransport_bench.analysis.intervals import Estimate
+from ztransport_bench.analysis.statistics import Scene
+from ztransport_bench.report import words
+
+TITLES = {st.SERVER_CPU: "server CPU time", st.P50: "median latency", st.P90: "90th percentile"}
+
+
+def level(scene: Scene, variant: str, metric: str) -> Estimate | None:
+    """Return a variant's own figure in µs, for a metric of `TITLES`."""
+    costs = scene.of(variant)
+    return getattr(costs, f"{metric}_us") if costs else None
+
+
+def of(scene: Scene | None, variant: str, metric: str) -> Estimate | None:
+    """Return the µs that a variant adds to plaintext; None if they cannot be compared."""
+    if scene is None or not is_comparable(scene, variant, metric):
+        return None
+    found = scene.between(variant, st.PLAIN, metric)
+    return difference(found.ratio if found else None, level(scene, st.PLAIN, metric))
+
+
+def is_comparable(scene: Scene, variant: str, metric: str) -> bool:
+    """Whether a figure is a cost: on a full core, CPU time is just the core divided by the rate."""
+    if scene.rate is None or metric != st.SERVER_CPU:
+        return True
+    rows = filter(None, map(scene.of, (variant, st.PLAIN)))
+    return not any(costs.server_is_saturated for costs in rows)
+
+
+def difference(ratio: Estimate | None, base: Estimate | None) -> Estimate | None:
+    """Turn a paired ratio to `base` into a difference from it."""
+    if ratio is None or base is None:
+        return None
+    more = base.median * (ratio.median - 1)
+    # The machine's speed scales the difference, so the base's error adds to the ratio's.
+    drift = (base.high - base.low) / 2 * abs(ratio.median - 1)
+    below, above = (
+        math.hypot(base.median * (end - ratio.median), drift) for end in (ratio.low, ratio.high)
+    )
+    return replace(ratio, median=more, low=more - below, high=more + above)
+
+
+def text(more: Estimate | None, sign: str = "+") -> str:
+    """Format a difference with the longer side of its interval, rounded outwards: "+18 ±3"."""
+    if more is None:
+        return words.UNKNOWN
+    if more.generations < 2:
+        return f"about {float(f'{more.median:.2g}'):{sign},.10g}"
+    reach = max(more.high - more.median, more.median - more.low, abs(more.median) / 1e3, 1e-3)
+    # A reach that begins with 1 or 2 keeps a second digit, unless the figure then has too many.
+    decimals = -math.floor(math.log10(max(reach / 3, abs(more.median) / 30, 0.01)))
+    unit, digits = 10.0**-decimals, max(0, decimals)
+    value, reach = round(more.median, decimals) or 0.0, math.ceil(reach / unit) * unit
+    return f"{value:{sign},.{digits}f} ±{reach:,.{digits}f}"
+
+
+def cell(scene: Scene, variant: str, metric: str) -> str:
+    """Format what a variant adds to plaintext, or its own figure if there is nothing to add to."""
+    if variant == st.PLAIN or not scene.of(st.PLAIN):
+        own = level(scene, variant, metric)
+        return words.supported_interval(own)[0] if own else words.UNKNOWN
+    if not is_comparable(scene, variant, metric):
+        return "saturated"
+    return text(of(scene, variant, metric))

@@ -1,0 +1,75 @@
+"""Says which cores the servers had for a throughput figure, and whether proxies shared them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from ztransport_bench.analysis.record import Record
+from ztransport_bench.analysis.statistics import Scene
+from ztransport_bench.host.placement import SIDECAR_ROLES
+from ztransport_bench.plan.variants import VARIANTS
+from ztransport_bench.report import words
+
+Core = tuple[object, object]
+"""A machine, and the number of one of its cores."""
+
+HOST_ROLES = {"server_proxy": "proxy"}
+
+
+def core_of(manifest: Record, workload: str, role: str) -> Core:
+    """Return the core that a role was pinned to in a workload."""
+    scenario = manifest["scenario"]
+    key = "cluster_placement" if workload in scenario.get("cluster", ()) else "placement"
+    host_role = HOST_ROLES.get(role, role.removesuffix("_sidecar"))
+    hosts = (item for item in manifest.get("hosts", {}).items() if host_role in item[1]["roles"])
+    name, host = next(hosts, ("", scenario))
+    return host.get("machine_id") or name, (host.get(key) or scenario.get(key, {})).get(role)
+
+
+def has_gateway(manifest: Record, workload: str) -> bool:
+    """Whether a workload's requests pass a gateway."""
+    scenario = manifest["scenario"]
+    via = (scenario.get("custom") or {}).get("via", workload)
+    return workload in scenario.get("cluster", ()) or via.startswith("gateway")
+
+
+def of_servers(manifest: Record, workload: str) -> set[Core]:
+    """Return the cores of a workload's servers, without those that only a proxy had."""
+    roles = ("broker", "gateway") if has_gateway(manifest, workload) else ("broker",)
+    return {core_of(manifest, workload, role) for role in roles}
+
+
+def sentences(manifest: Record, scenes: Sequence[Scene]) -> str:
+    """Describe the cores of some results; empty for external targets, whose cores are unknown."""
+    facts: dict[str, tuple[int, dict[str, bool]]] = {}
+    for scene in (one for one in scenes if not one.has_targets):
+        servers = of_servers(manifest, scene.workload)
+        is_cluster = scene.workload in manifest["scenario"].get("cluster", ())
+        subject = "A cluster's servers" if is_cluster else "The other servers"
+        _, shares = facts.setdefault(subject, (len(servers), {}))
+        for role, name in _proxies(scene):
+            shares[name] = core_of(manifest, scene.workload, role) in servers
+    clauses = {subject: _clause(*own) for subject, own in facts.items()}
+    if len(distinct := set(clauses.values())) == 1:
+        clauses = {"The servers": distinct.pop()}
+    return " ".join(f"{subject} {clause}." for subject, clause in clauses.items())
+
+
+def _proxies(scene: Scene) -> Iterator[tuple[str, str]]:
+    """Yield the role and the description of each proxy on the server's side."""
+    for variant in filter(None, (VARIANTS.get(costs.variant) for costs in scene.costs)):
+        if variant.has_front:
+            yield "server_proxy", "the proxy in front"
+        if variant.has_sidecars:
+            yield from ((role, "each sidecar") for role in SIDECAR_ROLES)
+
+
+def _clause(count: int, shares: dict[str, bool]) -> str:
+    cores = "1 core" if count == 1 else f"{count} cores"
+    sharing = [name for name, is_shared in shares.items() if is_shared]
+    apart = words.listed([name for name in shares if name not in sharing])
+    if apart and sharing:
+        return f"had {cores}, shared with {words.listed(sharing)}; {apart} had its own core"
+    if apart:
+        return f"had {cores}; {apart} had its own core"
+    return f"had {cores}, shared with their proxies" if sharing else f"had {cores}"

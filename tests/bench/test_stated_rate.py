@@ -1,0 +1,120 @@
+"""The answer for a cluster whose costs differ by rate and size, on synthetic runs."""
+
+import itertools
+from pathlib import Path
+
+import pytest
+
+from tests.support.bench_runs import manifest, window
+from ztransport_bench.analysis import statistics
+from ztransport_bench.analysis.record import Run
+from ztransport_bench.host.placement import assigned
+from ztransport_bench.plan import workloads
+from ztransport_bench.report import answer, budget, compare, provisional
+
+NAMES = ("plain", "tls", "proxy-tls:nginx", "proxy-sidecars:nginx")
+STATED, LARGE = ("cluster-echo", 2_000), ("cluster-64k", 400)
+CPU_US = {
+    STATED: (150, 168, 215, 330),
+    ("cluster-echo", None): (15, 18, 60, 80),
+    LARGE: (300, 520, 660, 1_200),
+    ("cluster-64k", None): (200, 400, 350, 900),
+}
+
+
+def run_of(changes=(), cores=2, blocks=6):
+    windows = []
+    for block, ((work, rate), costs) in itertools.product(
+        range(blocks), (CPU_US | dict(changes)).items()
+    ):
+        for name, cost in zip(NAMES, costs, strict=True):
+            us = cost * (1 if name == "plain" else 1.01 ** (-1) ** block)
+            own = {"costs": {"broker": us}, "latencies_ns": [round(2e3 * us)] * 200}
+            own |= {"load": "open" if rate else "closed", "count": rate or round(1e6 / us)}
+            facts = {"rate_asked": rate, "generation": block, "in_flight": None if rate else 64}
+            windows.append(window(name, block, workload=work, **own) | facts)
+    works = ["cluster-echo", "cluster-64k"]
+    made = manifest(NAMES, works, blocks=blocks) | {"complete": True}
+    (placed,) = assigned(list(range(cores)), lambda core: {core}, is_cluster=True)
+    titles = {name: workloads.workload(name).title for name in works}
+    made["scenario"] |= {"cluster": works, "cluster_placement": placed, "titles": titles}
+    return Run(Path("made"), made, windows)
+
+
+def text_of(run):
+    return " ".join(str(answer.of(statistics.summarise(run))).split())
+
+
+def test_the_answer_and_the_first_answer_lead_with_the_cost_at_the_stated_rate():
+    text = text_of(run_of())
+    assert "At 2,000 requests a second it adds 18.0 ±2.0 µs of server CPU time to a" in text
+    assert "The nginx mesh adds 180 ±4 µs" in text
+    assert "64 KiB at 400/s 300 +220 ±6" in text
+    assert "echo at full load 15.0 +3.0" in text
+    assert "Plaintext from gateway to broker: TLS at nginx." in text
+    assert "capacity" not in text
+    first = provisional.text(run_of(blocks=4))
+    assert first.index("+18 ±4") < first.index("+36 ±7") < first.index("full load")
+
+
+@pytest.mark.parametrize(
+    ("nginx_us", "ending"),
+    [
+        (660, " µs."),
+        (520, "At 64 KiB, only the encrypted inner hop breaks a tie with TLS at nginx."),
+        (400, "For requests of 64 KiB, use TLS at nginx with plaintext behind it."),
+    ],
+)
+def test_the_answer_says_if_size_changes_the_recommendation(nginx_us, ending):
+    summary = statistics.summarise(run_of({LARGE: (300, 520, nginx_us, 1_200)}))
+    assert budget.recommendation(summary).endswith(ending)
+
+
+@pytest.mark.parametrize(
+    ("costs", "winner"),
+    [
+        ((150, 200, 200, 330), "TLS in the process on every hop"),
+        ((150, 330, 200, 200), "the nginx mesh"),
+    ],
+)
+def test_a_plaintext_inner_hop_loses_a_tie(costs, winner):
+    text = text_of(run_of({STATED: costs}))
+    assert f"Use {winner}." in text
+    assert "The encrypted inner hop breaks a tie with TLS at nginx." in text
+
+
+@pytest.mark.parametrize(
+    ("is_plateau", "verdict"),
+    [
+        (False, "Inconclusive for TLS at nginx (reached 16,700/s with 64 in flight)"),
+        (True, "Ruled out: TLS at nginx (reached 16,700/s)"),
+    ],
+)
+def test_only_a_capacity_rules_a_variant_out_at_a_rate_that_was_not_offered(is_plateau, verdict):
+    run = run_of()
+    run.manifest["scenario"]["calibration"] = {"cluster-echo": {"is_plateau": is_plateau}}
+    text = budget.recommendation(statistics.summarise(run), 20_000)
+    assert verdict in text
+    assert text.endswith("measure with --pattern cluster --rate 20000.")
+
+
+@pytest.mark.parametrize(
+    ("cores", "said"),
+    [
+        (3, "had 2 cores, shared with their proxies."),
+        (4, "had 2 cores, shared with each sidecar; the proxy in front had its own core."),
+        (8, "had 2 cores; the proxy in front and each sidecar had its own core."),
+    ],
+)
+def test_throughput_comes_with_its_cores(cores, said):
+    run = run_of(cores=cores)
+    for text in (text_of(run), provisional.text(run), str(compare.of(run, run))):
+        assert said in " ".join(text.split())
+
+
+def test_a_mesh_is_missing_only_from_a_run_whose_release_has_one():
+    new, other = run_of(), run_of()
+    other.windows[:] = [one for one in other.windows if one["variant"] != NAMES[-1]]
+    assert compare.of(new, other).faults == ["nginx mesh is missing"]
+    del other.manifest["scenario"]["cluster_placement"]["broker_sidecar"]
+    assert compare.of(new, other).faults == []
