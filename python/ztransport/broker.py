@@ -47,7 +47,7 @@ import trio
 
 import ztransport as zt
 from ztransport import serving
-from ztransport._departures import Departures
+from ztransport._broker.departures import Departures
 from ztransport._ztransport import Notifier
 from ztransport.config import DRAIN_TIMEOUT_SECONDS, NodeSettings
 from ztransport.security import TLSConfig

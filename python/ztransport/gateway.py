@@ -43,7 +43,7 @@ import trio
 import ztransport as zt
 from ztransport import serving
 from ztransport._core.redial import Backoff
-from ztransport._departures import Departures
+from ztransport._broker.departures import Departures
 from ztransport.config import DRAIN_TIMEOUT_SECONDS, NodeSettings
 from ztransport.security import TLSConfig
 from ztransport.topics import SUBSCRIBER_KEY, partition_of

@@ -35,7 +35,7 @@ import trio
 from trio.lowlevel import ParkingLot
 
 import ztransport as zt
-from ztransport._history import History
+from ztransport._broker.history import History
 
 __all__ = ["Partition", "Subscription", "Topics", "partition_of"]
 

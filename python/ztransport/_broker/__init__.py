@@ -1,0 +1,1 @@
+"""The private parts of the broker, the gateway and their client."""
