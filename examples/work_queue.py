@@ -54,7 +54,7 @@ class Queue:
         """Pass on one job at a time. A job without an acknowledgement is queued again."""
         async for job in self.head:
             try:
-                await taker.request(subject, job, timeout=60)
+                await taker.request(subject, job, timeout=None)
             except zt.Error:
                 self.tail.send_nowait(job)
                 self.slots.remove((taker, number))
@@ -111,7 +111,8 @@ class Router:
         node.handle("put", self.put)
 
     async def put(self, message: zt.Message) -> bytes:
-        await self.has_brokers.wait()
+        if not self.has_brokers.is_set():  # Waiting always costs a task switch.
+            await self.has_brokers.wait()
         job = message.payload
         try:
             return await self.brokers.request("put", job, key=job, idempotent=True)

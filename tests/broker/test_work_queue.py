@@ -10,6 +10,8 @@ import pytest
 import trio
 
 import ztransport as zt
+from tests.support.waiting import until
+from ztransport.testing import loopback_cluster
 
 EXAMPLE = Path(__file__).parents[2] / "examples/work_queue.py"
 
@@ -33,3 +35,22 @@ async def test_a_worker_keeps_looking_for_brokers_while_none_is_up(
     with trio.CancelScope() as scope:
         await serve("worker", "cook", "127.0.0.1:0")
     assert attempts == [("register", b"")] * 2
+
+
+async def test_a_job_may_wait_and_run_for_any_time() -> None:
+    deadlines = []
+    async with loopback_cluster(["cook", "ada"]) as (cook, ada), trio.open_nursery() as nursery:
+        queue = runpy.run_path(str(EXAMPLE))["Queue"](ada, nursery)
+        feed = queue.feed
+
+        async def without_the_tests_deadline(*arguments: Any) -> None:
+            with trio.CancelScope(shield=True):
+                await feed(*arguments)
+
+        queue.feed = without_the_tests_deadline
+        cook.handle("job", lambda job: deadlines.append(job.deadline))
+        with queue.tail:  # Closing it ends the feeding tasks.
+            broker = await cook.connect(ada.address)
+            for subject in ("put", "register"):
+                await broker.request(subject, b"")
+    assert deadlines == [None]
