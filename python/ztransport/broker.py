@@ -24,7 +24,7 @@ a position in another epoch, the stream starts at the oldest message that is kep
 minute, a broker keeps consumed messages for that. Where the queue is large, subscribers delay their
 acknowledgements by up to 200 ms, which saves half the CPU.
 
-While the queue has space, no subscriber is cut off or loses its place. One that is lost, or leaves
+By default, only a limit cuts a subscriber off or costs it its place. One that is lost, or leaves
 through an exception or a cancellation, keeps its place by node id. It has missed messages if it
 resumes above the offset that it expects. One that acknowledges nothing for five seconds while the
 queue is full gets `Overloaded`, because it would keep the queue full for all others.
@@ -47,6 +47,7 @@ import trio
 
 import ztransport as zt
 from ztransport import serving
+from ztransport._broker import layouts, wire
 from ztransport._broker.departures import Departures
 from ztransport._ztransport import Notifier
 from ztransport.config import DRAIN_TIMEOUT_SECONDS, NodeSettings
@@ -58,9 +59,6 @@ __all__ = ["OFFSET", "Broker", "main", "open_broker"]
 OFFSET: Final = Struct("<Q")
 """The wire format of an offset."""
 
-_POSITION: Final = Struct("<Q8s")
-"""The wire format of a subscriber's next offset and its epoch."""
-
 CREDIT_TIMEOUT_SECONDS: Final = 5.0
 """How long a subscriber may acknowledge nothing while the queue is full, by default."""
 
@@ -68,8 +66,8 @@ SUBSCRIBER_GRACE_SECONDS: Final = math.inf
 """The default time for which a disconnected subscriber's offset, and its unread messages, are kept.
 """
 
-_HISTORY_SECONDS: Final = 60.0
-"""How long a new broker keeps consumed messages, for subscribers that have not returned yet."""
+_TIDY_SECONDS: Final = 60.0
+"""How long a new broker keeps consumed messages, and how often it ages superseded places."""
 
 _LAZY_CREDIT_TIMEOUT_SECONDS_MIN: Final = 1.0
 """With a shorter ``credit_timeout``, a lazy acknowledgement could be taken for a stall."""
@@ -84,6 +82,7 @@ _LONE_FOLLOWERS_MAX: Final = 8
 """The most subscribers to which a publisher sends itself. More would delay its confirmation."""
 
 QUEUE_FULL: Final = "the queue is full: publish again later"
+_MEMORY_FULL: Final = f"{QUEUE_FULL}, or give the broker more memory"
 _STOPPING: Final = "the broker is stopping: publish and subscribe elsewhere"
 
 _logger = logging.getLogger("ztransport.broker")
@@ -182,6 +181,7 @@ class Broker:
         self._departures: WeakValueDictionary[tuple[Partition, str | None], Departures] = (
             WeakValueDictionary()
         )
+        self._layouts = layouts.Layouts(node, topics.partitions)
         node._server_samples = self._samples
         node.handle("publish", self._publish_one)
         node.handle_stream("publish", self._publish)
@@ -197,8 +197,11 @@ class Broker:
             error.passed_on()  # nothing was queued, so the caller may see this error unchanged
             raise
         if offset is None:
-            raise zt.Overloaded(QUEUE_FULL)
+            raise self._full()
         return OFFSET.pack(offset)
+
+    def _full(self) -> zt.Overloaded:
+        return zt.Overloaded(_MEMORY_FULL if self.topics._budget.is_exhausted else QUEUE_FULL)
 
     async def _publish(self, stream: zt.Stream) -> None:
         self._refuse_when_draining()
@@ -218,10 +221,13 @@ class Broker:
             queued += taken
             stream.acknowledge(queued)
             if taken < len(batch):
-                raise zt.Overloaded(QUEUE_FULL)
+                raise self._full()
 
     async def _subscribe(self, stream: zt.Stream) -> None:
         self._refuse_when_draining()
+        if wire.is_partitions_query(stream.metadata):
+            await stream.send(wire.PARTITIONS.pack(self.topics.partitions))
+            return
         name = _name_of(stream)
         with self.topics.using(stream.payload, stream.metadata) as partition:
             departures = self._departures.setdefault((partition, name), Departures())
@@ -234,9 +240,8 @@ class Broker:
                 self._acknowledging_lazily(stream, partition),
             ):
                 start = subscription.offset
-                epoch = self.topics.epoch if "with_epoch" in stream.metadata else b""
                 with _releasing(stream, start, partition.acknowledge, subscription):
-                    await stream.send(OFFSET.pack(start) + epoch)
+                    await stream.send(self._first_message(stream, start))
                     async with serving.tasks() as tasks:
                         tasks.start_soon(_until_finished, stream, tasks.cancel_scope)
                         tasks.start_soon(self._watch, stream, partition, subscription)
@@ -247,24 +252,35 @@ class Broker:
             with _releasing(stream, start, partition._acknowledge_late, subscription):
                 await stream.acknowledged(stream.sent_count)
 
+    def _first_message(self, stream: zt.Stream, start: int) -> bytes:
+        first, metadata = OFFSET.pack(start), stream.metadata
+        if wire.POSITION_KEY in metadata:
+            first += self.topics.epoch
+        if wire.PARTITIONS_KEY in metadata:
+            first += wire.PARTITIONS.pack(self.topics.partitions)
+        return first
+
     @contextmanager
     def _subscribed(
         self, stream: zt.Stream, partition: Partition, name: str | None
     ) -> Iterator[Subscription]:
         """Subscribe during the block. A subscriber that did not close its stream can resume."""
         grace, offset = self._subscriber_grace, self._requested_offset(stream)
-        with partition._subscribe(name, grace, offset, stream.peer) as subscription:
+        block = wire.block_of(stream.metadata)
+        with partition._subscribe(name, grace, offset, stream.peer, block) as subscription:
             try:
                 yield subscription
             finally:
                 subscription.is_closed = stream.is_closed_by_peer
+                if _has_gateway_stopped(stream):
+                    partition._reserve(subscription, self._credit_timeout)
 
     def _requested_offset(self, stream: zt.Stream) -> int | None:
         """Return the offset at which a subscriber wants to resume, if it has sent a position."""
-        position = stream.metadata.get("with_epoch", b"")
-        if len(position) != _POSITION.size:  # Any other value only asks for the epoch.
+        position = stream.metadata.get(wire.POSITION_KEY, b"")
+        if len(position) != wire.POSITION.size:  # Any other value only asks for the epoch.
             return None
-        offset, epoch = _POSITION.unpack(position)
+        offset, epoch = wire.POSITION.unpack(position)
         return int(offset) if epoch == self.topics.epoch else 0
 
     @contextmanager
@@ -325,9 +341,9 @@ class Broker:
         return zt.Overloaded(f"the subscriber {stalled}")
 
     def _samples(self) -> Iterator[tuple[str, tuple[str, ...], float]]:
-        """Yield the broker's counters for `ztransport.metrics`."""
-        for reason, count in self.topics._losses.items():
-            yield "broker_places_lost", (reason,), count
+        """Yield the broker's gauges and counters for `ztransport.metrics`."""
+        yield from self.topics._samples()
+        yield "broker_disagreeing_gateways", (), self._layouts.count_disagreeing()
         for reason, count in self._cuts.items():
             yield "broker_subscribers_cut_off", (reason,), count
 
@@ -358,24 +374,35 @@ def _name_of(stream: zt.Stream) -> str | None:
     return stream.metadata.get(SUBSCRIBER_KEY, b"").decode(errors="replace") or stream.peer.node_id
 
 
+def _has_gateway_stopped(stream: zt.Stream) -> bool:
+    try:
+        stream._check_open()
+    except zt.Error as error:
+        return isinstance(error, zt.ShuttingDown) and wire.GATEWAY_STOPPING in str(error)
+    return False
+
+
 def _progress(stream: zt.Stream) -> int:
     # Acknowledging the first message, which holds only the starting offset, is no progress.
     return max(stream.acknowledged_count, 1)
 
 
 @contextmanager
-def _keeping_history(topics: Topics) -> Iterator[None]:
-    """Keep consumed messages during the first `_HISTORY_SECONDS` of the block."""
-    timer = trio.move_on_at(trio.current_time() + _HISTORY_SECONDS)
+def _tidying(topics: Topics) -> Iterator[None]:
+    """Keep consumed messages at the start of the block, and tidy the topics periodically."""
+    timer = trio.CancelScope()
 
-    async def expire() -> None:
+    async def tidy(due: float) -> None:
         with timer:
-            await trio.sleep_forever()
+            while True:
+                await trio.sleep_until(due)
+                topics._tidy()
+                due = trio.current_time() + _TIDY_SECONDS
         topics._keep_history(False)
 
     topics._keep_history(True)
     # A system task, because a nursery would wrap the block's exceptions in a group.
-    trio.lowlevel.spawn_system_task(expire)
+    trio.lowlevel.spawn_system_task(tidy, trio.current_time() + _TIDY_SECONDS)
     try:
         yield
     finally:
@@ -429,7 +456,8 @@ async def open_broker(
 
     ``cluster``, ``node_id``, ``tls`` and ``settings`` are those of `ztransport.open_node`. Pass
     ``topics`` to take over the queues of an earlier broker in this process. Times are in
-    seconds. Exiting the block takes at most twice ``drain_timeout``.
+    seconds. Exiting the block takes at most twice ``drain_timeout``. Without ``topics``, it logs
+    how many messages are lost.
 
     Two settings apply even while the queue has space. With ``credit_timeout``, a subscriber that is
     behind and acknowledges nothing for that long is cut off. With ``subscriber_grace``, a lost
@@ -440,23 +468,27 @@ async def open_broker(
         raise zt.ConfigurationError("credit_timeout is a number of seconds, 0 or more")
     if not subscriber_grace >= 0:
         raise zt.ConfigurationError("subscriber_grace is a number of seconds, 0 or more")
-    async with zt.open_node(
-        address,
-        cluster=cluster,
-        node_id=node_id,
-        tls=tls,
-        limits=limits,
-        drain_timeout=drain_timeout,
-        **settings,
-    ) as node:
-        queues = Topics() if topics is None else topics
-        broker = Broker(node, queues, credit_timeout, subscriber_grace)
-        try:
-            with _keeping_history(queues):
-                yield broker
-        finally:
-            with trio.CancelScope(shield=True):
-                await broker.drain(drain_timeout)
+    queues = Topics() if topics is None else topics
+    try:
+        async with zt.open_node(
+            address,
+            cluster=cluster,
+            node_id=node_id,
+            tls=tls,
+            limits=limits,
+            drain_timeout=drain_timeout,
+            **settings,
+        ) as node:
+            broker = Broker(node, queues, credit_timeout, subscriber_grace)
+            try:
+                with _tidying(queues):
+                    yield broker
+            finally:
+                with trio.CancelScope(shield=True):
+                    await broker.drain(drain_timeout)
+    finally:
+        if topics is None:  # The caller's own topics outlive the block.
+            queues._report_exit()
 
 
 def main(arguments: Sequence[str] | None = None) -> None:

@@ -42,8 +42,9 @@ import trio
 
 import ztransport as zt
 from ztransport import serving
-from ztransport._core.redial import Backoff
+from ztransport._broker import layouts, wire
 from ztransport._broker.departures import Departures
+from ztransport._core.redial import Backoff
 from ztransport.config import DRAIN_TIMEOUT_SECONDS, NodeSettings
 from ztransport.security import TLSConfig
 from ztransport.topics import SUBSCRIBER_KEY, partition_of
@@ -82,7 +83,7 @@ IDLE_SECONDS: Final = 1.0
 two of these periods without a stream.
 """
 
-STOPPING: Final = "the gateway is stopping: use another"
+STOPPING: Final = wire.GATEWAY_STOPPING
 
 _COLLECT_SECONDS_MIN: Final = 0.25
 _COLLECT_SECONDS_MAX: Final = 3.0
@@ -102,6 +103,7 @@ class Gateway:
         self._relay_ended = trio.lowlevel.ParkingLot()
         self._is_stopping = False
         brokers._report_with(node)
+        brokers._announce_layout()
         node.handle_prefix("", brokers.forward)
         node.handle_stream("publish", self._relay)
         node.handle_stream("subscribe", self._relay)
@@ -114,6 +116,9 @@ class Gateway:
     async def _relay(self, stream: zt.Stream) -> None:
         if self._is_stopping:
             raise zt.ShuttingDown(STOPPING)
+        if stream.subject == "subscribe" and wire.is_partitions_query(stream.metadata):
+            await stream.send(wire.PARTITIONS.pack(self.brokers.partitions))
+            return
         if self.relays_count >= self._relays_max:
             raise zt.Overloaded(f"the gateway relays {self._relays_max} streams: relays_max")
         with trio.CancelScope() as scope:
@@ -220,8 +225,10 @@ async def _end_subscription(client: zt.Stream, broker: zt.Stream) -> None:
     """Have the broker release a subscriber's place if it has left on purpose, or else keep it."""
     if client.is_closed_by_peer:
         await broker.__aexit__(None, None, None)  # `close` would see the exception, and abort.
-    else:
+    elif client.is_closed:
         broker.reset(zt.ConnectionLost("the gateway has lost its client"))
+    else:
+        broker.reset(zt.ShuttingDown(STOPPING))  # The broker then reserves the place for a while.
 
 
 class _Upstream:
@@ -328,6 +335,11 @@ class Brokers:
     def _report_with(self, node: zt.Node) -> None:
         """Include the node that dials the brokers in the metrics and TLS reloads of ``node``."""
         node._companion = f"{node.node_id}-brokers", self._node
+
+    def _announce_layout(self) -> None:
+        """Let the brokers check that all their gateways route alike."""
+        announce = layouts.keep_announcing
+        self._tasks.start_soon(announce, self._node, self.peers, self.count, self.partitions)
 
     def forward(self, message: zt.Message) -> None:
         """Forward a message to the broker of its partition. Raises like `of`."""

@@ -59,6 +59,11 @@ GAUGES: Final = {
     "group_peer_state": ("1 for the state that a peer of a group is in", (*_IN_GROUP, "state")),
     "group_calls_in_flight": ("Calls of a group that wait for a peer", _IN_GROUP),
     "certificate_expiry_timestamp_seconds": ("When a certificate expires", ("certificate",)),
+    "broker_queued_messages": ("Messages in a broker's queues", ()),
+    "broker_queued_bytes": ("Bytes of payload in a broker's queues", ()),
+    "broker_topics": ("Topics that a broker has", ()),
+    "broker_absent_subscribers": ("Disconnected subscribers for which a broker keeps a place", ()),
+    "broker_disagreeing_gateways": ("Gateways that disagree on the brokers or partitions", ()),
     **_cluster.GAUGES,
 }
 COUNTERS: Final = {

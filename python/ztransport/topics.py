@@ -6,7 +6,8 @@ reconnects gets its unacknowledged messages again.
 
 A subscriber that was lost is *absent*, and keeps its place under its name. What is kept for absent
 subscribers alone is given up when a publisher needs the space. So are the consumed messages that a
-broker keeps during its first minute, which do not count as queued.
+broker keeps during its first minute, which do not count as queued. All queues together use at most
+three quarters of the memory that the process may use.
 
 A topic without messages or users is removed. If its name is used again, offsets continue above the
 earlier ones, so subscribers can still deduplicate by offset.
@@ -16,7 +17,6 @@ earlier ones, so subscribers can still deduplicate by offset.
 
 from __future__ import annotations
 
-import logging
 import math
 import os
 import sys
@@ -25,17 +25,20 @@ from bisect import bisect_left, insort
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
-from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice
-from operator import attrgetter
 from typing import Final
 
-import trio
 from trio.lowlevel import ParkingLot
 
 import ztransport as zt
+from ztransport._broker import memory
 from ztransport._broker.history import History
+from ztransport._broker.memory import MESSAGE_OVERHEAD, REVIEW_BYTES, Budget
+from ztransport._broker.places import Places, Subscription
+from ztransport._broker.reports import HELD_BYTES_MAX, Reports, Throttle, report_exit
+from ztransport._broker.timers import Timers
+from ztransport._broker.wire import Block
 
 __all__ = ["Partition", "Subscription", "Topics", "partition_of"]
 
@@ -51,21 +54,8 @@ PARTITIONS_MAX: Final = 4_096
 BAD_REQUEST: Final = 1
 """The rejection code for an invalid topic, partition or position."""
 
-_FULL: Final = "the queue is full"
-_CROWDED: Final = "there are too many subscribers"
-_EVICTED: Final = "the broker has too many topics"
-_EXPIRED: Final = "its grace period is over"
-_LIMITS: Final = {
-    _FULL: "queue_full",
-    _CROWDED: "subscriptions_max",
-    _EVICTED: "topics_max",
-    _EXPIRED: "subscriber_grace",
-}
-"""The reasons for which a place is lost: the log's text, and the metric's label."""
-
-_OFFSET: Final = attrgetter("offset")
-
-_logger = logging.getLogger("ztransport.broker")
+_REVIEW_BYTES_PER_PARTITION: Final = 8 << 10
+"""Spaces out the reviews of a broker with many partitions, since each review visits them all."""
 
 
 def partition_of(metadata: Mapping[str, bytes], partitions: int) -> int:
@@ -80,37 +70,6 @@ def partition_of(metadata: Mapping[str, bytes], partitions: int) -> int:
         return int(number)
     key = metadata.get("key")
     return 0 if key is None else zlib.crc32(key) % partitions
-
-
-@dataclass(eq=False, slots=True)
-class Subscription:
-    """One subscriber's position in a partition."""
-
-    offset: int
-    """The offset of the first message that the subscriber has not acknowledged."""
-
-    name: str | None = None
-    """The subscriber's name, under which its offset is kept after it disconnects so that it can
-    resume; `None` to keep nothing.
-    """
-
-    is_closed: bool = False
-    """Set this if the subscriber leaves on purpose. Its offset is then not kept for it to resume.
-    """
-
-    _connection: object = field(default=None, init=False, repr=False)
-
-    _replaced_at: int = field(default=-1, init=False, repr=False)
-    """The offset that it had reached when its name subscribed on another connection."""
-
-    @property
-    def _is_replaced(self) -> bool:
-        """Whether its subscriber seems to have moved to another connection.
-
-        A dead connection goes unnoticed for a while. A second reader with the same name differs
-        from one only in that it goes on acknowledging.
-        """
-        return self.offset <= self._replaced_at
 
 
 class Partition:
@@ -140,29 +99,16 @@ class Partition:
         """
         self._first = self._end = begin
         self._bytes = 0
-        self._subscriptions: set[Subscription] = set()
-        self._absent: dict[Subscription, trio.CancelScope] = {}
-        """The disconnected subscribers whose offsets are kept, longest absent first, each with the
-        timer of its grace period.
-        """
-        self._places: list[Subscription] = []
-        """The disconnected subscribers again, furthest behind first."""
-        self._named: dict[str | None, list[Subscription]] = {}
-        """The connected and disconnected subscribers that have a name, by that name."""
-        self._needed = begin
-        """The offset of the oldest message that would be kept if disconnected subscribers were
-        ignored.
-        """
-        self._consumed = begin
-        """The highest value of `_needed` so far, where new subscribers start."""
-        self._holding_oldest = 0
-        """How many connected subscribers are still at the offset `_needed`. No message can be
-        dropped before they acknowledge more.
-        """
+        self._dropped_bytes = 0
+        self._bytes_before: dict[int, int] = {}
+        """For the offsets of places, the bytes of all earlier messages. It is a cache."""
+        self._timers = Timers()
+        self._places = Places(begin, self._timers.cancel)
         self._history: History | None = None
         self._refused_at: int | None = None
-        """The value of `_needed` when a message was last refused."""
-        self._losses: Counter[str] = Counter()
+        """The oldest offset that was needed when a message was last refused."""
+        self._budget, self._reports = Budget(), Reports()
+        """`Topics` replaces these two with those that its partitions share."""
         self._label = label
         self._on_place_lost = on_place_lost
         self._watchers: set[Callable[[], object]] = set()
@@ -183,22 +129,23 @@ class Partition:
     @property
     def _is_full(self) -> bool:
         """Whether a message was refused, and no space has been freed since."""
-        return self._refused_at is not None and self._needed <= self._refused_at
+        is_full = self._refused_at is not None and self._places.needed <= self._refused_at
+        return is_full or self._budget.is_exhausted
 
     @property
     def subscribers_count(self) -> int:
         """The number of current subscribers."""
-        return len(self._subscriptions)
+        return len(self._places.connected)
 
     @property
     def absent_count(self) -> int:
         """The number of disconnected subscribers whose offsets are kept so that they can resume."""
-        return len(self._absent)
+        return len(self._places.absent)
 
     @property
     def is_consumed(self) -> bool:
         """Whether the queue is empty, or keeps messages only for disconnected subscribers."""
-        return self._needed == self.end
+        return self._places.needed == self.end
 
     @property
     def end(self) -> int:
@@ -211,22 +158,35 @@ class Partition:
         To make room, the messages kept for disconnected subscribers are given up, starting with the
         subscriber that is furthest behind.
         """
-        count, size = len(batch), sum(map(len, batch))
-        queued = self._end - self.begin
-        if queued + count > self._messages_max or self._bytes + size > self._bytes_max:
+        count, budget = len(batch), self._budget
+        size = len(batch[0]) if count == 1 else sum(map(len, batch))
+        cost = size + MESSAGE_OVERHEAD * count
+        if (
+            self._end - self.begin + count > self._messages_max
+            or self._bytes + size > self._bytes_max
+            or cost > budget.free
+        ):
             count, size = self._admit(batch)
-            batch = batch[:count]
+            batch, cost = batch[:count], size + MESSAGE_OVERHEAD * count
         self._messages += batch
         self._end += count
         self._bytes += size
+        budget.free -= cost
+        budget.until_review -= cost
         if count and (self._watchers or self._history is not None):
             self._after_append()
+        if budget.until_review < 0:
+            budget.review()
         return count
 
     def _has_space_for(self, message: bytes) -> bool:
         """Whether a message fits without making room."""
-        is_short = self._end - self.begin + 1 <= self._messages_max
-        return is_short and self._bytes + len(message) <= self._bytes_max
+        size = len(message)
+        return (
+            self._end - self.begin + 1 <= self._messages_max
+            and self._bytes + size <= self._bytes_max
+            and size + MESSAGE_OVERHEAD <= self._budget.free
+        )
 
     def _after_append(self) -> None:
         if self._history is not None:
@@ -243,17 +203,14 @@ class Partition:
         while count < len(batch) and self._make_room(batch[count], count, size):
             size += len(batch[count])
             count += 1
-        # A message that is larger than the whole queue is not refused because of a subscriber.
-        if count < len(batch) and len(batch[count]) <= self._bytes_max:
-            self._refused_at = self._needed
-            self._refused.unpark_all()
         return count, size
 
     def _fitting(self, batch: Sequence[bytes]) -> tuple[int, int]:
         """Return the number and the bytes of the first messages for which there is space."""
         count = int(min(len(batch), self._messages_max - len(self)))
         size = sum(map(len, islice(batch, count)))
-        while size > self._bytes_max - self._bytes:
+        space, free = self._bytes_max - self._bytes, self._budget.free
+        while size > space or size + MESSAGE_OVERHEAD * count > free:
             count -= 1
             size -= len(batch[count])
         return count, size
@@ -263,12 +220,17 @@ class Partition:
 
         Returns whether it fits. One that is larger than the whole queue costs nobody a place.
         """
-        size += len(message)
-        while len(self) + count >= self._messages_max or self._bytes + size > self._bytes_max:
-            if self.begin == self._needed or len(message) > self._bytes_max:
+        if len(message) > self._bytes_max:
+            return False
+        bytes_max = self._bytes_max - size - len(message)
+        while len(self) + count >= self._messages_max or self._bytes > bytes_max:
+            if (place := self._places.evictable()) is None:
+                self._refused_at = self._places.needed
+                self._refused.unpark_all()
                 return False
-            self._release_place(self._places[0], _FULL)
-        return True
+            self._release_place(place, "queue_full")
+        pending = size + MESSAGE_OVERHEAD * count
+        return self._budget.make_room(len(message) + MESSAGE_OVERHEAD, pending)
 
     def read(self, offset: int, count_max: int) -> list[bytes]:
         """Return at most ``count_max`` messages from ``offset`` on, which stay queued."""
@@ -296,7 +258,7 @@ class Partition:
 
     async def wait_delivered(self) -> None:
         """Wait until the current subscribers, if any, have acknowledged all messages."""
-        while self._subscriptions and not self.is_consumed:
+        while self._places.connected and not self.is_consumed:
             await self._released.park()
 
     def subscribe(
@@ -313,164 +275,110 @@ class Partition:
 
     @contextmanager
     def _subscribe(
-        self, name: str | None, grace: float, offset: int | None, connection: object
+        self,
+        name: str | None,
+        grace: float,
+        offset: int | None,
+        connection: object,
+        block: Block | None = None,
     ) -> Iterator[Subscription]:
         """Like `subscribe`, but start as close to ``offset`` as possible, if one is given."""
         if self.subscribers_count >= self._subscriptions_max:
             raise zt.Overloaded(f"the partition has {self._subscriptions_max} subscribers")
-        start = self._take_place(name) if offset is None else self._resume(name, offset)
-        subscription = Subscription(start, name)
-        subscription._connection = connection
-        for other in self._named.get(name, ()):
-            if other in self._subscriptions and other._connection != connection:
-                other._replaced_at = max(other.offset, start)
-        self._subscriptions.add(subscription)
-        if name is not None:
-            self._named.setdefault(name, []).append(subscription)
-        self._holding_oldest += subscription.offset == self._needed
-        if subscription.offset < self._needed or not self._holding_oldest:
-            self._advance()
-        self._release()
-        if self.subscribers_count + len(self._absent) > self._subscriptions_max:
-            self._release_place(next(iter(self._absent)), _CROWDED)
+        position = None if offset is None else self._restore(offset)
+        subscription = self._places.join(name, position, connection, block)
+        self._limit_places(name, grace)
         try:
             yield subscription
         finally:
-            self._unsubscribe(subscription, grace)
+            self._places.leave(subscription, may_return=grace > 0)
+            self._limit_places(name, grace)
 
-    def _unsubscribe(self, subscription: Subscription, grace: float) -> None:
-        self._subscriptions.remove(subscription)
-        if subscription.is_closed:
-            for place in self._places_of(subscription.name):
-                self._remove_place(place)
-        subscription._connection = None
-        may_return = not (subscription.is_closed or subscription._is_replaced)
-        if subscription.name is not None and grace > 0 and may_return:
-            self._keep_place(subscription, grace)
-        else:
-            self._forget_name(subscription)
-        if subscription._is_replaced and self._places and not self._subscriptions:
-            self._consumed = max(self._consumed, self._places[0].offset)  # Only it held them back.
-        self._holding_oldest -= subscription.offset == self._needed
-        if not self._holding_oldest:
-            self._advance()
-        self._release()
-
-    def _forget_name(self, subscription: Subscription) -> None:
-        if namesakes := self._named.get(subscription.name):
-            namesakes.remove(subscription)
-            if not namesakes:
-                del self._named[subscription.name]
-
-    def _keep_place(self, place: Subscription, grace: float) -> None:
-        insort(self._places, place, key=_OFFSET)
-        timer = self._absent[place] = trio.CancelScope()
-        if grace < math.inf:
-            timer.deadline = trio.current_time() + grace
-            # A system task, because the kept offset outlives the subscriber's task, and the broker
-            # too if another broker takes over these topics.
-            trio.lowlevel.spawn_system_task(self._expire, place, timer)
-
-    def _places_of(self, name: str | None) -> list[Subscription]:
-        return [place for place in self._named.get(name, ()) if place in self._absent]
-
-    def _take_place(self, name: str | None) -> int:
-        """Return the offset at which a subscriber starts, and remove one kept under its name.
-
-        Several streams may share a name, and a lost one may not have been noticed yet. So the
-        subscriber starts at the earliest offset of its name. The latest kept offset is removed,
-        which leaves the earlier ones for subscribers that return later.
-        """
-        places = self._places_of(name)
-        namesakes = self._named.get(name, ())
-        offsets = [one.offset for one in namesakes if not one._is_replaced]
-        if not places:
-            return min([self._consumed, *offsets])
-        self._remove_place(max(places, key=_OFFSET))
-        return min(offsets)
-
-    def _resume(self, name: str | None, offset: int) -> int:
-        """Return the first offset from ``offset`` on that is kept, and remove the name's place."""
+    def _restore(self, offset: int) -> int:
+        """Queue the history from ``offset`` on again, and return the first such offset kept."""
         if offset > self.end:
             text = f"{self._label} ends at offset {self.end}, before the position {offset}"
             raise zt.Rejected(BAD_REQUEST, f"{text}: give a position from this partition, or none")
         if self._history and offset < self.begin:
             restored = self._history.take_newest(self.begin - offset)
             self._messages[: self.begin - self._first] = restored
-            self._bytes += sum(map(len, restored))
+            size = sum(map(len, restored))
+            self._bytes += size
+            self._dropped_bytes -= size
             self._first = self.begin = self.begin - len(restored)
-        if places := self._places_of(name):
-            # Of several places under one name, its own is the last one that it has reached.
-            reached = [place for place in places if place.offset <= offset]
-            self._remove_place(max(reached, key=_OFFSET, default=min(places, key=_OFFSET)))
         return max(offset, self.begin)
 
-    def _remove_place(self, place: Subscription) -> None:
-        self._absent.pop(place).cancel()
-        self._unlist(place)
-        self._forget_name(place)
+    def _limit_places(self, name: str | None, grace: float) -> None:
+        """Apply the grace period and ``subscriptions_max``, after a name has come or gone."""
+        places = self._places
+        self._release()
+        if grace < math.inf:
+            for place in places.of(name):
+                self._timers.start(place, grace, partial(self._expire, place))
+        excess = max(0, self.subscribers_count + self.absent_count - self._subscriptions_max)
+        unreserved = (place for place in places.absent if place not in places.reserved)
+        for place in list(islice(unreserved, excess)):
+            self._release_place(place, "subscriptions_max")
 
-    def _unlist(self, place: Subscription) -> None:
-        first = bisect_left(self._places, place.offset, key=_OFFSET)
-        del self._places[self._places.index(place, first)]
+    def _expire(self, place: Subscription, is_due: bool) -> None:
+        self._release_place(place, "subscriber_grace" if is_due else "the broker has ended")
+
+    def _reserve(self, subscription: Subscription, seconds: float) -> None:
+        """Protect the place that a subscription is about to leave from limits, for ``seconds``."""
+        self._places.interrupt(subscription)
+        self._timers.start(object(), seconds, lambda _: self._places.reserved.discard(subscription))
 
     def _release_place(self, place: Subscription, reason: str) -> None:
         """Stop keeping messages for a disconnected subscriber, and log how many it will miss."""
-        missed = max(0, self._consumed - place.offset)
-        if missed or reason in _LIMITS:
-            text = "the absent subscriber %r loses its place in %s and misses %d messages: %s"
-            _logger.warning(text, place.name, self._label, missed, reason)
-        self._losses[_LIMITS.get(reason, "other")] += 1
-        self._remove_place(place)
+        if place not in self._places.superseded(place.name):
+            missed = max(0, self._places.consumed - place.offset)
+            self._reports.place_lost(place.name, self._label, missed, reason)
+        self._places.remove(place)
         self._release()
         self._on_place_lost()
 
-    async def _expire(self, place: Subscription, timer: trio.CancelScope) -> None:
-        try:
-            with timer:
-                await trio.sleep_forever()
-        finally:
-            if place in self._absent:
-                reason = _EXPIRED if timer.cancel_called else "the broker has ended"
-                self._release_place(place, reason)
-
     def release_places(self, reason: str) -> None:
         """Stop keeping messages for any disconnected subscriber. ``reason`` is for the log."""
-        for place in list(self._absent):
+        for place in list(self._places.absent):
             self._release_place(place, reason)
 
     def acknowledge(self, subscription: Subscription, offset: int) -> None:
         """Record that a subscriber has consumed all messages before ``offset``."""
-        self._holding_oldest += (offset == self._needed) - (subscription.offset == self._needed)
-        subscription.offset = offset
-        if not self._holding_oldest:
-            self._advance()
+        if self._places.acknowledge(subscription, offset):
             self._release()
 
     def _acknowledge_late(self, subscription: Subscription, offset: int) -> None:
         """Like `acknowledge`, for a subscription that has ended."""
-        if subscription in self._absent:
-            self._unlist(subscription)
-            subscription.offset = offset
-            insort(self._places, subscription, key=_OFFSET)
-        if not self._subscriptions:
-            self._consumed = max(self._consumed, offset)
-            self._advance()
+        self._places.acknowledge_late(subscription, offset)
         self._release()
 
-    def _advance(self) -> None:
-        """Find the oldest message that a connected subscriber needs.
+    def _held(self) -> dict[str | None, int]:
+        """Return the memory of the messages that each absent subscriber has yet to read."""
+        awaited, known = self._places.awaited(), self._bytes_before
+        self._bytes_before = {}
+        start, size = self.begin, self._dropped_bytes
+        for offset in sorted(set(awaited.values())):
+            size = known.get(offset) or size + sum(map(len, self.read(start, offset - start)))
+            start, self._bytes_before[offset] = offset, size
+        total = self._dropped_bytes + self._bytes
+        return {
+            name: total - self._bytes_before[offset] + MESSAGE_OVERHEAD * (self._end - offset)
+            for name, offset in awaited.items()
+        }
 
-        After the last subscriber has left, the unconsumed messages stay.
-        """
-        offsets = [one.offset for one in self._subscriptions]
-        self._needed = min(offsets) if offsets else self._consumed
-        self._consumed = max(self._consumed, self._needed)
-        self._holding_oldest = offsets.count(self._needed)
+    def _eviction_rank(self, place: Subscription) -> tuple[bool, float]:
+        """Order places for eviction: superseded ones first, then by their estimated memory."""
+        size = (self._places.needed - place.offset) * (self._bytes / len(self) + MESSAGE_OVERHEAD)
+        return place in self._places.superseded(place.name), size
+
+    def _keep_history(self, is_kept: bool) -> None:
+        if self._history is not None:
+            self._history.clear()
+        self._history = History(self._budget) if is_kept else None
 
     def _release(self) -> None:
         """Drop the messages that all subscribers, including disconnected ones, have consumed."""
-        begin = min(self._needed, self._places[0].offset) if self._places else self._needed
+        begin = self._places.oldest()
         if begin != self.begin:
             self._drop_before(begin)
         if self._released:
@@ -482,6 +390,9 @@ class Partition:
         size = sum(map(len, dropped))
         if self._history is not None:
             self._history.extend(dropped, size)
+        else:
+            self._budget.free += size + MESSAGE_OVERHEAD * len(dropped)
+        self._dropped_bytes += size
         self._bytes -= size
         self.begin = begin
         if 2 * stop >= len(self._messages):
@@ -508,7 +419,11 @@ class _Topic:
     def forget_history(self) -> None:
         """Stop keeping consumed messages."""
         for partition in self.partitions:
-            partition._history = None
+            partition._keep_history(False)
+
+    def is_reserved(self) -> bool:
+        """Whether a subscriber's gateway has just stopped."""
+        return any(one._places.reserved for one in self.partitions)
 
     def is_needed(self) -> bool:
         """Whether the topic is in use, or has messages not just for disconnected subscribers."""
@@ -556,8 +471,9 @@ class Topics:
         reused.
         """
         self._keeps_history = False
-        self._losses = Counter(dict.fromkeys(_LIMITS.values(), 0))
-        """The number of places that were lost, by reason."""
+        self._reports = Reports()
+        self._budget = Budget(memory.queues_limit(), self._reclaim, self._review)
+        self._stall_checks = Throttle(0.5)
 
     @contextmanager
     def using(self, topic: bytes, metadata: Mapping[str, bytes]) -> Iterator[Partition]:
@@ -623,7 +539,7 @@ class Topics:
         if name not in self._topics:
             _check_name(name)
             if len(self._topics) >= self._topics_max:
-                self._evict_topic()
+                self._evict_topic(name)
             numbers = range(self.partitions)
             self._topics[name] = _Topic([self._new_partition(name, one) for one in numbers])
         return number, name
@@ -632,29 +548,87 @@ class Topics:
         label = f"partition {number} of {name.decode()!r}"
         tidy = partial(self._remove_if_unused, name)
         made = Partition(*self._bounds, self._forgotten_end, label=label, on_place_lost=tidy)
-        made._losses = self._losses
-        made._history = History() if self._keeps_history else None
+        made._budget, made._reports = self._budget, self._reports
+        made._keep_history(self._keeps_history)
         return made
 
     def _keep_history(self, is_kept: bool) -> None:
         """Begin to keep the messages that all subscribers have consumed, or drop them."""
         self._keeps_history = is_kept
         for partition in self:
-            partition._history = History() if is_kept else None
+            partition._keep_history(is_kept)
         for name in list(self._topics):
             self._remove_if_unused(name)
 
-    def _evict_topic(self) -> None:
+    def _evict_topic(self, wanted: bytes) -> None:
         """Remove a topic kept only for disconnected subscribers, or raise `LimitExceeded`."""
-        while self._evictable and self._topics[name := self._evictable[0][1]].is_needed():
-            self._unlist(name)  # It is in use again.
-        if not self._evictable:
+        while self._evictable and self._topics[used := self._evictable[0][1]].is_needed():
+            self._unlist(used)
+        for _, name in self._evictable:
+            if not ((topic := self._topics[name]).is_needed() or topic.is_reserved()):
+                break
+        else:
+            unread = (name for name, topic in self._topics.items() if not topic.users)
+            self._reports.topic_refused(wanted, self._topics_max, unread)
             raise zt.LimitExceeded(f"the broker has {self._topics_max} topics: topics_max")
-        topic = self._topics[name]
         topic.forget_history()
         self._remove_if_unused(name)
         for partition in topic.partitions:
-            partition.release_places(_EVICTED)
+            partition.release_places("topics_max")
+
+    def _reclaim(self) -> bool:
+        """Give up the history, or else one place. Return `False` if neither would free memory."""
+        if self._keeps_history:
+            self._keep_history(False)
+            return True
+        if places := {one: place for one in self if (place := one._places.evictable())}:
+            partition = max(places, key=lambda one: one._eviction_rank(places[one]))
+            partition._release_place(places[partition], "memory")
+            return True
+        self._reports.memory_full(self._budget.limit)
+        if self._stall_checks.allows():  # A stalled subscriber of any topic now blocks publishers.
+            for partition in filter(len, self):
+                partition._refused.unpark_all()
+        return False
+
+    def _review(self) -> None:
+        """Warn of absent subscribers that hold much memory."""
+        budget, partitions = self._budget, len(self._topics) * self.partitions
+        budget.until_review = max(REVIEW_BYTES, partitions * _REVIEW_BYTES_PER_PARTITION)
+        held: Counter[str | None] = Counter()
+        if budget.limit - budget.free > HELD_BYTES_MAX:
+            for partition in self:
+                if partition.absent_count:
+                    held.update(partition._held())
+        self._reports.held(held)
+
+    def _tidy(self) -> None:
+        """Drop what is kept only for a time. A broker calls this once a minute."""
+        if self._keeps_history:
+            self._keep_history(False)
+        for partition in self:
+            for place in partition._places.sweep():
+                partition._release_place(place, "it is superseded")
+        self._review()
+
+    def _samples(self) -> Iterator[tuple[str, tuple[str, ...], float]]:
+        """Yield the gauges and counters of the queues for `ztransport.metrics`."""
+        absent = {name for one in self if one.absent_count for name in one._places.awaited()}
+        yield "broker_queued_messages", (), sum(map(len, self))
+        yield "broker_queued_bytes", (), sum(partition._bytes for partition in self)
+        yield "broker_topics", (), len(self._topics)
+        yield "broker_absent_subscribers", (), len(absent)
+        for reason, count in self._reports.losses.items():
+            yield "broker_places_lost", (reason,), count
+
+    def _report_exit(self) -> None:
+        """Log the messages that are lost if nobody takes these topics over."""
+        undelivered = awaited = 0
+        for partition in self:
+            consumed = partition._places.consumed
+            undelivered += partition.end - consumed
+            awaited += consumed - min([consumed, *partition._places.awaited().values()])
+        report_exit(undelivered, awaited)
 
     def __iter__(self) -> Iterator[Partition]:
         # Iterate over a copy, because topics may be added or removed while the caller awaits.

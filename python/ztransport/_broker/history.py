@@ -4,14 +4,18 @@ from __future__ import annotations
 
 from collections import deque
 
+from ztransport._broker.memory import MESSAGE_OVERHEAD, Budget
+
 
 class History:
     """The messages that directly precede a partition's queue, oldest first.
 
-    They are no part of the queue: they only use the space that it leaves free.
+    They are no part of the queue: they only use the space that it leaves free. They stay charged
+    to the budget until they are dropped here.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, budget: Budget) -> None:
+        self._budget = budget
         self._messages: deque[bytes] = deque()
         self._bytes = 0
 
@@ -25,10 +29,17 @@ class History:
 
     def trim(self, count_max: float, bytes_max: float) -> None:
         """Drop the oldest messages until the rest is within these bounds."""
-        messages, size = self._messages, self._bytes
-        while messages and (size > bytes_max or len(messages) > count_max):
-            size -= len(messages.popleft())
-        self._bytes = size
+        messages = self._messages
+        while messages and (self._bytes > bytes_max or len(messages) > count_max):
+            size = len(messages.popleft())
+            self._bytes -= size
+            self._budget.free += size + MESSAGE_OVERHEAD
+
+    def clear(self) -> None:
+        """Drop all messages."""
+        self._budget.free += self._bytes + MESSAGE_OVERHEAD * len(self)
+        self._messages.clear()
+        self._bytes = 0
 
     def take_newest(self, count: int) -> list[bytes]:
         """Remove up to ``count`` of the newest messages, and return them oldest first."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Sequence
 from typing import Final
 
@@ -56,8 +55,7 @@ async def _broker(settings: Settings) -> None:
     ) as broker:
         broker.node.handle("echo", lambda message: message.payload)
         await serve(settings, broker.node)
-    if left := sum(map(len, topics)):
-        sys.stderr.write(f"ztransport broker: {left} undelivered messages are lost\n")
+    topics._report_exit()
 
 
 def main(arguments: Sequence[str] | None = None) -> None:

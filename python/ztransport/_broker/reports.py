@@ -1,0 +1,100 @@
+"""What a broker logs and counts about its queues."""
+
+from __future__ import annotations
+
+import logging
+import math
+import time
+from collections import Counter
+from collections.abc import Iterable, Mapping
+from itertools import islice
+from typing import Final
+
+HELD_BYTES_MAX: Final = 256 << 20
+"""The memory that one absent subscriber may hold, over all topics, without a warning."""
+
+_LOSSES: Final = {
+    "queue_full": "the queue is full",
+    "subscriptions_max": "there are too many subscribers",
+    "topics_max": "the broker has too many topics",
+    "subscriber_grace": "its grace period is over",
+    "memory": "the broker's memory is full",
+}
+"""The limits that can cost a place: the metric's label, and the log's text."""
+
+_REPEAT_SECONDS: Final = 60.0
+
+_logger = logging.getLogger("ztransport.broker")
+
+
+class Throttle:
+    """Lets something happen at most once in ``seconds``."""
+
+    def __init__(self, seconds: float) -> None:
+        self._seconds, self._next = seconds, -math.inf
+
+    def allows(self) -> bool:
+        """Return whether it may happen now, and assume that it then does."""
+        if is_due := (now := time.monotonic()) >= self._next:
+            self._next = now + self._seconds
+        return is_due
+
+
+class Reports:
+    """The warnings and counters of one set of topics."""
+
+    def __init__(self) -> None:
+        self.losses = Counter(dict.fromkeys(_LOSSES, 0))
+        """The number of places that were lost, by reason."""
+        self._holders: set[str | None] = set()
+        self._topics, self._memory = Throttle(_REPEAT_SECONDS), Throttle(_REPEAT_SECONDS)
+
+    def place_lost(self, name: str | None, partition: str, missed: int, reason: str) -> None:
+        """Report a lost place. ``reason`` is a limit's label, or any other text."""
+        if missed or reason in _LOSSES:
+            text = "the absent subscriber %r loses its place in %s and misses %d messages: %s"
+            _logger.warning(text, name, partition, missed, _LOSSES.get(reason, reason))
+        self.losses[reason if reason in _LOSSES else "other"] += 1
+
+    def held(self, sizes: Mapping[str | None, int]) -> None:
+        """Warn of each absent subscriber whose bytes have newly passed `HELD_BYTES_MAX`."""
+        self._holders.intersection_update(sizes)
+        for name, size in sizes.items():
+            if size > HELD_BYTES_MAX and name not in self._holders:
+                self._holders.add(name)
+                _logger.warning(
+                    "the absent subscriber %r holds %d MiB: if it will not return, subscribe with"
+                    " its node_id and call unsubscribe(), or set subscriber_grace"
+                    " (--subscriber-grace)",
+                    name,
+                    math.ceil(size / (1 << 20)),
+                )
+
+    def topic_refused(self, name: bytes, topics_max: int, unread: Iterable[bytes]) -> None:
+        """Warn that a topic was refused, and name some that nobody reads."""
+        if self._topics.allows():
+            names = ", ".join(repr(topic.decode()) for topic in islice(unread, 5))
+            _logger.warning(
+                "the topic %r is refused, because the broker has %d: raise topics_max"
+                " (--topics-max)%s",
+                name.decode(),
+                topics_max,
+                f", or read those without a subscriber, such as {names}" if names else "",
+            )
+
+    def memory_full(self, limit: int) -> None:
+        """Warn that messages are refused for lack of memory."""
+        if self._memory.allows():
+            _logger.warning(
+                "publishers are refused, because the queues have reached %d MiB, three quarters of"
+                " the broker's memory: read the topics, or give it more memory",
+                limit >> 20,
+            )
+
+
+def report_exit(undelivered: int, awaited: int) -> None:
+    """Warn of the messages that end with a broker."""
+    if undelivered:
+        _logger.warning("%d undelivered messages are lost", undelivered)
+    if awaited:
+        _logger.warning("%d messages that only absent subscribers lack are dropped", awaited)
