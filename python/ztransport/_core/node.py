@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 import inspect
 import logging
+import os
 import warnings
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager, nullcontext
@@ -152,6 +153,8 @@ class Node(Rotating):
         self._dials_tls = settings.tls is not None and settings.native["dial"] != "plaintext"
         self._accepts_plaintext = settings.native["accept"] != "tls"
 
+        self._node_token = os.urandom(8).hex().encode()
+        """Distinguishes this node from others with its node id, such as after a restart."""
         self._has_peer_metrics = True
         self._companion: tuple[str, Node] | None = None
         """A second node of the same server, and its label in this one's metrics."""
@@ -663,6 +666,7 @@ class Node(Rotating):
         renews: bool = False,
     ) -> Peer:
         peer = self._dial(address, pooled, protocol, server_name, pool, renews)
+        peer._node_token = self._node_token
         if protocol == "grpc":
             peer._begin = self._begin
         return peer

@@ -29,12 +29,15 @@ class Peer(PeerHandle):
     and `TypeError` for an argument of the wrong type, such as a `str` payload.
     """
 
-    __slots__ = ("_begin", "_users")
+    __slots__ = ("_begin", "_node_token", "_users")
 
     _begin: Callable[[Callable[[], Coroutine[Any, Any, None]]], None]
     """Starts a background task. It is set only if the peer is a gRPC server, to retry streams that
     the server refuses.
     """
+
+    _node_token: bytes
+    """The token of the node that has dialled this peer. It is not set on an inbound peer."""
 
     _users: int
     """The number of `Node.connect` calls that wait for this peer or have returned it, less the

@@ -1,0 +1,245 @@
+"""A client's subscription to one partition, over as many streams as outages make necessary."""
+
+from __future__ import annotations
+
+import inspect
+import math
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, closing, suppress
+
+import ztransport as zt
+from ztransport._backends import base as _loop
+from ztransport._broker.servers import INTERRUPTED, Source, abandon, closes_within, now
+from ztransport._broker.wire import PARTITIONS, PARTITIONS_KEY, POSITION, POSITION_KEY
+from ztransport._ztransport import Notifier
+
+
+class Feed:
+    """One ``subscribe`` stream, whose first message has been read."""
+
+    def __init__(self, stream: zt.Stream, first: bytes) -> None:
+        self.stream = stream
+        self.start, self.epoch = POSITION.unpack_from(first)
+        self.offset: int = self.start
+        self.first_new = 0
+        """The offset of the first message that is no duplicate."""
+        self.is_finished = False
+        """Whether this side has asked to unsubscribe."""
+
+    def has_ended(self) -> bool:
+        """Whether nothing more will arrive. Messages may still be unread."""
+        return self.stream._is_closed or self.stream.is_peer_finished
+
+
+class Reader:
+    """Reads one partition: call `take`, and whenever that has nothing, `resume` or else `wait`.
+
+    Another task may do the waiting, since that takes no message and calls none of the user's code.
+    """
+
+    def __init__(
+        self,
+        source: Source,
+        route: dict[str, bytes],
+        position: bytes,
+        on_gap: Callable[[int | None], object] | None,
+    ) -> None:
+        self._source, self._route, self._on_gap = source, route, on_gap
+        self.position = position
+        """The point after the last message that was taken; empty while it is unknown."""
+        self.feed: Feed | None = None
+        self._successor: Feed | None = None
+        """The stream that is read once `feed` has no more messages."""
+        self._retry_at = -math.inf
+        self.must_resume = False
+        """Whether `feed` is exhausted, and its successor is open."""
+        self._is_waiting = self._is_leaving = self._has_left = self._is_closed = False
+        self._idle: Notifier | None = None
+        """Wakes the tasks that wait for another one to stop using the streams."""
+
+    def take(self) -> tuple[bytes, int, bytes] | None:
+        """Acknowledge the previous message, and return the next with its offset and position."""
+        while (feed := self.feed) is not None:
+            stream = feed.stream
+            if (stream._is_closed or stream.is_peer_finished) and self._may_look_ahead():
+                break
+            try:
+                if (payload := stream._next()) is None:
+                    break
+            except (StopAsyncIteration, *INTERRUPTED):
+                self._drop_feed()
+                break
+            offset = feed.offset
+            feed.offset = offset + 1
+            if offset >= feed.first_new:
+                self.position = position = POSITION.pack(offset + 1, feed.epoch)
+                return payload, offset, position
+        return None
+
+    async def wait(self, on_failure: Callable[[], object] = lambda: None) -> None:
+        """Wait for a message, or for a new stream. ``on_failure`` is called if that is delayed."""
+        while self._idle is not None and self._is_leaving:
+            await self._idle.wait()
+        if self._is_waiting:
+            raise zt.ConfigurationError("a subscriber has one reader at a time: read in one task")
+        if self._has_left or self._is_closed:
+            self._has_left = False  # Another call means that unsubscribing was cancelled.
+            return
+        self._is_waiting = True
+        try:
+            if (feed := self.feed) is None:
+                await self._open_successor(on_failure)
+            elif not feed.has_ended():
+                await feed.stream._readable()
+            elif self._may_look_ahead():
+                await self._look_ahead()
+            else:  # The task's time slice is used up.
+                await _loop.running().sleep(0)
+                feed.stream.peer._engine.renew_slice()
+        finally:
+            self._is_waiting = False
+            if self._idle is not None:
+                self._idle.notify()
+
+    async def resume(self) -> None:
+        """Switch to the new stream, and report the gap before it."""
+        feed = self._successor
+        assert feed is not None
+        if (missed := self._missed(feed)) != 0:
+            self._source.warnings.gap(self._source.topic, missed, feed.epoch)
+            if self._on_gap is not None and inspect.isawaitable(result := self._on_gap(missed)):
+                await result
+        if missed != 0 or not self.position:
+            self.position = POSITION.pack(feed.start, feed.epoch)
+        feed.first_new = POSITION.unpack(self.position)[0]
+        if self._successor is feed:  # Otherwise `leave` has ended it meanwhile.
+            self.feed, self._successor, self.must_resume = feed, None, False
+
+    def acknowledge(self) -> None:
+        """Acknowledge all that was taken."""
+        if (feed := self.feed) is not None:
+            with suppress(*INTERRUPTED):
+                feed.stream.acknowledge(1 + feed.offset - feed.start)
+
+    def begin_leaving(self) -> None:
+        """Ask the broker to end the subscription, which also ends a `wait` for messages."""
+        if (feed := self.feed or self._successor) and not feed.has_ended():
+            with suppress(*INTERRUPTED):
+                self.acknowledge()
+                feed.stream.finish()
+                feed.is_finished = True
+
+    async def leave(self) -> None:
+        """Give up the place at the broker, once a `wait` of another task has ended."""
+        self._idle = self._idle or Notifier(self._source.server._engine)
+        self.begin_leaving()
+        while self._is_waiting or self._is_leaving:
+            await self._idle.wait()
+        self._is_leaving = True
+        try:
+            while not self._has_left:
+                if self.feed is None:
+                    await self._open_successor(lambda: None)
+                await self._try_leaving()
+        finally:
+            self._is_leaving = False
+            self._idle.notify()
+
+    async def _try_leaving(self) -> None:
+        self.begin_leaving()
+        feed = self.feed or self._successor
+        assert feed is not None
+        try:
+            with suppress(*INTERRUPTED):
+                if feed.is_finished:
+                    async for _ in feed.stream.batches(hold=True):
+                        pass
+                    self._has_left = True
+        finally:
+            self._drop_streams()
+
+    def close(self) -> None:
+        """End the streams, and keep the place."""
+        self._is_closed = True
+        if not self._is_leaving:
+            self._drop_streams()
+
+    def _drop_streams(self) -> None:
+        self._drop_feed()
+        self._set_successor(None)
+
+    def _drop_feed(self) -> None:
+        if self.feed is not None:
+            abandon(self.feed.stream)
+        self.feed, self.must_resume = None, self._successor is not None
+
+    def _set_successor(self, successor: Feed | None) -> None:
+        if self._successor is not None:
+            abandon(self._successor.stream)
+        self._successor = successor
+        self.must_resume = self.feed is None and successor is not None
+
+    def _may_look_ahead(self) -> bool:
+        is_needed = self._successor is None or self._successor.stream.is_closed
+        return is_needed and now() >= self._retry_at and self._source.is_up
+
+    async def _look_ahead(self) -> None:
+        """Try to subscribe again while the messages of an ended stream are still being read.
+
+        They may take long to process, and a new broker waits for its subscribers only a minute.
+        """
+        with suppress(*INTERRUPTED):
+            successor = await self._adopt(self._source.open(self._metadata(), self._source.pause))
+            if self._missed(successor) == 0:  # It has the same messages, and can acknowledge them.
+                self._drop_feed()
+
+    async def _open_successor(self, on_failure: Callable[[], object]) -> None:
+        if self._successor is None:
+            if (pause := self._retry_at - now()) > 0:
+                await closes_within(self._source.server, pause)
+            await self._adopt(self._source.open_patiently(self._metadata(), on_failure))
+
+    def _metadata(self) -> dict[str, bytes]:
+        return {**self._route, POSITION_KEY: self.position, PARTITIONS_KEY: b""}
+
+    async def _adopt(self, opening: Awaitable[tuple[zt.Stream, bytes]]) -> Feed:
+        """Make a stream that is being opened the successor."""
+        try:
+            stream, first = await opening
+        finally:
+            self._retry_at = now() + self._source.jittered_pause()
+        if len(first) < POSITION.size:
+            abandon(stream)
+            raise zt.NotSupported("the broker is too old to report its epoch: upgrade it")
+        if len(first) == POSITION.size + PARTITIONS.size:
+            self._source.check_partitions(*PARTITIONS.unpack_from(first, POSITION.size))
+        self._set_successor(successor := Feed(stream, first))
+        if self._is_closed and not self._is_leaving:  # It has opened just as the block ended.
+            self._drop_streams()
+        return successor
+
+    def _missed(self, feed: Feed) -> int | None:
+        """Return the number of messages between the position and a stream; `None` if unknown."""
+        if not self.position:
+            return 0
+        offset, epoch = POSITION.unpack(self.position)
+        return max(0, int(feed.start - offset)) if epoch == feed.epoch else None
+
+
+@asynccontextmanager
+async def open_reader(
+    source: Source,
+    route: dict[str, bytes],
+    position: object,
+    on_gap: Callable[[int | None], object] | None,
+) -> AsyncIterator[Reader]:
+    """Subscribe to one partition during the block."""
+    position = position or b""
+    if not (isinstance(position, bytes) and len(position) in {0, POSITION.size}):
+        text = "position is the 16 bytes of a Delivery.position, or None"
+        raise zt.ConfigurationError(f'{text}; that of a whole topic needs partition="all"')
+    source.partitions_read = None if route else 1
+    with closing(Reader(source, route, position, on_gap)) as reader:
+        await reader.wait()
+        await reader.resume()
+        yield reader

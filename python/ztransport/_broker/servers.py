@@ -1,0 +1,196 @@
+"""What a client needs from a broker, a gateway or a group of gateways, in one form."""
+
+from __future__ import annotations
+
+import itertools
+import logging
+import random
+from collections import deque
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from typing import Final, TypeAlias
+from weakref import WeakKeyDictionary
+
+import ztransport as zt
+from ztransport._backends import base as _loop
+from ztransport._broker import wire
+
+Server: TypeAlias = zt.Peer | zt.Group
+
+TEMPORARY: Final = (ConnectionError, zt.ShuttingDown, zt.Overloaded)
+"""The errors of a server that is unreachable, restarting or busy."""
+
+INTERRUPTED: Final = (*TEMPORARY, zt.DeadlineExceeded, zt.ProtocolError)
+"""The errors after which a subscriber subscribes again."""
+
+PAUSE_SECONDS_MIN: Final = 0.02
+
+_logger = logging.getLogger("ztransport.pubsub")
+
+
+def now() -> float:
+    """Return the running loop's time in seconds."""
+    return _loop.running().now()
+
+
+async def closes_within(server: Server, seconds: float) -> bool:
+    """Wait for ``seconds``, unless the server is closed for good. Return whether it is."""
+    if isinstance(server, zt.Group):
+        await server._pool.sleep(seconds)
+        return server._pool.is_closing or server._pool.node._has_stopped_calling
+    deadline = now() + seconds
+    while (waiter := server._closing()) is not None:
+        if not await _loop.running().wait_bounded(waiter, deadline - now(), shield=False):
+            return False
+    return True
+
+
+def abandon(stream: zt.Stream) -> None:
+    """End a stream so that the broker keeps its place, which a plain `close` would give up."""
+    with suppress(*INTERRUPTED):
+        stream.reset(zt.ConnectionLost("the subscriber has left, and may return"))
+    stream.close()
+
+
+class Warnings:
+    """Logs what happens to all subscriptions at one server once."""
+
+    def __init__(self) -> None:
+        self._retrying = 0
+        self._restarts: deque[bytes] = deque(maxlen=256)
+        self._has_warned_of_partitions = False
+
+    @contextmanager
+    def retrying(self, topic: str, error: Exception) -> Iterator[None]:
+        """Mark the block in which a subscription tries to return."""
+        if not self._retrying:
+            _logger.warning("cannot subscribe to %r, and retrying: %s", topic, error)
+        self._retrying += 1
+        try:
+            yield
+        finally:
+            self._retrying -= 1
+        if not self._retrying:
+            _logger.warning("subscribed to %r again, and no other subscription is retrying", topic)
+
+    def gap(self, topic: str, missed: int | None, epoch: bytes) -> None:
+        """Log that messages were dropped, or that a broker has restarted into ``epoch``."""
+        text = "the subscriber of %r may have missed messages: %s"
+        if missed is not None:
+            _logger.warning(text, topic, f"{missed} were dropped")
+        elif epoch not in self._restarts:
+            self._restarts.append(epoch)
+            _logger.warning(text, topic, "its broker has restarted, which affects all its topics")
+
+    def unread_partitions(self, topic: str, read: int, count: int) -> None:
+        """Log that a subscriber that has selected no partition reads only some."""
+        if not self._has_warned_of_partitions:
+            self._has_warned_of_partitions = True
+            text = "the subscriber of %r reads only %d of its %d partitions: %s"
+            remedy = 'subscribe with partition="all", or with a partition\'s number'
+            _logger.warning(text, topic, read, count, remedy)
+
+
+_warnings: Final[WeakKeyDictionary[Server, Warnings]] = WeakKeyDictionary()
+_block_numbers: Final = itertools.count(1)
+_open_blocks: Final[dict[tuple[bytes, bytes], dict[int, None]]] = {}
+"""The numbers of the open blocks, oldest first, by their node's token and their topic."""
+
+
+class Source:
+    """One block's topic at a server. ``pause`` is the most seconds between two attempts."""
+
+    def __init__(self, server: Server, topic: str, pause: float) -> None:
+        self.server, self.topic, self.pause = server, topic, pause
+        self.warnings = _warnings.setdefault(server, Warnings())
+        self.partitions_read: int | None = None
+        """The number of partitions that the block reads, unless it has selected one."""
+        # A peer that has dialled this node has no token, and its subscriptions are anonymous.
+        owner = server._pool.node if isinstance(server, zt.Group) else server
+        self._process: bytes = getattr(owner, "_node_token", b"")
+        self._name = encoded(topic)
+        self._number = next(_block_numbers)
+        self._siblings = _open_blocks.setdefault((self._process, self._name), {})
+        self._siblings[self._number] = None
+
+    def close(self) -> None:
+        """Record that the block has ended."""
+        del self._siblings[self._number]
+        if not self._siblings:
+            _open_blocks.pop((self._process, self._name), None)
+
+    @property
+    def is_up(self) -> bool:
+        """Whether a connection exists."""
+        return bool(self.server.peers) if isinstance(self.server, zt.Group) else self.server.is_up
+
+    def jittered_pause(self) -> float:
+        """Return the seconds until another attempt."""
+        return self.pause * random.uniform(0.5, 1)  # noqa: S311
+
+    def check_partitions(self, count: int) -> None:
+        """Warn if the block misses some of a broker's ``count`` partitions unknowingly."""
+        if self.partitions_read is not None and self.partitions_read < count:
+            self.warnings.unread_partitions(self.topic, self.partitions_read, count)
+
+    async def open(
+        self, metadata: Mapping[str, bytes], timeout: float | None
+    ) -> tuple[zt.Stream, bytes]:
+        """Open a ``subscribe`` stream at a peer that accepts it, and read its first message."""
+        if self._process:
+            oldest = tuple(itertools.islice(self._siblings, wire.OPEN_BLOCKS_MAX))
+            block = wire.Block(self._process, self._number, oldest)
+            metadata = {**metadata, wire.BLOCK_KEY: block.encode()}
+        *others, last = self._peers(metadata.get("partition", b""))
+        for peer in others:
+            with suppress(zt.Error):
+                return await self._open_at(peer, metadata, timeout)
+        return await self._open_at(last, metadata, timeout)
+
+    async def _open_at(
+        self, peer: zt.Peer, metadata: Mapping[str, bytes], timeout: float | None
+    ) -> tuple[zt.Stream, bytes]:
+        stream = await peer.open_stream("subscribe", self._name, metadata=metadata, timeout=timeout)
+        try:
+            if (first := await anext(stream, None)) is None:
+                raise zt.ShuttingDown("the broker has ended the subscription")  # noqa: TRY301
+        except BaseException:
+            abandon(stream)
+            raise
+        return stream, first
+
+    def _peers(self, partition: bytes) -> list[zt.Peer]:
+        """Return the peers to try in turn.
+
+        Blocks of one partition prefer the same gateway, or one could overtake the last
+        acknowledgement of the one before it.
+        """
+        if not isinstance(self.server, zt.Group):
+            return [self.server]
+        first = self.server.peer_for(self._process + self._name + partition)
+        return [first, *(peer for peer in self.server.peers.values() if peer is not first)]
+
+    async def open_patiently(
+        self, metadata: Mapping[str, bytes], on_failure: Callable[[], object]
+    ) -> tuple[zt.Stream, bytes]:
+        """Like `open`, but call ``on_failure`` once and retry, until the server is closed."""
+        try:
+            return await self.open(metadata, None)
+        except INTERRUPTED as error:
+            if await closes_within(self.server, PAUSE_SECONDS_MIN):
+                raise
+            retrying = self.warnings.retrying(self.topic, error)
+        on_failure()
+        with retrying:
+            while True:
+                is_closed = await closes_within(self.server, self.jittered_pause())
+                try:
+                    return await self.open(metadata, None)
+                except INTERRUPTED:
+                    if is_closed:
+                        raise
+
+
+def encoded(text: bytes | str) -> bytes:
+    """Return a topic's name or a key as bytes."""
+    return text.encode() if isinstance(text, str) else bytes(memoryview(text))

@@ -1,0 +1,152 @@
+"""Subscribers and gateways are deployed and restarted, alone and in groups."""
+
+import subprocess
+import sys
+from contextlib import AsyncExitStack, suppress
+
+import pytest
+import trio
+import trio.testing
+
+import ztransport as zt
+from tests.support import roles
+from tests.support.waiting import until
+from ztransport.broker import open_broker
+from ztransport.pubsub import publish, subscribe
+from ztransport.topics import Topics
+
+FIVE = [b"%d" % number for number in range(5)]
+SETTINGS = {"cluster": roles.CLUSTER, "tls": None, "drain_timeout": 0}
+
+
+@pytest.fixture(autouse=True)
+def short_pauses(monkeypatch):
+    monkeypatch.setattr("ztransport.pubsub._PAUSE_SECONDS_MAX", 0.02)
+
+
+async def offsets(subscriber, count):
+    return [(await anext(subscriber)).offset for _ in range(count)]
+
+
+def disagreeing(broker):
+    return next(value for name, _, value in broker._samples() if "disagreeing" in name)
+
+
+@pytest.mark.slow
+def test_an_overlapping_deploy_replays_nothing_later_and_its_place_expires(caplog):
+    async def main():
+        async with roles.broker() as broker:
+            partition, address = broker.topics.partition(b"jobs", {}), broker.node.address
+            async with AsyncExitStack() as stack:
+                old, *later = [await stack.enter_async_context(roles.client(address)) for _ in FIVE]
+                async with subscribe(old, "jobs") as first, subscribe(later[0], "jobs") as second:
+                    partition.append(FIVE)
+                    assert await offsets(first, 2) == (await offsets(second, 5))[:2]
+                for peer in later:
+                    await until(lambda: not partition.subscribers_count)
+                    partition.append([b"new"])
+                    async with subscribe(peer, "jobs") as jobs:
+                        assert await offsets(jobs, 1) == [partition.end - 1]
+                await until(lambda: not partition.subscribers_count)
+            for _ in range(11):
+                assert partition.begin == 2
+                clock.jump(60)
+                await trio.testing.wait_all_tasks_blocked()
+            assert (len(partition), partition.absent_count) == (0, 1)
+
+    trio.run(main, clock=(clock := trio.testing.MockClock()))
+    assert caplog.messages == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("partition", [0, "all"])
+async def test_a_subscriber_fails_over_within_a_group_until_that_is_closed(partition):
+    async with (
+        roles.broker() as broker,
+        roles.gateway(broker.node.address) as one,
+        roles.gateway(broker.node.address) as two,
+        roles.gateway("unix:/nowhere") as useless,
+        zt.open_node(None, node_id="shop", **SETTINGS) as node,
+        zt.open_group(node, [x.node.address for x in (one, two, useless)]) as group,
+        subscribe(group, "jobs", partition=partition) as jobs,
+    ):
+        assert [await publish(group, "jobs", message) for message in FIVE] == [0, 1, 2, 3, 4]
+        assert await offsets(jobs, 2) == [0, 1]
+        (used := one if one.relays_count else two).stop_relays()
+        await used.node.drain(30)
+        await publish(group, "jobs", b"new")
+        assert await offsets(jobs, 4) == [2, 3, 4, 5]
+        await group.aclose()
+        with pytest.raises(zt.Closed):
+            await anext(jobs)
+        with pytest.raises(zt.Closed):
+            await publish(group, "jobs", b"", timeout=None)
+
+
+@pytest.mark.parametrize("limit", ["queue", "memory", "topics", "subscriptions"])
+def test_after_a_gateways_stop_no_limit_takes_a_place_for_five_seconds(limit, monkeypatch):
+    monkeypatch.setattr("ztransport._broker.memory.queues_limit", lambda: 1_000)
+    topics = Topics(queue_messages_max=6, topics_max=1, subscriptions_max=2)
+
+    def press(partition):
+        if limit == "topics":
+            with suppress(zt.LimitExceeded):
+                topics.partition(b"other", {})
+        elif limit == "subscriptions":
+            with partition.subscribe(), partition.subscribe():
+                pass
+        else:
+            partition.append([b"", b""] if limit == "queue" else [bytes(900)])
+
+    async def main():
+        async with (
+            roles.broker(topics) as broker,
+            roles.gateway(broker.node.address) as gateway,
+            roles.client(gateway.node.address) as peer,
+            subscribe(peer, "jobs"),
+        ):
+            with topics.using(b"jobs", {}) as partition, partition.subscribe() as fast:
+                partition.acknowledge(fast, partition.append(FIVE))
+                gateway.stop_relays()
+                await until(lambda: partition.absent_count)
+            for seconds, places in ((4.9, 1), (0.2, 0)):
+                clock.jump(seconds)
+                await trio.testing.wait_all_tasks_blocked()
+                press(partition)
+                assert partition.absent_count == places
+
+    trio.run(main, clock=(clock := trio.testing.MockClock()))
+
+
+@pytest.mark.parametrize(
+    ("order", "partitions", "count"),
+    [("01", 6, 0), ("10", 6, 2), ("012", 6, 2), ("02", 6, 2), ("01", 3, 2)],
+)
+async def test_gateways_that_disagree_are_logged_and_counted(order, partitions, count, caplog):
+    async with AsyncExitStack() as stack:
+        brokers = [
+            await stack.enter_async_context(roles.broker(Topics(partitions=6))) for _ in "012"
+        ]
+        addresses, first = [broker.node.address for broker in brokers], brokers[0]
+        async with roles.gateway(*addresses[:2], partitions=6):
+            async with roles.gateway(*(addresses[int(x)] for x in order), partitions=partitions):
+                await until(lambda: len(first._layouts._layouts) == 2)
+                assert disagreeing(first) == count
+                assert ("disagrees with" in caplog.text) == bool(count)
+            await until(lambda: disagreeing(first) == 0)
+
+
+@pytest.mark.slow
+async def test_a_broker_that_returns_with_other_partitions_is_noticed(caplog):
+    async with roles.broker() as first, roles.gateway(first.node.address):
+        await first.node.drain(30)
+        address, topics = first.node.address, Topics(partitions=2)
+        async with open_broker(address, node_id="b", topics=topics, **SETTINGS) as second:
+            await until(lambda: disagreeing(second) == 1)
+    assert "it has 1 partitions, not 2" in caplog.text
+
+
+@pytest.mark.slow
+def test_the_client_does_not_import_trio():
+    program = "import sys, ztransport.pubsub; sys.exit('trio' in sys.modules)"
+    assert subprocess.run([sys.executable, "-c", program], check=False).returncode == 0

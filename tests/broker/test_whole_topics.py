@@ -1,0 +1,181 @@
+"""`subscribe(…, partition="all")` reads every partition of a topic."""
+
+import asyncio
+from contextlib import asynccontextmanager, suppress
+
+import pytest
+import trio
+import trio.testing
+
+import ztransport as zt
+from tests.support import roles
+from tests.support.waiting import until
+from ztransport.broker import open_broker
+from ztransport.pubsub import publish, subscribe
+from ztransport.topics import Topics
+
+NINE = [b"%d.%d" % (partition, number) for partition in range(3) for number in range(3)]
+both_routes = pytest.mark.parametrize("is_direct", [True, False])
+
+
+@pytest.fixture(autouse=True)
+def short_pauses(monkeypatch):
+    monkeypatch.setattr("ztransport.pubsub._PAUSE_SECONDS_MAX", 0.02)
+    monkeypatch.setattr("ztransport.gateway.REDIAL_SECONDS", 0.02)
+
+
+@asynccontextmanager
+async def filled(is_direct=True):
+    async with (
+        roles.broker(Topics(partitions=3)) as broker,
+        roles.gateway(broker.node.address, partitions=3) as gateway,
+        roles.client((broker if is_direct else gateway).node.address) as peer,
+    ):
+        for message in NINE:
+            await publish(peer, "jobs", message, partition=int(message[:1]))
+        yield broker.topics, peer
+
+
+async def take(subscriber, count):
+    return [(await anext(subscriber)).payload for _ in range(count)]
+
+
+def by_partition(messages):
+    return sorted(messages, key=lambda message: message[:1])
+
+
+@both_routes
+@pytest.mark.parametrize("has_failed", [True, False])
+@pytest.mark.parametrize("slice_seconds", [0, 60])
+async def test_each_partition_keeps_its_order_and_its_place(
+    is_direct, has_failed, slice_seconds, monkeypatch
+):
+    monkeypatch.setattr("ztransport._broker.merge._SLICE_SECONDS", slice_seconds)
+    async with filled(is_direct) as (topics, peer):
+        with suppress(KeyError):
+            async with subscribe(peer, "jobs", partition="all") as jobs:
+                got = await take(jobs, 5)
+                if has_failed:
+                    raise KeyError(got.pop())
+        async with subscribe(peer, "jobs", partition="all") as jobs:
+            assert by_partition(got + await take(jobs, 9 - len(got))) == NINE
+        await until(lambda: not any(map(len, topics)))
+
+
+@pytest.mark.parametrize("count", [1, 5])
+async def test_a_stored_position_resumes_all_partitions(count):
+    async with filled() as (_, peer):
+        async with subscribe(peer, "jobs", partition="all") as jobs:
+            deliveries = [await anext(jobs) for _ in NINE]
+        got, _, positions = zip(*deliveries[:count], strict=True)
+        async with subscribe(peer, "jobs", partition="all", position=positions[-1]) as jobs:
+            assert by_partition([*got, *await take(jobs, 9 - count)]) == NINE
+
+
+async def test_a_position_or_topic_that_does_not_fit_is_refused():
+    async with filled() as (_, peer):
+        for kind, topic, options in (
+            (zt.ConfigurationError, "jobs", {"partition": "all", "position": b"*" * 16}),
+            (zt.ConfigurationError, "jobs", {"partition": 0, "position": b"*" * 49}),
+            (zt.ConfigurationError, "jobs", {"partition": "all", "key": "k"}),
+            (zt.Rejected, "jobs", {"partition": "all", "position": b"*" * 65}),
+            (zt.Rejected, "", {"partition": "all"}),
+        ):
+            with pytest.raises(kind):
+                async with subscribe(peer, topic, **options):
+                    pass
+
+
+async def test_gaps_are_reported_in_the_subscribers_task_and_a_restart_is_logged_once(caplog):
+    gaps, options = [], {"partition": "all", "position": b"*" + bytes(48)}
+
+    def on_gap(missed):
+        gaps.append((missed, trio.lowlevel.current_task()))
+
+    async with filled() as (_, peer):
+        for topic in ("jobs", "other"):
+            async with subscribe(peer, topic, on_gap=on_gap, **options):
+                pass
+    assert gaps == [(None, trio.lowlevel.current_task())] * 6
+    assert len(caplog.records) == 1
+
+
+@pytest.mark.slow
+async def test_an_unreachable_broker_holds_up_no_other_and_is_read_once_it_is_up(caplog):
+    async with roles.broker() as gone:
+        address, settings = gone.node.address, {"cluster": roles.CLUSTER, "tls": None}
+    async with (
+        roles.broker(Topics(partitions=6)) as second,
+        roles.gateway(address, second.node.address, partitions=6) as gateway,
+        roles.client(gateway.node.address) as peer,
+        subscribe(peer, "jobs", partition="all") as jobs,
+    ):
+        await publish(peer, "jobs", b"odd", partition=1)
+        assert await take(jobs, 1) == [b"odd"]
+        topics = Topics(partitions=6)
+        async with open_broker(address, node_id="b", topics=topics, drain_timeout=0, **settings):
+            await publish(peer, "jobs", b"even", partition=4)
+            assert await take(jobs, 1) == [b"even"]
+            assert caplog.text.count("cannot subscribe") == 1
+
+
+@both_routes
+async def test_only_the_default_partition_warns_of_the_others_and_only_once(is_direct, caplog):
+    async with filled(is_direct) as (_, peer):
+        counts = []
+        for options in ({"partition": 0}, {"key": "k"}, {"partition": "all"}, {}, {}):
+            async with subscribe(peer, "jobs", **options):
+                counts.append(caplog.text.count('partition="all"'))
+    assert counts == [0, 0, 0, 1, 1]
+
+
+@both_routes
+async def test_a_server_that_does_not_know_the_query_is_too_old(is_direct, monkeypatch):
+    monkeypatch.setattr("ztransport._broker.wire.is_partitions_query", lambda _: False)
+    async with filled(is_direct) as (_, peer):
+        with pytest.raises(zt.NotSupported, match="too old"):
+            async with subscribe(peer, "jobs", partition="all"):
+                pass
+
+
+@both_routes
+@pytest.mark.parametrize(("partition", "count"), [(0, 3), ("all", 9)])
+async def test_unsubscribing_from_other_tasks_ends_the_loop_and_leaves_no_place(
+    is_direct, partition, count
+):
+    async def unsubscribe():
+        await until(lambda: len(got) == count)
+        await jobs.unsubscribe()
+
+    async with filled(is_direct) as (topics, peer):
+        async with (
+            trio.open_nursery() as nursery,
+            subscribe(peer, "jobs", partition=partition) as jobs,
+        ):
+            got = []
+            for _ in range(2):
+                nursery.start_soon(unsubscribe)
+            async for job in jobs:
+                got += [job]
+        assert sum(one.absent_count + one.subscribers_count for one in topics) == 0
+        assert sum(map(len, topics)) == 9 - count
+
+
+@pytest.mark.slow
+async def test_under_asyncio_a_read_can_be_cancelled_and_a_closed_node_is_raised():
+    async def main(address):
+        node = await zt.open_node(
+            None, cluster=roles.CLUSTER, node_id="c", tls=None, drain_timeout=0
+        )
+        async with subscribe(peer := await node.connect(address), "jobs", partition="all") as jobs:
+            assert by_partition(await take(jobs, 9)) == NINE
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(anext(jobs), 0.01)
+            await publish(peer, "jobs", b"new", partition=2)
+            assert await take(jobs, 1) == [b"new"]
+            await node.aclose()
+            with pytest.raises(zt.Closed):
+                await anext(jobs)
+
+    async with filled() as (_, peer):
+        await trio.to_thread.run_sync(asyncio.run, main(peer.address))
