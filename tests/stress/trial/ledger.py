@@ -4,7 +4,8 @@ import json
 import time
 from collections import Counter, defaultdict
 
-SUBSCRIBERS = ("w0", "w1")
+SUBSCRIBERS = ("w0", "w1", "a")
+PARTITIONS = 3
 RECOVERY_SECONDS_MAX = 60
 
 
@@ -91,9 +92,9 @@ class Ledger:
 
     def _is_explained(self, row, host, broker_ends):
         """Whether the next gap that the subscriber was told of accounts for a missed message."""
-        own = [gap for gap in self.rows["gap"] if gap["host"] == host]
-        later = [x for x in own if x["partition"] == row["partition"] and x["at"] > row["began"]]
-        if not later:
-            return False
-        ends = (at for at, partition, _ in broker_ends if partition == row["partition"])
-        return bool(later[0]["missed"]) or any(row["began"] < at < later[0]["at"] for at in ends)
+        own = [gap for gap in self.rows["gap"] if gap["host"] == host and gap["at"] > row["began"]]
+        # A subscriber of the whole topic does not learn the partition, so any gap may be the one.
+        gaps = [gap for gap in own if gap["partition"] == row["partition"]][:1]
+        gaps += [gap for gap in own if gap["partition"] == "all"][:PARTITIONS]
+        ends = [at for at, partition, _ in broker_ends if partition == row["partition"]]
+        return any(x["missed"] or any(row["began"] < at < x["at"] for at in ends) for x in gaps)

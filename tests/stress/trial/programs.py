@@ -13,18 +13,20 @@ import trio
 
 import ztransport as zt
 from examples import work_queue
+from tests.stress.trial.ledger import PARTITIONS
 from ztransport.pubsub import publish, subscribe
 
-PARTITIONS = 3
+GATEWAYS = ["gw.zt.test:9100", "g2.zt.test:9100"]
 PUTS_PER_SECOND, PUBLISHES_PER_SECOND = 3, 9
 FLOOD_MEGABYTES = 70  # more than a queue holds
 
 
 def note(kind, **fields):
-    print(json.dumps({"kind": kind, "at": time.time(), **fields}))
+    # One write, because two processes share a file during a deploy.
+    sys.stdout.write(json.dumps({"kind": kind, "at": time.time(), **fields}) + "\n")
 
 
-async def read(topics, host, partition):
+async def read(topics, host, partition, *, stores_position=True):
     stored, slow = Path(f"position-{host}-{partition}"), Path(f"slow-{host}")
     who = {"host": host, "partition": partition}
     stored.touch()
@@ -37,8 +39,14 @@ async def read(topics, host, partition):
                 with suppress(OSError, ValueError):
                     await trio.sleep(float(slow.read_text()))
                 note("got", name=order.payload.split()[0].decode(), **who)
-                file.seek(0)
-                file.write(order.position)
+                if stores_position:
+                    file.seek(0)
+                    file.write(order.position)
+
+
+async def read_whole_topic(node, role, host):
+    async with zt.open_group(node, GATEWAYS) as gateways:
+        await read(gateways, host, "all", stores_position=role != "auditor")
 
 
 async def call(flow, name, request, **fields):
@@ -85,10 +93,12 @@ async def use(role, host):
             trio.open_nursery() as calls,
             trio.open_nursery() as load,
         ):
-            topics = await node.connect("gw.zt.test:9100", wait=60)
+            topics = await node.connect(GATEWAYS[0], wait=60)
             if role == "client":
                 load.start_soon(put_jobs, await node.connect("gw.zt.test:9000", wait=60), calls)
                 load.start_soon(publish_orders, topics, calls)
+            elif host != "w0":
+                load.start_soon(read_whole_topic, node, role, host)
             else:
                 for partition in range(PARTITIONS):
                     load.start_soon(read, topics, host, partition)
@@ -99,7 +109,7 @@ async def use(role, host):
 if __name__ == "__main__":
     role, host, address = sys.argv[1:]
     work_queue.SEEDS[:] = [f"b{number}.zt.test:9000" for number in range(3)]
-    if role in ("client", "subscriber"):
+    if role in ("client", "subscriber", "auditor"):
         trio.run(use, role, host)
     else:
         trio.run(work_queue.serve, role, host, f"{address}:9000")

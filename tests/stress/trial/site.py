@@ -1,4 +1,4 @@
-"""Seven hosts, as network namespaces on a bridge without a route out, and their processes."""
+"""Nine hosts, as network namespaces on a bridge without a route out, and their processes."""
 
 import datetime
 import os
@@ -16,6 +16,7 @@ from ztransport_bench.host.processes import Program
 
 BROKERS = ("b0", "b1", "b2")
 HOSTS = dict.fromkeys(BROKERS, ("broker", "topic-broker")) | {"gw": ("gateway", "topic-gateway")}
+HOSTS |= {"g2": ("topic-gateway",), "a": ("auditor",)}
 HOSTS |= dict.fromkeys(("w0", "w1"), ("worker", "subscriber")) | {"c": ("client",)}
 """The processes of each host. Port 9000 has the tutorial, and port 9100 the commands."""
 

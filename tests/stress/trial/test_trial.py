@@ -1,4 +1,4 @@
-"""Thirteen processes on seven hosts go through production's events, on default settings.
+"""Fifteen processes on nine hosts go through production's events, on default settings.
 
 It takes about five minutes, and needs root, iproute2 and nftables. TRIAL_EVENTS=NAME,... selects
 events.
@@ -34,6 +34,24 @@ def restart(site, *hosts, number=signal.SIGTERM, moves=False):
         if moves:
             site.readdress(host)
         site.start(host)
+
+
+def deploy(site, host):
+    """Start a host's subscriber again, and stop the old process once both have read for a while."""
+    old, count = site.running[host], len(site.ledger.rows["subscribed"])
+    site.start(host)
+    new = site.running[host]
+    site.running[host] = old + new
+    site.ledger.wait(lambda: len(site.ledger.rows["subscribed"]) > count)
+    site.ledger.recovery()
+    site.running[host] = old
+    site.stop(host)
+    site.running[host] = new
+
+
+def restart_after_traffic(site, host):
+    site.ledger.recovery()
+    restart(site, host)
 
 
 def freeze(site, host, seconds):
@@ -98,7 +116,9 @@ def flood(site):
 GRACEFUL = {
     "renewal": lambda site: [site.renew(host) for host in HOSTS],
     "restart-brokers": lambda site: restart(site, *BROKERS),
-    "restart-gateway": lambda site: restart(site, "gw"),
+    "restart-gateway": lambda site: restart(site, "gw", "g2"),
+    "overlapping-deploy": lambda site: deploy(site, "a"),
+    "restart-after-deploy": lambda site: restart_after_traffic(site, "a"),
     "restart-workers": lambda site: restart(site, "w0", "w1"),
     "move-brokers": lambda site: restart(site, *BROKERS, moves=True),
     "slow-6s": lambda site: slow(site, 6, 7),
@@ -136,7 +156,7 @@ def site(tmp_path):
         site.ledger = Ledger(tmp_path)
         for host in HOSTS:
             if host == "c":
-                site.ledger.wait(lambda: len(site.ledger.rows["subscribed"]) == 6)
+                site.ledger.wait(lambda: len(site.ledger.rows["subscribed"]) == 5)
             site.start(host)
         assert site.ledger.recovery() is not None, f"it does not start: see the logs in {tmp_path}"
         yield site
@@ -158,8 +178,9 @@ def test_restarts_fail_no_call_and_subscribers_are_told_of_every_gap(site, check
     for name, began, ended, recovery in spans:
         found = ledger.tally(began, ended, site.broker_ends)
         rows.append([name, *(found[column] for column in COLUMNS), f"{recovery or 0:.0f}"])
-        # A killed subscriber may have handled a message without storing its position.
-        forbidden = NEVER if name == "kill-worker" else (*NEVER, "repeated")
+        # A killed subscriber may have handled a message without storing its position, and
+        # both processes of a deploy get the messages of their overlap.
+        forbidden = NEVER if name in ("kill-worker", "overlapping-deploy") else (*NEVER, "repeated")
         if name in GRACEFUL:
             forbidden += ("failed put", "failed publish")
         for what in filter(found.get, forbidden):
