@@ -85,6 +85,11 @@ two of these periods without a stream.
 
 STOPPING: Final = wire.GATEWAY_STOPPING
 
+_ANSWER_SECONDS_MAX: Final = 1.0
+"""How long a stop waits for running requests before it ends the streams."""
+
+_ANSWER_POLL_SECONDS: Final = 0.01
+
 _COLLECT_SECONDS_MIN: Final = 0.25
 _COLLECT_SECONDS_MAX: Final = 3.0
 """The bounds of a stop's wait for delayed acknowledgements, which ``drain_timeout`` sets."""
@@ -148,6 +153,22 @@ class Gateway:
         for relay in self._relays:
             relay.cancel()
 
+    async def _answer_requests(self, seconds: float) -> None:
+        """Begin the drain, and wait up to ``seconds`` for the requests that are running.
+
+        Ending thousands of streams keeps the loop busy, and would hold their replies back.
+        """
+        # Under a mock clock, polling would never end.
+        if not (self._relays and seconds > 0 and self.node._driver.is_real_time()):
+            return
+        self._is_stopping = True
+        with trio.move_on_after(seconds, shield=True), suppress(zt.Closed):
+            self.node._drain()
+            while True:
+                await trio.sleep(_ANSWER_POLL_SECONDS)
+                if not any(peer._load[0] for peer in self.brokers.peers.values()):
+                    return
+
     async def _wait_relays_ended(self, seconds: float) -> None:
         with trio.move_on_after(seconds, shield=True):
             while self._relays:
@@ -171,8 +192,9 @@ async def _join(client: zt.Stream, broker: zt.Stream) -> None:
     broker._forward_laziness(client)
     try:
         async with serving.tasks() as tasks:
-            for source, sink in directions:
-                tasks.start_soon(_forward, source, sink)
+            # One nursery and few tasks, because unwinding them is most of the time of a stop.
+            tasks.start_soon(_forward, client, broker, tasks)
+            await _forward(broker, client, tasks)
     except zt.Error:
         for source, sink in directions:
             if source.is_peer_finished:
@@ -195,17 +217,22 @@ async def _forward_rest(source: zt.Stream, sink: zt.Stream) -> None:
             return
 
 
-async def _forward(source: zt.Stream, sink: zt.Stream) -> None:
+async def _forward(source: zt.Stream, sink: zt.Stream, tasks: trio.Nursery) -> None:
     """Forward one direction's messages and end, and relay the sink's acknowledgements back."""
+    relaying = trio.CancelScope()
+
+    async def relay_acknowledgements() -> None:
+        with relaying:
+            await _acknowledge(source, sink)
+
+    tasks.start_soon(relay_acknowledgements)
     try:
-        async with serving.tasks() as tasks:
-            tasks.start_soon(_acknowledge, source, sink)
-            await source.forward(sink)
-            # The end must not overtake acknowledgements that the other direction has yet to relay.
-            sink.acknowledge(source.acknowledged_count)
-            sink.finish()
-            await sink.acknowledged(sink.sent_count)
-            tasks.cancel_scope.cancel()
+        await source.forward(sink)
+        # The end must not overtake acknowledgements that the other direction has yet to relay.
+        sink.acknowledge(source.acknowledged_count)
+        sink.finish()
+        await sink.acknowledged(sink.sent_count)
+        relaying.cancel()
     finally:
         source.acknowledge(sink.acknowledged_count)
 
@@ -472,8 +499,8 @@ async def open_gateway(
 
     ``brokers`` are the addresses to dial; the block begins when each was tried once. ``partitions``
     must match the brokers' setting. ``tls``, ``limits`` and further ``settings`` of
-    `ztransport.open_node` apply to both sides. On exit, running requests get up to
-    ``drain_timeout`` seconds to finish.
+    `ztransport.open_node` apply to both sides. On exit, running requests get up to a second
+    before the streams are ended, and then ``drain_timeout`` seconds to finish.
     """
     limits = limits or zt.Limits()
     open_node = partial(
@@ -493,6 +520,7 @@ async def open_gateway(
         try:
             yield gateway
         finally:
+            await gateway._answer_requests(min(_ANSWER_SECONDS_MAX, drain_timeout / 5))
             gateway.stop_relays()
             if drain_timeout < _COLLECT_SECONDS_MIN:
                 await gateway._wait_relays_ended(_COLLECT_SECONDS_MIN - drain_timeout)

@@ -150,3 +150,43 @@ async def test_a_broker_that_returns_with_other_partitions_is_noticed(caplog):
 def test_the_client_does_not_import_trio():
     program = "import sys, ztransport.pubsub; sys.exit('trio' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", program], check=False).returncode == 0
+
+
+async def test_a_stopping_gateway_answers_running_requests_before_it_ends_streams(monkeypatch):
+    monkeypatch.setattr("ztransport.gateway._ANSWER_SECONDS_MAX", 60)
+    has_arrived, relays = trio.Event(), []
+
+    async def answer_late(_):
+        has_arrived.set()
+        await until(lambda: gateway.node._is_draining)
+        for _ in range(20):
+            await direct.request("epoch", b"")
+        relays.append(gateway.relays_count)
+        return bytes(8)
+
+    async with (
+        roles.served() as (broker, direct),
+        zt.open_node(None, node_id="shop", **SETTINGS) as node,
+        trio.open_nursery() as nursery,
+        roles.gateway(broker.node.address, drain_timeout=300) as gateway,
+    ):
+        broker.node.handle("publish", answer_late)
+        peer = await node.connect(gateway.node.address)
+        await anext(stream := await peer.open_stream("subscribe", b"jobs"))
+        nursery.start_soon(publish, peer, "jobs", b"")
+        await has_arrived.wait()
+    assert (relays, stream.is_closed) == ([1], True)
+
+
+@pytest.mark.parametrize("drain_timeout", [0, 30])
+async def test_the_end_of_a_gateways_block_reserves_its_subscribers_places(drain_timeout):
+    async with (
+        roles.broker(credit_timeout=3_600) as broker,
+        zt.open_node(None, node_id="shop", **SETTINGS) as node,
+    ):
+        partition = broker.topics.partition(b"jobs", {})
+        async with roles.gateway(broker.node.address, drain_timeout=drain_timeout) as gateway:
+            peer = await node.connect(gateway.node.address)
+            await anext(stream := await peer.open_stream("subscribe", b"jobs"))
+        await until(lambda: partition.absent_count and stream.is_closed)
+        assert len(partition._places.reserved) == 1

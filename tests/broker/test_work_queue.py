@@ -10,7 +10,6 @@ import pytest
 import trio
 
 import ztransport as zt
-from tests.support.waiting import until
 from ztransport.testing import loopback_cluster
 
 EXAMPLE = Path(__file__).parents[2] / "examples/work_queue.py"
