@@ -4,20 +4,13 @@ import __future__
 
 import ast
 import builtins
-import contextlib
-import io
-import re
 import sys
 import types
 import typing
-from collections.abc import Iterator
 from pathlib import Path
 
-from docutils import nodes
-from sphinx.application import Sphinx
-from sphinx.util.docutils import SphinxDirective
-
-PACKAGE = Path(__file__).parents[1] / "python/ztransport"
+ROOT = Path(__file__).parents[1]
+PACKAGE = ROOT / "python/ztransport"
 
 
 def _use_stub() -> None:
@@ -41,47 +34,7 @@ def _use_stub() -> None:
     exec(compile(tree, stub, "exec", flags), sys.modules[name].__dict__)  # noqa: S102
 
 
-def _output(*arguments: str) -> str:
-    """Run the ``ztransport`` command, and return its standard output."""
-    from ztransport.cli import app
-
-    with contextlib.redirect_stdout(io.StringIO()) as output:
-        app(arguments, prog_name="ztransport", standalone_mode=False)
-    return output.getvalue()
-
-
-def _help_sections(*command: str) -> Iterator[nodes.section]:
-    """Yield the full help of a command, or those of its subcommands."""
-    text = _output(*command, "--help")
-    if "--help-all" in text:
-        text = _output(*command, "--help-all")
-    subcommands = re.findall(
-        r"^  (\S+)", text.partition("\nCommands:")[2], re.MULTILINE
-    )
-    for name in subcommands:
-        if name != "bench":  # another package, with a page of its own
-            yield from _help_sections(*command, name)
-    if not subcommands:
-        title = nodes.title(text=" ".join(["ztransport", *command]))
-        block = nodes.literal_block(text, text, language="text")
-        yield nodes.section("", title, block, ids=["-".join(command)])
-
-
-class CommandHelp(SphinxDirective):
-    """Inserts the ``--help`` text of every command."""
-
-    def run(self) -> list[nodes.Node]:
-        """Return one section per command."""
-        self.env.note_reread()
-        return list(_help_sections())
-
-
-def setup(app: Sphinx) -> None:
-    """Register the directive."""
-    app.add_directive("command-help", CommandHelp)
-
-
-sys.path[:0] = [str(PACKAGE.parent), str(Path(__file__).with_name("_ext"))]
+sys.path[:0] = [str(ROOT / folder) for folder in ("python", "bench", "docs/_ext")]
 _use_stub()
 
 project = "ztransport"
@@ -92,6 +45,9 @@ extensions = [
     "sphinx_copybutton",
     "api_links",
     "api_pages",
+    "code_tables",
+    "command_help",
+    "line_breaks",
 ]
 exclude_patterns = ["_build"]
 
@@ -134,4 +90,5 @@ nitpick_ignore_regex = [
     ("py:.*", rf"({'|'.join(_packages)})\..*"),
     ("py:.*", "|".join([*dir(builtins), *typing.__all__, "Path", "contextvars"])),
     ("py:class", r"(.*\.)?(Item|Part|_Buffer)"),  # type variables
+    ("py:class", r"(.*\.)?Summary"),  # internal to the benchmark
 ]

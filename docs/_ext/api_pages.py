@@ -1,5 +1,6 @@
 """Renders the API reference: signatures, docstrings, and the tree of exceptions."""
 
+import inspect
 import re
 from collections.abc import Iterator
 from typing import Any
@@ -22,11 +23,30 @@ def _abbreviated(signature: str) -> str:
     return re.sub(r"<(?:built-in function|class) '?(\w+)'?>", r"\1", signature)
 
 
+def _is_generator(function: Any) -> bool:
+    return inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function)
+
+
+def _result(function: Any, annotation: str) -> str:
+    """Correct a context manager's return type: autodoc shows its generator's."""
+    if _is_generator(function) or not _is_generator(inspect.unwrap(function)):
+        return annotation
+    generator = r"^[~\w.]*?(Async)?(?:Iterator|Generator)\["
+    return re.sub(generator, r"~contextlib.Abstract\1ContextManager[", annotation)
+
+
 def _abbreviate_signature(*arguments: Any) -> tuple[str, str] | None:
-    parameters, result = arguments[-2:]
+    documented, _, parameters, result = arguments[-4:]
     if not parameters:
         return None
-    return _abbreviated(parameters), _abbreviated(result or "")
+    return _abbreviated(parameters), _abbreviated(_result(documented, result or ""))
+
+
+def _quote_code(_app: Sphinx, _what: str, name: str, *arguments: Any) -> None:
+    """Convert the benchmark's docstrings, which mark code as Markdown does."""
+    lines = arguments[-1]
+    if name.startswith("ztransport_bench"):
+        lines[:] = [re.sub("`+", "``", line) for line in lines]
 
 
 def _convert_sections(_app: Sphinx, what: str, *arguments: Any) -> None:
@@ -70,4 +90,5 @@ def setup(app: Sphinx) -> None:
             kind.__module__ = _errors.__name__
     app.connect("autodoc-process-signature", _abbreviate_signature)
     app.connect("autodoc-process-docstring", _convert_sections)
+    app.connect("autodoc-process-docstring", _quote_code)
     app.add_directive("exception-tree", ExceptionTree)

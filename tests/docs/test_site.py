@@ -8,8 +8,14 @@ import sys
 from pathlib import Path
 
 import pytest
+import typer
 
 import ztransport as zt
+import ztransport_bench
+from ztransport.cli._edge_service import EdgeService
+from ztransport.metrics import Collector
+from ztransport_bench import cli as bench_cli
+from ztransport_bench.report import export
 
 DOCS = Path(__file__).parents[2] / "docs"
 ALIASES = {"Reject"}
@@ -29,6 +35,47 @@ def test_the_site_builds_without_a_warning(tmp_path: Path) -> None:
     # A built-in type must not link to a field of the same name.
     page = (tmp_path / "reference/api/peers.html").read_text(encoding="utf-8")
     assert not re.findall(r'title="ztransport[\w.]*\.(?:bytes|float|int|list|str)"', page)
+
+
+def exported_metrics() -> dict[str, str]:
+    """Return the type of each metric of nodes and edges, by the name that a scrape shows."""
+    families = [*Collector().collect(), *EdgeService.__new__(EdgeService).collect([])]
+    return {one.name + "_total" * (one.type == "counter"): one.type for one in families}
+
+
+def rendered(folder: Path, source: str) -> str:
+    """Build a site of one page, and return its text without tags."""
+    (folder / "index.rst").write_text(f"Page\n====\n\n{source}\n")
+    ran = build(folder, folder / "site", "--conf-dir", str(DOCS), "--define", "nitpicky=0")
+    assert ran.returncode == 0, ran.stderr
+    return re.sub("<[^>]*>", "", (folder / "site/index.html").read_text(encoding="utf-8"))
+
+
+@pytest.mark.slow
+def test_the_reference_has_every_exported_metric_with_its_type(tmp_path: Path) -> None:
+    text = rendered(tmp_path, ".. metric-tables::")
+    assert dict(re.findall(r"(ztransport_\w+)\s+(\w+)", text)) == exported_metrics()
+
+
+def test_the_metrics_that_the_guide_alerts_on_exist() -> None:
+    page = (DOCS / "guide/metrics.md").read_text(encoding="utf-8")
+    assert not set(re.findall(r"`(ztransport_\w+)", page)) - exported_metrics().keys()
+
+
+@pytest.mark.slow
+def test_the_reference_has_every_option_and_column_of_the_benchmark(tmp_path: Path) -> None:
+    text = rendered(tmp_path, ".. result-columns::\n.. command-help:: bench")
+    commands = typer.main.get_group(bench_cli.app).commands.values()
+    names = {name for command in commands for one in command.params for name in one.opts}
+    options = {name for name in names if name.startswith("--")}
+    assert {"--rate", "--threshold"} <= options
+    assert not {*options, *export.COLUMNS} - set(re.findall(r"[\w-]+", text))
+
+
+@pytest.mark.slow
+def test_a_context_manager_is_not_shown_as_an_iterator(tmp_path: Path) -> None:
+    text = rendered(tmp_path, ".. autofunction:: ztransport.pubsub.subscribe")
+    assert "AbstractAsyncContextManager[Subscriber]" in text
 
 
 LINKS = {
@@ -76,3 +123,8 @@ def test_the_api_reference_documents_every_public_name() -> None:
         re.findall(r"^\.\. (?:auto\w+|py:type):: (?:ztransport\.)?(\w+)", pages, re.MULTILINE)
     )
     assert not set(zt.__all__) - named - ALIASES
+
+
+def test_the_reference_documents_every_function_of_the_benchmark() -> None:
+    page = (DOCS / "reference/benchmark.rst").read_text(encoding="utf-8")
+    assert set(re.findall(r"autofunction:: (\w+)", page)) == set(ztransport_bench.__all__)
