@@ -129,8 +129,8 @@ def test_a_cluster_runs_the_users_handler_under_trio_at_their_size_and_rate(tmp_
 
 
 def test_the_default_run_opens_with_the_cluster_and_keeps_the_earlier_workloads():
-    assert (QUICK.opening().workloads, QUICK.opening().blocks) == (QUICK.workloads[:2], 3)
-    assert QUICK.blocks_of("cluster-json") == range(QUICK.blocks)
+    assert (QUICK.opening().workloads, QUICK.opening().blocks) == (QUICK.workloads[:1], 3)
+    assert QUICK.blocks_of("cluster-json") == range(3, QUICK.blocks)
     assert QUICK.blocks_of("grpc-128") == QUICK.blocks_of("connections-64-x1") == range(3, 9)
     order = QUICK.work("cluster-json")
     assert (len(order.payload), "items" in json.loads(order.payload)) == (order.payload_bytes, True)
@@ -184,7 +184,11 @@ def default_run(blocks=6, works=PLAIN_US, cores=SHARED, machine=(), reasons=()):
     made["scenario"]["titles"] = {name: workloads.workload(name).title for name in works}
     if "cluster-echo" in works:
         lead = list(QUICK.lead)
-        made["scenario"] |= {"cluster": lead, "lead": lead, "shown": [*lead, *QUICK.featured]}
+        made["scenario"] |= {
+            "cluster": [*lead, "cluster-json"],
+            "lead": lead,
+            "shown": [*lead, *QUICK.featured],
+        }
         made["scenario"]["cluster_placement"] = cores
     return Run(Path("made"), made, windows)
 

@@ -260,11 +260,13 @@ class Profile:
     def blocks_of(self, name: str) -> range:
         """The numbers of the blocks (repetitions) in which the named workload is measured.
 
-        A sparse workload's follow the opening, so that a run that is short of time keeps them.
+        Only the lead has the opening. A sparse workload's blocks follow it at once, so that a run
+        that is short of time keeps them.
         """
-        if name not in self.sparse or not self.leading:
+        if name in self.lead or not self.leading:
             return range(self.blocks)
-        return range(self.opening_blocks, self.blocks)[:SPARSE_BLOCKS]
+        later = range(self.opening_blocks, self.blocks)
+        return later[:SPARSE_BLOCKS] if name in self.sparse else later
 
     def open_blocks_of(self, name: str) -> list[int]:
         """The numbers of the blocks that also measure the named workload in open loop."""

@@ -104,7 +104,7 @@ def _hosts(hosts: Hosts, profile: Profile) -> Record:
 
 def _scenario(profile: Profile, names: list[str], placement: Record) -> Record:
     """Describe the experiment. Two runs with equal scenarios measure the same thing."""
-    own = profile.workloads
+    blocks = {name: len(profile.blocks_of(name)) for name in profile.workloads}
     return {
         "variants": names,
         "workloads": list(profile.workloads),
@@ -125,7 +125,11 @@ def _scenario(profile: Profile, names: list[str], placement: Record) -> Record:
         "reference": None if profile.targets else _described(REFERENCE_WORK),
         "targets": [one.described() for one in profile.targets] or None,
         "grpc": [one for one in profile.workloads if profile.work(one).protocol == GRPC] or None,
-        "sparse": {one: len(profile.blocks_of(one)) for one in profile.sparse if one in own}
+        "sparse": {
+            name: count
+            for name, count in blocks.items()
+            if name in profile.sparse or count < profile.blocks
+        }
         or None,
         "throughput_only": list(profile.throughput_only),
         "rates_asked": list(profile.rates),

@@ -32,7 +32,7 @@ REPEATS_SHARE_MAX = 0.5
 """The fraction of a run's spare time that may go to repeating disturbed measurements. The rest is
 for calibration and for measurements that overrun.
 """
-PROVISIONAL_S, OPENING_S = 22.0, 25.0
+PROVISIONAL_S, OPENING_S = 22.0, 26.0
 """The first provisional result follows the first block, or the opening blocks if there are any.
 After this many seconds it is shown as soon as the current pass over the variants ends. The opening
 gets longer, because its passes are short and each further block narrows the interval severalfold.
@@ -129,16 +129,19 @@ class _Run:
         needed = time.monotonic() + sum(planned_s[:BLOCKS_MIN])
         self._end = max(self._started + profile.seconds_expected, needed) + profile.spare_s
         self._deadline = self._end if profile.has_time_limit else math.inf
-        first = self._generation
+        first, restart_s = self._generation, 0.0
         for number, places in enumerate(blocks):
             generation = first + number // profile.blocks_per_generation
             if number and time.monotonic() > self._deadline:
                 break
             if generation != self._session.generation:
+                begun = time.monotonic()
                 self._session.restart(generation)
+                restart_s = time.monotonic() - begun
             self._generation = generation + 1
             self._measure_block(places)
-            is_early = places[0].block + 1 < profile.opening_blocks and not self._has_shown
+            can_wait = time.monotonic() + restart_s < self._started + OPENING_S
+            is_early = places[0].block + 1 < profile.opening_blocks and can_wait
             if not is_early and (is_opening or places is not blocks[-1]):
                 self._show()
 
