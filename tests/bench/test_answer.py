@@ -192,7 +192,8 @@ def test_a_default_run_answers_first_and_then_shows_the_stated_rate_and_full_loa
     assert found.recommendation == (
         "Use TLS in the process, with or without client certificates. At 5,000 requests a second "
         "it adds 3.0 ±0.1 µs of server CPU time to a request, and 30.0 ±0.4 µs to the median "
-        "latency. TLS at nginx adds 30 ±1 µs and 300 ±10 µs."
+        "latency. TLS at nginx adds 30 ±1 µs and 300 ±10 µs. The proxies share a core with the "
+        "servers, which adds latency."
     )
     stated, cpu, throughput = (one.grid.rows for one in found.sections)
     assert throughput[0][1:] == ["83,300", "-20 % ±1", "-20 % ±1", "-71 % ±1"]

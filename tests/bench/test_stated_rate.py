@@ -60,7 +60,7 @@ def test_the_answer_and_the_first_answer_lead_with_the_cost_at_the_stated_rate()
 @pytest.mark.parametrize(
     ("nginx_us", "ending"),
     [
-        (660, " µs."),
+        (660, "which adds latency."),
         (520, "At 64 KiB, only the encrypted inner hop breaks a tie with TLS at nginx."),
         (400, "For requests of 64 KiB, use TLS at nginx with plaintext behind it."),
     ],

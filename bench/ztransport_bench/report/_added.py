@@ -21,18 +21,16 @@ def level(scene: Scene, variant: str, metric: str) -> Estimate | None:
 
 def of(scene: Scene | None, variant: str, metric: str) -> Estimate | None:
     """Return the µs that a variant adds to plaintext; None if they cannot be compared."""
-    if scene is None or not is_comparable(scene, variant, metric):
+    if scene is None or not is_comparable(scene, metric):
         return None
     found = scene.between(variant, st.PLAIN, metric)
     return difference(found.ratio if found else None, level(scene, st.PLAIN, metric))
 
 
-def is_comparable(scene: Scene, variant: str, metric: str) -> bool:
-    """Whether a figure is a cost: on a full core, CPU time is just the core divided by the rate."""
-    if scene.rate is None or metric != st.SERVER_CPU:
-        return True
-    rows = filter(None, map(scene.of, (variant, st.PLAIN)))
-    return not any(costs.server_is_saturated for costs in rows)
+def is_comparable(scene: Scene, metric: str) -> bool:
+    """Whether a variant can add anything: if plaintext fills the core, all use the same time."""
+    plain = scene.of(st.PLAIN)
+    return not (scene.rate and metric == st.SERVER_CPU and plain and plain.server_is_saturated)
 
 
 def difference(ratio: Estimate | None, base: Estimate | None) -> Estimate | None:
@@ -67,6 +65,6 @@ def cell(scene: Scene, variant: str, metric: str) -> str:
     if variant == st.PLAIN or not scene.of(st.PLAIN):
         own = level(scene, variant, metric)
         return words.supported_interval(own)[0] if own else words.UNKNOWN
-    if not is_comparable(scene, variant, metric):
+    if not is_comparable(scene, metric):
         return "saturated"
     return text(of(scene, variant, metric))

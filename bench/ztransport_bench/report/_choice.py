@@ -103,6 +103,8 @@ def _costs(sweep: Sweep, scene: Scene, chosen: str, subject: str) -> Iterator[st
         if theirs := _figures(scene, name)[: len(own)]:
             rival = _named(sweep, name)
             yield f"{rival[0].upper()}{rival[1:]} adds {' and '.join(theirs)}."
+    if own[1:] and (proxy or sweep.mesh) and sweep.proxy_shares_core:
+        yield "The proxies share a core with the servers, which adds latency."
 
 
 def _figures(scene: Scene, variant: str) -> list[str]:
