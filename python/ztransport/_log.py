@@ -7,10 +7,13 @@ written immediately, and the number of suppressed ones at the end of the interva
 from __future__ import annotations
 
 import logging
+import time
 import traceback
 from collections import Counter
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
+
+from ztransport import _errors as errors
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -29,6 +32,9 @@ REASONS_MAX: Final = 4
 """The maximum number of unreachable peers that are remembered, and of distinct reasons that are
 logged as warnings for each.
 """
+
+REFUSAL_MEMORY_SECONDS: Final = 600.0
+"""A cause of gossip's refused handshakes is logged again after it has been absent for this long."""
 
 CLOSED: Final = "the peer closed the connection"
 """The default reason for a disconnect. Without TLS, a killed peer looks like one that closed."""
@@ -75,6 +81,7 @@ class Log:
         self._connections = _RateLimited(_connections, call_later)
         self._members = _RateLimited(_members, call_later)
         self._outages: dict[tuple[str, str | None], set[str]] = {}
+        self._gossip_refusals: dict[tuple[str, str], float] = {}
         self.outages_ended: Counter[str] = Counter()
         """By node, how often a peer that was lost or unreachable has connected again."""
 
@@ -231,6 +238,20 @@ class Log:
     def membership(self, level: int, parts: tuple[object, ...]) -> None:
         """Log a change of a cluster's members or key."""
         self._members.write(level, parts, parts)
+
+    def gossip_dial_failed(self, node: str, error: Error) -> None:
+        """Log each cause of a refused handshake once. Gossip itself reports failed members."""
+        refusals = errors.TLSError, errors.WrongCluster, errors.ProtocolError
+        if not isinstance(error, refusals) or isinstance(error, errors.HandshakeTimeout):
+            return
+        seen, kind, now = self._gossip_refusals, (node, error.cause), time.monotonic()
+        last = seen.pop(kind, None)
+        seen[kind] = now
+        if len(seen) > OUTAGES_MAX:
+            del seen[next(iter(seen))]
+        if last is None or now - last > REFUSAL_MEMORY_SECONDS:
+            parts = "%s: gossip cannot connect: %s: %s", node, type(error).__name__, str(error)
+            self._members.write(logging.WARNING, parts, kind, extra={"error": error})
 
     def tell_rest(self) -> None:
         """Log the counts of suppressed lines now, as the event loop ends before they are due."""

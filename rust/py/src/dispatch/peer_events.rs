@@ -53,7 +53,7 @@ pub(crate) fn handle(
             stream,
             error,
         } => streams::abort(engine, connection, stream, &error),
-        PeerEvent::ConnectFailed { error, value } => gone(engine, peer, false, Some(&error), value),
+        PeerEvent::ConnectFailed { error, value } => dial_failed(engine, node, peer, &error, value),
         PeerEvent::Failed {
             token,
             retry,
@@ -308,6 +308,27 @@ fn redial_failed(
         next_ms,
     );
     engine.get().backend().log(py, "unreached", arguments)
+}
+
+/// Handles the failure of a peer's first dial. A peer that gossip has dialled has no entry, and no
+/// caller who would get the error, so that goes to the log.
+fn dial_failed(
+    engine: &Bound<'_, Engine>,
+    node: NodeKey,
+    peer: PeerKey,
+    error: &Failure,
+    mut value: Value,
+) -> PyResult<()> {
+    if value.get_mut::<PeerEntry>().is_some() {
+        return gone(engine, peer, false, Some(error), value);
+    }
+    let py = engine.py();
+    let raised = errors::failure(py, error, Some(Retry::NotStarted));
+    let arguments = (name_of(engine, node)?, raised.into_value(py));
+    engine
+        .get()
+        .backend()
+        .log(py, "gossip_dial_failed", arguments)
 }
 
 /// Handles the permanent end of a peer, and wakes all tasks that wait on it. `was_connected` is
