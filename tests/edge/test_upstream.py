@@ -477,6 +477,8 @@ async def test_upstream_tls_works_and_each_misconfiguration_names_its_remedy(aut
         assert "--upstream-trust" in await named(upstream_tls=other)
         assert "--upstream-trust" in await named(upstream_tls=None)
         assert "--upstream-server-name" in await problem_of(server.address, upstream_tls=trusting)
+        granting = zt.TLSConfig(trust=trusting.trust, allowed_identities=["client.example"])
+        assert "also admits that name as a client" in await named(upstream_tls=granting)
     with Upstream(leaf := authority.issue(LOOPBACK), authority.certificate_pem) as server:
         problem = await problem_of(server.address, upstream_tls=trusting)
         assert "--upstream-certificate-chain" in problem

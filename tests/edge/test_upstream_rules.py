@@ -316,6 +316,17 @@ def test_tenants_with_unknown_jobs_are_reported_at_each_load_and_by_access_check
     assert caplog.text.count("despite tenants: remove unknown_jobs") == 3
 
 
+def test_correct_tenant_rules_are_explained_once_however_often_they_are_loaded(tmp_path, caplog):
+    two = 2 * '[[allow]]\ncallers = "a"\ncalls = "*"\ntenants = "t"\n'
+    (rules := tmp_path / "rules").write_text(two)
+    access = Access(rules)
+    access.expect_unknown_jobs()
+    rules.write_text(two + 'name = "changed"')
+    block_until(lambda: access._current().rules[1].name)
+    assert caplog.text.count("--forward-credentials") == 1
+    assert "correct for a single edge" in caplog.text
+
+
 async def test_no_message_recommends_unknown_jobs_to_an_edge_with_tenants(upstream, caplog):
     async with guarded(upstream, Rule(groups="eu", calls="*", tenants="a"), TYPED) as (_, client):
         _, text = await in_thread(client.refused, "CompleteJob", COMPLETE(jobKey=1))

@@ -200,19 +200,39 @@ def zeebe_calls(*patterns: str) -> frozenset[str]:
     return frozenset(name for name in methods if any(_is_call(p, methods[name]) for p in patterns))
 
 
-def warn_of_unknown_jobs(place: object, rules: tuple[Rule, ...]) -> None:
-    """Warn about rules that would deny job calls when the edge does not know the job's type."""
-    remedy = "add unknown_jobs = true"
-    if any(rule._has_tenants for rule in rules):  # that field would open other tenants' jobs
-        remedy = SEPARATE_TENANTS
+class UnknownJobsWarning:
+    """Warns about rules that would deny job calls when the edge does not know the job's type."""
+
+    def __init__(self) -> None:
+        self._has_explained_tenants = False
+
+    def __call__(self, place: object, rules: tuple[Rule, ...]) -> None:
+        """Check a new version of the rules."""
+        denials = list(_denials_of_unknown_jobs(rules))
+        if not any(rule._has_tenants for rule in rules):
+            for number, calls in denials:
+                _logger.warning(
+                    "%s, rule %d: it denies %s for jobs of unknown type, which were activated "
+                    "before the edge restarted or through another edge process: add unknown_jobs "
+                    "= true",
+                    *(place, number, ", ".join(sorted(calls))),
+                )
+        elif denials and not self._has_explained_tenants:
+            # Such rules are correct for one process, which cannot tell whether it has replicas.
+            self._has_explained_tenants = True
+            _logger.warning(
+                "%s: to separate tenants, this process denies calls on jobs that it has not "
+                "delivered. That is correct for a single edge; with replicas or --workers, let the "
+                "gateway check tenants (--forward-credentials)",
+                place,
+            )
+
+
+def _denials_of_unknown_jobs(rules: tuple[Rule, ...]) -> Iterator[tuple[int, frozenset[str]]]:
     for number, rule in enumerate(rules, 1):
         is_open = rule.unknown_jobs or (_matches_any("", rule.resources) and not rule._has_tenants)
         if not is_open and (calls := zeebe_calls(*rule.calls) & zeebe.JOB_CALLS):
-            _logger.warning(
-                "%s, rule %d: it denies %s for jobs of unknown type, which were activated before "
-                "the edge restarted or through another edge process: %s",
-                *(place, number, ", ".join(sorted(calls)), remedy),
-            )
+            yield number, calls
 
 
 def warn_of_missing_logins(place: object, rules: tuple[Rule, ...], logins: Logins) -> None:

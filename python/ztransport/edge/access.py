@@ -30,10 +30,10 @@ from ztransport.edge._grants import RESOURCE_LENGTH_MAX, Table
 from ztransport.edge._rules import (
     ANYBODY,
     Rule,
+    UnknownJobsWarning,
     read,
     warn,
     warn_of_missing_logins,
-    warn_of_unknown_jobs,
 )
 from ztransport.edge.calls import Call, Caller, Proceed
 from ztransport.edge.revocation import Guard
@@ -103,7 +103,7 @@ class Access:
 
     def expect_unknown_jobs(self) -> None:
         """Warn, now and at each reload, about rules that cannot match a job of unknown type."""
-        self._add_warning("jobs", warn_of_unknown_jobs)
+        self._add_warning("jobs", UnknownJobsWarning())
 
     def _expect_logins(self, logins: Logins) -> None:
         self._add_warning("logins", partial(warn_of_missing_logins, logins=logins))

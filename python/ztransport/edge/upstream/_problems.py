@@ -22,6 +22,10 @@ _TLS_REMEDIES: Final[dict[type[errors.Error], str]] = {
     errors.TLSPeer: _HAS_TLS,
     errors.ALPNRefused: f"it does not offer HTTP/2: {_NOT_GRPC}",
     errors.ClientCertificateRequired: _CLIENT_CERTIFICATE,
+    errors.IdentityNotAllowed: (
+        "allow one of its names with --allowed-identity, which also admits that name as a client;"
+        " with --upstream-trust and verified host names, only denials apply to upstreams"
+    ),
 }
 
 
@@ -48,7 +52,8 @@ def _of_dial(error: errors.Error, *, has_tls: bool) -> str:
         return f"fails the handshake ({cause}): {guess if has_tls else _HAS_TLS}; else {_NOT_GRPC}"
     if not isinstance(error, errors.TLSError):
         return f"cannot be used ({cause}): {error.remedy}"
-    remedy = _TLS_REMEDIES.get(type(error), error.remedy)
-    if cause.startswith("the peer reports") and isinstance(error, errors.UntrustedIssuer):
+    remedy = _TLS_REMEDIES.get(type(error), error.remedy.replace("--crl", "--upstream-crl"))
+    is_about_edge = cause.startswith("the peer reports")
+    if is_about_edge and isinstance(error, errors.UntrustedIssuer | errors.IdentityNotAllowed):
         remedy = f"{_CLIENT_CERTIFICATE} with a certificate that it trusts"
     return f"fails TLS ({cause}): {remedy}"
