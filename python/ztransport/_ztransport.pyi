@@ -509,6 +509,7 @@ class Material:
         cipher_suites: list[str],
         groups: list[str],
         close_at_expiry: bool,
+        in_force: Material | None = None,
     ) -> Self: ...
     @staticmethod
     def read_certificates(
@@ -523,6 +524,9 @@ class Material:
         """Return a trust file's certificates as DER, whether any lacks its root, and warnings."""
     def verify_chain(self, chain: list[bytes]) -> None:
         """Verify a chain of DER certificates, and raise the error that a handshake would."""
+    def _with_new_crls(self) -> Material | None: ...
+    def _crl_periods(self) -> list[tuple[str, str, int, int]]: ...
+    def _system_ca(self) -> str | None: ...
     @property
     def expiries(self) -> tuple[int | None, int | None]:
         """When the server certificate and a separate client certificate expire, in Unix time."""

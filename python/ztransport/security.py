@@ -49,8 +49,8 @@ class TLSConfig:
 
     Everything is loaded and validated when the node opens. Changed files are reloaded within a
     second, and `Node.reload_tls` fetches everything again. New handshakes use the result if all of
-    it is valid, and the previous settings otherwise. Key and password never appear in the ``repr``
-    or in an error.
+    it is valid. Otherwise they use the previous settings, and any valid new revocation list. Key
+    and password never appear in the ``repr`` or in an error.
     """
 
     certificate_chain_path: str | PathLike[str] | None = None
@@ -133,7 +133,7 @@ class TLSConfig:
       below a trusted CA. Faults of the node's own certificate are only warnings.
     """
     crl_paths: Sequence[str | PathLike[str]] = ()
-    """Files of revocation lists. If there are any, a certificate that none covers is refused."""
+    """Files of revocation lists. If there are any, each CA above a peer needs a current one."""
     accept: Accept = "tls"
     """Whether listeners accept TLS, plaintext or both, unless ``open_node`` overrides it."""
     dial: Dial = "tls"
@@ -224,6 +224,7 @@ class TLSConfig:
             cipher_suites=list(self.cipher_suites),
             groups=list(self.groups),
             close_at_expiry=self.close_at_expiry,
+            in_force=vars(self).get("_in_force"),
         )
         for warning in material.warnings:
             _logger.warning("%s", warning)
@@ -235,6 +236,12 @@ class TLSConfig:
         named.insert(2, _password_file(self.private_key_password))
         named += [*map(_trust_file, self.trust), *map(Path, self.crl_paths)]
         return tuple(filter(None, named))
+
+    def _after(self, in_force: Material | None) -> Self:
+        """Return a copy whose `load` accepts the lists of ``in_force``, even if they are stale."""
+        other = copy.copy(self)
+        vars(other)["_in_force"] = in_force
+        return other
 
     def _with_functions(self, wrap: Callable[[Callable[[], Any], _FileOf], object]) -> Self:
         """Return a copy in which ``wrap`` has replaced each function."""

@@ -255,3 +255,13 @@ async def test_system_cas_are_trusted_only_when_configured(
     bundle.write_bytes(authority.issue(LOOPBACK).chain_pem.split(b"-----END")[0])
     with pytest.raises(zt.ConfigurationError, match="none were found"):
         zt.TLSConfig(trust=("system",)).load()
+
+
+async def test_a_wildcard_before_a_single_label_is_refused_with_the_reason(authority):
+    tls = config(
+        authority.issue(["*.brokers", "*.brokers.internal"]), trust=[authority.certificate_pem]
+    )
+    async with zt.open_node("127.0.0.1:0", cluster="c", node_id="b0", tls=tls) as node:
+        with pytest.raises(zt.NameMismatch, match="a wildcard needs two more labels"):
+            await node.connect(node.address, server_name="b0.brokers", pooled=False)
+        await node.connect(node.address, server_name="b0.brokers.internal", pooled=False)

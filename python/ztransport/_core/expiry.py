@@ -1,4 +1,4 @@
-"""Warns before a node's own certificates expire."""
+"""Warns before a node's own certificates, or its revocation lists, expire."""
 
 from __future__ import annotations
 
@@ -12,12 +12,19 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from ztransport._backends.base import Driver
+    from ztransport._ztransport import Material
 
 NOTICE_SECONDS: Final = 7 * 86_400
 CHECK_SECONDS: Final = 60.0
+CRL_CHECK_SECONDS: Final = 1.0
+"""The interval between checks if there are revocation lists, which may last only minutes."""
 REPEAT_SECONDS: Final = 86_400
 
 EXPIRES: Final = "%s: its %s certificate %s at %s: renew it, as peers refuse an expired one"
+CRL_EXPIRES: Final = (
+    "%s: the revocation list of %s in %s %s at %s: fetch the next one, as new connections with "
+    "certificates below that CA are refused without a current list"
+)
 
 KINDS: Final = ("server", "client")
 """The certificates in the order of `Material.expiries`."""
@@ -26,11 +33,11 @@ _logger = logging.getLogger("ztransport")
 
 
 class Expiry:
-    """Schedules the warnings about one certificate and its successors, in Unix time."""
+    """Schedules the warnings about a list, or a certificate and its successors, in Unix time."""
 
-    def __init__(self, end: int | None) -> None:
+    def __init__(self, end: int | None, notice: float = NOTICE_SECONDS) -> None:
         self._end = end
-        self._due = (end or 0) - float(NOTICE_SECONDS)
+        self._due = (end or 0) - min(notice, NOTICE_SECONDS)
 
     def is_due(self, end: int | None, now: float) -> bool:
         """Whether to warn now about the certificate in use, which expires at ``end``."""
@@ -45,18 +52,39 @@ class Expiry:
         return True
 
 
-async def keep_warning(
-    node: str, ends: Callable[[], tuple[int | None, ...]], driver: Driver
-) -> None:
-    """Warn daily during the last week of a certificate, and at its end, until cancelled."""
-    schedules = [Expiry(end) for end in ends()]
-    while True:
-        now = time.time()
-        for kind, schedule, end in zip(KINDS, schedules, ends(), strict=True):
+class Notices:
+    """Warns daily shortly before a certificate or a revocation list expires, and when it does."""
+
+    def __init__(self, node: str, material: Material) -> None:
+        self._node = node
+        self._certificates = [Expiry(end) for end in material.expiries]
+        self._crls: dict[tuple[str, str, int], Expiry] = {}
+
+    def log_due(self, material: Material, now: float) -> None:
+        """Log the warnings that are due for the settings in use."""
+        for kind, schedule, end in zip(KINDS, self._certificates, material.expiries, strict=True):
             if end is not None and schedule.is_due(end, now):
-                verb = "expires" if now < end else "expired"
-                with suppress(Exception):  # Log handlers are application code, and may raise.
-                    _logger.warning(EXPIRES, node, kind, verb, datetime.fromtimestamp(end, UTC))
+                self._warn(EXPIRES, (kind,), end, now)
+        self._crls = {
+            (ca, file, end): self._crls.get((ca, file, end)) or Expiry(end, (end - start) / 4)
+            for file, ca, start, end in material._crl_periods()
+        }
+        for (ca, file, end), schedule in self._crls.items():
+            if schedule.is_due(end, now):
+                self._warn(CRL_EXPIRES, (ca, file), end, now)
+
+    def _warn(self, text: str, names: tuple[str, ...], end: int, now: float) -> None:
+        verb = "expires" if now < end else "expired"
+        with suppress(Exception):  # Log handlers are application code, and may raise.
+            _logger.warning(text, self._node, *names, verb, datetime.fromtimestamp(end, UTC))
+
+
+async def keep_warning(node: str, in_use: Callable[[], Material], driver: Driver) -> None:
+    """Log the `Notices` of a node, until cancelled."""
+    notices = Notices(node, in_use())
+    interval = CRL_CHECK_SECONDS if in_use()._crl_periods() else CHECK_SECONDS
+    while True:
+        notices.log_due(in_use(), time.time())
         if not driver.is_real_time():  # A mock clock would jump from check to check.
             return
-        await driver.sleep(CHECK_SECONDS)
+        await driver.sleep(interval)

@@ -18,6 +18,7 @@ from ztransport._backends import base as _loop
 from ztransport._backends import resolver as _names
 from ztransport._checks import check_flag
 from ztransport._core import health, shutdown
+from ztransport._core.admission import Admission
 from ztransport._core.dropped import close_dropped
 from ztransport._core.handlers import Handler, StreamHandler, prepare_handler, wrap_stream_handler
 from ztransport._core.owner import Openable, Owner
@@ -151,7 +152,8 @@ class Node(Rotating):
         self._reuse_port = settings.reuse_port
         self._has_grpc = "grpc" in settings.native["protocols"]
         self._dials_tls = settings.tls is not None and settings.native["dial"] != "plaintext"
-        self._accepts_plaintext = settings.native["accept"] != "tls"
+        self._accept: Accept = settings.native["accept"] or "plaintext"
+        self._admission = Admission(None) if rotation is None else rotation.admission
 
         self._node_token = os.urandom(8).hex().encode()
         """Distinguishes this node from others with its node id, such as after a restart."""
@@ -199,6 +201,7 @@ class Node(Rotating):
     @address.setter
     def address(self, address: str) -> None:
         self._address = address
+        self._admission.listen(self.node_id, self._accept)
 
     async def listen(self, address: str) -> str:
         """Start listening, and return the bound address.

@@ -16,6 +16,7 @@ from typing import Final
 
 from ztransport._backends.base import Driver, Loader
 from ztransport._core import expiry
+from ztransport._core.admission import Admission
 from ztransport._core.watcher import WRITTEN_SECONDS, Watcher, stamps, until
 from ztransport._errors import ConfigurationError
 from ztransport._ztransport import Material, NodeCore
@@ -26,6 +27,12 @@ RETRY_INTERVAL_SECONDS: Final = 10.0
 
 A certificate that was not valid yet may have become valid.
 """
+
+FAILED: Final = (
+    "%s keeps its certificates, key and trust, and reloads them by itself once its files are valid."
+    " Valid new revocation lists still apply: %s"
+)
+LOADED: Final = "%s: %s; %d connections of revoked certificates were closed"
 
 _logger = logging.getLogger("ztransport")
 
@@ -55,6 +62,7 @@ class Rotation:
         wrapped = tls._with_functions(self._wrap)
         self._wrapped = wrapped if self._functions else tls
         self._refused: str | None = None
+        self.admission = Admission(tls)
 
     def _wrap(self, function: Callable[[], object], file_of: _FileOf) -> _Function:
         self._functions.append(wrapped := _Function(function, file_of, self._watcher))
@@ -73,7 +81,13 @@ class Rotation:
         self._watcher.seen = stamps(self.files)
         for function in self._functions:
             function.is_due = True
-        return self._wrapped.load()
+        return self._read()
+
+    def _read(self) -> Material:
+        in_force = getattr(self, "material", None)  # The first load has no predecessor.
+        material = (self._wrapped._after(in_force) if in_force else self._wrapped).load()
+        self.admission.inspect(material)
+        return material
 
     def look(self) -> Material | None:
         """Load the TLS settings if a file has changed or a retry is due; else return `None`."""
@@ -82,7 +96,7 @@ class Rotation:
             return None
         calls_functions = watcher.is_due({file: found[file] for file in self._tls.files()}, now)
         watcher.seen, watcher.retry_at = found, math.inf
-        return self.load() if calls_functions else self._wrapped.load()
+        return self.load() if calls_functions else self._read()
 
     def _is_ready(self) -> bool:
         """Whether a load is due, and no file is still being written."""
@@ -98,32 +112,47 @@ class Rotation:
     ) -> None:
         """Run `load` or `look`, and use the result; an edge's token endpoint has no ``node``.
 
-        A failure is counted, retried later, logged unless it is a repeat, and raised.
+        A failure is counted, retried later, logged unless it is a repeat, and raised. It does not
+        hold back new revocation lists.
         """
-        owner = "the token endpoint" if node is None else f"node {node.node_id!r}"
         try:
-            if (material := await loader.run(load)) is None:
-                return
-            ended = 0 if node is None else node._publish_tls(material)
+            material = await self._run(load, loader)
+            if material is not None:
+                self._use(material, node, "certificates, key and trust were loaded again")
+                self._refused = None
         except Exception as error:
-            if node is not None:
-                node._count_tls_failure()
             self._watcher.retry_at = time.monotonic() + RETRY_INTERVAL_SECONDS
+            if node is not None:
+                await self._add_new_crls(loader, node)
+                node._count_tls_failure()
             if (reason := f"{type(error).__name__}: {error}") != self._refused:
                 self._refused = reason
-                _logger.warning("%s keeps its certificates, key and trust: %s", owner, reason)
+                _logger.warning(FAILED, _owner(node), reason)
             raise
-        except BaseException:
-            # A cancelled load still runs, and marks the files as seen.
-            self._watcher.retry_at = -math.inf
+        self.admission.warn()
+
+    async def _run(self, load: Callable[[], Material | None], loader: Loader) -> Material | None:
+        try:
+            return await loader.run(load)
+        except BaseException as error:
+            if not isinstance(error, Exception):
+                # A cancelled load still runs, and marks the files as seen.
+                self._watcher.retry_at = -math.inf
             raise
-        self.material, self._refused = material, None
-        _logger.info(
-            "%s: certificates, key and trust were loaded again; %d connections of revoked "
-            "certificates were closed",
-            owner,
-            ended,
-        )
+
+    async def _add_new_crls(self, loader: Loader, node: NodeCore) -> None:
+        while (in_force := self.material)._crl_periods():
+            updated = await self._run(in_force._with_new_crls, loader)
+            if self.material is not in_force:
+                continue  # The result would undo a concurrent reload.
+            if updated is not None:
+                self._use(updated, node, "only new revocation lists were loaded")
+            return
+
+    def _use(self, material: Material, node: NodeCore | None, what: str) -> None:
+        ended = 0 if node is None else node._publish_tls(material)
+        self.material = material
+        _logger.info(LOADED, _owner(node), what, ended)
 
     async def keep_current(self, loader: Loader, node: NodeCore | None) -> None:
         """Reload the TLS files whenever they have changed, until cancelled."""
@@ -132,6 +161,10 @@ class Rotation:
             # `reload` has logged and counted any failure, and the old settings stay in use.
             with contextlib.suppress(Exception):
                 await self.reload(self.look, loader, node)
+
+
+def _owner(node: NodeCore | None) -> str:
+    return "the token endpoint" if node is None else f"node {node.node_id!r}"
 
 
 class _Function:
@@ -176,13 +209,21 @@ class Rotating(NodeCore):
         node repeats it if it watches files.
 
         Raises `ConfigurationError` as opening the node would, or the exception from such a
-        function. The old settings then stay in use, and the failure is logged and counted.
+        function. The old settings then stay in use, and the failure is logged and counted. Valid
+        new revocation lists take effect even so.
         """
         if self._rotation is None:
             raise ConfigurationError("the node was opened without TLS: there is nothing to reload")
-        await self._rotation.reload(self._rotation.load, self._loader, self)
-        if self._companion is not None and (dialler := self._companion[1])._rotation is not None:
-            await dialler.reload_tls()
+        dialler = self._companion[1] if self._companion else None
+        failure = None
+        for node in (self, dialler):  # A failure of one must not hold back the other's lists.
+            if node is not None and (rotation := node._rotation) is not None:
+                try:
+                    await rotation.reload(rotation.load, node._loader, node)
+                except Exception as error:
+                    failure = failure or error
+        if failure is not None:
+            raise failure
 
     async def _rotate(self) -> None:
         assert self._rotation is not None
@@ -191,4 +232,4 @@ class Rotating(NodeCore):
     async def _warn_of_expiry(self) -> None:
         rotation = self._rotation
         assert rotation is not None
-        await expiry.keep_warning(self.node_id, lambda: rotation.material.expiries, self._driver)
+        await expiry.keep_warning(self.node_id, lambda: rotation.material, self._driver)

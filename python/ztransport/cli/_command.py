@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
+from ztransport._core.admission import is_command
 from ztransport._errors import ConfigurationError
 from ztransport.cli import _run, _zeebe
 from ztransport.cli._abbreviations import in_order, written_out
@@ -73,6 +74,7 @@ def run_with_settings(
             raise ConfigurationError("--config is TOML here: only broker and gateway read YAML")
         settings.check_required()
         with ExitStack() as stack:
+            stack.callback(is_command.reset, is_command.set(True))
             if "listen" in settings.table:
                 _raise_open_files_limit()
                 # SIGHUP means reload. Ignore it while the server starts or drains, when no handler

@@ -6,7 +6,6 @@ import ast
 import dataclasses
 import inspect
 import itertools
-import logging
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, get_args
 
@@ -28,8 +27,6 @@ from ztransport.cli._values import (
 
 if TYPE_CHECKING:
     from ztransport.cli._settings import Settings
-
-_logger = logging.getLogger("ztransport")
 
 NODE_COMMON: Final = {
     *("config", "cluster", "node_id", "plaintext"),
@@ -192,12 +189,6 @@ def _tls(settings: Settings, *, listens: bool) -> zt.TLSConfig | None:
     if not settings["private_key"] and (listens or "trust" not in settings.given):
         needed = "--certificate-chain and --private-key" if listens else "--trust FILE"
         raise zt.ConfigurationError(f"give {needed}, or --plaintext")
-    if listens and settings["client_auth"] == "required" and settings["accept"] != "tls":
-        _logger.warning(
-            "--accept %s admits everybody in plaintext, despite --client-auth required: "
-            "use --accept tls once all clients have moved",
-            settings["accept"],
-        )
     fields = settings.fields(TLS)
     for one in TLS:
         if one.kind is PAIR:

@@ -71,19 +71,6 @@ NEEDS: Final = {
 }
 
 
-def _warn_of_public_trust(settings: Settings) -> None:
-    """Warn if a client certificate from any public CA is enough."""
-    allowed = [one for one in settings["allowed_identity"] or () if not one.startswith("!")]
-    is_limited = allowed and all(one.strip("*") for one in allowed)
-    is_checked = settings["certificates"] or settings["client_auth"] == "required"
-    if is_checked and "system" in settings["trust"] and not is_limited:
-        _logger.warning(
-            "%s with --trust system admits everybody who has a public certificate: "
-            "trust your own CA, or give --allowed-identity",
-            "--certificates" if settings["certificates"] else "--client-auth required",
-        )
-
-
 def _warn_of_unchecked_certificates(settings: Settings) -> None:
     """Warn about each way into the edge that the restrictions on certificates do not cover."""
     flags = [settings.table[name].flag for name in (*IDENTITIES, "crl") if settings[name]]
@@ -148,7 +135,6 @@ async def _edge(settings: Settings) -> None:
     arguments = server_arguments(settings)
     upstream = settings["upstream"] and upstream_arguments(settings, arguments["tls"], dial)
     authentication, issuer = authentication_of(settings)
-    _warn_of_public_trust(settings)
     _warn_of_unchecked_certificates(settings)
     _warn_of_unmatched_proxies(settings, arguments["tls"])
     await authentication.check()

@@ -66,7 +66,7 @@ class Front(ABC):
 
     def _has_expired_certificate(self) -> bool:
         rotation = self.node._rotation
-        if rotation is None or self.node._accepts_plaintext:
+        if rotation is None or self.node._accept != "tls":
             return False
         return (end := rotation.material.expiries[0]) is not None and end < time.time()
 

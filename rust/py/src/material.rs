@@ -19,7 +19,7 @@ pub(crate) struct Material {
 impl Material {
     /// Loads and validates all TLS settings. Each source is a path, or the content as `bytes`.
     #[new]
-    #[pyo3(signature = (*, certificate_chain, private_key, other_certificates, private_key_password, client_certificate_chain, client_private_key, trust, profile, allowed_identities, node_identities, role_identities, revocation_lists, inherited_revocation_lists, client_auth, verify_hostname, require_alpn, accept_absent_alpn, cipher_suites, groups, close_at_expiry))]
+    #[pyo3(signature = (*, certificate_chain, private_key, other_certificates, private_key_password, client_certificate_chain, client_private_key, trust, profile, allowed_identities, node_identities, role_identities, revocation_lists, inherited_revocation_lists, client_auth, verify_hostname, require_alpn, accept_absent_alpn, cipher_suites, groups, close_at_expiry, in_force=None))]
     #[expect(
         clippy::too_many_arguments,
         reason = "they are keyword arguments in Python"
@@ -47,6 +47,7 @@ impl Material {
         cipher_suites: Vec<String>,
         groups: Vec<String>,
         close_at_expiry: bool,
+        in_force: Option<&Bound<'_, Material>>,
     ) -> PyResult<Material> {
         let options = Options {
             certificate_chain: certificate_chain.map(source).transpose()?,
@@ -78,8 +79,9 @@ impl Material {
             close_at_expiry,
             ..Options::default()
         };
+        let in_force = in_force.map(|material| &*material.get().inner);
         // Deriving a key from a password may take a second, so the GIL is released.
-        let loaded = py.detach(|| ztransport_tls::Material::load(&options));
+        let loaded = py.detach(|| ztransport_tls::Material::load_after(&options, in_force));
         loaded
             .map(|inner| Material { inner })
             .map_err(|error| errors::tls(py, &error))
@@ -116,6 +118,25 @@ impl Material {
     fn verify_chain(&self, py: Python<'_>, chain: Vec<Vec<u8>>) -> PyResult<()> {
         let verified = self.inner.verify_chain(&chain);
         verified.map_err(|error| errors::tls(py, &error))
+    }
+
+    /// Read the CRLs again, and return a copy that also has the valid new ones, if there are any.
+    fn _with_new_crls(&self, py: Python<'_>) -> PyResult<Option<Material>> {
+        let updated = py.detach(|| self.inner.with_new_crls());
+        let updated = updated.map_err(|error| errors::tls(py, &error))?;
+        Ok(updated.map(|inner| Material { inner }))
+    }
+
+    /// Return the file, the CA, and the start and end in Unix time of each CRL in use.
+    fn _crl_periods(&self) -> Vec<(String, String, u64, u64)> {
+        let all = self.inner.crl_periods().into_iter();
+        all.map(|crl| (crl.file, crl.issuer, crl.start, crl.end))
+            .collect()
+    }
+
+    /// Read the system's CAs, and return the name of a trusted CA that is or descends from one.
+    fn _system_ca(&self, py: Python<'_>) -> Option<String> {
+        py.detach(|| self.inner.system_ca())
     }
 
     /// When the server certificate and a separate client certificate expire, in Unix time.

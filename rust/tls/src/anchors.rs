@@ -53,7 +53,7 @@ impl Ca {
 }
 
 /// The trust store: trusted CAs, and pinned certificates, which are trusted by their exact bytes.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Anchors {
     /// The trust anchors in webpki's form. `roots[i]` belongs to `cas[i]`.
     roots: Vec<TrustAnchor<'static>>,
@@ -63,6 +63,8 @@ pub(crate) struct Anchors {
     /// Trusted CAs are pinned too: a peer that can present a CA's own certificate has its key, and
     /// could issue itself any other.
     pins: Vec<CertificateDer<'static>>,
+    /// The CAs from all sources but the operating system.
+    chosen: Vec<Arc<Ca>>,
     /// One message for each certificate that was ignored, with the reason.
     pub(crate) warnings: Vec<String>,
 }
@@ -77,11 +79,13 @@ impl Anchors {
         let mut anchors = Self::default();
         for source in &options.trust {
             let (certificates, name) = collect(source, options, own, &mut anchors.warnings)?;
+            let known = anchors.cas.len();
             let warnings = anchors.add_all(certificates, &name, options, own)?;
             // The user did not choose the operating system's CAs, so their defects cause no
             // warning.
             if !matches!(source, TrustSource::System) {
                 anchors.warnings.extend(warnings);
+                anchors.chosen.extend_from_slice(&anchors.cas[known..]);
             }
         }
         anchors.finish(algorithms)
@@ -215,6 +219,35 @@ impl Anchors {
     pub(crate) fn cas_named<'a>(&'a self, name: &'a Name) -> impl Iterator<Item = &'a Certificate> {
         let all = self.cas.iter().map(|one| &one.certificate);
         all.filter(|ca| ca.is_named(name))
+    }
+
+    /// The unexpired CAs that the user has chosen, as opposed to those of the operating system.
+    pub(crate) fn chosen_cas(&self) -> impl Iterator<Item = &Certificate> {
+        let valid = self.chosen.iter().filter(|one| !one.has_expired);
+        valid.map(|one| &one.certificate)
+    }
+
+    /// A trusted CA that is in the operating system's store, or was issued by one that is.
+    pub(crate) fn system_ca(&self, algorithms: &WebPkiSupportedAlgorithms) -> Option<&Certificate> {
+        let store = rustls_native_certs::load_native_certs().certs;
+        let leads_to_store = |ca: &&Arc<Ca>| {
+            let own = &ca.certificate;
+            let names = [own.subject_content(), own.issuer_content()];
+            // webpki finds a subject much faster than `Certificate` parses.
+            let is_named = |der: &&CertificateDer<'_>| {
+                webpki::anchor_from_trusted_cert(der)
+                    .is_ok_and(|root| names.iter().any(|name| **name == *root.subject))
+            };
+            let mut roots = store
+                .iter()
+                .filter(is_named)
+                .filter_map(|der| Certificate::parse(der));
+            roots.any(|root| {
+                root.key() == own.key() || is_signed_by(&ca.der, root.key(), algorithms)
+            })
+        };
+        let mut valid = self.cas.iter().filter(|ca| !ca.has_expired);
+        valid.find(leads_to_store).map(|ca| &ca.certificate)
     }
 
     /// The trusted CAs that a certificate of `chain` names as its issuer.

@@ -13,6 +13,11 @@ use crate::source::Content;
 use crate::store_entries::{self, Selection};
 
 const CRL_LABEL: &str = "X509 CRL";
+const TRUSTED_LABEL: &str = "TRUSTED CERTIFICATE";
+const IGNORED_SETTINGS: &str = "holds a TRUSTED CERTIFICATE whose trust settings are ignored, so \
+     trusting it admits both clients and servers; remove it if they should restrict it, or else \
+     strip them with openssl x509 -in FILE";
+const EMPTY_DER_SEQUENCE: &[u8] = &[0x30, 0];
 const EMPTY_STORE: &str = "is a PKCS#12 store without a certificate; export it with the chain";
 
 /// One of the functions of [`store_entries`], which choose among a PKCS#12 store's certificates.
@@ -94,8 +99,16 @@ fn parse(
     let certificates: Vec<_> = sections.iter().filter_map(certificate).collect();
     match certificates.is_empty() {
         true => Err("holds no PEM section CERTIFICATE"),
-        false => Ok(Selection::of(certificates)),
+        false => Ok(Selection {
+            certificates,
+            warning: (sections.iter().any(has_trust_settings)).then(|| IGNORED_SETTINGS.to_owned()),
+        }),
     }
+}
+
+fn has_trust_settings(section: &Section) -> bool {
+    let settings = first_element(&section.der).and_then(|der| section.der.strip_prefix(der));
+    section.label == TRUSTED_LABEL && !matches!(settings, None | Some([] | EMPTY_DER_SEQUENCE))
 }
 
 fn certificate(section: &Section) -> Option<CertificateDer<'static>> {
@@ -103,7 +116,7 @@ fn certificate(section: &Section) -> Option<CertificateDer<'static>> {
         "CERTIFICATE" | "X509 CERTIFICATE" => Some(section.der.to_vec().into()),
         // OpenSSL appends its own trust settings to the certificate. They are ignored, because our
         // options decide what is trusted.
-        "TRUSTED CERTIFICATE" => {
+        TRUSTED_LABEL => {
             let der = first_element(&section.der).unwrap_or(&section.der);
             Some(der.to_vec().into())
         }

@@ -238,7 +238,7 @@ impl ErrorKind {
             ErrorKind::HandshakeTimeout => "check the network, or raise the handshake timeout",
             ErrorKind::Truncated => "treat what was received as incomplete",
             ErrorKind::BadCertificate => "issue another certificate for this use",
-            ErrorKind::Configuration { .. } => "correct it and start again",
+            ErrorKind::Configuration { .. } => "correct it",
             ErrorKind::PeerAlert(_) => "check the peer's log",
             ErrorKind::Protocol => "check what listens at that address",
             ErrorKind::EarlyBytesExceeded => "wait until the connection is established",
@@ -312,6 +312,11 @@ impl Error {
         };
         Self {
             from_peer: true,
+            // This alert has many causes, and the certificate may be sound.
+            remedy: (kind == ErrorKind::BadCertificate).then_some(
+                "the peer has the exact cause, such as a name mismatch or a missing or expired \
+                 revocation list: check its log",
+            ),
             ..kind.into()
         }
     }

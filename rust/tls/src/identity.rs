@@ -9,6 +9,9 @@ use crate::pattern::is_uri;
 const IDENTITIES_OPTION: &str = "allowed_identities";
 const NODES_OPTION: &str = "node_identities";
 const ROLES_OPTION: &str = "role_identities";
+const NODE_REMEDY: &str = "use the node id that the certificate is for, or map this id to one of its names in \
+     node_identities";
+const ROLE_REMEDY: &str = "omit the role, or map it to one of those names in role_identities";
 // Placeholders that a pattern may contain for the claimed node id and role.
 const NODE_ID: &str = "{node_id}";
 const ROLE: &str = "{role}";
@@ -20,7 +23,7 @@ const SCHEME: &str = "spiffe://";
 const ID_BYTES_MAX: usize = 2048;
 
 /// The allow and deny patterns of `allowed_identities`. A deny pattern takes precedence.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct IdentityFilter {
     allow: Vec<Glob>,
     deny: Vec<Glob>,
@@ -64,7 +67,7 @@ impl IdentityFilter {
 }
 
 /// The patterns that a peer's certificate must match for it to claim a node id and roles.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct ClaimRules {
     nodes: Vec<(String, String)>,
     roles: Vec<(String, String)>,
@@ -106,13 +109,17 @@ impl ClaimRules {
         };
         let is_node = || entry(&self.nodes, node_id).is_some_and(|one| has(one, "", NODES_OPTION));
         if !self.nodes.is_empty() && !is_node() {
-            return Err(claim_error(&format!("to be node {node_id}"), names));
+            return Err(
+                claim_error(&format!("to be node {node_id}"), names).with_remedy(NODE_REMEDY)
+            );
         }
         let is_role = |role: &String| {
             entry(&self.roles, role).is_some_and(|one| has(one, role, ROLES_OPTION))
         };
         match roles.iter().find(|role| !is_role(role)) {
-            Some(role) if self.has_rules() => Err(claim_error(&format!("the role {role}"), names)),
+            Some(role) if self.has_rules() => {
+                Err(claim_error(&format!("the role {role}"), names).with_remedy(ROLE_REMEDY))
+            }
             _ => Ok(()),
         }
     }
@@ -131,7 +138,7 @@ fn claim_error(claim: &str, names: &[Name]) -> Error {
 
 /// A compiled name pattern. `*` matches within a DNS label or a URI's path segment, and `**`
 /// matches anything.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Glob {
     is_uri: bool,
     tokens: Vec<Token>,

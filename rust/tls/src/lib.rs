@@ -75,6 +75,8 @@ mod store_entries;
 
 mod anchors;
 
+mod crl;
+
 mod revocation;
 
 mod path;
@@ -110,5 +112,6 @@ pub use config::{
 pub use error::{Error, ErrorKind, Fault};
 pub use filter::{BLANK_RECORDS_MAX, EARLY_BYTES_MAX, Filter};
 pub use material::Material;
+pub use revocation::CrlPeriod;
 pub use sealing::{RECORD_OVERHEAD_BYTES, RECORD_PLAINTEXT_BYTES_MAX};
 pub use session::{Identity, Session};

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use rustls::client::Resumption;
 use rustls::crypto::aws_lc_rs::{ALL_KX_GROUPS, default_provider, kx_group};
 use rustls::crypto::{CryptoProvider, SupportedKxGroup, aws_lc_rs, ring};
-use rustls::pki_types::CertificateDer;
+use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::NoServerSessionStorage;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::time_provider::TimeProvider;
@@ -22,7 +22,7 @@ use crate::identity::{ClaimRules, IdentityFilter};
 use crate::keys;
 use crate::path::{Trust, VerifiedIssuers};
 use crate::pattern;
-use crate::revocation::Crls;
+use crate::revocation::{CrlPeriod, Crls};
 use crate::server_names::ByServerName;
 use crate::session::{group_name, suite_name};
 use crate::verify::{PeerVerifier, is_valid_for_host};
@@ -46,6 +46,7 @@ const SUITES_OF_RING: [SupportedCipherSuite; 3] = [
 
 /// Validated certificates, keys, trust store and options, shared by any number of connections. To
 /// rotate certificates, load a new `Material` and use it for later connections.
+#[derive(Clone)]
 pub struct Material {
     pub(crate) server: Option<Arc<ServerConfig>>,
     pub(crate) client: Arc<ClientConfig>,
@@ -68,6 +69,7 @@ pub struct Material {
     /// that webpki does not support.
     unsupported: Option<Error>,
     warnings: Vec<String>,
+    is_partial: bool,
 }
 
 impl Material {
@@ -83,11 +85,20 @@ impl Material {
     /// - the key file's permissions are too open for the profile;
     /// - the trust store is empty, or an option is out of range.
     pub fn load(options: &Options) -> Result<Arc<Self>, Error> {
+        Self::load_after(options, None)
+    }
+
+    /// Loads the successor of the material that is `in_force`, whose CRLs may have expired.
+    ///
+    /// # Errors
+    /// As for [`load`](Self::load).
+    pub fn load_after(options: &Options, in_force: Option<&Self>) -> Result<Arc<Self>, Error> {
         check_rekey(options.rekey_records)?;
         let provider = Arc::new(provider(options)?);
         let own = keys::load(options)?;
-        let trust = trust(options, &own, &provider)?;
-        let mut warnings = [&trust.anchors.warnings[..], &trust.crls.warnings].concat();
+        let trust = trust(options, &own, &provider, in_force)?;
+        let mut warnings = trust.anchors.warnings.clone();
+        warnings.extend(trust.crls.warning(&trust.anchors));
         let verifier = Arc::new(PeerVerifier::new(options, trust, &own)?);
         warnings.extend(own.iter().flat_map(|own| own.warnings.clone()));
         warnings.extend(pattern::check(options)?);
@@ -99,7 +110,7 @@ impl Material {
         let by_name = Arc::new(ByServerName::new(&own));
         let server = listening
             .is_some()
-            .then(|| server(options, &provider, &verifier, by_name.clone()))
+            .then(|| server(&options.clock, &provider, &verifier, by_name.clone()))
             .transpose()?;
         let dialling = presented_chain(Purpose::Client);
         let client = client(options, &provider, &verifier, dialling.clone())?;
@@ -123,7 +134,54 @@ impl Material {
             by_name,
             unsupported: own.into_iter().find_map(|own| own.unsupported),
             warnings,
+            is_partial: false,
         }))
+    }
+
+    /// Reads only the CRLs again, for when a complete reload has failed. Returns a copy that also
+    /// has the valid new ones, or `None` if there is none. No revocation is lifted.
+    ///
+    /// # Errors
+    /// If the clock cannot be read.
+    pub fn with_new_crls(&self) -> Result<Option<Arc<Self>>, Error> {
+        let Trust { anchors, crls, .. } = &self.verifier.trust;
+        let Some(crls) = crls.updated(anchors, self.now()?) else {
+            return Ok(None);
+        };
+        let mut next = self.clone();
+        next.is_partial = true;
+        Arc::make_mut(&mut next.verifier).trust.crls = crls;
+        for config in [&mut next.client, &mut next.client_without_alpn] {
+            let mut config = Arc::make_mut(config).dangerous();
+            config.set_certificate_verifier(next.verifier.clone());
+        }
+        if let Some(config) = &mut next.server {
+            let provider = config.crypto_provider();
+            *config = server(&self.clock, provider, &next.verifier, self.by_name.clone())?;
+        }
+        Ok(Some(Arc::new(next)))
+    }
+
+    /// Whether this is a result of [`with_new_crls`](Self::with_new_crls), not of a complete load.
+    pub fn is_partial(&self) -> bool {
+        self.is_partial
+    }
+
+    /// The periods of the CRLs that handshakes depend on.
+    pub fn crl_periods(&self) -> Vec<CrlPeriod> {
+        self.verifier.trust.crls.periods()
+    }
+
+    /// The name of a trusted CA that the operating system trusts too, directly or through its
+    /// issuer. This reads the system's store.
+    pub fn system_ca(&self) -> Option<String> {
+        let trust = &self.verifier.trust;
+        Some(trust.anchors.system_ca(&trust.algorithms)?.subject())
+    }
+
+    fn now(&self) -> Result<UnixTime, rustls::Error> {
+        let now = self.clock.current_time();
+        now.ok_or(rustls::Error::FailedToGetCurrentTime)
     }
 
     /// Non-fatal defects found while loading, one sentence each, naming the file or option.
@@ -156,8 +214,7 @@ impl Material {
             .map(|der| CertificateDer::from(&der[..]))
             .collect();
         let (der, intermediates) = chain.split_first().ok_or_else(malformed)?;
-        let now = self.clock.current_time();
-        let now = now.ok_or(rustls::Error::FailedToGetCurrentTime)?;
+        let now = self.now()?;
         let verify = |purpose| {
             let leaf = Certificate::parse(der).ok_or_else(malformed)?;
             let presented = Presented {
@@ -231,11 +288,13 @@ fn trust(
     options: &Options,
     own: &[keys::Credentials],
     provider: &CryptoProvider,
+    in_force: Option<&Material>,
 ) -> Result<Trust, Error> {
+    let in_force = in_force.map(|material| &material.verifier.trust.crls);
     let algorithms = provider.signature_verification_algorithms;
     let anchors = Anchors::load(options, own, &algorithms)?;
     Ok(Trust {
-        crls: Crls::load(options, &anchors, &algorithms)?,
+        crls: Crls::load(options, &anchors, &algorithms, in_force)?,
         anchors,
         algorithms,
         profile: options.profile,
@@ -303,12 +362,12 @@ fn unknown(option: &str, name: &str, expected: &str) -> Error {
 }
 
 fn server(
-    options: &Options,
+    clock: &Arc<dyn TimeProvider>,
     provider: &Arc<CryptoProvider>,
     verifier: &Arc<PeerVerifier>,
     by_name: Arc<ByServerName>,
 ) -> Result<Arc<ServerConfig>, Error> {
-    let mut config = ServerConfig::builder_with_details(provider.clone(), options.clock.clone())
+    let mut config = ServerConfig::builder_with_details(provider.clone(), clock.clone())
         .with_protocol_versions(&[&TLS13])?
         .with_client_cert_verifier(verifier.clone())
         .with_cert_resolver(by_name);

@@ -17,7 +17,7 @@ use crate::unsupported;
 
 /// What a peer's certification path is verified against: trust store, CRLs, signature algorithms
 /// and certificate profile.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Trust {
     pub(crate) anchors: Anchors,
     pub(crate) crls: Crls,
@@ -159,7 +159,10 @@ impl Trust {
         if matches!(covered, Ok(()) | Err(PathError::CertRevoked)) {
             issuers.check(&presented.leaf, &self.crls)?;
         }
-        covered.map_err(|error| describe(&error, &presented.leaf))?;
+        covered.map_err(|error| {
+            let explained = self.crls.explain(&error, &signers, presented.now);
+            explained.unwrap_or_else(|| describe(&error, &presented.leaf))
+        })?;
         Ok(issuers)
     }
 
@@ -213,7 +216,7 @@ impl Trust {
         check_ca(self.profile, &ca.certificate, &[], presented)?;
         leaf.check_validity(presented.now)?;
         self.crls
-            .check_coverage(leaf, &ca.certificate, presented.now)?;
+            .check_coverage(&[&ca.certificate], presented.now)?;
         let issuers = VerifiedIssuers::of(above);
         issuers.check(leaf, &self.crls)?;
         Ok(issuers)
@@ -274,8 +277,6 @@ fn describe(error: &PathError, leaf: &Certificate) -> Error {
         PathError::CertExpired { .. } => dated(ErrorKind::CertificateExpired),
         PathError::CertNotValidYet { .. } => dated(ErrorKind::CertificateNotYetValid),
         PathError::CertRevoked => revocation::revoked(leaf),
-        PathError::UnknownRevocationStatus => revocation::unknown_status(leaf),
-        PathError::CrlExpired { .. } => revocation::out_of_date(leaf),
         PathError::RequiredEkuNotFoundContext(_) => Error::with_detail(
             ErrorKind::WrongKeyUsage,
             "its extended key usage lacks the role",

@@ -1,99 +1,178 @@
-//! Certificate revocation lists (RFC 5280 section 5).
+//! A node's certificate revocation lists: loading, updating and applying them.
 //!
 //! webpki checks revocation while it builds a certification path. It builds none for pinned leaves
 //! and X.509 version 1 leaves, so those are checked here.
 
 use std::cmp::Reverse;
-use std::time::Duration;
+use std::sync::Arc;
 
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::UnixTime;
 use webpki::{
-    CertRevocationList, ExpirationPolicy, OwnedCertRevocationList, RevocationCheckDepth,
-    RevocationOptions, RevocationOptionsBuilder, UnknownStatusPolicy,
+    CertRevocationList, ExpirationPolicy, RevocationCheckDepth, RevocationOptions,
+    RevocationOptionsBuilder, UnknownStatusPolicy,
 };
-use x509_cert::crl::CertificateList;
-use x509_cert::der::Decode;
-use x509_cert::spki::SubjectPublicKeyInfoOwned;
-use x509_cert::time::Time;
 
 use crate::anchors::Anchors;
 use crate::certificate::Certificate;
 use crate::certificates::read_crls;
-use crate::config::Options;
+use crate::config::{Options, Source};
+use crate::crl::Crl;
 use crate::error::{Error, ErrorKind};
 use crate::keys;
-use crate::signed::is_signed_by;
 use crate::source::Content;
 
 const CRLS_OPTION: &str = "crl_paths";
-const MALFORMED: &str =
-    "holds a list that is malformed or of version 1; openssl ca writes version 2 with crlnumber";
+/// The most CAs that a warning names, since a trust file may be a bundle of hundreds.
+const NAMED_CAS_MAX: usize = 4;
 
 /// The CRLs of one node.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Crls {
     /// The CRLs, sorted newest first, because webpki uses the first CRL that covers a certificate.
-    crls: Vec<Crl>,
+    crls: Vec<Arc<Crl>>,
+    /// Each source, and whether it is the node's own rather than inherited.
+    sources: Vec<(Source, bool)>,
     /// Whether every certificate on a path must be covered by a CRL.
     pub(crate) is_mandatory: bool,
     algorithms: WebPkiSupportedAlgorithms,
-    /// One message for each CRL whose issuer is not a trusted CA.
-    pub(crate) warnings: Vec<String>,
 }
 
+/// The period in which a CRL is valid.
 #[derive(Debug)]
-struct Crl {
-    content: CertRevocationList<'static>,
-    signer: Signer,
-    this_update: Duration,
-    next_update: Duration,
-}
-
-/// The CA that signed a CRL. Its name is not enough, because a renewed CA keeps the old name.
-#[derive(Debug)]
-enum Signer {
-    /// The public key of a trusted CA.
-    Known(SubjectPublicKeyInfoOwned),
-    /// An issuer outside the trust store, such as an intermediate that peers present. Holds the
-    /// CRL's DER, so that its signature can be verified once a peer presents that issuer.
-    Unknown(Vec<u8>),
+pub struct CrlPeriod {
+    /// The file that the CRL was read from, or the option if bytes were given.
+    pub file: String,
+    /// The name of the CA.
+    pub issuer: String,
+    /// When the CRL was issued, in seconds since 1970.
+    pub start: u64,
+    /// When the CRL expires, in seconds since 1970.
+    pub end: u64,
 }
 
 impl Crls {
-    /// Loads all CRLs and checks that none has expired. The signature of a CRL from a trusted CA is
-    /// verified here, and that of any other CRL when it is used.
+    /// Loads all CRLs. An expired one is an error unless it is `in_force` already: handshakes
+    /// enforce its expiry, so an error would only hold back the other files.
     pub(crate) fn load(
         options: &Options,
         anchors: &Anchors,
         algorithms: &WebPkiSupportedAlgorithms,
+        in_force: Option<&Self>,
     ) -> Result<Self, Error> {
-        let mut crls = Self {
-            crls: Vec::new(),
+        let own = (options.revocation_lists.iter()).map(|one| (one.clone(), true));
+        let inherited = (options.inherited_revocation_lists.iter()).map(|one| (one.clone(), false));
+        let before = Self {
+            crls: in_force.map_or_else(Vec::new, |old| old.crls.clone()),
+            sources: own.chain(inherited).collect(),
             is_mandatory: !options.revocation_lists.is_empty(),
             algorithms: *algorithms,
-            warnings: Vec::new(),
         };
-        let now = keys::now(options)?;
-        let own = options.revocation_lists.iter().map(|one| (one, true));
-        let inherited = options.inherited_revocation_lists.iter();
-        for (source, is_own) in own.chain(inherited.map(|one| (one, false))) {
+        let found = before.read(anchors, keys::now(options)?);
+        Ok(before.with(found.into_iter().collect::<Result<_, _>>()?))
+    }
+
+    /// Adds the valid CRLs that are new in the sources; `None` if there is none. An old CRL stays
+    /// unless another includes it, so a missing or broken file lifts no revocation.
+    pub(crate) fn updated(&self, anchors: &Anchors, now: UnixTime) -> Option<Self> {
+        let found: Vec<_> = self.read(anchors, now).into_iter().flatten().collect();
+        let new: Vec<_> = found.iter().filter(|crl| !self.contains(crl)).collect();
+        let stays = |old: &&Arc<Crl>| {
+            found.iter().any(|crl| crl.der == old.der) || !new.iter().any(|crl| crl.includes(old))
+        };
+        let all = new.iter().copied().chain(self.crls.iter().filter(stays));
+        (!new.is_empty()).then(|| self.with(all.cloned().collect()))
+    }
+
+    /// Reads the sources, and returns a result for each CRL and for each unreadable source.
+    fn read(&self, anchors: &Anchors, now: UnixTime) -> Vec<Result<Arc<Crl>, Error>> {
+        let read_source = |(source, is_own): &(Source, bool)| -> Result<Vec<_>, Error> {
             let content = Content::read(source, CRLS_OPTION)?;
-            for der in read_crls(&content)? {
-                let found = read(der, anchors, algorithms, now, is_own);
-                let (crl, warning) = found.map_err(|reason| content.error(reason))?;
-                crls.crls.push(crl);
-                crls.warnings
-                    .extend(warning.map(|w| format!("{}: {w}", content.name)));
-            }
+            let parse = |der| {
+                let crl = Crl::parse(der, &content.name, anchors, &self.algorithms, *is_own);
+                let checked = crl.and_then(|crl| self.check_expiry(crl, now));
+                checked.map_err(|reason| content.error(reason))
+            };
+            Ok(read_crls(&content)?.into_iter().map(parse).collect())
+        };
+        let all = self.sources.iter().map(read_source);
+        all.flat_map(|found| found.unwrap_or_else(|error| vec![Err(error)]))
+            .collect()
+    }
+
+    fn check_expiry(&self, crl: Crl, now: UnixTime) -> Result<Arc<Crl>, String> {
+        if crl.has_expired(now) && !self.contains(&crl) {
+            return Err(format!(
+                "holds a list of {} that expired at {}; fetch the next one, or remove a retired \
+                 CA from trust together with its list",
+                crl.issuer, crl.next_update
+            ));
         }
-        crls.crls.sort_by_key(|crl| Reverse(crl.this_update));
-        Ok(crls)
+        Ok(Arc::new(crl))
+    }
+
+    fn contains(&self, crl: &Crl) -> bool {
+        self.crls.iter().any(|known| known.der == crl.der)
+    }
+
+    fn with(&self, mut crls: Vec<Arc<Crl>>) -> Self {
+        crls.sort_by_key(|crl| Reverse(crl.this_update.to_unix_duration()));
+        Self {
+            crls,
+            ..self.clone()
+        }
+    }
+
+    /// The periods of the CRLs that have no successor.
+    pub(crate) fn periods(&self) -> Vec<CrlPeriod> {
+        let period = |(index, crl): (usize, &Arc<Crl>)| {
+            let has_successor = self.crls[..index]
+                .iter()
+                .any(|new| new.has_coverage_of(crl));
+            (!has_successor).then(|| CrlPeriod {
+                file: crl.file.clone(),
+                issuer: crl.issuer.clone(),
+                start: crl.this_update.to_unix_duration().as_secs(),
+                end: crl.next_update.to_unix_duration().as_secs(),
+            })
+        };
+        self.crls.iter().enumerate().filter_map(period).collect()
+    }
+
+    /// A warning about the trusted CAs that lack a mandatory CRL. A CRL of an untrusted CA gets
+    /// none, because that CA may be an intermediate that peers present.
+    pub(crate) fn warning(&self, anchors: &Anchors) -> Option<String> {
+        let lacks_crl = |ca: &&Certificate| self.is_mandatory && self.by(ca).next().is_none();
+        let lacking = anchors.chosen_cas().filter(lacks_crl);
+        let mut names: Vec<_> = lacking.map(Certificate::subject).collect();
+        names.sort_unstable();
+        names.dedup();
+        if names.len() > NAMED_CAS_MAX {
+            let others = names.split_off(NAMED_CAS_MAX).len();
+            names.push(format!("{others} more"));
+        }
+        (!names.is_empty()).then(|| {
+            format!(
+                "{CRLS_OPTION}: has no revocation list of the trusted CA {}, so all certificates \
+                 below it are refused; add its list (--crl), or trust only CAs that have one, such \
+                 as an issuing CA without its root",
+                names.join(" or ")
+            )
+        })
+    }
+
+    /// The CRLs signed by `issuer`, newest first.
+    fn by(&self, issuer: &Certificate) -> impl Iterator<Item = &Arc<Crl>> {
+        (self.crls.iter()).filter(|crl| crl.is_issued_by(issuer, &self.algorithms))
     }
 
     /// The CRLs signed by any of `issuers`, in webpki's form.
     pub(crate) fn of(&self, issuers: &[&Certificate]) -> Vec<&CertRevocationList<'static>> {
-        let is_of = |crl: &&Crl| issuers.iter().any(|issuer| self.is_issued_by(crl, issuer));
+        let is_of = |crl: &&Arc<Crl>| {
+            issuers
+                .iter()
+                .any(|ca| crl.is_issued_by(ca, &self.algorithms))
+        };
         self.crls
             .iter()
             .filter(is_of)
@@ -101,18 +180,43 @@ impl Crls {
             .collect()
     }
 
-    /// Fails if the newest CRL of `issuer` is out of date, or is mandatory and missing.
-    pub(crate) fn check_coverage(
-        &self,
-        leaf: &Certificate,
-        issuer: &Certificate,
-        now: UnixTime,
-    ) -> Result<(), Error> {
-        match self.crls.iter().find(|crl| self.is_issued_by(crl, issuer)) {
-            None if self.is_mandatory => Err(unknown_status(leaf)),
-            Some(crl) if crl.next_update.as_secs() <= now.as_secs() => Err(out_of_date(leaf)),
-            _ => Ok(()),
+    /// Fails if the newest CRL of a CA is out of date, or is mandatory and missing. `cas` begins
+    /// with the leaf's issuer.
+    pub(crate) fn check_coverage(&self, cas: &[&Certificate], now: UnixTime) -> Result<(), Error> {
+        for (depth, ca) in cas.iter().enumerate() {
+            match self.by(ca).next() {
+                None if self.is_mandatory => return Err(missing(ca, depth)),
+                Some(crl) if crl.has_expired(now) => return Err(out_of_date(crl)),
+                _ => {}
+            }
         }
+        Ok(())
+    }
+
+    /// Finds the CA for which webpki has missed a current CRL, since webpki does not name it.
+    pub(crate) fn explain(
+        &self,
+        error: &webpki::Error,
+        cas: &[&Certificate],
+        now: UnixTime,
+    ) -> Option<Error> {
+        // If each CA's newest CRL is current, the fault is in those that cover only a part.
+        let of_scoped = match error {
+            webpki::Error::CrlExpired { .. } => {
+                let mut all = cas.iter().flat_map(|ca| self.by(ca));
+                all.find(|crl| crl.has_expired(now))
+                    .map(|crl| out_of_date(crl))
+            }
+            webpki::Error::UnknownRevocationStatus => {
+                let scoped = cas
+                    .iter()
+                    .filter(|ca| self.by(ca).all(|crl| crl.is_scoped()));
+                let names: Vec<_> = scoped.map(|ca| ca.subject()).collect();
+                (!names.is_empty()).then(|| out_of_scope(&names.join(" or ")))
+            }
+            _ => return None,
+        };
+        self.check_coverage(cas, now).err().or(of_scoped)
     }
 
     /// Fails if a CRL of its issuer revokes `certificate`. Without the `issuer` certificate, CRLs
@@ -123,23 +227,15 @@ impl Crls {
         issuer: Option<&Certificate>,
     ) -> Result<(), Error> {
         let name = certificate.issuer_content();
-        let revokes = |crl: &Crl| {
+        let revokes = |crl: &Arc<Crl>| {
             crl.content.issuer() == name
-                && is_listed(&crl.content, certificate.serial())
-                && issuer.is_none_or(|issuer| self.is_issued_by(crl, issuer))
+                && crl.lists(certificate.serial())
+                && issuer.is_none_or(|issuer| crl.is_issued_by(issuer, &self.algorithms))
         };
         match self.crls.iter().any(revokes) {
             true => Err(revoked(certificate)),
             false => Ok(()),
         }
-    }
-
-    fn is_issued_by(&self, crl: &Crl, issuer: &Certificate) -> bool {
-        crl.content.issuer() == issuer.subject_content()
-            && match &crl.signer {
-                Signer::Known(key) => key == issuer.key(),
-                Signer::Unknown(der) => is_signed_by(der, issuer.key(), &self.algorithms),
-            }
     }
 }
 
@@ -167,74 +263,27 @@ pub(crate) fn revoked(leaf: &Certificate) -> Error {
     Error::with_detail(ErrorKind::CertificateRevoked, detail)
 }
 
-pub(crate) fn unknown_status(leaf: &Certificate) -> Error {
-    let detail = format!("no revocation list covers what {} issued", leaf.issuer());
+/// The error for a CA without a CRL. `depth` CAs, which have theirs, lie between it and the leaf.
+fn missing(ca: &Certificate, depth: usize) -> Error {
+    let detail = format!("no revocation list covers what {} issued", ca.subject());
+    Error::with_detail(ErrorKind::BadCertificate, detail).with_remedy(match depth {
+        0 => "add that CA's list to the verifier's crl_paths (--crl)",
+        _ => {
+            "add that CA's list to the verifier's crl_paths (--crl), or trust only the CA below it"
+        }
+    })
+}
+
+fn out_of_scope(ca: &str) -> Error {
+    let detail = format!("the revocation lists of {ca} cover only other certificates");
+    Error::with_detail(ErrorKind::BadCertificate, detail).with_remedy(
+        "add the list from each CRL distribution point in the chain to the verifier's crl_paths \
+         (--crl)",
+    )
+}
+
+fn out_of_date(crl: &Crl) -> Error {
+    let detail = format!("the revocation list of {} is out of date", crl.issuer);
     Error::with_detail(ErrorKind::BadCertificate, detail)
-}
-
-pub(crate) fn out_of_date(leaf: &Certificate) -> Error {
-    let detail = format!("the revocation list of {} is out of date", leaf.issuer());
-    Error::with_detail(ErrorKind::BadCertificate, detail)
-        .with_remedy("fetch the next list into the verifier's crl_paths")
-}
-
-/// Whether `serial` is on the CRL. webpki compares encoded serial numbers, which may have a leading
-/// zero byte to stay positive, so both forms are tried.
-fn is_listed(crl: &CertRevocationList<'_>, serial: &[u8]) -> bool {
-    let found = |serial: &[u8]| !matches!(crl.find_serial(serial), Ok(None));
-    found(serial) || found(&[&[0], serial].concat())
-}
-
-/// Parses a CRL. Unless it is the node's own, it is no mistake that no trusted CA signed it.
-fn read(
-    der: Vec<u8>,
-    anchors: &Anchors,
-    algorithms: &WebPkiSupportedAlgorithms,
-    now: UnixTime,
-    is_own: bool,
-) -> Result<(Crl, Option<String>), String> {
-    let parsed: CertificateList =
-        CertificateList::from_der(&der).map_err(|_| MALFORMED.to_owned())?;
-    let fields = &parsed.tbs_cert_list;
-    let next_update = check_next_update(fields.next_update.as_ref(), now)?;
-    let content = OwnedCertRevocationList::from_der(&der).map_err(|error| unusable(&error))?;
-    let named: Vec<_> = anchors.cas_named(&fields.issuer).collect();
-    let signed = |ca: &&&Certificate| is_signed_by(&der, ca.key(), algorithms);
-    let (signer, issuer) = (named.iter().find(signed), &fields.issuer);
-    if is_own && signer.is_none() && !named.is_empty() {
-        return Err(format!("holds a list that {issuer} did not sign"));
-    }
-    if signer.is_some_and(|one| one.key_usage().is_some_and(|usage| !usage.crl_sign())) {
-        return Err(format!(
-            "holds a list of {issuer}, whose key usage lacks cRLSign"
-        ));
-    }
-    let warning = format!(
-        "holds a list of {issuer}, which is not a trusted CA; trust it, or remove the list"
-    );
-    let warning = (is_own && signer.is_none()).then_some(warning);
-    let crl = Crl {
-        content: content.into(),
-        this_update: fields.this_update.to_unix_duration(),
-        next_update,
-        signer: match signer {
-            Some(signer) => Signer::Known(signer.key().clone()),
-            None => Signer::Unknown(der),
-        },
-    };
-    Ok((crl, warning))
-}
-
-fn check_next_update(next_update: Option<&Time>, now: UnixTime) -> Result<Duration, String> {
-    match next_update {
-        None => Err("holds a list without a nextUpdate time".to_owned()),
-        Some(end) if end.to_unix_duration().as_secs() < now.as_secs() => Err(format!(
-            "holds a list that expired at {end}; fetch the next one"
-        )),
-        Some(end) => Ok(end.to_unix_duration()),
-    }
-}
-
-fn unusable(error: &webpki::Error) -> String {
-    format!("holds a list that cannot be used ({error})")
+        .with_remedy("fetch that CA's next list into the verifier's crl_paths (--crl)")
 }

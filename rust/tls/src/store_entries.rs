@@ -17,7 +17,7 @@ use crate::source::Content;
 pub(crate) struct Selection {
     pub(crate) certificates: Vec<CertificateDer<'static>>,
     /// A description of what was left out, to follow the file's name.
-    warning: Option<String>,
+    pub(crate) warning: Option<String>,
 }
 
 impl Selection {

@@ -25,9 +25,9 @@ use crate::profile::check_leaf;
 use crate::verifier_state;
 
 /// The certificate verifier for both TLS roles.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct PeerVerifier {
-    trust: Trust,
+    pub(crate) trust: Trust,
     allowed: IdentityFilter,
     /// The SPIFFE trust domain required of peers, unless `allowed_identities` has an allow pattern.
     domain: Option<String>,
@@ -165,7 +165,23 @@ fn name_mismatch(dialled: &str, names: &[Name]) -> Error {
             .with_remedy("issue it with IP: before the address, not with DNS:");
     }
     let detail = format!("dialled: {dialled}, its names: {}", listed(names));
-    Error::with_detail(ErrorKind::NameMismatch, detail)
+    let error = Error::with_detail(ErrorKind::NameMismatch, detail);
+    match names
+        .iter()
+        .any(|name| is_short_wildcard_for(name, dialled))
+    {
+        true => error.with_remedy(
+            "a wildcard needs two more labels, as in *.brokers.internal: use such names, or add \
+             the dialled name to the certificate",
+        ),
+        false => error,
+    }
+}
+
+/// Whether `name` would match `host`, but that webpki ignores a wildcard before a single label.
+fn is_short_wildcard_for(name: &Name, host: &str) -> bool {
+    let domains = name.text().strip_prefix("*.").zip(host.split_once('.'));
+    domains.is_some_and(|(own, (_, other))| !own.contains('.') && own.eq_ignore_ascii_case(other))
 }
 
 fn domain(

@@ -321,7 +321,7 @@ impl<O: Os> Nodes<O> {
             return refuse("a node that listens needs a certificate chain and its private key");
         }
         let material = Arc::clone(entry.settings.tls.insert(material));
-        entry.counters.tls_reloads += 1;
+        entry.counters.tls_reloads += u64::from(!material.is_partial());
         connections.reactor.refresh_clock();
         let revoked = connections.of_node(slot).into_iter();
         Ok(revoked

@@ -99,7 +99,7 @@ fn leaf_that_no_crl_covers_is_refused() {
     let (ca, other) = (Ca::new("ca"), Ca::new("other"));
     let verifier = verifying(&ca.issue(), vec![other.revoke(&current())]);
     let material = load(&verifier);
-    assert!(material.warnings()[0].contains("not a trusted CA"));
+    assert!(material.warnings()[0].contains("no revocation list of the trusted CA CN=ca,"));
     let (unknown, alerted) = (ErrorKind::BadCertificate, ErrorKind::BadCertificate);
     assert_outcome(
         &verifier,
@@ -164,6 +164,43 @@ fn handshake_fails_once_the_crl_has_expired() {
 }
 
 #[test]
+fn expired_crl_in_force_holds_back_no_reload_and_still_refuses_its_leaves() {
+    let (ca, retired) = (Ca::new("ca"), Ca::new("retired"));
+    let (clock, now) = manual_clock(1_000_000_000);
+    let mut options = verifying(&ca.issue(), vec![retired.revoke(&crl((2001, 2002)))]);
+    (options.clock, options.trust) = (clock, vec![ca.trust(), retired.trust()]);
+    let in_force = load(&options);
+    now.store(1_100_000_000, Ordering::Relaxed);
+    options.revocation_lists.push(ca.revoke(&current()));
+    assert!(Material::load(&options).is_err());
+    let next = Material::load_after(&options, Some(&in_force)).unwrap();
+    let verify = |issuer: &Ca, number| {
+        let leaf = pem::parse(issuer.issue_with(serial(number)).leaf).unwrap();
+        next.verify_chain(&[leaf.into_contents()])
+            .map_err(|error| error.to_string())
+    };
+    assert_eq!(verify(&ca, GOOD), Ok(()));
+    assert!(verify(&ca, REVOKED).unwrap_err().contains("was revoked"));
+    assert!(
+        verify(&retired, GOOD)
+            .unwrap_err()
+            .contains("CN=retired is out of date")
+    );
+}
+
+#[test]
+fn only_the_newest_crl_of_a_ca_has_its_expiry_reported() {
+    let ca = Ca::new("ca");
+    let end_of = |crls: &[(i32, i32)]| {
+        let crls = crls.iter().map(|years| ca.revoke(&crl(*years))).collect();
+        let periods = load(&verifying(&ca.issue(), crls)).crl_periods();
+        periods.iter().map(|period| period.end).collect::<Vec<_>>()
+    };
+    let expected = date_time_ymd(3000, 1, 1).unix_timestamp().unsigned_abs();
+    assert_eq!(end_of(&[(2001, 2999), (2002, 3000)]), [expected]);
+}
+
+#[test]
 fn expired_forged_or_malformed_crls_fail_to_load() {
     let (ca, same_name) = (Ca::new("ca"), Ca::new("ca"));
     let node = ca.issue();
@@ -211,4 +248,12 @@ fn scoped_crl_covers_only_certificates_with_its_distribution_point() {
     for number in [GOOD, REVOKED] {
         assert_outcome(&verifier, &naming(number, &POINTS[2..]), unknown, unknown);
     }
+    let leaf = pem::parse(naming(GOOD, &POINTS[2..]).leaf).unwrap();
+    let error = load(&verifier).verify_chain(&[leaf.into_contents()]);
+    assert!(
+        error
+            .unwrap_err()
+            .cause()
+            .contains("CN=ca cover only other")
+    );
 }
