@@ -183,6 +183,7 @@ class Broker:
         )
         self._layouts = layouts.Layouts(node, topics.partitions)
         node._server_samples = self._samples
+        node._admission.expect_gateways()
         node.handle("publish", self._publish_one)
         node.handle_stream("publish", self._publish)
         node.handle_stream("subscribe", self._subscribe)

@@ -99,6 +99,13 @@ def named(authority, name, **settings):
     return {"cluster": CLUSTER, "node_id": name, "tls": tls}
 
 
+@pytest.mark.parametrize("patterns", [[], ["!old.example"], ["**"]])
+async def test_a_broker_warns_if_it_binds_node_ids_without_grants(authority, caplog, patterns):
+    settings = named(authority, "b0", allowed_identities=patterns, **BOUND_IDS)
+    async with open_broker("127.0.0.1:0", **settings):
+        assert caplog.text.count('only gateways with allowed_identities=["GATEWAY"]') == 1
+
+
 async def test_clients_cannot_take_places_at_a_broker_that_admits_only_gateways(authority, caplog):
     only_gateways = named(authority, "b0", allowed_identities=["gate.example"], **BOUND_IDS)
     gate, intern = named(authority, "gate", **BOUND_IDS), named(authority, "intern")
