@@ -2,27 +2,34 @@
 
 from __future__ import annotations
 
+import os
 import random
 import re
 from contextlib import nullcontext
 from pathlib import Path
 
+import psutil
 import pytest
 
 from tests.support.tree import ROOT
 from ztransport_bench.analysis import bootstrap, record
 from ztransport_bench.comparisons.contenders import frames, plan, rounds, tables
 from ztransport_bench.comparisons.contenders.__main__ import ENVIRONMENT, main
-from ztransport_bench.comparisons.contenders.processes import SPIN, Cell
+from ztransport_bench.comparisons.contenders.processes import SPIN, Cell, open_stage
 from ztransport_bench.comparisons.contenders.protocol import (
     ALL_WORKS,
     CALLS,
     EACH,
+    GATEWAY,
+    GATEWAY_SPACED,
     IDLE,
     KEEPALIVE,
     LONE,
     PARTS,
     PING,
+    PUBLISHING,
+    SPACED,
+    STREAMED,
     Sample,
 )
 
@@ -148,6 +155,44 @@ def test_the_broker_is_compared_with_nats_server_by_cpu_time_and_by_rate() -> No
     ]
 
 
+@pytest.mark.parametrize("work", [SPACED, GATEWAY_SPACED])
+def test_spaced_messages_are_compared_only_by_cpu_time(work: str) -> None:
+    found = samples({Cell("zt-trio", work): [100], Cell("nats", work): [200]})
+    (row,) = squeezed(tables.ratios(found)).splitlines()[2:]
+    assert "1 ms apart | nats-server, per server CPU second | 0.50 " in row
+
+
+def test_a_checkout_without_pubsub_is_left_out_of_only_the_workloads_that_need_it(tmp_path) -> None:
+    assert [one for one in ALL_WORKS if plan.predates(tmp_path, one)] == [GATEWAY, GATEWAY_SPACED]
+    assert not plan.predates(ROOT, GATEWAY)
+
+
+@pytest.mark.slow
+def test_the_client_calls_the_gateway_and_both_servers_count() -> None:
+    cell = Cell("zt-trio", GATEWAY_SPACED)
+    with open_stage() as stage, stage.opened([cell], 1) as measure:
+        sample = measure(cell, 0.05)
+        broker, gateway = stage._servers.values()
+        config = stage._driver_config(cell, broker, stage._driver(cell, 0))
+        assert config.server_pids == [broker.pid, gateway.pid]
+        assert config.port == stage._port_of(gateway)
+    assert sample.seconds >= sample.count * 0.001
+
+
+@pytest.mark.slow
+def test_nats_server_has_one_core_and_receives_joined_writes() -> None:
+    if plan.version_of("nats", ROOT / ENVIRONMENT) is None:
+        pytest.skip("`make compare NAME=contenders` installs it")
+    cell = Cell("nats", STREAMED)
+    with open_stage(others=ROOT / ENVIRONMENT) as stage, stage.opened([cell], 1) as measure:
+        (server,) = psutil.Process(stage._server(cell).pid).children()
+        assert os.sched_getaffinity(server.pid) == {stage.server_core}
+        measure(cell, 0.1)
+        counters = server.io_counters()
+    # The server forwards in full TLS records. A record for each message would add a seventh.
+    assert counters.read_chars < 1.07 * counters.write_chars
+
+
 def test_speed_ratios_are_computed_round_by_round_against_the_fastest_other_transport() -> None:
     found = samples(
         {
@@ -216,13 +261,16 @@ def test_every_contender_completes_messages_in_each_of_its_workloads(
         pytest.skip("`make compare NAME=contenders` installs it")
     kept = tmp_path / "record.json"
     works = f"ping,calls64,each128,oneway128,many64-waits,connections256,{PARTS}"
-    works += ",publish-streamed,publish-confirmed,publish-lone"
+    works += f",bulk1m,{','.join(PUBLISHING)}"
     options = ["--only", contender, "--works", works, "--placements", "cross"]
     options += ["--environment", str(ROOT / ENVIRONMENT), "--record", str(kept)]
     assert main([*options, "--rounds", "1", "--seconds", "0.1"]) == 0
     found = tables.samples_of(record.read(kept))
     assert found
     assert all(sample.count > 0 for (sample,) in found.values())
+    suites = {sample.negotiated for (sample,) in found.values() if sample.negotiated}
+    assert all("AES_128_GCM" in suite for suite in suites)
+    assert 0 <= record.read(kept)["steal_share"] <= 1
     assert main(["--show", str(kept)]) == 0
 
 

@@ -10,7 +10,8 @@ import time
 from pathlib import Path
 from typing import Any
 
-from ztransport_bench.host import environment
+from ztransport_bench.host import cpu, environment
+from ztransport_bench.host.placement import placement
 
 SCHEMA_VERSION = 1
 KEPT = Path("bench/records")
@@ -24,7 +25,25 @@ def timestamp() -> str:
     return time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
 
 
-def create(kind: str, command: list[str], seed: int, body: dict[str, object]) -> Record:
+class StealMeter:
+    """Measures, from its creation on, what the hypervisor takes of a comparison's two cores."""
+
+    def __init__(self) -> None:
+        self._cores = {placement()[role] for role in ("generator", "broker")}
+        self._began = cpu.read({}, self._cores)
+
+    def share(self) -> float:
+        """Return the stolen fraction of the time so far."""
+        return round(cpu.spent(self._began, cpu.read({}, self._cores)).steal_share, 4)
+
+
+def create(
+    kind: str,
+    command: list[str],
+    seed: int,
+    body: dict[str, object],
+    steal: StealMeter | None = None,
+) -> Record:
     """Build a single-file record: `body` plus the command, seed, time and environment."""
     return {
         "schema_version": SCHEMA_VERSION,
@@ -33,6 +52,7 @@ def create(kind: str, command: list[str], seed: int, body: dict[str, object]) ->
         "seed": seed,
         "finished_at": timestamp(),
         "environment": environment.collect() | {"python_build": _python_build()},
+        "steal_share": None if steal is None else steal.share(),
         **body,
     }
 

@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable, Collection
 from pathlib import Path
 
-from ztransport_bench.analysis import record
+from ztransport_bench.analysis import record, record_file
 from ztransport_bench.comparisons.contenders import plan, rounds, tables
 from ztransport_bench.comparisons.contenders.processes import (
     PLACEMENTS,
@@ -94,10 +94,11 @@ def _installed(options: argparse.Namespace) -> dict[str, str]:
 
 
 def _build_of(checkout: Path) -> object:
-    """Return the commit of a `--before` checkout, and how its extension was built."""
+    """Return the commit and versions of a `--before` checkout, and how its extension was built."""
     program = (
         "import json; from ztransport_bench.host.environment import collect; found = collect(); "
-        "print(json.dumps({k: found[k] for k in ('commit', 'commit_is_dirty', 'built_with')}))"
+        "keys = 'commit', 'commit_is_dirty', 'built_with', 'packages'; "
+        "print(json.dumps({key: found[key] for key in keys}))"
     )
     command = [str(python_of(checkout)), "-I", "-c", program]
     return json.loads(subprocess.run(command, capture_output=True, check=False).stdout or "null")
@@ -110,10 +111,12 @@ def _measure(options: argparse.Namespace, given: list[str]) -> record.Record:
         cell
         for cell in plan.cells(versions, options.works, before=len(options.before))
         if cell.security in options.security
+        and not (cell.is_before and plan.predates(options.before[cell.checkout], cell.work))
         and (cell.placement in options.placements if options.placements else plan.is_usual(cell))
     ]
     if not cells or options.rounds < 1 or not 0 < options.seconds < math.inf:
         raise BenchError("these choices leave nothing to measure")
+    steal = record_file.StealMeter()
     staged = open_stage(
         realtime=options.realtime, before=options.before, others=options.environment
     )
@@ -137,7 +140,7 @@ def _measure(options: argparse.Namespace, given: list[str]) -> record.Record:
         "cells_before": rounds.stored({c: found for c, found in samples.items() if c.is_before}),
     }
     command = ["ztransport", "bench", "contenders", *given]
-    return record.create("contenders", command, seed, body)
+    return record.create("contenders", command, seed, body, steal)
 
 
 def main(given: list[str]) -> int:

@@ -23,22 +23,33 @@ from ztransport_bench.comparisons.windows import Phase
 
 LoopFactory = Callable[[], asyncio.AbstractEventLoop] | None
 WRITE_BUFFER_BYTES_MAX = 262_144
+READ_BYTES_MAX = 262_144
 GATHERED_BYTES_MAX = 65_536
 
 
-class Server(asyncio.Protocol):
+class _Reader(asyncio.BufferedProtocol):
+    """Reads into one buffer. For a plain `Protocol`, aiofastnet allocates one for each read."""
+
+    _buffer = memoryview(bytearray(READ_BYTES_MAX))
+    _receive: Callable[[bytes], None]
+
+    def get_buffer(self, _size_hint: int) -> memoryview:
+        return self._buffer
+
+    def buffer_updated(self, count: int) -> None:
+        self._receive(self._buffer[:count].tobytes())
+
+
+class Server(_Reader):
     """The server's side of one connection; its first byte selects echoing or counting."""
 
     def __init__(self, tally: frames.Tally) -> None:
         self._tally = tally
         self._rest = b""
-        self._receive: Callable[[bytes], None] = self._choose
+        self._receive = self._choose
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
-
-    def data_received(self, data: bytes) -> None:
-        self._receive(data)
 
     def _choose(self, data: bytes) -> None:
         modes = {
@@ -57,7 +68,7 @@ class Server(asyncio.Protocol):
             self._transport.write(replies)
 
 
-class Calls(asyncio.Protocol):
+class Calls(_Reader):
     """A client connection with a future for each call in flight."""
 
     def __init__(self) -> None:
@@ -88,7 +99,7 @@ class Calls(asyncio.Protocol):
             self.transport.write(b"".join(self._out))
             self._out.clear()
 
-    def data_received(self, data: bytes) -> None:
+    def _receive(self, data: bytes) -> None:
         replies, self._rest = frames.split(self._rest + data if self._rest else data)
         for identity, payload in replies:
             waiter = self._waiters.pop(identity)
@@ -168,7 +179,7 @@ async def _serve(config: Config, ready: Callable[[int], None]) -> None:
     await server.serve_forever()
 
 
-async def _connect(config: Config, protocol: Callable[[], asyncio.Protocol]) -> Any:
+async def _connect(config: Config, protocol: Callable[[], asyncio.BaseProtocol]) -> Any:
     _, made = await asyncio.get_running_loop().create_connection(
         protocol, config.host, config.port, ssl=config.client_context()
     )

@@ -1,7 +1,8 @@
 """nats-py on uvloop, through a real nats-server.
 
-nats-server may run on both the client's and the server's core, and its CPU time is counted as the
-server's.
+The CPU time of nats-server is counted as the server's. Between a caller and a replying process, it
+may use the cores of both. As a broker it gets the server's core, because on two it spends more CPU
+time for each message.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from ztransport_bench.comparisons.contenders.protocol import (
     CONFIRMED,
     EVERY_WORK,
     PUBLISHING,
+    THROUGH_GATEWAY,
     Config,
     Sample,
     free_port,
@@ -33,8 +35,8 @@ from ztransport_bench.comparisons.contenders.publishing import BURST, Job, measu
 
 UNCONFIRMED_BYTES_MAX = 8 << 20
 UNCONFIRMED_MESSAGES_MAX = 8_192
-"""Core NATS drops messages for a slow subscriber, so the sender awaits a confirmation after this
-many messages or bytes.
+"""Core NATS drops messages for a slow subscriber, so the sender requests a confirmation after this
+many messages or bytes. It then awaits the previous one, which keeps both sides busy.
 """
 
 TIMEOUT_S = 30
@@ -70,7 +72,12 @@ def drive(config: Config) -> Sample:
 
 async def _connect(config: Config) -> Any:
     address = f"nats://{config.host}:{config.port}"
-    return await nats.connect(address, tls=config.client_context(), reconnect_time_wait=0.1)
+    client = await nats.connect(address, tls=config.client_context(), reconnect_time_wait=0.1)
+    # nats-py passes its pending messages to `writelines`, which makes a TLS record of each.
+    # nats-server would then decrypt, parse and forward them one by one.
+    transport = client._transport
+    transport.writelines = lambda pieces: transport.write(b"".join(pieces))
+    return client
 
 
 async def _serve(config: Config, ready: Callable[[int], None]) -> None:
@@ -124,7 +131,7 @@ async def _drive_publishing(config: Config) -> Sample:
     """Publish through core NATS, or with confirmations through JetStream in memory."""
     subject, subscriber = f"topic{time.monotonic_ns()}", _Subscriber()
     async with await _connect(config) as outgoing, await _connect(config) as incoming:
-        if config.work == CONFIRMED:
+        if config.work in (CONFIRMED, *THROUGH_GATEWAY):
             await _subscribe_to_stream(incoming.jetstream(timeout=TIMEOUT_S), subject, subscriber)
             publish = partial(outgoing.jetstream(timeout=TIMEOUT_S).publish, subject)
         else:
@@ -165,11 +172,17 @@ async def _drive(config: Config) -> Sample:
             reply: bytes = (await client.request("count", timeout=TIMEOUT_S)).data
             return reply
 
+        confirmation = asyncio.create_task(count())
+
         async def send(payload: bytes) -> None:
-            nonlocal sent
+            nonlocal sent, confirmation
             await client.publish("each", payload)
             sent += 1
             if sent % window == 0:
-                await count()
+                await confirmation
+                confirmation = asyncio.create_task(count())
+                await client.flush(TIMEOUT_S)
 
-        return await measure_sends(config, send, count)
+        sample = await measure_sends(config, send, count)
+        await confirmation
+        return sample

@@ -35,6 +35,13 @@ class Server(picows.WSListener):  # type: ignore[misc]
             transport.send(BINARY, reply)
 
 
+class _Echo(picows.WSListener):  # type: ignore[misc]
+    """One accepted connection, which replies straight from the read buffer."""
+
+    def on_ws_frame(self, transport: Any, frame: Any) -> None:
+        transport.send(BINARY, frame.get_payload_as_memoryview())
+
+
 class Client(picows.WSListener):  # type: ignore[misc]
     """One client connection, for calls or one-way messages."""
 
@@ -82,9 +89,13 @@ def drive(config: Config) -> Sample:
 
 async def _serve(config: Config, ready: Callable[[int], None]) -> None:
     tally = Tally()
-    handlers: dict[bytes, Any] = {b"/echo": bytes, b"/count": tally.reply, b"/each": tally.take}
+    listeners: dict[bytes, Any] = {
+        b"/echo": _Echo,
+        b"/count": partial(Server, tally.reply),
+        b"/each": partial(Server, tally.take),
+    }
     server = await picows.ws_create_server(
-        lambda request: Server(handlers[request.path]), config.host, 0, ssl=config.server_context()
+        lambda request: listeners[request.path](), config.host, 0, ssl=config.server_context()
     )
     ready(server.sockets[0].getsockname()[1])
     await server.serve_forever()

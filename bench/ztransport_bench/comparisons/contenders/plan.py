@@ -115,6 +115,11 @@ def earlier(cell: Cell, checkout: int) -> Cell:
     return replace(cell, is_before=True, checkout=checkout) if cell.contender in OURS else cell
 
 
+def predates(checkout: Path, work: str) -> bool:
+    """Whether a `--before` checkout is too old for a workload."""
+    return work in works.THROUGH_GATEWAY and not (checkout / "python/ztransport/pubsub.py").exists()
+
+
 def is_usual(cell: Cell) -> bool:
     """Whether a configuration is measured by default, when `--placements` is not given."""
     return cell.placement in (CROSS, SLEEP) or cell.work == works.SPREAD

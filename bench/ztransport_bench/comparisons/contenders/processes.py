@@ -14,7 +14,14 @@ from pathlib import Path
 import psutil
 
 from ztransport import certs
-from ztransport_bench.comparisons.contenders.protocol import EVERY_WORK, Config, Sample, write_trust
+from ztransport_bench.comparisons.contenders.protocol import (
+    EVERY_WORK,
+    PUBLISHING,
+    THROUGH_GATEWAY,
+    Config,
+    Sample,
+    write_trust,
+)
 from ztransport_bench.host import environment
 from ztransport_bench.host.errors import BenchError
 from ztransport_bench.host.placement import placement
@@ -27,6 +34,18 @@ CROSS, SAME, SPIN, SLEEP = "cross", "same", "spin", "sleep"
 PLACEMENTS = {CROSS: None, SLEEP: "sleep", SPIN: "spin", SAME: "sleep"}
 """ztransport's idle strategy for each value of `--placements`; None is its default. Only `SAME`
 puts client and server on one core.
+"""
+OPENSSL_SETTINGS = """\
+openssl_conf = library
+[library]
+ssl_conf = contexts
+[contexts]
+system_default = every_context
+[every_context]
+Ciphersuites = TLS_AES_128_GCM_SHA256
+"""
+"""Gives the users of Python's `ssl` ztransport's cipher suite. OpenSSL prefers the slower AES-256,
+and Python cannot choose a TLS 1.3 suite before 3.15.
 """
 
 
@@ -87,6 +106,8 @@ class Stage:
         authority = certs.create_authority("ztransport contenders")
         leaf = authority.issue(["127.0.0.1", "localhost"])
         self.secured = write_trust(folder, leaf.chain_pem, leaf.key_pem, authority.certificate_pem)
+        self._openssl = folder / "openssl.cnf"
+        self._openssl.write_text(OPENSSL_SETTINGS)
         self._roles = roles
         self._realtime = realtime
         self._pythons_before = pythons_before
@@ -147,22 +168,32 @@ class Stage:
     def _config(self, cell: Cell) -> Config:
         config = self.secured if cell.security == TLS else Config()
         config = replace(config, idle=PLACEMENTS[cell.placement], protocol=cell.protocol)
-        cores = sorted({self.client_core, self.server_core})
-        return replace(config, cores=cores, folder=str(self.folder))
+        cores = {self.server_core} | (set() if cell.work in PUBLISHING else {self.client_core})
+        return replace(config, cores=sorted(cores), folder=str(self.folder))
 
     def _driver_config(self, cell: Cell, server: Role, driver: Role) -> Config:
         """Wait until the server listens, and return the configuration for its client process."""
-        if server not in self._ports:
-            self._ports[server] = port_of(server.answer()["address"])
+        servers, port = [server], self._port_of(server)
+        if cell.work in THROUGH_GATEWAY and cell.contender.startswith("zt-"):
+            servers.append(self._server(replace(cell, contender="zt-gateway"), upstream_port=port))
+            port = self._port_of(servers[-1])
         if self._realtime:
-            _set_realtime(server.pid)
-            _set_realtime(driver.pid)
-        port, pids = self._ports[server], tree_of(server.pid)
+            for role in (*servers, driver):
+                _set_realtime(role.pid)
+        pids = [pid for role in servers for pid in tree_of(role.pid)]
         return replace(self._config(cell), port=port, work=cell.work, server_pids=pids)
 
-    def _server(self, cell: Cell) -> Role:
-        if (key := replace(cell, work="")) not in self._servers:
-            started = self._start("serve", cell, self._config(cell), self.server_core)
+    def _port_of(self, server: Role) -> int:
+        if server not in self._ports:
+            self._ports[server] = port_of(server.answer()["address"])
+        return self._ports[server]
+
+    def _server(self, cell: Cell, upstream_port: int = 0) -> Role:
+        # Workloads share a server if they give it the same `Config.cores`.
+        key = replace(cell, work="publishing" if cell.work in PUBLISHING else "")
+        if key not in self._servers:
+            config = replace(self._config(cell), port=upstream_port)
+            started = self._start("serve", cell, config, self.server_core)
             self._servers[key] = self._roles.enter_context(closing(started))
         return self._servers[key]
 
@@ -182,6 +213,7 @@ class Stage:
             # both versions do the same work.
             python = str(self._pythons_before[cell.checkout])
             variables = {"PYTHONPATH": str(self._harness())}
+        variables["OPENSSL_CONF"] = str(self._openssl)
         command = [python, "-m", ROLE, role, cell.contender, json.dumps(asdict(config))]
         title, errors = f"{cell.contender} ({role})", self.folder / f"{cell.contender}-{role}.err"
         return Role(title, command, errors, core=core, variables=variables)

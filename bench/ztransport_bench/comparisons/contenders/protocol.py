@@ -45,7 +45,11 @@ KEEPALIVE = "keepalive10000"
 STREAMED = "publish-streamed"
 CONFIRMED = "publish-confirmed"
 LONE = "publish-lone"
-PUBLISHING = (STREAMED, CONFIRMED, LONE)
+SPACED = "publish-spaced"
+GATEWAY = "pubsub-gateway"
+GATEWAY_SPACED = "pubsub-gateway-spaced"
+THROUGH_GATEWAY = (GATEWAY, GATEWAY_SPACED)
+PUBLISHING = (STREAMED, CONFIRMED, LONE, SPACED, *THROUGH_GATEWAY)
 
 SUBSCRIBERS = 500
 SETTLE_S_MAX = 5.0
@@ -92,6 +96,9 @@ ALL_WORKS = WORKS | {
     STREAMED: Work(128, callers=1, window_s=LONG_WINDOW_S),
     CONFIRMED: Work(128, callers=64, window_s=LONG_WINDOW_S),
     LONE: Work(128, callers=1),
+    SPACED: Work(128, callers=1),
+    GATEWAY: Work(128, callers=64, window_s=LONG_WINDOW_S),
+    GATEWAY_SPACED: Work(128, callers=1),
     SPREAD: Work(128, callers=256, window_s=LONG_WINDOW_S),
     PARTS: Work(100_000_000, callers=1, subject="parts", window_s=LONG_WINDOW_S),
     KEEPALIVE: Work(0, window_s=None),
@@ -132,7 +139,7 @@ class Config:
     seconds: float = 1.0
     server_pids: list[int] = field(default_factory=list)
     cores: list[int] = field(default_factory=list)
-    """The cores that the server and the client process are pinned to."""
+    """The cores for a program between client and server, such as nats-server."""
     protocol: str = "zt/1"
     """The wire protocol of ztransport's nodes. The other transports ignore it."""
     is_paced: bool = False
@@ -159,11 +166,6 @@ class Config:
 
 def _tls13(context: ssl.SSLContext) -> ssl.SSLContext:
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    # Python 3.15 can choose the TLS 1.3 cipher suite. On older versions, the negotiated suite is
-    # only recorded.
-    choose = getattr(context, "set_ciphersuites", None)
-    if choose is not None:
-        choose("TLS_AES_128_GCM_SHA256")
     return context
 
 

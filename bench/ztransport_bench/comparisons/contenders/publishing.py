@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Awaitable, Callable
 from functools import partial
 
 from ztransport_bench.comparisons.contenders.protocol import (
     EVERY_WORK,
+    GATEWAY_SPACED,
     LONE,
+    SPACED,
     Config,
     Sample,
     measure_calls,
@@ -18,6 +21,9 @@ BURST = 2_048
 """The messages that are published before the publisher waits for the subscriber to have them all.
 Core NATS would drop messages if its subscriber fell behind without a bound.
 """
+
+PAUSE_S = 0.001
+"""The pause after each message of a spaced workload, in which the servers go to sleep."""
 
 Job = Callable[[], Awaitable[None]]
 
@@ -36,11 +42,17 @@ async def measure_publishing(
         await publish(payload)
         await receive(1)
 
+    async def spaced() -> None:
+        await lone()
+        time.sleep(PAUSE_S)  # noqa: ASYNC251 - each event loop would round the time differently
+
     async def publisher() -> None:
         for _ in range(BURST // work.callers):
             await publish(payload)
 
     if config.work == LONE:
         return await measure_calls(config, partial(repeat, lone))
+    if config.work in (SPACED, GATEWAY_SPACED):
+        return await measure_calls(config, partial(repeat, spaced))
     jobs: list[Job] = [partial(receive, BURST), *[publisher] * work.callers]
     return await measure_calls(config, partial(repeat, partial(together, jobs)), BURST)

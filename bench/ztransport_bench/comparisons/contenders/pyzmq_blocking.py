@@ -42,6 +42,7 @@ def serve(config: Config, ready: Callable[[int], None]) -> None:
 
     for serving in (
         partial(_echo, bound("echo", zmq.REP)),
+        partial(_route, bound("pipelined", zmq.ROUTER)),
         partial(_pull, bound("each", zmq.PULL), tally),
         partial(_reply_forever, bound("count", zmq.REP), tally.reply),
         partial(zmq.proxy, bound("publish", zmq.PULL), bound("subscribe", zmq.PUB)),
@@ -55,6 +56,14 @@ def serve(config: Config, ready: Callable[[int], None]) -> None:
 def _echo(socket: Any) -> None:
     while True:
         socket.send(socket.recv())
+
+
+def _route(socket: Any) -> None:
+    """Echo without REP's empty delimiter frame, which CURVE would encrypt separately."""
+    send, receive, more = socket.send, socket.recv, int(zmq.SNDMORE)
+    while True:
+        send(receive(), more)  # The caller's routing id, which is not transmitted.
+        send(receive())
 
 
 def _reply_forever(socket: Any, handler: Callable[[bytes], bytes]) -> None:
@@ -111,17 +120,15 @@ def _drive(config: Config, dial: Callable[[str, int], Any]) -> Sample:
     if work.callers == 1:
         return blocking.measure_calls(config, partial(_call, dial("echo", zmq.REQ), payload))
     if work.callers:
-        dealer = dial("echo", zmq.DEALER)
-
-        def send_request() -> None:
-            dealer.send(b"", zmq.SNDMORE)
-            dealer.send(payload)
-
+        dealer = dial("pipelined", zmq.DEALER)
         return blocking.measure_pipelined(
-            config, send_request, lambda _: (dealer.recv(), dealer.recv())
+            config, partial(dealer.send, payload), lambda _: dealer.recv()
         )
     count = partial(_call, dial("count", zmq.REQ), b"")
-    return blocking.measure_one_way(config, dial("each", zmq.PUSH).send, count)
+    send = dial("each", zmq.PUSH).send
+    return blocking.measure_one_way(
+        config, partial(send, copy=False) if work.is_bulk else send, count
+    )
 
 
 def _fan_out(config: Config, dial: Callable[[str, int], Any], payload: bytes) -> Sample:

@@ -23,6 +23,7 @@ MODULES = {
     "zt-asyncio": "zt_asyncio",
     "zt-uvloop": "zt_uvloop",
     "zt-sync": "zt_sync",
+    "zt-gateway": "zt_gateway",
     "aiofastnet": "aiofastnet_uvloop",
     "picows": "picows_socket",
     "pyzmq": "pyzmq_blocking",

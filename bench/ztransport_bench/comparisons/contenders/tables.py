@@ -105,7 +105,12 @@ def _comparisons_with_nats() -> Iterator[Comparison]:
             ("broker, confirmed messages", works.CONFIRMED, CROSS),
             ("broker, lone messages", works.LONE, CROSS),
             ('the same with `idle="sleep"`', works.LONE, SLEEP),
+            ("broker, lone messages 1 ms apart", works.SPACED, CROSS),
+            ("`pubsub` through a gateway", works.GATEWAY, CROSS),
+            ("the same, lone messages 1 ms apart", works.GATEWAY_SPACED, CROSS),
         ):
+            if figure is rounds.rate and work in (works.SPACED, works.GATEWAY_SPACED):
+                continue  # The pause sets their rate.
             cell = Cell(TRIO, work, placement=placement)
             yield Comparison(title, cell, base, [Cell(NATS, work)], figure)
 

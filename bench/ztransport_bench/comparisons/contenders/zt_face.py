@@ -6,7 +6,7 @@ Each event loop only supplies a `Face`: an adapter to start it and to run concur
 from __future__ import annotations
 
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack
 from contextvars import ContextVar
 from functools import partial
@@ -35,6 +35,7 @@ from ztransport_bench.comparisons.contenders.protocol import (
     PUBLISHING,
     SPREAD,
     SUBSCRIBERS,
+    THROUGH_GATEWAY,
     Config,
     Sample,
     array,
@@ -166,7 +167,8 @@ async def _drive(loop: Face, config: Config) -> Sample:
         if config.work == FANOUT:
             return await _drive_fanout(config, node, address)
         if config.work in PUBLISHING:
-            return await _drive_publishing(loop, config, node, address)
+            drive = _drive_pubsub if config.work in THROUGH_GATEWAY else _drive_publishing
+            return await drive(loop, config, node, address)
         if config.work == SPREAD:
             return await _drive_spread(loop, config, node, address)
         if config.work == KEEPALIVE:
@@ -257,14 +259,25 @@ async def _drive_publishing(loop: Face, config: Config, node: Any, address: str)
         subscriber.open_stream("subscribe", topic) as incoming,
     ):
         await anext(incoming)
-
-        async def receive(count: int) -> None:
-            for _ in range(count):
-                await anext(incoming)
-
         confirmed = partial(publisher.request, "publish", metadata={"topic": topic})
         publish = confirmed if config.work == CONFIRMED else outgoing.send
-        return await measure_publishing(config, publish, receive, loop.together)
+        return await measure_publishing(config, publish, partial(_read, incoming), loop.together)
+
+
+async def _drive_pubsub(loop: Face, config: Config, node: Any, address: str) -> Sample:
+    """Publish and subscribe with the broker's client, on a connection each."""
+    from ztransport import pubsub  # A `--before` checkout without it can still run other workloads.
+
+    topic = str(time.monotonic_ns())
+    publisher, subscriber = [await node.connect(address, pooled=False) for _ in range(2)]
+    async with pubsub.subscribe(subscriber, topic) as incoming:
+        publish = partial(pubsub.publish, publisher, topic)
+        return await measure_publishing(config, publish, partial(_read, incoming), loop.together)
+
+
+async def _read(messages: AsyncIterator[object], count: int) -> None:
+    for _ in range(count):
+        await anext(messages)
 
 
 async def _drive_spread(loop: Face, config: Config, node: Any, address: str) -> Sample:
