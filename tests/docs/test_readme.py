@@ -6,15 +6,19 @@ An HTML comment before each group of figures names its result file.
 from __future__ import annotations
 
 import json
+import os
 import re
 from dataclasses import asdict
 from pathlib import Path
 
 import pytest
+import trio
 
 from tests.support.checks import Finding
 from ztransport_bench.analysis import record as records
-from ztransport_bench.comparisons import update_docs
+from ztransport_bench.analysis.record_file import StealMeter
+from ztransport_bench.comparisons import readme, update_docs
+from ztransport_bench.host import cpu
 
 ROOT = Path(__file__).parents[2]
 PAGES = [update_docs.README, *(page.relative_to(ROOT) for page in ROOT.glob("docs/**/*.md"))]
@@ -49,6 +53,34 @@ def test_updating_the_docs_refuses_a_benchmark_result_that_lacks_a_figure_they_s
     (record := tmp_path / "zeebe.json").write_text(json.dumps(partial))
     with pytest.raises(SystemExit, match="measure with the default choices"):
         update_docs.sections(record)
+
+
+@pytest.mark.parametrize(
+    ("kind", "sentence"), [("contenders", readme.request_rates), ("zeebe", readme.zeebe_rates)]
+)
+def test_the_comparisons_in_the_readme_do_not_depend_on_the_speed_of_the_machine(kind, sentence):
+    found = records.read(next((ROOT / "bench/records").glob(f"{kind}-[0-9]*.json")))
+    before = sentence(found)
+    for sample in (one for cell in found["cells"] for one in cell["samples"]):
+        sample["seconds"] *= 2
+    assert sentence(found) == before
+
+
+@pytest.mark.parametrize(
+    ("stolen", "shown"), [(50, "(5.0 % steal time)"), (51, "(**disturbed by 5.1 % steal time**)")]
+)
+def test_a_comparison_names_its_versions_and_steal_time(stolen, shown, tmp_path, monkeypatch):
+    def write_ticks(busy, stolen):
+        lines = (f"cpu{core} {busy} 0 0 0 0 0 0 {stolen}" for core in os.sched_getaffinity(0))
+        cpu.STAT.write_text("\n".join(lines))
+
+    monkeypatch.setattr(cpu, "STAT", tmp_path / "stat")
+    write_ticks(0, 700)
+    steal = StealMeter()
+    write_ticks(1000 - stolen, 700 + stolen)
+    text = readme.machine(records.create("zeebe", [], 0, {}, steal))
+    assert shown in text
+    assert re.search(rf"\(ztransport \d\S+, Trio {re.escape(trio.__version__)}\)", text)
 
 
 def test_the_chart_comparing_transports_shows_every_rate_in_the_comparison_table() -> None:

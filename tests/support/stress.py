@@ -33,6 +33,7 @@ OPTIONS: dict[str, dict[str, Any]] = {
 """The stress tests' options. Their defaults are in the tests, which read them through `option`."""
 
 _RESULTS = pytest.StashKey[list[dict[str, object]]]()
+_STEAL = pytest.StashKey[Any]()
 
 
 def add_options(parser: pytest.Parser) -> None:
@@ -78,6 +79,9 @@ def pytest_runtest_call(item: pytest.Item) -> Iterator[None]:
     """Fail a stress test that has run to its end, if one of its `checks` was not met."""
     if not item.get_closest_marker("stress"):
         return (yield)
+    from ztransport_bench.analysis.record_file import StealMeter
+
+    item.config.stash.setdefault(_STEAL, StealMeter())
     print()  # end pytest's line with the test's name, before the test prints
     result = yield
     gc.collect()  # free unclosed sockets while ResourceWarning is still ignored
@@ -116,7 +120,8 @@ def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> Non
         if sys.orig_argv[1:2] == ["-m"]:  # the command as typed, without absolute paths
             command = ["python", *sys.orig_argv[1:]]
         body = {"tests": results} | ({"tables": tables} if (tables := _tables(results)) else {})
-        record.write(path, record.create("stress", command, config.getoption("seed") or 0, body))
+        seed, steal = config.getoption("seed") or 0, config.stash.get(_STEAL, None)
+        record.write(path, record.create("stress", command, seed, body, steal))
         terminalreporter.write_line(f"The record is {path}.")
 
 

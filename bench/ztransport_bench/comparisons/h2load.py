@@ -21,7 +21,7 @@ from importlib import metadata
 from pathlib import Path
 
 from ztransport_bench import report
-from ztransport_bench.analysis import bootstrap, record
+from ztransport_bench.analysis import bootstrap, record, record_file
 from ztransport_bench.comparisons.contenders import rounds, tables
 from ztransport_bench.comparisons.contenders.protocol import LONG_WINDOW_S, Sample
 from ztransport_bench.comparisons.options import add_common
@@ -86,6 +86,7 @@ class Harness:
     program: Sequence[str] = ("h2load",)
     seed: int = field(default_factory=lambda: secrets.randbits(32))
     samples: dict[Cell, list[Sample]] = field(default_factory=dict)
+    _steal: record_file.StealMeter = field(default_factory=record_file.StealMeter, init=False)
 
     def compare(self, loads: Mapping[Cell, Load] | _Servers) -> None:
         """Measure each load, alternating the servers of a workload. Raises BenchError on errors.
@@ -181,7 +182,7 @@ class Harness:
         """Return a record of all samples so far, with a description of the machine."""
         settings = {"seconds": self.seconds, "rounds": self.rounds, "window_s": LONG_WINDOW_S}
         body = {**settings, "cells": rounds.stored(self.samples)}
-        return record.create(KIND, command, self.seed, dict(body))
+        return record.create(KIND, command, self.seed, dict(body), self._steal)
 
 
 def _responses(cell: Cell, load: Load, printed: str) -> int:

@@ -6,28 +6,27 @@ from typing import Any
 
 from ztransport_bench.analysis.intervals import Estimate
 from ztransport_bench.analysis.record import Record
+from ztransport_bench.analysis.validity import STEAL_SHARE_MAX
 from ztransport_bench.comparisons.contenders import protocol as works
 from ztransport_bench.comparisons.contenders import rounds, tables
 from ztransport_bench.comparisons.contenders.plan import PEERS, TRIO, UVLOOP
 from ztransport_bench.comparisons.contenders.processes import SLEEP, TLS, Cell
 from ztransport_bench.comparisons.zeebe import plan as zeebe
 from ztransport_bench.report.markdown import quantities
+from ztransport_bench.report.words import supported_interval
 
 
 def request_rates(record: Record) -> str:
-    """The rate of pipelined requests: ours, the fastest other transport's, and grpc.aio's."""
+    """Our rate of pipelined requests, divided by that of the fastest other transport."""
     samples = tables.samples_of(record)
     others = {name: samples[cell] for name in PEERS if (cell := Cell(name, works.CALLS)) in samples}
     best = max(others, key=lambda name: _level(others[name]).median)
-    trio, uvloop = (_rate(samples[Cell(name, works.CALLS)]) for name in (TRIO, UVLOOP))
-    text = (
-        f"With 64 in flight, two processes complete {trio} encrypted requests a second under Trio, "
-        f"and {uvloop} on uvloop. The fastest of {len(others)} other Python transports, "
-        f"{_name(best)}, completes {_rate(others[best])}"
+    trio, uvloop = (_ratio(samples[Cell(one, works.CALLS)], others[best]) for one in (TRIO, UVLOOP))
+    return (
+        f"With 64 in flight, it completes {trio} times as many requests under Trio as "
+        f"{_name(best)}, the fastest of {len(others)} other Python transports, "
+        f"and {uvloop} times as many on uvloop."
     )
-    if "grpc" in others and best != "grpc":
-        return f"{text}, and grpc.aio {_rate(others['grpc'])}."
-    return f"{text}."
 
 
 def rates_without_polling(record: Record) -> str:
@@ -43,25 +42,41 @@ def rates_without_polling(record: Record) -> str:
 
 
 def zeebe_rates(record: Record) -> str:
-    """The rate of pipelined requests over Zeebe's protocol: ours and Zeebe's own."""
+    """Our rate of pipelined requests over Zeebe's protocol, divided by Zeebe's own."""
     samples = rounds.loaded(record["cells"], zeebe.Cell)
-    own, real = (
-        _rate(samples[zeebe.Cell(name, works.CALLS, TLS)]) for name in ("codec-uvloop", zeebe.REAL)
-    )
+
+    def compared(work: str) -> str:
+        own, real = (samples[zeebe.Cell(name, work, TLS)] for name in ("codec-trio", zeebe.REAL))
+        return _ratio(own, real)
+
     return (
-        f"Over TLS with 64 in flight, two nodes on uvloop complete {own} of its requests a second, "
-        f"and Zeebe's own Java messaging {real}."
+        f"Under Trio, it completes {compared(works.CALLS)} times as many requests as Zeebe's own "
+        f"Java messaging with 64 in flight, and {compared(works.PING)} times as many with one."
     )
 
 
 def machine(record: Any) -> str:
-    """Describe the commit and the hardware on which a comparison was measured."""
+    """Describe the commit, versions and hardware with which a comparison was measured."""
     found = record["environment"]
+    versions = "ztransport {ztransport}, Trio {trio}".format_map(found["packages"])
     return (
-        f"at commit {str(found['commit'])[:7]}, on {found['cpu_count']} "
+        f"at commit {str(found['commit'])[:7]} ({versions}), on {found['cpu_count']} "
         f"{'virtual ' * bool(found.get('machine', {}).get('is_virtual'))}cores of "
-        f"{found['cpu_model']} with Python {found['python']}"
+        f"{found['cpu_model']}{_steal(record.get('steal_share'))} with Python {found['python']}"
     )
+
+
+def _steal(share: float | None) -> str:
+    if share is None:
+        return ""
+    text = f"{100 * share:.1f} % steal time"
+    return f" (**disturbed by {text}**)" if share > STEAL_SHARE_MAX else f" ({text})"
+
+
+def _ratio(own: list[works.Sample], other: list[works.Sample]) -> str:
+    if (found := rounds.ratio(own, other, rounds.rate)) is None:
+        raise ValueError("a contender completed no request")
+    return supported_interval(found)[0]
 
 
 def _level(samples: list[works.Sample]) -> Estimate:

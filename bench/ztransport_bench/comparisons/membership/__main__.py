@@ -16,7 +16,7 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
-from ztransport_bench.analysis import record
+from ztransport_bench.analysis import record, record_file
 from ztransport_bench.comparisons.membership import contenders, isolation, table
 from ztransport_bench.comparisons.membership.cell import Cell
 from ztransport_bench.host.errors import BenchError
@@ -82,6 +82,7 @@ def _run(options: argparse.Namespace) -> Path:
     body: dict[str, Any] = {"versions": versions, "cells": [], "missing": []}
     if options.run.exists():
         body["cells"] = record.read(options.run)["cells"]
+    steal = record_file.StealMeter()
     held = {cell["loss"] for cell in body["cells"]}
     missing = [loss for loss in options.losses if loss not in held]
     for number, loss in enumerate(missing[: options.at_most], start=1):
@@ -96,7 +97,7 @@ def _run(options: argparse.Namespace) -> Path:
             "--run",
             options.run.name,
         ]
-        record.write(options.run, record.create("membership", command, 0, body))
+        record.write(options.run, record.create("membership", command, 0, body, steal))
     return Path(options.run)
 
 

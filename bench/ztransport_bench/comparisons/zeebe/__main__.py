@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
-from ztransport_bench.analysis import record
+from ztransport_bench.analysis import record, record_file
 from ztransport_bench.comparisons.contenders import rounds
 from ztransport_bench.comparisons.contenders.processes import TLS, open_stage
 from ztransport_bench.comparisons.contenders.protocol import Sample
@@ -127,8 +127,9 @@ def _obtain(options: argparse.Namespace, given: list[str]) -> record.Record:
     if options.show is not None:
         return record.read(options.show)
     seed = options.seed if options.seed is not None else secrets.randbits(32)
+    steal = record_file.StealMeter()
     body = _measure(options, seed)
-    created = record.create("zeebe", ["ztransport", "bench", "zeebe", *given], seed, body)
+    created = record.create("zeebe", ["ztransport", "bench", "zeebe", *given], seed, body, steal)
     if options.record is not None:
         record.write(options.record, created)
     return created
