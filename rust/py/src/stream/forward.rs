@@ -4,18 +4,8 @@ use pyo3::exceptions::PyException;
 use pyo3::prelude::*;
 
 use crate::convert;
-use crate::runtime::Key;
 use crate::stream::RUN_MESSAGES_MAX;
-use crate::stream::state::{State, StreamCore};
-
-/// The permission of a stream's sender to acknowledge lazily (W-96).
-#[derive(Clone, Copy, Default)]
-pub(crate) struct Laziness {
-    /// The messages and bytes that the sender can queue at least; zeros without a permission.
-    pub(crate) queue: (u64, u64),
-    /// The stream whose reader gets the permission too.
-    pub(crate) sink: Option<Key>,
-}
+use crate::stream::state::{Laziness, State, StreamCore};
 
 impl StreamCore {
     /// Moves the buffered messages to `sink`, as far as it has credit. Returns whether that was

@@ -23,7 +23,6 @@ use crate::runtime::Key;
 use crate::runtime::core::Engine;
 use crate::runtime::guarded::Guarded;
 use crate::runtime::senders::Flow;
-use crate::stream::forward::Laziness;
 
 #[derive(Default)]
 pub(crate) struct State {
@@ -55,6 +54,15 @@ pub(crate) struct State {
     /// The places of the tasks that have waited to open the stream.
     pub(crate) openers: Vec<Py<Ticket>>,
     pub(crate) outbound: Option<Box<Outbound>>,
+}
+
+/// The permission of a stream's sender to acknowledge lazily (W-96).
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Laziness {
+    /// The messages and bytes that the sender can queue at least; zeros without a permission.
+    pub(crate) queue: (u64, u64),
+    /// The stream whose reader gets the permission too.
+    pub(crate) sink: Option<Key>,
 }
 
 /// The additional state of a stream that this side opens at a gRPC server.
