@@ -5,6 +5,8 @@ from __future__ import annotations
 import os
 import random
 import re
+import subprocess
+import sys
 from contextlib import nullcontext
 from pathlib import Path
 
@@ -290,6 +292,23 @@ def test_the_before_option_rejects_a_checkout_that_is_not_built(
 ) -> None:
     assert main(["--before", str(tmp_path)]) == 2
     assert "run `make build` there" in capsys.readouterr().err
+
+
+LIST_MODULES = """
+import sys
+from ztransport_bench.comparisons.contenders import role, zt_gateway, zt_sync, zt_trio, zt_uvloop
+for name, module in sys.modules.items():
+    if name.startswith("ztransport_bench"):
+        print(module.__file__)
+"""
+
+
+@pytest.mark.slow
+def test_the_code_that_runs_with_an_earlier_checkout_imports_none_of_its_private_modules() -> None:
+    files = subprocess.check_output([sys.executable, "-c", LIST_MODULES], text=True).splitlines()
+    private = re.compile(r"^(from|import) ztransport\._(?!ztransport)", re.MULTILINE)
+    assert files
+    assert [file for file in files if private.search(Path(file).read_text())] == []
 
 
 def test_a_round_reports_no_p99_if_its_slow_windows_have_too_few_samples_for_one():

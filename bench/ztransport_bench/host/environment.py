@@ -21,7 +21,6 @@ import psutil
 import trio
 
 import ztransport as zt
-from ztransport._backends.trio import find_fallbacks
 from ztransport._ztransport import built_with
 from ztransport_bench.host import generator, machine, placement
 
@@ -165,6 +164,9 @@ def pin(pid: int, core: int) -> None:
 
 def _trio_fallbacks() -> list[str]:
     """Name the uses of Trio's internals for which ztransport falls back to the public API."""
+    # `bench contenders --before` imports this module with releases that lack the function.
+    from ztransport._backends.trio import find_fallbacks
+
     with ThreadPoolExecutor(1) as thread:  # The caller's thread may run an event loop.
         return thread.submit(trio.run, find_fallbacks).result()
 
