@@ -181,9 +181,7 @@ class Group:
                     if idempotent:
                         left = self._engine.seconds_left(timeout)
                         attempt = now, left, replica, peer, subject, key, payload, metadata
-                        hedger.attempts[waiter] = attempt
-                        if now + left * 0.5 < hedger.scan_at:
-                            hedger.scan_earlier(now + left * 0.5)
+                        hedger.watch(waiter, attempt)
                     await (waiter.future or waiter)  # asyncio awaits its own futures fastest.
                     reply: bytes = waiter.unwrap()
                 except Error as error:
@@ -208,8 +206,8 @@ class Group:
                     return reply
                 finally:
                     replica.running -= 1
-                    if idempotent and hedger.attempts.pop(waiter, None) is None:
-                        hedger.end_race(waiter)
+                    if idempotent:
+                        hedger.forget(waiter)
                 replica = None
         except Error:
             await before_failing(pool.node.engine)

@@ -65,43 +65,44 @@ class Hedger:
 
     def __init__(self, pool: Pool) -> None:
         self._pool = pool
-        self.attempts: dict[Waiter | None, Attempt] = {}
-        """The idempotent requests in flight. `Group.request` adds and removes them itself."""
+        self._attempts: dict[Waiter | None, Attempt] = {}
         self._races: dict[Waiter | None, _Race] = {}
         """The requests that have been unanswered for half of their timeout, moved here from
-        ``attempts``.
+        ``_attempts``.
         """
-        self.scan_at = math.inf
+        self._scan_at = math.inf
         self._rescheduled = Notifier(pool.node.engine)
         pool.tasks.start(self._run)
 
-    def scan_earlier(self, due: float) -> None:
-        """Move the next scan forward, to when a new request is due to be duplicated."""
-        self.scan_at = due
-        self._rescheduled.notify()
+    def watch(self, waiter: Waiter, attempt: Attempt) -> None:
+        """Schedule a duplicate of this request for when half of its timeout has passed."""
+        self._attempts[waiter] = attempt
+        if (due := attempt[0] + attempt[1] / 2) < self._scan_at:
+            self._scan_at = due
+            self._rescheduled.notify()
 
     def has_backup(self, waiter: Waiter | None) -> bool:
         """Whether a duplicate of this request was sent to another peer."""
         return waiter in self._races and bool(self._races[waiter].backups)
 
-    def end_race(self, waiter: Waiter | None) -> None:
-        """Cancel the duplicates of a request that has ended."""
-        if waiter in self._races:
+    def forget(self, waiter: Waiter | None) -> None:
+        """Stop watching a request that has ended, and cancel its duplicates."""
+        if self._attempts.pop(waiter, None) is None and waiter in self._races:
             self._races.pop(waiter).end()
 
     async def _run(self) -> None:
         pool = self._pool
         while not pool.is_closed:
-            if (now := pool.now()) >= self.scan_at:
-                self.scan_at = self._scan(now)
-            await pool.wait(self._rescheduled, max(self.scan_at - now, SCAN_SECONDS_MIN))
+            if (now := pool.now()) >= self._scan_at:
+                self._scan_at = self._scan(now)
+            await pool.wait(self._rescheduled, max(self._scan_at - now, SCAN_SECONDS_MIN))
 
     def _scan(self, now: float) -> float:
         """Send the duplicate requests that are due, and return when the next one is."""
-        dues = {waiter: each[0] + each[1] / 2 for waiter, each in self.attempts.items()}
+        dues = {waiter: each[0] + each[1] / 2 for waiter, each in self._attempts.items()}
         for waiter in [waiter for waiter, due in dues.items() if due <= now]:
             assert waiter is not None
-            self._races[waiter] = _Race(self._pool, waiter, self.attempts.pop(waiter))
+            self._races[waiter] = _Race(self._pool, waiter, self._attempts.pop(waiter))
         for waiter, race in self._races.items():
             dues[waiter] = race.advance(now)
         return min(dues.values(), default=math.inf)
