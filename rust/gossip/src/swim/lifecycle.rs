@@ -169,8 +169,8 @@ impl Node {
     /// Leaves the cluster permanently. The leave is gossiped in the usual number of datagrams, and
     /// then [`Node::is_departed`] becomes true.
     ///
-    /// A member that is alone departs immediately. One that awaits a seed's member table first
-    /// waits up to two seconds for it, because others may already know this member.
+    /// A member departs as soon as it is alone. One that awaits a seed's member table first waits
+    /// up to two seconds for it, because others may already know this member.
     pub fn leave(&mut self, now: Time) {
         if self.leaving || self.leave_by.is_some() {
             return;
@@ -189,22 +189,20 @@ impl Node {
         self.table.present() == 1 && self.join.awaits_view()
     }
 
-    /// Starts gossiping a requested leave. In the middle of a join, that waits until the seed's
-    /// member table has arrived or the wait has timed out.
+    /// Advances a requested leave. In the middle of a join, it starts only once the seed's member
+    /// table has arrived or the wait has timed out.
     pub(super) fn tick_leave(&mut self, now: Time) {
         let due = |by: Time| by <= now || !self.awaits_first_view();
-        if self.leaving || !self.leave_by.is_some_and(due) {
-            return;
+        if !self.leaving && self.leave_by.is_some_and(due) {
+            self.leaving = true;
+            self.set_self(|record| record.state = State::Left);
+            // Send the leave immediately, however recent the last gossip round was.
+            self.last_gossip = None;
+            self.announce(now, true);
         }
-        self.leaving = true;
-        self.set_self(|record| record.state = State::Left);
-        if self.table.present() == 0 {
-            self.departed = true;
-            return;
-        }
-        // Send the leave immediately, however recent the last gossip round was.
-        self.last_gossip = None;
-        self.announce(now, true);
+        // The other members may leave or fail meanwhile. Without a recipient, the leave would never
+        // reach its last retransmission.
+        self.departed |= self.leaving && self.table.present() == 0;
     }
 
     /// Marks the local member as gone, so that it sends nothing after the datagram being written,

@@ -2,6 +2,7 @@
 //! replays it.
 
 mod clusters;
+mod leaving;
 mod partitions;
 mod random_faults;
 mod transport;
