@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import copy
 import math
 import random
 from typing import TYPE_CHECKING, Final
@@ -18,6 +17,7 @@ from ztransport._errors import (
     Overloaded,
     ShuttingDown,
 )
+from ztransport._group.errors import detached
 from ztransport._group.retries import retry_cost
 from ztransport.config import COUNT_MAX, check_seconds
 
@@ -109,7 +109,7 @@ class Call:
                 await pool.sleep(random.uniform(PAUSE_SECONDS / 2, PAUSE_SECONDS))  # noqa: S311
             else:
                 assert self._error is not None
-                raise self.final(copy.copy(self._error))
+                raise self.final(detached(self._error))
             self.tried, self._fallbacks = set(), None
         return replica
 
@@ -159,7 +159,7 @@ class Call:
             self._attempts += 1
             # Keep a copy of the error, which has no traceback. The original's would hold this call
             # and its payload in a reference cycle.
-            self._error = copy.copy(error)
+            self._error = detached(error)
         return True
 
     def _cost(self, replica: Replica, error: Error) -> Cost:

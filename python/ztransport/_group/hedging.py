@@ -7,12 +7,12 @@ another peer gets a backup when half of it has passed, and the first reply wins.
 
 from __future__ import annotations
 
-import copy
 import math
 from typing import TYPE_CHECKING, Final
 
 from ztransport._errors import DeadlineExceeded, Error, Rejected
 from ztransport._group.calls import Call, ask
+from ztransport._group.errors import detached
 from ztransport._ztransport import Notifier
 
 if TYPE_CHECKING:
@@ -54,7 +54,7 @@ class Superseded(Exception):
         """Return the reply, or raise the rejection."""
         if isinstance(self._outcome, bytes):
             return self._outcome
-        raise copy.copy(self._outcome) from None
+        raise detached(self._outcome) from None
 
 
 class Hedger:
@@ -146,7 +146,7 @@ class _Race:
             self._supersede(await ask(self._call, replica, self._payload, self._metadata, began))
         except Rejected as rejection:
             if not rejection.retry_safe:
-                self._supersede(copy.copy(rejection))
+                self._supersede(detached(rejection))
         except (Error, Superseded, TypeError):
             # Ignore the duplicate's failure: the original request decides the outcome. A
             # `TypeError` means that the caller has mutated its metadata meanwhile.

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import copy
 from typing import TYPE_CHECKING, NamedTuple
 
 from ztransport._errors import ConnectFailed, Error
 from ztransport._group import health
 from ztransport._group.balancer import Endpoint
+from ztransport._group.errors import detached
 from ztransport._group.statistics import GroupPeerStatistics
 
 if TYPE_CHECKING:
@@ -58,8 +58,8 @@ class Replica(Endpoint):
         return self.peer
 
     def note_error(self, error: Error) -> None:
-        """Keep an error without its traceback, whose frames hold payloads and connections."""
-        self.last_error = copy.copy(error)
+        """Keep a copy of the last error."""
+        self.last_error = detached(error)
 
     def check_name(self, peer: Peer) -> None:
         """Close a new connection and raise if another node has taken over the member's address."""
@@ -73,7 +73,7 @@ class Replica(Endpoint):
         error = self.last_error
         if error is None or not error.retry_safe or self.is_pending:
             return ConnectFailed(f"{self.name} is not connected")
-        return copy.copy(error)
+        return detached(error)
 
     def statistics(self) -> GroupPeerStatistics:
         """Return the state and the counters."""
