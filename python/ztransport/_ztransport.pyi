@@ -227,6 +227,8 @@ class Engine:
 
         Returns `None` if ``seconds`` pass first.
         """
+    def put_back(self, source: StreamCore | Inbox, taken: object) -> None:
+        """Make ``taken``, the result of a stream's or subscription's last read, unread again."""
     def pause_if_due(self) -> Awaitable[None] | None:
         """Return an awaitable that yields to the event loop if the task's time slice is used up."""
     def seconds_left(self, timeout: float | None) -> float:

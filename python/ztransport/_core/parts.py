@@ -165,7 +165,7 @@ def _blocks(view: memoryview) -> Iterator[memoryview]:
 
 
 async def receive(
-    stream: _Stream, bytes_max: int, allocate: Callable[[int], Part]
+    stream: _Stream, bytes_max: int, allocate: Callable[[int], Part], unit: Unit | None = None
 ) -> list[Part] | None:
     """Receive the buffers of one `send_parts` call, or `None` if the peer has finished instead."""
     check_range("bytes_max", bytes_max, 0, (1 << 64) - 1)
@@ -191,6 +191,8 @@ async def receive(
             stream.reset(error)
         stream._abort()
         raise
+    if unit is not None:
+        unit._reader = reader
     return parts
 
 
@@ -204,13 +206,43 @@ def _target(part: Any, size: int) -> memoryview:
     return view
 
 
+class Unit:
+    """Receives one unit for a blocking caller, which may be interrupted before it has the parts."""
+
+    def __init__(self, stream: Any) -> None:
+        self._stream = stream
+        self._reader: _Reader | None = None
+
+    async def receive(self, bytes_max: int, allocate: Callable[[int], Part]) -> list[Part] | None:
+        """Receive the unit, as `Stream.receive_parts` does."""
+        try:
+            return await receive(self._stream, bytes_max, allocate, self)
+        except BaseException as error:
+            release_buffers(error)
+            raise
+
+    def put_back(self) -> None:
+        """Make the unit unread again.
+
+        A unit of several messages is already partly acknowledged. The stream is then reset, as
+        after a cancellation in its middle.
+        """
+        if (reader := self._reader) is None:
+            return
+        if reader.has_several:
+            self._stream._abort()
+        else:
+            self._stream.peer._engine.put_back(self._stream, reader.first)
+
+
 class _Reader:
     """Reads the messages of one `send_parts` call as a sequence of bytes."""
 
     def __init__(self, stream: _Stream, first: bytes) -> None:
         self._stream = stream
+        self.first = first
         self._rest = memoryview(first)
-        self._has_several = False
+        self.has_several = False
 
     async def sizes(self, bytes_max: int) -> tuple[int, ...]:
         """Read the sizes of the buffers, and check them before any buffer is allocated."""
@@ -244,13 +276,13 @@ class _Reader:
     async def _piece(self, size_max: int) -> memoryview:
         """Take the next bytes of one message, which is received first if none are left."""
         if not self._rest:
-            self._rest, self._has_several = memoryview(await self._next()), True
+            self._rest, self.has_several = memoryview(await self._next()), True
         piece, self._rest = self._rest[:size_max], self._rest[size_max:]
         return piece
 
     async def finish(self) -> None:
         """Check that nothing but the end marker follows the last buffer."""
-        if self._rest or (self._has_several and await self._next() != END):
+        if self._rest or (self.has_several and await self._next() != END):
             raise ProtocolError("the parts are longer than announced, or mixed with other messages")
 
     async def _next(self) -> bytes:

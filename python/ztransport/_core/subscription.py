@@ -14,7 +14,7 @@ class Subscription(Inbox):
 
     Iterating yields the messages one by one. Consuming a message returns credit to its sender, so a
     slow reader slows only the senders of this subject. Use it as ``async with node.subscribe(…) as
-    subscription``, or close it explicitly.
+    subscription``, or close it explicitly: it keeps its subject even if nothing refers to it.
     """
 
     __slots__ = ()

@@ -148,6 +148,10 @@ class MemberEvents:
             await self._cluster._changed()
         return event
 
+    def _put_back(self, event: MemberEvent) -> None:
+        self._ready.appendleft(event)
+        self._cluster._notifier.notify()
+
     def _note(self, before: Member | None, now: Member) -> None:
         read, _ = self._unread.pop(now.name, (before, now))
         self._passed.pop(now.name, None)

@@ -13,7 +13,8 @@ from ztransport.cluster._base import LEAVE_TIMEOUT_SECONDS
 from ztransport.cluster._views import ClusterStatistics, Member, MemberEvent, RotationProgress
 from ztransport.config import ClusterSettings
 from ztransport.sync._node import Node
-from ztransport.sync._proxy import Handle, Iterating, Opened, SharedExitStack
+from ztransport.sync._proxy import Handle, Opened, SharedExitStack
+from ztransport.sync._reading import Iterating
 
 
 class MemberEvents(Iterating[MemberEvent]):
@@ -64,7 +65,8 @@ class Cluster(Opened[membership.Cluster]):
 
     def events(self) -> MemberEvents:
         """Read the changes of other members: ``for event in cluster.events()``."""
-        return MemberEvents(self._loop, self._loop.call(self._inner.events))
+        events = self._loop.call(self._inner.events)
+        return MemberEvents(self._loop, events.__anext__, events._put_back)
 
     def converged(self) -> None:
         """Wait until this member has joined and its view matches those it receives."""

@@ -259,6 +259,12 @@ class BackgroundLoop:
         self._check_caller()
         self._loop.call_soon_threadsafe(function)
 
+    def soon_if_running(self, function: Callable[..., object], *arguments: object) -> None:
+        """Like `soon`, for cleaning up: it never raises, and does nothing without a loop."""
+        if not self._is_forked:
+            with suppress(RuntimeError):
+                self._loop.call_soon_threadsafe(function, *arguments)
+
     def forked(self) -> None:
         """Make all later calls fail: in the child of a fork, the loop's thread does not exist."""
         self._is_forked = self._loop.waiting.is_forked = True

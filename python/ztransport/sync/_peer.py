@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
 import functools
 import inspect
 import sys
-import threading
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import nullcontext, suppress
 from datetime import datetime
 from itertools import islice
@@ -15,7 +13,7 @@ from typing import Any, Final, Self, TypeVar, overload
 
 import ztransport as awaited
 from ztransport._buffers import is_buffer
-from ztransport._core.parts import PARTS_BYTES_MAX, PARTS_MAX
+from ztransport._core.parts import PARTS_BYTES_MAX, PARTS_MAX, Unit
 from ztransport._core.stream import NO_PAYLOAD
 from ztransport._errors import DeadlineExceeded, Error, WouldBlock
 from ztransport._types import Metadata, Payload
@@ -24,7 +22,8 @@ from ztransport.security import Identity, TLSSession
 from ztransport.statistics import PeerStatistics
 from ztransport.sync._loop import BackgroundLoop, OwnTimeout, time_left
 from ztransport.sync._loop import timeout as time_limit
-from ztransport.sync._proxy import Block, Handle, Iterating, Reading
+from ztransport.sync._proxy import Block, Handle
+from ztransport.sync._reading import Iterating, Reading, Source, take_in_loop
 
 Pairs = Iterable[tuple[str, bytes]]
 
@@ -205,12 +204,13 @@ class Stream(Block[awaited.Stream]):
     nothing refers to any more is closed, and acknowledges nothing more.
     """
 
-    __slots__ = ("_outer_error",)
+    __slots__ = ("_messages", "_outer_error")
 
     def __init__(self, inner: awaited.Stream, loop: BackgroundLoop) -> None:
         super().__init__(inner, loop)
         # An exception that is already being handled is no failure of the stream's user.
         self._outer_error = sys.exception()
+        self._messages: Reading[bytes] | None = None
 
     def __enter__(self) -> Self:
         """Open the stream at the peer, waiting for a connection if there is none."""
@@ -244,7 +244,9 @@ class Stream(Block[awaited.Stream]):
 
     def __next__(self) -> bytes:
         """Return the next message. An interrupted call consumes none."""
-        return next(self._reading(self._inner._next, self._inner))
+        if self._messages is None:
+            self._messages = self._reading(self._inner._next)
+        return self._messages.__next__()
 
     def batches(self, *, hold: bool = False) -> Iterator[list[bytes]]:
         """Iterate over lists of the messages that have arrived, which is faster.
@@ -266,14 +268,11 @@ class Stream(Block[awaited.Stream]):
                 count += len(batch)
                 stream.acknowledge(count)
         """
-        take = functools.partial(self._inner._batch, hold)
-        return self._reading(take, self._inner.batches(hold=hold))
+        return self._reading(functools.partial(self._inner._batch, hold))
 
-    def _reading(
-        self, take: Callable[[], Item | None], items: AsyncIterator[Item]
-    ) -> Reading[Item]:
+    def _reading(self, take: Callable[[], Item | None]) -> Reading[Item]:
         inner = self._opened
-        return Reading(inner.peer._engine, take, inner._readable, Iterating(self._loop, items))
+        return Reading(Source(inner, inner.peer._engine, self._loop, is_shared=False), take)
 
     @property
     def peer(self) -> Peer:
@@ -536,8 +535,9 @@ class Stream(Block[awaited.Stream]):
             ConnectionLost: The connection has ended.
             Error: The peer has reset the stream with this error.
         """
-        receive = functools.partial(self._opened.receive_parts, allocate=allocate)
-        return self._loop.run(receive, bytes_max=bytes_max)
+        unit = Unit(self._opened)
+        receive = functools.partial(unit.receive, bytes_max, allocate)
+        return take_in_loop(self._loop, receive, lambda _: unit.put_back())
 
     def send_nowait(self, payload: Payload) -> None:
         """Send a message without waiting.
@@ -609,7 +609,13 @@ class Stream(Block[awaited.Stream]):
 
         It ends when both sides have finished and every message is acknowledged.
         """
-        return Iterating(self._loop, self._opened.acknowledgements())
+        counts = self._opened.acknowledgements()
+
+        def put_back(count: int) -> None:
+            if counts._count == count:  # Otherwise another thread has got a later count.
+                counts._count -= 1
+
+        return Iterating(self._loop, counts.__anext__, put_back)
 
     def finish(self) -> None:
         """End this side's direction. The peer can keep sending."""
@@ -625,25 +631,24 @@ class Stream(Block[awaited.Stream]):
         self._leave(None if error is self._outer_error else error)
 
 
+def _wrap_batch(batch: list[awaited.Message], loop: BackgroundLoop) -> list[Message]:
+    return [Message(message, loop) for message in batch]
+
+
 class Subscription(Block[awaited.Subscription]):
     """The one-way messages of one subject, from all peers.
 
     Iterating yields messages one by one. Several threads may iterate over one subscription: each
-    message goes to one of them.
+    message goes to one of them. It keeps its subject until it is closed, even if nothing refers to
+    it any more.
     """
 
-    __slots__ = ("_loop_turn", "_messages", "_turn")
+    __slots__ = ("_messages", "_source")
 
     def __init__(self, inner: awaited.Subscription, loop: BackgroundLoop) -> None:
         super().__init__(inner, loop)
-        self._turn, self._loop_turn = threading.RLock(), asyncio.Lock()
-        self._messages = self._reading(inner._next, inner.messages())
-
-    def _reading(
-        self, take: Callable[[], Item | None], items: AsyncIterator[Item]
-    ) -> Reading[Item]:
-        inner, through_loop = self._inner, Iterating(self._loop, items, self._loop_turn)
-        return Reading(inner._engine, take, inner._readable, through_loop, self._turn)
+        self._source = Source(inner, inner._engine, loop, is_shared=True)
+        self._messages = Reading(self._source, inner._next, Message)
 
     def __iter__(self) -> Self:
         """Iterate over the messages."""
@@ -651,7 +656,7 @@ class Subscription(Block[awaited.Subscription]):
 
     def __next__(self) -> Message:
         """Return the next message. An interrupted call consumes none."""
-        return Message(self._messages.__next__(), self._loop)
+        return self._messages.__next__()
 
     def batches(self) -> Iterator[list[Message]]:
         """Iterate over lists of all messages that have arrived, which is cheaper.
@@ -661,10 +666,7 @@ class Subscription(Block[awaited.Subscription]):
             for batch in subscription.batches():
                 print([message.payload for message in batch])
         """
-        return map(self._wrapped, self._reading(self._inner._messages, self._inner.batches()))
-
-    def _wrapped(self, batch: list[awaited.Message]) -> list[Message]:
-        return [Message(message, self._loop) for message in batch]
+        return Reading(self._source, self._inner._messages, _wrap_batch)
 
     def payloads(self) -> Iterator[list[bytes]]:
         """Iterate over lists of payloads, which is the fastest way to receive.
@@ -676,7 +678,7 @@ class Subscription(Block[awaited.Subscription]):
             for payloads in subscription.payloads():
                 print(b"".join(payloads))
         """
-        return self._reading(self._inner._payloads, self._inner.payloads())
+        return Reading(self._source, self._inner._payloads)
 
     @property
     def subject(self) -> str:

@@ -12,13 +12,15 @@
 use std::time::{Duration, Instant};
 
 use pyo3::prelude::*;
-use pyo3::types::PyTuple;
+use pyo3::types::{PyBytes, PyList, PyTuple};
 
 use crate::dispatch;
+use crate::handlers::inbox::Inbox;
 use crate::runtime::application_threads::{ApplicationThreads, Polling, Sleeper};
 use crate::runtime::core::{Engine, Waiter};
 use crate::runtime::interpreter_exit;
 use crate::runtime::loop_lock::LoopGuard;
+use crate::stream::state::StreamCore;
 
 /// How often a blocked main thread wakes up to run Python's signal handlers. A signal interrupts
 /// the wait only if it is delivered to this very thread, and during the system call.
@@ -29,6 +31,25 @@ fn is_main_thread(py: Python<'_>) -> PyResult<bool> {
     let threading = py.import("threading")?;
     let main = threading.call_method0("main_thread")?.getattr("ident")?;
     main.eq(threading.call_method0("get_ident")?)
+}
+
+/// Undoes the last read of a stream or subscription, which returned `taken`: one item or a list.
+pub(crate) fn put_back(source: &Bound<'_, PyAny>, taken: &Bound<'_, PyAny>) -> PyResult<()> {
+    let py = source.py();
+    let items = (taken.cast::<PyList>().cloned()).or_else(|_| PyList::new(py, [taken]))?;
+    if let Ok(inbox) = source.cast::<Inbox>() {
+        return inbox.get().put_back(py, &Vec::from_iter(items));
+    }
+    let stream = source.cast::<StreamCore>()?.get();
+    let chunks: Vec<Py<PyBytes>> = items.extract()?;
+    stream.state.with(|state| {
+        if state.ledger.put_back(chunks.len()) {
+            for chunk in chunks.into_iter().rev() {
+                state.chunks.push_front(chunk);
+            }
+        }
+    });
+    stream.wake_reader(py)
 }
 
 /// Access to the engine for one blocking call from a thread other than the event loop's. It holds

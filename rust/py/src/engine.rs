@@ -23,7 +23,7 @@ use pyo3::types::PyTuple;
 use ztransport_engine::{self as engine, EngineSettings, IdleStrategy};
 use ztransport_proto::fault::Retry;
 
-use crate::blocking::ThreadAccess;
+use crate::blocking::{self, ThreadAccess};
 use crate::runtime::application_threads::ApplicationThreads;
 use crate::runtime::backend::Backend;
 use crate::runtime::core::{Engine, Waiter};
@@ -155,6 +155,12 @@ impl Engine {
         seconds: Option<f64>,
     ) -> PyResult<Py<PyAny>> {
         with_access(slf, |access| access.read(take, readable, seconds))
+    }
+
+    /// Make ``taken``, the result of a stream's or subscription's last read, unread again.
+    fn put_back(&self, source: &Bound<'_, PyAny>, taken: &Bound<'_, PyAny>) -> PyResult<()> {
+        self.check_caller(source.py())?;
+        blocking::put_back(source, taken)
     }
 
     /// Return an awaitable that yields to the event loop if the task's time slice is used up.

@@ -37,6 +37,9 @@ pub struct StreamLedger {
     /// The sequence number of the last message that the application must acknowledge explicitly, or
     /// 0 if there has been none.
     held: u64,
+    /// The number of messages at the front of the buffer that were put back. Their credit has
+    /// already been returned.
+    credited: usize,
     progress: Progress,
 }
 
@@ -46,11 +49,28 @@ impl StreamLedger {
     #[inline(always)]
     pub fn take(&mut self, bytes: usize, hold: bool) {
         self.unfinished.push_back(bytes as u32);
-        self.progress.taken += 1;
-        self.progress.taken_bytes += bytes as u64;
+        if self.credited > 0 {
+            self.credited -= 1;
+        } else {
+            self.progress.taken += 1;
+            self.progress.taken_bytes += bytes as u64;
+        }
         if hold {
             self.held = self.taken();
         }
+    }
+
+    /// Records that the last `count` messages taken are unread again. Returns `false`, and changes
+    /// nothing, if one of them has been acknowledged.
+    #[must_use]
+    pub fn put_back(&mut self, count: usize) -> bool {
+        let Some(kept) = self.unfinished.len().checked_sub(count) else {
+            return false;
+        };
+        self.unfinished.truncate(kept);
+        self.credited += count;
+        self.held = self.held.min(self.taken());
+        true
     }
 
     /// The number of messages that the reader has taken from the stream's buffer so far.
@@ -191,6 +211,9 @@ pub struct SubscriptionLedger<S> {
     /// batch in `buffered`.
     partial: (u32, u64),
     taken: VecDeque<Credit<S>>,
+    /// The number of messages at the front of the buffer that were put back. Their credit has
+    /// already been counted.
+    credited: usize,
 }
 
 impl<S: Copy> SubscriptionLedger<S> {
@@ -204,6 +227,7 @@ impl<S: Copy> SubscriptionLedger<S> {
             buffered: VecDeque::new(),
             partial: (0, 0),
             taken: VecDeque::new(),
+            credited: 0,
         }
     }
 
@@ -224,6 +248,10 @@ impl<S: Copy> SubscriptionLedger<S> {
     #[inline(always)]
     pub fn take(&mut self, bytes: u64) -> Vec<Credit<S>> {
         self.bytes -= bytes;
+        if self.credited > 0 {
+            self.credited -= 1;
+            return self.due();
+        }
         let (count, bytes) = (self.partial.0 + 1, self.partial.1 + bytes);
         let is_due = |first: &&mut Credit<S>| count >= first.count.min(CREDIT_COUNT_MAX);
         let Some(first) = self.buffered.front_mut().filter(is_due) else {
@@ -246,9 +274,15 @@ impl<S: Copy> SubscriptionLedger<S> {
     /// Records that the subscriber took all buffered messages. Returns the flow-control credit that
     /// is now due to senders.
     pub fn take_all(&mut self) -> Vec<Credit<S>> {
-        (self.bytes, self.partial) = (0, (0, 0));
+        (self.bytes, self.partial, self.credited) = (0, (0, 0), 0);
         self.taken.append(&mut self.buffered);
         self.due()
+    }
+
+    /// Records that a message of `bytes`, which the subscriber took, is unread again.
+    pub fn put_back(&mut self, bytes: u64) {
+        self.bytes += bytes;
+        self.credited += 1;
     }
 
     /// Releases withheld flow-control credit, oldest first, until the senders could use it to fill
@@ -282,6 +316,41 @@ mod tests {
         ledger.finish();
         assert_eq!(ledger.progress().unwrap().finished, 2);
         assert_eq!(ledger.progress(), None);
+    }
+
+    #[test]
+    fn a_stream_message_that_is_put_back_stays_unacknowledged_and_is_credited_once() {
+        for hold in [false, true] {
+            let mut ledger = StreamLedger::default();
+            ledger.take(5, hold);
+            assert!(!ledger.put_back(2) && ledger.put_back(1));
+            ledger.finish();
+            let first = ledger.progress().unwrap();
+            assert_eq!((first.taken_bytes, first.finished), (5, 0));
+            ledger.take(5, false);
+            ledger.take(7, false);
+            ledger.finish();
+            let second = ledger.progress().unwrap();
+            assert_eq!((second.taken_bytes, second.finished_bytes), (7, 12));
+        }
+    }
+
+    #[test]
+    fn a_subscription_message_that_is_put_back_is_credited_once() {
+        let credit = Credit {
+            sender: 0,
+            count: 1,
+            bytes: 10,
+        };
+        let mut ledger = SubscriptionLedger::new(100);
+        (0..2).for_each(|_| ledger.push(credit));
+        assert_eq!(ledger.take(10), [credit]);
+        ledger.put_back(10);
+        assert_eq!((ledger.bytes(), ledger.take(10)), (20, vec![]));
+        ledger.put_back(10);
+        assert_eq!(ledger.take_all(), [credit]);
+        ledger.push(credit);
+        assert_eq!(ledger.take(10), [credit]);
     }
 
     #[test]

@@ -168,6 +168,25 @@ impl Inbox {
         self.state.lock().items.len()
     }
 
+    /// Returns messages or payloads to the front of the buffer, and wakes its reader.
+    pub(crate) fn put_back(&self, py: Python<'_>, items: &[Bound<'_, PyAny>]) -> PyResult<()> {
+        let reader = self.state.with(|state| {
+            for item in items.iter().rev() {
+                let (bytes, payload) = match item.cast::<Message>().map(Bound::get) {
+                    Ok(message) => (message.credit_bytes(py), message.payload_ref().as_any()),
+                    Err(_) => (item.len()? as u64, item.as_unbound()),
+                };
+                state.ledger.put_back(bytes);
+                state.items.push_front(match state.payloads_only {
+                    true => payload.clone_ref(py),
+                    false => item.clone().unbind(),
+                });
+            }
+            PyResult::Ok(state.reader.take())
+        })?;
+        self.engine.get().with(py, |core| core.wake(reader))
+    }
+
     fn check_messages(&self, py: Python<'_>) -> PyResult<()> {
         match self.state.lock().payloads_only {
             true => Err(payloads_only(py)),

@@ -1,0 +1,143 @@
+"""An interrupted read consumes nothing, wherever the interruption strikes."""
+
+import itertools
+import queue
+import sys
+from contextlib import suppress
+
+import pytest
+
+import ztransport.sync as zt
+from tests.support.blocking import connected
+from tests.support.waiting import HANG_SECONDS, block_until
+from ztransport.sync._loop import shared_loop
+
+
+class Interrupted(BaseException):
+    pass
+
+
+def interrupted(read, is_due):
+    """Call ``read``, and raise at the first place for a signal handler that ``is_due`` accepts."""
+
+    def profile(frame, event, function):
+        is_ours = frame.f_globals["__name__"].startswith("ztransport.")
+        name = frame.f_code.co_name if event == "call" else getattr(function, "__name__", "")
+        if is_ours and event in {"call", "c_return"} and is_due(name):
+            raise Interrupted
+
+    sys.setprofile(profile)
+    try:
+        return read()
+    finally:
+        sys.setprofile(None)
+
+
+def read_interrupted_at(place, read, send):
+    """Return what a read or its retry gets. ``send`` is called once that is about to wait."""
+    places, unsent = itertools.count(), [send]
+
+    def is_due(name):
+        if name in {"time_left", "_get"} and unsent:
+            unsent.pop()()
+        return next(places) == place
+
+    with suppress(Interrupted):
+        return interrupted(read, is_due), False
+    if unsent:
+        send()
+    return read(), True
+
+
+def check_every_place(read, send, expected=lambda number: b"%d" % number):
+    for place in itertools.count():
+        with zt.timeout(HANG_SECONDS):
+            item, was_interrupted = read_interrupted_at(place, read, lambda n=place: send(n))
+        assert item == expected(place)
+        if not was_interrupted:
+            break
+    assert place > 3
+
+
+def echo(stream):
+    for payload in stream:
+        stream.send(payload)
+
+
+@pytest.mark.parametrize(
+    "read",
+    [
+        lambda events: next(events)._inner.payload,
+        lambda events: next(events.batches())[0]._inner.payload,
+        lambda events: next(events.payloads())[0],
+    ],
+    ids=["messages", "batches", "payloads"],
+)
+def test_an_interrupted_read_of_a_subscription_takes_no_message(read):
+    with connected() as (node, peer), node.subscribe("events") as events:
+        check_every_place(lambda: read(events), lambda n: peer.send("events", b"%d" % n))
+        assert events.buffered_bytes == 0
+
+
+@pytest.mark.parametrize(
+    "read",
+    [next, lambda it: next(it.batches())[0], lambda it: next(it.batches(hold=True))[0]],
+    ids=["messages", "batches", "held"],
+)
+def test_an_interrupted_read_of_a_stream_takes_no_message(read):
+    with connected() as (node, peer):
+        node.handle_stream("echo", echo)
+        with peer.open_stream("echo") as stream:
+            check_every_place(lambda: read(stream), lambda n: stream.send(b"%d" % n))
+
+
+def test_an_interrupted_read_takes_no_parts_that_fit_into_one_message():
+    with connected() as (node, peer):
+        node.handle_stream("echo", echo)
+        with peer.open_stream("echo") as stream:
+            check_every_place(
+                lambda: stream.receive_parts()[0], lambda n: stream.send_parts([b"%d" % n])
+            )
+
+
+def test_an_interrupted_read_takes_no_acknowledgement():
+    with connected() as (node, peer):
+        node.handle_stream("echo", echo)
+        with peer.open_stream("echo") as stream:
+            counts = stream.acknowledgements()
+            check_every_place(counts.__next__, lambda _: stream.send(b""), lambda n: n + 1)
+
+
+def interrupt_at_its_result(read):
+    with pytest.raises(Interrupted):
+        interrupted(read, lambda name: name == "result")
+    shared_loop().call(int)
+
+
+@pytest.mark.parametrize("size", [1, 200_000])
+def test_parts_that_an_interruption_kept_from_their_reader_are_not_acknowledged(size):
+    outcomes = queue.SimpleQueue()
+
+    def send(stream):
+        stream.send_parts([bytes(size)])
+        with suppress(zt.Error):
+            stream.acknowledged(stream.sent_count)
+        outcomes.put(stream.acknowledged_count < stream.sent_count)
+
+    with connected() as (node, peer):
+        node.handle_stream("parts", send)
+        with peer.open_stream("parts") as stream:
+            stream.finish()
+            interrupt_at_its_result(stream.receive_parts)
+        assert outcomes.get(timeout=HANG_SECONDS)
+
+
+def test_an_interrupted_read_takes_no_member_event():
+    other = zt.open_node("127.0.0.1:0", cluster="c", node_id="other", tls=None)
+    with other, connected() as (node, _):
+        cluster = zt.open_cluster(node, sealing="none", leave_timeout=0)
+        zt.open_cluster(other, seeds=[node.address], sealing="none", leave_timeout=0)
+        block_until(lambda: len(cluster.members) == 2)
+        events = cluster.events()
+        interrupt_at_its_result(events.__next__)
+        assert next(events).kind == "joined"
