@@ -1,6 +1,7 @@
 """A group's timeouts, limits and reports hold at their boundaries."""
 
 import math
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -10,6 +11,7 @@ import ztransport as zt
 from tests.support.backends import TrioBackend, open_node
 from tests.support.replicas import replicas
 from tests.support.waiting import HANG_SECONDS, until
+from ztransport._group import retries
 from ztransport._group.health import Check
 
 TRIO = TrioBackend()
@@ -66,6 +68,34 @@ async def test_a_second_attempt_needs_another_peer_and_else_counts_as_no_retry()
         assert group.statistics()[node.address].retries == 0
 
 
+@pytest.mark.parametrize("budget", [0, 2, 3, 4])
+def test_second_attempts_stop_when_the_retry_budget_is_spent(budget, monkeypatch):
+    monkeypatch.setattr(retries, "RETRIES_RESERVE", budget)
+    monkeypatch.setattr(retries, "RETRIES_PER_SECOND", 0)
+    monkeypatch.setattr(retries, "RETRIES_PER_CALL", 0)
+
+    async def main():
+        async with replicas(TRIO, "ab") as (group, *nodes), trio.open_nursery() as tasks:
+            replies, paid = [], min(budget, 3)
+
+            def total(name):
+                return sum(getattr(each, name) for each in group.statistics().values())
+
+            for node in nodes:
+                node.handle("held", lambda message: replies.append(message.defer()))
+            for _ in range(3):
+                tasks.start_soon(lambda: group.request("held", b"", idempotent=True, timeout=100))
+            await until(lambda: len(replies) == 3)
+            clock.jump(51)
+            await until(lambda: total("retries") + total("retries_denied") >= 3)
+            assert (total("retries"), total("retries_denied")) == (paid, 3 - paid)
+            await until(lambda: len(replies) == 3 + paid)
+            tasks.cancel_scope.cancel()
+
+    clock = trio.testing.MockClock(rate=1)
+    trio.run(main, clock=clock)
+
+
 async def test_a_groups_block_waits_for_each_call_that_still_runs():
     async with replicas(TRIO, "a") as (_, node), trio.open_nursery() as tasks:
         replies, results = [], []
@@ -95,6 +125,31 @@ async def test_the_wait_for_a_health_check_can_be_cancelled():
             scope.cancel()
             await Check(group._pool.node, peer).result(peer, math.inf)
         assert scope.cancelled_caught
+
+
+@pytest.mark.parametrize(
+    ("earlier", "later", "health"),
+    [
+        ((0, 0), (0, 0), "serving"),
+        ((1, 1), (1, 1), "serving"),
+        ((1, 0), (1, 1), "serving"),
+        ((1, 1), (2, 1), "serving"),
+        ((1, 0), (2, 1), "serving"),
+        ((1, 0), (1, 0), "silent"),
+        ((2, 1), (2, 1), "silent"),
+    ],
+)
+async def test_a_busy_server_is_silent_only_if_the_same_probe_stays_unanswered(
+    earlier, later, health
+):
+    """Each pair is the number of probes that were sent and acknowledged by then."""
+    counted = (
+        SimpleNamespace(sent=SimpleNamespace(pings=sent), received=SimpleNamespace(pings=received))
+        for sent, received in (earlier, later)
+    )
+    peer = SimpleNamespace(statistics=lambda: next(counted))
+    async with open_node(TRIO, None) as node:
+        assert await Check(node, peer).result(peer, 0) == health
 
 
 @pytest.mark.parametrize("connections_max", [1, 2, 3])

@@ -3,6 +3,7 @@
 import logging
 import queue
 import threading
+import weakref
 from contextlib import ExitStack
 
 import pytest
@@ -10,6 +11,7 @@ import pytest
 import ztransport.sync as zt
 from tests.support.backends import HANG_SECONDS
 from tests.support.blocking import connected, logging_to
+from tests.support.waiting import block_until
 from ztransport._log_filter import LOGGERS
 
 
@@ -106,3 +108,23 @@ def test_a_finalizer_may_send_from_a_thread_that_is_starting(monkeypatch):
         monkeypatch.setattr(threading.Thread, "_set_native_id", finalize_and_register)
         node.connect(node.address.replace("127.0.0.1", "localhost"))
         assert next(released).payload == b""
+
+
+@pytest.mark.parametrize("gives_up", [False, True])
+def test_a_stream_that_waited_for_a_thread_is_freed_when_it_ends(gives_up):
+    with connected(stream_threads=1) as (node, peer):
+        node.handle_stream("echo", echo)
+        waiting = node._threads[zt.Stream]._waiting
+        with peer.open_stream("echo") as first, peer.open_stream("echo") as second:
+            block_until(lambda: waiting)
+            (alive,) = map(weakref.ref, waiting)
+            if gives_up:
+                second.reset(zt.Overloaded())
+            else:
+                second.finish()
+            first.finish()
+        with peer.open_stream("echo") as third:
+            third.finish()
+            assert list(third) == []
+        assert not waiting
+        block_until(lambda: alive() is None)
