@@ -227,8 +227,10 @@ class _Reader:
 
     def __init__(self, node: Node | BlockingNode, label: str | None = None) -> None:
         self._soon: Callable[[Callable[[], None]], object]
+        self._set: Callable[[threading.Event], None] = threading.Event.set
         if isinstance(node, BlockingNode):
             self._node, self._soon = node._inner, node._loop.soon
+            self._set = node._loop.concurrency.set_event
         elif (soon := getattr(node, "_call_soon", None)) is not None:  # A node of `sync_server`.
             self._node, self._soon = node, soon
         else:
@@ -272,7 +274,7 @@ class _Reader:
             self._latest = time.monotonic(), [*samples, *_group_samples(self._node)]
         except Error:  # The node is closed.
             self._latest = None
-        self._is_fresh.set()
+        self._set(self._is_fresh)
 
 
 def _check_in_loop() -> None:

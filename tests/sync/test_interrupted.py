@@ -109,8 +109,9 @@ def test_an_interrupted_read_takes_no_acknowledgement():
 
 
 def interrupt_at_its_result(read):
+    """Interrupt a call as it leaves the loop's set of callers."""
     with pytest.raises(Interrupted):
-        interrupted(read, lambda name: name == "result")
+        interrupted(read, lambda name: name == "discard")
     shared_loop().call(int)
 
 

@@ -363,3 +363,40 @@ trio.run(main)
         finally:
             receiver.kill()
     assert "sender: 7 one-way messages may be lost" in caplog.text
+
+
+@pytest.mark.parametrize("cause", ["sys.exit", "stop", "break_selector"])
+def test_callers_get_an_error_when_the_loop_dies_and_can_open_another_node(run, cause):
+    program = f"""
+        import logging
+        from concurrent.futures import ThreadPoolExecutor
+
+        logging.basicConfig(stream=sys.stdout)
+        node = zt.open_node("127.0.0.1:0", cluster="c", node_id="n", tls=None)
+        node.handle_stream("idle", lambda _: threading.Event().wait())
+        node.handle("echo", lambda message: message.payload)
+        zt.open_cluster(node, sealing="none")
+        peer, own = node.connect(sys.argv[1]), node.connect(node.address)
+        events, stream = node.subscribe("events"), own.open_stream("idle").__enter__()
+        own.request("echo", b"")
+        loop = node._loop._loop
+        stop = loop.stop
+
+        def break_selector():
+            loop._selector.select = None
+
+        waits = [events.__next__, events.__next__, stream.__next__, peer.wait_closed]
+        waits.append(lambda: peer.request("hang", b"", timeout=None))
+        with ThreadPoolExecutor(len(waits)) as pool:
+            calls = [pool.submit(wait) for wait in waits]
+            while not peer.statistics().requests_in_flight:
+                pass
+            loop.call_soon_threadsafe({cause})
+            calls[-1].exception()
+            calls += [pool.submit(wait) for wait in [*waits, lambda: peer.send("echo", b"")]]
+        errors = [call.exception() for call in calls]
+        assert all(isinstance(error, zt.Closed) for error in errors), errors
+        node.close()
+        assert open_node().connect(sys.argv[1]).request("echo", b"again") == b"again"
+    """
+    assert "the background loop has died" in run(program)

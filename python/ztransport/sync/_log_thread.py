@@ -11,15 +11,16 @@ import functools
 import logging
 import queue
 import sys
-import threading
 import traceback
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from ztransport import _log_filter
-from ztransport._backends.threads import start_thread
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+
+    from ztransport.sync._concurrency import Concurrency, Queue
 
 LOGGERS: Final = (*_log_filter.LOGGERS, "asyncio")
 """The loggers that may be used in the background loop's thread."""
@@ -32,12 +33,12 @@ FLUSH_TIMEOUT_SECONDS: Final = 1.0
 
 
 class LogThread:
-    """Passes the log records of the thread ``source`` to logging handlers in another thread."""
+    """Passes the log records of the loop's thread to logging handlers in another thread."""
 
-    def __init__(self, source: threading.Thread) -> None:
-        self._source = source
-        self._calls: queue.SimpleQueue[Callable[[], object]] = queue.SimpleQueue()
-        start_thread(self._work, "ztransport-log")
+    def __init__(self, concurrency: Concurrency) -> None:
+        self._concurrency = concurrency
+        self._calls: Queue[Callable[[], object]] = concurrency.new_queue()
+        concurrency.start_worker(self._work, "ztransport-log")
         for name in LOGGERS:
             # Insert this filter first, so that the program's own filters see each record only once,
             # in the log thread.
@@ -46,13 +47,14 @@ class LogThread:
     def flush(self) -> None:
         """Wait for the queued records, but briefly: the caller may hold a log handler's lock."""
         # Daemon threads no longer run while the interpreter finalizes.
-        if threading.current_thread() is not self._source and not sys.is_finalizing():
-            handled = threading.Event()
-            self._calls.put(handled.set)
-            handled.wait(FLUSH_TIMEOUT_SECONDS)
+        if self._concurrency.may_block() and not sys.is_finalizing():
+            handled = self._concurrency.new_queue()
+            self._calls.put(functools.partial(handled.put, None))
+            with suppress(queue.Empty):
+                handled.get(timeout=FLUSH_TIMEOUT_SECONDS)
 
     def _divert(self, record: logging.LogRecord) -> bool:
-        if threading.current_thread() is not self._source:
+        if not self._concurrency.is_loop():
             return True
         if self._calls.qsize() < RECORDS_MAX:
             self._calls.put(functools.partial(contextvars.copy_context().run, _handle, record))

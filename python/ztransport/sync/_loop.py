@@ -9,10 +9,11 @@ import logging
 import os
 import queue
 import socket
+import sys
 import threading
 import time
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import AsyncExitStack, contextmanager, suppress
+from contextlib import AsyncExitStack, ExitStack, contextmanager, suppress
 from typing import Any, Final, ParamSpec, TypeAlias, TypeVar, cast
 
 from ztransport._backends.asyncio import Loader
@@ -28,11 +29,17 @@ from ztransport._exit import after_exit_handlers
 from ztransport._ztransport import LoopLock
 from ztransport.config import check_seconds
 from ztransport.sync._child_exit import call_at_child_exit
+from ztransport.sync._concurrency import Concurrency, Queue
 from ztransport.sync._log_thread import LogThread
 from ztransport.sync._selector import Waiting
 
-Ended: TypeAlias = queue.SimpleQueue[asyncio.Task[Any]]
-"""The queue through which a waiting thread receives the finished task of its call."""
+Outcome: TypeAlias = tuple[Any, BaseException | None]
+"""A call's result and error. Its task stays in the loop's thread: freeing one runs a callback, in
+which Python would ignore the exception of a signal handler.
+"""
+
+Ended: TypeAlias = Queue[Outcome]
+"""The queue through which a waiting thread receives the outcome of its call."""
 
 STOP_TIMEOUT_SECONDS: Final = 1.0
 """How long the exiting interpreter waits for the background loop's thread, in case a callback
@@ -47,6 +54,8 @@ PATCHED_LATE: Final = (
     "gevent has patched threading after a node was opened, so its calls block all greenlets: open"
     " nodes after the patches, with gunicorn in post_worker_init"
 )
+
+DIED: Final = "the background loop has died ({}) and its nodes are closed: open them again"
 
 _logger = logging.getLogger("ztransport")
 
@@ -150,10 +159,10 @@ class OwnTimeout:
 class _SharedLoop(asyncio.SelectorEventLoop):
     """An asyncio loop that lets other threads use its engine while it waits for I/O."""
 
-    def __init__(self, lock: LoopLock) -> None:
+    def __init__(self, lock: LoopLock, concurrency: Concurrency) -> None:
         self.waiting = Waiting(lock)
-        super().__init__(self.waiting.selector())
-        self.ztransport_lock = lock
+        super().__init__(self.waiting.selector(concurrency.selector_class()))
+        self.ztransport_lock = None if concurrency.is_cooperative else lock
 
     @functools.cached_property
     def _resolver(self) -> Loader:
@@ -174,17 +183,22 @@ class BackgroundLoop:
 
     def __init__(self) -> None:
         self.lock = LoopLock()
-        self._loop = _SharedLoop(self.lock)
+        self.concurrency = _concurrency(self._serve)
+        self._loop = _SharedLoop(self.lock, self.concurrency)
+        self._callers: set[Ended] = set()
+        self._death: str | None = None
+        """Why the loop has ended before the interpreter's exit, if it has."""
         self._running: dict[Ended, asyncio.Task[Any]] = {}
         self._is_forked = self._is_stopped = False
         self._local = threading.local
         self.open_things: set[AsyncExitStack] = set()
-        self._thread = threading.Thread(target=self._serve, name="ztransport", daemon=True)
-        self.log = LogThread(self._thread)
+        self.aborts: set[Callable[[], object]] = set()
+        """The functions that close the open nodes and their threads at once, if the loop dies."""
+        self.log = LogThread(self.concurrency)
 
     def start(self) -> None:
         """Start the loop's thread. Calls that were made before wait for it."""
-        self._thread.start()
+        self.concurrency.start_loop()
 
     def run(
         self,
@@ -197,22 +211,23 @@ class BackgroundLoop:
         An exception that interrupts the wait, such as `KeyboardInterrupt`, cancels it.
         """
         self._check_caller()
-        ended: Ended = queue.SimpleQueue()
+        ended: Ended = self.concurrency.new_queue()
         started = functools.partial(function, *arguments, **named)
         try:
-            self._loop.call_soon_threadsafe(self._start, ended, started, _limit.ends_at)
-            task = _get(ended)
+            self._callers.add(ended)
+            self._submit(self._start, ended, started, _limit.ends_at)
+            result, error = _get(ended)
         except BaseException:
-            self._loop.call_soon_threadsafe(self._cancel, ended)
+            self.soon_if_running(self._cancel, ended)
             raise
-        try:
-            return cast("Result", task.result())
-        except asyncio.CancelledError:
-            raise expired() from None
         finally:
-            # Break a cycle: the exception's traceback holds this frame, and the task holds the
-            # exception.
-            del task
+            self._callers.discard(ended)
+        if error is None:
+            return cast("Result", result)
+        try:
+            raise error
+        finally:
+            del error  # Break a cycle: the exception's traceback holds this frame.
 
     def call(
         self,
@@ -235,35 +250,43 @@ class BackgroundLoop:
     ) -> None:
         """Like `run` or `call`, for a function without a result.
 
-        The garbage collector may run a finalizer in the loop's thread, which cannot wait. There
-        the function is queued, and its failure is logged.
+        The garbage collector may run a finalizer in the loop's thread, and gevent a signal handler
+        in its hub. Neither can wait, so the function is queued, and its failure is logged.
         """
         if not self._is_inside():
             self.run(_do, functools.partial(function, *arguments, **named))
             return
-        called = functools.partial(function, *map(_copy, arguments), **_copy(named))
+        self.do_later(functools.partial(function, *map(_copy, arguments), **_copy(named)))
+
+    def do_later(self, called: Callable[[], object]) -> None:
+        """Queue a call as `do` does for a caller that cannot wait."""
         started = functools.partial(_do_or_log, called)
-        self._loop.call_soon_threadsafe(self._start, queue.SimpleQueue(), started, _limit.ends_at)
+        self._submit(self._start, self.concurrency.new_queue(), started, _limit.ends_at)
 
     def do_close(self, function: Callable[..., object], *arguments: object) -> None:
         """Like `do`, for a function that closes something.
 
         It is skipped once the interpreter's exit has closed everything, which precedes the
-        finalizers of global objects.
+        finalizers of global objects, and once the loop has died.
         """
-        if not self._is_stopped:
+        if not self._is_stopped and self._death is None:
             self.do(function, *arguments)
 
     def soon(self, function: Callable[[], None]) -> None:
         """Have the loop call a function, and do not wait for that."""
         self._check_caller()
-        self._loop.call_soon_threadsafe(function)
+        self._submit(function)
 
     def soon_if_running(self, function: Callable[..., object], *arguments: object) -> None:
         """Like `soon`, for cleaning up: it never raises, and does nothing without a loop."""
         if not self._is_forked:
             with suppress(RuntimeError):
                 self._loop.call_soon_threadsafe(function, *arguments)
+
+    def check_alive(self) -> None:
+        """Raise `Closed` if the loop has died."""
+        if self._death is not None:
+            raise self._died() from None
 
     def forked(self) -> None:
         """Make all later calls fail: in the child of a fork, the loop's thread does not exist."""
@@ -273,7 +296,7 @@ class BackgroundLoop:
     def stop(self) -> None:
         """Close all open nodes, and refuse later calls."""
         try:
-            self.run(self._close_all)
+            self.do_close(self._close_all)
         finally:
             self._is_stopped = True
             # The loop must go on with the calls that it has accepted: an exit handler may wait for
@@ -282,21 +305,46 @@ class BackgroundLoop:
             self.log.flush()
 
     def _end_thread(self) -> None:
-        self._loop.call_soon_threadsafe(self._loop.stop)
-        self._thread.join(STOP_TIMEOUT_SECONDS)
+        self.soon_if_running(self._loop.stop)
+        self.concurrency.join_loop(STOP_TIMEOUT_SECONDS)
 
     def _is_inside(self) -> bool:
-        """Whether this thread is the loop's or holds its lock, and so must not wait for it."""
-        return threading.current_thread() is self._thread or self.lock.is_guest()
+        """Whether the caller cannot block or holds the loop's lock, and so must not wait for it."""
+        return not self.concurrency.may_block() or self.lock.is_guest()
+
+    def _submit(self, function: Callable[..., object], *arguments: object) -> None:
+        try:
+            self._loop.call_soon_threadsafe(function, *arguments)
+        finally:
+            self.check_alive()
 
     def _serve(self) -> None:
         self.lock.acquire()
         try:
             with self._loop.waiting.serving():
                 self._loop.run_forever()
+        except BaseException as error:
+            self._die(error)
+        else:
+            if not self._is_stopped:
+                self._die(None)
         finally:
-            self._loop.close()
             self.lock.release()
+            self._loop.close()
+
+    def _die(self, error: BaseException | None) -> None:
+        """Fail the calls that wait for the loop, and close the nodes, which fails the others."""
+        self._death = "it was stopped" if error is None else type(error).__name__
+        _logger.error(DIED.format(self._death), exc_info=error)
+        self.open_things.clear()
+        with ExitStack() as steps:  # Each step runs, in reverse order, even if another fails.
+            for ended in self._callers.copy():
+                steps.callback(ended.put, (None, self._died()))
+            for abort in self.aborts:
+                steps.callback(abort)
+
+    def _died(self) -> Closed:
+        return Closed(DIED.format(self._death), "unknown")
 
     def _start(
         self, ended: Ended, started: Callable[[], Awaitable[Any]], ends_at: float | None
@@ -309,7 +357,8 @@ class BackgroundLoop:
 
     def _end(self, ended: Ended, task: asyncio.Task[Any]) -> None:
         del self._running[ended]
-        ended.put(task)
+        error = expired() if task.cancelled() else task.exception()
+        ended.put((task.result() if error is None else None, error))
 
     def _cancel(self, ended: Ended) -> None:
         if (task := self._running.get(ended)) is not None:
@@ -329,17 +378,28 @@ class BackgroundLoop:
         if self._local is not threading.local:
             self._local = threading.local
             _logger.warning(PATCHED_LATE)
+        self.check_alive()
         if self._is_stopped:
             raise Closed("the interpreter is exiting, and all nodes are closed")
         if self._is_inside():
             text = (
                 "a call in the loop's own thread would wait for itself: a finalizer can send and "
-                "close, but must leave calls with a result to another thread"
+                "close, but must leave calls with a result to another thread (so must a signal "
+                "handler under gevent: use gevent.signal_handler)"
             )
             raise WrongThread(text)
 
 
-def _get(ended: Ended) -> asyncio.Task[Any]:
+def _concurrency(serve: Callable[[], None]) -> Concurrency:
+    monkey = sys.modules.get("gevent.monkey")
+    if monkey is None or not monkey.is_module_patched("threading"):
+        return Concurrency(serve)
+    from ztransport.sync._gevent import Greenlets
+
+    return Greenlets(serve)
+
+
+def _get(ended: Ended) -> Outcome:
     while True:
         with suppress(queue.Empty):
             return ended.get(timeout=wait_slice())
@@ -394,11 +454,11 @@ _loops: list[BackgroundLoop] = []
 
 
 def shared_loop() -> BackgroundLoop:
-    """Return the one loop of this process; the first caller starts it."""
+    """Return the one loop of this process; the first caller starts it, or replaces a dead one."""
     with _start_lock:
-        if _loops:
+        if _loops and _loops[0]._death is None:
             return _loops[0]
-        _loops.append(loop := BackgroundLoop())
+        _loops[:] = [loop := BackgroundLoop()]
         call_at_child_exit(_stop)
     try:
         loop.start()

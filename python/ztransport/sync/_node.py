@@ -452,6 +452,10 @@ class Node(Opened[awaited.Node]):
 
     def close(self) -> None:
         """Drain the node for up to its ``drain_timeout``, and close it."""
+        if self._loop.concurrency.is_signalled_worker():
+            # The drain waits for the interrupted worker, which continues only after this returns.
+            self._loop.do_later(self._stack.aclose)
+            return
         is_handler = getattr(self._handling, "call", None) is not None
 
         async def close() -> None:
@@ -605,7 +609,7 @@ def open_node(
         address,
         cluster=cluster,
         node_id=node_id,
-        tls=tls,
+        tls=loop.concurrency.adapt(tls),
         roles=roles,
         advertise=advertise,
         limits=limits,
@@ -644,14 +648,18 @@ async def _open(
         await stack.enter_async_context(serving(idle, "sleep"))
         pools = stack.enter_context(ExitStack())
         inner = await stack.enter_async_context(opening)
-        streams = Threads(inner, stream_threads, busy("stream_threads", stream_threads))
+        streams = Threads(
+            inner, stream_threads, busy("stream_threads", stream_threads), loop.concurrency
+        )
         limit = (handler_threads, busy("handler_threads", handler_threads))
-        # With gevent, the caller and the background loop are greenlets in one OS thread. Handlers
-        # then must not block inside the engine, so they get an ordinary pool.
-        is_green = caller == threading.get_native_id()
-        calls = (Threads if is_green else CallThreads)(inner, *limit)
+        # Greenlets must not block inside the engine, so they get an ordinary pool. With eventlet,
+        # the background loop is one too, in the caller's OS thread.
+        is_green = loop.concurrency.is_cooperative or caller == threading.get_native_id()
+        calls = Threads(inner, *limit, loop.concurrency) if is_green else CallThreads(inner, *limit)
         pools.callback(streams.close)
         pools.callback(calls.close)
+        loop.aborts |= (aborts := {inner._close_now, streams.close, calls.close})
+        pools.callback(loop.aborts.difference_update, aborts)
         threads: dict[type, Threads | CallThreads] = {Message: calls, Stream: streams}
         # The node is listed until its close has ended, so that the interpreter's exit also waits
         # for a close that another thread has begun.

@@ -170,6 +170,7 @@ class Reading(Generic[Item]):
                 taken[0] = source.wait_in_loop(self._take)
             item: Item = taken[0] if wrap is None else wrap(taken[0], source.loop)
         except StopAsyncIteration:
+            source.loop.check_alive()
             raise StopIteration from None
         except BaseException:
             if taken[0] is not None and taken[0] is not NotImplemented:

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class Waiting:
-    """Gives up the engine's lock while the loop waits, and under gevent also its OS thread."""
+    """Gives up the engine's lock while the loop waits, and under eventlet also its OS thread."""
 
     def __init__(self, lock: LoopLock) -> None:
         self._lock = lock
@@ -28,17 +28,18 @@ class Waiting:
         """The loop that the other greenlets of this OS thread are running, if any."""
         self.is_forked = False
 
-    def selector(self) -> selectors.BaseSelector:
-        """Create the loop's selector. Its class is looked up only now, as gevent replaces it."""
+    def selector(self, base: type[selectors.DefaultSelector]) -> selectors.BaseSelector:
+        """Create the loop's selector."""
         waiting, lock = self, self._lock
 
-        class Selector(selectors.DefaultSelector):
+        class Selector(base):  # type: ignore[misc, valid-type]
             def select(self, timeout: float | None = None) -> Ready:
                 lock.release()
                 try:
                     if waiting._is_green:
                         return waiting._among_greenlets(super().select, timeout)
-                    return super().select(timeout)
+                    ready: Ready = super().select(timeout)
+                    return ready
                 finally:
                     lock.acquire()
 

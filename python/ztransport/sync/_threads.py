@@ -6,10 +6,9 @@ import asyncio
 import contextvars
 import functools
 import logging
-import queue
 from concurrent.futures import Future
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
 from ztransport._backends.threads import result_in, start_thread
 from ztransport._ztransport import CallQueue, Notifier
@@ -20,6 +19,7 @@ if TYPE_CHECKING:
     from ztransport._core.node import Node
     from ztransport._core.stream import Stream
     from ztransport._ztransport import Message
+    from ztransport.sync._concurrency import Concurrency, Queue
 
 LONG_WAIT_SECONDS: Final = 1.0
 """A handler that waits longer for a thread is logged."""
@@ -27,6 +27,9 @@ LONG_WAIT_SECONDS: Final = 1.0
 _logger = logging.getLogger("ztransport")
 
 Result = TypeVar("Result")
+
+_Job: TypeAlias = "tuple[Callable[[], Any], asyncio.Future[Future[Any]]]"
+"""A call for a thread, and the future that receives its outcome."""
 
 
 class CallThreads:
@@ -108,12 +111,15 @@ class Threads:
     Unlike an executor's threads, they do not keep the interpreter from exiting.
     """
 
-    def __init__(self, node: Node, count_max: int, on_long_wait: Callable[[], None]) -> None:
+    def __init__(
+        self, node: Node, count_max: int, on_long_wait: Callable[[], None], concurrency: Concurrency
+    ) -> None:
         self._node = node
+        self._concurrency = concurrency
         self._on_long_wait = on_long_wait
         self._loop = asyncio.get_running_loop()
         self._free = asyncio.Semaphore(count_max)
-        self._calls: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
+        self._calls: Queue[_Job | None] = concurrency.new_queue()
         self._count = self._idle = 0
         self._waiting: set[Message | Stream] = set()
         self._has_task: dict[asyncio.Future[Any], bool] = {}
@@ -133,7 +139,7 @@ class Threads:
         self._idle -= 1
         context = contextvars.copy_context()
         called = functools.partial(context.run, function, call)
-        self._calls.put(functools.partial(self._call, called, ended))
+        self._calls.put((called, ended))
         self._has_task[ended] = True
         try:
             return result_in(context, await ended)
@@ -168,7 +174,7 @@ class Threads:
 
     def _begin(self) -> None:
         try:
-            start_thread(self._work, "ztransport-handler")
+            self._concurrency.start_worker(self._work, "ztransport-handler")
         except RuntimeError:
             self._free.release()
             raise
@@ -176,27 +182,47 @@ class Threads:
         self._idle += 1
 
     def _work(self) -> None:
-        while (call := self._calls.get()) is not None:
-            call()
+        while True:
+            # Not the loop's condition: a signal handler may run after that, and lose the job.
+            if (job := self._calls.get()) is None:
+                return
+            try:
+                self._call(*job)
+            except BaseException:  # Under gevent, a signal handler may raise anywhere in a worker.
+                self._report(job[1], None, RuntimeError("a signal interrupted the handler"))
+                raise
             # Release the call's arguments now, instead of keeping them until the next call.
-            del call
+            del job
 
-    def _call(self, called: Callable[[], Result], ended: asyncio.Future[Future[Result]]) -> None:
-        outcome: Future[Result] = Future()
+    def _call(self, called: Callable[[], Any], ended: asyncio.Future[Future[Any]]) -> None:
         try:
-            outcome.set_result(called())
+            self._report(ended, called(), None)
         except BaseException as error:
-            outcome.set_exception(_contained(error))
+            if self._concurrency.is_from_signal(error):
+                raise
+            self._report(ended, None, _contained(error))
+        # Break a cycle: an exception's traceback holds this frame.
+        del ended
+
+    def _report(
+        self, ended: asyncio.Future[Future[Any]], result: object, error: Exception | None
+    ) -> None:
         # If the loop was closed meanwhile, no task waits for the outcome.
         with suppress(RuntimeError):
-            self._loop.call_soon_threadsafe(self._settle, ended, outcome)
-        # Break a cycle: an exception's traceback holds this frame.
-        del ended, outcome
+            self._loop.call_soon_threadsafe(self._settle, ended, result, error)
 
-    def _settle(self, ended: asyncio.Future[Future[Result]], outcome: Future[Result]) -> None:
+    def _settle(
+        self, ended: asyncio.Future[Future[Any]], result: object, error: Exception | None
+    ) -> None:
+        if ended not in self._has_task:  # A signal has interrupted the first report, too late.
+            return
         self._idle += 1
         self._free.release()
         if not self._has_task.pop(ended):
             self._node._count_handlers(-1)
         if not ended.done():
-            ended.set_result(outcome)
+            ended.set_result(outcome := Future[Any]())
+            if error is None:
+                outcome.set_result(result)
+            else:
+                outcome.set_exception(error)
