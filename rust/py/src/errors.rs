@@ -2,10 +2,11 @@
 //!
 //! The exception classes are defined in `ztransport._errors`. This module chooses among them.
 
+use pyo3::exceptions::PyTimeoutError;
 use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
-use pyo3::types::PyModule;
+use pyo3::types::{PyList, PyModule};
 use ztransport_engine::{Failure, FailureKind, Refusal};
 use ztransport_proto::fault::{FaultCode, Retry};
 use ztransport_tls::ErrorKind;
@@ -105,6 +106,28 @@ fn explain(made: &PyErr, py: Python<'_>, failure: &Failure) -> PyResult<()> {
 }
 
 const WAIT_LONGER: &str = "give it a longer timeout if the peer only needs more time";
+
+const EXTEND_SCOPE: &str = "it had the deadline of a Trio cancel scope: extend that before the \
+    request begins, because later changes do not reach it";
+
+/// Corrects the remedy of the timeouts in the outcome of a request or batch that had the deadline
+/// of a Trio cancel scope. A longer `timeout` would not help those.
+pub(crate) fn blame_cancel_scope(py: Python<'_>, outcome: &PyResult<Py<PyAny>>) {
+    let correct = |result: &Bound<'_, PyAny>| {
+        let advises_waiting = || result.getattr(intern!(py, "remedy"))?.eq(WAIT_LONGER);
+        if result.is_instance_of::<PyTimeoutError>() && advises_waiting().unwrap_or(false) {
+            // The waiting task must be resumed even if this fails.
+            result.setattr(intern!(py, "remedy"), EXTEND_SCOPE).ok();
+        }
+    };
+    match outcome {
+        Err(error) => correct(error.value(py)),
+        Ok(value) => {
+            let results = value.bind(py).cast::<PyList>().into_iter().flatten();
+            results.for_each(|result| correct(&result));
+        }
+    }
+}
 
 const CALL_LESS: &str = "make fewer calls at once, or retry after a pause";
 

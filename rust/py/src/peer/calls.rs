@@ -1,5 +1,7 @@
 //! Sends one-way messages, requests and batches of requests to a peer.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use pyo3::prelude::*;
 use ztransport_engine::Refusal;
 use ztransport_proto::event::Body;
@@ -75,7 +77,9 @@ impl PeerHandle {
         let engine = self.engine.bind(py);
         let backend = engine.get().backend();
         let sleeper = backend.sleeper(py)?;
-        let timeout = convert::timeout(backend.seconds_left(sleeper.bind(py), timeout)?);
+        let left = backend.seconds_left(sleeper.bind(py), timeout)?;
+        let is_scoped = left < timeout.unwrap_or(f64::INFINITY);
+        let timeout = convert::timeout(left);
         let (waiter, sent) = engine.get().with(py, |core| {
             let waiter = core.new_waiter(engine, sleeper)?;
             let token = waiter.get().token();
@@ -90,6 +94,7 @@ impl PeerHandle {
             }
             PyResult::Ok((waiter, sent))
         })??;
+        waiter.get().has_scope_deadline.store(is_scoped, Relaxed);
         sent.map(|_| waiter)
             .map_err(|refusal| self.refused(py, &refusal))
     }
@@ -109,7 +114,9 @@ impl PeerHandle {
         let engine = self.engine.bind(py);
         let backend = engine.get().backend();
         let sleeper = backend.sleeper(py)?;
-        let timeout = convert::timeout(backend.seconds_left(sleeper.bind(py), timeout)?);
+        let left = backend.seconds_left(sleeper.bind(py), timeout)?;
+        let is_scoped = left < timeout.unwrap_or(f64::INFINITY);
+        let timeout = convert::timeout(left);
         let mut refused = Vec::new();
         let (waiter, group) = engine.get().with(py, |core| {
             let waiter = core.new_waiter(engine, sleeper)?;
@@ -126,6 +133,7 @@ impl PeerHandle {
             }
             PyResult::Ok((waiter, group))
         })??;
+        waiter.get().has_scope_deadline.store(is_scoped, Relaxed);
         self.refuse_parts(py, waiter, group, refused)
     }
 

@@ -470,6 +470,7 @@ impl Core {
             sleeper,
             outcome: Guarded::default(),
             began: AtomicBool::new(false),
+            has_scope_deadline: AtomicBool::new(false),
         };
         Py::new(engine.py(), waiter)
     }
@@ -587,6 +588,8 @@ pub(crate) struct Waiter {
     pub(super) outcome: Guarded<Option<PyResult<Py<PyAny>>>>,
     /// Whether the task has already yielded to its event loop in this `await`, or no longer needs to.
     pub(super) began: AtomicBool,
+    /// Whether the awaited requests have a Trio cancel scope's deadline instead of their timeout.
+    pub(crate) has_scope_deadline: AtomicBool,
 }
 
 impl Waiter {
@@ -605,6 +608,9 @@ impl Waiter {
     /// table.
     #[inline]
     pub(crate) fn resume(&self, py: Python<'_>, outcome: PyResult<Py<PyAny>>) -> PyResult<()> {
+        if self.has_scope_deadline.load(Ordering::Relaxed) {
+            errors::blame_cancel_scope(py, &outcome);
+        }
         *self.outcome.lock() = Some(outcome);
         if self.is_unawaited() {
             self.began.store(true, Ordering::Relaxed);
