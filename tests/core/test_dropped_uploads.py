@@ -124,6 +124,34 @@ async def test_an_endless_handler_is_bounded_and_then_reset(backend, size, monke
     assert "20 messages unacknowledged: its handler has filled the window" in caplog.text
 
 
+@pytest.mark.slow
+@trio_only
+@pytest.mark.parametrize("is_download", [False, True])
+async def test_endless_handlers_that_share_a_budget_all_end(backend, is_download, monkeypatch):
+    monkeypatch.setattr(dropped, "DISCARD_SECONDS", 0.01)
+    monkeypatch.setattr(dropped, "STALL_SECONDS", 3600 if is_download else 0.05)
+    may_flood, ended = backend.Event(), []
+
+    async def feed(stream):
+        await stream.send(await anext(stream))
+        await may_flood.wait()
+        with pytest.raises(zt.HandlerFailure):
+            await stream.send_many([b""] * 100_000)
+        ended.append(None)
+
+    async with pair(backend) as (server, peer):
+        server.handle_stream("feed", feed)
+        for _ in range(8):
+            stream = await peer.open_stream("feed")
+            await stream.send_many(ROWS[:1] if is_download else ROWS)
+            stream.finish()
+            await anext(stream)
+            del stream
+        may_flood.set()
+        await released(backend, peer)
+    assert len(ended) == 8
+
+
 @every_backend
 @pytest.mark.parametrize("count", [0, 3])
 async def test_an_unfinished_drop_is_logged_if_it_cuts_messages(backend, count, caplog):

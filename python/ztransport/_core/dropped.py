@@ -11,6 +11,7 @@ from ztransport._core.stream import NO_PAYLOAD, Stream
 from ztransport._errors import Error
 
 if TYPE_CHECKING:
+    from ztransport._ztransport import PeerHandle
     from ztransport.config import Limits
 
 DISCARD_SECONDS: Final = 1.0
@@ -19,57 +20,89 @@ DISCARD_SECONDS: Final = 1.0
 STALL_SECONDS: Final = 30.0
 """How long a handler may stay blocked by a full window before its dropped stream is reset."""
 
+_FIRST_WINDOW_BYTES: Final = 256 << 10
+_MESSAGE_OVERHEAD_BYTES: Final = 256
 
-def close_dropped(loop: _loop.Loop, limits: Limits, stream: Stream) -> None:
-    """Close a dropped stream: a finished upload when its handler has ended, and any other now."""
-    is_finished = stream._retain()
-    # The opening payload of a gRPC call counts as a message, but makes no upload.
-    opening = int(stream.peer._is_grpc_server and stream.payload is not NO_PAYLOAD)
-    if is_finished is None or stream.sent_count <= opening:
+
+class DroppedStreams:
+    """Closes a node's dropped streams: a finished upload only when its handler has ended."""
+
+    def __init__(self, loop: _loop.Loop, limits: Limits) -> None:
+        self._loop, self._limits = loop, limits
+        self._discarded: dict[PeerHandle, dict[Stream, int]] = {}
+        """The uploads that are kept, with the number of messages that each has discarded."""
+
+    def close(self, stream: Stream) -> None:
+        """Take over a stream that the program no longer refers to."""
+        is_finished = stream._retain()
+        # The opening payload of a gRPC call counts as a message, but makes no upload.
+        opening = int(stream.peer._is_grpc_server and stream.payload is not NO_PAYLOAD)
+        if is_finished is None or stream.sent_count <= opening:
+            stream._release()
+        elif is_finished:
+            self._loop.begin(functools.partial(self._keep, stream))
+        else:
+            self._release(stream, "call finish() before you drop an upload")
+
+    def _release(self, stream: Stream, why: str) -> None:
+        if (count := stream.sent_count - stream.acknowledged_count) > 0:
+            self._loop.log.stream_cut(stream.subject, count, why)
         stream._release()
-    elif is_finished:
-        loop.begin(functools.partial(_complete, loop, limits, stream))
-    else:
-        _release(loop, stream, "call finish() before you drop an upload")
+
+    async def _keep(self, stream: Stream) -> None:
+        why = "the node has closed: wait for acknowledged(), or raise drain_timeout"
+        counts = self._discarded.setdefault(peer := stream.peer, {})
+        counts[stream] = 0
+        try:
+            await self._wait_for_handler(stream, counts)
+            why = "its handler has filled the window: read the stream to its end, or close it"
+        except Error as error:
+            why = str(error)
+        finally:
+            del counts[stream]
+            if not counts:
+                del self._discarded[peer]
+            self._release(stream, why)
+
+    async def _wait_for_handler(self, stream: Stream, counts: dict[Stream, int]) -> None:
+        """Discard a handler's messages until it has ended, or stays blocked by a full window.
+
+        Discarding returns credit for bytes, so receipts do not block an upload. It stops after one
+        window without an acknowledgement, because the handler may send forever. Credit for the
+        number of messages cannot be returned at all, because that would acknowledge them.
+        """
+        driver, size, size_max = _loop.running(), 0, self._limits.connection_bytes_max // 4
+        active_at = driver.now()
+        while not stream.is_peer_finished or stream.acknowledged_count < stream.sent_count:
+            if size < size_max and (sizes := _discard(stream)):
+                counts[stream] += len(sizes)
+                size, active_at = size + sum(sizes), driver.now()
+                if _is_abandoned_download(stream, counts[stream], size):
+                    return
+            elif driver.now() > active_at + STALL_SECONDS and (
+                size >= size_max or self._has_used_its_share(counts[stream], counts)
+            ):
+                return
+            waiter = stream._acknowledged(stream.acknowledged_count + 1)
+            if waiter is None or await driver.wait_bounded(waiter, DISCARD_SECONDS, shield=False):
+                size, active_at = 0, driver.now()
+
+    def _has_used_its_share(self, count: int, counts: dict[Stream, int]) -> bool:
+        """Whether ``count`` messages may block a handler, among the ``counts`` of its peer."""
+        # The sender divides the connection's budget, and may grant little more than a sixteenth.
+        total_max = self._limits.connection_bytes_max // 16 // _MESSAGE_OVERHEAD_BYTES
+        is_among_largest = count * len(counts) >= total_max and sum(counts.values()) >= total_max
+        return is_among_largest or count >= self._limits.stream_window_count
 
 
-def _release(loop: _loop.Loop, stream: Stream, why: str) -> None:
-    if (count := stream.sent_count - stream.acknowledged_count) > 0:
-        loop.log.stream_cut(stream.subject, count, why)
-    stream._release()
+def _is_abandoned_download(stream: Stream, count: int, size: int) -> bool:
+    """Whether the program has read only the start of a long response to its single message.
 
-
-async def _complete(loop: _loop.Loop, limits: Limits, stream: Stream) -> None:
-    why = "the node has closed: wait for acknowledged(), or raise drain_timeout"
-    try:
-        await _wait_for_handler(stream, limits)
-        why = "its handler has filled the window: keep the stream, and read it to its end"
-    except Error as error:
-        why = str(error)
-    finally:
-        _release(loop, stream, why)
-
-
-async def _wait_for_handler(stream: Stream, limits: Limits) -> None:
-    """Discard a handler's messages until it has ended, or stays blocked by a full window.
-
-    Discarding returns credit for bytes, so receipts do not block an upload. It stops after one
-    window without an acknowledgement, because the handler may send forever. Credit for the number
-    of messages cannot be returned at all, because that would acknowledge them.
+    The rest, of which ``count`` messages of ``size`` bytes were discarded, would use up credit that
+    the connection's other streams need.
     """
-    bytes_max = limits.connection_bytes_max // 4
-    # A message counts 256 bytes, and a stream's share of the budget may be only a sixteenth.
-    count_max = min(limits.stream_window_count, limits.connection_bytes_max // 16 // 256)
-    driver, count, size = _loop.running(), 0, 0
-    active_at = driver.now()
-    while not stream.is_peer_finished or stream.acknowledged_count < stream.sent_count:
-        if size < bytes_max and (sizes := _discard(stream)):
-            count, size, active_at = count + len(sizes), size + sum(sizes), driver.now()
-        elif (size >= bytes_max or count >= count_max) and driver.now() > active_at + STALL_SECONDS:
-            return
-        waiter = stream._acknowledged(stream.acknowledged_count + 1)
-        if waiter is None or await driver.wait_bounded(waiter, DISCARD_SECONDS, shield=False):
-            size, active_at = 0, driver.now()
+    is_long = size + count * _MESSAGE_OVERHEAD_BYTES >= _FIRST_WINDOW_BYTES
+    return stream.sent_count == 1 and is_long and stream._taken_count > count
 
 
 def _discard(stream: Stream) -> list[int]:

@@ -19,7 +19,7 @@ from ztransport._backends import resolver as _names
 from ztransport._checks import check_flag
 from ztransport._core import health, shutdown
 from ztransport._core.admission import Admission
-from ztransport._core.dropped import close_dropped
+from ztransport._core.dropped import DroppedStreams
 from ztransport._core.handlers import Handler, StreamHandler, prepare_handler, wrap_stream_handler
 from ztransport._core.owner import Openable, Owner
 from ztransport._core.peer import Peer
@@ -125,7 +125,7 @@ class Node(Rotating):
             loop.engine,
             peer_class=_peer_class(_loop.running()),
             stream_class=Stream,
-            close_dropped=functools.partial(close_dropped, loop, settings.limits),
+            close_dropped=DroppedStreams(loop, settings.limits).close,
             material=None if rotation is None else rotation.material,
             limits=settings.limits.by_name(),
             **settings.native,

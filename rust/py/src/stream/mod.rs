@@ -448,7 +448,7 @@ impl StreamCore {
             .transpose()?
             .map(Bound::unbind);
         self.park(py, |state, token| {
-            (state.reader, state.sink) = (Some(token), sink)
+            (state.reader, state.sink) = (Some(token), sink);
         })
         .map(Py::into_any)
     }
@@ -508,6 +508,12 @@ impl StreamCore {
     #[getter]
     fn _is_left_open(&self) -> bool {
         self.is_left_open()
+    }
+
+    /// The number of messages that were read.
+    #[getter]
+    fn _taken_count(&self) -> u64 {
+        self.state.lock().ledger.taken()
     }
 
     /// Passes a dropped stream to its node's `close_dropped`, unless it has ended meanwhile.
