@@ -190,3 +190,26 @@ async def test_the_end_of_a_gateways_block_reserves_its_subscribers_places(drain
             await anext(stream := await peer.open_stream("subscribe", b"jobs"))
         await until(lambda: partition.absent_count and stream.is_closed)
         assert len(partition._places.reserved) == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("partition", [0, "all"])
+async def test_unsubscribing_from_another_task_outlasts_an_outage(partition):
+    async def read():
+        assert [job async for job in jobs] == []
+
+    topics = Topics(partitions=2)
+    async with (
+        roles.served(topics) as (broker, peer),
+        subscribe(peer, "jobs", partition=partition) as jobs,
+        trio.open_nursery() as nursery,
+    ):
+        nursery.start_soon(read)
+        await broker.drain(0)
+        await broker.node.drain(30)
+        nursery.start_soon(jobs.unsubscribe)
+        await trio.testing.wait_all_tasks_blocked()
+        assert list(topics)
+        async with open_broker(broker.node.address, node_id="b", topics=topics, **SETTINGS):
+            await until(lambda: not nursery.child_tasks)
+            assert list(topics) == []
