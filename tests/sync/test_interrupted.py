@@ -2,6 +2,7 @@
 
 import itertools
 import queue
+import signal
 import sys
 from contextlib import suppress
 
@@ -106,6 +107,27 @@ def test_an_interrupted_read_takes_no_acknowledgement():
         with peer.open_stream("echo") as stream:
             counts = stream.acknowledgements()
             check_every_place(counts.__next__, lambda _: stream.send(b""), lambda n: n + 1)
+
+
+def test_a_signal_that_arrives_together_with_a_message_leaves_it_unread():
+    def signal_and_send(stream):
+        next(stream)
+        signal.raise_signal(signal.SIGUSR1)  # In this thread, it does not end the reader's wait.
+        stream.send(b"kept")
+
+    def interrupt(*_):
+        raise Interrupted
+
+    former = signal.signal(signal.SIGUSR1, interrupt)
+    try:
+        with connected() as (node, peer):
+            node.handle_stream("late", signal_and_send)
+            with peer.open_stream("late") as stream:
+                with pytest.raises(Interrupted):
+                    stream.send(b"") or next(stream)
+                assert list(stream) == [b"kept"]
+    finally:
+        signal.signal(signal.SIGUSR1, former)
 
 
 def interrupt_at_its_result(read):

@@ -133,6 +133,10 @@ class Source:
         self.engine.put_back(self._inner, item)
 
 
+def _unchanged(item: Any, _loop: BackgroundLoop) -> Any:
+    return item
+
+
 class Reading(Generic[Item]):
     """A blocking iterator that takes items from the engine, if possible in the calling thread.
 
@@ -145,7 +149,7 @@ class Reading(Generic[Item]):
         self,
         source: Source,
         take: Callable[[], object],
-        wrap: Callable[[Any, BackgroundLoop], Item] | None = None,
+        wrap: Callable[[Any, BackgroundLoop], Item] = _unchanged,
     ) -> None:
         self._source = source
         self._take = take
@@ -168,7 +172,9 @@ class Reading(Generic[Item]):
                 source.wait_in_engine(self._take, taken)
             if taken[0] is NotImplemented:
                 taken[0] = source.wait_in_loop(self._take)
-            item: Item = taken[0] if wrap is None else wrap(taken[0], source.loop)
+            # This call also runs the handlers of signals that arrived during the read, while the
+            # item can still be put back.
+            item = wrap(taken[0], source.loop)
         except StopAsyncIteration:
             source.loop.check_alive()
             raise StopIteration from None
