@@ -139,7 +139,7 @@ def test_an_open_loop_window_lasts_half_a_second_or_five_times_the_latency_if_lo
     assert calibration.open_window_s(QUICK, 1_000, 0.4) == 2
 
 
-@pytest.mark.parametrize(("rate", "rounds"), [(100, 2), (2_000, 25), (9_000, 4), (10_000, 1)])
+@pytest.mark.parametrize(("rate", "rounds"), [(100, 2), (2_000, 30), (9_000, 5), (10_000, 1)])
 def test_a_stated_rate_gets_short_windows_unless_they_would_be_too_empty_or_hide_a_queue(
     rate, rounds
 ):
@@ -224,7 +224,7 @@ def test_all_blocks_fit_into_the_run_if_64_clients_queue_for_a_busy_handler(
 
 
 def test_late_replies_of_the_built_in_echo_lengthen_no_window():
-    assert window_lengths(WORK, [0.1]) == pytest.approx((0.03, 0.5 / 12))
+    assert window_lengths(WORK, [0.1]) == pytest.approx((0.03, 0.025))
 
 
 def test_an_open_loop_window_ends_before_a_payload_functions_bodies_run_out():

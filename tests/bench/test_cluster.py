@@ -144,8 +144,8 @@ def test_the_stated_rate_has_rounds_from_the_first_block_on_and_unshown_workload
         cell = Cell("tls", workload, "open" if rate else "closed", rate)
         return list(Counter(one.block for one in places if one.cell == cell).values())
 
-    assert rounds(QUICK.opening(), "cluster-echo", 2_000) == [6] * 3
-    assert rounds(QUICK, "cluster-echo", 2_000) == [6] * 3 + [12] * (QUICK.blocks - 3)
+    assert rounds(QUICK.opening(), "cluster-echo", 2_000) == [7] * 3
+    assert rounds(QUICK, "cluster-echo", 2_000) == [7] * 3 + [28] * (QUICK.blocks - 3)
     assert rounds(QUICK, "request-128", None) == [1] * 6
 
 
@@ -159,7 +159,7 @@ def test_the_variants_of_a_round_share_arrival_times_that_no_other_round_has():
         if one.cell.rate
     ]
     seeds = {(number, line["load"]["seed"]) for number, line in lines}
-    assert len(seeds) == len({seed for _, seed in seeds}) == 25
+    assert len(seeds) == len({seed for _, seed in seeds}) == 30
     assert len({line["keep"] for _, line in lines}) == 1
 
 

@@ -51,10 +51,10 @@ def test_the_answer_and_the_first_answer_lead_with_the_cost_at_the_stated_rate()
     assert "The nginx mesh adds 180 ±4 µs" in text
     assert "64 KiB at 400/s 300 +220 ±6" in text
     assert "echo at full load 15.0 +3.0" in text
-    assert "Plaintext from gateway to broker: TLS at nginx." in text
+    assert "TLS at nginx with plaintext behind it adds 65" in text
     assert "capacity" not in text
     first = provisional.text(run_of(blocks=4))
-    assert first.index("+18 ±4") < first.index("+36 ±7") < first.index("full load")
+    assert first.index("+18 ±4") < first.index("median latency") < first.index("full load")
 
 
 @pytest.mark.parametrize(
@@ -110,6 +110,22 @@ def test_throughput_comes_with_its_cores(cores, said):
     run = run_of(cores=cores)
     for text in (text_of(run), provisional.text(run), str(compare.of(run, run))):
         assert said in " ".join(text.split())
+
+
+def test_the_first_answer_has_an_interval_from_the_rounds_of_one_block():
+    run = run_of(blocks=4)
+    run.windows[:] = [
+        one | {"round": one["block"], "block": 0, "generation": 0} for one in run.windows
+    ]
+    assert "+18 ±4" in provisional.text(run)
+
+
+def test_a_users_cluster_names_each_variant_with_a_plaintext_inner_hop():
+    run = run_of()
+    own = [one for one in run.windows if one["workload"] == "cluster-echo"]
+    pair = [one | {"variant": "proxy-mtls:nginx"} for one in own if one["variant"] == NAMES[2]]
+    run.windows[:] = own + pair
+    assert "Plaintext from gateway to broker: TLS at nginx; mutual TLS, nginx pair." in text_of(run)
 
 
 def test_a_mesh_is_missing_only_from_a_run_whose_release_has_one():

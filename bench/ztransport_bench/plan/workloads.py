@@ -33,7 +33,7 @@ SPARSE_BLOCKS = 6
 """The number of blocks (repetitions) for a workload listed in `Profile.sparse`: the minimum for a
 verdict on significance.
 """
-OPENING_BLOCKS, OPENING_SHARE = 3, 0.5
+OPENING_BLOCKS, OPENING_SHARE = 3, 0.25
 """The number of blocks that measure only `Profile.lead`, and their share of the usual rounds. They
 give a first interval early.
 """
@@ -142,6 +142,7 @@ class Profile:
     lead_without: tuple[str, ...] = ()
     featured: tuple[str, ...] = ()
     featured_rate: float | None = None
+    featured_s: float = 0.0
     one_round: tuple[str, ...] = ()
     stated_s: float = 0.0
     open_s_is_fixed: bool = False
@@ -282,7 +283,9 @@ class Profile:
         """The seconds of open-loop measurement per variant and repetition, at this rate."""
         if self.open_s_is_fixed:
             return self.open_s
-        is_stated = name in self.shown or self.rates == (rate,)
+        if name in self.featured:
+            return max(self.open_s, self.featured_s)
+        is_stated = name in self.lead or self.rates == (rate,)
         seconds = max(self.open_s, self.stated_s) if is_stated else self.open_s
         for_p99_s = P99_SAMPLES / rate / self.blocks
         if rate in self.rates:
@@ -303,7 +306,7 @@ class Profile:
         """The seconds of closed-loop measurement per variant and repetition, for this workload."""
         if name in self.one_round:
             return min(self.closed_s, ONE_ROUND_S)
-        longer = self.shown if self.leading else self.workloads[:1]
+        longer = {*self.shown} - {*self.sparse} if self.leading else self.workloads[:1]
         return self.closed_s * self.closed_factors[name not in longer]
 
     @property

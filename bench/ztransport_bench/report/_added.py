@@ -23,8 +23,8 @@ def of(scene: Scene | None, variant: str, metric: str) -> Estimate | None:
     """Return the µs that a variant adds to plaintext; None if they cannot be compared."""
     if scene is None or not is_comparable(scene, metric):
         return None
-    found = scene.between(variant, st.PLAIN, metric)
-    return difference(found.ratio if found else None, level(scene, st.PLAIN, metric))
+    found, base = scene.between(variant, st.PLAIN, metric), level(scene, st.PLAIN, metric)
+    return _difference(found.ratio, base) if found and base else None
 
 
 def is_comparable(scene: Scene, metric: str) -> bool:
@@ -33,10 +33,8 @@ def is_comparable(scene: Scene, metric: str) -> bool:
     return not (scene.rate and metric == st.SERVER_CPU and plain and plain.server_is_saturated)
 
 
-def difference(ratio: Estimate | None, base: Estimate | None) -> Estimate | None:
+def _difference(ratio: Estimate, base: Estimate) -> Estimate:
     """Turn a paired ratio to `base` into a difference from it."""
-    if ratio is None or base is None:
-        return None
     more = base.median * (ratio.median - 1)
     # The machine's speed scales the difference, so the base's error adds to the ratio's.
     drift = (base.high - base.low) / 2 * abs(ratio.median - 1)

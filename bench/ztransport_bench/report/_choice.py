@@ -18,6 +18,7 @@ from ztransport_bench.report import _added, overview, words
 from ztransport_bench.report.sweep import Sweep, paired
 
 IN_PROCESS = (st.TLS, st.MTLS)
+EXPOSED = "with plaintext behind it"
 
 
 class Choice(NamedTuple):
@@ -82,7 +83,7 @@ def verdict(sweep: Sweep, best: Sequence[str], able: Sequence[str]) -> str:
 
 def _named(sweep: Sweep, variant: str) -> str:
     if sweep.is_cluster and sweep.has_plaintext_inside(variant):
-        return f"{words.way(variant)} with plaintext behind it"
+        return f"{words.way(variant)} {EXPOSED}"
     is_mesh = variant.startswith(st.PROXY_SIDECARS)
     return f"the {words.way(variant)}" if is_mesh else words.way(variant)
 

@@ -12,6 +12,7 @@ from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis.statistics import Scene, Summary
 from ztransport_bench.plan.variants import TWINS
 from ztransport_bench.report import _added, _cores, budget, conditions, grids, overview, words
+from ztransport_bench.report._choice import EXPOSED
 from ztransport_bench.report.claims import sentences
 from ztransport_bench.report.sweep import Sweep, main_sweep, sweep_of
 from ztransport_bench.report.words import Grid
@@ -123,12 +124,13 @@ def of(summary: Summary) -> Answer:
     rated = without_controls or variants
     scenes, claims = overview.closed_scenes(summary, sweep), sentences(sweep)
     shown = [*scenes, *filter(None, [sweep.stated])]
-    cores = _cores.sentences(summary.manifest, scenes)
+    cores, advice = _cores.sentences(summary.manifest, scenes), budget.recommendation(summary)
     if len(scenes) > 1:
         shown += [scene for scene in summary.scenes if overview.cpu_title(scene, sweep)]
+        unnamed = [name for name in sweep.columns if f"{words.way(name)} {EXPOSED}" not in advice]
         title, others = TITLE, overview.throughput(scenes, sweep)
         sections = [
-            Section(overview.latency(sweep), _inner_hops(sweep, sweep.columns)),
+            Section(overview.latency(sweep), _inner_hops(sweep, unnamed)),
             Section(overview.added_cpu(summary.scenes, sweep)),
             Section(others, f"{cores} {overview.generator_limits(scenes, sweep)}".strip()),
         ]
@@ -148,7 +150,7 @@ def of(summary: Summary) -> Answer:
     )
     return Answer(
         title=f"{label}: {title}" if label else title,
-        recommendation=budget.recommendation(summary),
+        recommendation=advice,
         sections=[section for section in sections if section.grid.rows],
         table=grids.throughput(sweep.closed, variants),
         at_rate=grids.at_rate(sweep.stated, rated),

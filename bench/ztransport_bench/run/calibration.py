@@ -42,7 +42,7 @@ fixed at `FEW_IN_FLIGHT` or less. The load then ramps up and drains quickly. Hal
 gives twice as many paired measurements, closer together in time.
 """
 ROUNDS_MAX = 60
-OPEN_WINDOW_S, HANDLER_WINDOW_S, OPEN_ROUNDS_MAX = 0.04, 0.1, 25
+OPEN_WINDOW_S, HANDLER_WINDOW_S, OPEN_ROUNDS_MAX = 0.025, 0.1, 30
 """The length of one open-loop measurement, with the built-in echo and with the user's handler. A
 handler may stall, and a window counts only the messages that are due before its end.
 """
@@ -343,7 +343,8 @@ def _grown_s(wait_s: float) -> float:
 def open_windows(profile: Profile, name: str, rate: float, found: Calibration) -> tuple[float, int]:
     """Return an open-loop measurement's seconds, and how many a variant gets per repetition."""
     total_s = open_window_s(profile, rate, found.latency_s, found.tail_s, name)
-    if name in profile.one_round or rate >= found.least_rate:
+    is_shown = name not in profile.one_round and rate in (profile.rates or [rate])
+    if not is_shown or rate >= found.least_rate:
         return total_s, 1
     # Over n arrivals, an M/M/1 queue that starts empty is too short by load / (1 - load)² / n.
     load = rate / found.least_rate
@@ -354,7 +355,7 @@ def open_windows(profile: Profile, name: str, rate: float, found: Calibration) -
         _grown_s(max(found.latency_s, found.tail_s)),
         2 * found.overhead_s,
     )
-    rounds = min(OPEN_ROUNDS_MAX, max(1, math.floor(total_s / seconds)))
+    rounds = min(OPEN_ROUNDS_MAX, max(1, math.floor(round(total_s / seconds, 6))))
     return total_s / rounds, rounds
 
 

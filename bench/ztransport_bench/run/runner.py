@@ -32,7 +32,7 @@ REPEATS_SHARE_MAX = 0.5
 """The fraction of a run's spare time that may go to repeating disturbed measurements. The rest is
 for calibration and for measurements that overrun.
 """
-PROVISIONAL_S, OPENING_S = 22.0, 26.0
+PROVISIONAL_S, OPENING_S = 22.0, 24.0
 """The first provisional result follows the first block, or the opening blocks if there are any.
 After this many seconds it is shown as soon as the current pass over the variants ends. The opening
 gets longer, because its passes are short and each further block narrows the interval severalfold.
