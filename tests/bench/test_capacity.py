@@ -223,6 +223,17 @@ def test_all_blocks_fit_into_the_run_if_64_clients_queue_for_a_busy_handler(
     assert planned_s == pytest.approx(sum(taken_s), rel=0.05)
 
 
+def test_one_stalled_probe_of_the_built_in_echo_does_not_raise_its_latency():
+    stalls_s = itertools.chain([0.2], itertools.repeat(0))
+
+    def measure(asked):
+        said = {"completed": 1e4 * asked.seconds, "seconds": asked.seconds + next(stalls_s)}
+        return SimpleNamespace(measured=SimpleNamespace(said=said | {"errors": {}}))
+
+    found = Calibrator(SimpleNamespace(measure=measure), QUICK.resolved({}), WORK).calibrate()
+    assert found.latency_s == pytest.approx(1e-4)
+
+
 def test_late_replies_of_the_built_in_echo_lengthen_no_window():
     assert window_lengths(WORK, [0.1]) == pytest.approx((0.03, 0.025))
 

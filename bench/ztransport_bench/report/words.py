@@ -47,7 +47,7 @@ __all__ = [
     "wrapped",
 ]
 
-WIDTH = 80
+WIDTH, NAME_WIDTH_MIN = 80, 16
 UNKNOWN = "-"
 RANGE_FACTOR = 2.0
 """A time whose interval spans more than this factor is shown as that range."""
@@ -65,12 +65,15 @@ def aligned(grid: Grid) -> list[str]:
     """Format a table without borders: the first column left-aligned, the others right-aligned.
 
     A table wider than `WIDTH` loses the spaces before its percent signs, and then one space between
-    columns. If even that is not enough, it keeps all spaces and its first column is truncated.
+    columns. If even that is not enough, its first column is truncated, and it keeps all spaces if
+    they leave that column `NAME_WIDTH_MIN`.
     """
     lines = [[printable(cell) for cell in line] for line in (grid.headers, *grid.rows)]
     tight = [[name, *(cell.replace(" %", "%") for cell in cells)] for name, *cells in lines]
     layouts = [(lines, 2), (tight, 2), (tight, 1)]
-    lines, gap = next((one for one in layouts if _width(*one) <= WIDTH), layouts[0])
+    has_space = _width([cells for _, *cells in lines], 2) + 2 + NAME_WIDTH_MIN <= WIDTH
+    fallback = layouts[0 if has_space else -1]
+    lines, gap = next((one for one in layouts if _width(*one) <= WIDTH), fallback)
     first, *others = _column_widths(lines)
     first = max(8, min(first, WIDTH - sum(width + gap for width in others)))
     padded = (

@@ -136,7 +136,7 @@ class Calibrator:
             return Calibration(latency_s, {}, is_plateau=False, blocked_s=0.0)
         single = replace(work, connections=1, publishers=1, window=1)
         ends = dict.fromkeys((first, self._names[-1]))  # the last variant has the longest path
-        probed = [self._rate(name, single, WINDOW_S / 2) for name in ends]
+        probed = [self._best_rate(name, single, WINDOW_S / 2) for name in ends]
         if not (
             probed[0] and self._rate(first, single, WINDOW_S / 2)
         ):  # the second probe of the first variant reuses its connection
@@ -163,7 +163,7 @@ class Calibrator:
         if self._profile.targets or self._work.name in self._profile.throughput_only:
             return 0.0
         name, seconds = self._names[-1], max(WINDOW_S, _grown_s(latency_s))
-        return self._rate(name, self._work.with_in_flight(in_flight[name]), seconds) or 0.0
+        return self._best_rate(name, self._work.with_in_flight(in_flight[name]), seconds) or 0.0
 
     def _drain_of(self, name: str, in_flight: int) -> float:
         """Measure `Calibration.drain_s`, from the windows so far if there are enough."""
@@ -253,6 +253,15 @@ class Calibrator:
             rounds,
             lambda name, count: self._rate(name, work.with_in_flight(count), seconds),
         )
+
+    def _best_rate(self, name: str, work: Workload, seconds: float) -> float | None:
+        """Probe the built-in server several times, so that one stall sizes no run's windows.
+
+        A stall of the user's code is part of the workload, and that gets a single probe.
+        """
+        count = 1 if work.handler or self._profile.targets or self._profile.rtt_s else PROBES
+        rates = (self._rate(name, work, seconds) for _ in range(count))
+        return max(filter(None, rates), default=None)
 
     def _rate(self, name: str, work: Workload, seconds: float) -> float | None:
         if (result := self._closed(name, work, seconds)) is None:

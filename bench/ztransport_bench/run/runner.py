@@ -126,7 +126,8 @@ class _Run:
         self._left_s = sum(planned_s) + later_s
         # The deadline drops later blocks (repetitions) if measurements are slow, but leaves time
         # for the `BLOCKS_MIN` that a verdict on significance needs.
-        needed = time.monotonic() + sum(planned_s[:BLOCKS_MIN])
+        lacking = BLOCKS_MIN if is_opening else BLOCKS_MIN - profile.opening_blocks
+        needed = time.monotonic() + sum(planned_s[:lacking])
         self._end = max(self._started + profile.seconds_expected, needed) + profile.spare_s
         self._deadline = self._end if profile.has_time_limit else math.inf
         first, restart_s = self._generation, 0.0
