@@ -268,7 +268,8 @@ impl StreamCore {
 
     /// Adds the stream's subject and peer to an exception.
     pub(crate) fn annotate(&self, py: Python<'_>, error: PyErr) -> PyErr {
-        let subject = self.subject.bind(py).to_string();
+        // `to_string` would call `str()`, which runs signal handlers and discards what they raise.
+        let subject = self.subject.bind(py).to_string_lossy();
         self.current_peer(py)
             .get()
             .annotate(py, error, "stream", &subject)
