@@ -6,6 +6,7 @@ import io.atomix.utils.net.Address;
 import java.io.BufferedReader;
 import java.io.File;
 import java.io.InputStreamReader;
+import java.lang.management.ManagementFactory;
 import java.net.ServerSocket;
 import java.nio.charset.StandardCharsets;
 import java.time.Duration;
@@ -93,6 +94,8 @@ public final class ZeebePeer {
       case "send" -> send(words[1], words[2], Integer.parseInt(words[3]));
       case "consumed" -> consumed.take();
       case "measure" -> measure(words);
+      case "compilation_ms" ->
+          Long.toString(ManagementFactory.getCompilationMXBean().getTotalCompilationTime());
       default -> throw new IllegalArgumentException(words[0]);
     };
   }

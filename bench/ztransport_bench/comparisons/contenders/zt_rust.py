@@ -10,6 +10,7 @@ from collections.abc import Callable
 
 from ztransport_bench.comparisons.contenders import blocking
 from ztransport_bench.comparisons.contenders.protocol import WORKS, Config, Sample, in_windows
+from ztransport_bench.comparisons.windows import CALLS_FOR_P99_MIN
 from ztransport_bench.host import environment, generator
 
 
@@ -41,14 +42,15 @@ class RustToRust:
         if done.returncode:
             sys.exit(done.stderr.strip())
         result = json.loads(done.stdout)
+        calls = result["count"] if WORKS[config.work].callers else 0
         return Sample(
             count=result["count"],
             payload_bytes=result["bytes"],
             seconds=result["seconds"],
             client_cpu_s=result["cpu_us"] / 1e6,
             server_cpu_s=(environment.cpu_ns(config.server_pids[0]) - before) / 1e9,
-            p50_us=result["p50_us"] if WORKS[config.work].callers else None,
-            p99_us=result["p99_us"] if WORKS[config.work].callers else None,
+            p50_us=result["p50_us"] if calls else None,
+            p99_us=result["p99_us"] if calls >= CALLS_FOR_P99_MIN else None,
         )
 
 

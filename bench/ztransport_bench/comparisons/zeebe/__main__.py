@@ -13,11 +13,11 @@ from pathlib import Path
 
 from ztransport_bench.analysis import record, record_file
 from ztransport_bench.comparisons.contenders import rounds
-from ztransport_bench.comparisons.contenders.processes import TLS, open_stage
+from ztransport_bench.comparisons.contenders.processes import PLAIN, TLS, open_stage
 from ztransport_bench.comparisons.contenders.protocol import Sample
 from ztransport_bench.comparisons.options import add_common
 from ztransport_bench.comparisons.zeebe import table
-from ztransport_bench.comparisons.zeebe.pairs import WARM_UP_OF_ZEEBE_S, RealPair, java, works_of
+from ztransport_bench.comparisons.zeebe.pairs import RealPair, java
 from ztransport_bench.comparisons.zeebe.plan import (
     IDLE,
     REAL,
@@ -63,26 +63,28 @@ def _measure(options: argparse.Namespace, seed: int) -> record.Record:
     chosen = _chosen(options)
     if not chosen:
         raise BenchError("there is no such work: leave --works out to see all")
-    samples = _run(chosen, options, seed)
+    samples, warmed_s = _run(chosen, options, seed)
     return {
         "seconds": options.seconds,
         "rounds": options.rounds,
         "zeebe": _zeebe_version(),
         "java": _java_version(),
-        "warmed_s": WARM_UP_OF_ZEEBE_S,
+        "warmed_s": warmed_s,
         "idle": IDLE,
         "negotiated": _negotiated(samples),
         "cells": rounds.stored(samples),
     }
 
 
-def _run(chosen: list[Cell], options: argparse.Namespace, seed: int) -> Samples:
+def _run(chosen: list[Cell], options: argparse.Namespace, seed: int) -> tuple[Samples, float]:
+    """Return the samples, and the seconds of Zeebe's warm-up with TLS if that is measured."""
     with open_stage() as stage, ExitStack() as stack, Progress() as progress:
-        real = {}
+        real, warmed_s = {}, {}
         for security in sorted({cell.security for cell in chosen}):
             progress(f"warming Zeebe up, {security}")
             real[security] = stack.enter_context(closing(RealPair(stage, security)))
-            real[security].warm_up(works_of(secured=security == TLS))
+            works = [work for work in WORKS if Cell(REAL, work, security) in chosen]
+            warmed_s[security] = real[security].warm_up(works)
 
         @contextmanager
         def opened(scene: Sequence[Cell], number: int) -> Iterator[rounds.Measure[Cell]]:
@@ -96,7 +98,7 @@ def _run(chosen: list[Cell], options: argparse.Namespace, seed: int) -> Samples:
 
                 yield measure
 
-        return rounds.run_scenes(
+        samples = rounds.run_scenes(
             scenes(chosen),
             opened,
             rounds=options.rounds,
@@ -104,6 +106,7 @@ def _run(chosen: list[Cell], options: argparse.Namespace, seed: int) -> Samples:
             seed=seed,
             tell=progress,
         )
+    return samples, warmed_s.get(TLS) or warmed_s[PLAIN]
 
 
 def _negotiated(samples: Samples) -> str:

@@ -7,18 +7,17 @@ from pathlib import Path
 
 from ztransport_bench.comparisons.contenders.processes import TLS, Stage
 from ztransport_bench.comparisons.contenders.protocol import CONNECT, EVERY_WORK, Sample
-from ztransport_bench.comparisons.windows import WARM_UP_SHARE
-from ztransport_bench.comparisons.zeebe.plan import WORKS
+from ztransport_bench.comparisons.windows import CALLS_FOR_P99_MIN, WARM_UP_SHARE
 from ztransport_bench.host.errors import BenchError
 from ztransport_bench.host.processes import Role
 
 INTEROP = Path("target/interop")
 CLUSTER = "zeebe-cluster"
 HEAP = "-Xmx1g"
-WARM_UP_OF_ZEEBE_S = 24.0
-"""The warm-up time of each client and server JVM. It covers every workload, so that the JIT
-compiler has seen them all.
-"""
+_WARM_UP_STEP_S = 3.0
+_WARM_UP_STEPS_MAX = 200
+_COMPILING_SHARE_MAX = 0.03
+"""A workload is warm once both JIT compilers together take less than this share of a step."""
 PATIENCE_S = 60.0
 
 
@@ -67,10 +66,24 @@ class RealPair:
         self._server = ZeebeNode(f"{security} server", stage.folder, stage.server_core, tls)
         self._client = ZeebeNode(f"{security} client", stage.folder, stage.client_core, tls)
 
-    def warm_up(self, works: list[str]) -> None:
-        """Run every workload that will be measured, for `WARM_UP_OF_ZEEBE_S` in all."""
-        for work in works:
-            self._run(work, WARM_UP_OF_ZEEBE_S / len(works))
+    def warm_up(self, works: list[str]) -> float:
+        """Run each workload until the JIT compilers are idle, and return the seconds taken.
+
+        They share the measured cores, and their time depends on the machine. There are two passes,
+        because a new workload deoptimises code that was compiled for the earlier ones.
+        """
+        return sum(self._run_until_compiled(work) for work in works * 2)
+
+    def _run_until_compiled(self, work: str) -> float:
+        for steps in range(1, _WARM_UP_STEPS_MAX + 1):
+            before = self._compilation_seconds()
+            self._run(work, _WARM_UP_STEP_S)
+            if self._compilation_seconds() - before < _COMPILING_SHARE_MAX * _WARM_UP_STEP_S:
+                return steps * _WARM_UP_STEP_S
+        raise BenchError(f"Zeebe's JVMs do not finish compiling for {work}: use an idle machine")
+
+    def _compilation_seconds(self) -> float:
+        return sum(int(node.do("compilation_ms")) for node in (self._client, self._server)) / 1e3
 
     def measure(self, work: str, seconds: float) -> Sample:
         """Measure a workload in closed loop for `seconds`, after a short warm-up."""
@@ -82,14 +95,11 @@ class RealPair:
         way = "fresh" if work == CONNECT else "pooled"
         loop = (workload.payload_bytes, workload.callers, max(1, round(seconds * 1e3)), way)
         found = json.loads(self._client.do("measure", self._server.address, *loop))
+        if found["count"] < CALLS_FOR_P99_MIN:
+            found["p99_us"] = None
         return Sample(payload_bytes=found["count"] * workload.payload_bytes, **found)
 
     def close(self) -> None:
         """Terminate both JVMs."""
         self._client.close()
         self._server.close()
-
-
-def works_of(secured: bool) -> list[str]:
-    """List the workloads to run on real Zeebe nodes. Connection setup is only measured with TLS."""
-    return [work for work in WORKS if secured or work != CONNECT]
