@@ -6,7 +6,7 @@ import queue
 import threading
 from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent import futures
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Any, Self
 
 import grpc
@@ -105,7 +105,8 @@ class Upstream(grpc.GenericRpcHandler):
         ended = threading.Event()
         self.hanging.set()
         if context.add_callback(ended.set):
-            context.send_initial_metadata(())
+            with suppress(grpc.RpcError):  # The cancellation may precede the headers.
+                context.send_initial_metadata(())
             ended.wait()
         self.cancelled.set()
         yield from ()
