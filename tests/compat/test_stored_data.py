@@ -19,9 +19,12 @@ from joserfc.jwk import ECKey
 
 import ztransport.sync as zt
 from tests.support.audit import lines_of, write
+from ztransport import open_node, pubsub
+from ztransport.broker import open_broker
 from ztransport.edge import Access, Caller
 from ztransport.edge.passwords import Passwords
 from ztransport.edge.signed_log import SigningKey, VerifierKey, verify
+from ztransport.topics import Topics
 from ztransport_bench import load
 
 pytestmark = pytest.mark.slow
@@ -204,6 +207,35 @@ def test_a_stored_edge_configuration_and_token_keys_issue_the_same_tokens(
     assert (header["kid"], claims["aud"]) == (wanted["signs"], wanted["audience"])
     assert claims["exp"] - claims["iat"] == wanted["lifetime"]
     assert ztransport("tokens", "rotate", keys).returncode == 0
+
+
+async def resume(topics, partition, position):
+    """Fill three partitions and resume. Return the first offset read from each, and the gaps."""
+    starts, gaps, shared = {}, [], {"cluster": "post", "tls": None}
+    async with (
+        open_broker("127.0.0.1:0", node_id="broker", topics=topics, **shared) as broker,
+        open_node(None, node_id="billing", **shared) as node,
+    ):
+        peer = await node.connect(broker.node.address)
+        for number in [0, 1, 2] * 4:
+            await pubsub.publish(peer, "orders", bytes([number]), partition=number)
+        async with pubsub.subscribe(
+            peer, "orders", partition=partition, position=position, on_gap=gaps.append
+        ) as orders:
+            while len(starts) < (3 if partition == "all" else 1):
+                order = await anext(orders)
+                starts.setdefault(order.payload, order.offset)
+    return [starts[payload] for payload in sorted(starts)], gaps
+
+
+@releases_with("positions")
+async def test_a_stored_position_resumes_at_its_offsets_or_reports_a_restart(stored, expected):
+    for name, (partition, epoch, starts, gaps) in expected["positions"].items():
+        position = (stored / name).read_bytes()
+        same, restarted = Topics(partitions=3), Topics(partitions=3)
+        same.epoch = bytes.fromhex(epoch)
+        assert await resume(same, partition, position) == (starts, [])
+        assert await resume(restarted, partition, position) == ([0] * len(starts), gaps)
 
 
 def subset(found, wanted):
