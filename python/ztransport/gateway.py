@@ -166,7 +166,7 @@ class Gateway:
             self.node._drain()
             while True:
                 await trio.sleep(_ANSWER_POLL_SECONDS)
-                if not any(peer._load[0] for peer in self.brokers.peers.values()):
+                if not any(peer._running_requests for peer in self.brokers.peers.values()):
                     return
 
     async def _wait_relays_ended(self, seconds: float) -> None:

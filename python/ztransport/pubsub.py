@@ -20,14 +20,7 @@ from typing import Final, Literal, NamedTuple, Self
 import ztransport as zt
 from ztransport._broker.merge import Merge, open_merge
 from ztransport._broker.reader import Reader, open_reader
-from ztransport._broker.servers import (
-    PAUSE_SECONDS_MIN,
-    TEMPORARY,
-    Source,
-    closes_within,
-    encoded,
-    now,
-)
+from ztransport._broker.servers import PAUSE_SECONDS_MIN, TEMPORARY, Source, encoded, now
 from ztransport._ztransport import Notifier
 
 __all__ = ["Delivery", "Subscriber", "publish", "subscribe"]
@@ -83,7 +76,7 @@ async def publish(
                 deadline = math.inf if timeout is None else now() + timeout - (monotonic() - began)
             # An attempt with too little time would time out, and leave the outcome unknown.
             is_safe = isinstance(error, zt.Error) and error.retry_safe
-            if not is_safe or now() + 2 * pause > deadline or await closes_within(peer, pause):
+            if not is_safe or now() + 2 * pause > deadline or await peer._closes_within(pause):
                 raise
         left = None if timeout is None else max(0.0, deadline - now())
         pause = min(2 * pause, _PAUSE_SECONDS_MAX)

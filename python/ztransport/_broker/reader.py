@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager, closing, suppress
 
 import ztransport as zt
 from ztransport._backends import base as _loop
-from ztransport._broker.servers import INTERRUPTED, Source, abandon, closes_within, now
+from ztransport._broker.servers import INTERRUPTED, Source, abandon, now
 from ztransport._broker.wire import PARTITIONS, PARTITIONS_KEY, POSITION, POSITION_KEY
 from ztransport._ztransport import Notifier
 
@@ -196,7 +196,7 @@ class Reader:
     async def _open_successor(self, on_failure: Callable[[], object]) -> None:
         if self._successor is None:
             if (pause := self._retry_at - now()) > 0:
-                await closes_within(self._source.server, pause)
+                await self._source.server._closes_within(pause)
             await self._adopt(self._source.open_patiently(self._metadata(), on_failure))
 
     def _metadata(self) -> dict[str, bytes]:

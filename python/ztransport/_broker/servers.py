@@ -33,18 +33,6 @@ def now() -> float:
     return _loop.running().now()
 
 
-async def closes_within(server: Server, seconds: float) -> bool:
-    """Wait for ``seconds``, unless the server is closed for good. Return whether it is."""
-    if isinstance(server, zt.Group):
-        await server._pool.sleep(seconds)
-        return server._pool.is_closing or server._pool.node._has_stopped_calling
-    deadline = now() + seconds
-    while (waiter := server._closing()) is not None:
-        if not await _loop.running().wait_bounded(waiter, deadline - now(), shield=False):
-            return False
-    return True
-
-
 def abandon(stream: zt.Stream) -> None:
     """End a stream so that the broker keeps its place, which a plain `close` would give up."""
     with suppress(*INTERRUPTED):
@@ -106,8 +94,7 @@ class Source:
         self.partitions_read: int | None = None
         """The number of partitions that the block reads, unless it has selected one."""
         # A peer that has dialled this node has no token, and its subscriptions are anonymous.
-        owner = server._pool.node if isinstance(server, zt.Group) else server
-        self._process: bytes = getattr(owner, "_node_token", b"")
+        self._process: bytes = getattr(server, "_node_token", b"")
         self._name = encoded(topic)
         self._number = next(_block_numbers)
         self._siblings = _open_blocks.setdefault((self._process, self._name), {})
@@ -177,13 +164,13 @@ class Source:
         try:
             return await self.open(metadata, None)
         except INTERRUPTED as error:
-            if await closes_within(self.server, PAUSE_SECONDS_MIN):
+            if await self.server._closes_within(PAUSE_SECONDS_MIN):
                 raise
             retrying = self.warnings.retrying(self.topic, error)
         on_failure()
         with retrying:
             while True:
-                is_closed = await closes_within(self.server, self.jittered_pause())
+                is_closed = await self.server._closes_within(self.jittered_pause())
                 try:
                     return await self.open(metadata, None)
                 except INTERRUPTED:

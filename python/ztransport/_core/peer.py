@@ -308,6 +308,15 @@ class Peer(PeerHandle):
         while (waiter := self._closing()) is not None:
             await waiter
 
+    async def _closes_within(self, seconds: float) -> bool:
+        """Wait up to ``seconds`` for the peer to close permanently, and return whether it has."""
+        loop = _loop.running()
+        deadline = loop.now() + seconds
+        while (waiter := self._closing()) is not None:
+            if not await loop.wait_bounded(waiter, deadline - loop.now(), shield=False):
+                return False
+        return True
+
     async def aclose(self) -> None:
         """Close the connection gracefully, and wait until it is closed.
 
@@ -316,6 +325,11 @@ class Peer(PeerHandle):
         self._close()
         self._engine.settle()
         await self.wait_closed()
+
+    @property
+    def _running_requests(self) -> int:
+        """The number of requests to this peer that await their reply, forwarded ones included."""
+        return self._load[0]
 
     @property
     def local_address(self) -> str | None:

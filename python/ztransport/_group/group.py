@@ -60,6 +60,7 @@ class Group:
     def __init__(self, pool: Pool) -> None:
         self._pool = pool
         self._engine = pool.node.engine
+        self._node_token = pool.node._node_token
         self._hedger = Hedger(pool)
         self._broadcasts = Tasks(pool.node)
 
@@ -114,6 +115,11 @@ class Group:
             with suppress(Error):  # If its connection has just ended, the key moves on.
                 return pool.usable(replica)
         raise pool.closed_error() if pool.is_closing else pool.disconnected_error()
+
+    async def _closes_within(self, seconds: float) -> bool:
+        """Wait up to ``seconds``, and return whether the group now refuses calls permanently."""
+        await self._pool.sleep(seconds)
+        return self._pool.is_closing or self._pool.node._has_stopped_calling
 
     def statistics(self) -> dict[str, GroupPeerStatistics]:
         """Return the state and the counters of each peer, connected or not, by name."""
