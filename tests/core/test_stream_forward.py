@@ -6,6 +6,7 @@ import pytest
 
 import ztransport as zt
 from tests.support.backends import every_backend, pair
+from tests.support.waiting import until
 
 
 @asynccontextmanager
@@ -40,13 +41,15 @@ async def test_lone_messages_do_not_wake_the_forwarding_task(backend, monkeypatc
 
 
 @every_backend
-async def test_a_sink_that_runs_out_of_credit_gets_everything_in_order(backend):
+async def test_a_sink_that_runs_out_of_credit_gets_everything_in_order(backend, monkeypatch):
+    waits, wait = [], zt.Stream.wait_room
+    monkeypatch.setattr(zt.Stream, "wait_room", lambda stream: waits.append(stream) or wait(stream))
     messages = [bytes([number]) * 50_000 for number in range(40)]
     async with two_echoes(backend) as (source, sink, tasks):
         tasks.start(lambda: source.forward(sink))
         tasks.start(lambda: source.send_many(messages))
-        # Nobody reads the sink's echo yet, so its first window stays full.
-        await source.acknowledged(12)
+        # Nobody reads the sink's echo yet, so it fills up. How many messages fit depends on timing.
+        await until(lambda: sink in waits)
         assert [await anext(sink) for _ in messages] == messages
         source.finish()
 
