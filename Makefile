@@ -4,10 +4,12 @@
 SHELL := bash
 .SHELLFLAGS := -eu -o pipefail -c
 .DELETE_ON_ERROR:
+# Several targets install into .venv. Cargo and pytest use all cores by themselves.
+.NOTPARALLEL:
 
 PYTHON ?= python3
 FUZZ_SECONDS ?= 60
-# What `make stress` and `make compare` run, and its arguments. Only the command line sets them,
+# What `make stress`, `make compare` and `make repeat` run. Only the command line sets them,
 # because some shells export NAME.
 NAME :=
 ARGS :=
@@ -23,7 +25,9 @@ CARGO_FUZZ_VERSION := 0.13.2
 VENV := .venv
 BIN := $(VENV)/bin
 VENV_STAMP := $(VENV)/.stamp-requirements
-# The part of the requirements that building and `make bench` need.
+# The part of the requirements that compiling needs.
+MATURIN_STAMP := $(VENV)/.stamp-maturin
+# The part that `make bench` needs besides.
 RUNTIME_STAMP := $(VENV)/.stamp-runtime
 # The part that `make test` needs besides.
 TEST_STAMP := $(VENV)/.stamp-test
@@ -45,6 +49,13 @@ absolute = $(call quoted,$(abspath $(1)))
 # A name or a path with ~ is left to the shell.
 BASE_PYTHON := $(if $(shell test -x $(call quoted,$(PYTHON)) && echo path),$(call quoted,$(PYTHON)),$(PYTHON))
 
+# The check unpacks a toolchain into this folder if the machine has no usable Rust.
+RUST := $(VENV)/rust
+PREREQUISITES := scripts/prerequisites.sh $(BASE_PYTHON) $(RUST)
+export PATH := $(abspath $(RUST)/bin):$(value PATH)
+# pyproject.toml names a wrapper of maturin's backend.
+export MATURIN_NO_MISSING_BUILD_BACKEND_WARNING := 1
+
 # Rust's default linker, lld, takes a % in the output's path for a placeholder. GNU ld does not.
 ifneq ($(findstring %,$(CURDIR)),)
 export CARGO_BUILD_RUSTFLAGS := -Clink-arg=-fuse-ld=bfd
@@ -61,6 +72,13 @@ LOCKED = $(if $(WITHOUT_GRPCIO),<(awk '/^[a-z]/ { keep = !/^grpcio/ } keep' $^),
 # Cargo shows its progress. pip stays quiet and offline, because the locked packages are installed.
 DEVELOP = PIP_QUIET=1 PIP_NO_INDEX=1 VIRTUAL_ENV=$(call absolute,$(VENV)) \
     $(call absolute,$(BIN)/maturin) develop --locked
+# Compiles both packages while pip installs $(PACKAGES). Nothing flows through the pipe: it waits for
+# both sides, and lets Ctrl-C reach both. If pip fails, it runs again, so that its error comes last.
+PACKAGES = $(RUNTIME_STAMP)
+INSTALL_PACKAGES = $(MAKE) --silent --no-print-directory --jobs=1 $(PACKAGES)
+COMPILE = { nice -n 5 $(INSTALL_PACKAGES) &>/dev/null || true; } | \
+    CARGO=$(call absolute,scripts/cargo_both.sh) BUILD_PROFILE=$(1) $(DEVELOP) --skip-install --profile $(1) \
+    && $(INSTALL_PACKAGES)
 # `maturin develop` always installs the dependencies, and grpcio is one of the benchmark's.
 DEVELOP_BENCH = cd bench && $(if $(WITHOUT_GRPCIO),$(DEVELOP_ALONE),$(DEVELOP) $(1))
 DEVELOP_ALONE = PATH=$(call absolute,$(BIN)):"$$PATH" MATURIN_PEP517_ARGS="--locked --profile $(if $(1),release,dev)" \
@@ -91,7 +109,7 @@ STRESS_NAMES := $(STRESS_TESTS) explorer storm fuzz
 COMPARISONS := contenders grpc_calls grpc_servicers grpc_sync_servicers membership sim zeebe
 
 .PHONY: help prerequisites build pgo develop test test-slow test-tools test-oldest test-trios test-all lint lint-tools audit docs rustdoc
-.PHONY: bench notebook explore stress compare interop licences scanner grpc-clients wheels lock clean
+.PHONY: bench notebook repeat explore stress compare interop licences scanner grpc-clients wheels lock clean
 .PHONY: proxies edge-tools edge-interop simulators stress-all $(STRESS_NAMES:%=stress-%) $(COMPARISONS:%=compare-%)
 
 # `make help` lists the targets marked "##".
@@ -100,51 +118,62 @@ help:
 	@printf '\n%s\n' "Names for stress: $(STRESS_NAMES)" "Names for compare: $(COMPARISONS)" | fmt -w 96
 
 prerequisites:
-	@scripts/prerequisites.sh $(BASE_PYTHON)
+	@$(PREREQUISITES)
 
-$(RUNTIME_STAMP): requirements/runtime.txt
+$(MATURIN_STAMP): LOCKED = <(awk '/^[a-z]/ { keep = /maturin/ } keep' $^)
+$(MATURIN_STAMP): requirements/runtime.txt
+$(RUNTIME_STAMP): requirements/runtime.txt | $(MATURIN_STAMP)
 $(TEST_STAMP): requirements/test.txt | $(RUNTIME_STAMP)
 $(VENV_STAMP): requirements/dev.txt | $(TEST_STAMP)
 $(VENV)/.stamp-notebook: requirements/notebook.txt | $(RUNTIME_STAMP)
-$(RUNTIME_STAMP) $(TEST_STAMP) $(VENV_STAMP) $(VENV)/.stamp-notebook:
-	@scripts/prerequisites.sh $(BASE_PYTHON)
+$(MATURIN_STAMP) $(RUNTIME_STAMP) $(TEST_STAMP) $(VENV_STAMP) $(VENV)/.stamp-notebook:
+	@$(PREREQUISITES)
 	scripts/install_locked.sh $(BASE_PYTHON) $(VENV) $(LOCKED)
 	touch $@
 
 # A build is stamped with the time at which it began, so that files edited meanwhile are newer.
-$(BUILD_STAMP): $(BUILD_SOURCES) | $(RUNTIME_STAMP)
-	@scripts/prerequisites.sh $(BASE_PYTHON)
+$(BUILD_STAMP): $(BUILD_SOURCES) | $(MATURIN_STAMP)
+	@$(PREREQUISITES)
 	@echo "Compiling the library and the benchmark: minutes the first time, seconds later"
 	@rm -f $(CURRENT_STAMP) && touch $@.begun
-	CARGO=$(call absolute,scripts/cargo_both.sh) $(DEVELOP) --release
+	@$(call COMPILE,release)
+	$(DEVELOP) --release
 	$(call DEVELOP_BENCH,--release)
 	@scripts/fix_launchers.sh $(VENV)
 	@touch -r $@.begun $(CURRENT_STAMP) && mv $@.begun $@
 
-$(CURRENT_STAMP): $(BUILD_SOURCES) | $(RUNTIME_STAMP)
-	@scripts/prerequisites.sh $(BASE_PYTHON)
+$(CURRENT_STAMP): $(BUILD_SOURCES) | $(MATURIN_STAMP)
+	@$(PREREQUISITES)
 	@rm -f $(BUILD_STAMP) && touch $@.begun
+	@$(call COMPILE,dev)
 	$(DEVELOP)
 	$(call DEVELOP_BENCH)
 	@scripts/fix_launchers.sh $(VENV)
 	@mv $@.begun $@
 
-build: $(VENV_STAMP) $(BUILD_STAMP) ## create .venv and install optimised builds of both packages
+build develop: PACKAGES = $(VENV_STAMP)
+test: PACKAGES = $(TEST_STAMP)
+notebook: PACKAGES = $(VENV)/.stamp-notebook
+
+build: $(BUILD_STAMP) $(VENV_STAMP) ## create .venv and install optimised builds of both packages
 
 # It lasts until the next change of the Rust sources.
-pgo: $(BUILD_STAMP) ## make the library's build profile-guided, which is faster (12 minutes)
+pgo: $(BUILD_STAMP) $(RUNTIME_STAMP) ## make the library's build profile-guided, which is faster (12 minutes)
 	$(BIN)/python -m scripts.pgo
 	@scripts/fix_launchers.sh $(VENV)
 
 # Keeps an optimised build that is current. Otherwise it installs the development profile, which
 # compiles faster and shares its crates with the Rust tests.
-develop: $(VENV_STAMP) $(CURRENT_STAMP)
+develop: $(CURRENT_STAMP) $(VENV_STAMP)
 
-test: $(TEST_STAMP) $(CURRENT_STAMP) ## run the quick tests of Rust and Python
+test: prerequisites $(CURRENT_STAMP) $(TEST_STAMP) ## run the quick tests of Rust and Python
 	$(CARGO_TEST) $(QUICK_CRATES) --tests --quiet
 	$(PYTEST) $(OWN_TESTS) -m "not slow and not tools" $(PYTEST_ARGS)
 	@echo "The quick tests passed. 'make test-all' adds the slow ones, the model checkers, the"
 	@echo "simulators, safe mode, the benchmark's own tests, and Java, Go and Node peers."
+
+repeat: develop ## run tests 50 times beside busy processes: ARGS="FILE -k NAME"
+	scripts/under_load.sh env $(PYTEST) --count=50 $(or $(ARGS),$(error name the tests: ARGS="FILE -k NAME"))
 
 test-all: test test-slow test-tools ## also run the slow tests, simulators, and tests with other programs
 
@@ -187,7 +216,7 @@ audit: lint-tools $(AUDIT_TOOLS)/.installed ## check the dependencies' licences 
 
 # A run starts over a hundred servers. Without bytecode, as under PYTHONDONTWRITEBYTECODE, each
 # would compile the sources again.
-bench: $(BUILD_STAMP) ## measure what encryption costs, in the process and at a proxy (4 minutes)
+bench: $(BUILD_STAMP) $(RUNTIME_STAMP) ## measure what encryption costs, in the process and at a proxy (4 minutes)
 	@$(BIN)/python -m compileall -q python bench/ztransport_bench
 	@$(BIN)/python scripts/proxies.py
 	$(BIN)/ztransport bench run $(BENCH_ARGS)
@@ -304,8 +333,7 @@ lock: $(VENV_STAMP) ## regenerate the locked requirements and the third-party li
 	$(BIN)/python scripts/licences.py
 
 clean: ## remove what make created
-	cargo clean --quiet
-	rm -rf $(VENV) $(DOCS) results .pytest_cache .mypy_cache .ruff_cache .hypothesis
+	rm -rf target $(VENV) $(DOCS) results .pytest_cache .mypy_cache .ruff_cache .hypothesis
 	find python bench tests -name __pycache__ -prune -exec rm -rf {} +
 	rm -f python/ztransport/_ztransport.*.so
 

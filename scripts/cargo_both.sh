@@ -6,6 +6,6 @@
 # that maturin sets for PyO3. Maturin's own commands then find nothing left to do.
 set -euo pipefail
 if [ "$1" = rustc ]; then
-    cargo build --release --locked --package ztransport-py --package ztransport-load
+    cargo build --profile "$BUILD_PROFILE" --locked --package ztransport-py --package ztransport-load
 fi
 exec cargo "$@"

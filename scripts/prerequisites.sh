@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
 # Names every missing prerequisite in one line each and exits 2 when there is one.
+# Usage: prerequisites.sh PYTHON [FOLDER]. Without a usable Rust, it unpacks one into FOLDER.
 set -u
 
-python=${1:-python3}
+python=${1:-python3} folder=${2:-}
 missing=0
 
 miss() {
@@ -13,7 +14,9 @@ miss() {
 has() { command -v "$1" >/dev/null 2>&1; }
 
 if [ "$(uname -s)" != Linux ]; then
-    echo "ztransport is Linux only: on macOS or Windows, build and run it in a Linux container" >&2
+    echo "ztransport is Linux only. On macOS or Windows, start a Linux container from a checkout:
+    docker build -t ztransport -f Containerfile .
+    docker run -it --name ztransport ztransport" >&2
     exit 2
 fi
 
@@ -24,6 +27,15 @@ elif ! "$python" -c 'import sys; sys.exit(sys.version_info < (3, 11))' >/dev/nul
 elif ! "$python" -c 'import ensurepip, venv' >/dev/null 2>&1; then
     miss "the venv module of $python: on Debian, apt-get install python3-venv"
 fi
+
+if ! has cc && ! has gcc && ! has clang; then
+    miss "a C compiler (cc): on Debian, apt-get install build-essential"
+fi
+
+# Downloads nothing while another prerequisite is missing.
+unpack_rust() {
+    [ -n "$folder" ] && [ "$missing" = 0 ] && "$python" "${0%/*}/rust.py" "$folder"
+}
 
 # Prints the command that gives this machine a current Rust.
 rust_command() {
@@ -38,13 +50,9 @@ rust_command() {
 
 # Without a toolchain, rustup's cargo exists but fails.
 if ! version=$(cargo --version 2>/dev/null); then
-    miss "cargo, of Rust 1.88 or newer. Run: $(rust_command)"
+    unpack_rust || miss "cargo, of Rust 1.88 or newer. Run: $(rust_command)"
 elif ! awk '{ split($2, v, "."); exit !(v[1] > 1 || (v[1] == 1 && v[2] >= 88)) }' <<<"$version"; then
-    miss "${version%% (*} is older than 1.88. Run: $(rust_command)"
-fi
-
-if ! has cc && ! has gcc && ! has clang; then
-    miss "a C compiler (cc): on Debian, apt-get install build-essential"
+    unpack_rust || miss "${version%% (*} is older than 1.88. Run: $(rust_command)"
 fi
 
 exit $((missing * 2))

@@ -100,3 +100,15 @@ jobs:
       - name: Fail if the newest release of Trio is untested
         if: ${{ !cancelled() && matrix.trio == 'trio' }}
         run: .venv/bin/python -m pytest tests/core/test_trio_internals.py
+
+  container:
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v5
+      - run: docker build -t ztransport -f Containerfile .
+      - run: docker run --init ztransport make test

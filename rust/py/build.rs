@@ -15,7 +15,6 @@ const CRATES: [(&str, &str); 3] = [
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {
-    // A build script runs before the crates that would fail with less helpful errors.
     if env::var("CARGO_CFG_TARGET_OS")? != "linux" {
         return Err("ztransport is Linux only: on macOS or Windows, use a Linux container".into());
     }
