@@ -319,11 +319,9 @@ def _job(config: pytest.Config, own: dict[str, Any]) -> Job:
     named = [one for one in workloads.load_workloads() if one in config.getoption("keyword")]
     if job.profile.custom is None:
         every = tuple(dict.fromkeys([*job.profile.workloads, *named]))
-        closed = tuple(one for one in job.profile.throughput_only if one not in WITH_LATENCY)
         # A test may assert on any workload, so none is cut to one round.
-        job.profile = dataclasses.replace(
-            job.profile, workloads=every, throughput_only=closed, one_round=()
-        )
+        profile = job.profile.with_rows(one_round=False).with_rows(WITH_LATENCY, closed_only=False)
+        job.profile = dataclasses.replace(profile, workloads=every)
     return job
 
 

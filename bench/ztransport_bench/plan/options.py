@@ -37,13 +37,15 @@ def changed(
     names = tuple(dict.fromkeys(only or profile.variants))
     variants.resolved(names, {}, [one for one in without if one != "relay"])
     longer = 1.0 if seconds is None else seconds / (profile.open_s + profile.closed_s)
+    if only:
+        profile = profile.with_rows(without=())
+    if seconds is not None:
+        profile = profile.with_rows(closed_s=None, one_round=False)
     return dataclasses.replace(
         profile,
         variants=names,
         without=tuple(without),
-        lead_without=() if only else profile.lead_without,
         open_s_is_fixed=seconds is not None,
-        one_round=profile.one_round if seconds is None else (),
         has_time_limit=profile.has_time_limit and blocks is None,
         workloads=_each_once(works or profile.workloads),
         closed_factors=profile.closed_factors if seconds is None else (1.0, 1.0),

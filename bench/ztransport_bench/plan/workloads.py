@@ -29,10 +29,8 @@ SENDS_MIN = 5
 """
 START_S = 0.4
 """The estimated time to start and stop one variant's processes, for planning."""
-SPARSE_BLOCKS = 6
-"""The number of blocks (repetitions) for a workload listed in `Profile.sparse`: the minimum for a
-verdict on significance.
-"""
+VERDICT_BLOCKS = 6
+"""The fewest blocks (repetitions) that give a verdict on significance."""
 OPENING_BLOCKS, OPENING_SHARE = 3, 0.25
 """The number of blocks that measure only `Profile.lead`, and their share of the usual rounds. They
 give a first interval early.
@@ -119,6 +117,20 @@ class Workload:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Row:
+    """Where a workload's schedule differs from its profile's. profiles.toml explains the fields."""
+
+    role: Literal["lead", "featured"] | None = None
+    rate: float | None = None
+    closed_only: bool = False
+    open_s: float | None = None
+    closed_s: float | None = None
+    blocks: int | None = None
+    one_round: bool = False
+    without: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Profile:
     """The plan of a run, with durations in seconds. profiles.toml explains the fields."""
 
@@ -134,16 +146,7 @@ class Profile:
     sweep: tuple[float, ...] = (1.0,)
     latency_rate: float | None = None
     closed_factors: tuple[float, float] = (1.0, 1.0)
-    throughput_only: tuple[str, ...] = ()
-    sparse: tuple[str, ...] = ()
-    """Workloads that are measured in only `SPARSE_BLOCKS` of the repetitions, to save time."""
-    lead: tuple[str, ...] = ()
-    lead_rate: float | None = None
-    lead_without: tuple[str, ...] = ()
-    featured: tuple[str, ...] = ()
-    featured_rate: float | None = None
-    featured_s: float = 0.0
-    one_round: tuple[str, ...] = ()
+    rows: Mapping[str, Row] = field(default_factory=dict)
     stated_s: float = 0.0
     open_s_is_fixed: bool = False
     """Whether the user chose `open_s`, which then holds for every rate."""
@@ -173,9 +176,18 @@ class Profile:
 
     def focused(self) -> Profile:
         """Return the plan for workloads that the user names or describes, instead of the suite."""
-        whole = replace(self, latency_rate=None, throughput_only=(), sparse=(), focus={})
-        whole = replace(whole, lead=(), featured=(), one_round=(), has_time_limit=False)
+        whole = replace(self, latency_rate=None, rows={}, focus={}, has_time_limit=False)
         return replace(whole, **_frozen(self.focus))
+
+    def row(self, name: str) -> Row:
+        """Return a workload's schedule. Without a row of its own, it has the profile's values."""
+        return self.rows.get(name, Row())
+
+    def with_rows(self, only: Collection[str] | None = None, **changes: Any) -> Profile:
+        """Return a copy with these changes in every row, or in `only` those of some workloads."""
+        names = self.rows if only is None else only
+        changed = {name: replace(self.row(name), **changes) for name in names}
+        return replace(self, rows={**self.rows, **changed})
 
     def work(self, name: str) -> Workload:
         """Look up a workload by name: the user's own, or a preset."""
@@ -224,7 +236,7 @@ class Profile:
         own = (
             replace(one, protocol=work.protocol, is_cluster=work.is_cluster)
             for one in able
-            if name not in self.shown or one.shape not in self.lead_without
+            if one.shape not in self.row(name).without
         )
         return [one for one in own if one.key not in self.skipped]
 
@@ -234,25 +246,30 @@ class Profile:
         return list(dict.fromkeys(one for name in self.workloads for one in self.variants_of(name)))
 
     @property
-    def leading(self) -> tuple[str, ...]:
-        """The workloads of `lead` that this run measures."""
-        return tuple(name for name in self.workloads if name in self.lead)
+    def lead(self) -> tuple[str, ...]:
+        """The workloads of the first answer."""
+        return tuple(name for name in self.workloads if self.row(name).role == "lead")
 
     @property
-    def shown(self) -> tuple[str, ...]:
-        """The workloads of `lead` and `featured` that this run measures."""
-        return tuple(name for name in self.workloads if name in (*self.lead, *self.featured))
+    def featured(self) -> tuple[str, ...]:
+        """The workloads that the summary shows with the `lead`."""
+        return tuple(name for name in self.workloads if self.row(name).role == "featured")
+
+    @property
+    def throughput_only(self) -> tuple[str, ...]:
+        """The workloads that are measured in closed loop alone."""
+        return tuple(name for name, row in self.rows.items() if row.closed_only)
 
     @property
     def opening_blocks(self) -> int:
         """The number of blocks at the start that briefly measure only the leading workloads."""
         if self.is_opening:
             return self.blocks
-        return min(OPENING_BLOCKS, max(0, self.blocks - SPARSE_BLOCKS)) if self.leading else 0
+        return min(OPENING_BLOCKS, max(0, self.blocks - VERDICT_BLOCKS)) if self.lead else 0
 
     def opening(self) -> Profile:
         """Return the plan of the `opening_blocks` alone."""
-        return replace(self, workloads=self.leading, blocks=self.opening_blocks, is_opening=True)
+        return replace(self, workloads=self.lead, blocks=self.opening_blocks, is_opening=True)
 
     def share_of(self, block: int) -> float:
         """The part of the usual rounds that a block gets."""
@@ -261,13 +278,12 @@ class Profile:
     def blocks_of(self, name: str) -> range:
         """The numbers of the blocks (repetitions) in which the named workload is measured.
 
-        Only the lead has the opening. A sparse workload's blocks follow it at once, so that a run
-        that is short of time keeps them.
+        Only the lead has the opening. A workload with few blocks gets those that follow it at once,
+        so that a run that is short of time keeps them.
         """
-        if name in self.lead or not self.leading:
+        if name in self.lead or not self.lead:
             return range(self.blocks)
-        later = range(self.opening_blocks, self.blocks)
-        return later[:SPARSE_BLOCKS] if name in self.sparse else later
+        return range(self.opening_blocks, self.blocks)[: self.row(name).blocks]
 
     def open_blocks_of(self, name: str) -> list[int]:
         """The numbers of the blocks that also measure the named workload in open loop."""
@@ -275,16 +291,14 @@ class Profile:
 
     def latency_rate_of(self, name: str) -> float | None:
         """The one rate at which the named workload's latency is measured; None for a sweep."""
-        if name in self.featured:
-            return self.featured_rate
-        return self.lead_rate if name in self.lead else self.latency_rate
+        return self.row(name).rate or self.latency_rate
 
     def open_s_at(self, rate: float, name: str = "") -> float:
         """The seconds of open-loop measurement per variant and repetition, at this rate."""
         if self.open_s_is_fixed:
             return self.open_s
-        if name in self.featured:
-            return max(self.open_s, self.featured_s)
+        if own_s := self.row(name).open_s:
+            return own_s
         is_stated = name in self.lead or self.rates == (rate,)
         seconds = max(self.open_s, self.stated_s) if is_stated else self.open_s
         for_p99_s = P99_SAMPLES / rate / self.blocks
@@ -304,10 +318,9 @@ class Profile:
 
     def closed_s_of(self, name: str) -> float:
         """The seconds of closed-loop measurement per variant and repetition, for this workload."""
-        if name in self.one_round:
+        if (row := self.row(name)).one_round:
             return min(self.closed_s, ONE_ROUND_S)
-        longer = {*self.shown} - {*self.sparse} if self.leading else self.workloads[:1]
-        return self.closed_s * self.closed_factors[name not in longer]
+        return row.closed_s or self.closed_s * self.closed_factors[name not in self.workloads[:1]]
 
     @property
     def seconds_expected(self) -> float:
@@ -323,7 +336,7 @@ class Profile:
     def _count_of(self, name: str) -> int:
         """Count a workload's variants. Unlike `variants_of`, this works before `resolved`."""
         group = self.work(name).group
-        omitted = tuple(f"proxy-{shape}:" for shape in self.lead_without if name in self.shown)
+        omitted = tuple(f"proxy-{shape}:" for shape in self.row(name).without)
         return sum(
             variants.carries(one, group) and not one.startswith(omitted) for one in self.variants
         )
@@ -362,7 +375,12 @@ def _preset(name: str, table: Table) -> Workload:
 @cache
 def load_profiles() -> dict[str, Profile]:
     """The shipped profiles by name."""
-    return {name: parsed(Profile, name, table) for name, table in _tables("profiles").items()}
+    return {name: _profile(name, table) for name, table in _tables("profiles").items()}
+
+
+def _profile(name: str, table: Table) -> Profile:
+    rows = {work: Row(**_frozen(row)) for work, row in table["workloads"].items()}
+    return parsed(Profile, name, {**table, "workloads": list(rows), "rows": rows})
 
 
 def workload(name: str) -> Workload:

@@ -352,7 +352,7 @@ def _grown_s(wait_s: float) -> float:
 def open_windows(profile: Profile, name: str, rate: float, found: Calibration) -> tuple[float, int]:
     """Return an open-loop measurement's seconds, and how many a variant gets per repetition."""
     total_s = open_window_s(profile, rate, found.latency_s, found.tail_s, name)
-    is_shown = name not in profile.one_round and rate in (profile.rates or [rate])
+    is_shown = not profile.row(name).one_round and rate in (profile.rates or [rate])
     if not is_shown or rate >= found.least_rate:
         return total_s, 1
     # Over n arrivals, an M/M/1 queue that starts empty is too short by load / (1 - load)² / n.

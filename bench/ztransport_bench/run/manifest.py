@@ -128,7 +128,7 @@ def _scenario(profile: Profile, names: list[str], placement: Record) -> Record:
         "sparse": {
             name: count
             for name, count in blocks.items()
-            if name in profile.sparse or count < profile.blocks
+            if profile.row(name).blocks or count < profile.blocks
         }
         or None,
         "throughput_only": list(profile.throughput_only),
@@ -146,8 +146,8 @@ def _cluster(profile: Profile, placement: Record) -> Record:
     return {
         "cluster": names,
         "cluster_placement": placement,
-        "lead": list(profile.leading),
-        "shown": list(profile.shown) if profile.leading else [],
+        "lead": list(profile.lead),
+        "shown": [*profile.lead, *profile.featured] if profile.lead else [],
     }
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-from dataclasses import replace
 from statistics import median
 
 from tests.support.checks import Finding
@@ -38,7 +37,7 @@ def _run(variants: tuple[str, ...], planted: str, share: float) -> Run:
     os.environ[VARIABLE] = f"{planted}={share}"
     profile = profile_of(Settings(handler=f"{__name__}:handle", variant=variants))
     with scratch_folder("planted") as folder:
-        closed = replace(profile, throughput_only=("custom",))
+        closed = profile.with_rows(["custom"], closed_only=True)
         runner.run(closed, folder / "run", lambda _: None, seed=None, command="planted")
         return open_run(folder / "run")
 
