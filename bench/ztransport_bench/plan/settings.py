@@ -40,9 +40,12 @@ PATTERNS = {
     "publish": "publish",
     "gateway": "gateway",
     "cluster": "cluster",
+    "cluster-publish": "cluster, publish to delivery",
     "connect": "new connection and one request",
     "grpc": "gRPC",
 }
+THROUGH_GATEWAY = {"gateway": "request", "cluster": "cluster", "cluster-publish": "publish"}
+"""The `Workload.pattern` of each `--pattern` that has a gateway."""
 SERVERS = {"ztransport": "ztransport.grpc", "grpcio": "grpc.aio"}
 SIZE, TIMESTAMP_BYTES = 128, 16
 CONNECTIONS_MAX, IN_FLIGHT_MAX = 9_000, 65_536
@@ -233,19 +236,20 @@ def _workload(settings: Settings, endpoints: Sequence[Target]) -> Workload | Non
         return None
     pattern = _pattern(settings, endpoints)
     method, payload = _call(settings, pattern, endpoints)
-    size = _size(settings.size, payload, pattern)
+    traffic = THROUGH_GATEWAY.get(pattern, pattern)
+    size = _size(settings.size, payload, traffic)
     connections = settings.count("connections", 1, CONNECTIONS_MAX) or 1
     in_flight = settings.count("in_flight", connections, IN_FLIGHT_MAX)
-    if pattern == variants.CLUSTER and settings.connections is None:
+    if pattern.startswith(variants.CLUSTER) and settings.connections is None:
         connections = math.gcd(CLUSTER_CLIENTS, in_flight or CLUSTER_CLIENTS)
     if pattern == "connect" and settings.connections is not None:
         in_flight = in_flight or connections
-    publishes = pattern == "publish"
+    publishes = traffic == "publish"
     return Workload(
         name=CUSTOM,
         title=f"{method or PATTERNS[pattern]}, {_shown_payload(size, payload)}",
-        pattern=cast("Any", "request" if pattern == "gateway" else pattern),
-        via="gateway" if pattern in ("gateway", variants.CLUSTER) else "broker",
+        pattern=cast("Any", traffic),
+        via="gateway" if pattern in THROUGH_GATEWAY else "broker",
         payload_bytes=size,
         payload=None if isinstance(payload, Bodies) else payload,
         bodies=payload if isinstance(payload, Bodies) else None,

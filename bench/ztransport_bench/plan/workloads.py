@@ -84,7 +84,7 @@ class Workload:
     @property
     def is_cluster(self) -> bool:
         """Whether the workload needs the variants' cluster: see `Variant.is_cluster`."""
-        return self.pattern == variants.CLUSTER
+        return self.pattern == variants.CLUSTER or (self.pattern, self.via) == ("publish", "gateway")
 
     @property
     def group(self) -> str:
@@ -94,7 +94,7 @@ class Workload:
     @property
     def traffic(self) -> str:
         """The load generator's pattern."""
-        return "request" if self.is_cluster or self.pattern == "grpc" else self.pattern
+        return "request" if self.pattern in (variants.CLUSTER, GRPC) else self.pattern
 
     @property
     def in_flight(self) -> int:

@@ -216,9 +216,7 @@ class Calibrator:
         """
         seconds = max(PROBE_S, LATENCIES_MIN * found.latency_s)
         most = in_flight_max(self._work, rate, peak, found.latency_s)
-        asked = Asked(
-            self._variants[name], self._work, rate, seconds, self._profile.warm_up_s, 0, most
-        )
+        asked = replace(self._probe(name, self._work, seconds), rate=rate, in_flight_max=most)
         achieved = []
         for _ in range(PROBES):
             measured = self._session.measure(asked).measured
@@ -268,11 +266,15 @@ class Calibrator:
             return None
         return float(result["completed"] / result["seconds"] / work.deliveries)
 
+    def _probe(self, name: str, work: Workload, seconds: float) -> Asked:
+        # The seed names the topic. Each set of open connections needs its own, or its idle
+        # subscriber would make the broker queue all that the others publish.
+        variant, warm_up_s = self._variants[name], min(seconds, self._profile.warm_up_s)
+        return Asked(variant, work, None, seconds, warm_up_s, work.senders, keeps_connections=True)
+
     def _closed(self, name: str, work: Workload, seconds: float) -> Result | None:
-        warm_up_s, begun = min(seconds, self._profile.warm_up_s), time.monotonic()
-        outcome = self._session.measure(
-            Asked(self._variants[name], work, None, seconds, warm_up_s, keeps_connections=True)
-        )
+        begun = time.monotonic()
+        outcome = self._session.measure(self._probe(name, work, seconds))
         if outcome.measured is None or outcome.measured.said["errors"].keys() - statuses.FAILURES:
             errors = outcome.measured and outcome.measured.said["errors"]
             self._failure = str(next(iter(outcome.mishaps), errors))
