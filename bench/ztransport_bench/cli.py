@@ -163,8 +163,8 @@ def run_command(
         Texts,
         _option(
             "RATE",
-            "Offered messages/s, such as 20k; repeat it for a sweep (default: fractions of "
-            "plaintext's capacity).",
+            "Offered messages/s, such as 20k; repeatable. auto climbs to saturation (default: "
+            "fractions of plaintext's capacity).",
             LOAD,
         ),
     ] = None,
@@ -224,8 +224,8 @@ def run_command(
         Text,
         _rare(
             "SECONDS",
-            "Time per variant and block: one open-loop window plus all closed-loop ones (default: "
-            "1.4 for your workload, less for the presets).",
+            "Time per variant and block: one unbroken open-loop window plus all closed-loop ones "
+            "(default: 1.9 for your workload, in short windows).",
             MEASUREMENT,
         ),
     ] = None,

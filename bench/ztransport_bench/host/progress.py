@@ -41,7 +41,8 @@ class Progress:
         """Show a progress line, replacing the previous one on a terminal."""
         stage = line.partition(",")[0]
         if self._console.is_terminal:
-            if not self._preview or time.monotonic() - self._drawn_at > REDRAW_S:
+            is_new = stage != self._stage
+            if is_new or not self._preview or time.monotonic() - self._drawn_at > REDRAW_S:
                 self._draw(line)
         elif stage != self._stage:
             self._console.print(

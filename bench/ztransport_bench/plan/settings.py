@@ -163,6 +163,8 @@ def profile_of(settings: Settings) -> Profile:
     profile, endpoints = workloads.profile(str(settings.profile)), _targets(settings)
     if custom := _workload(settings, endpoints):
         profile = profile.focused()
+    if _is_ladder(settings):
+        profile = profile.as_ladder()
     if endpoints and not settings.capacity and settings.in_flight is None:
         # An external target may be in production, so a closed loop saturates it only on explicit
         # request.
@@ -185,7 +187,8 @@ def profile_of(settings: Settings) -> Profile:
         profile = dataclasses.replace(profile, targets=endpoints, variants=names)
     for name in settings.names("variant"):
         _require_measurable(name, profile)
-    rates = sorted({_rate(one, profile.open_s) for one in _listed(settings.rate)})
+    given = [] if profile.is_ladder else _listed(settings.rate)
+    rates = sorted({_rate(one, profile.open_s) for one in given})
     return dataclasses.replace(
         profile,
         rates=tuple(rates),
@@ -194,6 +197,21 @@ def profile_of(settings: Settings) -> Profile:
         p99_s=budget(settings.p99),
         label=None if settings.label is None else str(settings.label),
     )
+
+
+def _is_ladder(settings: Settings) -> bool:
+    """Whether `--rate auto` is given. Raises BenchError if another setting conflicts with it."""
+    words = {str(one).strip().lower() for one in _listed(settings.rate)}
+    if "auto" not in words:
+        return False
+    if len(words) > 1:
+        raise BenchError("--rate auto chooses all the rates: give it alone, or give only numbers")
+    if settings.target and not settings.capacity:
+        raise BenchError(
+            "--rate auto saturates a target, which may be in production: give --capacity too, or "
+            "choose the rates"
+        )
+    return True
 
 
 def _require_measurable(variant: str, profile: Profile) -> None:

@@ -40,6 +40,10 @@ P99_SAMPLES, P99_WINDOW_S_MAX = 1_200, 2.5
 """A p99 needs 1,000 samples. The windows at a rate that the user chose grow, up to this many
 seconds, until all blocks together expect `P99_SAMPLES`.
 """
+UNBROKEN_S = 20.0
+"""The length of the final window, which shows the pauses that short windows hide."""
+LADDER_OPEN_S, LADDER_CLOSED_S, LADDER_RATES = 0.2, 0.09, 8
+"""For `--rate auto`: `Profile.open_s` and `closed_s`, and the usual number of rates."""
 CLOSED_OVERHEAD, OPEN_OVERHEAD = 1.35, 1.15
 """Elapsed time per second measured, in closed and open loop, for estimating a run's duration. It
 includes warm-ups and the reference echo that tracks the machine's speed.
@@ -149,7 +153,7 @@ class Profile:
     rows: Mapping[str, Row] = field(default_factory=dict)
     stated_s: float = 0.0
     open_s_is_fixed: bool = False
-    """Whether the user chose `open_s`, which then holds for every rate."""
+    """Whether the user chose `open_s`, which is then one window at every rate."""
     has_time_limit: bool = True
     """Whether the run ends after `seconds_max`, even if blocks are missing."""
     is_opening: bool = False
@@ -167,6 +171,8 @@ class Profile:
     """Whether the preflight check has already run the user's handler and payload function."""
     rates: tuple[float, ...] = ()
     """Offered rates that the user chose, in messages per second."""
+    is_ladder: bool = False
+    """Whether the run chooses rates up to each variant's saturation, for `--rate auto`."""
     cipher_suite: str = CIPHER_SUITE
     rtt_s: float = 0.0
     """The emulated round-trip time."""
@@ -178,6 +184,19 @@ class Profile:
         """Return the plan for workloads that the user names or describes, instead of the suite."""
         whole = replace(self, latency_rate=None, rows={}, focus={}, has_time_limit=False)
         return replace(whole, **_frozen(self.focus))
+
+    def as_ladder(self) -> Profile:
+        """Return the plan for `--rate auto`, which has little time for each of its many rates."""
+        omitted = (*variants.TWINS, f"proxy-{variants.MTLS}:{variants.AUTO}")
+        return replace(
+            self.focused(),
+            is_ladder=True,
+            variants=tuple(name for name in self.variants if name not in omitted),
+            blocks=VERDICT_BLOCKS,
+            open_s=LADDER_OPEN_S,
+            closed_s=LADDER_CLOSED_S,
+            closed_factors=(1.0, 1.0),
+        )
 
     def row(self, name: str) -> Row:
         """Return a workload's schedule. Without a row of its own, it has the profile's values."""
@@ -302,11 +321,28 @@ class Profile:
         is_stated = name in self.lead or self.rates == (rate,)
         seconds = max(self.open_s, self.stated_s) if is_stated else self.open_s
         for_p99_s = P99_SAMPLES / rate / self.blocks
-        if rate in self.rates:
+        if rate in self.rates or self.is_ladder:
             return max(seconds, min(P99_WINDOW_S_MAX, for_p99_s))
         if self.rates and self.stated_s:  # the rest of the sweep gives time to the user's rate
             return max(seconds / 2, min(seconds, for_p99_s))
         return seconds
+
+    @property
+    def checks_tail(self) -> bool:
+        """Whether the run ends with an unbroken window: for the user's code, or a p99 budget."""
+        return bool(self.p99_s or (self.custom and self.custom.handler))
+
+    def unbroken_s(self, rate: float = math.inf) -> float:
+        """The length of the final unbroken window at this rate.
+
+        It follows the user's --seconds, so that a short run stays short. At a low rate it grows to
+        collect a p99, up to the time that all blocks together had.
+        """
+        for_p99_s = min(P99_SAMPLES / rate, self.open_s_at(rate) * self.blocks)
+        if not self.open_s_is_fixed:
+            return max(UNBROKEN_S, for_p99_s)
+        chosen_s = self.open_s + self.closed_s
+        return max(chosen_s, min(UNBROKEN_S, chosen_s * self.blocks), for_p99_s)
 
     @property
     def steps(self) -> tuple[float, ...]:
@@ -343,6 +379,7 @@ class Profile:
 
     def _seconds_expected_of(self, name: str) -> float:
         rates = len(self.rates) if len(self.rates) > 1 or self.targets else len(self.steps) or 1
+        rates = LADDER_RATES if self.is_ladder else rates
         known = self.rates or tuple(filter(None, [self.latency_rate_of(name)]))
         open_s = (rates - len(known)) * self.open_s + sum(self.open_s_at(at, name) for at in known)
         open_s *= sum(map(self.share_of, self.open_blocks_of(name)))

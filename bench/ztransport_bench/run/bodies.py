@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 from ztransport_bench.host.errors import HandlerError
-from ztransport_bench.host.processes import Role
+from ztransport_bench.host.processes import ANSWER_S_MAX, Role
 from ztransport_bench.plan import payloads
 from ztransport_bench.plan.payloads import Bodies
 from ztransport_bench.run import body_maker
@@ -62,7 +62,7 @@ class Supply:
             count += 4 * spec.work.in_flight
         else:
             count = spec.rate * seconds + POISSON_DEVIATIONS * math.sqrt(spec.rate * seconds)
-        self._make(COUNT_MIN + math.ceil(count))
+        self._make(COUNT_MIN + math.ceil(count), ANSWER_S_MAX * max(1.0, seconds))
         return {"bodies_file": str(self._file)}
 
     def note(self, spec: Asked, result: Result) -> None:
@@ -76,10 +76,11 @@ class Supply:
         elif spec.rate is None:
             self._rates[spec.variant.name] = result["sent"] / result["seconds"]
 
-    def _make(self, count: int, *, with_hash: bool = False) -> str:
+    def _make(self, count: int, seconds_max: float = ANSWER_S_MAX, *, with_hash: bool = False) -> str:
         assert self._maker is not None  # only called if there is a payload function
         numbers = [self._next, self._next + count * self._step, self._step]
-        reply = self._maker.ask({"numbers": numbers, "file": str(self._file), "hash": with_hash})
+        self._maker.tell({"numbers": numbers, "file": str(self._file), "hash": with_hash})
+        reply = self._maker.answer(seconds_max)
         if "error" in reply:
             raise HandlerError(reply["error"])
         self._next += reply["count"] * self._step

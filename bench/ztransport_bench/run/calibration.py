@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import time
 from dataclasses import dataclass, replace
+from functools import partial
 from statistics import geometric_mean, median
 
 from ztransport_bench.analysis import metrics, statuses, validity
@@ -14,7 +15,7 @@ from ztransport_bench.plan import payloads, variants
 from ztransport_bench.plan.settings import CUSTOM, SERVERS
 from ztransport_bench.plan.targets import GRPC
 from ztransport_bench.plan.workloads import SENDS_MIN, Profile, Workload
-from ztransport_bench.run import capacity
+from ztransport_bench.run import capacity, ladder
 from ztransport_bench.run.capacity import BACKLOG_S, Capacity
 from ztransport_bench.run.driver import IN_FLIGHT_MAX, KEPT_WARM_UP_SHARE, Asked, Result
 from ztransport_bench.run.session import Session
@@ -29,6 +30,7 @@ __all__ = [
     "start_of_search",
     "sweep",
     "title",
+    "unbroken_window_s",
 ]
 
 WINDOW_S = 0.03
@@ -66,6 +68,8 @@ measurements that this time is divided into.
 PEAK_S = 1.0
 PROBE_S, PROBES = 0.1, 3
 """A variant cannot carry a rate if it falls behind in each of `PROBES` windows of `PROBE_S`."""
+LIMIT_PROBE_S = 0.25
+"""The same near saturation, where a steady latency must not read as falling behind."""
 CARRIED_SHARE = 0.7
 """The most that a lowered rate takes of what the slowest variant achieved."""
 START_BYTES, START_S = 256 << 10, 0.01
@@ -203,25 +207,38 @@ class Calibrator:
         if (rate := self._profile.latency_rate_of(self._work.name)) is None:
             return sweep(self._profile, self._work, peak)
         for name in reversed(self._names):  # the longest path first
-            if (achieved := self._falls_behind(name, rate, found, peak)) is not None:
+            if achieved := self._falls_behind(name, found, peak, PROBE_S, rate):
                 rate = lower_rate(achieved)
         return [rate] if rate * self._profile.open_s >= SENDS_MIN else []
 
+    def ladder(self, found: Calibration, peak: float) -> tuple[list[float], dict[str, float]]:
+        """Choose the rates of `--rate auto`, and the highest of them that each variant gets."""
+        start = min(peak, found.least_rate or peak) / 2
+        limits = {
+            name: ladder.limit(start, partial(self._falls_behind, name, found, peak, LIMIT_PROBE_S))
+            for name in self._names
+        }
+        rates = ladder.rates(limits.values())
+        rates = [rate for rate in rates if rate * self._profile.open_s_at(rate) >= SENDS_MIN]
+        limits[self._names[0]] = math.inf  # every window needs one of the baseline to pair with
+        return rates, {name: ladder.ceiling(rates, most) for name, most in limits.items() if rates}
+
     def _falls_behind(
-        self, name: str, rate: float, found: Calibration, peak: float
+        self, name: str, found: Calibration, peak: float, probe_s: float, rate: float
     ) -> float | None:
         """Return the most that an overloaded variant achieves; None if it carries the rate.
 
-        A variant that fails for another reason lowers no rate: its windows report the failure.
+        That is 0 for a variant that fails for another reason, which its windows will report.
         """
-        seconds = max(PROBE_S, LATENCIES_MIN * found.latency_s)
+        seconds = max(probe_s, LATENCIES_MIN * found.latency_s, _grown_s(found.tail_s))
+        seconds = min(max(seconds, SENDS_MIN / rate), _sends_max(self._work) / rate)
         most = in_flight_max(self._work, rate, peak, found.latency_s)
         asked = replace(self._probe(name, self._work, seconds), rate=rate, in_flight_max=most)
         achieved = []
         for _ in range(PROBES):
             measured = self._session.measure(asked).measured
             if measured is None or not (result := measured.said)["completed"]:
-                return None
+                return 0.0
             is_late = result["seconds"] - found.latency_s > (1 + metrics.LAG_SHARE_MAX) * seconds
             if not is_late and not validity.OVERLOAD_ERRORS & result["errors"].keys():
                 return None
@@ -355,7 +372,7 @@ def open_windows(profile: Profile, name: str, rate: float, found: Calibration) -
     """Return an open-loop measurement's seconds, and how many a variant gets per repetition."""
     total_s = open_window_s(profile, rate, found.latency_s, found.tail_s, name)
     is_shown = not profile.row(name).one_round and rate in (profile.rates or [rate])
-    if not is_shown or rate >= found.least_rate:
+    if profile.open_s_is_fixed or profile.is_ladder or not is_shown or rate >= found.least_rate:
         return total_s, 1
     # Over n arrivals, an M/M/1 queue that starts empty is too short by load / (1 - load)² / n.
     load = rate / found.least_rate
@@ -376,6 +393,11 @@ def open_window_s(
     """Return a variant's seconds at this rate per repetition, which `open_windows` divides."""
     seconds = max(profile.open_s_at(rate, name), LATENCIES_MIN * latency_s, _grown_s(tail_s))
     return min(seconds, _sends_max(profile.custom) / rate)
+
+
+def unbroken_window_s(profile: Profile, rate: float) -> float:
+    """Return the length of the final unbroken window at this rate."""
+    return min(profile.unbroken_s(rate), _sends_max(profile.custom) / rate)
 
 
 def _sends_max(work: Workload | None) -> float:

@@ -42,6 +42,7 @@ __all__ = [
 RESULTS = Path("results")
 DRAWN_SEED_BITS = 32
 SETTINGS = {
+    "ladder": "choice of rates (--rate auto)",
     "variants": "variants (--variant, --without)",
     "workloads": "workloads (--workload)",
     "blocks_asked": "blocks (--blocks)",
@@ -133,6 +134,7 @@ def _scenario(profile: Profile, names: list[str], placement: Record) -> Record:
         or None,
         "throughput_only": list(profile.throughput_only),
         "rates_asked": list(profile.rates),
+        **({"ladder": True} if profile.is_ladder else {}),
         "emulated_rtt_s": profile.rtt_s,
         "placement": placement,
         **{name: {} for name in MEASURED},
@@ -213,9 +215,10 @@ def differs(old: Record, new: Record) -> str | None:
     as_before = f"resume it with `{old['command']}`"
     if new["seed"] not in (None, old["seed"]):
         return f"begun with seed {old['seed']}, not {new['seed']} (--seed): {as_before}"
+    measured = (*MEASURED, "rates_asked") if new["scenario"].get("ladder") else MEASURED
     for name in [*SETTINGS, *new["scenario"]]:
         was, now = old["scenario"].get(name), new["scenario"].get(name)
-        if was != now and name not in MEASURED:
+        if was != now and name not in measured:
             if name == "custom":
                 return f"begun with another workload, or with other code: {as_before}"
             what = SETTINGS.get(name, name)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import asdict, replace
 from itertools import groupby, pairwise
 from pathlib import Path
@@ -18,7 +18,7 @@ from ztransport_bench.host.cpu import unmeasured
 from ztransport_bench.plan import variants
 from ztransport_bench.plan.workloads import Profile
 from ztransport_bench.run import calibration, manifest
-from ztransport_bench.run.blocks import Cell, Place
+from ztransport_bench.run.blocks import OPEN, Cell, Place
 from ztransport_bench.run.calibration import Calibration, Calibrator
 from ztransport_bench.run.driver import Asked, Measured
 from ztransport_bench.run.hosts import Hosts
@@ -41,6 +41,7 @@ FIRST_ROUNDS_S = 3.0
 
 Told = Callable[[str], None]
 Shown = Callable[[RunDirectory], None]
+Checks = Callable[[RunDirectory], Iterable[tuple[str, str, float]]]
 
 
 def run(
@@ -53,6 +54,7 @@ def run(
     hosts: Hosts | None = None,
     provisional: Shown = lambda _: None,
     planned: Record | None = None,
+    checks: Checks = lambda _: (),
 ) -> RunDirectory:
     """Measure a profile into a directory, or resume what an earlier run left there.
 
@@ -60,6 +62,7 @@ def run(
     each step, and `provisional` gets the run directory at the first result and after each block.
     Raises BenchError; the measurements so far are kept, as they are on KeyboardInterrupt. `planned`
     is the result of `manifest.planned` for these arguments, if the caller has it already.
+    After the last block, `checks` yields each workload, variant and rate for an unbroken window.
     """
     hosts = hosts or Hosts.local()
     profile = hosts.checked(profile)
@@ -80,7 +83,10 @@ def run(
         tell(f"recording into {directory}")
         begin, before = time.monotonic(), record.manifest["measuring_seconds"]
         try:
-            _Run(session, record, profile, tell, provisional).measure()
+            measuring = _Run(session, record, profile, tell, provisional)
+            measuring.measure()
+            for workload, variant, rate in checks(record):
+                measuring.measure_unbroken(Cell(variant, workload, OPEN, rate))
         finally:
             record.update(measuring_seconds=round(before + time.monotonic() - begin, 1))
         afterwards = {"load_average_after": environment.load_average()} if hosts.is_local else {}
@@ -114,9 +120,23 @@ class _Run:
             self._measure_blocks(self._prepared(self._profile.opening()), is_opening=True)
         self._measure_blocks(self._prepare(), is_opening=False)
 
+    def measure_unbroken(self, cell: Cell) -> None:
+        """Take and store one long window. It is never repeated: that would hide what it saw."""
+        last = max((one["block"], one["order"]) for one in self._record.windows)
+        place = Place(last[0], last[1] + 1, cell)
+        spec = self._schedule.unbroken(place, self._peak(cell))
+        self._progress(
+            f"watching {cell.variant} at {spec.rate:.0f}/s for {spec.seconds:.3g} s without a break"
+        )
+        # Otherwise the idle connections of earlier windows would time out during this one.
+        self._session.start_generators()
+        found = window(place, spec, timestamp(), self._session.measure(spec))
+        self._record.append({**found, "unbroken": True})
+
     def _measure_blocks(self, schedule: Schedule, *, is_opening: bool) -> None:
         self._schedule, profile = schedule, self._profile
-        done = {(one["block"], one.get("round", 0), _cell(one)) for one in self._record.windows}
+        short = (one for one in self._record.windows if not one.get("unbroken"))
+        done = {(one["block"], one.get("round", 0), _cell(one)) for one in short}
         left = [one for one in schedule.places() if (one.block, one.round, one.cell) not in done]
         blocks = [list(places) for _, places in groupby(left, lambda place: place.block)]
         self._start_s = profile.start_s * len(profile.variants)
@@ -163,7 +183,8 @@ class _Run:
             if not self._measure_place(place) and self._schedule.is_only_window(place.cell):
                 disturbed.append(place)
             self._left_s -= self._expected_s(place)
-        for _ in range(REPEATS_MAX):
+        # A ladder judges a rate by all its requests, so a repeat would replace nothing.
+        for _ in range(0 if self._profile.is_ladder else REPEATS_MAX):
             disturbed = [
                 place
                 for place in disturbed
@@ -199,7 +220,8 @@ class _Run:
             if name not in self._scenario["calibration"]:
                 self._calibrate(name)
         found = {name: Calibration(**one) for name, one in self._scenario["calibration"].items()}
-        return Schedule(part, found, self._scenario["sweeps"], self._seed)
+        ceilings = self._scenario.get("ceilings")
+        return Schedule(part, found, self._scenario["sweeps"], self._seed, ceilings)
 
     @property
     def _scenario(self) -> Record:
@@ -215,6 +237,7 @@ class _Run:
         """Take and store one scheduled measurement; return False if other load disturbed it."""
         cell = place.cell
         left_s = round(max(0.0, min(self._left_s, self._deadline - time.monotonic())))
+        left_s += round(self._profile.unbroken_s()) if self._profile.checks_tail else 0
         self._progress(
             f"block {place.block + 1}/{self._profile.blocks}, "
             f"{left_s // 60}:{left_s % 60:02d} left: {cell.variant}, {cell.workload}, "
@@ -231,20 +254,29 @@ class _Run:
         calibrator = Calibrator(self._session, profile, work)
         found = calibrator.calibrate()
         facts: Record = {"calibration": asdict(found), "titles": calibration.title(work, found)}
-        if profile.targets:  # external targets get only the rates that the user chose
+        if profile.targets and not profile.is_ladder:  # they get only the rates that the user chose
             facts["sweeps"] = list(profile.rates)
         elif name not in profile.throughput_only:
-            facts["peaks"] = calibrator.peak(found)
-            facts["sweeps"] = rates = calibrator.rates(found, facts["peaks"])
-            facts |= {"rates": rates[-1]} if rates else {}
-        known = {kind: {**self._scenario[kind], name: fact} for kind, fact in facts.items()}
-        self._record.update(scenario={**self._scenario, **known})
+            facts["peaks"] = peak = calibrator.peak(found)
+            if profile.is_ladder:
+                facts["sweeps"], facts["ceilings"] = calibrator.ladder(found, peak)
+            else:
+                facts["sweeps"] = calibrator.rates(found, peak)
+            facts |= {"rates": facts["sweeps"][-1]} if facts["sweeps"] else {}
+        scenario = dict(self._scenario)
+        scenario |= {kind: {**scenario.get(kind, {}), name: fact} for kind, fact in facts.items()}
+        if profile.is_ladder:
+            scenario["rates_asked"] = sorted({*scenario["rates_asked"], *facts["sweeps"]})
+        self._record.update(scenario=scenario)
+
+    def _peak(self, cell: Cell) -> float:
+        calibrated: float = self._scenario["peaks"].get(cell.workload, cell.rate or 0.0)
+        return self._peaks.get((cell.workload, cell.variant)) or calibrated
 
     def _window(self, place: Place) -> Record:
         cell, started_at = place.cell, timestamp()
         own = cell.workload, cell.variant
-        peak = self._peaks.get(own) or self._scenario["peaks"].get(cell.workload, cell.rate or 0.0)
-        spec = self._schedule.asked(place, peak)
+        spec = self._schedule.asked(place, self._peak(cell))
         found = window(place, spec, started_at, self._session.measure(spec))
         if cell.rate is None and found["count"] and spec.variant != variants.REFERENCE:
             self._peaks[own] = found["count"] / found["seconds"] / spec.work.deliveries

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 
 from ztransport_bench.plan import variants
 from ztransport_bench.plan.workloads import Profile, Workload
@@ -32,9 +33,12 @@ class Schedule:
         calibrations: Mapping[str, Calibration],
         sweeps: Mapping[str, Sequence[float]],
         seed: int,
+        ceilings: Mapping[str, Mapping[str, float]] | None = None,
     ) -> None:
         self._profile, self._calibrations = profile, calibrations
         self._sweeps, self._seed = sweeps, seed
+        self._ceilings = ceilings or {}
+        """The highest rate to offer, by workload and variant."""
         self._variants = {
             name: {one.name: one for one in profile.variants_of(name)} for name in profile.workloads
         }
@@ -62,7 +66,9 @@ class Schedule:
 
         def series(rate: float | None, first_round: int = 0) -> Series:
             rounds = math.ceil(profile.share_of(block) * self._windows(name, rate)[1])
-            return Series(name, rate, rounds, names, [block], first_round)
+            ceilings = self._ceilings.get(name, {})
+            able = {one for one in names if (rate or 0) <= ceilings.get(one, math.inf)}
+            return Series(name, rate, rounds, able, [block], first_round)
 
         rates = self._sweeps.get(name, ()) if block in profile.open_blocks_of(name) else ()
         early = [rate for rate in rates if rate in (profile.rates or rates) and rate < least][:1]
@@ -106,6 +112,22 @@ class Schedule:
             calibration.in_flight_max(work, cell.rate or 0, peak, found.latency_s),
             keeps_connections=True,
             round=place.round,
+        )
+
+    def unbroken(self, place: Place, peak: float) -> Asked:
+        """Specify the final unbroken window, as `asked` does a short one.
+
+        It has new connections and a topic of its own. Their warm-up is brief, because a pause in
+        the warm-up would go unseen.
+        """
+        short = self.asked(place, peak)
+        assert short.rate is not None  # only an open loop has a tail to check
+        return replace(
+            short,
+            seconds=calibration.unbroken_window_s(self._profile, short.rate),
+            warm_up_s=self._profile.warm_up_s,
+            seed=blocks.schedule_seed(place, self._seed + 1),
+            keeps_connections=False,
         )
 
     def _windows(self, name: str, rate: float | None) -> tuple[float, int]:

@@ -180,11 +180,12 @@ class Session:
         self.generation, self._running = generation, set()
         for agent in self.hosts.all:
             agent.reset()
-        self._start_generators()
+        self.start_generators()
         for variant in self._references:
             self._start(variant)
 
-    def _start_generators(self) -> None:
+    def start_generators(self) -> None:
+        """Start the load generators, in place of earlier ones and their open connections."""
         for agent in self.hosts.generators:
             agent.start_generator()
 
@@ -322,7 +323,7 @@ class Session:
         except HostLost:
             raise
         except BenchError as error:
-            self._start_generators()
+            self.start_generators()
             raise BenchError(f"{variant.name} does not work: {error}") from None
         if (times := histograms.decoded(result, "service")) is None:
             raise BenchError(f"{variant.name} does not work: {result['errors']}")
@@ -333,7 +334,7 @@ class Session:
         for variant in self.variants:
             if variant.target is None or self._work is None:
                 continue
-            self._start_generators()
+            self.start_generators()
             single = replace(self._work, connections=1, window=1)
             spec = Asked(variant, single, None, TARGET_S, 0.0, calls_max=TARGET_CALLS)
             try:
@@ -363,7 +364,7 @@ class Session:
             raise
         except BenchError as error:
             failures.append(str(error))
-            self._start_generators()
+            self.start_generators()
         self.hosts.broker.raise_handler_failure()
         if ended := [one for agent in self.hosts.all if (one := agent.ended(spec.variant))]:
             self._stop(spec.variant)
