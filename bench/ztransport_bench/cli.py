@@ -16,9 +16,10 @@ import sys
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated, Any, cast
 
 import typer
+from typer.core import TyperGroup
 
 from ztransport.cli._help import GroupedCommand
 from ztransport_bench import proxies
@@ -45,7 +46,7 @@ PROGRAMS = {
     "update-docs": ("update_docs", "Write a record's figures into the documentation."),
 }
 """The subcommands that run a separate program of the package `comparisons`, which parses its own
-arguments. Each maps to its module and help text.
+arguments. Each maps to its module and help text. Only `--help-all` lists them.
 """
 
 app = typer.Typer(
@@ -82,8 +83,21 @@ P99 = Annotated[Text, _option("TIME", "Latency budget for the recommendation, su
 Csv = Annotated[Path | None, _option("FILE", "Also write the figures as CSV.", FILES)]
 
 
+def _show_all_commands(context: typer.Context, is_given: bool) -> None:
+    if is_given:
+        for command in cast("TyperGroup", context.command).commands.values():
+            command.hidden = False
+        typer.echo(context.get_help())
+        raise typer.Exit
+
+
+HELP_ALL = typer.Option(
+    "--help-all", help="Also list the maintainers' commands.", callback=_show_all_commands
+)
+
+
 @app.callback()
-def _bench() -> None:
+def _bench(_help_all: Annotated[bool, HELP_ALL] = False) -> None:
     """Measure what plaintext, TLS in the process and TLS at a proxy cost."""
 
 
@@ -425,7 +439,7 @@ def _add_program(name: str, module: str, text: str) -> None:
         "help_option_names": [],
     }
 
-    @app.command(name, help=text, context_settings=pass_through)
+    @app.command(name, help=text, hidden=True, context_settings=pass_through)
     def _program(context: typer.Context) -> None:
         program = f"ztransport_bench.comparisons.{module}"
         os.execv(sys.executable, [sys.executable, "-m", program, *context.args])

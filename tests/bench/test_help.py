@@ -23,6 +23,15 @@ def test_help_fits_two_screens_and_names_every_option(capsys, monkeypatch):
     assert set(re.findall(r"--[\w-]+", text)) >= FLAGS | {"--help-all"}
 
 
+def test_only_help_all_lists_the_maintainers_commands(capsys):
+    def commands(flag):
+        assert cli.main([flag]) == 0
+        listed = capsys.readouterr().out.partition("Commands:")[2]
+        return set(re.findall(r"^  (\S+)", listed, re.MULTILINE))
+
+    assert commands("--help-all") - commands("--help") == set(cli.PROGRAMS)
+
+
 def test_help_all_describes_every_option_under_a_heading(capsys, monkeypatch):
     text = help_text("--help-all", capsys, monkeypatch)
     assert set(re.findall(r"^  (--[\w-]+)", text, re.MULTILINE)) >= FLAGS
