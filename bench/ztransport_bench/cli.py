@@ -120,7 +120,11 @@ def run_command(
     ] = None,
     pattern: Annotated[
         Text,
-        _option("NAME", "request (default), cluster, publish, cluster-publish, gateway, connect or grpc.", WORKLOAD),
+        _option(
+            "NAME",
+            "request (default), cluster, publish, cluster-publish, gateway, connect or grpc.",
+            WORKLOAD,
+        ),
     ] = None,
     handler: Annotated[
         Text,
@@ -225,7 +229,9 @@ def run_command(
     rtt: Annotated[
         Text, _rare("TIME", "Emulate this round-trip time, such as 20ms.", COMPARISON)
     ] = None,
-    profile: Annotated[Text, _rare("NAME", "quick (default), brief or standard.", MEASUREMENT)] = None,
+    profile: Annotated[
+        Text, _rare("NAME", "quick (default), brief or standard.", MEASUREMENT)
+    ] = None,
     blocks: Annotated[
         Text,
         _rare(

@@ -128,6 +128,30 @@ def test_a_cluster_runs_the_users_handler_under_trio_at_their_size_and_rate(tmp_
     assert all(one["cpu_us"]["gateway"] and one["cpu_us"]["broker"] for one in own)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("handler", [None, lambda _: None], ids=["broker", "handler"])
+def test_every_message_published_in_a_cluster_is_delivered_through_its_gateway(handler, tmp_path):
+    names = ["tls", "proxy-sidecars:relay"]
+    short = {"blocks": 1, "seconds": 0.2, "in_flight": 4, "variant": names, "directory": tmp_path}
+    run = measure(
+        pattern="cluster-publish", handler=handler, size=512, rate=[200, 300], **short
+    ).run
+    assert list(run.manifest["cluster_hops"]) == names
+    own = statistics.measured(run)
+    assert {one["variant"] for one in own if one["rate_asked"] == 300} == {*names}
+    for one in own:
+        assert (one["count"], one["errors"]) == (one["sent"], {})
+        assert one["cpu_us"]["gateway"]
+
+
+def test_only_the_pattern_cluster_publish_puts_a_gateway_before_the_queues():
+    direct, deployed = (
+        profile_of(Settings(pattern=name)).custom for name in ("publish", "cluster-publish")
+    )
+    assert (direct.traffic, direct.is_cluster, direct.publishers) == ("publish", False, 1)
+    assert (deployed.traffic, deployed.is_cluster, deployed.publishers) == ("publish", True, 64)
+
+
 def test_the_default_run_opens_with_the_cluster_and_keeps_the_earlier_workloads():
     assert (QUICK.opening().workloads, QUICK.opening().blocks) == (QUICK.workloads[:1], 3)
     assert QUICK.blocks_of("cluster-json") == range(3, QUICK.blocks)

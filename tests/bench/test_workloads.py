@@ -119,6 +119,12 @@ def test_the_default_run_ends_within_four_and_a_half_minutes():
     assert QUICK.seconds_max <= 255
 
 
+def test_the_brief_run_ends_within_150_seconds_with_six_blocks_of_every_workload():
+    brief = workloads.profile("brief")
+    assert brief.seconds_max <= 150
+    assert min(len(brief.blocks_of(name)) for name in brief.workloads) == 6
+
+
 def test_the_default_run_leads_with_64_clients_and_searches_no_concurrency():
     works = list(map(QUICK.work, QUICK.workloads))
     assert (works[0].connections, works[0].window) == (64, 1)

@@ -88,7 +88,10 @@ class Workload:
     @property
     def is_cluster(self) -> bool:
         """Whether the workload needs the variants' cluster: see `Variant.is_cluster`."""
-        return self.pattern == variants.CLUSTER or (self.pattern, self.via) == ("publish", "gateway")
+        return self.pattern == variants.CLUSTER or (self.pattern, self.via) == (
+            "publish",
+            "gateway",
+        )
 
     @property
     def group(self) -> str:

@@ -76,7 +76,9 @@ class Supply:
         elif spec.rate is None:
             self._rates[spec.variant.name] = result["sent"] / result["seconds"]
 
-    def _make(self, count: int, seconds_max: float = ANSWER_S_MAX, *, with_hash: bool = False) -> str:
+    def _make(
+        self, count: int, seconds_max: float = ANSWER_S_MAX, *, with_hash: bool = False
+    ) -> str:
         assert self._maker is not None  # only called if there is a payload function
         numbers = [self._next, self._next + count * self._step, self._step]
         self._maker.tell({"numbers": numbers, "file": str(self._file), "hash": with_hash})
