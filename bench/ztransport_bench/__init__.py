@@ -20,8 +20,9 @@ from typing import Any
 
 from ztransport_bench import _lazy
 from ztransport_bench._moved import Aliases
+from ztransport_bench.host.errors import BenchError
 
-__all__ = ["answer", "latest", "load", "measure", "results"]
+__all__ = ["BenchError", "answer", "latest", "load", "measure", "results"]
 
 # The alias finder must precede Python's path finder, which would load a second copy of each module
 # in a moved package.
@@ -73,7 +74,6 @@ def load(path: Path | str) -> _lazy.Runs:
 def latest(*folders: Path | str) -> Path:
     """Return the newest run's directory in the first of `folders` with one (default: `results`)."""
     from ztransport_bench.analysis.record import WINDOWS
-    from ztransport_bench.host.errors import BenchError
 
     for folder in folders or ("results",):
         if found := [one for one in Path(folder).glob(f"*/{WINDOWS}") if one.stat().st_size]:

@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
-from ztransport_bench.analysis import histograms
+from ztransport_bench.analysis import _tails, histograms
 from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis.record import Record, Run, open_run
 from ztransport_bench.analysis.statistics import Scene, Summary
@@ -28,8 +28,9 @@ class Runs(Mapping[str, Column]):
     `block`, `round`, `order`, `generation`, `variant`, `workload`, `load`, `valid`, `counts`
     (whether the summary uses the window), `rate_asked`, `in_flight`, `count`, `sent`, `rejected`,
     `bytes`, `seconds`, `throughput` (messages/s), `cores`, `cpu_us` and `cpu_us_<role>` (per
-    message), `response_p50_us` … `send_delay_p999_us`, `steal_share`, `generator_busy_share`. A
-    number that is not known, as a percentile of too few samples, is NaN.
+    message), `response_p50_us` … `send_delay_p999_us`, `steal_share`, `generator_busy_share`,
+    `unbroken` (whether it is the long window that ends a run, which only the tail uses). A number
+    that is not known, as a percentile of too few samples, is NaN.
     """
 
     def __init__(self, run: Run, summary: Summary, columns: Mapping[str, Column]) -> None:
@@ -72,15 +73,16 @@ def load(path: Path | str) -> Runs:
     run = open_run(Path(path))
     summary = st.summarise(run)
     scenes = {(scene.workload, scene.load, scene.rate): scene for scene in summary.scenes}
-    rows = [_row(one, scenes[st.scene_key(one)]) for one in st.measured(run)]
+    windows = [*st.measured(run), *filter(_tails.is_unbroken, run.windows)]
+    rows = [_row(one, scenes.get(st.scene_key(one))) for one in windows]
     names = rows[0] if rows else dict.fromkeys(NAMES)
     return Runs(run, summary, {name: _column([row[name] for row in rows]) for name in names})
 
 
-def _row(window: Record, scene: Scene) -> dict[str, object]:
+def _row(window: Record, scene: Scene | None) -> dict[str, object]:
     row: dict[str, object] = {name: window[name] for name in NAMES}
     row["round"] = window.get("round", 0)
-    row["counts"] = scene.counts(window)
+    row["counts"] = scene is not None and scene.counts(window)
     row |= {name: _number(window[name]) for name in NUMBERS}
     row |= {name: _number(window.get(name)) for name in ("in_flight", "rejected", "bytes")}
     row["throughput"] = window["count"] / window["seconds"] if window["seconds"] else np.nan
@@ -91,6 +93,7 @@ def _row(window: Record, scene: Scene) -> dict[str, object]:
         found = histograms.decoded(window, kind)
         for name, share in SHARES.items():
             row[f"{kind}_{name}_us"] = _number(histograms.percentile_us(found, share))
+    row["unbroken"] = _tails.is_unbroken(window)
     return row
 
 

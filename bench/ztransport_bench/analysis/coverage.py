@@ -42,7 +42,7 @@ def fault(summary: Summary) -> str | None:
     if not summary.manifest["complete"]:
         command = summary.manifest["command"]
         return f"the run is not finished: `{command}` resumes it"
-    lacking = [(scene, one) for scene in summary.scenes for one in scene.costs if not answers(one)]
+    lacking = [(scene, one) for scene in _required(summary) for one in scene.costs if not answers(one)]
     if not lacking:
         return None
     (scene, first), others = lacking[0], len(lacking) - 1
@@ -51,6 +51,14 @@ def fault(summary: Summary) -> str | None:
         f"{first.variant}, {_name(scene)}: only {counted(first)}{more}; see the reasons with "
         "--verbose and what `ztransport bench doctor` says, and measure again"
     )
+
+
+def _required(summary: Summary) -> list[Scene]:
+    """List the results that must be valid. A ladder's higher rates are meant to fail."""
+    if not summary.manifest["scenario"].get("ladder"):
+        return summary.scenes
+    lowest = {(scene.workload, scene.load): scene for scene in reversed(summary.scenes)}
+    return list(lowest.values())
 
 
 def _name(scene: Scene) -> str:

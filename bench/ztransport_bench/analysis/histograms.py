@@ -210,6 +210,16 @@ def merged(found: Iterable[Histogram | None]) -> Histogram | None:
     return first and functools.reduce(Histogram.merge, known, first)
 
 
+def by_generation(
+    windows: Sequence[Mapping[str, Any]], generations: Sequence[int]
+) -> list[Histogram | None]:
+    """Merge the windows' response times, separately for each start of the processes."""
+    return [
+        merged(decoded(window, "response") for window in windows if window["generation"] == number)
+        for number in generations
+    ]
+
+
 def resampled(
     parts: Sequence[Histogram | None], weights: Numbers, shares: Sequence[float]
 ) -> list[npt.NDArray[np.float64]]:

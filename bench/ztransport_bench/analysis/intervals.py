@@ -136,6 +136,17 @@ def ratio(over: Values, base: Values) -> Estimate | None:
     )
 
 
+def difference(ratio: Estimate, base: Estimate) -> Estimate:
+    """Turn a paired ratio to `base` into a difference from it."""
+    more = base.median * (ratio.median - 1)
+    # The machine's speed scales the difference, so the base's error adds to the ratio's.
+    drift = (base.high - base.low) / 2 * abs(ratio.median - 1)
+    below, above = (
+        math.hypot(base.median * (end - ratio.median), drift) for end in (ratio.low, ratio.high)
+    )
+    return replace(ratio, median=more, low=more - below, high=more + above)
+
+
 def quotient(over: Estimate, base: Estimate) -> Estimate:
     """The ratio of two estimates from separate runs (Welch's interval)."""
     value, blocks = over.median / base.median, min(over.blocks, base.blocks)

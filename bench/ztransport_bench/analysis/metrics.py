@@ -191,7 +191,7 @@ def _target_utilisation(used: Sequence[Record], manifest: Record) -> dict[str, A
 
 
 def _is_mostly_overloaded(used: Sequence[Record], manifest: Record) -> bool:
-    return 2 * sum(_is_overloaded(one, manifest) for one in used) >= len(used)
+    return 2 * sum(is_overloaded([one], manifest) for one in used) >= len(used)
 
 
 def _bottleneck(used: Sequence[Record], server: float, client: float, manifest: Record) -> str:
@@ -227,11 +227,17 @@ def _busy_components(used: Sequence[Record], roles: Sequence[str]) -> list[str]:
     return [part for part, own in work.items() if own >= PART_SHARE_MIN * sum(work.values())]
 
 
-def _is_overloaded(window: Record, manifest: Record) -> bool:
-    """Whether an open-loop measurement gave up on messages, or ended far behind its schedule."""
-    if validity.OVERLOAD_ERRORS & window.get("errors", {}).keys():
+def is_overloaded(windows: Sequence[Record], manifest: Record) -> bool:
+    """Whether open-loop measurements gave up on messages, or together ended far behind schedule."""
+    if any(validity.OVERLOAD_ERRORS & window.get("errors", {}).keys() for window in windows):
         return True
-    planned_s = window.get("seconds_asked") or manifest["scenario"].get("open_s")
-    planned_s = planned_s or window.get("sent", 0) / window["rate_asked"] or math.inf
-    allowed = (1 + LAG_SHARE_MAX) * planned_s
-    return bool(window["seconds"] > allowed and _backlog_end_s(window, planned_s) > allowed)
+    planned = [_planned_s(window, manifest) for window in windows]
+    allowed = (1 + LAG_SHARE_MAX) * sum(planned)
+    if sum(window["seconds"] for window in windows) <= allowed:
+        return False
+    return sum(map(_backlog_end_s, windows, planned)) > allowed
+
+
+def _planned_s(window: Record, manifest: Record) -> float:
+    stated = window.get("seconds_asked") or manifest["scenario"].get("open_s")
+    return float(stated or window.get("sent", 0) / window["rate_asked"] or math.inf)

@@ -15,10 +15,11 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 
-from ztransport_bench.analysis import histograms, intervals, metrics, validity
+from ztransport_bench.analysis import _tails, histograms, intervals, metrics, validity
+from ztransport_bench.analysis._tails import Tail
 from ztransport_bench.analysis.histograms import Histogram
 from ztransport_bench.analysis.intervals import Estimate, Percentile
 from ztransport_bench.analysis.metrics import (
@@ -120,6 +121,9 @@ class Costs:
     the bottleneck of a closed loop. Of the messages `offered` in all windows, some were `rejected`,
     some `failed`, and some were `unfinished` when the generator gave up on them. `statuses` counts
     the gRPC statuses other than OK by name.
+
+    The `added_` figures are the paired differences from plaintext. In open loop, `overall` pools the
+    interleaved windows with none left out, and `unbroken` is the long window that ends a run.
     """
 
     variant: str
@@ -153,6 +157,11 @@ class Costs:
     unfinished: int = 0
     statuses: dict[str, int] = field(default_factory=dict)
     p90_us: Estimate | None = None
+    added_server_cpu_us: Estimate | None = None
+    added_p50_us: Estimate | None = None
+    added_p90_us: Estimate | None = None
+    overall: Tail | None = None
+    unbroken: Tail | None = None
 
     @property
     def is_thin(self) -> bool:
@@ -190,7 +199,7 @@ class Scene:
 
     def counts(self, window: Record) -> bool:
         """Whether the given measurement window is valid enough to enter these statistics."""
-        return validity.counts(window, rough=self.rough)
+        return validity.counts(window, rough=self.rough) and not _tails.is_unbroken(window)
 
     def windows(self, run: Run, variant: str | None = None) -> list[Record]:
         """Return the run's measurement windows for this workload and load.
@@ -252,8 +261,9 @@ def summarise(run: Run) -> Summary:
 
 
 def measured(run: Run) -> list[Record]:
-    """Return a run's measurements, except those of the echo that tracks the machine's speed."""
-    return [one for one in run.windows if one["variant"] != REFERENCE.name]
+    """Return a run's interleaved windows, except those of the echo that tracks machine speed."""
+    interleaved = (one for one in run.windows if not _tails.is_unbroken(one))
+    return [one for one in interleaved if one["variant"] != REFERENCE.name]
 
 
 def scene_key(window: Record) -> tuple[str, str, float | None]:
@@ -288,10 +298,39 @@ def _scene(run: Run, windows: Sequence[Record]) -> Scene:
         floors[metric] = intervals.noise_floor(control)
         comparisons += _comparisons(metric, rows, baseline, control)
     counted = rough if is_rough else valid_blocks
-    costs = [row.costs(rows.get(baseline, row), counted[name]) for name, row in rows.items()]
+    costs = [
+        row.costs(rows.get(baseline, row), counted[name], _unbroken(run, by_variant[name][0]))
+        for name, row in rows.items()
+    ]
     title = run.manifest["scenario"].get("titles", {}).get(first["workload"], first["workload"])
     load, rate = first["load"], first["rate_asked"]
-    return Scene(first["workload"], title, load, rate, costs, floors, comparisons, baseline)
+    scene = Scene(first["workload"], title, load, rate, costs, floors, comparisons, baseline)
+    return replace(scene, costs=[_with_additions(scene, own) for own in costs])
+
+
+def _unbroken(run: Run, like: Record) -> list[Record]:
+    """Return the unbroken windows with the variant, workload and rate of the window `like`."""
+    windows, key = filter(_tails.is_unbroken, run.windows), scene_key(like)
+    return [one for one in windows if one["variant"] == like["variant"] and scene_key(one) == key]
+
+
+def _with_additions(scene: Scene, costs: Costs) -> Costs:
+    """Fill in the CPU time and latency that a variant adds to plaintext."""
+    if (plain := scene.of(PLAIN)) is None:
+        return costs
+
+    def added(metric: str, base: Estimate | None) -> Estimate | None:
+        found = scene.between(costs.variant, PLAIN, metric)
+        return intervals.difference(found.ratio, base) if found and base else None
+
+    # At a rate at which plaintext fills the core, every variant uses the same CPU time.
+    is_full = scene.rate and plain.server_is_saturated
+    return replace(
+        costs,
+        added_server_cpu_us=None if is_full else added(SERVER_CPU, plain.server_cpu_us),
+        added_p50_us=added(P50, plain.p50_us),
+        added_p90_us=added(P90, plain.p90_us),
+    )
 
 
 def _usable_blocks(
@@ -362,10 +401,7 @@ class _Row:
         self._used = used = [one for one in windows if validity.counts(one, rough=rough)]
         names = (CPU, SERVER_CPU, THROUGHPUT, *ROLES)
         self._values = {name: metrics.by_round(used, name) for name in names}
-        by_generation = [
-            _merged([one for one in used if one["generation"] == number], "response")
-            for number in generations
-        ]
+        by_generation = histograms.by_generation(used, generations)
         self._response = histograms.merged(by_generation)
         shares = list(metrics.SHARES.values()) if windows[0]["load"] == "open" else []
         found = intervals.percentiles(by_generation, shares, _blocks(used), manifest["seed"])
@@ -391,7 +427,7 @@ class _Row:
             return own
         return own.scaled(base.median * ratio.median / own.median)
 
-    def costs(self, baseline: _Row, blocks_counted: int) -> Costs:
+    def costs(self, baseline: _Row, blocks_counted: int, unbroken: Sequence[Record]) -> Costs:
         """Compute this variant's results. `baseline` is plaintext's row, if that was measured."""
         windows, used = self._windows, self._used
         invalid = [one for one in windows if not validity.counts(one, rough=False)]
@@ -401,7 +437,7 @@ class _Row:
         size = sum(one.get("bytes", 0) for one in used) / max(1, completed)
         is_closed = windows[0]["load"] == "closed"  # a closed loop has no send delay
         latencies = {f"{name}_us": one.estimate() for name, one in self._latencies.items()}
-        more: dict[str, Any] = {**latencies, **metrics.outcomes(windows)}
+        more: dict[str, Any] = {**latencies, **metrics.outcomes([*windows, *unbroken])}
         return Costs(
             variant=windows[0]["variant"],
             rough=self._rough,
@@ -420,6 +456,8 @@ class _Row:
             response_us=_percentiles(self._response),
             service_us=_percentiles(self._response if is_closed else _merged(used, "service")),
             send_delay_us=_percentiles(None if is_closed else _merged(used, "send_delay")),
+            overall=_tails.of(windows, self._manifest),
+            unbroken=_tails.of(unbroken, self._manifest),
             **more,
             **(metrics.utilisation(used, self._manifest) if used else {}),
         )

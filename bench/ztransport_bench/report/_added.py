@@ -1,9 +1,8 @@
-"""The CPU time and latency that a variant adds to plaintext, with their intervals."""
+"""Formats the CPU time and latency that a variant adds to plaintext, with their intervals."""
 
 from __future__ import annotations
 
 import math
-from dataclasses import replace
 
 from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis.intervals import Estimate
@@ -21,27 +20,14 @@ def level(scene: Scene, variant: str, metric: str) -> Estimate | None:
 
 def of(scene: Scene | None, variant: str, metric: str) -> Estimate | None:
     """Return the µs that a variant adds to plaintext; None if they cannot be compared."""
-    if scene is None or not is_comparable(scene, metric):
-        return None
-    found, base = scene.between(variant, st.PLAIN, metric), level(scene, st.PLAIN, metric)
-    return _difference(found.ratio, base) if found and base else None
+    costs = scene.of(variant) if scene else None
+    return getattr(costs, f"added_{metric}_us") if costs else None
 
 
 def is_comparable(scene: Scene, metric: str) -> bool:
     """Whether a variant can add anything: if plaintext fills the core, all use the same time."""
     plain = scene.of(st.PLAIN)
     return not (scene.rate and metric == st.SERVER_CPU and plain and plain.server_is_saturated)
-
-
-def _difference(ratio: Estimate, base: Estimate) -> Estimate:
-    """Turn a paired ratio to `base` into a difference from it."""
-    more = base.median * (ratio.median - 1)
-    # The machine's speed scales the difference, so the base's error adds to the ratio's.
-    drift = (base.high - base.low) / 2 * abs(ratio.median - 1)
-    below, above = (
-        math.hypot(base.median * (end - ratio.median), drift) for end in (ratio.low, ratio.high)
-    )
-    return replace(ratio, median=more, low=more - below, high=more + above)
 
 
 def text(more: Estimate | None, sign: str = "+") -> str:

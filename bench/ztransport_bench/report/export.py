@@ -12,6 +12,7 @@ from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis.intervals import Estimate
 from ztransport_bench.analysis.statistics import Comparison, Costs, Scene, Summary
 from ztransport_bench.host.errors import BenchError
+from ztransport_bench.report import _added
 
 __all__ = ["rows", "writable", "write_csv"]
 
@@ -36,6 +37,24 @@ class _Column(NamedTuple):
     meaning: str
     """The column's entry in the manual."""
     value: Callable[[_Row], object]
+
+
+def _added_columns(metric: str) -> dict[str, _Column]:
+    """Return the columns for what a variant adds to plaintext, and for its interval."""
+
+    def column(meaning: str, field: str) -> _Column:
+        def value(row: _Row) -> object:
+            added = _added.of(row.scene, row.costs.variant, metric)
+            is_known = added is not None and (field == "median" or added.generations > 1)
+            return getattr(added, field) if is_known else None
+
+        return _Column(meaning, value)
+
+    return {
+        f"added_{metric}_us": column(f"the {_added.TITLES[metric]} added to plaintext's", "median"),
+        f"added_{metric}_low_us": column("the lower end of its 95 % interval", "low"),
+        f"added_{metric}_high_us": column("the upper end of its 95 % interval", "high"),
+    }
 
 
 # Programs read the CSV by position too, so a new column goes at the end.
@@ -122,6 +141,23 @@ _COLUMNS = {
         "CPU time of the servers and their proxies", lambda row: _estimate(row.costs.server_cpu_us)
     ),
     "p90_us": _Column("the 90th percentile of latency", lambda row: row.costs.response_us[0.9]),
+    **_added_columns(st.SERVER_CPU),
+    **_added_columns(st.P50),
+    "overall_p99_us": _Column(
+        "the p99 with the disturbed windows, which `p99_us` leaves out",
+        lambda row: row.costs.overall and row.costs.overall.p99_us,
+    ),
+    "unbroken_seconds": _Column(
+        "the length of the unbroken load that ended the run, for the variant and rate that got it",
+        lambda row: row.costs.unbroken and row.costs.unbroken.seconds,
+    ),
+    "unbroken_p99_us": _Column(
+        "the p99 under that load", lambda row: row.costs.unbroken and row.costs.unbroken.p99_us
+    ),
+    "unbroken_slowest_us": _Column(
+        "the slowest request under that load",
+        lambda row: row.costs.unbroken and row.costs.unbroken.slowest_us,
+    ),
 }
 COLUMNS = tuple(_COLUMNS)
 FORMULA_STARTS = ("=", "+", "-", "@")

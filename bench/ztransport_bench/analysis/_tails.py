@@ -1,0 +1,63 @@
+"""The latency of all requests at one rate, with no window left out.
+
+Comparisons leave out the windows that other work on the machine disturbed. That lowers a p99, so a
+latency budget is judged by these figures instead.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from ztransport_bench.analysis import histograms, intervals, metrics
+from ztransport_bench.analysis.intervals import Estimate
+from ztransport_bench.analysis.record import Record
+
+
+@dataclass(frozen=True, slots=True)
+class Tail:
+    """What became of the requests of some open-loop windows, valid or not.
+
+    The windows were planned to last `seconds` together, and `window_s` at most. `count` requests
+    were completed, and `lost` ones failed or got no reply. The percentiles are those of the
+    completed requests, however few; `p99_interval` needs 1,000.
+    """
+
+    seconds: float
+    window_s: float
+    count: int
+    lost: int
+    is_overloaded: bool
+    p50_us: float | None
+    p99_us: float | None
+    slowest_us: float | None
+    p99_interval: Estimate | None
+
+
+def is_unbroken(window: Record) -> bool:
+    """Whether a window is the long one that ends a run, which has no others to pair with."""
+    return bool(window.get("unbroken"))
+
+
+def of(windows: Sequence[Record], manifest: Record) -> Tail | None:
+    """Pool one variant's windows at one rate; None if there are none, or in closed loop."""
+    if not windows or windows[0]["load"] != "open":
+        return None
+    generations = sorted({window["generation"] for window in windows})
+    parts = histograms.by_generation(windows, generations)
+    whole, blocks = histograms.merged(parts), len({window["block"] for window in windows})
+    p50, p99, slowest = (ns / 1e3 for ns in whole.curve([0.5, 0.99, 1])) if whole else [None] * 3
+    resampled = intervals.percentiles(parts, [0.99], blocks, manifest["seed"]).get(0.99)
+    lengths = [window.get("seconds_asked") or window["seconds"] for window in windows]
+    outcomes = metrics.outcomes(windows)
+    return Tail(
+        seconds=sum(lengths),
+        window_s=max(lengths),
+        count=sum(window["count"] for window in windows),
+        lost=outcomes["failed"] + outcomes["unfinished"],
+        is_overloaded=metrics.is_overloaded(windows, manifest),
+        p50_us=p50,
+        p99_us=p99,
+        slowest_us=slowest,
+        p99_interval=resampled.estimate() if resampled else None,
+    )
