@@ -87,3 +87,17 @@ def read(path: Path) -> Record:
     if not isinstance(loaded, dict) or loaded.get("schema_version") != SCHEMA_VERSION:
         raise ValueError(f"{path} is not a record of schema version {SCHEMA_VERSION}")
     return loaded
+
+
+def read_kind(path: Path, kind: str) -> Record:
+    """Read a record that a command names; exit with advice if it is not one of this kind."""
+    remedy = "--record shows an existing record, and --run measures a new one"
+    try:
+        found = read(path)
+    except OSError as error:
+        raise SystemExit(f"{path}: {error.strerror}; {remedy}") from None
+    except ValueError:
+        found = {}
+    if found.get("kind") != kind:
+        raise SystemExit(f"{path} is not a {kind} record; {remedy}")
+    return found

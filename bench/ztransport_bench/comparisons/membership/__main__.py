@@ -81,7 +81,7 @@ def _run(options: argparse.Namespace) -> Path:
     commands, versions = contenders.available()
     body: dict[str, Any] = {"versions": versions, "cells": [], "missing": []}
     if options.run.exists():
-        body["cells"] = record.read(options.run)["cells"]
+        body["cells"] = record_file.read_kind(options.run, "membership")["cells"]
     steal = record_file.StealMeter()
     held = {cell["loss"] for cell in body["cells"]}
     missing = [loss for loss in options.losses if loss not in held]
@@ -108,7 +108,7 @@ def main(given: list[str]) -> None:
         path = _run(options) if options.run else options.record or record.newest("membership")
     except BenchError as error:
         raise SystemExit(str(error)) from None
-    print(table.table(record.read(path)))
+    print(table.table(record_file.read_kind(path, "membership")))
 
 
 if __name__ == "__main__":

@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor, as_completed
 from pathlib import Path
 from typing import Any
 
-from ztransport_bench.analysis import record
+from ztransport_bench.analysis import record, record_file
 from ztransport_bench.comparisons.sim import curves, plan, table
 from ztransport_bench.host.errors import BenchError
 
@@ -96,7 +96,7 @@ def _begin(options: argparse.Namespace) -> dict[str, Any]:
     traces = _traces(options)
     if not options.run.exists():
         return {"traces": traces, "cells": [], "missing": []}
-    found = record.read(options.run)
+    found = record_file.read_kind(options.run, KIND)
     if found["traces"] != traces:
         raise BenchError(f"{options.run} is of another protocol {found['traces']}: name another")
     again = set(filter(None, options.again.split(",")))
@@ -140,7 +140,7 @@ def main(given: list[str]) -> None:
         path = _run(options) if options.run else options.record or record.newest(KIND)
     except BenchError as error:
         raise SystemExit(str(error)) from None
-    found = record.read(path)
+    found = record_file.read_kind(path, KIND)
     if options.run and found["missing"]:
         return
     print(table.table(found))
