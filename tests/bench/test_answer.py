@@ -191,9 +191,9 @@ def test_a_default_run_answers_first_and_then_shows_the_stated_rate_and_full_loa
     found = default_run()
     assert found.recommendation == (
         "Use TLS in the process, with or without client certificates. At 5,000 requests a second "
-        "it adds 3.0 ±0.1 µs of server CPU time to a request, and 30.0 ±0.4 µs to the median "
-        "latency. TLS at nginx adds 30 ±1 µs and 300 ±10 µs. The proxies share a core with the "
-        "servers, which adds latency."
+        "it adds 3.0 ±0.1 µs of server CPU time to a request: 25 % on top of plaintext's 12.0 µs. "
+        "It adds 30.0 ±0.4 µs to a median latency of 120 µs. TLS at nginx adds 30 ±1 µs of CPU "
+        "time (250 %)."
     )
     stated, cpu, throughput = (one.grid.rows for one in found.sections)
     assert throughput[0][1:] == ["83,300", "-20 % ±1", "-20 % ±1", "-71 % ±1"]
@@ -213,12 +213,14 @@ def test_a_default_run_answers_first_and_then_shows_the_stated_rate_and_full_loa
     [
         (87_300, 87_412, 87_500, "87,400"),
         (81_000, 87_412, 94_000, "87,000"),
-        (40_000, 53_400, 71_000, "50,000"),
-        (10, 640, 41_000, "600"),
+        (40_000, 53_400, 71_000, "53,000"),
+        (10, 640, 41_000, "640"),
         (0.46, 0.512, 0.57, "0.51"),
     ],
 )
-def test_a_figure_has_only_the_digits_that_its_interval_supports(low, value, high, shown):
+def test_a_figure_has_two_digits_and_more_only_if_its_interval_supports_them(
+    low, value, high, shown
+):
     assert words.supported(Estimate(value, low, high, 6, 6)) == shown
 
 
@@ -227,13 +229,13 @@ def test_a_manifold_change_has_only_the_digits_that_its_interval_supports():
     assert shown == "+1,500 % (+1,300 to +1,800 %)"
 
 
-def test_a_variant_that_saturates_its_core_at_the_rate_is_not_recommended():
+def test_a_full_core_does_not_rule_a_variant_out():
     def saturated(one):
         return one | {"server_busy_share": 0.97} if one["variant"] in ("tls", "mtls") else one
 
     text = default_run(saturated).recommendation
-    assert text.startswith("Use TLS at nginx.")
-    assert "Ruled out: TLS in the process (saturated); mutual" in text
+    assert text.startswith("Use TLS in the process,")
+    assert "Ruled out" not in text
 
 
 @pytest.mark.parametrize(
@@ -287,7 +289,7 @@ def test_the_summary_fits_30_lines_of_80_columns_for_any_number_of_variants(coun
     lines = str(of_windows(windows, label="long " * 40, skipped=skipped)).splitlines()
     assert len(lines) < 30
     assert max(map(len, lines)) <= 80
-    assert "encrypted variant" in lines[1] + lines[2]
+    assert ("TLS in the process" if count > 3 else "encrypted variant") in lines[1] + lines[2]
 
 
 @pytest.mark.parametrize("notes", [0, 1, 2])
@@ -346,7 +348,7 @@ def test_a_p99_whose_confidence_interval_spans_the_latency_budget_is_inconclusiv
     ]
     sentence = of_windows(windows, p99_budget_s=0.003).recommendation
     assert sentence.startswith("Use TLS at nginx.")
-    assert "Its p99 stays within 3.0 ms." in sentence
+    assert "was within 3.0 ms in windows of 1.0 s" in sentence
     assert "Inconclusive for TLS in the process (p99 up to " in sentence
 
 

@@ -124,9 +124,7 @@ def test_the_guides_servicer_runs_on_both_the_ztransport_and_the_grpcio_server(s
     runs = ztransport_bench.measure(
         servicer="service:register", server=server, variant="plain,mtls", **ORDER, **SHORT
     )
-    assert f"{METHOD}, 7 B, 8 in flight, service:register on {title}" in str(
-        ztransport_bench.answer(runs)
-    )
+    assert f"{METHOD}, 7 B, service:register on {title}" in str(ztransport_bench.answer(runs))
     assert all(one.completed and not one.statuses for one in rows(runs))
 
 

@@ -31,8 +31,8 @@ def test_the_notebook_summarises_the_latest_run_and_recommends_a_variant_for_a_l
     assert str(answer(load(latest))) in text
     assert "B: ../results/old" in text
     assert "at 15,000 messages/s" in text
-    assert "Its p99 stays within 300 µs." in " ".join(text.split())
-    assert sum("image/svg+xml" in one.get("data", {}) for one in outputs) == 4
+    assert "was within 300 µs in windows of" in " ".join(text.split())
+    assert sum("image/svg+xml" in one.get("data", {}) for one in outputs) == 5
 
 
 def test_the_notebook_answers_for_the_published_default_run_without_edits(tmp_path):
@@ -45,7 +45,7 @@ def test_the_notebook_answers_for_the_published_default_run_without_edits(tmp_pa
     assert advice.outputs[0]["text"].startswith("Use TLS in the process")
 
 
-@pytest.mark.parametrize(("kind", "charts"), [("grpc", 1), ("target", 0)])
+@pytest.mark.parametrize(("kind", "charts"), [("grpc", 2), ("target", 0)])
 def test_the_notebook_draws_the_applicable_charts_for_grpc_and_external_server_runs(
     kind, charts, tmp_path
 ):

@@ -263,7 +263,8 @@ def test_each_role_and_cost_part_has_a_distinct_colour_and_hatch() -> None:
 
 def test_the_page_has_the_recommendation_then_the_charts_then_the_tables(text, summary):
     body = text[text.index("<body>") :]
-    assert re.search(r"</h1>\s*<p[^>]*>(.*?)</p>", body)[1] == answer.of(summary).recommendation
+    first = re.search(r"</h1>\s*<p[^>]*>(.*?)</p>", body)[1]
+    assert html.unescape(first) == answer.of(summary).recommendation
     captions = re.findall(r"<figcaption>(\w+)", body[: body.index("<table")])
     assert captions == ["Cost", "Throughput", "Latency"]
 

@@ -13,11 +13,12 @@ import numpy as np
 import pytest
 
 from tests.support.bench_runs import COSTS, WORKLOADS, disturbed, manifest, window, write_run
-from ztransport_bench import load, report
+from ztransport_bench import BenchError, load, report
 from ztransport_bench.analysis import statistics
 from ztransport_bench.analysis.record import WINDOWS, Run, RunDirectory, open_run
 from ztransport_bench.analysis.statistics import Summary
-from ztransport_bench.host.processes import BenchError
+from ztransport_bench.comparisons.membership import __main__ as membership
+from ztransport_bench.comparisons.sim import __main__ as sim
 from ztransport_bench.report import answer, page, verdict
 
 COMMAND = (sys.executable, "-c", "from ztransport.cli import main; main()")
@@ -231,7 +232,16 @@ def test_a_run_measured_entirely_on_a_busy_machine_gives_a_rough_result_in_every
     assert "% more server CPU" in sentence
     assert "busy machine" in answer.of(summary).conditions
     assert "rough: the machine was busy" in report.details(summary)
-    assert sentence in page.render(runs.run, summary)
+    assert "Rough: the machine was busy" in page.render(runs.run, summary)
     assert np.median(runs.where(variant="tls", counts=True)["cpu_us"]) == pytest.approx(
         4.6, rel=0.2
     )
+
+
+@pytest.mark.parametrize("program", [membership, sim])
+@pytest.mark.parametrize("content", [None, "{", '{"schema_version": 1, "kind": "zeebe"}'])
+def test_showing_what_is_no_record_of_a_comparison_names_the_remedy(program, content, tmp_path):
+    if content:
+        (tmp_path / "new.json").write_text(content)
+    with pytest.raises(SystemExit, match=r"new\.json.*--run measures a new one"):
+        program.main(["--record", str(tmp_path / "new.json")])

@@ -10,10 +10,11 @@ from ztransport_bench.analysis import statistics
 from ztransport_bench.analysis.record import Run
 from ztransport_bench.host.placement import assigned
 from ztransport_bench.plan import workloads
-from ztransport_bench.report import answer, budget, compare, provisional
+from ztransport_bench.report import answer, budget, compare, export, provisional
 
 NAMES = ("plain", "tls", "proxy-tls:nginx", "proxy-sidecars:nginx")
 STATED, LARGE = ("cluster-echo", 2_000), ("cluster-64k", 400)
+TIE = "TLS at nginx needs about the same CPU time, but leaves the hop to the broker unencrypted."
 CPU_US = {
     STATED: (150, 168, 215, 330),
     ("cluster-echo", None): (15, 18, 60, 80),
@@ -60,8 +61,8 @@ def test_the_answer_and_the_first_answer_lead_with_the_cost_at_the_stated_rate()
 @pytest.mark.parametrize(
     ("nginx_us", "ending"),
     [
-        (660, "which adds latency."),
-        (520, "At 64 KiB, only the encrypted inner hop breaks a tie with TLS at nginx."),
+        (660, "of CPU time (120 %)."),
+        (520, f"At 64 KiB, {TIE}"),
         (400, "For requests of 64 KiB, use TLS at nginx with plaintext behind it."),
     ],
 )
@@ -80,7 +81,7 @@ def test_the_answer_says_if_size_changes_the_recommendation(nginx_us, ending):
 def test_a_plaintext_inner_hop_loses_a_tie(costs, winner):
     text = text_of(run_of({STATED: costs}))
     assert f"Use {winner}." in text
-    assert "The encrypted inner hop breaks a tie with TLS at nginx." in text
+    assert TIE in text
 
 
 @pytest.mark.parametrize(
@@ -134,3 +135,59 @@ def test_a_mesh_is_missing_only_from_a_run_whose_release_has_one():
     assert compare.of(new, other).faults == ["nginx mesh is missing"]
     del other.manifest["scenario"]["cluster_placement"]["broker_sidecar"]
     assert compare.of(new, other).faults == []
+
+
+@pytest.mark.parametrize(("blocks", "interval"), [(6, [16.1, 19.9]), (1, [None, None])])
+def test_rows_and_json_hold_what_tls_adds_with_its_interval(blocks, interval):
+    summary = statistics.summarise(run_of(blocks=blocks))
+    plain, tls, *_ = export.rows(summary)
+    added = tls["server_cpu_us_per_message"] - plain["server_cpu_us_per_message"]
+    assert tls["added_server_cpu_us"] == pytest.approx(added)
+    assert tls["added_p50_us"] == pytest.approx(tls["p50_us"] - plain["p50_us"])
+    ends = [tls[f"added_server_cpu_{end}_us"] for end in ("low", "high")]
+    assert ends == pytest.approx(interval, abs=0.1)
+    stored = summary.as_json()["scenes"][0]["costs"][1]
+    assert stored["added_server_cpu_us"]["median"] == tls["added_server_cpu_us"]
+
+
+def brief_run():
+    more = {
+        LARGE: (300, 520, 520, 1_200),
+        ("cluster-json", None): (100, 105, 150, 200),
+        ("cluster-publish", 2_000): (200, 220, 280, 400),
+        ("connect-128", None): (150, 600, 1_500, 1_500),
+    }
+    run = run_of(more)
+    run.manifest["profile"] = "brief"
+    run.manifest["scenario"]["shown"] = ["cluster-echo", "cluster-json", "cluster-64k"]
+    return run
+
+
+def test_a_brief_run_fits_the_screen_with_a_row_for_delivery_and_a_pointer_to_grpc():
+    lines = str(answer.of(statistics.summarise(brief_run()))).splitlines()
+    assert (len(lines) < 30, max(map(len, lines)) <= 80) == (True, True)
+    text = " ".join(" ".join(lines).split())
+    assert "publish to delivery, µs 400 +" in text
+    assert "ztransport bench run --pattern grpc" in text
+    assert ("..." in text, answer.MORE in text) == (False, False)
+
+
+def test_a_brief_and_a_quick_run_compare_what_both_profiles_have():
+    brief, quick = brief_run(), run_of({LARGE: (300, 520, 520, 1_200)})
+    proxied = [one for one in quick.windows if one["variant"] == NAMES[2]]
+    quick.windows.extend(one | {"variant": "proxy-mtls:nginx"} for one in proxied)
+    for found in (compare.of(brief, quick), compare.of(quick, brief)):
+        assert (len(found.tables), found.faults, found.regressions) == (4, [], [])
+    brief.windows[:] = [one for one in brief.windows if one["variant"] != "tls"]
+    assert compare.of(quick, brief).faults == ["TLS in the process is missing"]
+
+
+def test_a_run_at_a_rate_has_its_concurrency_only_above_the_table_of_full_load():
+    run = run_of()
+    echo = [one for one in run.windows if one["workload"] == "cluster-echo"]
+    run.windows[:] = [one | {"workload": "custom"} for one in echo]
+    run.manifest["scenario"]["titles"] = {"custom": "cluster, 256 in flight on 64 connections"}
+    run.manifest["scenario"]["calibration"] = {"custom": {"is_plateau": True}}
+    found = answer.of(statistics.summarise(run))
+    assert found.title == "cluster on 64 connections"
+    assert found.sections[1].grid.headers[0] == "full load, 256 in flight"

@@ -19,8 +19,8 @@ class Tail:
     """What became of the requests of some open-loop windows, valid or not.
 
     The windows were planned to last `seconds` together, and `window_s` at most. `count` requests
-    were completed, and `lost` ones failed or got no reply. The percentiles are those of the
-    completed requests, however few; `p99_interval` needs 1,000.
+    were completed, and `lost` ones failed, were shed or got no reply. The percentiles are those of
+    the completed requests, however few; `p99_interval` needs 1,000.
     """
 
     seconds: float
@@ -49,12 +49,15 @@ def of(windows: Sequence[Record], manifest: Record) -> Tail | None:
     p50, p99, slowest = (ns / 1e3 for ns in whole.curve([0.5, 0.99, 1])) if whole else [None] * 3
     resampled = intervals.percentiles(parts, [0.99], blocks, manifest["seed"]).get(0.99)
     lengths = [window.get("seconds_asked") or window["seconds"] for window in windows]
-    outcomes = metrics.outcomes(windows)
+    count, offered = (
+        sum(window["count"] for window in windows),
+        metrics.outcomes(windows)["offered"],
+    )
     return Tail(
         seconds=sum(lengths),
         window_s=max(lengths),
-        count=sum(window["count"] for window in windows),
-        lost=outcomes["failed"] + outcomes["unfinished"],
+        count=count,
+        lost=offered - count,
         is_overloaded=metrics.is_overloaded(windows, manifest),
         p50_us=p50,
         p99_us=p99,

@@ -122,8 +122,8 @@ class Costs:
     some `failed`, and some were `unfinished` when the generator gave up on them. `statuses` counts
     the gRPC statuses other than OK by name.
 
-    The `added_` figures are the paired differences from plaintext. In open loop, `overall` pools the
-    interleaved windows with none left out, and `unbroken` is the long window that ends a run.
+    The `added_` figures are the paired differences from plaintext. In open loop, `overall` pools
+    the interleaved windows with none left out, and `unbroken` is the long window that ends a run.
     """
 
     variant: str

@@ -1,8 +1,8 @@
 """Chooses among the variants that carry a load, and says what the choice costs there.
 
 The paired comparison of the server side's CPU time at the stated rate decides. In a tie, a variant
-with a plaintext inner hop loses, and then full load decides. TLS and mutual TLS in the process are
-one answer.
+with a plaintext inner hop loses, and then full load decides. It also decides if all variants fill
+their core at the stated rate. TLS and mutual TLS in the process are one answer.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from ztransport_bench.analysis import intervals
 from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis.statistics import Scene
 from ztransport_bench.plan.variants import EDGE
-from ztransport_bench.report import _added, overview, words
+from ztransport_bench.report import _added, words
 from ztransport_bench.report.sweep import Sweep, paired
 
 IN_PROCESS = (st.TLS, st.MTLS)
@@ -29,11 +29,13 @@ class Choice(NamedTuple):
 
 
 def choose(sweep: Sweep, able: Sequence[str]) -> Choice:
-    """Choose among the `able` variants, of which there must be one."""
+    """Choose among the `able` variants."""
     names = [name for name in able if name != st.MTLS or st.TLS not in able]
     if not (scenes := _decisive(sweep)):
         return Choice(names, [])
-    tied = _cheapest(scenes[0], names)
+    rows = filter(None, map(scenes[0].of, names))
+    is_full = all(costs.server_is_saturated for costs in rows)
+    tied = _cheapest(scenes[-1 if is_full else 0], names)
     kept = [name for name in tied if not sweep.has_plaintext_inside(name)] or tied
     return Choice(_cheapest(scenes[-1], kept), [name for name in tied if name not in kept])
 
@@ -60,11 +62,21 @@ def reasons(sweep: Sweep, choice: Choice) -> Iterator[str]:
     """State the cost of the choice, and that of the alternatives."""
     best, exposed = choice
     subject = _named(sweep, best[0]) if best[1:] else "it"
-    if scene := sweep.stated or sweep.closed:
+    scenes = filter(None, (sweep.stated, sweep.closed))
+    if scene := next((own for own in scenes if _added.is_comparable(own, st.SERVER_CPU)), None):
         yield from _costs(sweep, scene, best[0], subject)
     if exposed:
-        names = words.listed([words.way(name) for name in exposed])
-        yield f"The encrypted inner hop breaks a tie with {names}."
+        yield _capitalised(_tie(exposed))
+
+
+def _tie(exposed: Sequence[str]) -> str:
+    names = words.listed([words.way(name) for name in exposed])
+    need, leave = ("need", "leave") if exposed[1:] else ("needs", "leaves")
+    return f"{names} {need} about the same CPU time, but {leave} the hop to the broker unencrypted."
+
+
+def _capitalised(text: str) -> str:
+    return text[0].upper() + text[1:]
 
 
 def verdict(sweep: Sweep, best: Sequence[str], able: Sequence[str]) -> str:
@@ -93,27 +105,41 @@ def _costs(sweep: Sweep, scene: Scene, chosen: str, subject: str) -> Iterator[st
     load = f"At {scene.rate:,.0f} {sweep.noun} a second" if scene.rate else "At full load"
     proxy = sweep.proxies[0] or sweep.proxies[1] or sweep.best(EDGE)
     rivals = [name for name in (sweep.best(st.TLS), proxy, sweep.mesh) if name and name != chosen]
-    if not (own := _figures(scene, chosen)):
+    if not (cpu := addition(scene, chosen, st.SERVER_CPU)):
         for name in (name for name in rivals if _saving(scene, chosen, name)):
             share = words.percent(_saving(scene, chosen, name))
             yield f"{load} {subject} needs {share} less server CPU time than {_named(sweep, name)}."
         return
-    cpu = f"{load} {subject} adds {own[0]} of server CPU time to a {sweep.noun[:-1]}"
-    yield f"{cpu}, and {own[1]} to the median latency." if own[1:] else f"{cpu}."
-    for name in rivals:
-        if theirs := _figures(scene, name)[: len(own)]:
-            rival = _named(sweep, name)
-            yield f"{rival[0].upper()}{rival[1:]} adds {' and '.join(theirs)}."
-    if own[1:] and (proxy or sweep.mesh) and sweep.proxy_shares_core:
-        yield "The proxies share a core with the servers, which adds latency."
+    yield (
+        f"{load} {subject} adds {cpu.amount} of server CPU time to a {sweep.noun[:-1]}: "
+        f"{cpu.share} on top of plaintext's {cpu.base}."
+    )
+    if latency := addition(scene, chosen, st.P50):
+        yield f"It adds {latency.amount} to a median latency of {latency.base}."
+    # Beside a verdict on the tail, the screen has no space to repeat the rivals' rows.
+    has_verdict = any(costs.unbroken for own in sweep.rates for costs in own.costs)
+    for name in () if has_verdict else rivals:
+        if theirs := addition(scene, name, st.SERVER_CPU):
+            rival = _capitalised(_named(sweep, name))
+            yield f"{rival} adds {theirs.amount} of CPU time ({theirs.share})."
 
 
-def _figures(scene: Scene, variant: str) -> list[str]:
-    """Format a variant's added CPU time, and then its added latency, as far as they are known."""
-    if (cpu := overview.added(scene, variant)) == words.UNKNOWN:
-        return []
-    latency = _added.of(scene, variant, st.P50)
-    return [cpu, f"{_added.text(latency, '')} µs"] if latency else [cpu]
+class Addition(NamedTuple):
+    """What a variant adds, plaintext's own figure, and the former's share of the latter."""
+
+    amount: str
+    base: str
+    share: str
+
+
+def addition(scene: Scene, variant: str, metric: str) -> Addition | None:
+    """Format what a variant adds to plaintext; None if they cannot be compared."""
+    more, base = _added.of(scene, variant, metric), _added.level(scene, st.PLAIN, metric)
+    if more is None or base is None:
+        return None
+    share = words.signed(1 + more.median / base.median).removeprefix("+")
+    plain = _added.cell(scene, st.PLAIN, metric)
+    return Addition(f"{_added.text(more, '')} µs", f"{plain} µs", share)
 
 
 def at_large_size(main: Choice, large: Sweep, able: Sequence[str]) -> Iterator[str]:
@@ -123,5 +149,5 @@ def at_large_size(main: Choice, large: Sweep, able: Sequence[str]) -> Iterator[s
     best, exposed = choose(large, able)
     if best != main.best:
         yield f"For requests of 64 KiB, use {' or '.join(_named(large, name) for name in best)}."
-    elif tied := [words.way(name) for name in exposed if name not in main.exposed]:
-        yield f"At 64 KiB, only the encrypted inner hop breaks a tie with {words.listed(tied)}."
+    elif tied := [name for name in exposed if name not in main.exposed]:
+        yield f"At 64 KiB, {_tie(tied)}"

@@ -55,6 +55,17 @@ def sentences(manifest: Record, scenes: Sequence[Scene]) -> str:
     return " ".join(f"{subject} {clause}." for subject, clause in clauses.items())
 
 
+def with_latency(manifest: Record, scenes: Sequence[Scene]) -> str:
+    """Like `sentences`, and warn if a latency was measured with a proxy on a server's core."""
+    is_shared = any(
+        core_of(manifest, scene.workload, role) in of_servers(manifest, scene.workload)
+        for scene in scenes
+        for role, _ in _proxies(scene)
+        if scene.rate
+    )
+    return sentences(manifest, scenes) + " Sharing a core adds latency." * is_shared
+
+
 def _proxies(scene: Scene) -> Iterator[tuple[str, str]]:
     """Yield the role and the description of each proxy on the server's side."""
     for variant in filter(None, (VARIANTS.get(costs.variant) for costs in scene.costs)):

@@ -11,10 +11,20 @@ from typing import NamedTuple
 from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis.statistics import Scene, Summary
 from ztransport_bench.plan.variants import TWINS
-from ztransport_bench.report import _added, _cores, budget, conditions, grids, overview, words
+from ztransport_bench.report import (
+    _added,
+    _cores,
+    _ladder,
+    _unbroken,
+    budget,
+    conditions,
+    grids,
+    overview,
+    words,
+)
 from ztransport_bench.report._choice import EXPOSED
 from ztransport_bench.report.claims import sentences
-from ztransport_bench.report.sweep import Sweep, main_sweep, sweep_of
+from ztransport_bench.report.sweep import BRIEF, CLUSTER_PUBLISH, Sweep, main_sweep, sweep_of
 from ztransport_bench.report.words import Grid
 
 __all__ = ["Answer", "Sweep", "main_sweep", "of", "sentences", "sweep_of"]
@@ -27,6 +37,7 @@ HEAD_LINES_MIN, CAPTION_LINES_MIN, NOTE_LINES_MIN = 8, 5, 2
 REMARK_LINES_MAX = 5
 SETTING = "A cluster is 64 clients, a gateway and a broker under Trio, with 128 B requests."
 MESH = "A mesh has three proxies."
+GRPC = "For gRPC, run: ztransport bench run --pattern grpc"
 TITLE = "What encryption costs on this machine"
 MORE = "More variants or workloads: see --verbose."
 OUTCOMES = ("failed", "unfinished", "rejected")
@@ -58,6 +69,8 @@ class Answer:
     """Notes under the tables: lost messages, and how far the figures can be trusted."""
     conditions: str
     notes: list[str]
+    _fits_screen: bool = True
+    """False for several rates, whose rows must all be shown."""
 
     def table_text(self) -> str:
         """The title and the tables."""
@@ -65,11 +78,16 @@ class Answer:
 
     def __str__(self) -> str:
         """Format within `LINES_MAX` lines of `WIDTH` columns, leaving the rest to --verbose."""
+        if not self._fits_screen:
+            return self._unabridged()
         tables = list(self._tables())
         head, foot = self._paragraphs(tables)
         lines = [*head, *tables, *foot]
-        while len(lines) > LINES_MAX and "" in lines:
-            lines.remove("")
+        # The blank lines below the title and above the caption separate no tables, and go first.
+        blanks = [number for number, line in enumerate(lines) if not line]
+        blanks.sort(key=lambda number: number not in (1, len(head) + len(tables) - 1))
+        dropped = blanks[: max(0, len(lines) - LINES_MAX)]
+        lines = [line for number, line in enumerate(lines) if number not in dropped]
         if (excess := len(lines) - LINES_MAX) > 0:
             lines = list(filter(None, [*head, *self._tables(excess + 1), MORE, *foot]))
         return "\n".join(lines)
@@ -90,7 +108,7 @@ class Answer:
 
     def _unabridged(self) -> str:
         """Format the whole summary, for a log that need not fit a screen."""
-        foot = (self.caption, " ".join(self.sentences), " ".join([self.conditions, *self.notes]))
+        foot = (self.caption, " ".join([self.conditions, *self.notes]))
         lines = [line for text in foot for line in words.wrapped(text)]
         return "\n".join([*self._head(), *self._tables(), *lines])
 
@@ -124,25 +142,16 @@ def of(summary: Summary) -> Answer:
     rated = without_controls or variants
     scenes, claims = overview.closed_scenes(summary, sweep), sentences(sweep)
     shown = [*scenes, *filter(None, [sweep.stated])]
-    cores, advice = _cores.sentences(summary.manifest, scenes), budget.recommendation(summary)
+    advice, others = budget.recommendation(summary), Grid([], [])
     if len(scenes) > 1:
         shown += [scene for scene in summary.scenes if overview.cpu_title(scene, sweep)]
-        unnamed = [name for name in sweep.columns if f"{words.way(name)} {EXPOSED}" not in advice]
-        title, others = TITLE, overview.throughput(scenes, sweep)
-        sections = [
-            Section(overview.latency(sweep), _inner_hops(sweep, unnamed)),
-            Section(overview.added_cpu(summary.scenes, sweep)),
-            Section(others, f"{cores} {overview.generator_limits(scenes, sweep)}".strip()),
-        ]
+        shown += filter(None, [_delivery(summary, sweep)])
+        title, sections = TITLE, _of_workloads(summary, sweep, advice)
+        others = sections[-1].grid
     else:
-        title, others = (
-            f"{sweep.title}: capacity" if sweep.is_capacity else sweep.title,
-            Grid([], []),
-        )
-        sections = [
-            Section(grids.added_at_rate(sweep.stated, rated), _inner_hops(sweep, variants)),
-            Section(grids.throughput(sweep.closed, variants, is_brief=True), cores),
-        ]
+        title, sections = _title(sweep), _of_variants(summary, sweep, rated, variants)
+    if is_ladder := _ladder.is_asked(summary, sweep, sweep.budget_s):
+        sections = [*_of_rates(summary, sweep), *sections[1:]]  # without the stated rate's table
     shown = [scene for scene in summary.scenes if any(scene is own for own in shown)]
     # A rough result that the summary does not show must not cast doubt on the others.
     relevant = replace(
@@ -159,7 +168,64 @@ def of(summary: Summary) -> Answer:
         caption=" ".join([*_outcomes(summary, shown), *_legend(sweep, scenes)]),
         conditions=conditions.line(relevant),
         notes=conditions.notes(relevant),
+        _fits_screen=not is_ladder,
     )
+
+
+def _title(sweep: Sweep) -> str:
+    if sweep.stated:
+        return words.workload(sweep.stated)
+    return f"{sweep.title}: capacity" if sweep.is_capacity else sweep.title
+
+
+def _delivery(summary: Summary, main: Sweep) -> Scene | None:
+    """Return the results for the row that a run of several workloads has for publishing."""
+    return None if main.workload == CLUSTER_PUBLISH else sweep_of(summary, CLUSTER_PUBLISH).stated
+
+
+def _of_workloads(summary: Summary, sweep: Sweep, advice: str) -> list[Section]:
+    """Build the tables for several workloads, with a column for each main variant."""
+    scenes = overview.closed_scenes(summary, sweep)
+    unnamed = [name for name in sweep.columns if f"{words.way(name)} {EXPOSED}" not in advice]
+    cores = _cores.with_latency(summary.manifest, [*scenes, *sweep.rates])
+    remarks = [cores, overview.generator_limits(scenes, sweep)]
+    if summary.manifest["profile"] == BRIEF and not summary.manifest["scenario"].get("grpc"):
+        remarks.append(GRPC)
+    return [
+        Section(overview.latency(sweep, _delivery(summary, sweep)), _inner_hops(sweep, unnamed)),
+        Section(overview.added_cpu(summary.scenes, sweep)),
+        Section(overview.throughput(scenes, sweep), _joined(*remarks)),
+    ]
+
+
+def _of_variants(
+    summary: Summary, sweep: Sweep, rated: Sequence[str], variants: Sequence[str]
+) -> list[Section]:
+    """Build the tables for one workload, with a row for each variant."""
+    mark = _unbroken.legend([sweep.stated] if sweep.stated else [])
+    full = grids.throughput(sweep.closed, variants, is_brief=True)
+    cores = _cores.with_latency(summary.manifest, [*filter(None, [sweep.closed]), *sweep.rates])
+    held = words.IN_FLIGHT.search(sweep.title)
+    if held and held[0] not in _title(sweep):
+        full = Grid([f"full load, {held[1]}", *full.headers[1:]], full.rows)
+    hops = _inner_hops(sweep, variants)
+    return [
+        Section(grids.added_at_rate(sweep.stated, rated), _joined(mark, hops)),
+        Section(full, cores),
+    ]
+
+
+def _of_rates(summary: Summary, sweep: Sweep) -> list[Section]:
+    """Build the tables for several rates: each variant's limit, and the p99 at each rate."""
+    limits = _ladder.limit_grid(summary, sweep, sweep.budget_s)
+    return [
+        Section(limits, _inner_hops(sweep, sweep.variants)),
+        Section(_ladder.rate_grid(sweep, sweep.columns), _unbroken.legend(sweep.rates)),
+    ]
+
+
+def _joined(*sentences: str) -> str:
+    return " ".join(filter(None, sentences))
 
 
 def _inner_hops(sweep: Sweep, variants: Sequence[str]) -> str:
@@ -183,6 +249,8 @@ def _legend(sweep: Sweep, closed: Sequence[Scene]) -> Iterator[str]:
         yield f"Two identical servers differed by {_added.text(control, '')} µs."
     if closed[1:] and sweep.is_cluster:
         yield SETTING
+    elif sweep.is_publishing:
+        yield "Latency is the time from publishing to delivery."
     elif sweep.is_echo:
         yield "The server only echoes."
     if sweep.mesh:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from itertools import product
 from statistics import median_low
 from typing import Any
 
@@ -35,7 +36,8 @@ __all__ = [
 WIDTH_INCHES, ROW_INCHES, PLOT_INCHES = 4.6, 0.42, 2.7
 BAR_INCHES, HEADING_BARS, HEADING_CHARACTERS_MAX = 0.19, 2.1, 54
 SHARES = {share: name for name, share in metrics.SHARES.items()}
-SPREAD = 0.3
+MARKS = "Vertical lines are 95 % intervals. A ring marks overload, and a star unbroken load."
+SPREAD, MARGIN = 0.3, 1.3
 OUTLIER_FACTOR = 10
 """A latency axis ends at this multiple of the variants' typical worst value."""
 INK, GRID = "#777777", "#88888840"
@@ -50,8 +52,8 @@ STYLE = {
     **dict.fromkeys(("xtick.color", "ytick.color"), INK),
 }
 
-Curves = Mapping[str, Sequence[tuple[float, Estimate, str]]]
-"""Each variant's points: x, y with its interval, and its overload or saturation there, if any."""
+Curves = Mapping[str, Sequence[tuple[float, Estimate, bool]]]
+"""Each variant's points: x, y with its interval, and whether the variant was overloaded there."""
 
 
 def added(sweep: Sweep) -> Figure | None:
@@ -87,7 +89,7 @@ def _additions(sweep: Sweep, metric: str) -> Iterator[tuple[str, Estimate]]:
 
 def _draw_additions(panel: Axes, additions: Mapping[str, Estimate]) -> None:
     for place, (name, more) in enumerate(additions.items()):
-        panel.barh(place, more.median, 0.7, color=_colour(name))
+        panel.barh(place, more.median, 0.7, color=style.setup_colour(name))
         panel.plot([more.low, more.high], [place] * 2, color=INK, linewidth=1.5)
         edges = panel.get_yaxis_transform()
         panel.text(1.02, place, _added.text(more), transform=edges, va="center", fontsize=9)
@@ -154,7 +156,7 @@ def _draw_workload(panel: Axes, top: float, scene: Scene, changes: Sequence[Comp
     panel.plot([1, 1], [first - 0.5, first + len(changes) - 0.5], ":", color=INK, linewidth=1)
     for number, one in enumerate(changes):
         place, ratio = first + number, one.ratio
-        panel.barh(place, ratio.median, 0.7, color=_colour(one.over))
+        panel.barh(place, ratio.median, 0.7, color=style.setup_colour(one.over))
         if ratio.has_verdict:
             panel.plot([ratio.low, ratio.high], [place] * 2, color=INK, linewidth=1.5)
         name = words.shortened(words.brief_way(one.over), 24)
@@ -168,7 +170,7 @@ def percentiles(sweep: Sweep) -> Figure:
     # The variants stand side by side, so that their intervals do not cover each other.
     curves = {
         costs.variant: [
-            (place + SPREAD * ((number + 0.5) / len(rows) - 0.5), us, "")
+            (place + SPREAD * ((number + 0.5) / len(rows) - 0.5), us, False)
             for place, share in enumerate(SHARES)
             if (us := _percentile(costs, share))
         ]
@@ -196,14 +198,18 @@ def _latency_axis(panel: Axes, curves: Curves, label: str) -> None:
     worst = sorted(max(us.high for us in own) for own in times)
     high = min(worst[-1], OUTLIER_FACTOR * median_low(worst))
     panel.set_yscale("log")
-    panel.set_ylim(low / 1.3, high * 1.3)
-    panel.yaxis.set_major_locator(LogLocator(subs=(1,) if high > 300 * low else (1, 2, 5)))
+    _latency_range(panel, low, high)
     panel.yaxis.set_minor_locator(NullLocator())
     panel.yaxis.set_major_formatter(FuncFormatter(lambda us, _: words.duration(us)))
     ends = {name: own[-1][1].high for name, own in curves.items() if own}
-    beyond = {name: us for name, us in ends.items() if us > high * 1.3}
+    beyond = {name: us for name, us in ends.items() if us > high * MARGIN}
     notes = (f"{words.way(name)} reaches {words.duration(us)}" for name, us in beyond.items())
     panel.set_title("\n".join(notes), fontsize=9)
+
+
+def _latency_range(panel: Axes, low: float, high: float) -> None:
+    panel.set_ylim(low / MARGIN, high * MARGIN)
+    panel.yaxis.set_major_locator(LogLocator(subs=(1,) if high > 300 * low else (1, 2, 5)))
 
 
 def throughput(sweep: Sweep, most: float | None = None) -> Figure:
@@ -227,7 +233,7 @@ def _bars(
         figure = Figure((WIDTH_INCHES, 0.7 + ROW_INCHES * len(known)), layout="constrained")
         panel = figure.subplots()
         for place, (variant, found) in enumerate(known):
-            panel.barh(place, found.median, 0.36, color=_colour(variant))
+            panel.barh(place, found.median, 0.36, color=style.setup_colour(variant))
             panel.plot([found.low, found.high], [place, place], color=INK, linewidth=1.5)
             text = f"{words.way(variant)}: {show(found)}"
             panel.annotate(text, (0, place + 0.26), (3, 0), textcoords="offset points")
@@ -256,7 +262,10 @@ def cpu_per_call(scene: Scene) -> Figure:
 
 
 def latency(sweep: Sweep, share: float = 0.99) -> Figure:
-    """A percentile of the response time against the offered rate; at a single rate as bars."""
+    """A percentile of the response time against the offered rate; at a single rate as bars.
+
+    The p99 is that of all requests, and comes with the sweep's budget and its unbroken loads.
+    """
     if len(sweep.rates) == 1:
         label = f"p{100 * share:g} latency in µs at {sweep.rates[0].rate:,.0f} messages/s"
         return _bars(
@@ -266,10 +275,34 @@ def latency(sweep: Sweep, share: float = 0.99) -> Figure:
             label,
         )
     with mpl.rc_context(STYLE):
-        curves = _by_rate(sweep, lambda costs: _percentile(costs, share))
+        is_tail = SHARES.get(share) == st.P99
+        curves = _by_rate(sweep, _tail if is_tail else lambda costs: _percentile(costs, share))
         figure, panel = _against_rate(sweep, curves)
         _latency_axis(panel, curves, f"p{100 * share:g} latency")
+        if is_tail and panel.lines:
+            _draw_verdict(panel, sweep, style.distinct_colours(curves))
     return figure
+
+
+def _tail(costs: Costs) -> Estimate | None:
+    found = costs.overall.p99_interval if costs.overall else None
+    return found if found and found.has_verdict else None
+
+
+def _draw_verdict(panel: Axes, sweep: Sweep, colours: Mapping[str, str]) -> None:
+    """Draw the budget as a line and each unbroken load as a star, and keep them in view."""
+    heights = []
+    if sweep.budget_s:
+        heights.append(us := 1e6 * sweep.budget_s)
+        panel.axhline(us, color=INK, linestyle=":", linewidth=1.5)
+        label = f"budget: {words.duration(us)}"
+        panel.text(0.01, us, label, transform=panel.get_yaxis_transform(), va="bottom", fontsize=9)
+    for scene, (variant, colour) in product(sweep.rates, colours.items()):
+        if (costs := scene.of(variant)) and costs.unbroken and costs.unbroken.p99_us:
+            heights.append(costs.unbroken.p99_us)
+            panel.plot(scene.rate or 0, heights[-1], "*", ms=13, color=colour, mec=INK, mew=0.5)
+    low, high = panel.get_ylim()
+    _latency_range(panel, min([low * MARGIN, *heights]), max([high / MARGIN, *heights]))
 
 
 def cores(sweep: Sweep) -> Figure:
@@ -297,7 +330,7 @@ def svg(figure: Figure, name: str, described: str) -> str:
 def _by_rate(sweep: Sweep, value: Callable[[Costs], Estimate | None]) -> Curves:
     return {
         variant: [
-            (scene.rate or 0, y, words.state(costs))
+            (scene.rate or 0, y, sweep.falls_behind(costs, scene.rate or 0))
             for scene in sweep.rates
             if (costs := scene.of(variant)) and (y := value(costs))
         ]
@@ -313,15 +346,16 @@ def _against_rate(sweep: Sweep, curves: Curves) -> tuple[Figure, Axes]:
         panel.xaxis.set_major_locator(FixedLocator([scene.rate or 0 for scene in sweep.rates]))
         panel.xaxis.set_minor_locator(NullLocator())
         panel.xaxis.set_major_formatter(EngFormatter(sep=""))
-    panel.set_xlabel("offered messages/s")
+    panel.set_xlabel(f"offered {sweep.noun}/s")
+    panel.tick_params(axis="x", labelsize=9)
     return figure, panel
 
 
 def _curves(curves: Curves) -> tuple[Figure, Axes]:
     figure = Figure((WIDTH_INCHES, PLOT_INCHES + 0.11 * len(curves)), layout="constrained")
     panel = figure.subplots()
-    for variant, points in curves.items():
-        _line(panel, variant, points)
+    for variant, colour in style.distinct_colours(curves).items():
+        _line(panel, variant, colour, curves[variant])
     if panel.lines:
         figure.legend(
             loc="outside lower center",
@@ -335,23 +369,19 @@ def _curves(curves: Curves) -> tuple[Figure, Axes]:
     return figure, panel
 
 
-def _line(panel: Axes, variant: str, points: Sequence[tuple[float, Estimate, str]]) -> None:
-    """Draw one variant's curve, with a ring around each point of saturation or overload."""
+def _line(
+    panel: Axes, variant: str, colour: str, points: Sequence[tuple[float, Estimate, bool]]
+) -> None:
+    """Draw one variant's curve, with a ring around each point of overload."""
     if not points:
         return
     xs, estimates, marks = zip(*points, strict=True)
     ys, lows, highs = zip(*((own.median, own.low, own.high) for own in estimates), strict=True)
-    panel.vlines(xs, lows, highs, color=_colour(variant), linewidth=1)
+    panel.vlines(xs, lows, highs, color=colour, linewidth=1)
     dashed = st.MTLS, st.PROXY_MTLS, st.PROXY_MESH, st.PROXY_SIDECARS
     dashes = "--" if variant.startswith(dashed) else "-"
     marker = style.marker(variant) or "D"
-    panel.plot(
-        xs, ys, dashes, color=_colour(variant), marker=marker, ms=4, label=words.way(variant)
-    )
+    panel.plot(xs, ys, dashes, color=colour, marker=marker, ms=4, label=words.way(variant))
     rings = [(x, y) for x, y, mark in zip(xs, ys, marks, strict=True) if mark]
     if rings:
-        panel.plot(*zip(*rings, strict=True), "o", ms=11, mfc="none", mec=_colour(variant))
-
-
-def _colour(variant: str) -> str:
-    return style.GREY if variant == st.PLAIN else style.colour(variant)
+        panel.plot(*zip(*rings, strict=True), "o", ms=11, mfc="none", mec=colour)

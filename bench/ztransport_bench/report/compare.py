@@ -23,6 +23,7 @@ from ztransport_bench.host.errors import BenchError
 from ztransport_bench.host.placement import BROKER_SIDECAR
 from ztransport_bench.plan.variants import REFERENCE
 from ztransport_bench.report import _cores, conditions, sweep, words
+from ztransport_bench.report.sweep import BRIEF
 from ztransport_bench.report.words import Grid
 
 __all__ = ["Change", "RunComparison", "of"]
@@ -197,8 +198,11 @@ class _Side:
         found = self.run.manifest["scenario"].get("calibration", {}).get(self.scene.workload, {})
         return bool(found.get("is_plateau"))
 
-    def predates(self, variant: str) -> bool:
-        """Whether the run is of a release that lacked the variant, so that it is not missing."""
+    def omits(self, variant: str, other: _Side) -> bool:
+        """Whether the run's release or profile lacks a variant of `other`, so it is not missing."""
+        if self.run.manifest["profile"] == BRIEF != other.run.manifest["profile"]:
+            kinds = {name.partition(":")[0] for name in _variants(self.run)}
+            return variant.partition(":")[0] not in kinds
         cores = self.run.manifest["scenario"].get("cluster_placement", {})
         return variant.startswith(st.PROXY_SIDECARS) and BROKER_SIDECAR not in cores
 
@@ -410,7 +414,7 @@ def _faults(sides: Sequence[_Side], gated: set[str], threshold: float) -> Iterat
     scene = sides[0].scene
     for before in filter(coverage.answers, scene.costs):
         after = sides[1].scene.of(before.variant)
-        if after is None and sides[1].predates(before.variant):
+        if after is None and sides[1].omits(before.variant, sides[0]):
             continue
         if fault := _fault(before, after, gated & {*_metrics(scene)}, threshold):
             yield f"{words.way(before.variant)} {fault}"

@@ -11,6 +11,7 @@ from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis.record import Record
 from ztransport_bench.analysis.statistics import Summary
 from ztransport_bench.report import words
+from ztransport_bench.report.sweep import main_sweep
 
 __all__ = ["caveats", "command", "is_emulated", "line", "notes", "processor"]
 
@@ -140,12 +141,22 @@ def _quota(machine: Record) -> float | None:
 
 
 def _load(summary: Summary) -> str:
-    share = (summary.disturbed - summary.throttled) / max(1, summary.windows)
-    if summary.throttled and share <= DISTURBED_SHARE_MAX:
+    if summary.throttled and _disturbed_share(summary) <= DISTURBED_SHARE_MAX:
         return "throttled"
-    if share > DISTURBED_SHARE_MAX or any(scene.rough for scene in summary.scenes):
-        return "busy machine"
-    return "quiet machine"
+    return "busy machine" if _is_busy(summary) else "quiet machine"
+
+
+def _disturbed_share(summary: Summary) -> float:
+    return (summary.disturbed - summary.throttled) / max(1, summary.windows)
+
+
+def _is_busy(summary: Summary) -> bool:
+    """Whether other work disturbed many windows, or the main result."""
+    main = main_sweep(summary)
+    # A ladder repeats no window, so a single disturbed one makes a rate rough.
+    scenes = () if summary.manifest["scenario"].get("ladder") else (main.stated, main.closed)
+    is_rough = any(scene.rough for scene in scenes if scene)
+    return is_rough or _disturbed_share(summary) > DISTURBED_SHARE_MAX
 
 
 def _of_machines(manifest: Record) -> Iterator[str]:
@@ -183,8 +194,11 @@ def _is_in_every_block(scene: st.Scene, scenario: Record) -> bool:
 
 def _of_blocks(summary: Summary) -> Iterator[str]:
     rows = [costs for scene in summary.scenes for costs in scene.costs]
-    if any(scene.rough for scene in summary.scenes):
+    rough = [words.title(scene) for scene in summary.scenes if scene.rough]
+    if rough and _is_busy(summary):
         yield "Rough: the machine was busy, so disturbed windows are used too. See bench doctor."
+    elif rough:
+        yield f"Rough, from a disturbed window: {'; '.join(rough)}."
     scenario = summary.manifest["scenario"]
     full = [one for one in summary.scenes if _is_in_every_block(one, scenario)] or summary.scenes
     blocks = min((costs.blocks for scene in full for costs in scene.costs), default=0)

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis.intervals import Estimate
 from ztransport_bench.analysis.statistics import Costs, Scene
-from ztransport_bench.report import _added, words
+from ztransport_bench.report import _added, _unbroken, words
 from ztransport_bench.report.words import UNKNOWN, Grid
 
 __all__ = ["OPTIONAL", "ROLE_TITLES", "at_rate", "costs", "grpc", "parts", "throughput"]
@@ -71,7 +71,7 @@ def at_rate(scene: Scene | None, variants: Sequence[str]) -> Grid:
         ("achieved/s", _rate),
         ("p50", lambda one: words.supported_duration(one.p50_us)),
         ("p90", lambda one: words.supported_duration(one.p90_us)),
-        ("p99", lambda one: words.supported_duration(one.p99_us)),
+        ("p99", _unbroken.cell),
     ]
     columns += [*more, *_state(scene), *_outcomes(scene)]
     return _grid(f"at {scene.rate or 0:,.0f} messages/s", scene, variants, columns)
@@ -85,7 +85,7 @@ def added_at_rate(scene: Scene | None, variants: Sequence[str]) -> Grid:
         ("CPU µs", lambda one: _added.cell(scene, one.variant, st.SERVER_CPU)),
         ("p50 µs", lambda one: _added.cell(scene, one.variant, st.P50)),
         ("p90", lambda one: words.supported_duration(one.p90_us)),
-        ("p99", lambda one: words.supported_duration(one.p99_us)),
+        ("p99", _unbroken.cell),
         *_cores(),
         ("achieved/s", _rate),
     ]
@@ -157,8 +157,14 @@ def _open() -> list[Column]:
 def _tails() -> list[Column]:
     return [
         ("p99.9", lambda one: words.duration(one.response_us[0.999])),
+        ("slowest", _slowest),
         ("generator's delay, p50", lambda one: words.duration(one.send_delay_us.get(0.5))),
     ]
+
+
+def _slowest(costs: Costs) -> str:
+    tails = filter(None, (costs.overall, costs.unbroken))
+    return words.duration(max((tail.slowest_us for tail in tails if tail.slowest_us), default=None))
 
 
 def _cores() -> list[Column]:

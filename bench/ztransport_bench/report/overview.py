@@ -34,7 +34,7 @@ def closed_scenes(summary: Summary, main: Sweep) -> list[Scene]:
 
 def throughput(scenes: Sequence[Scene], main: Sweep) -> Grid:
     """Tabulate each workload's throughput in plaintext, and each variant's change from it."""
-    rows = [[scene.title, *(_change(scene, one) for one in main.columns)] for scene in scenes]
+    rows = [[scene.title, *(change(scene, one) for one in main.columns)] for scene in scenes]
     return Grid([f"full load, {main.noun}/s", *map(words.heading, main.columns)], rows)
 
 
@@ -75,8 +75,11 @@ def _name(main: Sweep) -> str:
     return "echo" if main.workload in (CLUSTER_ECHO, MANY_CLIENTS) else main.workload
 
 
-def latency(main: Sweep) -> Grid:
-    """Tabulate the main workload's CPU time and latency at the stated rate."""
+def latency(main: Sweep, delivery: Scene | None = None) -> Grid:
+    """Tabulate the main workload's CPU time and latency at the stated rate.
+
+    `delivery` adds a row with the median time from publishing to delivery.
+    """
     if (scene := main.stated) is None:
         return Grid([], [])
     costs = list(filter(None, map(scene.of, main.columns)))
@@ -86,6 +89,10 @@ def latency(main: Sweep) -> Grid:
     ]
     if any(states := list(map(words.state, costs))):
         rows.append(["state", *states])
+    if delivery:
+        is_same = delivery.rate == scene.rate
+        name = "publish to delivery" if is_same else f"delivery at {delivery.rate:,.0f}/s"
+        rows.append([f"{name}, µs", *(_added.cell(delivery, own.variant, st.P50) for own in costs)])
     title = f"{_name(main)} at {scene.rate or 0:,.0f}/s"
     return Grid([title, *(words.heading(own.variant) for own in costs)], rows)
 
@@ -96,7 +103,8 @@ def is_generator_bound(scene: Scene, variant: str) -> bool:
     return costs is not None and metrics.GENERATOR in (costs.limited_by or "")
 
 
-def _change(scene: Scene, variant: str) -> str:
+def change(scene: Scene, variant: str) -> str:
+    """Format a variant's throughput as a change from plaintext's, or else its own."""
     if found := scene.between(variant, st.PLAIN, st.THROUGHPUT):
         return words.brief_change(found)
     costs = scene.of(variant)

@@ -15,6 +15,8 @@ from ztransport_bench.host.errors import BenchError
 from ztransport_bench.plan.variants import TWINS, VARIANTS, Hop
 from ztransport_bench.report import (
     _cores,
+    _ladder,
+    _unbroken,
     answer,
     charts,
     claims,
@@ -32,6 +34,7 @@ __all__ = ["PAGE", "build", "build_comparison", "render"]
 
 PAGE = "page.html"
 THROUGHPUT = "Throughput at full load"
+TAIL = "p99 latency against offered rate"
 COLUMNS_MAX = 7
 """The most columns of figures that fit the page. A wider table is split."""
 
@@ -67,11 +70,13 @@ def render(run: Run, summary: Summary) -> str:
         title=found.title,
         answer=found,
         notes=[*filter(None, [run.cut]), *found.notes],
+        uncompared=[text for text in found.sentences if text == claims.UNCOMPARED],
         charts=list(_charts(summary)),
         tables=[
-            answer.Section(part, text) for grid, text in found.sections for part in _split(grid)
+            answer.Section(part, text)
+            for grid, text in _tables(summary, found)
+            for part in _split(grid)
         ],
-        has_rings=len(answer.main_sweep(summary).rates) > 1,
         topologies=_topologies(summary),
         grpc=_grpc(summary),
         sections=[_section(summary, scene) for scene in summary.scenes],
@@ -118,7 +123,7 @@ def _write(path: Path, text: str, remedy: str) -> Path:
 
 
 def _charts(summary: Summary) -> Iterator[Chart]:
-    """Draw the cost at the stated rate, then the throughput at full load, then the latency."""
+    """Draw cost, throughput and latency. If the run asks how much load fits, that comes first."""
     sweep = answer.main_sweep(summary)
     drawn = {
         "Cost at the stated rate": charts.added(sweep),
@@ -127,14 +132,28 @@ def _charts(summary: Summary) -> Iterator[Chart]:
     if sweep.stated:
         drawn[f"Latency: {words.title(sweep.stated)}"] = charts.percentiles(sweep)
     if len(sweep.rates) > 1:
-        drawn["p99 latency against offered rate"] = charts.latency(sweep, 0.99)
-        if not sweep.has_targets:
-            drawn["Server cores against offered rate"] = charts.cores(sweep)
-    remarks = {THROUGHPUT: _cores.sentences(summary.manifest, closed_scenes(summary, sweep))}
+        by_rate = {
+            TAIL: charts.latency(sweep, 0.99),
+            "Server cores against offered rate": None if sweep.has_targets else charts.cores(sweep),
+        }
+        is_first = _ladder.is_asked(summary, sweep, sweep.budget_s)
+        drawn = by_rate | drawn if is_first else drawn | by_rate
+    remarks = {
+        THROUGHPUT: _cores.sentences(summary.manifest, closed_scenes(summary, sweep)),
+        TAIL: charts.MARKS,
+    }
     for number, (caption, figure) in enumerate(drawn.items()):
         if figure and figure.axes[0].has_data():
             svg = charts.svg(figure, f"chart{number}", caption)
             yield Chart(svg, caption, remarks.get(caption, ""))
+
+
+def _tables(summary: Summary, found: answer.Answer) -> list[answer.Section]:
+    """Return the summary's tables, and the p99 at each rate even if the screen left it out."""
+    sweep = answer.main_sweep(summary)
+    rates = answer.Section(_ladder.rate_grid(sweep, sweep.columns), _unbroken.legend(sweep.rates))
+    is_missing = len(sweep.rates) > 1 and rates not in found.sections
+    return [*found.sections, rates] if is_missing else found.sections
 
 
 def _topologies(summary: Summary) -> dict[str, list[Hop]]:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import html
 import io
 import re
+from collections.abc import Iterable
 from typing import Any
 
 import matplotlib as mpl
@@ -26,6 +27,14 @@ PROXY_COLOURS = {
     "stunnel": ORANGE,
     "relay": YELLOW,
 }
+SETUP_COLOURS = {
+    **WAY_COLOURS,
+    st.PLAIN: GREY,  # black would vanish on a dark page
+    st.PROXY_TLS: GREEN,
+    st.PROXY_SIDECARS: VERMILION,
+    st.PROXY_MTLS: PURPLE,
+}
+SPARE_COLOURS = (ORANGE, PURPLE, VERMILION, GREEN, BLUE, SKY, YELLOW)
 MARKERS = {
     st.PROXY_PLAIN: "o",
     st.PROXY_TLS: "^",
@@ -50,6 +59,20 @@ STYLE: dict[Any, Any] = {
 def colour(variant: str) -> str:
     """The colour of a variant."""
     return WAY_COLOURS.get(variant) or PROXY_COLOURS.get(variant.partition(":")[2], PURPLE)
+
+
+def setup_colour(variant: str) -> str:
+    """The colour of the place where a variant ends TLS, whichever proxy it uses."""
+    return SETUP_COLOURS.get("".join(variant.partition(":")[:2]), ORANGE)
+
+
+def distinct_colours(variants: Iterable[str]) -> dict[str, str]:
+    """Give each curve of a chart its setup's colour, or a spare one if that is taken."""
+    colours: dict[str, str] = {}
+    for variant in variants:
+        choices = (setup_colour(variant), *SPARE_COLOURS)
+        colours[variant] = min(choices, key=list(colours.values()).count)
+    return colours
 
 
 def marker(variant: str) -> str | None:

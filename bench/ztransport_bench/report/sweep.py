@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from itertools import takewhile
 
-from ztransport_bench.analysis import intervals
+from ztransport_bench.analysis import intervals, validity
 from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis.statistics import Comparison, Costs, Scene, Summary
 from ztransport_bench.plan.variants import EDGE, PLAIN, TWINS, VARIANTS
@@ -15,7 +17,10 @@ __all__ = ["MANY_CLIENTS", "Sweep", "grpc_scene", "main_sweep", "paired", "sweep
 MANY_CLIENTS = "connections-64-x1"
 """The workload that earlier default runs lead with."""
 CLUSTER_ECHO, CLUSTER_JSON, CLUSTER_LARGE = "cluster-echo", "cluster-json", "cluster-64k"
+CLUSTER_PUBLISH = "cluster-publish"
 MAIN_WORKLOADS = ("request-128", "request-128-x64")
+BRIEF = "brief"
+"""The profile of `make bench`, which measures only what the summary shows."""
 COLUMNS_MAX = 4
 
 
@@ -43,11 +48,16 @@ class Sweep:
     cores: int = 1
     """The number of cores that the servers had, without any that only a proxy had."""
     has_gateway: bool = False
+    is_publishing: bool = False
+    """Whether a latency is the time from publishing to delivery."""
+    budget_s: float | None = None
+    """The run's budget for the p99."""
 
     @property
     def noun(self) -> str:
         """What the reports call the things that were sent."""
-        return "requests" if self.is_cluster or self.workload == MANY_CLIENTS else "messages"
+        is_calling = self.is_cluster or self.workload == MANY_CLIENTS
+        return "requests" if is_calling and not self.is_publishing else "messages"
 
     @property
     def variants(self) -> list[str]:
@@ -64,6 +74,14 @@ class Sweep:
     def mesh(self) -> str | None:
         """The name of the fastest variant with sidecars."""
         return self.best(st.PROXY_SIDECARS)
+
+    def is_encrypted(self, variant: str) -> bool:
+        """Whether a variant is known to have a TLS hop."""
+        return variant in VARIANTS and VARIANTS[variant].is_encrypted
+
+    def candidates(self, variants: Sequence[str]) -> list[str]:
+        """Keep the variants that a verdict is about: the encrypted ones, if there are any."""
+        return list(filter(self.is_encrypted, variants)) or list(variants)
 
     def has_plaintext_inside(self, variant: str) -> bool:
         """Whether an encrypted variant leaves the hop from gateway to broker in plaintext."""
@@ -94,6 +112,17 @@ class Sweep:
         """Return a variant's closed-loop throughput in messages per second, if measured."""
         costs = self.in_closed_loop(variant)
         return costs.throughput.median if costs and costs.throughput else None
+
+    def falls_behind(self, costs: Costs, rate: float) -> bool:
+        """Whether a variant missed a rate in its interleaved windows, taken together.
+
+        A short window also ends late by a steady latency or a stall. That is no growing backlog if
+        every request was served, and the closed loop reached clearly more.
+        """
+        if (tail := costs.overall) is None or not (costs.is_overloaded or tail.is_overloaded):
+            return False
+        has_reserve = rate < validity.SATURATED_SHARE * (self.throughput(costs.variant) or 0)
+        return bool(tail.lost) or not has_reserve
 
     def best(self, prefix: str) -> str | None:
         """Return the variant with this prefix that has the most throughput, or else least CPU.
@@ -130,8 +159,12 @@ def sweep_of(summary: Summary, workload: str) -> Sweep:
     scenes = [scene for scene in summary.scenes if scene.workload == workload]
     rates = [scene for scene in scenes if scene.load == "open"]
     wanted = [scene for scene in rates if scene.rate in scenario.get("rates_asked", ())] or rates
-    carried = list(filter(_is_carried, wanted))
+    if scenario.get("ladder"):
+        carried = list(takewhile(_has_idle_time, wanted))
+    else:
+        carried = list(filter(_is_carried, wanted))
     cores, custom = _cores.of_servers(summary.manifest, workload), scenario.get("custom") or {}
+    is_publishing = "publish" in custom.get("pattern", workload)
     return Sweep(
         title=scenes[0].title if scenes else "Nothing is measured yet",
         closed=next((scene for scene in scenes if scene.load == "closed"), None),
@@ -143,14 +176,21 @@ def sweep_of(summary: Summary, workload: str) -> Sweep:
         has_gateway=_cores.has_gateway(summary.manifest, workload),
         is_cluster=workload in scenario.get("cluster", ()),
         is_echo=not (custom.get("handler") or scenario.get("targets") or workload == CLUSTER_JSON)
-        and "publish" not in custom.get("pattern", workload),
+        and not is_publishing,
+        is_publishing=is_publishing,
+        budget_s=summary.manifest.get("p99_budget_s"),
         has_targets=bool(scenario.get("targets")),
         workload=workload,
     )
 
 
+def _has_idle_time(scene: Scene) -> bool:
+    """Whether no variant fills its core, which would cap the CPU time that it seems to add."""
+    return not any(one.server_is_saturated or one.is_overloaded for one in scene.costs)
+
+
 def _is_carried(scene: Scene) -> bool:
-    """Whether no variant is overloaded, and saturation leaves an encrypted one to recommend."""
+    """Whether no variant is overloaded, and the encrypted ones can be told apart by CPU time."""
     encrypted = [one for one in scene.costs if one.variant not in (st.PLAIN, *TWINS)]
     is_full = bool(encrypted) and all(one.server_is_saturated for one in encrypted)
     return not is_full and not any(one.is_overloaded for one in scene.costs)

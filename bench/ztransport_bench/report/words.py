@@ -14,6 +14,7 @@ from ztransport_bench.analysis import coverage, intervals
 from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis.intervals import Estimate
 from ztransport_bench.analysis.statistics import Comparison, Costs, Scene
+from ztransport_bench.plan.settings import CUSTOM
 from ztransport_bench.plan.variants import EDGE, TARGET
 
 __all__ = [
@@ -51,6 +52,7 @@ WIDTH, NAME_WIDTH_MIN = 80, 16
 UNKNOWN = "-"
 RANGE_FACTOR = 2.0
 """A time whose interval spans more than this factor is shown as that range."""
+IN_FLIGHT = re.compile(r", ((?:up to )?[\d,]+ in flight)")
 PROXY_TITLES = {"haproxy": "HAProxy", "envoy": "Envoy", "relay": "the built-in relay"}
 
 
@@ -103,7 +105,7 @@ def narrowed(grid: Grid, optional: Sequence[str]) -> Grid:
 
 def wrapped(text: str, lines_max: int | None = None) -> list[str]:
     """Wrap text to `WIDTH`, without separating a number from its interval or unit."""
-    glued = re.sub(r"(?<=\d) (?=%|±|µs)", "\0", printable(text))
+    glued = re.sub(r"(?<=\d) (?=%|±|[µm]?s\b)", "\0", printable(text))
     lines = textwrap.wrap(
         glued, WIDTH, max_lines=lines_max, placeholder=" ...", break_on_hyphens=False
     )
@@ -154,7 +156,14 @@ def title(scene: Scene) -> str:
     """Name a workload and its load, as in "request/reply 128 B at 50,000 messages/s"."""
     if scene.load == "closed":
         return f"{scene.title}, closed loop"
-    return f"{scene.title} at {scene.rate or 0:,.0f} messages/s"
+    return f"{workload(scene)} at {scene.rate or 0:,.0f} messages/s"
+
+
+def workload(scene: Scene) -> str:
+    """Name a workload. At an offered rate, the concurrency of a user's closed loop is left out."""
+    if scene.load == "closed" or scene.workload != CUSTOM:
+        return scene.title
+    return IN_FLIGHT.sub("", scene.title)
 
 
 def marked(text: str, *scenes: Scene) -> str:
@@ -244,9 +253,9 @@ def _reach(one: Estimate) -> float:
 def supported(one: Estimate | None, digits_max: int = 3) -> str:
     """Format an estimate down to the leading digit of its uncertainty: 87,400 ±6,000 is "87,000".
 
-    That is at least one significant digit, and two if there is no interval to rely on.
+    It keeps two significant digits, since one would show 3,600 and 3,400 as 4,000 and 3,000.
     """
-    return UNKNOWN if one is None else supported_interval(one, 1, digits_max)[0]
+    return UNKNOWN if one is None else supported_interval(one, 2, digits_max)[0]
 
 
 def supported_interval(one: Estimate, digits_min: int = 2, digits_max: int = 3) -> list[str]:

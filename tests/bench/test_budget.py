@@ -1,0 +1,192 @@
+"""Latency budgets on synthetic runs: unbroken load, and the highest rate within a budget."""
+
+import itertools
+from pathlib import Path
+
+import pytest
+
+from tests.support.bench_runs import manifest, window
+from ztransport_bench.analysis import coverage, statistics
+from ztransport_bench.analysis.record import Run
+from ztransport_bench.comparisons import update_docs
+from ztransport_bench.report import answer, budget, charts, export, style
+
+NGINX = "proxy-tls:nginx"
+CPU_US = {"plain": 20, "tls": 24, NGINX: 40}
+ONE_RATE = {1_000: (1, 1, 2)}
+LADDER = {**ONE_RATE, 2_000: (2, 2, 7), 4_000: (7, 8, 20)}
+"""The latency in ms of each variant of `CPU_US`, by rate. The budget is 5 ms."""
+DISTURBED = {"valid": False, "reasons": ["load: other programs took 45 % of the cores"]}
+
+
+def measured(name, block, rate, times_ms, seconds=0.2):
+    own = {"costs": {"broker": CPU_US[name]}, "latencies_ns": [ms * 10**6 for ms in times_ms]}
+    facts = {"rate_asked": rate, "generation": block, "seconds": seconds, "seconds_asked": seconds}
+    return window(name, block, workload="custom", count=round(rate * seconds), **own) | facts
+
+
+def unbroken(rate, slow_ms=1, name="tls"):
+    return measured(name, 5, rate, [1] * 90 + [slow_ms] * 10, seconds=20) | {"unbroken": True}
+
+
+def summary_of(rates, *more, change=lambda one: one, budget_s=0.005, **scenario):
+    windows = [
+        change(measured(name, block, rate, [ms] * 200))
+        for block, (rate, times) in itertools.product(range(6), rates.items())
+        for name, ms in zip(CPU_US, times, strict=False)
+    ]
+    made = manifest(CPU_US, ["custom"], blocks=6) | {"complete": True, "p99_budget_s": budget_s}
+    made["scenario"] |= {"rates_asked": list(rates), **scenario}
+    return statistics.summarise(Run(Path("made"), made, [*windows, *more]))
+
+
+def limits(summary):
+    return {name: cells for name, *cells in answer.of(summary).sections[0].grid.rows}
+
+
+def test_short_windows_promise_no_p99_and_ask_for_unbroken_load():
+    summary = summary_of(ONE_RATE)
+    text = budget.recommendation(summary)
+    assert "stays within" not in text
+    assert "in windows of 200 ms, but those can hide a pause" in text
+    assert budget.next_check(summary) == ("custom", "tls", 1_000)
+
+
+@pytest.mark.parametrize("rates", [ONE_RATE, {1_000: (9, 9, 9)}])
+def test_unbroken_load_gives_the_verdict_with_its_length_and_slowest_request(rates):
+    summary = summary_of(rates, unbroken(1_000, 4))
+    text = budget.recommendation(summary)
+    assert text.startswith("Use TLS in the process. Its p99 stays within 5.0 ms. In 20 s of")
+    assert "the slowest of 20,000 messages took 4.0 ms" in text
+    assert ("its short windows had a p99 of 9.0 ms" in text) == (rates != ONE_RATE)
+    assert budget.next_check(summary) is None
+
+
+@pytest.mark.parametrize(
+    ("check", "reason"),
+    [
+        (unbroken(1_000, 900), "p99 900 ms"),
+        (unbroken(1_000, 900) | DISTURBED, "p99 900 ms"),
+        (unbroken(1_000) | {"errors": {"Unsent": 1}}, "overloaded"),
+        (unbroken(1_000) | {"count": 0, "seconds": 0, "histograms": None}, "messages failed"),
+    ],
+)
+def test_after_a_failure_under_unbroken_load_no_variant_wins_by_its_short_windows(check, reason):
+    text = budget.recommendation(summary_of(ONE_RATE, check))
+    assert text.startswith("No encrypted variant is shown to carry")
+    assert f"Ruled out: TLS in the process ({reason})" in text
+
+
+def test_unbroken_load_changes_no_comparison_and_has_columns_of_its_own():
+    before, after = summary_of(ONE_RATE), summary_of(ONE_RATE, unbroken(1_000, 900))
+    assert after.scenes[0].comparisons == before.scenes[0].comparisons
+    row = export.rows(after)[1]
+    figures = [row[name] for name in ("p99_us", "unbroken_p99_us", "unbroken_seconds")]
+    assert figures == pytest.approx([1e3, 9e5, 20], rel=0.01)
+
+
+def test_each_target_gets_unbroken_load():
+    summary = summary_of(ONE_RATE, unbroken(1_000), targets=[{"name": "plain"}])
+    assert budget.next_check(summary) == ("custom", NGINX, 1_000)
+
+
+def test_several_rates_give_a_row_each_and_every_variants_limit():
+    found = answer.of(summary := summary_of(LADDER))
+    assert "is 2,000 messages a second; 4,000/s failed (p99 8.0 ms)." in found.recommendation
+    assert limits(summary)["TLS at nginx"] == ["1,000", "2,000", "p99 7.0 ms"]
+    assert [row[0] for row in found.sections[1].grid.rows] == ["1,000/s", "2,000/s", "4,000/s"]
+    assert budget.next_check(summary) == ("custom", "tls", 2_000)
+
+
+def test_the_variant_that_fits_more_load_wins_although_it_needs_more_cpu_time():
+    text = budget.recommendation(summary_of({**ONE_RATE, 2_000: (1, 9, 2)}))
+    assert text.startswith("Use TLS at nginx.")
+    assert "2,000 messages a second; no higher one was offered" in text
+
+
+@pytest.mark.parametrize("validity", [{}, DISTURBED])
+def test_one_slow_block_fails_a_rate_and_the_answer_says_that_noise_decided(validity):
+    def stalled(one):
+        is_hit = (one["block"], one["rate_asked"]) == (0, 2_000)
+        return measured(one["variant"], 0, 2_000, [30] * 200) | validity if is_hit else one
+
+    summary = summary_of(LADDER, change=stalled)
+    assert limits(summary)["TLS in the process"] == ["1,000", "2,000", "noise"]
+    assert "Noise decided" in budget.recommendation(summary)
+
+
+def test_a_failure_below_a_rate_that_passed_counts_as_noise():
+    text = budget.recommendation(summary_of(LADDER | {1_000: (1, 9, 2)}))
+    assert "Noise decided that: the lower rate of 1,000/s failed" in text
+
+
+def test_a_ladder_names_a_lower_rate_only_once_that_has_passed_unbroken_load():
+    failed = summary_of(LADDER, unbroken(2_000, 900))
+    assert budget.recommendation(failed).startswith("No rate is shown to pass")
+    assert budget.next_check(failed) == ("custom", "tls", 1_000)
+    passed = summary_of(LADDER, unbroken(2_000, 900), unbroken(1_000))
+    assert limits(passed)["TLS in the process"] == ["*1,000", "*2,000", "p99 900 ms"]
+    assert budget.next_check(passed) is None
+
+
+def test_a_pause_under_unbroken_load_also_rules_out_higher_rates():
+    summary = summary_of(LADDER, unbroken(1_000, 900))
+    assert "TLS in the process (p99 900 ms)" in budget.recommendation(summary, 1_500)
+
+
+@pytest.mark.parametrize(("closed_rate", "highest"), [(4_100, "2,000"), (9_000, "4,000")])
+def test_a_window_that_ends_late_is_overload_only_near_the_throughput(closed_rate, highest):
+    def late(one):
+        return one | {"seconds": 0.25} if one["rate_asked"] == 4_000 else one
+
+    closed = window(NGINX, workload="custom", load="closed", count=closed_rate)
+    summary = summary_of(LADDER, closed, change=late, budget_s=None)
+    assert limits(summary)["TLS at nginx"][0] == highest
+
+
+@pytest.mark.parametrize(("rate", "is_valid"), [(1_000, False), (4_000, True)])
+def test_a_ladder_is_valid_although_its_top_rates_fail_or_lack_variants(rate, is_valid):
+    def broken(one):
+        failure = {"errors": {"ConnectionLost": 1}, "valid": False, "reasons": ["errors: 1"]}
+        return one | failure if (one["variant"], one["rate_asked"]) == (NGINX, rate) else one
+
+    summary = summary_of(LADDER | {8_000: (30,)}, change=broken, ladder=True)
+    assert (coverage.fault(summary) is None) == is_valid
+    assert answer.of(summary).sections[1].grid.rows[-1] == ["8,000/s", "30 ms", "-", "-"]
+
+
+def test_full_load_decides_between_variants_that_all_fill_their_core():
+    closed = [
+        window(name, block, workload="custom", load="closed", costs={"broker": us})
+        for block, (name, us) in itertools.product(range(6), {"tls": 9, NGINX: 7}.items())
+    ]
+    summary = summary_of(ONE_RATE, *closed, change=lambda one: one | {"server_busy_share": 0.99})
+    assert budget.recommendation(summary).startswith("Use TLS at nginx.")
+
+
+def test_the_latency_chart_keeps_the_budget_and_the_unbroken_load_in_view():
+    summary = summary_of(LADDER, unbroken(2_000, 900), budget_s=1e-4)
+    (panel,) = charts.latency(answer.main_sweep(summary)).axes
+    low, high = panel.get_ylim()
+    assert low < 100 < 9e5 < high
+    assert [100, 100] in [list(line.get_ydata()) for line in panel.lines]
+
+
+@pytest.mark.parametrize(
+    "names",
+    [
+        ["plain", "tls", "mtls", NGINX, "proxy-mtls:nginx", "proxy-sidecars:nginx"],
+        [NGINX, "proxy-tls:haproxy", "proxy-tls:envoy", "edge"],
+        ["direct", "ingress", "mesh"],
+    ],
+)
+def test_each_curve_has_a_colour_of_its_own(names):
+    assert len(set(style.distinct_colours(names).values())) == len(names)
+
+
+def test_a_published_ladder_replaces_only_its_own_section():
+    summary = summary_of(LADDER, unbroken(2_000))
+    summary.manifest["environment"]["commit"] = "0123456789"
+    ((_, text),) = update_docs._sections_of_run(Path("new"), summary)
+    assert text.startswith("<!-- ladder: new -->\nUse TLS in the process.")
+    assert dict(update_docs._charts_of_run(summary)).keys() == update_docs.LADDER_CHARTS.keys()
