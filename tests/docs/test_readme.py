@@ -41,8 +41,9 @@ def test_published_figures_match_the_benchmark_result_file_that_their_page_cites
 ) -> None:
     monkeypatch.chdir(ROOT)
     sections = update_docs.sections(Path(record))
-    assert [text for page, text in sections if text not in TEXTS[page]] == []
-    assert len(sections) == sum(MARK.findall(text).count(record) for text in TEXTS.values())
+    cited = [(page, text) for page, text in sections if MARK.match(text)[0] in TEXTS[page]]
+    assert [text for page, text in cited if text not in TEXTS[page]] == []
+    assert len(cited) == sum(MARK.findall(text).count(record) for text in TEXTS.values())
 
 
 def test_updating_the_docs_refuses_a_benchmark_result_that_lacks_a_figure_they_show(

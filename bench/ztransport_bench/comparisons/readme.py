@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Any
 
 from ztransport_bench.analysis.intervals import Estimate
@@ -9,24 +10,52 @@ from ztransport_bench.analysis.record import Record
 from ztransport_bench.analysis.validity import STEAL_SHARE_MAX
 from ztransport_bench.comparisons.contenders import protocol as works
 from ztransport_bench.comparisons.contenders import rounds, tables
-from ztransport_bench.comparisons.contenders.plan import PEERS, TRIO, UVLOOP
+from ztransport_bench.comparisons.contenders.plan import NATS, PEERS, TRIO, UVLOOP
 from ztransport_bench.comparisons.contenders.processes import SLEEP, TLS, Cell
 from ztransport_bench.comparisons.zeebe import plan as zeebe
 from ztransport_bench.report.markdown import quantities
 from ztransport_bench.report.words import supported_interval
 
+LOADS = {
+    works.PING: "one request in flight",
+    works.EACH: "one-way messages",
+    works.BULK_1M: "messages of 1 MiB",
+}
+
 
 def request_rates(record: Record) -> str:
-    """Our rate of pipelined requests, divided by that of the fastest other transport."""
+    """Our rate of pipelined requests against the fastest other transport, and where rivals win."""
     samples = tables.samples_of(record)
-    others = {name: samples[cell] for name in PEERS if (cell := Cell(name, works.CALLS)) in samples}
-    best = max(others, key=lambda name: _level(others[name]).median)
-    trio, uvloop = (_ratio(samples[Cell(one, works.CALLS)], others[best]) for one in (TRIO, UVLOOP))
-    return (
+    best, *others = _fastest_first(samples, works.CALLS)
+    trio, uvloop = (
+        _ratio(samples[Cell(one, works.CALLS)], samples[best]) for one in (TRIO, UVLOOP)
+    )
+    lead = (
         f"With 64 in flight, it completes {trio} times as many requests under Trio as "
-        f"{_name(best)}, the fastest of {len(others)} other Python transports, "
+        f"{_name(best.contender)}, the fastest of {1 + len(others)} other Python transports, "
         f"and {uvloop} times as many on uvloop."
     )
+    return " ".join([lead, *_where_rivals_win(samples)])
+
+
+def _fastest_first(samples: tables.Samples, work: str) -> list[Cell]:
+    cells = (cell for name in PEERS if (cell := Cell(name, work)) in samples)
+    return sorted(cells, key=lambda cell: -_level(samples[cell]).median)
+
+
+def _where_rivals_win(samples: tables.Samples) -> Iterator[str]:
+    """Name the loads in which ztransport under Trio is not measurably ahead."""
+    clauses: dict[str, list[str]] = {}
+    for work, load in LOADS.items():
+        best, *_ = _fastest_first(samples, work)
+        found = rounds.ratio(samples[Cell(TRIO, work)], samples[best], rounds.rate)
+        if found and found.low <= 1:
+            speed = "faster" if found.high < 1 else "about as fast"
+            clauses.setdefault(_name(best.contender), []).append(f"{speed} for {load}")
+    yield from (f"{name} is {', and '.join(own)}." for name, own in clauses.items())
+    ours, nats = (samples.get(Cell(name, works.LONE), []) for name in (TRIO, NATS))
+    if (lone := rounds.ratio(ours, nats, rounds.per_server_second)) and lone.high < 1:
+        yield "For one message at a time, nats-server needs less CPU time than our broker."
 
 
 def rates_without_polling(record: Record) -> str:

@@ -1,8 +1,9 @@
-"""`ztransport bench update-docs RECORD`: write a record's figures into the documentation.
+"""`ztransport bench update-docs RECORD...`: write the records' figures into the documentation.
 
-The record is a run's folder, or a comparison's JSON file. The text between two marks in README.md
+A record is a run's folder, or a comparison's JSON file. The text between two marks in README.md
 and docs is replaced, and the charts are redrawn. A test compares that text with the record that the
 first mark names. A record must be of a clean commit, and a table whose check failed says so.
+A run of several rates, or of gRPC alone, replaces only its own section of the results.
 """
 
 from __future__ import annotations
@@ -11,20 +12,25 @@ import argparse
 import re
 import sys
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from ztransport_bench.analysis import record as records
 from ztransport_bench.analysis import statistics
 from ztransport_bench.analysis.record import open_run
 from ztransport_bench.analysis.statistics import Summary
-from ztransport_bench.comparisons import readme
-from ztransport_bench.comparisons.contenders import tables
+from ztransport_bench.comparisons import _results, readme
+from ztransport_bench.comparisons.contenders import _published, tables
 from ztransport_bench.comparisons.membership import table as membership_table
 from ztransport_bench.comparisons.sim import overview as sim_overview
 from ztransport_bench.comparisons.zeebe import table as zeebe_table
-from ztransport_bench.report import _cores, answer, claims, conditions, grid_text, grids
+from ztransport_bench.host.errors import BenchError
+from ztransport_bench.report import claims, conditions
 from ztransport_bench.report.sweep import grpc_scene, main_sweep, sweep_of
+
+if TYPE_CHECKING:
+    from matplotlib.figure import Figure
 
 __all__ = [
     "costs",
@@ -43,6 +49,10 @@ COMPARISONS = Path("docs/benchmarks/comparisons.md")
 GRPC_CHART = PAGE.with_name("grpc.svg")
 COSTS_CHART = PAGE.with_name("costs.svg")
 CONTENDERS_CHART = PAGE.with_name("contenders.svg")
+LADDER_CHARTS = {
+    PAGE.with_name("ladder-latency.svg"): "The p99 latency against the offered rate",
+    PAGE.with_name("ladder-cores.svg"): "The server cores used against the offered rate",
+}
 COSTS_TITLE = "The CPU time and latency that TLS adds in the process and at proxies"
 CONTENDERS_TITLE = "Rates of ztransport and other Python transports in four workloads"
 
@@ -53,59 +63,38 @@ def summary_of(record: Path) -> Summary:
 
 
 def section(record: Path, summary: Summary) -> str:
-    """Build the generated section of docs/benchmarks/results.md, with its marker comments."""
-    programs = summary.manifest["programs"].values()
-    tools = (f"{one['version']} with {one['tls_library']}" for one in programs)
-    found = answer.of(summary)
-    lines = [
-        *(f"![{COSTS_TITLE}]({COSTS_CHART.name})", ""),
-        *("```text", str(found), "```", ""),
-        f"{_origin(summary)} The proxy is {', '.join(tools)}.",
-        f"`ztransport bench report {record} --verbose` prints every table.",
-    ]
-    return _marked("headline", record, lines)
+    """Build the results page's section for the main workload, with its marker comments."""
+    answer = _results.question(main_sweep(summary), "request")
+    return _paragraphs("headline", record, [*answer, f"![{COSTS_TITLE}]({COSTS_CHART.name})"])
 
 
 def costs(record: Path, summary: Summary) -> str:
-    """Build the README's chart and answer, between their marker comments."""
-    found, sweep = answer.of(summary), main_sweep(summary)
-    setting = (
-        f"{answer.SETTING} The broker echoes." if sweep.is_cluster else "The server only echoes."
-    )
-    cores = _cores.sentences(summary.manifest, sweep.rates)
-    lines = [f"![{COSTS_TITLE}]({COSTS_CHART})", "", f"> {found.recommendation}", ""]
-    return _marked("costs", record, [*lines, f"{setting} {cores} {found.conditions}"])
+    """Build the README's table and verdict, between their marker comments."""
+    return _paragraphs("costs", record, _results.first_screen(summary))
 
 
 def grpc(record: Path, summary: Summary) -> str:
     """Build the marked gRPC section of docs/benchmarks/results.md: a table and a chart link."""
     if (scene := grpc_scene(summary)) is None:
-        return _marked("grpc", record, ["This record has no gRPC workload; `make bench` has one."])
-    shared = sweep_of(summary, scene.workload).proxy_shares_core
-    lines = [
-        *(claims.of_grpc(scene), ""),
-        *(grid_text(grids.grpc(scene)), ""),
-        *(f"![CPU time of a gRPC call for each place where TLS can end]({GRPC_CHART.name})", ""),
-        f"{scene.title}, in the same run.",
-        f"The proxy and the edge {'share' if shared else 'do not share'} the server's core.",
-    ]
-    return _marked("grpc", record, lines)
+        return _marked("grpc", record, ["This record has no gRPC workload."])
+    chart = f"![CPU time of a gRPC call for each place where TLS can end]({GRPC_CHART.name})"
+    table = _results.setups(replace(sweep_of(summary, scene.workload), stated=None), "call")
+    origin = f"The workload is {scene.title}, at full load. {_results.origin(summary)}"
+    return _paragraphs("grpc", record, [claims.of_grpc(scene), table, chart, origin])
 
 
 def grpc_chart(summary: Summary) -> str | None:
     """Draw the chart of the `grpc` section as SVG, legible on light and dark backgrounds."""
     from ztransport_bench.report import charts
 
-    if (scene := grpc_scene(summary)) is None:
-        return None
-    drawn = charts.svg(charts.cpu_per_call(scene), "grpc", "CPU time of a gRPC call")
-    return drawn.replace("currentColor", charts.INK)
+    scene = grpc_scene(summary)
+    return _svg(charts.cpu_per_call(scene), "grpc", "CPU time of a gRPC call") if scene else None
 
 
-def _origin(summary: Summary) -> str:
-    manifest = summary.manifest
-    commit = str(manifest["environment"].get("commit"))[:7]
-    return f"Measured with `{conditions.command(manifest)}` at commit {commit}."
+def _svg(figure: Figure, name: str, title: str) -> str:
+    from ztransport_bench.report import charts
+
+    return charts.svg(figure, name, title).replace("currentColor", charts.INK)
 
 
 def speeds(record: Path) -> str:
@@ -125,8 +114,8 @@ def ratios(record: Path) -> str:
     )
     guided = _guided_cells(found)
     current = tables.samples_of({"cells": found["cells"], "cells_before": guided})
-    titles = ("profile-guided", "plain build") if guided else ()
-    return _marked("ratios", record, [tables.ratios(current, titles), "", origin])
+    builds = tables.ratios(current, ("profile-guided", "plain build")) if guided else ""
+    return _paragraphs("ratios", record, [_published.transports(current), builds, origin])
 
 
 def _guided_cells(found: records.Record) -> list[dict[str, Any]]:
@@ -162,12 +151,14 @@ def _sections_of_comparison(record: Path, found: records.Record) -> list[tuple[P
     match found["kind"]:
         case "contenders":
             chart = [f"![{CONTENDERS_TITLE}]({CONTENDERS_CHART.name})", ""]
-            caption = readme.rates_without_polling(found)
+            caption, samples = readme.rates_without_polling(found), tables.samples_of(found)
             return [
                 (README, _marked("requests", record, [readme.request_rates(found)], "")),
                 (COMPARISONS, _marked("contenders", record, [*chart, caption])),
                 (COMPARISONS, speeds(record)),
                 (COMPARISONS, ratios(record)),
+                (COMPARISONS, _marked("brokers", record, [_published.brokers(samples)])),
+                (COMPARISONS, _marked("handlers", record, [_published.handlers(samples)])),
             ]
         case "zeebe":
             begin, end = (f"<!-- {zeebe_table.MARK} {edge} -->" for edge in ("begin", "end"))
@@ -231,22 +222,51 @@ def _sections_of_run(record: Path, summary: Summary) -> list[tuple[Path, str]]:
     if conditions.is_emulated(summary.manifest):
         raise SystemExit(f"{record} is of an emulated processor: measure on real hardware")
     _check_commit(record, summary.manifest["environment"])
+    if _is_ladder(summary):
+        images = [f"![{title}]({path.name})" for path, title in LADDER_CHARTS.items()]
+        parts = [*_results.ladder(summary), " ".join(images), _results.origin(summary)]
+        return [(PAGE, _paragraphs("ladder", record, parts))]
+    found = [(PAGE, grpc(record, summary))] if grpc_scene(summary) else []
+    if _is_only_grpc(summary):
+        return found
+    for name, (workload, unit) in _results.QUESTIONS.items():
+        answer = _results.question(sweep_of(summary, workload), unit)
+        found.append((PAGE, _paragraphs(name, record, answer)))
+    more = f"`ztransport bench report {record} --verbose` prints every table."
     return [
         (README, costs(record, summary)),
         (PAGE, section(record, summary)),
-        (PAGE, grpc(record, summary)),
+        (PAGE, _marked("origin", record, [f"{_results.origin(summary)} {more}"])),
+        *found,
     ]
 
 
-def _draw_run(summary: Summary) -> None:
+def _is_ladder(summary: Summary) -> bool:
+    return len(summary.manifest["scenario"].get("rates_asked", ())) > 1
+
+
+def _is_only_grpc(summary: Summary) -> bool:
+    return main_sweep(summary).workload in (summary.manifest["scenario"].get("grpc") or ())
+
+
+def _charts_of_run(summary: Summary) -> Iterator[tuple[Path, str]]:
     from ztransport_bench.report import charts
 
     sweep = main_sweep(summary)
-    figure = charts.added(sweep) or charts.overview(summary) or charts.throughput(sweep)
-    drawn = charts.svg(figure, "costs", COSTS_TITLE)
-    COSTS_CHART.write_text(drawn.replace("currentColor", charts.INK), encoding="utf-8")
+    if _is_ladder(summary):
+        figures = charts.latency(sweep), charts.cores(sweep)
+        for (path, title), figure in zip(LADDER_CHARTS.items(), figures, strict=True):
+            yield path, _svg(figure, path.stem, title)
+        return
     if chart := grpc_chart(summary):
-        GRPC_CHART.write_text(chart, encoding="utf-8")
+        yield GRPC_CHART, chart
+    if not _is_only_grpc(summary):
+        figure = charts.added(sweep) or charts.overview(summary) or charts.throughput(sweep)
+        yield COSTS_CHART, _svg(figure, "costs", COSTS_TITLE)
+
+
+def _paragraphs(name: str, record: Path, paragraphs: Sequence[str]) -> str:
+    return _marked(name, record, ["\n\n".join(filter(None, paragraphs))])
 
 
 def _marked(name: str, record: Path, lines: list[str], separator: str = "\n") -> str:
@@ -268,10 +288,19 @@ def _write(page: Path, written: str) -> None:
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
-    """Regenerate the documentation's sections and charts from a record."""
+    """Regenerate the documentation's sections and charts from records."""
     parser = argparse.ArgumentParser("ztransport bench update-docs", description=__doc__)
-    parser.add_argument("record", type=Path, help="a run's folder, or a comparison's JSON file")
-    record = parser.parse_args(arguments).record
+    parser.add_argument(
+        "record", type=Path, nargs="+", help="a run's folder, or a comparison's JSON file"
+    )
+    try:
+        for record in parser.parse_args(arguments).record:
+            _publish(record)
+    except BenchError as error:
+        raise SystemExit(str(error)) from None
+
+
+def _publish(record: Path) -> None:
     if record.suffix == ".json":
         for page, written in sections(record):
             _write(page, written)
@@ -283,7 +312,8 @@ def main(arguments: Sequence[str] | None = None) -> None:
         summary = summary_of(record)
         for page, written in _sections_of_run(record, summary):
             _write(page, written)
-        _draw_run(summary)
+        for path, chart in _charts_of_run(summary):
+            path.write_text(chart, encoding="utf-8")
     sys.stdout.write(f"the pages show {record}\n")
 
 

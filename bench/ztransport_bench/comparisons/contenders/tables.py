@@ -60,8 +60,8 @@ def _comparisons() -> Iterator[Comparison]:
     loops = {TRIO: "Trio", UVLOOP: "uvloop"}
     for title, work in (
         ("`async def` handler", works.MANY_ASYNC),
-        ("the same, setting a context variable", works.MANY_CONTEXT),
-        ("the same, waiting once", works.MANY_WAITS),
+        ("`async def` handler that sets a context variable", works.MANY_CONTEXT),
+        ("`async def` handler that waits once", works.MANY_WAITS),
     ):
         for name, loop in loops.items():
             base, plain = "a synchronous one, per server CPU second", [Cell(name, works.MANY)]
@@ -69,9 +69,9 @@ def _comparisons() -> Iterator[Comparison]:
             yield Comparison(f"{title}, {loop}", cell, base, plain, rounds.per_server_second)
     for title, work, placement, base_work in (
         ("1 request in flight", works.PING, CROSS, works.PING),
-        ('the same with `idle="sleep"`', works.PING, SLEEP, works.PING),
+        ('1 request in flight, `idle="sleep"`', works.PING, SLEEP, works.PING),
         ("64 in flight", works.CALLS, CROSS, works.CALLS),
-        ("the same with an `async def` handler", works.ASYNC, CROSS, works.CALLS),
+        ("64 in flight, `async def` handler", works.ASYNC, CROSS, works.CALLS),
         ("`await send`", works.EACH, CROSS, works.EACH),
         ("1 MiB", works.BULK_1M, CROSS, works.BULK_1M),
     ):
@@ -104,10 +104,10 @@ def _comparisons_with_nats() -> Iterator[Comparison]:
             ("broker, streamed messages", works.STREAMED, CROSS),
             ("broker, confirmed messages", works.CONFIRMED, CROSS),
             ("broker, lone messages", works.LONE, CROSS),
-            ('the same with `idle="sleep"`', works.LONE, SLEEP),
+            ('broker, lone messages, `idle="sleep"`', works.LONE, SLEEP),
             ("broker, lone messages 1 ms apart", works.SPACED, CROSS),
             ("`pubsub` through a gateway", works.GATEWAY, CROSS),
-            ("the same, lone messages 1 ms apart", works.GATEWAY_SPACED, CROSS),
+            ("through a gateway, lone messages 1 ms apart", works.GATEWAY_SPACED, CROSS),
         ):
             if figure is rounds.rate and work in (works.SPACED, works.GATEWAY_SPACED):
                 continue  # The pause sets their rate.

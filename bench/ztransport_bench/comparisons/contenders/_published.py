@@ -1,0 +1,106 @@
+"""The documentation's tables of ratios: one each for transports, brokers and handlers."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+
+from ztransport_bench import report
+from ztransport_bench.comparisons.contenders import protocol as works
+from ztransport_bench.comparisons.contenders import rounds, tables
+from ztransport_bench.comparisons.contenders.plan import CONTENDERS, NATS, SYNC, TRIO, UVLOOP
+from ztransport_bench.comparisons.contenders.processes import CROSS, SAME, SLEEP, Cell
+from ztransport_bench.comparisons.contenders.tables import NONE, Comparison, Samples
+
+TRANSPORTS = {
+    (works.PING, CROSS): "1 request in flight",
+    (works.PING, SLEEP): '1 request in flight, `idle="sleep"`',
+    (works.CALLS, CROSS): "64 requests in flight",
+    (works.ASYNC, CROSS): "64 requests in flight, `async def` handler",
+    (works.EACH, CROSS): "one-way messages",
+    (works.BULK_1M, CROSS): "messages of 1 MiB",
+    (works.SPREAD, SAME): "256 connections, both sides on one core",
+    (works.SPREAD, CROSS): "256 connections, a core for each side",
+    (works.PARTS, CROSS): "arrays of 100 MB",
+}
+BROKERS = {
+    (works.STREAMED, CROSS): "streamed messages",
+    (works.CONFIRMED, CROSS): "confirmed messages",
+    (works.LONE, CROSS): "lone messages",
+    (works.LONE, SLEEP): 'lone messages, `idle="sleep"`',
+    (works.SPACED, CROSS): "lone messages 1 ms apart",
+    (works.GATEWAY, CROSS): "confirmed messages through a gateway",
+    (works.GATEWAY_SPACED, CROSS): "lone messages 1 ms apart, through a gateway",
+    (works.FANOUT, CROSS): "fan-out to 500 subscribers",
+}
+HANDLERS = {
+    works.MANY_ASYNC: "`async def` that never waits",
+    works.MANY_CONTEXT: "`async def` that sets a context variable",
+    works.MANY_WAITS: "`async def` that waits once",
+}
+MEASURES: dict[rounds.Figure, str] = {
+    rounds.rate: "second",
+    rounds.per_cpu_second: "CPU second",
+    rounds.per_server_second: "server CPU second",
+}
+
+
+def transports(samples: Samples) -> str:
+    """Tabulate ztransport's ratios to the best other transport, with a column for each loop."""
+    rows = []
+    for key, title in TRANSPORTS.items():
+        trio, uvloop = _of(key, (TRIO, UVLOOP))
+        ratios = [_ratio(samples, own) for own in (trio, uvloop)]
+        rows.append([title, _rival(samples, trio), MEASURES[trio.figure], *ratios])
+    headers = ["Workload", "Rival", "Messages per", "Trio ÷ rival", "uvloop ÷ rival"]
+    return f"{report.table(headers, rows)}\n\n{' '.join(_remarks(samples))}"
+
+
+def _remarks(samples: Samples) -> Iterator[str]:
+    ping, each = (_ratio(samples, *_of((work, CROSS), [SYNC])) for work in (works.PING, works.EACH))
+    yield (
+        f"In a CPU second, `ztransport.sync` completes {ping} times as many requests as blocking "
+        f"pyzmq, and {each} times as many one-way messages."
+    )
+    if idle := samples.get(Cell(TRIO, works.KEEPALIVE)):
+        yield f"A server with 10,000 idle connections uses {tables._percent(idle)} of a core."
+
+
+def brokers(samples: Samples) -> str:
+    """Tabulate the broker's ratios to its rival: by the server's CPU time, and by rate."""
+    rows = []
+    for key, title in BROKERS.items():
+        by_cpu, *by_rate = _of(key, [TRIO])
+        rival = "NATS" if by_cpu.bases[0].contender == NATS else "ZeroMQ proxy"
+        rate = _ratio(samples, by_rate[0]) if by_rate else NONE
+        rows.append([title, rival, _ratio(samples, by_cpu), rate])
+    measures = ["Messages per server CPU second, ours ÷ rival", "Messages per second, ours ÷ rival"]
+    return report.table(["Workload", "Rival", *measures], rows)
+
+
+def handlers(samples: Samples) -> str:
+    """Tabulate the CPU time of async handlers, as multiples of a synchronous one's."""
+
+    def cost(loop: str, work: str) -> str:
+        base, own = (samples[Cell(loop, name)] for name in (works.MANY, work))
+        return tables.ratio_text(rounds.ratio(base, own, rounds.per_server_second))
+
+    rows = [[title, cost(TRIO, work), cost(UVLOOP, work)] for work, title in HANDLERS.items()]
+    return report.table(["Server CPU time ÷ a synchronous handler's", "Trio", "uvloop"], rows)
+
+
+def _of(key: tuple[str, str], contenders: Iterable[str]) -> Sequence[Comparison]:
+    cells = [Cell(name, key[0], placement=key[1]) for name in contenders]
+    return [own for cell in cells for own in tables._comparisons() if own.cell == cell]
+
+
+def _base(samples: Samples, own: Comparison) -> Cell:
+    return tables._best(samples, own.bases, own.figure) or own.bases[0]
+
+
+def _rival(samples: Samples, own: Comparison) -> str:
+    return CONTENDERS[_base(samples, own).contender].title.partition(",")[0]
+
+
+def _ratio(samples: Samples, own: Comparison) -> str:
+    over, base = (samples.get(cell, []) for cell in (own.cell, _base(samples, own)))
+    return tables.ratio_text(rounds.ratio(over, base, own.figure))
