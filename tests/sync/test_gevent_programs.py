@@ -71,6 +71,45 @@ def test_a_signal_reaches_the_main_greenlet_and_the_node_keeps_working(place, ha
     assert run(program) == "alive"
 
 
+@pytest.mark.parametrize(
+    "body", ["del number, frame; 1 / 0", "frame = frame.f_back; sys.exit()", "1 / 0"]
+)
+def test_a_signal_handler_may_discard_its_arguments(body):
+    program = f"""
+        def stop(number, frame):
+            {body}
+        signal.signal(signal.SIGTERM, stop)
+        try:
+            kill_in("handler")
+            peer.wait_closed()
+        except (ZeroDivisionError, SystemExit):
+            print("signalled")
+    """
+    assert run(program) == "signalled"
+
+
+def test_a_request_handler_that_shares_code_with_a_signal_handler_fails_alone():
+    program = """
+        def logged(function):
+            return lambda *arguments: function(*arguments)
+        def reload(number, frame):
+            raise ValueError
+        logging.disable()
+        signal.signal(signal.SIGTERM, logged(sys.exit))
+        signal.signal(signal.SIGHUP, reload)
+        node.handle("raise", logged(lambda _: 1 / 0))
+        node.handle("exit", logged(lambda _: sys.exit()))
+        node.handle("call", lambda _: reload(1, None))
+        node.handle("inspect", lambda _: (lambda frame: 1 / 0)(sys._getframe()))
+        for subject in "raise", "exit", "call", "inspect":
+            try:
+                peer.request(subject, b"")
+            except zt.HandlerFailure:
+                print(peer.request("echo", subject.encode()).decode())
+    """
+    assert run(program).split() == ["raise", "exit", "call", "inspect"]
+
+
 def test_a_busy_program_gets_each_of_many_signals_and_still_drains():
     program = """
         logging.disable()

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import functools
 import inspect
+import itertools
 import queue
 import signal
 import threading
@@ -35,6 +36,8 @@ if TYPE_CHECKING:
     from types import FrameType
 
 Item = TypeVar("Item")
+
+_LOST = object()
 
 _start_os_thread, _os_thread_id = gevent.monkey.get_original(
     "_thread", ["start_new_thread", "get_ident"]
@@ -156,13 +159,14 @@ class Greenlets(Concurrency):
     def is_signalled_worker(self) -> bool:
         """Whether the caller is a signal handler that has interrupted a worker."""
         stack = traceback.walk_stack(inspect.currentframe())
-        return hasattr(self._local, "is_worker") and _has_signal_handler(stack)
+        return hasattr(self._local, "is_worker") and _has_signal_handler(stack, is_exit=True)
 
     def is_from_signal(self, error: BaseException, /) -> bool:
         """Whether a signal handler has raised this. The default one for Ctrl-C has no frame."""
         frames = traceback.walk_tb(error.__traceback__)
         next(frames, None)  # A snapshot of the catching frame's variables would keep the error.
-        return isinstance(error, KeyboardInterrupt) or _has_signal_handler(frames)
+        is_exit = not isinstance(error, Exception)
+        return isinstance(error, KeyboardInterrupt) or _has_signal_handler(frames, is_exit=is_exit)
 
     def set_event(self, event: threading.Event) -> None:
         """Set one of gevent's events in the thread that it belongs to."""
@@ -218,15 +222,31 @@ class Greenlets(Concurrency):
                 return
 
 
-def _has_signal_handler(frames: Iterable[tuple[FrameType, int]]) -> bool:
-    installed = {getattr(signal.getsignal(each), "__code__", None) for each in signal.Signals}
-    return any(frame.f_code in installed or _was_given_its_caller(frame) for frame, _ in frames)
+def _has_signal_handler(frames: Iterable[tuple[FrameType, int]], *, is_exit: bool) -> bool:
+    """Whether Python has called one of these frames with a signal and the interrupted frame.
+
+    An installed handler's code alone proves nothing: request handlers may share its decorator, or
+    call it. It counts only if the handler has discarded its arguments, or if it ends the program or
+    a node and still has the signal's number.
+    """
+    installed = {each: getattr(signal.getsignal(each), "__code__", None) for each in signal.Signals}
+    for frame, _ in frames:
+        arguments = _arguments(frame)
+        for number, caller in itertools.pairwise(arguments):
+            if frame.f_back and caller is frame.f_back and (number is _LOST or type(number) is int):
+                return True
+        numbers = [number for number, code in installed.items() if code is frame.f_code]
+        if numbers and any(
+            each is _LOST or (is_exit and type(each) is int and each in numbers)
+            for each in arguments
+        ):
+            return True
+    return False
 
 
-def _was_given_its_caller(frame: FrameType) -> bool:
-    """Recognise a signal handler that is wrapped or has replaced itself, by its frame argument."""
+def _arguments(frame: FrameType) -> list[object]:
+    """Return a frame's positional arguments, with `_LOST` for those that it has discarded."""
     names, rest, _, variables = inspect.getargvalues(frame)
-    arguments = [variables.get(name) for name in names]
-    if isinstance(others := variables.get(rest or ""), tuple):
-        arguments += others
-    return frame.f_back is not None and any(each is frame.f_back for each in arguments)
+    named = [variables.get(name, _LOST) for name in names[: frame.f_code.co_argcount]]
+    others = variables.get(rest) if rest else ()
+    return [*named, *(others if isinstance(others, tuple | list) else [_LOST])]
