@@ -89,8 +89,9 @@ class Admission:
     def _of_system_ca(self, tls: TLSConfig) -> str:
         spell = self._spell
         trust, issuer = "this trust", f"{self._system_ca}, which leads to a system CA"
+        note = ". If your private CA is installed in the system, only names end this warning"
         if "system" in tls.trust:
-            trust, issuer = spell("trust", "system"), "any system CA"
+            trust, issuer, note = spell("trust", "system"), "any system CA", ""
         elif tls.trust == ("chain",):
             trust = f"the default {spell('trust', 'chain')}"
         if tls.client_auth != "none":
@@ -98,7 +99,7 @@ class Admission:
         return (
             f"{trust} admits everybody who has a client certificate from {issuer}: trust only a "
             f"private CA with {spell('trust', 'FILE')}, or name your clients with "
-            f"{spell('grant', 'PATTERN')}"
+            f"{spell('grant', 'PATTERN')}{note}"
         )
 
     def _spell(self, setting: str, value: str = "") -> str:
