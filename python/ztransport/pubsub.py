@@ -20,7 +20,14 @@ from typing import Final, Literal, NamedTuple, Self
 import ztransport as zt
 from ztransport._broker.merge import Merge, open_merge
 from ztransport._broker.reader import Reader, open_reader
-from ztransport._broker.servers import PAUSE_SECONDS_MIN, TEMPORARY, Source, encoded, now
+from ztransport._broker.servers import (
+    PAUSE_SECONDS_MIN,
+    TEMPORARY,
+    Source,
+    encoded,
+    may_be_from_broker,
+    now,
+)
 from ztransport._ztransport import Notifier
 
 __all__ = ["Delivery", "Subscriber", "publish", "subscribe"]
@@ -66,6 +73,8 @@ async def publish(
     """
     metadata = {} if key is None and partition is None else _route(key, partition)
     metadata["topic"] = encoded(topic)
+    if type(peer) is zt.Group:
+        peer._expect_upstream_errors(may_be_from_broker)
     began, left, pause, deadline = monotonic(), timeout, PAUSE_SECONDS_MIN, None
     while True:
         try:

@@ -14,7 +14,7 @@ import ztransport as zt
 from ztransport._backends import base as _loop
 from ztransport._broker.reader import Reader
 from ztransport._broker.servers import Source, abandon
-from ztransport._broker.wire import PARTITIONS, PARTITIONS_QUERY, POSITION
+from ztransport._broker.wire import BAD_REQUEST, PARTITIONS, PARTITIONS_QUERY, POSITION
 from ztransport._ztransport import Engine, Notifier
 
 _MARK: Final = b"*"
@@ -23,18 +23,23 @@ _MARK: Final = b"*"
 _UNKNOWN: Final = b"\xff" * POSITION.size
 """The position of a partition whose broker has not been reached yet."""
 
+_ADDED: Final = bytes(POSITION.size)
+"""The position of a partition that a stored position lacks. It is in no broker's epoch, so the
+partition is read from its oldest message, and a gap is reported.
+"""
+
 _SLICE_SECONDS: Final = 0.001
 """How long one partition is read while others have messages. A switch costs an acknowledgement."""
 
 _SILENCE_SECONDS: Final = 2.0
-"""How long the start of a block waits for a silent broker, once another has accepted."""
+"""How long `subscribe` waits for an unresponsive broker, once another has accepted."""
 
 
 class Merge:
-    """Reads several partitions in turn, with the methods of a `Reader`.
+    """Reads several partitions round robin, with the methods of a `Reader`.
 
     Each reader is either *ready*, and then belongs to the subscriber's task, or waits in a
-    background task of its own. So an unreachable broker holds up no other.
+    background task of its own. So an unreachable broker delays no other partition.
     """
 
     def __init__(self, readers: list[Reader], engine: Engine) -> None:
@@ -48,7 +53,7 @@ class Merge:
         self._error: Exception | None = None
 
     async def watch(self, number: int) -> None:
-        """Do the waiting of one reader, until it is cancelled."""
+        """Mark a reader as ready whenever it has messages or a new stream. Runs until cancelled."""
         reader, on_tried = self._readers[number], partial(self._on_tried, number)
         try:
             while True:
@@ -99,11 +104,11 @@ class Merge:
 
     @property
     def must_resume(self) -> bool:
-        """Whether the partition whose turn it is has a new stream."""
+        """Whether the current partition has a new stream."""
         return bool(self._ready) and self._readers[self._ready[0]].must_resume
 
     async def resume(self) -> None:
-        """Switch that partition to its new stream."""
+        """Switch the current partition to its new stream."""
         await self._resume(self._ready[0])
 
     async def _resume(self, number: int) -> None:
@@ -115,12 +120,12 @@ class Merge:
         self._position[start : start + POSITION.size] = position
 
     def acknowledge(self) -> None:
-        """Acknowledge all that was taken. Other partitions have done so as their turns ended."""
+        """Acknowledge the current partition's messages. `take` has acknowledged the others."""
         if self._ready:
             self._readers[self._ready[0]].acknowledge()
 
     async def leave(self) -> None:
-        """Give up the places in all partitions."""
+        """Unsubscribe from all partitions."""
         for reader in self._readers:
             reader.begin_leaving()
         for reader in self._readers:
@@ -137,8 +142,8 @@ async def open_merge(
     count = source.partitions_read = await _count_partitions(source)
     if len(positions) > count:
         text = f"the position is of {len(positions)} partitions, but the topic has {count}"
-        raise zt.Rejected(1, f"{text}: give a position from this topic, or none")
-    positions += [b""] * (count - len(positions))
+        raise zt.Rejected(BAD_REQUEST, f"{text}: give a position from this topic, or none")
+    positions += [_ADDED if positions else b""] * (count - len(positions))
     readers = [
         Reader(source, {"partition": b"%d" % number}, own, on_gap)
         for number, own in enumerate(positions)
@@ -152,6 +157,7 @@ async def open_merge(
                 stack.enter_context(loop.running(partial(merge.watch, number)))
             stack.callback(merge._changed.notify)  # Another task may still be reading.
             await merge.begin()
+            source.is_established = True
             yield merge
 
 

@@ -1,4 +1,4 @@
-"""A client's subscription to one partition, over as many streams as outages make necessary."""
+"""A client's subscription to one partition, which reopens its stream after each outage."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class Feed:
         self.first_new = 0
         """The offset of the first message that is no duplicate."""
         self.is_finished = False
-        """Whether this side has asked to unsubscribe."""
+        """Whether the client has finished its side of the stream, which unsubscribes."""
 
     def has_ended(self) -> bool:
         """Whether nothing more will arrive. Messages may still be unread."""
@@ -34,7 +34,7 @@ class Feed:
 class Reader:
     """Reads one partition: call `take`, and whenever that has nothing, `resume` or else `wait`.
 
-    Another task may do the waiting, since that takes no message and calls none of the user's code.
+    Another task may do the waiting, because that consumes no message and calls no user code.
     """
 
     def __init__(
@@ -46,7 +46,7 @@ class Reader:
     ) -> None:
         self._source, self._route, self._on_gap = source, route, on_gap
         self.position = position
-        """The point after the last message that was taken; empty while it is unknown."""
+        """The position after the last message that was returned; empty while it is unknown."""
         self.feed: Feed | None = None
         self._successor: Feed | None = None
         """The stream that is read once `feed` has no more messages."""
@@ -61,7 +61,7 @@ class Reader:
         """Acknowledge the previous message, and return the next with its offset and position."""
         while (feed := self.feed) is not None:
             stream = feed.stream
-            if (stream._is_closed or stream.is_peer_finished) and self._may_look_ahead():
+            if stream._is_closed and self._may_look_ahead():
                 break
             try:
                 if (payload := stream._next()) is None:
@@ -91,7 +91,7 @@ class Reader:
                 await self._open_successor(on_failure)
             elif not feed.has_ended():
                 await feed.stream._readable()
-            elif self._may_look_ahead():
+            elif feed.stream._is_closed and self._may_look_ahead():
                 await self._look_ahead()
             else:  # The task's time slice is used up.
                 await _loop.running().sleep(0)
@@ -116,7 +116,7 @@ class Reader:
             self.feed, self._successor, self.must_resume = feed, None, False
 
     def acknowledge(self) -> None:
-        """Acknowledge all that was taken."""
+        """Acknowledge every message that `take` has returned."""
         if (feed := self.feed) is not None:
             with suppress(*INTERRUPTED):
                 feed.stream.acknowledge(1 + feed.offset - feed.start)
@@ -130,7 +130,7 @@ class Reader:
                 feed.is_finished = True
 
     async def leave(self) -> None:
-        """Give up the place at the broker, once a `wait` of another task has ended."""
+        """Unsubscribe at the broker, once a `wait` of another task has ended."""
         self._idle = self._idle or Notifier(self._source.server._engine)
         self.begin_leaving()
         while self._is_waiting or self._is_leaving:
@@ -184,13 +184,15 @@ class Reader:
         return is_needed and now() >= self._retry_at and self._source.is_up
 
     async def _look_ahead(self) -> None:
-        """Try to subscribe again while the messages of an ended stream are still being read.
+        """Try to subscribe again while the messages of a closed stream are still being read.
 
         They may take long to process, and a new broker waits for its subscribers only a minute.
+        A stream that is only finished must be read first: its broker is shutting down, and waits
+        for that, while a gateway would hold the new stream until the broker has restarted.
         """
         with suppress(*INTERRUPTED):
             successor = await self._adopt(self._source.open(self._metadata(), self._source.pause))
-            if self._missed(successor) == 0:  # It has the same messages, and can acknowledge them.
+            if self._missed(successor) == 0:  # The new stream redelivers the unread messages.
                 self._drop_feed()
 
     async def _open_successor(self, on_failure: Callable[[], object]) -> None:
@@ -203,7 +205,7 @@ class Reader:
         return {**self._route, POSITION_KEY: self.position, PARTITIONS_KEY: b""}
 
     async def _adopt(self, opening: Awaitable[tuple[zt.Stream, bytes]]) -> Feed:
-        """Make a stream that is being opened the successor."""
+        """Wait for a stream to open, and make it the successor of `feed`."""
         try:
             stream, first = await opening
         finally:
@@ -214,7 +216,7 @@ class Reader:
         if len(first) == POSITION.size + PARTITIONS.size:
             self._source.check_partitions(*PARTITIONS.unpack_from(first, POSITION.size))
         self._set_successor(successor := Feed(stream, first))
-        if self._is_closed and not self._is_leaving:  # It has opened just as the block ended.
+        if self._is_closed and not self._is_leaving:  # The reader was closed meanwhile.
             self._drop_streams()
         return successor
 
@@ -238,8 +240,9 @@ async def open_reader(
     if not (isinstance(position, bytes) and len(position) in {0, POSITION.size}):
         text = "position is the 16 bytes of a Delivery.position, or None"
         raise zt.ConfigurationError(f'{text}; that of a whole topic needs partition="all"')
-    source.partitions_read = None if route else 1
+    source.has_default_partition = not route
     with closing(Reader(source, route, position, on_gap)) as reader:
         await reader.wait()
         await reader.resume()
+        source.is_established = True
         yield reader

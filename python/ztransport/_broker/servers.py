@@ -1,4 +1,4 @@
-"""What a client needs from a broker, a gateway or a group of gateways, in one form."""
+"""Opens a client's streams at a broker, a gateway or a group of gateways, and retries."""
 
 from __future__ import annotations
 
@@ -25,12 +25,21 @@ INTERRUPTED: Final = (*TEMPORARY, zt.DeadlineExceeded, zt.ProtocolError)
 
 PAUSE_SECONDS_MIN: Final = 0.02
 
+_UNREAD_PARTITIONS: Final = "the subscriber of %r reads only %d of its %d partitions: %s"
+
 _logger = logging.getLogger("ztransport.pubsub")
 
 
 def now() -> float:
     """Return the running loop's time in seconds."""
     return _loop.running().now()
+
+
+def may_be_from_broker(error: zt.Error) -> bool:
+    """Whether a healthy gateway fails a call like this while its broker is down or full."""
+    if isinstance(error, zt.Overloaded):
+        return wire.QUEUE_FULL in error.text
+    return isinstance(error, zt.ConnectionLost | zt.ShuttingDown | zt.DeadlineExceeded)
 
 
 def abandon(stream: zt.Stream) -> None:
@@ -41,7 +50,7 @@ def abandon(stream: zt.Stream) -> None:
 
 
 class Warnings:
-    """Logs what happens to all subscriptions at one server once."""
+    """Logs each outage and restart of a server once, however many subscriptions it affects."""
 
     def __init__(self) -> None:
         self._retrying = 0
@@ -50,7 +59,7 @@ class Warnings:
 
     @contextmanager
     def retrying(self, topic: str, error: Exception) -> Iterator[None]:
-        """Mark the block in which a subscription tries to return."""
+        """Count a subscription as reconnecting; log the first to begin and the last to end."""
         if not self._retrying:
             _logger.warning("cannot subscribe to %r, and retrying: %s", topic, error)
         self._retrying += 1
@@ -70,29 +79,35 @@ class Warnings:
             self._restarts.append(epoch)
             _logger.warning(text, topic, "its broker has restarted, which affects all its topics")
 
-    def unread_partitions(self, topic: str, read: int, count: int) -> None:
-        """Log that a subscriber that has selected no partition reads only some."""
+    def default_partition(self, topic: str, count: int) -> None:
+        """Log that a subscriber that has selected no partition reads only the first."""
         if not self._has_warned_of_partitions:
             self._has_warned_of_partitions = True
-            text = "the subscriber of %r reads only %d of its %d partitions: %s"
             remedy = 'subscribe with partition="all", or with a partition\'s number'
-            _logger.warning(text, topic, read, count, remedy)
+            _logger.warning(_UNREAD_PARTITIONS, topic, 1, count, remedy)
 
 
 _warnings: Final[WeakKeyDictionary[Server, Warnings]] = WeakKeyDictionary()
 _block_numbers: Final = itertools.count(1)
 _open_blocks: Final[dict[tuple[bytes, bytes], dict[int, None]]] = {}
-"""The numbers of the open blocks, oldest first, by their node's token and their topic."""
+"""The numbers of the running `subscribe` calls, oldest first, by node token and topic."""
 
 
 class Source:
-    """One block's topic at a server. ``pause`` is the most seconds between two attempts."""
+    """Opens and reopens the streams of one `subscribe` call.
+
+    ``pause`` is the maximum delay between two attempts, in seconds.
+    """
 
     def __init__(self, server: Server, topic: str, pause: float) -> None:
         self.server, self.topic, self.pause = server, topic, pause
         self.warnings = _warnings.setdefault(server, Warnings())
+        self.is_established = False
+        """Whether `subscribe` has returned its subscriber."""
+        self.has_default_partition = False
         self.partitions_read: int | None = None
-        """The number of partitions that the block reads, unless it has selected one."""
+        """The number of partitions of a whole-topic subscription."""
+        self._warned_of = 0
         # A peer that has dialled this node has no token, and its subscriptions are anonymous.
         self._process: bytes = getattr(server, "_node_token", b"")
         self._name = encoded(topic)
@@ -101,7 +116,7 @@ class Source:
         self._siblings[self._number] = None
 
     def close(self) -> None:
-        """Record that the block has ended."""
+        """Record that the `subscribe` call has ended."""
         del self._siblings[self._number]
         if not self._siblings:
             _open_blocks.pop((self._process, self._name), None)
@@ -116,9 +131,13 @@ class Source:
         return self.pause * random.uniform(0.5, 1)  # noqa: S311
 
     def check_partitions(self, count: int) -> None:
-        """Warn if the block misses some of a broker's ``count`` partitions unknowingly."""
-        if self.partitions_read is not None and self.partitions_read < count:
-            self.warnings.unread_partitions(self.topic, self.partitions_read, count)
+        """Warn if the subscription unintentionally omits some of a broker's partitions."""
+        if self.has_default_partition and count > 1:
+            self.warnings.default_partition(self.topic, count)
+        elif (read := self.partitions_read) is not None and count > max(read, self._warned_of):
+            self._warned_of = count
+            remedy = "subscribe again with its position, once all servers have the new partitions"
+            _logger.warning(_UNREAD_PARTITIONS, self.topic, read, count, remedy)
 
     async def open(
         self, metadata: Mapping[str, bytes], timeout: float | None
@@ -132,7 +151,13 @@ class Source:
         for peer in others:
             with suppress(zt.Error):
                 return await self._open_at(peer, metadata, timeout)
-        return await self._open_at(last, metadata, timeout)
+        try:
+            return await self._open_at(last, metadata, timeout)
+        except zt.LimitExceeded as error:
+            # After a failover, the streams fit again once the other gateway has returned.
+            if self.is_established and "streams_max" in str(error):
+                raise zt.Overloaded(str(error)) from error
+            raise
 
     async def _open_at(
         self, peer: zt.Peer, metadata: Mapping[str, bytes], timeout: float | None
@@ -149,8 +174,8 @@ class Source:
     def _peers(self, partition: bytes) -> list[zt.Peer]:
         """Return the peers to try in turn.
 
-        Blocks of one partition prefer the same gateway, or one could overtake the last
-        acknowledgement of the one before it.
+        Successive subscriptions to a partition prefer the same gateway. Through another, a new one
+        could reach the broker before the last acknowledgement of its predecessor.
         """
         if not isinstance(self.server, zt.Group):
             return [self.server]

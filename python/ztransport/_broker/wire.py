@@ -22,24 +22,36 @@ PARTITIONS_QUERY: Final = {"partition": b"all", PARTITIONS_KEY: b""}
 GATEWAY_STOPPING: Final = "the gateway is stopping: use another"
 """The text of the `ShuttingDown` with which a gateway ends its streams, on both sides."""
 
+QUEUE_FULL: Final = "the queue is full: publish again later"
+"""The start of the text of the `Overloaded` with which a broker refuses a message."""
+
+BAD_REQUEST: Final = 1
+"""The rejection code for an invalid topic, partition, position or layout."""
+
 OPEN_BLOCKS_MAX: Final = 32
 
 
 class Block(NamedTuple):
-    """Identifies one ``async with subscribe(…)`` block, over all streams that it opens."""
+    """Identifies one reader: an ``async with subscribe(…)`` block, over all its streams."""
 
     process: bytes
     """A random token of the subscriber's node."""
 
     number: int
-    """Blocks are numbered from 1 as they begin."""
+    """Readers are numbered from 1 as they begin."""
 
     open_numbers: tuple[int, ...] = ()
-    """The oldest blocks of the process that are open on this topic, in ascending order."""
+    """The oldest readers of the process that are open on this topic, in ascending order."""
 
     def has_outlived(self, number: int) -> bool:
-        """Whether another block of the process is known to have ended."""
+        """Whether another reader of the process is known to have ended."""
         return number < max(self.open_numbers, default=0) and number not in self.open_numbers
+
+    def overlaps(self, other: Block | None) -> bool:
+        """Whether one process had both calls open at once, which makes them different readers."""
+        if other is None or other.process != self.process or other.number == self.number:
+            return False
+        return other.number in self.open_numbers or self.number in other.open_numbers
 
     def encode(self) -> bytes:
         """Return the value for `BLOCK_KEY`."""
@@ -48,7 +60,7 @@ class Block(NamedTuple):
 
 
 def block_of(metadata: Mapping[str, bytes]) -> Block | None:
-    """Return the block that opens a stream, or `None` if the metadata names no valid one."""
+    """Return the reader that opens a stream, or `None` if the metadata names no valid one."""
     try:
         process, number, *others = metadata.get(BLOCK_KEY, b"").split()
         return Block(process, int(number), tuple(map(int, others[:OPEN_BLOCKS_MAX])))

@@ -171,7 +171,9 @@ class Call:
             # it.
             if isinstance(error, ConnectionLost | ShuttingDown) and error.retry_safe:
                 return "free"
-        if error.retry_safe and self.pool.is_blameless(error):
+        # A proxy that cannot reach its server stays in service, so its calls must all move on.
+        is_unforwarded = not isinstance(error, Overloaded) and self.pool.is_upstream_error(error)
+        if error.retry_safe and (is_unforwarded or self.pool.is_blameless(error)):
             return "free"
         # A connection that ends without a failure reports `Closed` to the calls that wait for it.
         is_open = not self.pool.is_closing and not self.pool.node._is_closed

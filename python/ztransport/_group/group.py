@@ -121,6 +121,10 @@ class Group:
         await self._pool.sleep(seconds)
         return self._pool.is_closing or self._pool.node._has_stopped_calling
 
+    def _expect_upstream_errors(self, is_upstream: Callable[[Error], bool]) -> None:
+        """Treat the peers as proxies, and eject none for an error of the servers behind them."""
+        self._pool.is_upstream_error = is_upstream
+
     def statistics(self) -> dict[str, GroupPeerStatistics]:
         """Return the state and the counters of each peer, connected or not, by name."""
         return {name: replica.statistics() for name, replica in self._pool.replicas.items()}

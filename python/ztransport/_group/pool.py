@@ -110,6 +110,8 @@ class Pool:
         """The log for outages and ejections; `None` if the pool's owner logs them itself."""
         self.failures: tuple[type[Error], ...] = PEER_FAILURES
         """The errors that count towards an ejection."""
+        self.is_upstream_error: Callable[[Error], bool] = lambda _: False
+        """Whether an error may be that of a server behind the peer, and so ejects nobody."""
         self.connections_max = 1
         """The most connections to one replica that `widen` opens, the first one included."""
         self.name: str = _unused(name, {pool.name for pool in pools_of(node)})
@@ -272,7 +274,10 @@ class Pool:
             self._disconnected(replica)
             return
         replica.note_error(error)
-        if isinstance(error, self.failures) and not self.is_blameless(error):
+        if self.is_upstream_error(error):
+            if isinstance(error, DeadlineExceeded):
+                self.probe(replica)  # This ejects the peer if it is the one that is frozen.
+        elif isinstance(error, self.failures) and not self.is_blameless(error):
             self._count_failure(replica, error)
 
     def is_blameless(self, error: Error) -> bool:

@@ -1,0 +1,210 @@
+"""What `publish` and `subscribe` promise about retries, fairness, their ends and their log."""
+
+import itertools
+import zlib
+
+import pytest
+import trio
+import trio.testing
+
+import ztransport as zt
+from tests.support import roles
+from tests.support.waiting import until
+from ztransport._broker import servers, wire
+from ztransport.pubsub import publish, subscribe
+from ztransport.topics import Topics
+
+both_kinds = pytest.mark.parametrize("partition", [0, "all"])
+
+
+class FullBroker:
+    """Refuses every message in virtual time, and records the time and timeout of each attempt."""
+
+    def __init__(self):
+        self.attempts = []
+
+    async def request(self, *_, timeout, **__):
+        self.attempts.append((trio.current_time(), timeout))
+        raise zt.Overloaded(wire.QUEUE_FULL)
+
+    async def _closes_within(self, seconds):
+        await trio.sleep(seconds)
+        return trio.current_time() > 100
+
+
+@pytest.mark.parametrize(
+    ("options", "end"), [({}, 30), ({"timeout": 3}, 3), ({"timeout": None}, None)]
+)
+def test_publishing_backs_off_and_all_attempts_share_one_timeout(options, end, monkeypatch):
+    async def main():
+        await trio.sleep(7)
+        with pytest.raises(zt.Overloaded):
+            await publish(broker, "jobs", b"", **options)
+
+    broker = FullBroker()
+    for clock in ("monotonic", "now"):
+        monkeypatch.setattr(f"ztransport.pubsub.{clock}", trio.current_time)
+    trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+    times, timeouts = zip(*broker.attempts, strict=True)
+    pauses = [later - earlier for earlier, later in itertools.pairwise(times)]
+    assert pauses[:7] == pytest.approx([0.02, 0.04, 0.08, 0.16, 0.32, 0.5, 0.5])
+    if end is None:
+        assert (set(timeouts), round(times[-1])) == ({None}, 100)
+    else:
+        assert timeouts == pytest.approx([7 + end - time for time in times])
+        assert 0.5 <= timeouts[-1] < 1
+
+
+@pytest.mark.parametrize("key", ["é", "é".encode(), "b"])
+async def test_a_key_selects_the_partition_of_its_crc_and_filters_nothing(key):
+    number = zlib.crc32(key.encode() if isinstance(key, str) else key) % 7
+    async with roles.served(Topics(partitions=7)) as (_, peer):
+        await publish(peer, "tâches.*", memoryview(b"keyed"), key=key)
+        await publish(peer, "tâches.x", b"no wildcard", key=key)
+        await publish(peer, "tâches.*", bytearray(), partition=number)
+        async with subscribe(peer, "tâches.*", key=key) as jobs:
+            assert [one[:2] for one in await roles.take(jobs, 2)] == [(b"keyed", 0), (b"", 1)]
+        with pytest.raises(zt.ConfigurationError, match="not both"):
+            await publish(peer, "jobs", b"", key=key, partition=0)
+
+
+@pytest.mark.parametrize("partitions", [2, 3])
+async def test_a_long_backlog_starves_no_other_partition(partitions, monkeypatch):
+    monkeypatch.setattr("ztransport._broker.merge._SLICE_SECONDS", 0)
+    async with roles.served(topics := Topics(partitions=partitions)) as (_, peer):
+        for number in range(partitions):
+            await roles.publish(peer, b"jobs", [b"%d" % number] * 30, partition=b"%d" % number)
+        async with subscribe(peer, "jobs", partition="all") as jobs:
+            await until(lambda: all(one._watchers for one in topics))
+            await peer.request("epoch", b"")
+            got = await roles.take(jobs, 20)
+        await until(lambda: sum(map(len, topics)) == 30 * partitions - 20)
+    for number in range(partitions):
+        offsets = [one.offset for one in got if one.payload == b"%d" % number]
+        assert offsets[:2] == [0, 1]
+
+
+@pytest.mark.parametrize(("patience", "subscribed"), [(0.01, 1), (3_600, 2)])
+async def test_a_whole_topic_waits_for_a_slow_broker_but_not_for_a_silent_one(
+    patience, subscribed, monkeypatch
+):
+    async def delay_one(stream):
+        if stream.metadata["partition"] == b"1":
+            if subscribed == 1:
+                await has_begun.wait()
+            for _ in range(20):
+                await peer.request("epoch", b"")
+        await broker._subscribe(stream)
+
+    monkeypatch.setattr("ztransport._broker.merge._SILENCE_SECONDS", patience)
+    has_begun = trio.Event()
+    async with roles.served(topics := Topics(partitions=2)) as (broker, peer):
+        broker.node.handle_stream("subscribe", delay_one)
+        async with subscribe(peer, "jobs", partition="all") as jobs:
+            assert sum(one.subscribers_count for one in topics) == subscribed
+            has_begun.set()
+            await publish(peer, "jobs", b"late", partition=1)
+            assert (await anext(jobs)).payload == b"late"
+
+
+@both_kinds
+async def test_a_cancelled_subscriber_gets_only_its_unfinished_message_again(partition):
+    async with roles.served(topics := Topics(queue_messages_max=9)) as (_, peer):
+        (queue := topics.partition(b"jobs", {})).append([b""] * 3)
+        with trio.CancelScope() as scope:
+            async with subscribe(peer, "jobs", partition=partition) as jobs:
+                await roles.take(jobs, 2)
+                scope.cancel()
+                await trio.sleep_forever()
+        await until(lambda: queue.absent_count)
+        async with subscribe(peer, "jobs", partition=partition) as jobs:
+            assert (await anext(jobs)).offset == 1
+
+
+@both_kinds
+async def test_the_end_of_the_block_ends_another_tasks_loop_and_keeps_the_place(partition):
+    async def read():
+        assert [job async for job in jobs] == []
+
+    async with roles.served(topics := Topics()) as (_, peer):
+        async with (
+            trio.open_nursery() as nursery,
+            subscribe(peer, "jobs", partition=partition) as jobs,
+        ):
+            nursery.start_soon(read)
+            await trio.testing.wait_all_tasks_blocked()
+        await jobs.unsubscribe()
+        await until(lambda: topics.partition(b"jobs", {}).absent_count)
+        assert (peer._node_token, b"jobs") not in servers._open_blocks
+
+
+async def test_a_second_reading_task_is_refused():
+    async with (
+        roles.served() as (_, peer),
+        subscribe(peer, "jobs") as jobs,
+        trio.open_nursery() as nursery,
+    ):
+        nursery.start_soon(jobs.__anext__)
+        await trio.testing.wait_all_tasks_blocked()
+        with pytest.raises(zt.ConfigurationError, match="one reader at a time"):
+            await anext(jobs)
+        await publish(peer, "jobs", b"")
+
+
+async def test_a_broker_that_sends_no_epoch_is_too_old(monkeypatch):
+    monkeypatch.setattr("ztransport.broker.Broker._first_message", lambda *_: bytes(8))
+    async with roles.served() as (_, peer):
+        with pytest.raises(zt.NotSupported, match="too old"):
+            async with subscribe(peer, "jobs"):
+                pass
+
+
+@pytest.mark.parametrize(
+    "error", [zt.Overloaded, zt.ShuttingDown, zt.ConnectionLost, zt.DeadlineExceeded, None]
+)
+async def test_subscribing_is_retried_and_each_outage_is_logged_once(error, caplog, monkeypatch):
+    async def refuse(stream):
+        attempts.append(stream.payload)
+        if min(attempts.count(b"a"), attempts.count(b"b")) > 1:
+            await broker._subscribe(stream)
+        elif error is not None:
+            raise error("not yet")
+
+    async def enter(topic):
+        async with subscribe(peer, topic):
+            pass
+
+    monkeypatch.setattr("ztransport.pubsub._PAUSE_SECONDS_MAX", 0.005)
+    async with roles.served() as (broker, peer):
+        broker.node.handle_stream("subscribe", refuse)
+        for _ in range(2):
+            attempts = []
+            async with trio.open_nursery() as nursery:
+                for topic in "ab":
+                    nursery.start_soon(enter, topic)
+    assert [line.split()[0] for line in caplog.messages] == ["cannot", "subscribed"] * 2
+
+
+async def test_a_stream_names_its_process_its_call_and_the_calls_that_are_open():
+    async def record(stream):
+        sent.append(stream.metadata["subscriber_block"].split())
+        await broker._subscribe(stream)
+
+    sent = []
+    async with roles.served() as (broker, peer):
+        broker.node.handle_stream("subscribe", record)
+        async with subscribe(peer, "jobs"):
+            for topic in ("jobs", "jobs", "other"):
+                async with subscribe(peer, topic):
+                    pass
+    token, (a, b, c, d) = peer._node_token, (fields[1] for fields in sent)
+    assert sent == [[token, a, a], [token, b, a, b], [token, c, a, c], [token, d, d]]
+    assert 0 < int(a) < int(b) < int(c) < int(d)
+
+
+@pytest.mark.parametrize(
+    ("value", "expected"),
+    [(b"p 2 1 2", (b"p", 2, (1, 2))), (b"", None), (b"p", None), (b"p x", None), (b"p 1 x", None)],
+)
+def test_a_stream_with_an_invalid_identity_is_anonymous(value, expected):
+    assert wire.block_of({"subscriber_block": value}) == expected

@@ -1,0 +1,144 @@
+"""Positions and gaps, through restarts of the broker and changes of its partitions."""
+
+import pytest
+
+import ztransport as zt
+from tests.support import roles
+from tests.support.waiting import until
+from ztransport.broker import OFFSET, open_broker
+from ztransport.pubsub import publish, subscribe
+from ztransport.topics import Topics
+
+SETTINGS = {"cluster": roles.CLUSTER, "node_id": "broker", "tls": None, "drain_timeout": 0}
+both_kinds = pytest.mark.parametrize("partition", [0, "all"])
+
+
+@pytest.fixture(autouse=True)
+def short_pauses(monkeypatch):
+    monkeypatch.setattr("ztransport.pubsub._PAUSE_SECONDS_MAX", 0.02)
+
+
+def queue(topics, number=0):
+    return topics.partition(b"jobs", {"partition": b"%d" % number})
+
+
+def read_by_another(partition, *messages):
+    with partition.subscribe() as other:
+        partition.append(messages)
+        partition.acknowledge(other, partition.end)
+
+
+async def first_position(peer, partition="all"):
+    await publish(peer, "jobs", b"first")
+    async with subscribe(peer, "jobs", partition=partition) as jobs:
+        position = (await anext(jobs)).position
+        await jobs.unsubscribe()
+    return position
+
+
+async def payloads(subscriber, count):
+    return sorted(one.payload for one in await roles.take(subscriber, count))
+
+
+async def test_a_position_has_the_next_offset_and_the_epoch_even_of_idle_partitions(monkeypatch):
+    monkeypatch.setattr("ztransport._broker.merge._SILENCE_SECONDS", 3_600)
+    async with roles.served(topics := Topics(partitions=3)) as (_, peer):
+        read_by_another(queue(topics, 2), b"", b"")
+        parts = (OFFSET.pack(offset) + topics.epoch for offset in (1, 0, 2))
+        assert await first_position(peer) == b"*" + b"".join(parts)
+
+
+@both_kinds
+@pytest.mark.parametrize("dropped", [0, 1, 2])
+async def test_a_position_resumes_under_any_name_and_counts_what_was_dropped(partition, dropped):
+    gaps = []
+    async with roles.served(topics := Topics(partitions=2)) as (broker, peer):
+        topics._tidy()
+        messages = queue(topics)
+        options = {"partition": partition, "position": await first_position(peer, partition)}
+        read_by_another(messages, *[b"dropped"] * dropped)
+        messages.append([b"next"])
+        async with (
+            roles.client(broker.node.address, "another pod") as other,
+            subscribe(other, "jobs", on_gap=gaps.append, **options) as jobs,
+        ):
+            assert (await anext(jobs))[:2] == (b"next", 1 + dropped)
+    assert gaps == ([dropped] if dropped else [])
+
+
+async def test_a_position_reads_added_partitions_from_their_start_and_reports_a_gap():
+    gaps = []
+    async with roles.served() as (_, peer):
+        options = {"partition": "all", "position": await first_position(peer)}
+    async with roles.served(topics := Topics(partitions=3)) as (_, peer):
+        for number in range(3):
+            read_by_another(queue(topics, number), b"%d" % number)
+        async with subscribe(peer, "jobs", on_gap=gaps.append, **options) as jobs:
+            assert (await payloads(jobs, 3), gaps) == ([b"0", b"1", b"2"], [None] * 3)
+
+
+@pytest.mark.parametrize("partitions", [2, 3])
+async def test_a_whole_topic_outlasts_a_restart_and_warns_of_added_partitions(partitions, caplog):
+    gaps, topics = [], Topics(partitions=partitions)
+    async with (
+        roles.served(Topics(partitions=2), drain_timeout=0) as (old, peer),
+        subscribe(peer, "jobs", partition="all", on_gap=gaps.append) as jobs,
+    ):
+        for number in range(2):
+            queue(old.topics, number).append([b"old"] * 2)
+        assert (await payloads(jobs, 4), gaps) == ([b"old"] * 4, [])
+        await old.node.aclose()
+        async with open_broker(old.node.address, topics=topics, **SETTINGS):
+            for number in range(2):
+                read_by_another(queue(topics, number), b"%d" % number)
+            assert (await payloads(jobs, 2), gaps) == ([b"0", b"1"], [None] * 2)
+    assert caplog.text.count("reads only") == partitions - 2
+    assert caplog.text.count("2 of its 3 partitions: subscribe again") == partitions - 2
+    assert caplog.text.count("its broker has restarted") == 1
+
+
+async def test_a_position_keeps_the_partitions_of_an_unreachable_broker():
+    async def next_position(server, position):
+        await publish(peer, "jobs", b"")
+        options = {"partition": "all", "position": position, "on_gap": pytest.fail}
+        async with subscribe(server, "jobs", **options) as jobs:
+            return (await anext(jobs)).position
+
+    async with (
+        roles.served(topics := Topics(partitions=2)) as (broker, peer),
+        roles.gateway(broker.node.address, "unix:/nowhere", partitions=2) as gateway,
+        roles.client(gateway.node.address) as degraded,
+    ):
+        complete = await next_position(peer, await next_position(degraded, None))
+        kept = await next_position(degraded, complete)
+        assert kept[17:] == complete[17:] == OFFSET.pack(0) + topics.epoch
+
+
+@both_kinds
+async def test_an_exception_of_on_gap_ends_the_subscription_and_consumes_nothing(partition):
+    def refuse(_):
+        raise KeyError
+
+    position = b"*" * (partition == "all") + bytes(16)
+    async with roles.served(topics := Topics()) as (_, peer):
+        await publish(peer, "jobs", b"")
+        with pytest.raises(KeyError):
+            async with subscribe(
+                peer, "jobs", partition=partition, position=position, on_gap=refuse
+            ):
+                pass
+        await until(lambda: queue(topics).absent_count)
+        assert len(queue(topics)) == 1
+
+
+@both_kinds
+async def test_a_topic_that_a_restarted_broker_refuses_ends_the_subscription(partition):
+    (topics := Topics(topics_max=1)).partition(b"other", {})
+    async with (
+        roles.served(drain_timeout=0) as (old, peer),
+        subscribe(peer, "jobs", partition=partition) as jobs,
+    ):
+        await old.node.aclose()
+        async with open_broker(old.node.address, topics=topics, **SETTINGS):
+            with pytest.raises(zt.LimitExceeded, match="topics_max"):
+                await anext(jobs)
