@@ -24,7 +24,7 @@ a position in another epoch, the stream starts at the oldest message that is kep
 minute, a broker keeps consumed messages for that. Where the queue is large, subscribers delay their
 acknowledgements by up to 200 ms, which saves half the CPU.
 
-By default, only a limit cuts a subscriber off or costs it its place. One that is lost, or leaves
+By default, only a limit disconnects a subscriber or evicts its place. One that is lost, or leaves
 through an exception or a cancellation, keeps its place by node id. It has missed messages if it
 resumes above the offset that it expects. One that acknowledges nothing for five seconds while the
 queue is full gets `Overloaded`, because it would keep the queue full for all others.
@@ -79,9 +79,9 @@ _BURST_GAP_SECONDS: Final = 25e-6
 """Messages that follow each other this closely have arrived together, and are sent as a batch."""
 
 _LONE_FOLLOWERS_MAX: Final = 8
-"""The most subscribers to which a publisher sends itself. More would delay its confirmation."""
+"""Up to this many subscribers, the publish handler delivers inline. More would delay its reply."""
 
-QUEUE_FULL: Final = "the queue is full: publish again later"
+QUEUE_FULL: Final = wire.QUEUE_FULL
 _MEMORY_FULL: Final = f"{QUEUE_FULL}, or give the broker more memory"
 _STOPPING: Final = "the broker is stopping: publish and subscribe elsewhere"
 
@@ -92,7 +92,7 @@ class _Feed:
     """Sends new messages to all subscribers of a partition that are up to date, from one task.
 
     Waking each subscriber's own task would cost more than the message. Waking even one is much of
-    the cost of a lone message, so while messages come one by one, their publisher sends them.
+    the cost of a lone message, so the publish handler delivers inline unless there is a burst.
     """
 
     def __init__(self, partition: Partition, node: zt.Node) -> None:
@@ -182,6 +182,7 @@ class Broker:
             WeakValueDictionary()
         )
         self._layouts = layouts.Layouts(node, topics.partitions)
+        topics._drained.clear()
         node._server_samples = self._samples
         node._admission.expect_gateways()
         node.handle("publish", self._publish_one)
@@ -247,11 +248,8 @@ class Broker:
                         tasks.start_soon(_until_finished, stream, tasks.cancel_scope)
                         tasks.start_soon(self._watch, stream, partition, subscription)
                         await self._push(stream, partition, start)
-            # The subscriber has finished, or a drain is over. It still reads what is under way, and
-            # must not get that again.
-            stream.finish()
             with _releasing(stream, start, partition._acknowledge_late, subscription):
-                await stream.acknowledged(stream.sent_count)
+                await _finish(stream)
 
     def _first_message(self, stream: zt.Stream, start: int) -> bytes:
         first, metadata = OFFSET.pack(start), stream.metadata
@@ -314,8 +312,8 @@ class Broker:
     async def _watch(self, stream: zt.Stream, partition: Partition, place: Subscription) -> None:
         """Cut off a subscriber that acknowledges nothing while the queue is full.
 
-        All that are behind are timed, not only the last: those that stall together would otherwise
-        keep the queue full one after another.
+        The timeout runs for every lagging subscriber, not only the slowest. Those that stall
+        together would otherwise keep the queue full for one timeout each.
         """
         while True:
             await partition.wait_full()
@@ -326,7 +324,7 @@ class Broker:
                 await stream.acknowledged(before + 1)
                 continue
             if self._window_timeout == math.inf and not partition._is_full:
-                await partition.wait_full()  # Others have freed space, so it blocks nobody yet.
+                await partition.wait_full()  # The queue has space, so the stall blocks nobody yet.
             if _progress(stream) == before:
                 raise self._cut_off(stream, partition, "queue_full")
 
@@ -366,6 +364,7 @@ class Broker:
         with trio.move_on_after(timeout):
             for partition in self.topics:
                 await partition.wait_delivered()
+        self.topics._note_shutdown()
         for subscriber in self._subscribers:
             subscriber.cancel()
 
@@ -416,9 +415,25 @@ def _releasing(
     acknowledge: Callable[[Subscription, int], None],
     subscription: Subscription,
 ) -> AbstractContextManager[None]:
-    """Pass a subscriber's acknowledgements on as offsets, inside a ``with`` block."""
+    """Forward a subscriber's acknowledgements as offsets, inside a ``with`` block."""
     # Subtract one: the stream's first message held the starting offset, not a queued message.
     return stream.on_acknowledged(lambda count: acknowledge(subscription, start + count - 1))
+
+
+async def _finish(stream: zt.Stream) -> None:
+    """End a subscription's stream, after its subscriber has finished or a drain is over.
+
+    The subscriber still reads the messages in flight, and their acknowledgements must count. A
+    `ztransport.pubsub` client closes its side only when the program next reads, which a shutdown
+    must not wait for. So its stream is reset once every message is acknowledged.
+    """
+    stream.finish()
+    if stream.is_peer_finished or wire.BLOCK_KEY not in stream.metadata:
+        await stream.acknowledged(stream.sent_count)
+        return
+    if _progress(stream) < stream.sent_count:
+        await stream.acknowledged(stream.sent_count)
+    stream.reset(zt.ShuttingDown(_STOPPING))
 
 
 async def _until_finished(stream: zt.Stream, scope: trio.CancelScope) -> None:

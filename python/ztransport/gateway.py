@@ -176,11 +176,11 @@ class Gateway:
 
 
 async def _collect_acknowledgements(client: zt.Stream, broker: zt.Stream) -> None:
-    """Forward what a subscriber has delayed, or the broker would deliver those messages again."""
+    """Forward a subscriber's delayed acknowledgements, so that the broker redelivers nothing."""
     broker._forward_laziness(None)
     if client.acknowledged_count < client.sent_count and not client.is_closed:
-        # The subscriber may never finish all that was sent. But it acknowledges what it has
-        # finished as soon as its permission ends, and so before it refuses this request.
+        # The subscriber may never process all that was sent. It flushes its acknowledgements when
+        # lazy mode is turned off, so they arrive before its reply to this request.
         with trio.CancelScope(shield=True), suppress(zt.Error):
             await client.peer.request("zt/ping", b"", timeout=_COLLECT_SECONDS_MAX)
     broker.acknowledge(client.acknowledged_count)

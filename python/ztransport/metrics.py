@@ -60,6 +60,7 @@ GAUGES: Final = {
     "group_calls_in_flight": ("Calls of a group that wait for a peer", _IN_GROUP),
     "certificate_expiry_timestamp_seconds": ("When a certificate expires", ("certificate",)),
     "revocation_list_expiry_timestamp_seconds": ("When a CA's list expires", ("issuer",)),
+    "broker_unacknowledged_messages": ("Messages that connected subscribers still need", ()),
     "broker_queued_messages": ("Messages in a broker's queues", ()),
     "broker_queued_bytes": ("Bytes of payload in a broker's queues", ()),
     "broker_topics": ("Topics that a broker has", ()),

@@ -6,8 +6,8 @@ reconnects gets its unacknowledged messages again.
 
 A subscriber that was lost is *absent*, and keeps its place under its name. What is kept for absent
 subscribers alone is given up when a publisher needs the space. So are the consumed messages that a
-broker keeps during its first minute, which do not count as queued. All queues together use at most
-three quarters of the memory that the process may use.
+broker keeps during its first minute, which do not count as queued. All queues together use about
+three quarters of the process's memory limit, or less if the rest of the process leaves less.
 
 A topic without messages or users is removed. If its name is used again, offsets continue above the
 earlier ones, so subscribers can still deduplicate by offset.
@@ -23,18 +23,19 @@ import sys
 import zlib
 from bisect import bisect_left, insort
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, MutableSequence, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial
-from itertools import islice
-from typing import Final
+from itertools import accumulate, islice
+from typing import Final, TypeVar
 
 from trio.lowlevel import ParkingLot
 
 import ztransport as zt
-from ztransport._broker import memory
+from ztransport._broker import memory, wire
+from ztransport._broker.budget import Budget
 from ztransport._broker.history import History
-from ztransport._broker.memory import MESSAGE_OVERHEAD, REVIEW_BYTES, Budget
+from ztransport._broker.memory import MESSAGE_OVERHEAD
 from ztransport._broker.places import Places, Subscription
 from ztransport._broker.reports import HELD_BYTES_MAX, Reports, Throttle, report_exit
 from ztransport._broker.timers import Timers
@@ -51,11 +52,16 @@ SUBSCRIBER_KEY: Final = "subscriber_node_id"
 PARTITIONS_MAX: Final = 4_096
 """The maximum number of partitions of a topic."""
 
-BAD_REQUEST: Final = 1
+BAD_REQUEST: Final = wire.BAD_REQUEST
 """The rejection code for an invalid topic, partition or position."""
 
 _REVIEW_BYTES_PER_PARTITION: Final = 8 << 10
 """Spaces out the reviews of a broker with many partitions, since each review visits them all."""
+
+_COMPACTED_BYTES_MAX: Final = 16 << 20
+"""Bounds the messages that one compaction copies, because it blocks the event loop."""
+
+_Key = TypeVar("_Key")
 
 
 def partition_of(metadata: Mapping[str, bytes], partitions: int) -> int:
@@ -101,14 +107,18 @@ class Partition:
         self._bytes = 0
         self._dropped_bytes = 0
         self._bytes_before: dict[int, int] = {}
-        """For the offsets of places, the bytes of all earlier messages. It is a cache."""
+        """Caches the total bytes of the messages before each place's offset."""
         self._timers = Timers()
         self._places = Places(begin, self._timers.cancel)
         self._history: History | None = None
         self._refused_at: int | None = None
         """The oldest offset that was needed when a message was last refused."""
+        self._fills_memory = False
+        """Whether this was one of the long queues when the broker last ran out of memory."""
+        # `Topics` replaces these four, so that its partitions share one budget and one log.
         self._budget, self._reports = Budget(), Reports()
-        """`Topics` replaces these two with those that its partitions share."""
+        self._measure: Callable[[], None] = self._budget.measure
+        self._find_memory: Callable[[int], int] = lambda needed: needed
         self._label = label
         self._on_place_lost = on_place_lost
         self._watchers: set[Callable[[], object]] = set()
@@ -130,7 +140,23 @@ class Partition:
     def _is_full(self) -> bool:
         """Whether a message was refused, and no space has been freed since."""
         is_full = self._refused_at is not None and self._places.needed <= self._refused_at
-        return is_full or self._budget.is_exhausted
+        return is_full or (self._fills_memory and self._budget.is_exhausted)
+
+    @property
+    def _cost(self) -> int:
+        """The bytes that the queue takes from the budget."""
+        return self._bytes + MESSAGE_OVERHEAD * (self._end - self.begin)
+
+    @property
+    def _cost_with_history(self) -> int:
+        return self._cost + (0 if self._history is None else self._history.cost)
+
+    def _storage(self) -> Iterator[MutableSequence[bytes]]:
+        """Yield the containers that hold messages."""
+        if self._messages:
+            yield self._messages
+        if self._history:
+            yield self._history._messages
 
     @property
     def subscribers_count(self) -> int:
@@ -155,8 +181,8 @@ class Partition:
     def append(self, batch: Sequence[bytes]) -> int:
         """Queue as many messages as fit, in order, and return their number.
 
-        To make room, the messages kept for disconnected subscribers are given up, starting with the
-        subscriber that is furthest behind.
+        If the queue is full, disconnected subscribers are evicted, starting with the one that is
+        furthest behind.
         """
         count, budget = len(batch), self._budget
         size = len(batch[0]) if count == 1 else sum(map(len, batch))
@@ -168,19 +194,19 @@ class Partition:
         ):
             count, size = self._admit(batch)
             batch, cost = batch[:count], size + MESSAGE_OVERHEAD * count
-        self._messages += batch
+        self._messages += map(memory.on_heap, batch) if budget.prefers_heap else batch
         self._end += count
         self._bytes += size
         budget.free -= cost
-        budget.until_review -= cost
+        budget.until_measurement -= cost
         if count and (self._watchers or self._history is not None):
             self._after_append()
-        if budget.until_review < 0:
-            budget.review()
+        if budget.until_measurement < 0:
+            self._measure()
         return count
 
     def _has_space_for(self, message: bytes) -> bool:
-        """Whether a message fits without making room."""
+        """Whether a message fits without an eviction or the memory reserve."""
         size = len(message)
         return (
             self._end - self.begin + 1 <= self._messages_max
@@ -198,7 +224,7 @@ class Partition:
                 watcher()
 
     def _admit(self, batch: Sequence[bytes]) -> tuple[int, int]:
-        """Make room for the first messages, refuse the rest, and return their number and bytes."""
+        """Return the number and the bytes of a batch's first messages that fit after evictions."""
         count, size = self._fitting(batch)
         while count < len(batch) and self._make_room(batch[count], count, size):
             size += len(batch[count])
@@ -210,15 +236,17 @@ class Partition:
         count = int(min(len(batch), self._messages_max - len(self)))
         size = sum(map(len, islice(batch, count)))
         space, free = self._bytes_max - self._bytes, self._budget.free
+        if size + MESSAGE_OVERHEAD * count > free:
+            free = self._find_memory(0)
         while size > space or size + MESSAGE_OVERHEAD * count > free:
             count -= 1
             size -= len(batch[count])
         return count, size
 
     def _make_room(self, message: bytes, count: int, size: int) -> bool:
-        """Give up places until ``message`` fits behind ``count`` new ones of ``size`` bytes.
+        """Evict places until ``message`` fits behind ``count`` new ones of ``size`` bytes.
 
-        Returns whether it fits. One that is larger than the whole queue costs nobody a place.
+        Returns whether it fits. An oversized message is refused without evicting any subscriber.
         """
         if len(message) > self._bytes_max:
             return False
@@ -229,8 +257,14 @@ class Partition:
                 self._refused.unpark_all()
                 return False
             self._release_place(place, "queue_full")
-        pending = size + MESSAGE_OVERHEAD * count
-        return self._budget.make_room(len(message) + MESSAGE_OVERHEAD, pending)
+        budget, cost = self._budget, len(message) + MESSAGE_OVERHEAD
+        if cost > budget.limit:
+            return False
+        needed = size + MESSAGE_OVERHEAD * count + cost
+        if needed <= budget.free or needed <= self._find_memory(needed):
+            return True
+        budget.refused = cost
+        return False
 
     def read(self, offset: int, count_max: int) -> list[bytes]:
         """Return at most ``count_max`` messages from ``offset`` on, which stay queued."""
@@ -291,6 +325,9 @@ class Partition:
         try:
             yield subscription
         finally:
+            for place in self._places.unsubscribed_with(subscription):
+                if place.offset < self._places.consumed:  # Its reader would skip messages.
+                    self._release_place(place, "another reader with its node_id has unsubscribed")
             self._places.leave(subscription, may_return=grace > 0)
             self._limit_places(name, grace)
 
@@ -309,7 +346,7 @@ class Partition:
         return max(offset, self.begin)
 
     def _limit_places(self, name: str | None, grace: float) -> None:
-        """Apply the grace period and ``subscriptions_max``, after a name has come or gone."""
+        """Apply the grace period and ``subscriptions_max``, after a subscriber joins or leaves."""
         places = self._places
         self._release()
         if grace < math.inf:
@@ -412,6 +449,14 @@ class _Topic:
         """The number of its messages while it is listed as kept only for disconnected subscribers.
         """
 
+    def cost(self) -> int:
+        """Return the bytes that the queues take from the budget."""
+        return sum(one._cost for one in self.partitions)
+
+    def cost_with_history(self) -> int:
+        """Like `cost`, but including the consumed messages that are kept."""
+        return sum(one._cost_with_history for one in self.partitions)
+
     def history_count(self) -> int:
         """Return the number of consumed messages that are kept."""
         return sum(len(one._history or ()) for one in self.partitions)
@@ -472,7 +517,11 @@ class Topics:
         """
         self._keeps_history = False
         self._reports = Reports()
-        self._budget = Budget(memory.queues_limit(), self._reclaim, self._review)
+        self._budget = Budget(memory.queues_limit(), memory.Headroom())
+        self._review_at = 0
+        """The budget's `traffic` at which the next review is due."""
+        self._drained: dict[Partition, set[Subscription]] = {}
+        """The subscriptions that a broker's shutdown has ended."""
         self._stall_checks = Throttle(0.5)
 
     @contextmanager
@@ -549,6 +598,7 @@ class Topics:
         tidy = partial(self._remove_if_unused, name)
         made = Partition(*self._bounds, self._forgotten_end, label=label, on_place_lost=tidy)
         made._budget, made._reports = self._budget, self._reports
+        made._measure, made._find_memory = self._measure, partial(self._find_memory, name)
         made._keep_history(self._keeps_history)
         return made
 
@@ -576,44 +626,89 @@ class Topics:
         for partition in topic.partitions:
             partition.release_places("topics_max")
 
-    def _reclaim(self) -> bool:
-        """Give up the history, or else one place. Return `False` if neither would free memory."""
-        if self._keeps_history:
-            self._keep_history(False)
+    def _find_memory(self, name: bytes, needed: int) -> int:
+        """Return the bytes that a topic may add, after trying to make them ``needed`` or more."""
+        budget, topic = self._budget, self._topics[name]
+        while (available := budget.available(topic.cost())) < needed:
+            if budget.capacity < budget.limit:
+                self._compact()
+            if budget.available(topic.cost()) < needed and not self._reclaim(name):
+                break
+        return available
+
+    def _compact(self) -> None:
+        """Measure the process, and return the memory of consumed messages if that is much."""
+        budget = self._budget
+        budget.measure()
+        if budget.is_fragmented:
+            costs = {one: one._cost_with_history for one in self}
+            short = _smallest(costs, min(budget.headroom // 4, _COMPACTED_BYTES_MAX))
+            memory.compact(queue for one in short for queue in one._storage())
+            budget.compacted()
+
+    def _reclaim(self, wanting: bytes) -> bool:
+        """Drop histories, or else evict one place. Return `False` if neither would free memory.
+
+        The shortest topics are exempt, except the one that is ``wanting`` the memory: they have not
+        caused the shortage, and could not end it.
+        """
+        costs = {name: topic.cost_with_history() for name, topic in self._topics.items()}
+        exempt = _smallest(costs, self._budget.reserve) - {wanting}
+        topics = {name: topic for name, topic in self._topics.items() if name not in exempt}
+        partitions = [one for topic in topics.values() for one in topic.partitions]
+        if any(one._history is not None for one in partitions):
+            for name, topic in topics.items():
+                topic.forget_history()
+                self._remove_if_unused(name)
             return True
-        if places := {one: place for one in self if (place := one._places.evictable())}:
+        if places := {one: place for one in partitions if (place := one._places.evictable())}:
             partition = max(places, key=lambda one: one._eviction_rank(places[one]))
             partition._release_place(places[partition], "memory")
             return True
-        self._reports.memory_full(self._budget.limit)
-        if self._stall_checks.allows():  # A stalled subscriber of any topic now blocks publishers.
-            for partition in filter(len, self):
-                partition._refused.unpark_all()
+        self._reports.memory_full(self._budget.used)
+        if self._stall_checks.allows():
+            self._check_stalls(set(filter(len, partitions)))
         return False
+
+    def _check_stalls(self, partitions: set[Partition]) -> None:
+        """Treat these partitions as full, so that their stalled subscribers are disconnected."""
+        for partition in self:
+            partition._fills_memory = partition in partitions
+        for partition in partitions:
+            partition._refused.unpark_all()
+
+    def _measure(self) -> None:
+        self._budget.measure()
+        if self._budget.traffic >= self._review_at:
+            self._review()
 
     def _review(self) -> None:
         """Warn of absent subscribers that hold much memory."""
         budget, partitions = self._budget, len(self._topics) * self.partitions
-        budget.until_review = max(REVIEW_BYTES, partitions * _REVIEW_BYTES_PER_PARTITION)
+        self._review_at = budget.traffic + partitions * _REVIEW_BYTES_PER_PARTITION
         held: Counter[str | None] = Counter()
-        if budget.limit - budget.free > HELD_BYTES_MAX:
+        if budget.used > HELD_BYTES_MAX:
             for partition in self:
                 if partition.absent_count:
                     held.update(partition._held())
         self._reports.held(held)
 
     def _tidy(self) -> None:
-        """Drop what is kept only for a time. A broker calls this once a minute."""
+        """Expire histories and superseded places, and log warnings. Brokers call it each minute."""
         if self._keeps_history:
             self._keep_history(False)
         for partition in self:
             for place in partition._places.sweep():
                 partition._release_place(place, "it is superseded")
+        self._reports.shared_names(one._places.connected_processes() for one in self)
+        self._compact()
         self._review()
 
     def _samples(self) -> Iterator[tuple[str, tuple[str, ...], float]]:
         """Yield the gauges and counters of the queues for `ztransport.metrics`."""
         absent = {name for one in self if one.absent_count for name in one._places.awaited()}
+        unacknowledged = sum(one.end - one._places.needed for one in self)
+        yield "broker_unacknowledged_messages", (), unacknowledged
         yield "broker_queued_messages", (), sum(map(len, self))
         yield "broker_queued_bytes", (), sum(partition._bytes for partition in self)
         yield "broker_topics", (), len(self._topics)
@@ -621,11 +716,18 @@ class Topics:
         for reason, count in self._reports.losses.items():
             yield "broker_places_lost", (reason,), count
 
+    def _note_shutdown(self) -> None:
+        """Remember who is connected, before a shutdown makes every subscriber absent."""
+        for partition in self:
+            if connected := partition._places.connected:
+                self._drained[partition] = {one for one in connected if not one._is_replaced}
+
     def _report_exit(self) -> None:
         """Log the messages that are lost if nobody takes these topics over."""
         undelivered = awaited = 0
-        for partition in self:
-            consumed = partition._places.consumed
+        for partition in {*self, *self._drained}:
+            offsets = (one.offset for one in self._drained.get(partition, ()))
+            consumed = min([partition._places.consumed, *offsets])
             undelivered += partition.end - consumed
             awaited += consumed - min([consumed, *partition._places.awaited().values()])
         report_exit(undelivered, awaited)
@@ -633,6 +735,13 @@ class Topics:
     def __iter__(self) -> Iterator[Partition]:
         # Iterate over a copy, because topics may be added or removed while the caller awaits.
         return iter([one for topic in self._topics.values() for one in topic.partitions])
+
+
+def _smallest(costs: Mapping[_Key, int], total_max: int) -> set[_Key]:
+    """Return the keys with the lowest costs that add up to at most ``total_max``."""
+    keys = sorted(costs, key=costs.__getitem__)
+    totals = accumulate(costs[key] for key in keys)
+    return {key for key, total in zip(keys, totals, strict=True) if total <= total_max}
 
 
 def _check_name(topic: bytes) -> None:

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 class Departures:
     """The streams of one subscriber whose handlers still run.
 
-    A handler needs several turns of the event loop to notice that its stream has ended. A new
+    A handler needs several iterations of the event loop to notice that its stream has ended. A new
     subscription in that time would be taken for a second reader: it would not take over the place,
     and later ones would resume there, before messages that were acknowledged since.
     """

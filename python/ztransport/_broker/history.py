@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections import deque
 
-from ztransport._broker.memory import MESSAGE_OVERHEAD, Budget
+from ztransport._broker.budget import Budget
+from ztransport._broker.memory import MESSAGE_OVERHEAD
 
 
 class History:
@@ -22,6 +23,11 @@ class History:
     def __len__(self) -> int:
         return len(self._messages)
 
+    @property
+    def cost(self) -> int:
+        """The bytes that the messages take from the budget."""
+        return self._bytes + MESSAGE_OVERHEAD * len(self)
+
     def extend(self, messages: list[bytes], size: int) -> None:
         """Add messages that have left the queue, and have ``size`` bytes in all."""
         self._messages += messages
@@ -37,7 +43,7 @@ class History:
 
     def clear(self) -> None:
         """Drop all messages."""
-        self._budget.free += self._bytes + MESSAGE_OVERHEAD * len(self)
+        self._budget.free += self.cost
         self._messages.clear()
         self._bytes = 0
 

@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 import trio
 
 import ztransport as zt
+from ztransport._broker.wire import BAD_REQUEST
 from ztransport._core.handlers import prepare_handler
 
 SUBJECT: Final = "zt/layout"
@@ -92,7 +93,7 @@ def _decode(payload: bytes) -> Layout:
         match json.loads(payload):
             case {"partitions": int(count), "number": int(number), "brokers": list(brokers)}:
                 return Layout(count, number, tuple(map(str, brokers)))
-    raise zt.Rejected(1, "a layout is a JSON object with partitions, number and brokers")
+    raise zt.Rejected(BAD_REQUEST, "a layout is a JSON object with partitions, number and brokers")
 
 
 async def keep_announcing(

@@ -1,64 +1,97 @@
-"""The memory that all queues of a broker may use together."""
+"""The memory of this process: its limits, its size, and returning what is unused."""
 
 from __future__ import annotations
 
+import marshal
 import os
 import resource
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterable, Iterator, MutableSequence
+from contextlib import ExitStack, suppress
+from io import BytesIO
 from pathlib import Path, PurePosixPath
 from typing import Final
 
 MESSAGE_OVERHEAD: Final = 64
 """The bytes that a message costs beyond its payload: object header, alignment and list slot."""
 
-REVIEW_BYTES: Final = 4 << 20
+_PADDING: Final = bytes(512)
+"""Makes an object too large for Python's own allocator."""
+
+_SIZES: Final = Path("/proc/self/statm")
+_PAGE_BYTES: Final = resource.getpagesize()
 
 _LIMIT_FILES: Final = {"cgroup2": "memory.max", "cgroup": "memory.limit_in_bytes"}
 
 
-class Budget:
-    """Counts the bytes of queues and histories, which update its fields themselves for speed.
+class Headroom:
+    """Measures by how many bytes this process can grow, under the limits that it has at first."""
 
-    ``reclaim`` frees some memory, or returns `False`. ``review`` is due when `until_review` bytes
-    have been queued.
-    """
+    def __init__(self) -> None:
+        self._resident_max, self._data_max = _resident_limit(), _data_limit()
+        self._resident = self._data = 0
 
-    __slots__ = ("free", "limit", "reclaim", "refused", "review", "until_review")
-
-    def __init__(
-        self,
-        limit: int = sys.maxsize,
-        reclaim: Callable[[], bool] = lambda: False,
-        review: Callable[[], None] = lambda: None,
-    ) -> None:
-        self.limit = self.free = limit
-        self.reclaim, self.review = reclaim, review
-        self.until_review = REVIEW_BYTES
-        self.refused = 0
-        """The cost of the last message that was refused."""
+    def read(self) -> int:
+        """Return the headroom, or its last value if the process's size cannot be read."""
+        if pages := _read(_SIZES).split():
+            _, resident, of_files, _, _, data, _ = (int(one) * _PAGE_BYTES for one in pages)
+            self._resident, self._data = resident - of_files, data
+        return min(self._resident_max - self._resident, self._data_max - self._data)
 
     @property
-    def is_exhausted(self) -> bool:
-        """Whether the last message that was refused would still not fit."""
-        return self.free < self.refused
+    def lacks_address_space(self) -> bool:
+        """Whether the process had mapped over half of its ``RLIMIT_DATA`` at the last `read`."""
+        return 2 * self._data > self._data_max
 
-    def make_room(self, cost: int, pending: int) -> bool:
-        """Reclaim memory for a message behind ``pending`` bytes. Return whether it fits."""
-        if cost > self.limit:
-            return False
-        while pending + cost > self.free:
-            if not self.reclaim():
-                self.refused = cost
-                return False
-        return True
+
+def on_heap(message: bytes) -> bytes:
+    """Return an equal message that is allocated by ``malloc``, even if it is small.
+
+    The heap's free memory still counts towards ``RLIMIT_DATA``, and Python maps new arenas for
+    small objects instead of reusing it. An object that has shrunk stays in the heap.
+    """
+    if len(message) >= len(_PADDING):
+        return message
+    buffer = BytesIO(message + _PADDING)
+    buffer.truncate(len(message))
+    return buffer.getvalue()
+
+
+def compact(queues: Iterable[MutableSequence[bytes]]) -> None:
+    """Reallocate the messages of ``queues`` side by side, and return free memory to the kernel.
+
+    Python frees small objects only in arenas of 1 MiB, so a few unread messages can pin all the
+    memory of a backlog that arrived with them. All are freed before any is allocated again, or the
+    copies would fill the gaps of the same arenas.
+    """
+    with ExitStack() as stack:
+        for queue in queues:
+            stack.callback(_refill, queue, marshal.dumps(list(queue)))
+            queue.clear()
+    # Python can be built without ctypes, and only glibc has this function, or needs it.
+    with suppress(ImportError, AttributeError, OSError):
+        import ctypes
+
+        ctypes.CDLL(None).malloc_trim(ctypes.c_size_t(0))
+
+
+def _refill(queue: MutableSequence[bytes], packed: bytes) -> None:
+    queue.extend(marshal.loads(packed))  # noqa: S302
 
 
 def queues_limit() -> int:
     """Return three quarters of the memory that this process may use."""
+    return min(_resident_limit(), _data_limit()) * 3 // 4
+
+
+def _resident_limit() -> int:
     limits = [os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"), *cgroup_limits()]
-    limits.append(resource.getrlimit(resource.RLIMIT_DATA)[0])
-    return min((limit for limit in limits if limit > 0), default=sys.maxsize) * 3 // 4
+    return min((limit for limit in limits if limit > 0), default=sys.maxsize)
+
+
+def _data_limit() -> int:
+    limit = resource.getrlimit(resource.RLIMIT_DATA)[0]
+    return limit if limit > 0 else sys.maxsize
 
 
 def cgroup_limits(process: Path = Path("/proc/self")) -> Iterator[int]:

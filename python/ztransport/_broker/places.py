@@ -1,20 +1,21 @@
-"""Where each subscriber of a partition is, and where a new subscription starts.
+"""Tracks the offsets of a partition's subscribers, and decides where a new subscription starts.
 
 These rules are pure: they know offsets, but no messages, clock or event loop.
 
-A subscriber has a *name*. It runs as one *process*, or as several during a deploy, and each process
-reads in one or more *blocks*. A subscription that ends without unsubscribing leaves a *place*.
+A subscriber's *name* is its node id. It runs as one *process*, or as several during a deploy. Each
+`subscribe` call of a process is a *reader*, which a `Block` identifies. A subscription that ends
+without unsubscribing leaves a *place*: its committed offset, from which messages are retained.
 
-1. A block that reconnects continues its own subscription, and affects no other.
-2. A new process inherits one place for each block of its name's *leader*: the process that has got
-   furthest. The places of the other processes are *superseded*. They are kept for a while, in case
-   their process is a live replica that returns with its position.
-3. Nothing shows which of its process's places a new block continues. So it starts at the earliest,
-   and removes the latest, which leaves the earliest for the blocks that follow.
-4. After such a replay, the remaining places count as *passed over*. A block starts at those only if
-   it finds no fresher place, so a block that never returns causes one replay.
+1. A reader that reconnects resumes its own subscription, and affects no other.
+2. A new process inherits one place for each reader of its name's *leader*, the process with the
+   highest acknowledged offsets. The places of the other processes are *superseded*. They are
+   retained for a while, in case their process is a live replica that returns with its position.
+3. Readers have no durable names, so a new one may be resuming any place of its process. It starts
+   at the lowest offset and removes the highest, which leaves the lowest for the readers after it.
+4. After such a replay, the remaining places count as *passed over*. A reader starts at those only
+   if it finds no other place, so a reader that never returns causes only one replay.
 
-A stream that names no block is *anonymous*, and may belong to any process of its name.
+A stream that identifies no reader is *anonymous*, and may belong to any process of its name.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ SUPERSEDED_SWEEPS_MAX: Final = 10
 """The number of consecutive sweeps that a superseded place survives."""
 
 _INHERITED: Final = 0
-"""The block number of a place that its process has inherited, and not claimed yet."""
+"""The reader number of a place that its process has inherited, and not claimed yet."""
 
 _OFFSET: Final[Callable[[Subscription], int]] = attrgetter("offset")
 
@@ -61,14 +62,14 @@ class Subscription:
     """How many replays have left this place unclaimed."""
 
     _is_interrupted: bool = field(default=False, init=False, repr=False)
-    """Whether its gateway has stopped, so that its process is probably alive."""
+    """Whether the gateway has ended the stream, so that the subscriber is probably alive."""
 
     _replaced_at: float = field(default=-1, init=False, repr=False)
     """The offset up to which another subscription has taken over from this one."""
 
     @property
     def _is_replaced(self) -> bool:
-        """Whether its subscriber seems to have moved to another stream.
+        """Whether the subscriber seems to have moved to another stream.
 
         A dead stream goes unnoticed for a while. One that goes on acknowledging is alive after all.
         """
@@ -83,11 +84,11 @@ class Places:
         self.absent: dict[Subscription, int] = {}
         """The places, longest absent first, each with the sweeps that have found it superseded."""
         self.reserved: set[Subscription] = set()
-        """The places that no limit may take yet, because their gateway has just stopped."""
+        """The places that no limit may evict yet, because their gateway has just stopped."""
         self.needed = begin
-        """The oldest offset that would be kept without the places."""
+        """The lowest offset of any connected subscriber, or `consumed` if there is none."""
         self.consumed = begin
-        """The highest value of `needed` so far, where new subscribers start."""
+        """The highest value of `needed` so far, where a subscriber starts if it is alone."""
         self._at_needed = 0
         """How many connected subscribers are at `needed`. It cannot advance before they do."""
         self._by_offset: list[Subscription] = []
@@ -139,6 +140,8 @@ class Places:
             self._unlist(subscription)
             subscription.offset = offset
             insort(self._by_offset, subscription, key=_OFFSET)
+        else:
+            subscription.offset = offset
         if not self.connected:
             self.consumed = max(self.consumed, offset)
             self._advance()
@@ -147,29 +150,40 @@ class Places:
         """Record that a subscription is about to end because its gateway stops."""
         subscription._is_interrupted = True
         if subscription._block is None:
-            subscription._replaced_at = -1  # That was a guess, and it may be an idle replica.
+            subscription._replaced_at = -1  # The stream was alive, so it may be an idle replica.
 
     def leave(self, subscription: Subscription, *, may_return: bool = True) -> None:
         """End a subscription. It becomes a place unless it is closed, replaced or has no name."""
         self.connected.remove(subscription)
         subscription._connection = None
-        if subscription.is_closed:
-            for place in self.of(subscription.name):
-                if place not in self.reserved:
-                    self.remove(place)
+        for place in self.unsubscribed_with(subscription):
+            self.remove(place)
         is_over = subscription.is_closed or subscription._is_replaced
         if subscription.name is not None and may_return and not is_over:
             self._keep(subscription)
         else:
             self._forget(subscription)
         if subscription._is_replaced and self._by_offset and not self.connected:
-            self.consumed = max(self.consumed, self._by_offset[0].offset)  # Only it held them back.
+            # Only the dead stream had left these messages unacknowledged.
+            self.consumed = max(self.consumed, self._by_offset[0].offset)
         self._at_needed -= subscription.offset == self.needed
         if not self._at_needed:
             self._advance()
 
+    def unsubscribed_with(self, subscription: Subscription) -> list[Subscription]:
+        """Return the places that end with a subscription: none, unless it unsubscribes."""
+        if not subscription.is_closed:
+            return []
+        block = subscription._block
+        places = (one for one in self.of(subscription.name) if one not in self.reserved)
+        return [one for one in places if block is None or not block.overlaps(one._block)]
+
+    def connected_processes(self) -> set[tuple[str, bytes]]:
+        """Return the name and the token of each process that is subscribed."""
+        return {(one.name, one._block.process) for one in self.connected if one.name and one._block}
+
     def remove(self, place: Subscription) -> None:
-        """Give up a place."""
+        """Remove a place."""
         del self.absent[place]
         self.reserved.discard(place)
         self._unlist(place)
@@ -177,7 +191,7 @@ class Places:
         self._on_removed(place)
 
     def evictable(self) -> Subscription | None:
-        """Return the next place to give up for space, or `None` if that would free none."""
+        """Return the next place to evict, or `None` if that would free no message."""
         if (oldest := self.oldest()) == self.needed:
             return None
         holders = takewhile(lambda place: place.offset == oldest, self._by_offset)
@@ -206,7 +220,7 @@ class Places:
         return {place for name in shared for place in self.superseded(name)}
 
     def _claim(self, name: str | None, position: int | None, block: Block | None) -> int:
-        """Return the offset at which a new block starts, and remove the place that it continues."""
+        """Return a new reader's starting offset, and remove the place that it resumes."""
         if block is not None:
             self._end_outlived(name, block)
             self._inherit(name, position, block)
@@ -217,14 +231,14 @@ class Places:
                 self.remove(_last_reached(places, position) or min(places, key=_OFFSET))
             return position
         if not places:
-            return min([self.consumed, *map(_OFFSET, self._relatives(name, block))])
+            return min([self.needed, *map(_OFFSET, self._relatives(name, block))])
         fewest = min(place._passed_over for place in places)
         freshest = sorted((one for one in places if one._passed_over == fewest), key=_OFFSET)
         self.remove(freshest[-1])
         if freshest[0].offset < freshest[-1].offset:
             for place in places:
                 place._passed_over += 1
-        # A connected candidate may be this block's own stream, whose loss is not noticed yet.
+        # A connected candidate may be this reader's own stream, whose loss is not noticed yet.
         return min(map(_OFFSET, (freshest[0], *self.connected.intersection(candidates))))
 
     def _relatives(self, name: str | None, block: Block | None) -> list[Subscription]:
@@ -236,19 +250,19 @@ class Places:
         return [one for one in namesakes if (one._block or block).process == block.process]
 
     def _candidates(self, name: str | None, block: Block | None) -> list[Subscription]:
-        """Return the subscriptions that a new block may be continuing."""
+        """Return the subscriptions that a new reader may be continuing."""
         still_open = block.open_numbers if block else ()
         return [one for one in self._relatives(name, block) if _number(one) not in still_open]
 
     def _end_outlived(self, name: str | None, block: Block) -> None:
-        """Turn the streams of a process's ended blocks into places, before their ends arrive."""
+        """Turn the streams of a process's closed readers into places before their resets arrive."""
         for one in self._processes(name).get(block.process, ()):
             if one in self.connected and block.has_outlived(_number(one)):
                 self._copy(one)
                 one._replaced_at = math.inf
 
     def _inherit(self, name: str | None, position: int | None, block: Block) -> None:
-        """Give a process a place for each block that its predecessor has more."""
+        """Give a process its predecessor's places, until it has as many subscriptions."""
         processes = self._processes(name)
         own = processes.pop(block.process, [])
         larger = [others for others in processes.values() if len(others) > len(own)]
@@ -270,7 +284,7 @@ class Places:
         return max(reversed(processes), key=self._rank)
 
     def _rank(self, process: list[Subscription]) -> tuple[int, int, int, bool]:
-        """Order processes so that the highest can stand in for all blocks of the others."""
+        """Order processes so that the highest can stand in for all readers of the others."""
         read = (
             one.offset for one in process if _number(one) != _INHERITED and not one._passed_over
         )

@@ -20,21 +20,24 @@ _LOSSES: Final = {
     "subscriber_grace": "its grace period is over",
     "memory": "the broker's memory is full",
 }
-"""The limits that can cost a place: the metric's label, and the log's text."""
+"""The limits that can evict a place: the metric's label, and the log's text."""
 
 _REPEAT_SECONDS: Final = 60.0
+
+_OVERLAP_SWEEPS_MAX: Final = 3
+"""The sweeps, a minute apart, for which the two processes of a rolling deploy may overlap."""
 
 _logger = logging.getLogger("ztransport.broker")
 
 
 class Throttle:
-    """Lets something happen at most once in ``seconds``."""
+    """Limits an action to once in ``seconds``."""
 
     def __init__(self, seconds: float) -> None:
         self._seconds, self._next = seconds, -math.inf
 
     def allows(self) -> bool:
-        """Return whether it may happen now, and assume that it then does."""
+        """Return whether the action may run now, and if so, start the next interval."""
         if is_due := (now := time.monotonic()) >= self._next:
             self._next = now + self._seconds
         return is_due
@@ -47,6 +50,9 @@ class Reports:
         self.losses = Counter(dict.fromkeys(_LOSSES, 0))
         """The number of places that were lost, by reason."""
         self._holders: set[str | None] = set()
+        self._overlaps: Counter[tuple[str, bytes]] = Counter()
+        """For how many consecutive sweeps each process has shared its name and a partition."""
+        self._shared_names: set[str] = set()
         self._topics, self._memory = Throttle(_REPEAT_SECONDS), Throttle(_REPEAT_SECONDS)
 
     def place_lost(self, name: str | None, partition: str, missed: int, reason: str) -> None:
@@ -70,6 +76,27 @@ class Reports:
                     math.ceil(size / (1 << 20)),
                 )
 
+    def shared_names(self, partitions: Iterable[set[tuple[str, bytes]]]) -> None:
+        """Warn once of each name that two processes keep using, given those of each partition."""
+        connected: set[str] = set()
+        sharing: set[tuple[str, bytes]] = set()
+        for processes in filter(None, partitions):
+            counts = Counter(name for name, _ in processes)
+            connected.update(counts)
+            sharing.update((name, token) for name, token in processes if counts[name] > 1)
+        self._shared_names &= connected
+        self._overlaps = Counter({one: self._overlaps[one] + 1 for one in sharing})
+        lasting = Counter(one[0] for one in sharing if self._overlaps[one] > _OVERLAP_SWEEPS_MAX)
+        for name, count in lasting.items():
+            if count > 1 and name not in self._shared_names:
+                self._shared_names.add(name)
+                _logger.warning(
+                    "%d processes have been subscribed as %r for minutes, and one that restarts"
+                    " skips what the others read meanwhile: give each replica its own node_id",
+                    count,
+                    name,
+                )
+
     def topic_refused(self, name: bytes, topics_max: int, unread: Iterable[bytes]) -> None:
         """Warn that a topic was refused, and name some that nobody reads."""
         if self._topics.allows():
@@ -82,13 +109,13 @@ class Reports:
                 f", or read those without a subscriber, such as {names}" if names else "",
             )
 
-    def memory_full(self, limit: int) -> None:
+    def memory_full(self, used: int) -> None:
         """Warn that messages are refused for lack of memory."""
         if self._memory.allows():
             _logger.warning(
-                "publishers are refused, because the queues have reached %d MiB, three quarters of"
+                "publishers are refused, because the queues have reached %d MiB, all that fits into"
                 " the broker's memory: read the topics, or give it more memory",
-                limit >> 20,
+                used >> 20,
             )
 
 
