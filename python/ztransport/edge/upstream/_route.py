@@ -26,8 +26,6 @@ from ztransport.edge.calls import CALLER
 from ztransport.grpc import Status
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable
-
     import ztransport as zt
     from ztransport._group.replica import Replica
     from ztransport._types import Metadata
@@ -178,12 +176,6 @@ class UpstreamRoute(Route[Attempts]):
                 if not choice.retries(replica, error):
                     raise
             replica = await choice.next_replica()
-
-    def open_stream(
-        self, choice: Attempts, first: bytes, metadata: Metadata
-    ) -> Awaitable[zt.Stream]:
-        """Open a stream, which is retried at another upstream if the first does not process it."""
-        return group.open_stream(choice, first, metadata, choice.deadline)
 
     def status(self, call: Call, error: Error) -> Error:
         """Return an upstream's status unchanged, and choose one for any other error."""

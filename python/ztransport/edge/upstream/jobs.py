@@ -15,10 +15,13 @@ if TYPE_CHECKING:
     from collections import deque
 
     from ztransport.edge.calls import Call
+    from ztransport.edge.upstream._streams import StreamForwarder
 
 
 class JobRelay(Delivery):
     """Forwards ``ActivateJobs`` and ``StreamActivatedJobs``."""
+
+    _forwarder: StreamForwarder
 
     @cached_property
     def known(self) -> KnownJobs:

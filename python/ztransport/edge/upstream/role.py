@@ -13,13 +13,13 @@ from ztransport import serving
 from ztransport._checks import check_flag
 from ztransport.config import DRAIN_TIMEOUT_SECONDS, NodeSettings
 from ztransport.edge import zeebe
-from ztransport.edge._forwarding import Forwarder
 from ztransport.edge._own_token import OwnToken
 from ztransport.edge._rules import SEPARATE_TENANTS
 from ztransport.edge.calls import Call, Interceptor, Proceed
 from ztransport.edge.front import STREAMS_MAX, Front
 from ztransport.edge.upstream._route import UpstreamRoute
 from ztransport.edge.upstream._servers import Upstreams, open_upstreams
+from ztransport.edge.upstream._streams import StreamForwarder
 from ztransport.edge.upstream.jobs import JobRelay
 from ztransport.grpc import Status
 from ztransport.security import TLSConfig
@@ -34,7 +34,7 @@ class UpstreamEdge(Front):
         self, node: zt.Node, upstreams: Upstreams, route: UpstreamRoute, tasks: trio.Nursery
     ) -> None:
         super().__init__(node)
-        self._upstreams, self._forwarder = upstreams, Forwarder(route)
+        self._upstreams, self._forwarder = upstreams, StreamForwarder(route)
         self._jobs = JobRelay(self._forwarder, tasks, self._admit_tenant)
 
     def upstreams(self) -> list[dict[str, str]]:

@@ -1,0 +1,106 @@
+"""Forwards the calls that are not known to be unary, and relays their messages both ways."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import trio
+
+from ztransport._core.stream import NO_PAYLOAD
+from ztransport._errors import Error
+from ztransport._group.calls import open_stream
+from ztransport.edge._forwarding import Forwarder, note_reply, seconds_left
+from ztransport.edge.upstream._route import Attempts
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    import ztransport as zt
+    from ztransport.edge.calls import Call
+
+
+class StreamForwarder(Forwarder[Attempts]):
+    """Also forwards streams. One that an upstream does not process is retried at another."""
+
+    async def open(self, call: Call, first: bytes) -> zt.Stream:
+        """Open the stream on which a call is forwarded. The caller must close it."""
+        route = self._route
+        choice = await route.choose(call, seconds_left(call))
+        call.record("STARTED")
+        try:
+            return await open_stream(choice, first, route.metadata(call), choice.deadline)
+        except Error as error:
+            raise route.status(call, error) from None
+
+    async def stream(self, call: Call, client: zt.Stream) -> None:
+        """Forward a call of any kind, relaying messages both ways under flow control."""
+        is_complete = client.is_peer_finished
+        arrived = await anext(client.batches(), []) if is_complete else []
+        onward = await self.open(call, arrived[0] if arrived else NO_PAYLOAD)
+        try:
+            if is_complete and len(arrived) <= 1:  # like most unary calls: no second task is needed
+                onward.finish()
+                await self.relay(call, onward, client.send_many)
+            else:
+                await self._relay_both(call, client, onward, arrived[1:])
+        finally:
+            onward.close()
+
+    async def _relay_both(
+        self, call: Call, client: zt.Stream, onward: zt.Stream, arrived: list[bytes]
+    ) -> None:
+        # Collect errors instead of raising them in the nursery: in an exception group with a
+        # cancellation, an ordinary status would be treated as an unexpected exception.
+        errors: list[Error] = []
+
+        async def send() -> None:
+            try:
+                await _relay_request(client, onward, arrived)
+            except Error as error:
+                errors.append(error)
+                tasks.cancel_scope.cancel()
+
+        async with trio.open_nursery() as tasks:
+            tasks.start_soon(send)
+            try:
+                await self.relay(call, onward, client.send_many)
+            except Error as error:
+                errors.append(error)
+            tasks.cancel_scope.cancel()
+        if errors:
+            raise errors[0]
+
+    async def relay(
+        self, call: Call, onward: zt.Stream, deliver: Callable[[list[bytes]], Awaitable[None]]
+    ) -> None:
+        """Relay headers, messages and trailers. Raises any status but OK."""
+        client, batches = call.stream, onward.batches()
+        assert client is not None
+        while (headers := onward.headers) is None:
+            await onward._readable()
+        if headers or not (onward.is_closed or onward.is_peer_finished):
+            client.send_headers(headers)
+        while True:
+            try:
+                messages = await anext(batches, None)
+            except Error as error:
+                client.set_trailers(error.trailers)
+                raise self._route.status(call, error) from None
+            if messages is None:
+                return client.set_trailers(onward.trailers)
+            # The sole reply of a finished call may be a unary one, which must not be repeated.
+            if len(messages) > 1 or not onward.is_peer_finished:
+                note_reply(call, client)
+            await deliver(messages)
+
+
+async def _relay_request(client: zt.Stream, onward: zt.Stream, arrived: list[bytes]) -> None:
+    try:
+        await onward.send_many(arrived)
+        async for messages in client.batches():
+            await onward.send_many(messages)
+    except Error:
+        # If the server has ended the call, the task that relays its response reports the status.
+        if not onward.is_closed:
+            raise
+    onward.finish()
