@@ -184,10 +184,13 @@ class Authentication:
             connection = self._connections[call.peer] = self._connection(call.peer)
         if connection.proxy is not None or FORWARDED_FOR in call.metadata:
             _set_address(call, connection)
-        if call.stream is None and (caller := self._recent(call, connection)) is not None:
-            call.caller = caller
-            return proceed(call)
-        return self._authenticate(call, connection, proceed)
+        if (login := self._recent(call, connection)) is None:
+            return self._authenticate(call, connection, proceed)
+        shown, proven = login
+        call.caller = proven.caller
+        if call.stream is not None:
+            return self._guard(connection, shown, proven).run(call, proceed)
+        return proceed(call)
 
     async def _authenticate(self, call: Call, connection: _Connection, proceed: Proceed) -> bytes:
         shown, proven = self._read(call, connection)
@@ -201,24 +204,24 @@ class Authentication:
                 call.details["claimed"] = shown.claimed
             raise
         call.caller = proven.caller
-        if call.stream is not None:
-            return await self._guard(connection, shown, proven).run(call, proceed)
         if self._may_reuse and not (connection.proxy and connection.proxy.headers):
             if len(connection.recent) >= RECENT_MAX:
                 connection.recent.clear()
-            connection.recent[shown.authorization] = proven
+            connection.recent[shown.authorization] = shown, proven
+        if call.stream is not None:
+            return await self._guard(connection, shown, proven).run(call, proceed)
         return await proceed(call)
 
-    def _recent(self, call: Call, connection: _Connection) -> Caller | None:
-        """Return the cached caller if this connection has sent these credentials before.
+    def _recent(self, call: Call, connection: _Connection) -> tuple[Shown, Proven] | None:
+        """Return the cached login if this connection has sent these credentials before.
 
         The result is `None` if they have expired or were revoked. This is the fast path of nearly
         all calls: it neither hashes the header nor calls an authenticator.
         """
         metadata = call.metadata
-        if (proven := connection.recent.get(metadata.get("authorization", b""))) is None:
+        if (login := connection.recent.get(metadata.get("authorization", b""))) is None:
             return None
-        now, certificate = trio.current_time(), connection.certificate
+        proven, now, certificate = login[1], trio.current_time(), connection.certificate
         if now >= proven.until or now >= proven.renew_at or proven.is_revoked():
             return None
         if certificate is not None and certificate.not_after < time.time():
@@ -228,7 +231,7 @@ class Authentication:
         metadata.pop("authorization", None)
         for name in self._proxy_headers:
             metadata.pop(name, None)
-        return proven.caller
+        return login
 
     def _guard(self, connection: _Connection, shown: Shown, proven: Proven) -> Guard:
         def check() -> None:
@@ -348,8 +351,8 @@ class _Connection(NamedTuple):
     proxy: Proxy | None
     turn: trio.Lock
     host: str
-    recent: dict[bytes, Proven]
-    """Recently accepted callers, by the value of their ``authorization`` header."""
+    recent: dict[bytes, tuple[Shown, Proven]]
+    """Recent logins, by the value of their ``authorization`` header."""
 
 
 class Certificates:

@@ -32,19 +32,20 @@ class StreamForwarder(Forwarder[Attempts]):
         except Error as error:
             raise route.status(call, error) from None
 
-    async def stream(self, call: Call, client: zt.Stream) -> None:
+    async def stream(self, call: Call, client: zt.Stream) -> bytes:
         """Forward a call of any kind, relaying messages both ways under flow control."""
         is_complete = client.is_peer_finished
-        arrived = await anext(client.batches(), []) if is_complete else []
+        arrived = _unread(client) if is_complete else []
         onward = await self.open(call, arrived[0] if arrived else NO_PAYLOAD)
         try:
             if is_complete and len(arrived) <= 1:  # like most unary calls: no second task is needed
-                onward.finish()
-                await self.relay(call, onward, client.send_many)
+                onward._finish()
+                await self.relay(call, onward)
             else:
                 await self._relay_both(call, client, onward, arrived[1:])
         finally:
             onward.close()
+        return b""
 
     async def _relay_both(
         self, call: Call, client: zt.Stream, onward: zt.Stream, arrived: list[bytes]
@@ -63,7 +64,7 @@ class StreamForwarder(Forwarder[Attempts]):
         async with trio.open_nursery() as tasks:
             tasks.start_soon(send)
             try:
-                await self.relay(call, onward, client.send_many)
+                await self.relay(call, onward)
             except Error as error:
                 errors.append(error)
             tasks.cancel_scope.cancel()
@@ -71,27 +72,60 @@ class StreamForwarder(Forwarder[Attempts]):
             raise errors[0]
 
     async def relay(
-        self, call: Call, onward: zt.Stream, deliver: Callable[[list[bytes]], Awaitable[None]]
+        self,
+        call: Call,
+        onward: zt.Stream,
+        deliver: Callable[[list[bytes]], Awaitable[None]] | None = None,
     ) -> None:
-        """Relay headers, messages and trailers. Raises any status but OK."""
-        client, batches = call.stream, onward.batches()
+        """Relay headers, messages and trailers. Raises any status but OK.
+
+        If ``deliver`` is given, it sends the messages to the client.
+        """
+        client = call.stream
         assert client is not None
         while (headers := onward.headers) is None:
             await onward._readable()
-        if headers or not (onward.is_closed or onward.is_peer_finished):
+        if headers or not (onward.is_peer_finished or onward.is_closed):
             client.send_headers(headers)
-        while True:
+        while deliver or not (onward.is_peer_finished and _queue_rest(call, onward, client)):
             try:
-                messages = await anext(batches, None)
+                messages = onward._batch()
+            except StopAsyncIteration:
+                break
             except Error as error:
                 client.set_trailers(error.trailers)
                 raise self._route.status(call, error) from None
             if messages is None:
-                return client.set_trailers(onward.trailers)
+                await onward._readable()
+                continue
             # The sole reply of a finished call may be a unary one, which must not be repeated.
             if len(messages) > 1 or not onward.is_peer_finished:
                 note_reply(call, client)
-            await deliver(messages)
+            await (deliver or client.send_many)(messages)
+        if trailers := onward.trailers:
+            client.set_trailers(trailers)
+
+
+def _queue_rest(call: Call, finished: zt.Stream, client: zt.Stream) -> bool:
+    """Queue the last replies of a call, and return whether the client had credit for all.
+
+    `Stream.send_many` may yield or write at once. This does neither, so that the replies and the
+    status leave in one write, together with those of other calls.
+    """
+    try:
+        has_queued_all = bool(finished._forward(client))
+    except StopAsyncIteration:
+        return True
+    if client.sent_count > 1 or not has_queued_all:  # a first message needs no credit to be queued
+        note_reply(call, client)
+    return has_queued_all
+
+
+def _unread(finished: zt.Stream) -> list[bytes]:
+    try:
+        return finished._batch() or []
+    except StopAsyncIteration:
+        return []
 
 
 async def _relay_request(client: zt.Stream, onward: zt.Stream, arrived: list[bytes]) -> None:

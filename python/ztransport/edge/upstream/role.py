@@ -81,13 +81,12 @@ class UpstreamEdge(Front):
             return _refuse_other_protocol()
         if call.stream is None:
             return self._forwarder.unary(call)
-        return self._forward_stream(call, call.stream)
-
-    async def _forward_stream(self, call: Call, stream: zt.Stream) -> bytes:
         if call.method in zeebe.WORKER_CALLS:
-            await self._jobs.answer(call)
-        else:
-            await self._forwarder.stream(call, stream)
+            return self._serve_worker(call)
+        return self._forwarder.stream(call, call.stream)
+
+    async def _serve_worker(self, call: Call) -> bytes:
+        await self._jobs.answer(call)
         return b""
 
 
