@@ -69,7 +69,7 @@ class Attempts(group.Call):
         self.deadline = self.pool.now() + seconds
         self.chosen: Replica | None = None
         """The upstream selected for the first attempt; `None` once that attempt has started."""
-        self._upstreams, self._details, self._count = upstreams, call.details, 0
+        self._upstreams, self._call, self._count = upstreams, call, 0
 
     async def next_replica(self) -> Replica:
         """Choose an upstream that can take the call now. Raises `Rejected`."""
@@ -93,7 +93,9 @@ class Attempts(group.Call):
             pool.widen(replica)
             full += (replica,)
         self._count += 1
-        self._details["upstream"] = replica.name
+        self._call.details["upstream"] = replica.name
+        if self._call.stream is not None:
+            self._upstreams.load.assign(self._call, replica)
         return replica
 
     def _is_last_resort(self, replica: Replica, full: tuple[Replica, ...]) -> bool:

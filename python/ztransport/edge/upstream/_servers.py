@@ -13,6 +13,7 @@ from ztransport._checks import as_names
 from ztransport._formats.addresses import parse
 from ztransport._group.pool import STOP_SECONDS, Pool
 from ztransport._group.sources import Names, first_dials
+from ztransport.edge.upstream._load import StreamLoad
 from ztransport.edge.upstream._problems import problem_of
 
 if TYPE_CHECKING:
@@ -45,6 +46,7 @@ class Upstreams:
 
     def __init__(self, pool: Pool, names: Names) -> None:
         self.pool, self._names = pool, names
+        self.load = StreamLoad()
 
     def problems(self, name: str) -> dict[str, str]:
         """Return for each address of an upstream why it is down, or ``""`` if it is up."""

@@ -10,17 +10,22 @@ from ztransport._core.stream import NO_PAYLOAD
 from ztransport._errors import Error
 from ztransport._group.calls import open_stream
 from ztransport.edge._forwarding import Forwarder, note_reply, seconds_left
-from ztransport.edge.upstream._route import Attempts
+from ztransport.edge.upstream._route import Attempts, UpstreamRoute
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     import ztransport as zt
     from ztransport.edge.calls import Call
+    from ztransport.edge.upstream._load import StreamLoad
 
 
 class StreamForwarder(Forwarder[Attempts]):
     """Also forwards streams. One that an upstream does not process is retried at another."""
+
+    def __init__(self, route: UpstreamRoute, load: StreamLoad) -> None:
+        super().__init__(route)
+        self._load = load
 
     async def open(self, call: Call, first: bytes) -> zt.Stream:
         """Open the stream on which a call is forwarded. The caller must close it."""
@@ -36,15 +41,20 @@ class StreamForwarder(Forwarder[Attempts]):
         """Forward a call of any kind, relaying messages both ways under flow control."""
         is_complete = client.is_peer_finished
         arrived = _unread(client) if is_complete else []
-        onward = await self.open(call, arrived[0] if arrived else NO_PAYLOAD)
+        load, onward = self._load, None
+        load.add(call)
         try:
+            onward = await self.open(call, arrived[0] if arrived else NO_PAYLOAD)
             if is_complete and len(arrived) <= 1:  # like most unary calls: no second task is needed
                 onward._finish()
                 await self.relay(call, onward)
             else:
                 await self._relay_both(call, client, onward, arrived[1:])
         finally:
-            onward.close()
+            load.remove(call)
+            if onward is not None:
+                onward.close()
+        load.classify(call.method, is_unary=client.sent_count == onward.sent_count == 1)
         return b""
 
     async def _relay_both(
@@ -98,6 +108,7 @@ class StreamForwarder(Forwarder[Attempts]):
             if messages is None:
                 await onward._readable()
                 continue
+            self._load.remove(call)
             # The sole reply of a finished call may be a unary one, which must not be repeated.
             if len(messages) > 1 or not onward.is_peer_finished:
                 note_reply(call, client)
