@@ -33,6 +33,7 @@ def arguments(tmp_path: Path) -> list[str]:
         (["--audit", "audit"], "--audit needs --audit-key"),
         (["--upstream", "127.0.0.1:1"], "give either --upstream"),
         (["--forward-credentials"], "needs --upstream"),
+        (["--unary", "a.B/C"], "needs --upstream"),
         (["--token-endpoint", "127.0.0.1:0"], "needs --users"),
         (["--issuer", "https://id.example"], "needs --audience or --without-audience"),
         (["--issuer", "https://id.example", "--without-audience"], "needs required_claims"),
@@ -91,6 +92,7 @@ def test_a_password_that_a_later_config_file_overrides_is_not_logged(
         (["127.0.0.1:1", "--upstream-trust", "ca.pem", "--dial", "plaintext"], "not both"),
         (["127.0.0.1:1", "--upstream-authorization", "secret"], "env:NAME or file:PATH"),
         (["127.0.0.1:1", "--upstream-authorization", "env:NOT_SET"], "NOT_SET is not set"),
+        (["127.0.0.1:1", "--unary", "a.B/C", "--unary", "Place"], "'Place' is not a method"),
     ],
 )
 def test_an_invalid_upstream_option_gives_a_one_line_error(
@@ -99,6 +101,14 @@ def test_an_invalid_upstream_option_gives_a_one_line_error(
     test_an_invalid_option_exits_with_2_and_a_one_line_error(
         [*arguments[4:], "--upstream"], more, expected, capsys
     )
+
+
+def test_unary_methods_are_read_from_a_config_file(
+    arguments: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    (config := tmp_path / "edge.toml").write_text('unary = ["a.B/*", "Place"]')
+    more = ["127.0.0.1:1", f"--config={config}"]
+    test_an_invalid_upstream_option_gives_a_one_line_error(arguments, more, "'Place' is", capsys)
 
 
 def test_a_grpc_server_given_as_broker_is_refused_with_a_hint_to_use_upstream(

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 import ztransport as zt
 from ztransport._ztransport import Material
 from ztransport.cli._settings import Setting, under
-from ztransport.cli._values import ADDRESS, FILE, FLAG, NAME, PASSWORD
+from ztransport.cli._values import ADDRESS, FILE, FLAG, NAME, PASSWORD, Kind
 from ztransport.security import read_password
 
 if TYPE_CHECKING:
@@ -50,6 +50,12 @@ UPSTREAM: Final = under(
         "The edge's own token or authorization header for upstreams: env:NAME or file:PATH.",
     ),
     Setting("forward_credentials", FLAG, "Forward clients' authorization header.", False),
+    Setting(
+        "unary",
+        Kind("METHOD"),
+        "Method that never streams, and so is cheaper to forward: Service/Method or Service/*.",
+        many=True,
+    ),
 )
 
 
@@ -81,6 +87,7 @@ def upstream_arguments(settings: Settings, tls: zt.TLSConfig | None, dial: str) 
         "server_name": settings["upstream_server_name"],
         "upstream_authorization": settings["upstream_authorization"],
         "forward_credentials": settings["forward_credentials"],
+        "unary": settings["unary"] or (),
     }
 
 

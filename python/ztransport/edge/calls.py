@@ -69,7 +69,9 @@ class Call:
     method: str
     """Service and method, such as ``gateway_protocol.Gateway/CompleteJob``."""
     payload: bytes = field(repr=False)
-    """The request message. Empty for a call to an upstream, unless it is a Zeebe method."""
+    """The request message. Empty for a call to an upstream, unless the method is Zeebe's or is
+    declared as ``unary``.
+    """
     metadata: dict[str, bytes] = field(repr=False)
     """The client's headers."""
     peer: zt.Peer

@@ -35,6 +35,9 @@ if TYPE_CHECKING:
 
 Pairs = list[tuple[str, bytes]]
 
+ZEEBE_METHODS: Final = frozenset(f"{zeebe.SERVICE}/{name}" for name in zeebe.CALLS)
+"""The methods whose messages the edge reads, for its rules and its audit log."""
+
 REPEATABLE: Final = frozenset((zeebe.ACTIVATE, zeebe.STREAM, zeebe.TOPOLOGY))
 """Zeebe methods that are safe to retry after any failure. `Topology` only reads, and jobs that were
 activated but not delivered time out and are offered again.
@@ -56,6 +59,9 @@ _METHOD: Final = re.compile(r"\w[\w.-]*/\w[\w.-]*", re.ASCII)
 """Valid method paths. With any other, the access rules and the upstream could disagree on which
 method is meant.
 """
+
+_REPLY_COUNT: Final = re.compile("the server sent (several replies|no reply) to a unary call")
+"""The gRPC client's errors for a wrong number of replies, which have no status of their own."""
 
 
 class Attempts(group.Call):
@@ -139,7 +145,7 @@ class UpstreamRoute(Route[Attempts]):
 
     async def choose(self, call: Call, seconds: float) -> Attempts:
         """Choose the first upstream to try. Raises `Rejected`."""
-        if not _is_method(call.method):
+        if not is_method(call.method):
             raise Rejected(Status.UNIMPLEMENTED, "the path of a call is /Service/Method")
         attempts = Attempts(self._upstreams, call, seconds)
         attempts.chosen = attempts.pick() or await attempts.wait()
@@ -186,8 +192,17 @@ class UpstreamRoute(Route[Attempts]):
         is_late = call.deadline is not None and trio.current_time() >= call.deadline
         if is_late or isinstance(error, DeadlineExceeded):
             return Rejected(Status.DEADLINE_EXCEEDED, "the call's deadline has passed")
-        reason = call.details["reason"] = f"upstream {call.details['upstream']}: {error.cause}"
+        reason = call.details["reason"] = (
+            f"upstream {call.details['upstream']}: {_cause(call, error)}"
+        )
         return Rejected(_code(call, error), reason)
+
+
+def _cause(call: Call, error: Error) -> str:
+    """Describe a failure, with the operator's remedy if a declared unary method has streamed."""
+    if call.method not in ZEEBE_METHODS and (found := _REPLY_COUNT.search(error.cause)):
+        return f"{found[0]}: if the method streams, remove it from the edge's --unary"
+    return error.cause
 
 
 def _code(call: Call, error: Error) -> int:
@@ -215,7 +230,8 @@ def _with_repeats(pairs: Pairs, request: zt.Message | zt.Stream) -> Pairs:
 
 
 @lru_cache(1_024)
-def _is_method(path: str) -> bool:
+def is_method(path: str) -> bool:
+    """Whether a path has the form ``Service/Method``."""
     return _METHOD.fullmatch(path) is not None
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Iterable, Sequence
 from contextlib import asynccontextmanager
 from typing import Final, Unpack
 
@@ -10,14 +10,15 @@ import trio
 
 import ztransport as zt
 from ztransport import serving
-from ztransport._checks import check_flag
+from ztransport._checks import as_names, check_flag
+from ztransport._core.health import HEALTH
 from ztransport.config import DRAIN_TIMEOUT_SECONDS, NodeSettings
 from ztransport.edge import zeebe
 from ztransport.edge._own_token import OwnToken
 from ztransport.edge._rules import SEPARATE_TENANTS
 from ztransport.edge.calls import Call, Interceptor, Proceed
 from ztransport.edge.front import STREAMS_MAX, Front
-from ztransport.edge.upstream._route import UpstreamRoute
+from ztransport.edge.upstream._route import ZEEBE_METHODS, UpstreamRoute, is_method
 from ztransport.edge.upstream._servers import Upstreams, open_upstreams
 from ztransport.edge.upstream._streams import StreamForwarder
 from ztransport.edge.upstream.jobs import JobRelay
@@ -48,9 +49,13 @@ class UpstreamEdge(Front):
     def _add_handlers(self) -> None:
         for table in self._tables:
             table.expect_unknown_jobs()
-        for method in {f"{zeebe.SERVICE}/{name}" for name in zeebe.CALLS} - zeebe.WORKER_CALLS:
-            self.node.handle(method, self._unary)
+        self._declare_unary(ZEEBE_METHODS - zeebe.WORKER_CALLS)
         self.node.handle_stream_prefix("", self._any_stream)
+
+    def _declare_unary(self, methods: Iterable[str]) -> None:
+        for method in methods:
+            register = self.node.handle_prefix if method.endswith("*") else self.node.handle
+            register(method.removesuffix("*"), self._unary)
 
     def _can_forward(self) -> bool:
         return any("down" not in each for each in self._upstreams.described())
@@ -90,6 +95,19 @@ class UpstreamEdge(Front):
         return b""
 
 
+def _checked_unary(method: str) -> str:
+    service, _, name = method.partition("/")
+    if not is_method(f"{service}/Any" if name == "*" else method):
+        problem = "is not a method: write, for example, shop.Orders/Place or shop.Orders/*"
+    elif service == HEALTH:
+        problem = "is answered by the edge itself: leave it out"
+    elif method in (*zeebe.WORKER_CALLS, f"{zeebe.SERVICE}/*"):
+        problem = "covers a stream of jobs: leave it out, as the edge knows Zeebe's unary methods"
+    else:
+        return method
+    raise zt.ConfigurationError(f"unary: {method!r} {problem}")
+
+
 async def _refuse_other_protocol() -> bytes:
     raise zt.Rejected(Status.UNIMPLEMENTED, "this edge forwards only gRPC calls")
 
@@ -120,6 +138,7 @@ async def open_upstream_edge(
     server_name: str | None = None,
     upstream_authorization: str | None = None,
     forward_credentials: bool = False,
+    unary: Sequence[str] = (),
     cluster: str = "edge",
     node_id: str = "edge",
     limits: zt.Limits | None = None,
@@ -135,12 +154,15 @@ async def open_upstream_edge(
     - A call passes ``audit``, ``authentication``, ``access`` and then ``interceptors``.
     - ``upstream_authorization`` is the edge's own header ``authorization``, or ``env:NAME`` or
       ``file:PATH``. With ``forward_credentials``, the client's header is sent if it has one.
+    - ``unary`` names methods that never stream, as ``shop.Orders/Place`` or ``shop.Orders/*``.
+      They are cheaper to forward, and a streaming call of one fails.
     - ``settings`` are those of `ztransport.open_node`.
 
     Leaving the block ends polls and job streams, whose clients reconnect, and lets other calls
     finish for at most ``drain_timeout`` seconds.
     """
     check_flag("forward_credentials", forward_credentials)
+    unary = [_checked_unary(method) for method in as_names("unary", unary)]
     authorization = None
     if upstream_authorization is not None:
         authorization = OwnToken(upstream_authorization, is_fallback=forward_credentials)
@@ -170,6 +192,7 @@ async def open_upstream_edge(
     ):
         route = UpstreamRoute(servers, authorization, forward_credentials=forward_credentials)
         edge = UpstreamEdge(node, servers, route, tasks)
+        edge._declare_unary(unary)
         async with edge.listening(address, audit, authentication, [access, *interceptors]):
             try:
                 yield edge
