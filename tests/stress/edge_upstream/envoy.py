@@ -1,7 +1,7 @@
 """Compares the CPU per call of the edge and Envoy. Both check a JWT and a rule, and log the call.
 
 Envoy has jwt_authn with its cache, RBAC on the token's client and the path, and a buffered JSON
-access log. The edge also parses the request and the reply, and writes two signed audit lines. Load
+access log. The edge writes two signed audit lines, and parses Zeebe's requests and replies. Load
 and core placement are those of the module `costs`.
 """
 
@@ -17,7 +17,7 @@ from joserfc import jwt
 from joserfc.jwk import RSAKey
 
 from tests.stress.edge_upstream import costs
-from tests.stress.edge_upstream.costs import METHOD, RULES, Contender
+from tests.stress.edge_upstream.costs import METHOD, OTHER, RULES, Contender
 from tests.stress.edge_upstream.stage import Stage, wait_for_port
 from tests.support.addresses import free_port
 from tests.support.checks import Checks
@@ -59,7 +59,8 @@ def _filters() -> list[dict]:
     required = {"match": {"prefix": "/"}, "requires": {"provider_name": "login"}}
     client = {"filter": JWT, "path": [{"key": "claims"}, {"key": "client_id"}]}
     client["value"] = {"string_match": {"exact": "deployer"}}
-    policy = {"permissions": [{"url_path": {"path": {"exact": f"/{METHOD}"}}}]}
+    paths = [{"url_path": {"path": {"exact": f"/{one}"}}} for one in (METHOD, OTHER)]
+    policy = {"permissions": paths}
     policy["principals"] = [{"sourced_metadata": {"metadata_matcher": client}}]
     tokens = {"providers": {"login": provider}, "rules": [required]}
     return [
@@ -110,11 +111,15 @@ def _envoy(stage: Stage, upstream: str) -> Contender:
     return Contender("Envoy", process.pid, address)
 
 
-def _edge(stage: Stage, name: str, upstream: str, *more: str) -> Contender:
+def _edge(stage: Stage, name: str, upstream: str, method: str, *more: str) -> Contender:
     provider = f"--issuer={ISSUER}", f"--audience={AUDIENCE}", "--jwks-url=file:jwks.json"
     options = *stage.tls, f"--upstream={upstream}", "--dial=plaintext", *provider, *more
     process, edge = stage.edge(*options, rules=RULES)
-    return Contender(name, process.pid, edge["address"])
+    return Contender(name, process.pid, edge["address"], method)
+
+
+def _audit(name: str) -> tuple[str, str]:
+    return f"--audit=audit-{name}", "--audit-key=audit.key"
 
 
 def _token(folder: Path) -> str:
@@ -131,24 +136,27 @@ def _servers(folder: Path) -> Iterator[dict[h2load.Cell, h2load.Load]]:
         token = _token(stage.folder)
         stage.run("audit", "key", "audit.key")
         _, upstream = costs.server(stage, "node")
+        unary = f"--unary={OTHER}", *_audit("unary")
         contenders = [
             _envoy(stage, upstream),
-            _edge(stage, "edge", upstream, "--audit=audit", "--audit-key=audit.key"),
-            _edge(stage, "edge without audit log", upstream),
+            _edge(stage, "edge, Zeebe", upstream, METHOD, *_audit("zeebe")),
+            _edge(stage, "edge, another service", upstream, OTHER, *_audit("other")),
+            _edge(stage, "edge, another service, `--unary`", upstream, OTHER, *unary),
+            _edge(stage, "edge, Zeebe, no audit log", upstream, METHOD),
         ]
         yield costs.loads(contenders, token, core)
 
 
 def run(folder: Path, checks: Checks) -> None:
-    """Measure Envoy and the edge, the latter with and without its audit log; report the table."""
+    """Measure Envoy and the edge, the latter with Zeebe's method and another; report the table."""
     harness = costs.harness_in(folder)
     harness.rounds = ROUNDS
     harness.compare(lambda: _servers(folder))
     # The comparison is fair only if both have really logged every measured call.
-    proxied, audited, _ = (sum(one.count for one in cell) for cell in harness.samples.values())
+    proxied, *audited, _ = (sum(one.count for one in cell) for cell in harness.samples.values())
     logged = sum(log.read_bytes().count(b"deployer") for log in folder.glob("*/access.log"))
-    keys = folder.glob("*/audit.key")
-    signed = sum(verify(key.with_name("audit"), VerifierKey.load(key)).signed for key in keys)
+    logs = folder.glob("*/audit-*")
+    signed = sum(verify(log, VerifierKey.load(log.with_name("audit.key"))).signed for log in logs)
     assert logged >= proxied
-    assert signed >= 2 * audited
+    assert signed >= 2 * sum(audited)
     costs.report(harness, "envoy", envoy.find().version, checks)
