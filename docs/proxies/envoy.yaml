@@ -20,6 +20,13 @@ static_resources:
                 stat_prefix: edge
                 use_remote_address: true # appends the client's address to x-forwarded-for
                 stream_idle_timeout: 0s # workers that wait for jobs are silent for hours
+                common_http_protocol_options: { max_headers_count: 1024 } # the edge limits their size
+                http2_protocol_options:
+                  max_concurrent_streams: 16384
+                  max_outbound_frames: 100000 # small messages that wait for a slow client
+                  # With the default windows, a few stalled streams block their whole connection.
+                  initial_stream_window_size: 1048576
+                  initial_connection_window_size: 268435456
                 # An edge with --proxy trusts these headers, so no client may send them.
                 # Add any other header that the edge is set to trust.
                 early_header_mutation_extensions:
@@ -60,10 +67,19 @@ static_resources:
   clusters:
     - name: edge
       type: STRICT_DNS
+      # Each waiting worker is a request, and Envoy would refuse all calls beyond 1,024.
+      circuit_breakers:
+        thresholds: [{ max_requests: 1000000, max_pending_requests: 1000000 }]
       typed_extension_protocol_options:
         envoy.extensions.upstreams.http.v3.HttpProtocolOptions:
           "@type": type.googleapis.com/envoy.extensions.upstreams.http.v3.HttpProtocolOptions
-          explicit_http_config: { http2_protocol_options: {} }
+          # The edge allows 64 KiB of metadata and a status in a response.
+          common_http_protocol_options: { max_headers_count: 2048, max_response_headers_kb: 72 }
+          explicit_http_config:
+            # Clients share these connections, so those that do not read must not fill the window.
+            http2_protocol_options:
+              initial_stream_window_size: 1048576
+              initial_connection_window_size: 2147483647
       load_assignment:
         cluster_name: edge
         endpoints:

@@ -43,9 +43,12 @@ events {{ worker_connections {connections}; }}
 STREAM_SETTINGS = ("tcp_nodelay on", "proxy_buffer_size 64k")
 GRPC_SETTINGS = (
     "access_log off",
-    "client_max_body_size 5m",
+    "client_max_body_size 0",
+    "large_client_header_buffers 4 32k",
+    "grpc_buffer_size 72k",
+    "ignore_invalid_headers off",
     "keepalive_requests 1000000",
-    f"http2_max_concurrent_streams {STREAMS_MAX}",
+    "http2_max_concurrent_streams 16384",
     "grpc_socket_keepalive on",
 )
 UPSTREAM_SETTINGS = (f"keepalive {STREAMS_MAX}", "keepalive_requests 1000000")
