@@ -23,7 +23,7 @@ from ztransport.cli._workers import WORKERS
 from ztransport.edge import Access, Edge, UpstreamEdge, open_edge, open_upstream_edge
 from ztransport.edge._proxy import _network
 from ztransport.edge.audit import AuditLog, OnFailure
-from ztransport.edge.front import STREAMS_MAX
+from ztransport.edge.front import _PLAINTEXT_LIMITS, STREAMS_MAX
 
 if TYPE_CHECKING:
     from ztransport.edge.token_endpoint import Issuer
@@ -132,6 +132,8 @@ async def _edge(settings: Settings) -> None:
         # --plaintext excludes TLS settings, but here --dial is for the upstreams, so allow it.
         settings.given.pop("dial", None)
     settings.given.setdefault("cluster", "edge")
+    if settings["plaintext"]:
+        settings.given.update(_PLAINTEXT_LIMITS | settings.given)
     arguments = server_arguments(settings)
     upstream = settings["upstream"] and upstream_arguments(settings, arguments["tls"], dial)
     authentication, issuer = authentication_of(settings)

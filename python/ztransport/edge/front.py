@@ -26,6 +26,11 @@ if TYPE_CHECKING:
 STREAMS_MAX: Final = 16_384
 """Streams that one client connection may have open by default."""
 
+_PLAINTEXT_LIMITS: Final = {"handshakes_max": 8_192, "handshakes_per_source_max": 8_192}
+"""The defaults of an edge without TLS, which is behind a proxy. nginx opens a connection for each
+call of a burst before it writes to any, and a node's defaults would evict those as stalled.
+"""
+
 HEALTH_SECONDS: Final = 0.25
 """Time between two updates of the health status."""
 
@@ -195,6 +200,10 @@ class Front(ABC):
 
     @abstractmethod
     def _forward(self, call: Call) -> Awaitable[bytes]: ...
+
+
+def _default_limits(tls: zt.TLSConfig | None) -> zt.Limits:
+    return zt.Limits(streams_max=STREAMS_MAX, **(_PLAINTEXT_LIMITS if tls is None else {}))
 
 
 def _read_physical_tenant(call: Call) -> None:

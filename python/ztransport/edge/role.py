@@ -41,7 +41,7 @@ from ztransport.config import DRAIN_TIMEOUT_SECONDS, NodeSettings
 from ztransport.edge import zeebe
 from ztransport.edge._forwarding import Forwarder, Route
 from ztransport.edge.calls import CALLER, Call, Interceptor, Proceed
-from ztransport.edge.front import STREAMS_MAX, Front
+from ztransport.edge.front import STREAMS_MAX, Front, _default_limits
 from ztransport.edge.jobs import Jobs
 from ztransport.edge.zeebe import TOPOLOGY
 from ztransport.gateway import Brokers, open_brokers
@@ -187,7 +187,7 @@ async def open_edge(
     finish for at most ``drain_timeout`` seconds.
     """
     settings.setdefault("protocols", ("zt/1", "grpc"))
-    limits = limits or zt.Limits(streams_max=STREAMS_MAX)
+    limits = limits or _default_limits(tls)
     open_node = partial(
         zt.open_node,
         cluster=cluster,

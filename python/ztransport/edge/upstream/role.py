@@ -17,7 +17,7 @@ from ztransport.edge import zeebe
 from ztransport.edge._own_token import OwnToken
 from ztransport.edge._rules import SEPARATE_TENANTS
 from ztransport.edge.calls import Call, Interceptor, Proceed
-from ztransport.edge.front import STREAMS_MAX, Front
+from ztransport.edge.front import Front, _default_limits
 from ztransport.edge.upstream._route import ZEEBE_METHODS, UpstreamRoute, is_method
 from ztransport.edge.upstream._servers import Upstreams, open_upstreams
 from ztransport.edge.upstream._streams import StreamForwarder
@@ -167,7 +167,7 @@ async def open_upstream_edge(
     if upstream_authorization is not None:
         authorization = OwnToken(upstream_authorization, is_fallback=forward_credentials)
         interceptors = [*interceptors, authorization]
-    limits = limits or zt.Limits(streams_max=STREAMS_MAX)
+    limits = limits or _default_limits(tls)
     settings["protocols"] = ("zt/1", "grpc")
     async with (
         open_upstreams(
