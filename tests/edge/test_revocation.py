@@ -14,7 +14,7 @@ import trio
 from joserfc.jwk import ECKey
 
 import ztransport as zt
-from tests.support import edge_identities, roles
+from tests.support import edge_identities, roles, upstreams
 from tests.support.audit import folder, key, lines_of, opened
 from tests.support.edge_identities import basic, idp, shared_idp, signing_key
 from tests.support.edges import cluster, edge, failing, in_thread
@@ -101,6 +101,21 @@ async def test_removing_a_user_or_changing_the_password_ends_their_stream(users,
     login = Authentication([Passwords(users)])
     async with revoking(basic("ada", "own"), "UNAUTHENTICATED", authentication=login):
         users.write_text(text)
+
+
+async def test_revocation_also_reaches_streams_whose_login_the_connection_has_cached(users):
+    login, metadata = Authentication([Passwords(users)]), [("authorization", basic("ada", "own"))]
+    with upstreams.Upstream() as server:
+        server.methods["Watch"] = server.hang
+        async with upstreams.edge(server.address, authentication=login) as (_, client):
+            watch, streams = client.channel.unary_stream("/a.B/Watch"), []
+            for _ in range(2):
+                streams.append(watch(b"", metadata=metadata))
+                await in_thread(streams[-1].initial_metadata)
+            users.write_text("")
+            codes = [await in_thread(stream.code) for stream in streams]
+            codes.append(await in_thread(watch(b"", metadata=metadata).code))
+    assert ([code.name for code in codes], len(server.calls)) == (["UNAUTHENTICATED"] * 3, 2)
 
 
 async def test_removing_an_access_rule_ends_the_open_stream_that_it_allowed(tmp_path):

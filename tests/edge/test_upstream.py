@@ -12,7 +12,7 @@ import trio
 import ztransport as zt
 from tests.support.addresses import endpoint
 from tests.support.edges import EVERYTHING, failing, in_thread
-from tests.support.scripted_http2 import Request, headers, scripted
+from tests.support.scripted_http2 import DATA, END_STREAM, Request, frame, headers, scripted
 from tests.support.tls import LOOPBACK
 from tests.support.upstreams import Upstream, edge, upstream
 from tests.support.waiting import until
@@ -101,6 +101,24 @@ async def test_bidirectional_streams_are_forwarded_and_the_server_may_send_first
         messages = [bytes([number]) * 100_000 for number in range(50)]
         assert await in_thread(client.converse, ECHO, *messages) == messages
         assert await in_thread(client.converse, ECHO) == []
+
+
+@pytest.mark.parametrize("count", [1, 2, 300])
+async def test_the_replies_of_a_finished_call_wait_for_the_clients_credit(count):
+    replies = [number.to_bytes(600) for number in range(count)]
+
+    def respond(request):
+        data = b"".join(frame(DATA, request.stream, len(one).to_bytes(5) + one) for one in replies)
+        end = headers(request.stream, {b"grpc-status": b"0", b"cost": b"7"}, END_STREAM)
+        return request.begin() + data + end
+
+    small_window = [("grpc.http2.bdp_probe", 0), ("grpc.http2.lookahead_bytes", 100)]
+    with scripted(respond) as (address, _):
+        async with edge(address) as (opened, _):
+            with grpc.insecure_channel(opened.node.address, small_window) as channel:
+                call = channel.unary_stream("/a.B/List")(b"x")
+                assert await in_thread(list, call) == replies
+    assert call.trailing_metadata() == (("cost", "7"),)
 
 
 async def test_an_upstream_may_end_a_call_while_its_client_still_sends(upstream):
