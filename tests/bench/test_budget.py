@@ -129,6 +129,17 @@ def test_a_ladder_names_a_lower_rate_only_once_that_has_passed_unbroken_load():
     assert budget.next_check(passed) is None
 
 
+def test_a_tighter_budget_for_a_stored_ladder_names_a_lower_rate_without_a_promise():
+    text = budget.recommendation(summary_of(LADDER, unbroken(2_000, 2)), p99_s=0.0015)
+    assert "within 1.5 ms is 1,000 messages a second" in text
+    assert "can hide a pause" in text
+
+
+def test_the_advice_calls_no_variant_within_a_budget_that_unbroken_load_missed():
+    rows = budget.advice(summary_of(ONE_RATE, unbroken(1_000, 900)), 1_000, 5).splitlines()[-3:]
+    assert [row.split()[-1] for row in rows] == ["inconclusive", "over", "inconclusive"]
+
+
 def test_a_pause_under_unbroken_load_also_rules_out_higher_rates():
     summary = summary_of(LADDER, unbroken(1_000, 900))
     assert "TLS in the process (p99 900 ms)" in budget.recommendation(summary, 1_500)

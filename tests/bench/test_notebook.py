@@ -45,7 +45,7 @@ def test_the_notebook_answers_for_the_published_default_run_without_edits(tmp_pa
     assert advice.outputs[0]["text"].startswith("Use TLS in the process")
 
 
-@pytest.mark.parametrize(("kind", "charts"), [("grpc", 2), ("target", 0)])
+@pytest.mark.parametrize(("kind", "charts"), [("grpc", 3), ("target", 0)])
 def test_the_notebook_draws_the_applicable_charts_for_grpc_and_external_server_runs(
     kind, charts, tmp_path
 ):

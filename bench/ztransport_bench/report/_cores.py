@@ -57,13 +57,14 @@ def sentences(manifest: Record, scenes: Sequence[Scene]) -> str:
 
 def with_latency(manifest: Record, scenes: Sequence[Scene]) -> str:
     """Like `sentences`, and warn if a latency was measured with a proxy on a server's core."""
-    is_shared = any(
-        core_of(manifest, scene.workload, role) in of_servers(manifest, scene.workload)
-        for scene in scenes
-        for role, _ in _proxies(scene)
-        if scene.rate
-    )
-    return sentences(manifest, scenes) + " Sharing a core adds latency." * is_shared
+    is_slowed = any(scene.rate and is_shared(manifest, scene) for scene in scenes)
+    return sentences(manifest, scenes) + " Sharing a core adds latency." * is_slowed
+
+
+def is_shared(manifest: Record, scene: Scene) -> bool:
+    """Whether any proxy ran on a server's core."""
+    servers = of_servers(manifest, scene.workload)
+    return any(core_of(manifest, scene.workload, role) in servers for role, _ in _proxies(scene))
 
 
 def _proxies(scene: Scene) -> Iterator[tuple[str, str]]:

@@ -33,6 +33,7 @@ class Limit:
 
     variant: str
     steps: list[Step]
+    budget_s: float | None
 
     @property
     def passed(self) -> Step | None:
@@ -64,9 +65,15 @@ class Limit:
 
     @property
     def is_refuted(self) -> bool:
-        """Whether every unbroken load failed, which discredits the short windows below it."""
+        """Whether unbroken load only ever failed, although the short windows met the budget.
+
+        They are then no evidence for the lower rates either.
+        """
         checks = [step for step in self.steps if step.costs.unbroken]
-        return bool(checks) and all(step.failure for step in checks)
+        if not checks or not all(step.failure for step in checks):
+            return False
+        short = checks[0].costs.overall
+        return not (self.budget_s and short and (short.p99_us or 0) > 1e6 * self.budget_s)
 
 
 def is_asked(summary: Summary, sweep: Sweep, budget_s: float | None) -> bool:
@@ -91,7 +98,7 @@ def limits(
         for point in points:
             costs = rows[point.variant]
             step = Step(rate, costs, *_judged(point, costs, budget_s))
-            found.setdefault(point.variant, Limit(point.variant, [])).steps.append(step)
+            found.setdefault(point.variant, Limit(point.variant, [], budget_s)).steps.append(step)
     return found
 
 

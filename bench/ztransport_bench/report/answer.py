@@ -142,7 +142,7 @@ def of(summary: Summary) -> Answer:
     rated = without_controls or variants
     scenes, claims = overview.closed_scenes(summary, sweep), sentences(sweep)
     shown = [*scenes, *filter(None, [sweep.stated])]
-    advice, others = budget.recommendation(summary), Grid([], [])
+    advice, others, cores = budget.recommendation(summary), Grid([], []), ""
     if len(scenes) > 1:
         shown += [scene for scene in summary.scenes if overview.cpu_title(scene, sweep)]
         shown += filter(None, [_delivery(summary, sweep)])
@@ -151,7 +151,10 @@ def of(summary: Summary) -> Answer:
     else:
         title, sections = _title(sweep), _of_variants(summary, sweep, rated, variants)
     if is_ladder := _ladder.is_asked(summary, sweep, sweep.budget_s):
-        sections = [*_of_rates(summary, sweep), *sections[1:]]  # without the stated rate's table
+        # The rates replace the stated one's table, and that of full load if they reach saturation.
+        is_whole = summary.manifest["scenario"].get("ladder") and not others.rows
+        sections = [*_of_rates(summary, sweep), *([] if is_whole else sections[1:])]
+        cores = _cores.with_latency(summary.manifest, sweep.rates) if is_whole else ""
     shown = [scene for scene in summary.scenes if any(scene is own for own in shown)]
     # A rough result that the summary does not show must not cast doubt on the others.
     relevant = replace(
@@ -165,7 +168,7 @@ def of(summary: Summary) -> Answer:
         at_rate=grids.at_rate(sweep.stated, rated),
         others=others,
         sentences=claims,
-        caption=" ".join([*_outcomes(summary, shown), *_legend(sweep, scenes)]),
+        caption=_joined(*_outcomes(summary, shown), *_legend(sweep, scenes), cores),
         conditions=conditions.line(relevant),
         notes=conditions.notes(relevant),
         _fits_screen=not is_ladder,

@@ -114,16 +114,25 @@ def _choice_sentences(
     if p99_s:
         load += f" with p99 within {words.duration(1e6 * p99_s)}"
     able = _able(offered, p99_s)
-    if sweep.has_targets or not able:
-        if sweep.has_targets:
-            yield _of_targets(list(able.values()), load)
-        else:
-            yield _no_choice(sweep, offered, rate, load)
-        for name in sweep.candidates(sweep.variants):
-            yield from _unbroken.observed(sweep, name)
-        for point in [point for point in able.values() if not point.unbroken][:1]:
-            yield from _caveat(sweep, point, p99_s)
+    if sweep.has_targets:
+        yield _of_targets(list(able.values()), load)
+    elif not able:
+        yield _no_choice(sweep, offered, rate, load)
+    else:
+        yield from _of_choice(summary, sweep, able, rate, p99_s)
         return
+    checked = (list(_unbroken.observed(sweep, name)) for name in sweep.candidates(sweep.variants))
+    # Variants share their handler, so describing one is enough. Targets share nothing.
+    for sentences in list(filter(None, checked))[: None if sweep.has_targets else 1]:
+        yield from sentences
+    for point in [point for point in able.values() if not point.unbroken][:1]:
+        yield from _caveat(sweep, point, p99_s)
+
+
+def _of_choice(
+    summary: Summary, sweep: Sweep, able: dict[str, Point], rate: float, p99_s: float | None
+) -> Iterator[str]:
+    """Name the cheapest of the `able` variants, with the evidence for its p99 and its cost."""
     choice = _choice.choose(sweep, list(able))
     best = max((able[name] for name in choice.best), key=lambda point: bool(point.unbroken))
     yield _choice.verdict(sweep, choice.best, list(able))
@@ -207,22 +216,29 @@ def _rejections(sweep: Sweep) -> Iterator[str]:
 
 def advice(summary: Summary, rate: float, p99_ms: float) -> str:
     """Format the recommendation for a rate, followed by all variants' figures at that rate."""
-    sweep = main_sweep(summary)
+    sweep, p99_s = main_sweep(summary), p99_ms / 1e3
+    points = _points.at_rate(summary, sweep, rate, p99_s)
+    points = points or list(_points.by_throughput(summary, sweep, rate))
+    able = _able(points, p99_s)
+
+    def status(point: Point) -> str:
+        judged = point.judged(p99_s)
+        return UNSURE if judged == MEETS and point.variant not in able else judged
+
     rows = [
         [
             words.way(one.variant),
             *map(words.duration, (one.p50_us, one.p99_us, one.p99_high_us)),
             "unknown" if math.isnan(one.server_cores) else f"{one.server_cores:.2f}",
-            one.fault or one.judged(p99_ms / 1e3),
+            one.fault or status(one),
         ]
-        for one in _points.at_rate(summary, sweep, rate, p99_ms / 1e3)
-        or _points.by_throughput(summary, sweep, rate)
+        for one in points
     ]
     headers = [f"at {rate:,.0f} messages/s", "p50", "p99", "up to", "server cores"]
     table = words.narrowed(Grid([*headers, "budget"], rows), ["server cores"])
-    chosen = words.wrapped(recommendation(summary, rate, p99_ms / 1e3))
+    chosen = words.wrapped(recommendation(summary, rate, p99_s))
     lines = [*chosen, "", *words.aligned(table)]
     if len(sweep.rates) > 1:
-        lines += ["", *words.aligned(_ladder.limit_grid(summary, sweep, p99_ms / 1e3))]
+        lines += ["", *words.aligned(_ladder.limit_grid(summary, sweep, p99_s))]
         lines += words.wrapped(_unbroken.legend(sweep.rates))
     return "\n".join(lines)

@@ -285,8 +285,11 @@ def latency(sweep: Sweep, share: float = 0.99) -> Figure:
 
 
 def _tail(costs: Costs) -> Estimate | None:
-    found = costs.overall.p99_interval if costs.overall else None
-    return found if found and found.has_verdict else None
+    """Return the p99 that a rate is judged by, as a bare point if it has no reliable interval."""
+    if (tail := costs.overall) is None or not (us := tail.p99_us):
+        return None
+    found = tail.p99_interval
+    return found if found and found.has_verdict else Estimate(us, us, us, costs.blocks)
 
 
 def _draw_verdict(panel: Axes, sweep: Sweep, colours: Mapping[str, str]) -> None:
