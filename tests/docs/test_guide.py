@@ -3,7 +3,8 @@
 A fenced block with a file name in its info string is written to that file. A ``console`` block is a
 terminal session: each command follows ``$``, and its expected output follows the command. If the
 block has a name, its last command keeps running. A later block with that name shows its further
-output, or stops it with ``^C`` or ``^\\``.
+output, or stops it with ``^C`` or ``^\\``. A Python block without a name must be an excerpt of
+the page's programs.
 """
 
 from __future__ import annotations
@@ -184,8 +185,11 @@ def test_every_python_code_block_in_the_guide_is_run_or_imported_by_a_command_of
 ) -> None:
     found = blocks(page, "127.0.0.1")
     text = "".join(block.text for block in found)
+    programs = "".join(block.text for block in found if block.name.endswith(".py"))
     for block in found:
-        if block.kind == "python":
+        if block.kind == "python" and not block.name:
+            lines = (line.partition("  # ")[0] for line in block.text.splitlines())
+            assert all(line in programs for line in lines), f"not from a program: {block.text}"
+        elif block.kind == "python":
             stem = block.name.removesuffix(".py")
-            assert stem, f"a program without a file name: {block.text}"
             assert re.search(rf"\$ .*\b{stem}\b|^(from|import) {stem}\b", text, re.MULTILINE), stem

@@ -44,23 +44,27 @@ def first_screen(summary: Summary) -> list[str]:
     encrypted = sweep.candidates(names)
     choice = _choice.choose(sweep, encrypted)
     verdict = f"**{_choice.verdict(sweep, choice.best, encrypted)}**"
-    remarks = [*_choice.at_large_size(choice, large, encrypted), *_load(sweep)]
+    remarks = [*_choice.at_large_size(choice, large, encrypted), *_load(sweep, "request")]
     remarks += ["± is the 95 % interval.", _machine(summary, sweep)]
-    return [_table(sweep, names, "request"), " ".join([verdict, *remarks])]
+    return [_table(sweep, names), " ".join([verdict, *remarks])]
 
 
 def question(sweep: Sweep, unit: str) -> list[str]:
     """Return the paragraphs for one workload: what each setup adds, and the table."""
     if not sweep.variants:
         return ["The published run did not measure this; `make bench` does."]
-    limits = overview.generator_limits([sweep.closed], sweep) if sweep.closed else ""
-    remarks = " ".join([*_load(sweep), limits]).strip()
-    return [" ".join(_shares(sweep)), setups(sweep, unit), remarks]
+    return [*_shares(sweep), *setups(sweep, unit)]
 
 
-def setups(sweep: Sweep, unit: str) -> str:
-    """Tabulate a workload's costs for every setup that was measured, without the controls."""
-    return _table(sweep, [name for name in sweep.variants if name not in TWINS], unit)
+def setups(sweep: Sweep, unit: str) -> list[str]:
+    """Return a workload's table of all setups but the controls, and the caption below it."""
+    names, remarks = [name for name in sweep.variants if name not in TWINS], [*_load(sweep, unit)]
+    bound = (
+        name for name in names if sweep.closed and overview.is_generator_bound(sweep.closed, name)
+    )
+    if limited := words.listed([words.brief_way(name) for name in bound]):
+        remarks.append(f"The load generator, not the server, limited the rate of {limited}.")
+    return [_table(sweep, names), " ".join(remarks)]
 
 
 def ladder(summary: Summary) -> list[str]:
@@ -83,32 +87,40 @@ def origin(summary: Summary) -> str:
 
 def _machine(summary: Summary, sweep: Sweep) -> str:
     scenes = list(filter(None, (sweep.stated, sweep.closed)))
-    return f"{_cores.with_latency(summary.manifest, scenes)} {conditions.line(summary)}"
+    cores = _cores.sentences(summary.manifest, scenes)
+    if any(_cores.is_shared(summary.manifest, scene) for scene in scenes):
+        cores += " A proxy with its own core would cost less latency and throughput."
+    return f"{cores} {conditions.line(summary)}"
 
 
-def _load(sweep: Sweep) -> Iterator[str]:
+def _load(sweep: Sweep, unit: str) -> Iterator[str]:
+    """Name the loads of a table's columns, and anything that casts doubt on them."""
+    rows = [costs for scene in (sweep.stated, sweep.closed) if scene for costs in scene.costs]
     if sweep.stated:
-        yield f"CPU time and latency are at {sweep.stated.rate:,.0f} {sweep.noun} a second."
+        yield f"CPU time and latency are for one {unit}, at {sweep.stated.rate:,.0f} a second."
     else:
-        yield "CPU time is at full load."
-    if any(scene and scene.rough for scene in (sweep.stated, sweep.closed)):
+        yield f"CPU time is for one {unit}, at full load."
+    if held := max(costs.in_flight or 0 for costs in rows):
+        yield f"Full load keeps {held:,} in flight."
+    if any(costs.rough for costs in rows):
         yield "These figures include windows that other programs disturbed."
+    if lost := sum(costs.failed + costs.unfinished for costs in rows):
+        yield f"**{lost:,} failed or got no reply.**"
 
 
-def _table(sweep: Sweep, names: Sequence[str], unit: str) -> str:
+def _table(sweep: Sweep, names: Sequence[str]) -> str:
     columns = {"Setup": [words.way(name) for name in names]}
     if sweep.is_cluster:
         columns["Encrypts"] = [_hops(sweep, name) for name in names]
     for title, scene, metric in (
-        (f"Server CPU per {unit}, µs", sweep.stated or sweep.closed, st.SERVER_CPU),
+        ("Server CPU, µs", sweep.stated or sweep.closed, st.SERVER_CPU),
         ("Median latency, µs", sweep.stated, st.P50),
     ):
         if scene:
             columns[title] = [_added.cell(scene, name, metric) for name in names]
     if closed := sweep.closed:
-        columns[f"{unit.title()}s/s at full load"] = [
-            overview.change(closed, name) for name in names
-        ]
+        rates = (overview.change(closed, name) + "/s" * (name == st.PLAIN) for name in names)
+        columns["Full load"] = list(rates)
     return table(list(columns), list(zip(*columns.values(), strict=True)))
 
 

@@ -79,8 +79,8 @@ def grpc(record: Path, summary: Summary) -> str:
         return _marked("grpc", record, ["This record has no gRPC workload."])
     chart = f"![CPU time of a gRPC call for each place where TLS can end]({GRPC_CHART.name})"
     table = _results.setups(replace(sweep_of(summary, scene.workload), stated=None), "call")
-    origin = f"The workload is {scene.title}, at full load. {_results.origin(summary)}"
-    return _paragraphs("grpc", record, [claims.of_grpc(scene), table, chart, origin])
+    origin = f"Workload: {scene.title}. {_results.origin(summary)}"
+    return _paragraphs("grpc", record, [claims.of_grpc(scene), *table, chart, origin])
 
 
 def grpc_chart(summary: Summary) -> str | None:
