@@ -214,12 +214,17 @@ audit: lint-tools $(AUDIT_TOOLS)/.installed ## check the dependencies' licences 
 	deny=$$(scripts/tool.sh cargo-deny) && "$$deny" --locked check advisories
 	$(AUDIT_TOOLS)/bin/pip-audit --disable-pip --require-hashes --requirement requirements/dev.txt
 
+# Any other option may choose a profile, or a workload or variant that the profile `brief` lacks.
+BRIEF_OPTIONS := --blocks --cipher --csv --directory --hosts --label --p99 --place --port --remote-python \
+    --rtt --scheduler --seconds --seed --tls-ca-file --tls-cert --tls-key --verbose --without
+BENCH_PROFILE = $(if $(filter-out $(BRIEF_OPTIONS),$(filter --%,$(subst =, ,$(BENCH_ARGS)))),,--profile brief)
+
 # A run starts over a hundred servers. Without bytecode, as under PYTHONDONTWRITEBYTECODE, each
 # would compile the sources again.
-bench: $(BUILD_STAMP) $(RUNTIME_STAMP) ## measure what encryption costs, in the process and at a proxy (4 minutes)
+bench: $(BUILD_STAMP) $(RUNTIME_STAMP) ## measure what encryption costs, in the process and at a proxy (2 minutes)
 	@$(BIN)/python -m compileall -q python bench/ztransport_bench
 	@$(BIN)/python scripts/proxies.py
-	$(BIN)/ztransport bench run $(BENCH_ARGS)
+	$(BIN)/ztransport bench run $(BENCH_PROFILE) $(BENCH_ARGS)
 
 notebook: $(BUILD_STAMP) $(VENV)/.stamp-notebook ## open the latest run in JupyterLab
 	$(BIN)/jupyter lab $(NOTEBOOK_ARGS) notebooks/tls_or_proxy.ipynb

@@ -96,6 +96,18 @@ def test_an_unusable_rust_is_reported_with_the_command_that_helps(programs, reme
     assert remedy in done.stderr
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("given", "profile"),
+    [("", "brief"), ("--label=a --seed 1", "brief"), ("--profile full", "full"), ("--size 1", "")],
+)
+def test_make_bench_is_brief_unless_its_arguments_choose_what_to_measure(given, profile):
+    command = ["make", "--dry-run", "bench", f"BENCH_ARGS={given}"]
+    variables = os.environ | {"MAKEFLAGS": ""}
+    text = subprocess.check_output(command, cwd=tree.ROOT, env=variables, text=True)
+    assert re.findall(r"--profile (\w+)", text.partition("bench run")[2]) == profile.split()
+
+
 def pins(lock):
     return set(re.findall(r"^(\S+)==(\S+)", tree.text_of(f"requirements/{lock}.txt"), re.MULTILINE))
 
