@@ -135,3 +135,4 @@ async def test_streams_that_are_not_read_block_no_call(serving):
         calls = [call(b"") for _ in range(4)]
         await until(lambda: len(stalled) == len(calls))
         assert await in_thread(list, call(bytes(200_000), method=ECHO)) == [bytes(200_000)]
+        assert not any(stream.is_closed for stream in stalled)
