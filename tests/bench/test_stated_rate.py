@@ -172,6 +172,13 @@ def test_a_brief_run_fits_the_screen_with_a_row_for_delivery_and_a_pointer_to_gr
     assert ("..." in text, answer.MORE in text) == (False, False)
 
 
+def test_wide_intervals_cost_a_column_rather_than_the_names_of_the_rows():
+    headers = ["echo", "plaintext", "TLS", "mutual TLS", "TLS at nginx", "nginx mesh"]
+    row = ["publish to delivery, µs", "6,900", *["+9,000 ±6,000"] * 4]
+    head, line = answer._fitted(answer.Grid(headers, [row]))
+    assert (line.startswith(row[0]), "mutual" in head) == (True, False)
+
+
 def test_a_brief_and_a_quick_run_compare_what_both_profiles_have():
     brief, quick = brief_run(), run_of({LARGE: (300, 520, 520, 1_200)})
     proxied = [one for one in quick.windows if one["variant"] == NAMES[2]]

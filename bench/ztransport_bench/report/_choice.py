@@ -82,7 +82,7 @@ def _capitalised(text: str) -> str:
 def verdict(sweep: Sweep, best: Sequence[str], able: Sequence[str]) -> str:
     """Name the `best` of the `able` variants."""
     if best[1:] and not _decisive(sweep):
-        return f"Too few repetitions to choose between {' and '.join(map(words.way, best))}."
+        return f"Too few repetitions to choose between {words.listed([*map(words.way, best)])}."
     names = " or ".join(_named(sweep, name) for name in best)
     if best[1:]:
         return f"Use {names}: this run shows no difference in their server CPU time."

@@ -34,7 +34,7 @@ LINES_MAX = 29
 """
 HEAD_LINES_MIN, CAPTION_LINES_MIN, NOTE_LINES_MIN = 8, 5, 2
 """The lines that a paragraph keeps even if the tables must then lose rows."""
-REMARK_LINES_MAX = 5
+REMARK_LINES_MAX, SHORT_NAME_MAX = 5, 24
 SETTING = "A cluster is 64 clients, a gateway and a broker under Trio, with 128 B requests."
 MESH = "A mesh has three proxies."
 GRPC = "For gRPC, run: ztransport bench run --pattern grpc"
@@ -125,12 +125,22 @@ class Answer:
         for _ in range(fewer):
             kept[kept.index(max(kept))] -= 1
         for ((headers, rows), remark), count in zip(self.sections, kept, strict=True):
-            yield from words.aligned(words.narrowed(Grid(headers, rows[:count]), grids.OPTIONAL))
+            yield from _fitted(Grid(headers, rows[:count]))
             yield from words.wrapped(remark, REMARK_LINES_MAX)
             yield ""
 
     def _repr_html_(self) -> str:
         return f"<pre>{html.escape(str(self))}</pre>"
+
+
+def _fitted(grid: Grid) -> list[str]:
+    """Format a table. If wide intervals would cut its short row names, drop mutual TLS's column."""
+    grid = words.narrowed(grid, grids.OPTIONAL)
+    lines = words.aligned(grid)
+    names = zip((row[0] for row in grid.rows), lines[1:], strict=True)
+    if any(len(name) <= SHORT_NAME_MAX and not line.startswith(name) for name, line in names):
+        return words.aligned(words.narrowed(grid, [words.heading(st.MTLS)]))
+    return lines
 
 
 def of(summary: Summary) -> Answer:
@@ -142,10 +152,11 @@ def of(summary: Summary) -> Answer:
     rated = without_controls or variants
     scenes, claims = overview.closed_scenes(summary, sweep), sentences(sweep)
     shown = [*scenes, *filter(None, [sweep.stated])]
-    advice, others, cores = budget.recommendation(summary), Grid([], []), ""
+    advice, others, remark = budget.recommendation(summary), Grid([], []), ""
     if len(scenes) > 1:
         shown += [scene for scene in summary.scenes if overview.cpu_title(scene, sweep)]
-        shown += filter(None, [_delivery(summary, sweep)])
+        if delivery := _delivery(summary, sweep):
+            shown, remark = [*shown, delivery], "Delivery is a median."
         title, sections = TITLE, _of_workloads(summary, sweep, advice)
         others = sections[-1].grid
     else:
@@ -154,7 +165,7 @@ def of(summary: Summary) -> Answer:
         # The rates replace the stated one's table, and that of full load if they reach saturation.
         is_whole = summary.manifest["scenario"].get("ladder") and not others.rows
         sections = [*_of_rates(summary, sweep), *([] if is_whole else sections[1:])]
-        cores = _cores.with_latency(summary.manifest, sweep.rates) if is_whole else ""
+        remark = _cores.with_latency(summary.manifest, sweep.rates) if is_whole else ""
     shown = [scene for scene in summary.scenes if any(scene is own for own in shown)]
     # A rough result that the summary does not show must not cast doubt on the others.
     relevant = replace(
@@ -168,7 +179,7 @@ def of(summary: Summary) -> Answer:
         at_rate=grids.at_rate(sweep.stated, rated),
         others=others,
         sentences=claims,
-        caption=_joined(*_outcomes(summary, shown), *_legend(sweep, scenes), cores),
+        caption=_joined(*_outcomes(summary, shown), *_legend(sweep, scenes), remark),
         conditions=conditions.line(relevant),
         notes=conditions.notes(relevant),
         _fits_screen=not is_ladder,
@@ -213,7 +224,7 @@ def _of_variants(
         full = Grid([f"full load, {held[1]}", *full.headers[1:]], full.rows)
     hops = _inner_hops(sweep, variants)
     return [
-        Section(grids.added_at_rate(sweep.stated, rated), _joined(mark, hops)),
+        Section(grids.added_at_rate(sweep.judged, rated), _joined(mark, hops)),
         Section(full, cores),
     ]
 

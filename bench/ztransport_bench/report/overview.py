@@ -80,7 +80,7 @@ def latency(main: Sweep, delivery: Scene | None = None) -> Grid:
 
     `delivery` adds a row with the median time from publishing to delivery.
     """
-    if (scene := main.stated) is None:
+    if (scene := main.judged) is None:
         return Grid([], [])
     costs = list(filter(None, map(scene.of, main.columns)))
     rows = [

@@ -124,6 +124,15 @@ class Sweep:
         has_reserve = rate < validity.SATURATED_SHARE * (self.throughput(costs.variant) or 0)
         return bool(tail.lost) or not has_reserve
 
+    @property
+    def judged(self) -> Scene | None:
+        """The stated rate's results, marked as overloaded where the recommendation finds so."""
+        if (scene := self.stated) is None:
+            return None
+        rate = scene.rate or 0
+        rows = [replace(own, is_overloaded=self.falls_behind(own, rate)) for own in scene.costs]
+        return replace(scene, costs=rows)
+
     def best(self, prefix: str) -> str | None:
         """Return the variant with this prefix that has the most throughput, or else least CPU.
 
