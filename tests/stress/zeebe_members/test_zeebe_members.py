@@ -44,4 +44,4 @@ def test_zeebe_members_and_ours_see_every_join_update_crash_and_leave(
             [one, slowest(seen, "real"), slowest(seen, "ours")] for one, seen in changes.items()
         ]
         table = markdown(["Seconds until seen", "By Zeebe", "By ztransport"], *rows)
-        checks.table("zeebe_members", table, "One run, with TLS.", seconds=changes)
+        checks.note(f"\n{table}")
