@@ -2,20 +2,26 @@
 
 from __future__ import annotations
 
+import math
+from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 
-from ztransport_bench.analysis.record import RunDirectory
+from ztransport_bench.analysis import statistics
+from ztransport_bench.analysis.record import Run, RunDirectory
 from ztransport_bench.host.errors import BenchError
 from ztransport_bench.plan import options
 from ztransport_bench.plan.settings import Settings, profile_of
-from ztransport_bench.report import export
+from ztransport_bench.report import budget, export
+from ztransport_bench.report.sweep import sweep_of
 from ztransport_bench.run import manifest, runner
 from ztransport_bench.run.hosts import Hosts
 
 __all__ = ["Job"]
 
 PORT_MAX = 65_000
+CHECKS_MAX = 3
+"""The most unbroken windows for a recommendation: after one fails, a lower rate gets the next."""
 
 
 class Job:
@@ -29,6 +35,8 @@ class Job:
         self.csv = None if settings.csv is None else export.writable(Path(str(settings.csv)))
         self._seed = settings.count("seed", 0, options.SEED_MAX)
         self._port = settings.count("port", 0, PORT_MAX) or 0
+        self.asserted: Sequence[tuple[str, str]] = ()
+        """The workloads and variants whose p99 a test may assert, recommended or not."""
 
     def run(self, tell: runner.Told, provisional: runner.Shown = lambda _: None) -> RunDirectory:
         """Measure, or resume an unfinished run of the same settings. Raises BenchError."""
@@ -45,7 +53,24 @@ class Job:
                 hosts=hosts,
                 provisional=provisional,
                 planned=new,
+                checks=self._checks,
             )
+
+    def _checks(self, record: RunDirectory) -> Iterator[tuple[str, str, float]]:
+        """Yield what needs an unbroken window. The caller records each before it takes the next."""
+        if not self.profile.checks_tail:
+            return
+        summary = _summary(record)
+        further_targets = len(self.profile.targets[1:])
+        for _ in range(CHECKS_MAX + further_targets):
+            if (check := budget.next_check(summary)) is None:
+                break
+            yield check
+            summary = _summary(record)
+        for workload, variant in self.asserted:
+            scene = sweep_of(summary, workload).stated
+            if scene and scene.rate and (costs := scene.of(variant)) and not costs.unbroken:
+                yield workload, variant, scene.rate
 
     def _hosts(self) -> AbstractContextManager[Hosts]:
         settings = self.settings
@@ -60,4 +85,11 @@ class Job:
         except ModuleNotFoundError:
             text = "a run across machines needs Dask: pip install 'dask[distributed]' asyncssh"
             raise BenchError(text) from None
-        return client.open_hosts(settings, self._port, self.profile.open_s + self.profile.closed_s)
+        longest_s = max(map(self.profile.unbroken_s, self.profile.rates or [math.inf]))
+        return client.open_hosts(settings, self._port, longest_s)
+
+
+def _summary(record: RunDirectory) -> statistics.Summary:
+    """Summarise a run whose blocks are all measured, as its report will."""
+    complete = {**record.manifest, "complete": True}
+    return statistics.summarise(Run(record.path, complete, record.windows))

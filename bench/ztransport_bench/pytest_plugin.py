@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
+import math
 import shlex
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
@@ -22,7 +23,7 @@ import pytest
 
 if TYPE_CHECKING:
     from ztransport_bench.analysis.record import Run
-    from ztransport_bench.analysis.statistics import Costs, Scene, Summary
+    from ztransport_bench.analysis.statistics import Costs, Summary
     from ztransport_bench.job import Job
 
 __all__ = ["Cell", "Cost", "Measurement"]
@@ -41,6 +42,7 @@ WITH_LATENCY = ("request-128", "request-128-x64")
 """Workloads that pytest measures in open loop even if the profile asks only for their throughput,
 because tests written for earlier releases read their latency.
 """
+P99_SAMPLES_MIN = 1_000
 BASELINES = ("plain", "plain-twin-1")
 # The environment keys that identify the machine and do not change between runs.
 MACHINE_FACTS = ("architecture", "cpu_model", "cpu_count", "cpu_flags", "kernel", "governor")
@@ -83,8 +85,19 @@ class Cost:
 
     @property
     def p99_us(self) -> float | None:
-        """The p99 latency at the summary's offered rate; None with fewer than 1,000 messages."""
-        return self.figures.get("open_response_p99_us")
+        """The p99 latency at the summary's offered rate; None with fewer than 1,000 messages.
+
+        With your handler, or your workload and `p99`, it comes from the final unbroken load, so it
+        includes pauses. It is infinite if more than 1 % of that load got no reply.
+        """
+        interleaved: float | None = self.figures.get("open_response_p99_us")
+        if "open" not in self.costs or (tail := self.costs["open"].unbroken) is None:
+            return interleaved
+        if tail.lost > 0.01 * (tail.count + tail.lost):
+            return math.inf
+        if tail.count >= P99_SAMPLES_MIN:
+            return tail.p99_us
+        return interleaved and max(interleaved, tail.p99_us or 0)
 
     @property
     def cores(self) -> float | None:
@@ -403,6 +416,7 @@ def _selected(session: pytest.Session, own: dict[str, Any]) -> Job:
             workloads=tuple(dict.fromkeys(cell.workload for cell in cells)),
             variants=tuple(dict.fromkeys([*baselines, *(cell.variant for cell in cells)])),
         )
+        job.asserted = list(dict.fromkeys(cells)) if job.profile.custom else ()
     return job
 
 
@@ -436,39 +450,13 @@ def _progress_callback(config: pytest.Config) -> Callable[[str], None]:
 
 def _cost(measured: Measurement, cell: Cell) -> tuple[Cost, list[float]]:
     """Return a workload's results for one variant, and each closed loop's seconds per message."""
-    from ztransport_bench.report import answer
+    from ztransport_bench.report import _fixture, answer
 
     sweep = answer.sweep_of(measured.summary, cell.workload)
     costs, figures = dict[str, "Costs"](), dict[str, Any](cell._asdict())
     for scene in filter(None, (sweep.stated, sweep.closed)):
         if own := scene.of(cell.variant):
             costs[scene.load] = own
-            figures |= _figures(scene, own)
+            figures |= _fixture.figures_of(scene, own)
     windows = sweep.closed.windows(measured.run, cell.variant) if sweep.closed else []
     return Cost(cell, costs, figures), [one["seconds"] / one["count"] for one in windows]
-
-
-def _figures(scene: Scene, costs: Costs) -> dict[str, Any]:
-    """Flatten a variant's results under one load for JSON. Ratios are to the baseline."""
-    figures: dict[str, Any] = {"valid": costs.valid, "invalid": costs.invalid_windows}
-    figures |= {"blocks": costs.blocks, "blocks_counted": costs.blocks_counted}
-    figures["rough"] = costs.rough
-    if costs.cpu_us is not None:
-        figures["cpu_us"] = costs.cpu_us.median
-    figures |= {name: getattr(costs, name) for name in ("rejected", "failed", "unfinished")}
-    figures["server_cores"] = costs.server_cores
-    figures["server_cpu_us"] = costs.server_cpu_us and costs.server_cpu_us.median
-    figures["statuses"] = costs.statuses
-    figures["bytes_per_second"] = costs.bytes_per_second
-    if scene.load == "open":
-        figures |= {"rate": scene.rate, "cores": costs.cores, "overloaded": costs.is_overloaded}
-        figures |= {f"response_p{100 * p:g}_us": us for p, us in costs.response_us.items()}
-    elif costs.throughput is not None:
-        figures |= {"throughput": costs.throughput.median, "limited_by": costs.limited_by}
-    for one in scene.comparisons:
-        if one.over == costs.variant and one.base == scene.baseline:
-            figures[f"{one.metric}_ratio"] = one.ratio.median
-            figures[f"{one.metric}_ratio_interval"] = [one.ratio.low, one.ratio.high]
-            figures[f"{one.metric}_verdict"] = one.verdict
-            figures[f"{one.metric}_finding"] = one.finding
-    return {f"{scene.load}_{name}": value for name, value in figures.items()}
