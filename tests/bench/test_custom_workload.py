@@ -90,9 +90,8 @@ def test_the_guides_command_measures_a_custom_workload_and_writes_its_csv():
         [*COMMAND, *words.split(), *more], capture_output=True, text=True, check=False
     )
     assert done.returncode == 0, done.stderr
-    assert re.match(
-        r"first try: request/reply, 4 KiB, .*\d in flight on 16 connections", done.stdout
-    )
+    assert done.stdout.startswith("first try: request/reply, 4 KiB on 16 connections\n")
+    assert re.search(r"full load, .*\d in flight", done.stdout)
     assert "at 2,000 messages/s" in done.stdout
     assert "Provisional result" in done.stderr
     assert "first try,custom," in Path("out.csv").read_text()
