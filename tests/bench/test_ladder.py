@@ -36,7 +36,7 @@ def windows_of(capacities):
 @pytest.mark.parametrize(
     ("capacities", "highest"),
     [
-        ({"plain": 100_000, "tls": 90_000, MESH: 20_000}, [128_000, 128_000, 32_000]),
+        ({"plain": 90_000, "tls": 90_000, MESH: 20_000}, [128_000, 128_000, 32_000]),
         ({"plain": 50_000, "tls": 90_000, MESH: 0}, [128_000, 128_000, 1_000]),
     ],
     ids=["slow mesh", "slow baseline and broken mesh"],
@@ -59,6 +59,10 @@ def test_each_variant_climbs_until_it_falls_behind_and_the_baseline_gets_every_r
 )
 def test_rates_double_and_a_slow_server_gets_finer_steps(limits, rates):
     assert ladder.rates(limits) == rates
+
+
+def test_a_variant_that_only_just_falls_behind_is_offered_the_next_rate_too():
+    assert ("tls", 16_000) in windows_of({"plain": 90_000, "tls": 7_000})
 
 
 def test_the_climb_ends_even_if_nothing_falls_behind():

@@ -18,20 +18,24 @@ SPAN_MIN, SPAN_MAX = 4, 128
 """A ladder reaches down to the slowest variant's limit divided by `SPAN_MIN`, and otherwise no
 further than the fastest one's divided by `SPAN_MAX`.
 """
+HEADROOM = 1.4
+"""A variant may carry this many times what it achieved in calibration, since a machine's speed
+varies. Without that margin, its ladder could end before any rate has failed.
+"""
 FINE_SPAN_MAX = 12
 """A ladder that spans at most this factor has time for two steps per doubling."""
 
 
 def limit(start: float, falls_behind: Callable[[float], float | None]) -> float:
-    """Find the most that a variant carries, by doubling the offered rate from about `start`.
+    """Find the most that a variant may carry, by doubling the offered rate from about `start`.
 
     `falls_behind` offers a rate, and returns what was achieved, or None if that was all of it. A
     closed loop cannot tell the limit, because a server batches more as its backlog grows.
     """
     carried = 0.0
     for rate in _series(start, 1):
-        if (achieved := falls_behind(rate)) is not None:
-            return max(carried, min(achieved, math.nextafter(rate, 0)))
+        if (achieved := falls_behind(rate)) is not None and HEADROOM * achieved < rate:
+            return max(carried, HEADROOM * achieved)
         carried = rate
     return carried
 
