@@ -208,3 +208,28 @@ async def test_a_stream_names_its_process_its_call_and_the_calls_that_are_open()
 )
 def test_a_stream_with_an_invalid_identity_is_anonymous(value, expected):
     assert wire.block_of({"subscriber_block": value}) == expected
+
+
+async def test_messages_that_are_read_after_an_outage_are_acknowledged(monkeypatch):
+    monkeypatch.setattr("ztransport.pubsub._PAUSE_SECONDS_MAX", 60)
+    monkeypatch.setattr(servers.Source, "jittered_pause", lambda _: 0)
+    async with roles.served(topics := Topics()) as (broker, peer):
+        (queue := topics.partition(b"jobs", {})).append([b""] * 5)
+        async with subscribe(peer, "jobs") as jobs:
+            await anext(jobs)
+            (stream,) = broker._lazy_streams
+            stream.reset(zt.Overloaded("cut off"))
+            await peer.request("epoch", b"")
+            assert [one.offset for one in await roles.take(jobs, 2)] == [1, 2]
+        async with subscribe(peer, "jobs") as jobs:
+            assert ((await anext(jobs)).offset, len(queue)) == (3, 2)
+
+
+@both_kinds
+async def test_a_closed_peer_is_not_logged_as_an_outage(partition, caplog):
+    async with roles.served() as (_, peer):
+        await peer.aclose()
+        with pytest.raises(zt.Closed):
+            async with subscribe(peer, "jobs", partition=partition):
+                pass
+    assert caplog.messages == []

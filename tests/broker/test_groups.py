@@ -9,6 +9,7 @@ import ztransport as zt
 from tests.support import roles
 from tests.support.relay import relayed
 from tests.support.waiting import until
+from ztransport._broker import layouts
 from ztransport.pubsub import publish, subscribe
 from ztransport.topics import Topics
 
@@ -145,3 +146,22 @@ async def test_a_drained_node_stops_retrying():
         await group._pool.node.drain(30)
         with pytest.raises(zt.ShuttingDown):
             await publish(group, "jobs", b"", timeout=None)
+
+
+async def test_a_gateway_that_begins_to_disagree_is_logged_once(caplog):
+    async with roles.served() as (broker, one), roles.client(broker.node.address) as two:
+        await layouts._announce(one, layouts.Layout(1, 0, ("a", "b", "")))
+        counts = []
+        for second in ("", "c", "c"):
+            await layouts._announce(two, layouts.Layout(1, 0, ("a", second, "")))
+            counts.append(caplog.text.count("['a', 'c', 'unreachable']"))
+    assert counts == [0, 1, 1]
+
+
+async def test_a_broker_forgets_the_layouts_of_gateways_that_have_stopped():
+    async with roles.broker() as broker:
+        for _ in range(2):
+            async with roles.gateway(broker.node.address):
+                await until(lambda: any(peer.is_up for peer in broker._layouts._layouts))
+            await until(lambda: not any(peer.is_up for peer in broker._layouts._layouts))
+        assert len(broker._layouts._layouts) == 1

@@ -97,6 +97,25 @@ async def test_a_whole_topic_outlasts_a_restart_and_warns_of_added_partitions(pa
     assert caplog.text.count("its broker has restarted") == 1
 
 
+@both_kinds
+async def test_messages_that_arrived_before_a_restart_precede_its_gap(partition, monkeypatch):
+    monkeypatch.setattr("ztransport._broker.servers.Source.jittered_pause", lambda _: 0)
+    seen = []
+    async with (
+        roles.served(drain_timeout=0) as (old, peer),
+        subscribe(peer, "jobs", partition=partition, on_gap=seen.append) as jobs,
+    ):
+        await roles.publish(peer, b"jobs", [b"old"] * 2)
+        await peer.request("epoch", b"")
+        await old.node.aclose()
+        await until(lambda: not peer.is_up)
+        async with open_broker(old.node.address, **SETTINGS):
+            await publish(peer, "jobs", b"new")
+            while b"new" not in seen:
+                seen.append((await anext(jobs)).payload)
+    assert seen == [b"old", b"old", None, b"new"]
+
+
 async def test_a_position_keeps_the_partitions_of_an_unreachable_broker():
     async def next_position(server, position):
         await publish(peer, "jobs", b"")

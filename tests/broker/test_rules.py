@@ -1,0 +1,206 @@
+"""The broker's pure rules, one at a time: places, layouts, warnings and the memory budget."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from ztransport._broker import reports, wire
+from ztransport._broker.budget import Budget
+from ztransport._broker.history import History
+from ztransport._broker.layouts import Layout
+from ztransport._broker.places import Places
+from ztransport._broker.wire import Block
+
+MIB = 1 << 20
+
+
+def join(places, process, number=1, position=None):
+    """Add a reader of a process whose earlier readers are all open."""
+    block = Block(process, number, tuple(range(1, number + 1)))
+    return places.join("billing", position, process, block)
+
+
+def left_at(*offsets):
+    """Return the places that one process has left, with a reader at each offset."""
+    places = Places(0)
+    readers = [join(places, b"old", number) for number in range(1, len(offsets) + 1)]
+    for reader, offset in zip(readers, offsets, strict=True):
+        places.acknowledge(reader, offset)
+    for reader in readers:
+        places.leave(reader)
+    return places
+
+
+def offsets(places):
+    return sorted(place.offset for place in places.absent)
+
+
+@pytest.mark.parametrize(("position", "start"), [(None, 3), (2, 2), (7, 7)])
+def test_a_reader_reconnects_at_its_position_or_else_at_its_own_place(position, start):
+    places = left_at(1, 3)
+    assert (join(places, b"old", 2, position).offset, offsets(places)) == (start, [1])
+
+
+@pytest.mark.parametrize(("position", "kept"), [(1, 6), (2, 6), (5, 6), (6, 2), (7, 2)])
+def test_a_stored_position_claims_the_last_place_that_it_has_reached(position, kept):
+    places = left_at(2, 6)
+    assert (join(places, b"new", 1, position).offset, offsets(places)) == (position, [kept])
+
+
+@pytest.mark.parametrize(("position", "start", "kept"), [(None, 8, [3]), (4, 4, [8])])
+def test_a_new_replica_succeeds_the_leader_unless_its_position_shows_another(position, start, kept):
+    places = Places(0)
+    for reader, offset in [(join(places, b"a"), 3), (join(places, b"b"), 8)]:
+        places.acknowledge(reader, offset)
+        places.leave(reader)
+    assert (join(places, b"c", 1, position).offset, offsets(places)) == (start, kept)
+
+
+def test_a_process_also_inherits_a_reader_that_its_predecessor_added_during_their_overlap():
+    places = Places(0)
+    first, new, second = join(places, b"old"), join(places, b"new"), join(places, b"old", 2)
+    places.acknowledge(new, 9)
+    for reader, offset in ((first, 9), (second, 4)):
+        places.acknowledge(reader, offset)
+        places.leave(reader)
+    assert join(places, b"new", 2).offset == 4
+
+
+def test_a_reader_resumes_the_place_of_an_anonymous_stream_with_its_name():
+    places = Places(0)
+    places.leave(places.join("billing", None, None, None))
+    places.acknowledge(places.join("shipping", None, None, None), 9)
+    assert (join(places, b"new").offset, offsets(places)) == (0, [])
+
+
+def test_a_place_is_not_passed_over_by_a_reader_that_replays_nothing():
+    places = left_at(3, 3)
+    places.acknowledge(first := join(places, b"new"), 9)
+    places.leave(first)
+    assert places.join("billing", None, None, Block(b"new", 2, (2,))).offset == 3
+
+
+@pytest.mark.parametrize("has_gateway_stopped", [True, False])
+def test_a_replaced_anonymous_stream_leaves_a_place_only_if_its_gateway_stops(has_gateway_stopped):
+    places = Places(0)
+    idle, _ = (places.join("billing", None, connection, None) for connection in "ab")
+    if has_gateway_stopped:
+        places.interrupt(idle)
+    places.leave(idle)
+    assert (idle in places.absent) == has_gateway_stopped
+
+
+def test_a_process_ranks_by_its_readers_and_not_by_the_places_that_it_has_only_inherited():
+    places = Places(0)
+    old = [join(places, b"old", number) for number in (1, 2)]
+    places.acknowledge(join(places, b"new"), 9)
+    for reader in old:
+        places.acknowledge(reader, 1)
+        places.leave(reader)
+    assert places.superseded("billing") == set(old)
+
+
+@pytest.mark.parametrize(
+    ("other", "overlaps"),
+    [
+        (Block(b"a", 1, (1,)), False),
+        (Block(b"a", 2, (2,)), True),
+        (Block(b"a", 3, (3,)), False),
+        (Block(b"a", 4, (3, 4)), True),
+        (Block(b"b", 2, (2, 3)), False),
+        (None, False),
+    ],
+)
+def test_readers_overlap_only_if_one_process_had_both_open(other, overlaps):
+    assert Block(b"a", 3, (2, 3)).overlaps(other) == overlaps
+
+
+def test_only_a_reader_that_is_older_than_an_open_one_is_known_to_have_ended():
+    assert list(filter(Block(b"a", 2, (2, 4)).has_outlived, range(1, 6))) == [1, 3]
+
+
+def test_the_query_for_partitions_needs_just_its_two_documented_keys():
+    assert wire.is_partitions_query({"partition": b"all", "with_partitions": b""})
+    assert not wire.is_partitions_query({"partition": b"all"})
+
+
+@pytest.mark.parametrize(
+    ("other", "agrees"),
+    [
+        (Layout(4, 0, ("a", "")), True),
+        (Layout(4, 0, ("a", "c")), False),
+        (Layout(4, 0, ("a", "b", "")), False),
+        (Layout(4, 1, ("", "")), False),
+        (Layout(2, 0, ("a", "b")), False),
+    ],
+)
+def test_layouts_agree_if_they_differ_only_in_unreachable_brokers(other, agrees):
+    own = Layout(4, 0, ("a", "b"))
+    assert own.agrees_with(other) == other.agrees_with(own) == agrees
+
+
+def test_refusals_are_logged_once_a_minute(caplog, monkeypatch):
+    log, counts = reports.Reports(), []
+    for now in (100, 159, 160, 219):
+        monkeypatch.setattr(reports, "time", SimpleNamespace(monotonic=lambda now=now: now))
+        log.memory_full(0)
+        log.topic_refused(b"new", 1, [])
+        counts.append(len(caplog.records))
+    assert counts == [2, 2, 4, 4]
+    assert "such as" not in caplog.text
+
+
+def test_a_subscriber_that_holds_over_256_mib_is_logged_once_in_each_absence(caplog):
+    log, counts, over = reports.Reports(), [], {"pod": 256 * MIB + 1}
+    for sizes in ({"pod": 256 * MIB}, over, over, {}, over):
+        log.held(sizes)
+        counts.append(len(caplog.records))
+    assert counts == [0, 1, 1, 1, 2]
+
+
+@pytest.mark.parametrize(
+    ("missed", "reason", "label", "lines"),
+    [(0, "memory", "memory", 1), (1, "ended", "other", 1), (0, "ended", "other", 0)],
+)
+def test_a_lost_place_is_counted_and_logged_unless_harmless(missed, reason, label, lines, caplog):
+    (log := reports.Reports()).place_lost("pod", "a partition", missed, reason)
+    assert (+log.losses, len(caplog.records)) == ({label: 1}, lines)
+
+
+def test_a_history_returns_exactly_its_cost_to_the_budget():
+    history = History(budget := Budget(0))
+    history.extend([b"a", b"bb", b"ccc", b"dddd"], 10)
+    history.trim(4, 9)
+    assert (history.take_newest(2), budget.free, history.cost) == ([b"ccc", b"dddd"], 65, 66)
+    history.clear()
+    assert (budget.free, history.cost, len(history)) == (131, 0, 0)
+
+
+def measured(*mebibytes):
+    """Return a budget of 384 MiB whose measurements find these headrooms."""
+    headrooms = (one * MIB for one in mebibytes)
+    return Budget(384 * MIB, SimpleNamespace(read=headrooms.__next__, lacks_address_space=True))
+
+
+def test_a_compaction_is_due_once_memory_outside_the_queues_has_grown():
+    budget, due = measured(400, 300, 297, 296, 300, 200, 197), []
+    budget.free -= 100 * MIB
+    for step in (*[budget.measure] * 4, budget.compacted, budget.measure):
+        step()
+        due.append(budget.is_fragmented)
+    assert due == [False, False, True, True, False, False]
+
+
+@pytest.mark.parametrize(("headroom", "step"), [(400, 4 * MIB), (32, MIB), (0, 64 << 10)])
+def test_the_process_is_measured_more_often_as_its_headroom_shrinks(headroom, step):
+    budget = measured(400, headroom)
+    budget.until_measurement -= 5
+    budget.measure()
+    assert (budget.until_measurement, budget.traffic, budget.prefers_heap) == (step, 5, True)
+
+
+@pytest.mark.parametrize(("free", "is_exhausted"), [(99, True), (100, False)])
+def test_memory_counts_as_full_until_the_refused_message_fits(free, is_exhausted):
+    budget = Budget(free)
+    budget.refused = 100
+    assert budget.is_exhausted == is_exhausted
