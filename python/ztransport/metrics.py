@@ -59,6 +59,7 @@ GAUGES: Final = {
     "group_peer_state": ("1 for the state that a peer of a group is in", (*_IN_GROUP, "state")),
     "group_calls_in_flight": ("Calls of a group that wait for a peer", _IN_GROUP),
     "certificate_expiry_timestamp_seconds": ("When a certificate expires", ("certificate",)),
+    "ca_expiry_timestamp_seconds": ("When a CA above the node's certificate expires", ("issuer",)),
     "revocation_list_expiry_timestamp_seconds": ("When a CA's list expires", ("issuer",)),
     "broker_unacknowledged_messages": ("Messages that connected subscribers still need", ()),
     "broker_queued_messages": ("Messages in a broker's queues", ()),
@@ -189,6 +190,8 @@ def _own_samples(node: Node) -> Iterator[_Sample]:
         for kind, end in zip(expiry.KINDS, node._rotation.material.expiries, strict=True):
             if end is not None:
                 yield "certificate_expiry_timestamp_seconds", (kind,), end
+        for issuer, end in expiry.of_cas(node._rotation.material).items():
+            yield "ca_expiry_timestamp_seconds", (issuer,), end
         ends = defaultdict(list)  # CAs may share a name, and one CA may split its list.
         for _, issuer, _, end in node._rotation.material._crl_periods():
             ends[issuer].append(end)

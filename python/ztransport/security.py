@@ -243,6 +243,16 @@ class TLSConfig:
         vars(other)["_in_force"] = in_force
         return other
 
+    def _fetch_trust(self) -> tuple[list[object], bytes | None]:
+        """Return the sources of trust and their password, in a form that needs no valid key."""
+        sources: list[object] = [_source("trust", item) for item in self.trust]
+        if "chain" in sources:
+            sources = [one for one in sources if one != "chain"]
+            for role in ("", "client_"):  # A key store has the chain too.
+                own = self._own(f"{role}certificate_chain") or self._own(f"{role}private_key")
+                sources += [Path(own) if isinstance(own, str) else own] if own else []
+        return sources, read_password(self.private_key_password)
+
     def _with_functions(self, wrap: Callable[[Callable[[], Any], _FileOf], object]) -> Self:
         """Return a copy in which ``wrap`` has replaced each function."""
 

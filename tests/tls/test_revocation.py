@@ -185,9 +185,9 @@ async def test_a_dialer_takes_the_valid_list_from_a_file_that_also_has_an_expire
 
 @pytest.mark.parametrize(
     ("life", "quiet", "warned"),
-    [(3, [0, 2.2, 2.9], [2.3, 3.1]), (365, [300, 357.9, 359], [358.1, 359.2])],
+    [(3, [0, 2.6, 2.9], [2.7, 3.1]), (365, [300, 357.9, 359], [358.1, 359.2])],
 )
-def test_a_list_gets_daily_notice_in_its_last_quarter_and_week(
+def test_a_list_gets_daily_notice_in_its_last_eighth_and_week(
     authority, tmp_path, caplog, life, quiet, warned
 ):
     (crl := tmp_path / "ca.crl").write_bytes(authority.revoke([], days=life))
@@ -197,3 +197,17 @@ def test_a_list_gets_daily_notice_in_its_last_quarter_and_week(
         caplog.clear()
         notices.log_due(material, now + day * DAY)
         assert len(caplog.messages) == (day in warned), day
+
+
+@needs_openssl
+@pytest.mark.slow
+@pytest.mark.usefixtures("two_tiers")
+def test_a_weak_signature_and_version_1_are_named():
+    tls = files("server", crl_paths=["root.crl"])
+    publish_list("root", "-md sha1")
+    with pytest.raises(zt.ConfigurationError, match="signature algorithm is weak"):
+        tls.load()
+    shell("sed -i /crlnumber/d ca.cnf", Path())
+    publish_list("root")
+    with pytest.raises(zt.ConfigurationError, match="of version 1"):
+        tls.load()

@@ -7,6 +7,7 @@ second.
 from __future__ import annotations
 
 import contextlib
+import functools
 import logging
 import math
 import time
@@ -142,7 +143,8 @@ class Rotation:
 
     async def _add_new_crls(self, loader: Loader, node: NodeCore) -> None:
         while (in_force := self.material)._crl_periods():
-            updated = await self._run(in_force._with_new_crls, loader)
+            update = functools.partial(in_force._with_new_crls, self._wrapped._fetch_trust)
+            updated = await self._run(update, loader)
             if self.material is not in_force:
                 continue  # The result would undo a concurrent reload.
             if updated is not None:

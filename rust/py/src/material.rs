@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict};
-use ztransport_tls::{ClientAuth, Options, Password, Profile, Session, Source, TrustSource};
+use ztransport_tls::{
+    CertificatePeriod, ClientAuth, Options, Password, Profile, Session, Source, TrustSource,
+};
 
 use crate::errors;
 
@@ -121,8 +123,13 @@ impl Material {
     }
 
     /// Read the CRLs again, and return a copy that also has the valid new ones, if there are any.
-    fn _with_new_crls(&self, py: Python<'_>) -> PyResult<Option<Material>> {
-        let updated = py.detach(|| self.inner.with_new_crls());
+    ///
+    /// ``new_trust`` returns the trust and password of the failed reload. If it raises, the new
+    /// CRLs admit no further peer.
+    fn _with_new_crls(&self, new_trust: &Bound<'_, PyAny>) -> PyResult<Option<Material>> {
+        let (py, new_trust) = (new_trust.py(), new_trust.as_unbound());
+        let options = || Python::try_attach(|py| trust_options(new_trust.bind(py)).ok()).flatten();
+        let updated = py.detach(|| self.inner.with_new_crls(options));
         let updated = updated.map_err(|error| errors::tls(py, &error))?;
         Ok(updated.map(|inner| Material { inner }))
     }
@@ -131,6 +138,15 @@ impl Material {
     fn _crl_periods(&self) -> Vec<(String, String, u64, u64)> {
         let all = self.inner.crl_periods().into_iter();
         all.map(|crl| (crl.file, crl.issuer, crl.start, crl.end))
+            .collect()
+    }
+
+    /// Return the subject, start and end of each own certificate, followed by those of its CAs.
+    fn _own_paths(&self) -> Vec<Vec<(String, u64, u64)>> {
+        let fields = |one: &CertificatePeriod| (one.subject.clone(), one.start, one.end);
+        let paths = self.inner.own_paths().iter();
+        paths
+            .map(|path| path.iter().map(fields).collect())
             .collect()
     }
 
@@ -150,6 +166,15 @@ impl Material {
     fn warnings(&self) -> Vec<String> {
         self.inner.warnings().to_vec()
     }
+}
+
+fn trust_options(fetch: &Bound<'_, PyAny>) -> PyResult<Options> {
+    let (trust, password): (Vec<Bound<'_, PyAny>>, Option<Vec<u8>>) = fetch.call0()?.extract()?;
+    Ok(Options {
+        trust: trust.iter().map(trust_source).collect::<PyResult<_>>()?,
+        private_key_password: password.map(Password::new),
+        ..Options::default()
+    })
 }
 
 fn source(given: &Bound<'_, PyAny>) -> PyResult<Source> {

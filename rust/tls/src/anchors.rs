@@ -20,7 +20,7 @@ use x509_cert::name::Name;
 
 use crate::certificate::{Certificate, Presented, subject_of};
 use crate::certificates;
-use crate::config::{Options, Profile, Source, TrustSource};
+use crate::config::{CRL_BYTES_MAX, Options, Profile, SOURCE_BYTES_MAX, Source, TrustSource};
 use crate::error::Error;
 use crate::keys::{self, Credentials};
 use crate::signed::is_signed_by;
@@ -193,6 +193,21 @@ impl Anchors {
         &self.roots
     }
 
+    /// Whether a certification path may end at the certificate `der`.
+    pub(crate) fn is_anchor(&self, der: &[u8]) -> bool {
+        self.cas().take(self.roots.len()).any(|ca| *ca.der == *der)
+    }
+
+    /// All trusted CAs.
+    pub(crate) fn cas(&self) -> impl Iterator<Item = &Arc<Ca>> {
+        self.cas.iter()
+    }
+
+    /// All trusted certificates, sorted.
+    pub(crate) fn pins(&self) -> &[CertificateDer<'static>] {
+        &self.pins
+    }
+
     /// The CA of `anchor`, which must be borrowed from [`roots`](Self::roots). It is found by
     /// address, because a renewed CA has the same name and key as the old one.
     pub(crate) fn ca_of(&self, anchor: &TrustAnchor<'_>) -> Option<&Arc<Ca>> {
@@ -363,12 +378,18 @@ fn collect(
         }
         TrustSource::System => Ok((system()?, "system".to_owned())),
         TrustSource::Source(source) => {
-            let content = Content::read(source, TRUST_OPTION)?;
+            let name = source::name(source, TRUST_OPTION);
             let inherited = &options.inherited_revocation_lists;
             let mut lists = options.revocation_lists.iter().chain(inherited).peekable();
-            let is_this = |list| source::name(list, TRUST_OPTION) == content.name;
             let has_lists = lists.peek().is_some();
-            if certificates::holds_crl(&content) && !lists.any(is_this) {
+            let is_list = lists.any(|list| source::name(list, TRUST_OPTION) == name);
+            let bytes_max = if is_list {
+                CRL_BYTES_MAX
+            } else {
+                SOURCE_BYTES_MAX
+            };
+            let content = Content::read_up_to(source, TRUST_OPTION, bytes_max)?;
+            if !is_list && certificates::holds_crl(&content) {
                 let reason = format!("{UNUSED_CRL}; also name it in crl_paths");
                 if !has_lists {
                     return Err(content.error(reason));

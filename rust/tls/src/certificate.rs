@@ -95,7 +95,7 @@ impl Certificate {
         UnixTime::since_unix_epoch(self.fields().validity().not_after.to_unix_duration())
     }
 
-    fn not_before(&self) -> UnixTime {
+    pub(crate) fn not_before(&self) -> UnixTime {
         UnixTime::since_unix_epoch(self.fields().validity().not_before.to_unix_duration())
     }
 
@@ -143,6 +143,22 @@ impl Certificate {
         self.key_usage().is_none_or(|usage| usage.key_cert_sign())
     }
 
+    /// Whether keyUsage is absent or includes cRLSign (RFC 5280 section 6.3.3 (f)).
+    pub(crate) fn may_sign_crls(&self) -> bool {
+        self.key_usage().is_none_or(|usage| usage.crl_sign())
+    }
+
+    /// The value of an extension in DER.
+    pub(crate) fn extension(&self, id: ObjectIdentifier) -> Option<&[u8]> {
+        let mut extensions = self.fields().extensions()?.iter();
+        Some(
+            extensions
+                .find(|one| one.extn_id == id)?
+                .extn_value
+                .as_bytes(),
+        )
+    }
+
     /// The subject's distinguished name as text (RFC 4514).
     pub(crate) fn subject(&self) -> String {
         self.fields().subject().to_string()
@@ -173,8 +189,8 @@ impl Certificate {
         self.fields().subject().to_der().unwrap_or_default()
     }
 
-    /// The subject name in DER without its outer tag and length, the form in which webpki gives a
-    /// CRL's issuer.
+    /// The subject name in DER without its outer tag and length, the form in which webpki gives
+    /// names.
     pub(crate) fn subject_content(&self) -> Vec<u8> {
         content(&self.subject_der())
     }

@@ -17,6 +17,8 @@ const TRUSTED_LABEL: &str = "TRUSTED CERTIFICATE";
 const IGNORED_SETTINGS: &str = "holds a TRUSTED CERTIFICATE whose trust settings are ignored, so \
      trusting it admits both clients and servers; remove it if they should restrict it, or else \
      strip them with openssl x509 -in FILE";
+const NOT_A_CRL: &str = "is neither PEM nor complete DER, so perhaps an error page or a malformed \
+     download; fetch the list again";
 const EMPTY_DER_SEQUENCE: &[u8] = &[0x30, 0];
 const EMPTY_STORE: &str = "is a PKCS#12 store without a certificate; export it with the chain";
 
@@ -135,7 +137,10 @@ fn first_element(der: &[u8]) -> Option<&[u8]> {
 /// Reads all CRLs of a source as DER. Fails if there is none.
 pub(crate) fn read_crls(content: &Content) -> Result<Vec<Vec<u8>>, Error> {
     if !pem::is_pem(&content.bytes) {
-        return Ok(vec![content.bytes.to_vec()]);
+        return match first_element(&content.bytes) {
+            Some(der) if der.len() == content.bytes.len() => Ok(vec![der.to_vec()]),
+            _ => Err(content.error(NOT_A_CRL)),
+        };
     }
     let mut sections = pem::sections(&content.bytes).map_err(|reason| content.error(reason))?;
     sections.retain(|section| section.label == CRL_LABEL);

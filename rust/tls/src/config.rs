@@ -20,6 +20,9 @@ pub(crate) const ALPN_HTTP1: &[u8] = b"http/1.1";
 /// quarter of this.
 pub const SOURCE_BYTES_MAX: usize = 1 << 20;
 
+/// Largest source of CRLs accepted, in bytes. That is about a million entries.
+pub(crate) const CRL_BYTES_MAX: usize = 64 << 20;
+
 /// Maximum number of certificates in a chain, including the leaf.
 pub const CHAIN_CERTIFICATES_MAX: usize = 16;
 
@@ -39,7 +42,8 @@ const _: () = assert!(REKEY_RECORDS_DEFAULT < REKEY_RECORDS_MAX);
 /// A source of certificates, keys or CRLs. PEM, DER and PKCS#12 are detected from the content.
 #[derive(Clone)]
 pub enum Source {
-    /// A regular file of at most [`SOURCE_BYTES_MAX`] bytes, read when the material is loaded.
+    /// A regular file, read when the material is loaded. Unless it has CRLs, its limit is
+    /// [`SOURCE_BYTES_MAX`].
     Path(PathBuf),
     /// The content in memory, zeroized when dropped.
     Bytes(Vec<u8>),

@@ -1,46 +1,36 @@
-//! Parses and validates one certificate revocation list (RFC 5280 section 5).
+//! One certificate revocation list: who signed it, what it lists, and which list it succeeds.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::UnixTime;
-use webpki::{CertRevocationList, OwnedCertRevocationList};
-use x509_cert::crl::CertificateList;
-use x509_cert::der::Decode;
-use x509_cert::der::oid::db::rfc5280::{
-    ID_CE_AUTHORITY_KEY_IDENTIFIER, ID_CE_ISSUING_DISTRIBUTION_POINT,
-};
-use x509_cert::name::Name;
-use x509_cert::spki::SubjectPublicKeyInfoOwned;
-use x509_cert::time::Time;
+use x509_cert::spki::SubjectPublicKeyInfoOwned as Key;
 
 use crate::anchors::Anchors;
 use crate::certificate::Certificate;
-use crate::signed::is_signed_by;
+use crate::crl_format::{Header, index_serials};
+use crate::crl_scope;
+use crate::signed::{has_supported_algorithm, is_signed_by};
 
-const MALFORMED: &str =
-    "holds a list that is malformed or of version 1; openssl ca writes version 2 with crlnumber";
+/// The most keys for which a CRL remembers whether they signed it.
+const VERDICTS_MAX: usize = 32;
 
 #[derive(Debug)]
 pub(crate) struct Crl {
     pub(crate) der: Vec<u8>,
-    pub(crate) content: CertRevocationList<'static>,
+    pub(crate) header: Header,
     /// The file that the CRL was read from, or the option if bytes were given.
     pub(crate) file: String,
-    pub(crate) issuer: String,
-    pub(crate) this_update: Time,
-    pub(crate) next_update: Time,
-    signer: Signer,
-    /// The issuing distribution point, which limits the CRL to some of its CA's certificates.
-    scope: Option<Vec<u8>>,
-}
-
-/// The CA that signed a CRL. Its name is not enough, because a renewed CA keeps the old name.
-#[derive(Debug, PartialEq)]
-enum Signer {
-    /// The public key of a trusted CA.
-    Known(SubjectPublicKeyInfoOwned),
-    /// An issuer outside the trust store, such as an intermediate. The CRL's signature is verified
-    /// once a peer presents that issuer.
-    Unknown { key_identifier: Option<Vec<u8>> },
+    /// Whether the CRL had expired when it was loaded, and another seemed to succeed it.
+    pub(crate) is_leftover: bool,
+    serials: Vec<Range<usize>>,
+    /// The keys of CAs with the issuer's name, and whether each signed this CRL. Verifying hashes
+    /// the whole CRL, which is too slow for every handshake. Nor can it always be done at load
+    /// time, because only peers may have an intermediate CA's certificate.
+    verdicts: Mutex<VecDeque<(Key, bool)>>,
+    algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl Crl {
@@ -48,98 +38,137 @@ impl Crl {
     pub(crate) fn parse(
         der: Vec<u8>,
         file: &str,
-        anchors: &Anchors,
         algorithms: &WebPkiSupportedAlgorithms,
-        is_own: bool,
     ) -> Result<Self, String> {
-        let parsed: CertificateList = CertificateList::from_der(&der).map_err(|_| MALFORMED)?;
-        let fields = &parsed.tbs_cert_list;
-        let next_update = (fields.next_update).ok_or("holds a list without a nextUpdate time")?;
-        let content = OwnedCertRevocationList::from_der(&der)
-            .map_err(|error| format!("holds a list that cannot be used ({error})"))?;
-        let extension = |id| {
-            let mut all = fields.crl_extensions.iter().flatten();
-            let found = all.find(|one| one.extn_id == id)?;
-            Some(found.extn_value.as_bytes().to_vec())
-        };
-        let signer = match trusted_signer(&der, &fields.issuer, anchors, algorithms, is_own)? {
-            Some(ca) => Signer::Known(ca.key().clone()),
-            None => Signer::Unknown {
-                key_identifier: extension(ID_CE_AUTHORITY_KEY_IDENTIFIER),
-            },
-        };
         Ok(Self {
+            header: Header::parse(&der)?,
+            serials: index_serials(&der)?,
             der,
-            content: content.into(),
             file: file.to_owned(),
-            issuer: fields.issuer.to_string(),
-            this_update: fields.this_update,
-            next_update,
-            signer,
-            scope: extension(ID_CE_ISSUING_DISTRIBUTION_POINT),
+            is_leftover: false,
+            verdicts: Mutex::default(),
+            algorithms: *algorithms,
         })
     }
 
-    pub(crate) fn has_expired(&self, now: UnixTime) -> bool {
-        self.next_update.to_unix_duration().as_secs() <= now.as_secs()
+    /// Verifies the CRL if it names a trusted CA. A CRL that is not the node's own was configured
+    /// for another trust store, whose CAs may have the same names.
+    pub(crate) fn check_signer(&self, anchors: &Anchors, is_own: bool) -> Result<(), String> {
+        let issuer = &self.header.issuer;
+        let (signers, others): (Vec<_>, Vec<_>) =
+            (anchors.cas_named(issuer)).partition(|ca| self.is_signed_by(ca.key()));
+        match signers.first() {
+            None if is_own && !others.is_empty() => Err(format!("holds {}", self.unverified())),
+            Some(ca) if !ca.may_sign_crls() => Err(format!(
+                "holds a list of {issuer}, whose key usage lacks cRLSign"
+            )),
+            _ => Ok(()),
+        }
     }
 
-    pub(crate) fn is_scoped(&self) -> bool {
-        self.scope.is_some()
+    /// Describes this CRL, after its signature has failed with the key of the CA that it names.
+    pub(crate) fn unverified(&self) -> String {
+        let issuer = &self.header.issuer;
+        match has_supported_algorithm(&self.der, &self.algorithms) {
+            true => format!("a list that {issuer} did not sign, or signed with another key"),
+            false => format!(
+                "a list of {issuer} whose signature algorithm is weak or unknown, and should be \
+                 one with SHA-256"
+            ),
+        }
     }
 
-    pub(crate) fn is_issued_by(
-        &self,
-        issuer: &Certificate,
-        algorithms: &WebPkiSupportedAlgorithms,
-    ) -> bool {
-        self.content.issuer() == issuer.subject_content()
-            && match &self.signer {
-                Signer::Known(key) => key == issuer.key(),
-                Signer::Unknown { .. } => is_signed_by(&self.der, issuer.key(), algorithms),
+    /// Verifies the signature with the keys that handshakes have tried on `earlier`, so that the
+    /// event loop does not have to.
+    pub(crate) fn learn_from(&self, earlier: &Self) {
+        if self.header.issuer_content == earlier.header.issuer_content {
+            let verdicts = earlier.verdicts().clone();
+            for (key, _) in &verdicts {
+                self.is_signed_by(key);
             }
+        }
     }
 
-    /// Whether `serial` is on the CRL. webpki compares encoded serial numbers, which may have a
-    /// leading zero byte to stay positive, so both forms are tried.
+    fn verdicts(&self) -> MutexGuard<'_, VecDeque<(Key, bool)>> {
+        self.verdicts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn is_signed_by(&self, key: &Key) -> bool {
+        if let Some((_, verdict)) = self.verdicts().iter().find(|(known, _)| known == key) {
+            return *verdict;
+        }
+        let verdict = is_signed_by(&self.der, key, &self.algorithms);
+        let mut verdicts = self.verdicts();
+        verdicts.push_front((key.clone(), verdict));
+        verdicts.truncate(VERDICTS_MAX);
+        verdict
+    }
+
+    /// The key that signed this CRL, once its CA's certificate has been seen.
+    fn signer(&self) -> Option<Key> {
+        let verdicts = self.verdicts();
+        Some(verdicts.iter().rfind(|(_, verdict)| *verdict)?.0.clone())
+    }
+
+    pub(crate) fn is_issued_by(&self, ca: &Certificate) -> bool {
+        ca.is_named(&self.header.issuer) && self.is_signed_by(ca.key())
+    }
+
+    pub(crate) fn has_expired(&self, now: UnixTime) -> bool {
+        self.header.next_update.to_unix_duration().as_secs() <= now.as_secs()
+    }
+
+    /// Sorts a CA's CRLs from old to new. The number decides only within a second, because a CA
+    /// that is restored or moved may count from the start again.
+    pub(crate) fn edition(&self) -> impl Ord {
+        let header = &self.header;
+        (header.this_update.to_unix_duration(), &header.number)
+    }
+
+    /// Whether a certificate of this CRL's CA is in its scope.
+    pub(crate) fn covers(&self, certificate: &Certificate, is_leaf: bool) -> bool {
+        let scope = self.header.scope.as_ref();
+        scope.is_none_or(|scope| crl_scope::covers(scope, certificate, is_leaf))
+    }
+
+    /// Whether `serial` is on the CRL. An encoded serial number may have a leading zero byte to
+    /// stay positive, so both forms are tried.
     pub(crate) fn lists(&self, serial: &[u8]) -> bool {
-        let found = |serial: &[u8]| !matches!(self.content.find_serial(serial), Ok(None));
+        let found = |serial: &[u8]| {
+            let compare = |place: &Range<usize>| self.der[place.clone()].cmp(serial);
+            self.serials.binary_search_by(compare).is_ok()
+        };
         found(serial) || found(&[&[0], serial].concat())
     }
 
     /// Whether both CRLs cover the same certificates, so that the newer one succeeds the older.
-    pub(crate) fn has_coverage_of(&self, other: &Self) -> bool {
-        self.content.issuer() == other.content.issuer()
-            && self.signer == other.signer
-            && self.scope == other.scope
+    ///
+    /// A renewed CA keeps its name. So this is `None` if the CRLs do not identify their keys, and
+    /// neither CA's certificate has been seen yet.
+    pub(crate) fn has_coverage_of(&self, other: &Self) -> Option<bool> {
+        let (own, its) = (&self.header, &other.header);
+        if own.issuer_content != its.issuer_content || own.scope != its.scope {
+            return Some(false);
+        }
+        match self.signer().or_else(|| other.signer()) {
+            Some(key) => Some(self.is_signed_by(&key) && other.is_signed_by(&key)),
+            None => Some(own.key_identifier.as_ref()? == its.key_identifier.as_ref()?),
+        }
+    }
+
+    /// Whether this CRL is known to take the place of `other`.
+    pub(crate) fn succeeds(&self, other: &Self) -> bool {
+        self.edition() >= other.edition() && self.has_coverage_of(other) == Some(true)
+    }
+
+    /// Whether nothing shows that this CRL does not take the place of `other`.
+    pub(crate) fn may_succeed(&self, other: &Self) -> bool {
+        self.edition() >= other.edition() && self.has_coverage_of(other) != Some(false)
     }
 
     /// Whether this CRL can take the place of `other` without lifting a revocation.
     pub(crate) fn includes(&self, other: &Self) -> bool {
-        let lists_all = |parsed: CertificateList| {
-            let mut entries = parsed.tbs_cert_list.revoked_certificates.iter().flatten();
-            entries.all(|entry| self.lists(entry.serial_number.as_bytes()))
-        };
-        self.has_coverage_of(other) && CertificateList::from_der(&other.der).is_ok_and(lists_all)
-    }
-}
-
-/// The trusted CA that signed a CRL, if any. A CRL that is not the node's own was configured for
-/// another trust store, whose CAs may have the same names.
-fn trusted_signer<'a>(
-    der: &[u8],
-    issuer: &'a Name,
-    anchors: &'a Anchors,
-    algorithms: &WebPkiSupportedAlgorithms,
-    is_own: bool,
-) -> Result<Option<&'a Certificate>, String> {
-    let mut named = anchors.cas_named(issuer).peekable();
-    let is_expected = is_own && named.peek().is_some();
-    match named.find(|ca| is_signed_by(der, ca.key(), algorithms)) {
-        None if is_expected => Err(format!("holds a list that {issuer} did not sign")),
-        Some(ca) if ca.key_usage().is_some_and(|usage| !usage.crl_sign()) => Err(format!(
-            "holds a list of {issuer}, whose key usage lacks cRLSign"
-        )),
-        signer => Ok(signer),
+        let mut serials = other.serials.iter();
+        self.may_succeed(other) && serials.all(|place| self.lists(&other.der[place.clone()]))
     }
 }

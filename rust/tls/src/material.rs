@@ -18,8 +18,10 @@ use crate::anchors::Anchors;
 use crate::certificate::{Certificate, Name, Presented, Purpose, malformed};
 use crate::config::{ALPN_PROTOCOL, Options, REKEY_RECORDS_MAX};
 use crate::error::Error;
+use crate::expiry::{self, CertificatePeriod};
 use crate::identity::{ClaimRules, IdentityFilter};
 use crate::keys;
+use crate::partial_reload;
 use crate::path::{Trust, VerifiedIssuers};
 use crate::pattern;
 use crate::revocation::{CrlPeriod, Crls};
@@ -52,24 +54,45 @@ pub struct Material {
     pub(crate) client: Arc<ClientConfig>,
     /// A copy of the `client` configuration that offers no ALPN, for protocols that predate ALPN.
     pub(crate) client_without_alpn: Arc<ClientConfig>,
-    pub(crate) require_alpn: bool,
     pub(crate) accept_absent_alpn: bool,
     pub(crate) rekey_records: u64,
     allowed: IdentityFilter,
-    pub(crate) claims: ClaimRules,
-    pub(crate) close_at_expiry: bool,
-    pub(crate) clock: Arc<dyn TimeProvider>,
+    pub(crate) policy: Arc<Policy>,
+    trust: Arc<Trust>,
     verifier: Arc<PeerVerifier>,
     /// The default server certificate.
     server_certificate: Option<Arc<CertifiedKey>>,
     /// The client certificate, if it is not the server certificate.
     client_certificate: Option<Arc<CertifiedKey>>,
+    own_paths: Vec<Vec<CertificatePeriod>>,
+    warnings: Vec<String>,
+    is_partial: bool,
+}
+
+/// The part of a [`Material`] that a connection keeps after its handshake.
+#[derive(Clone)]
+pub(crate) struct Policy {
+    pub(crate) require_alpn: bool,
+    pub(crate) claims: ClaimRules,
+    pub(crate) close_at_expiry: bool,
+    pub(crate) clock: Arc<dyn TimeProvider>,
     pub(crate) by_name: Arc<ByServerName>,
     /// The error that ztransport peers will raise for this node's chain, if it uses an extension
     /// that webpki does not support.
     unsupported: Option<Error>,
-    warnings: Vec<String>,
-    is_partial: bool,
+}
+
+impl Policy {
+    /// Adds the likely reason to an alert from the peer, if this node's own certificate chain is
+    /// known to use an X.509 extension that webpki does not support.
+    pub(crate) fn explain(&self, error: Error) -> Error {
+        match &self.unsupported {
+            Some(reason) if error.is_peer_alert() && error.kind() == reason.kind() => {
+                error.with_details_of(reason.clone())
+            }
+            _ => error,
+        }
+    }
 }
 
 impl Material {
@@ -78,8 +101,7 @@ impl Material {
     /// # Errors
     /// [`ErrorKind::Configuration`](crate::ErrorKind::Configuration), naming the file or option,
     /// if:
-    /// - a source is unreadable, exceeds [`SOURCE_BYTES_MAX`](crate::SOURCE_BYTES_MAX) or has
-    ///   nothing usable;
+    /// - a source is unreadable, is too large or has nothing usable;
     /// - key and certificate do not match, or the certificate is not valid now or violates the
     ///   profile;
     /// - the key file's permissions are too open for the profile;
@@ -96,10 +118,15 @@ impl Material {
         check_rekey(options.rekey_records)?;
         let provider = Arc::new(provider(options)?);
         let own = keys::load(options)?;
-        let trust = trust(options, &own, &provider, in_force)?;
+        let trust = Arc::new(trust(options, &own, &provider, in_force)?);
         let mut warnings = trust.anchors.warnings.clone();
         warnings.extend(trust.crls.warning(&trust.anchors));
-        let verifier = Arc::new(PeerVerifier::new(options, trust, &own)?);
+        warnings.extend(
+            in_force
+                .iter()
+                .flat_map(|old| trust.crls.rollbacks(&old.trust.crls)),
+        );
+        let verifier = Arc::new(PeerVerifier::new(options, &trust, &own)?);
         warnings.extend(own.iter().flat_map(|own| own.warnings.clone()));
         warnings.extend(pattern::check(options)?);
         let presented_chain = |purpose: Purpose| {
@@ -120,19 +147,23 @@ impl Material {
             server,
             client,
             client_without_alpn: Arc::new(client_without_alpn),
-            require_alpn: options.require_alpn,
             accept_absent_alpn: options.accept_absent_alpn,
             rekey_records: options.rekey_records,
             allowed: IdentityFilter::parse(&options.allowed_identities)?,
-            claims: ClaimRules::parse(&options.node_identities, &options.role_identities)?,
-            close_at_expiry: options.close_at_expiry,
-            clock: options.clock.clone(),
+            own_paths: own.iter().map(|own| expiry::periods(own, &trust)).collect(),
+            policy: Arc::new(Policy {
+                require_alpn: options.require_alpn,
+                claims: ClaimRules::parse(&options.node_identities, &options.role_identities)?,
+                close_at_expiry: options.close_at_expiry,
+                clock: options.clock.clone(),
+                by_name,
+                unsupported: own.into_iter().find_map(|own| own.unsupported),
+            }),
+            trust,
             verifier,
             client_certificate: dialling
                 .filter(|one| !listening.iter().any(|other| Arc::ptr_eq(one, other))),
             server_certificate: listening,
-            by_name,
-            unsupported: own.into_iter().find_map(|own| own.unsupported),
             warnings,
             is_partial: false,
         }))
@@ -141,23 +172,46 @@ impl Material {
     /// Reads only the CRLs again, for when a complete reload has failed. Returns a copy that also
     /// has the valid new ones, or `None` if there is none. No revocation is lifted.
     ///
+    /// If a new CRL admits peers that were refused, `new_trust` is called for options with the
+    /// trust store of the failed reload, which must accept those peers too.
+    ///
     /// # Errors
     /// If the clock cannot be read.
-    pub fn with_new_crls(&self) -> Result<Option<Arc<Self>>, Error> {
-        let Trust { anchors, crls, .. } = &self.verifier.trust;
-        let Some(crls) = crls.updated(anchors, self.now()?) else {
+    pub fn with_new_crls(
+        &self,
+        new_trust: impl FnOnce() -> Option<Options>,
+    ) -> Result<Option<Arc<Self>>, Error> {
+        let read_anchors = || {
+            let options = Options {
+                profile: self.trust.profile,
+                clock: self.policy.clock.clone(),
+                revocation_lists: self.trust.crls.sources(),
+                ..new_trust()?
+            };
+            Anchors::load(&options, &[], &self.trust.algorithms).ok()
+        };
+        let Some(trust) = partial_reload::with_new_crls(&self.trust, self.now()?, read_anchors)
+        else {
             return Ok(None);
         };
         let mut next = self.clone();
         next.is_partial = true;
-        Arc::make_mut(&mut next.verifier).trust.crls = crls;
+        next.trust = Arc::new(trust);
+        // Connections recognize their material by the address of its policy.
+        next.policy = Arc::new(Policy::clone(&self.policy));
+        Arc::make_mut(&mut next.verifier).trust = Arc::downgrade(&next.trust);
         for config in [&mut next.client, &mut next.client_without_alpn] {
             let mut config = Arc::make_mut(config).dangerous();
             config.set_certificate_verifier(next.verifier.clone());
         }
         if let Some(config) = &mut next.server {
             let provider = config.crypto_provider();
-            *config = server(&self.clock, provider, &next.verifier, self.by_name.clone())?;
+            *config = server(
+                &self.policy.clock,
+                provider,
+                &next.verifier,
+                self.policy.by_name.clone(),
+            )?;
         }
         Ok(Some(Arc::new(next)))
     }
@@ -169,18 +223,18 @@ impl Material {
 
     /// The periods of the CRLs that handshakes depend on.
     pub fn crl_periods(&self) -> Vec<CrlPeriod> {
-        self.verifier.trust.crls.periods()
+        self.trust.crls.periods()
     }
 
     /// The name of a trusted CA that the operating system trusts too, directly or through its
     /// issuer. This reads the system's store.
     pub fn system_ca(&self) -> Option<String> {
-        let trust = &self.verifier.trust;
+        let trust = &self.trust;
         Some(trust.anchors.system_ca(&trust.algorithms)?.subject())
     }
 
     fn now(&self) -> Result<UnixTime, rustls::Error> {
-        let now = self.clock.current_time();
+        let now = self.policy.clock.current_time();
         now.ok_or(rustls::Error::FailedToGetCurrentTime)
     }
 
@@ -197,10 +251,15 @@ impl Material {
         })
     }
 
+    /// For each of this node's certificates, its period and those of the CAs that it depends on.
+    pub fn own_paths(&self) -> &[Vec<CertificatePeriod>] {
+        &self.own_paths
+    }
+
     /// Whether peers without a certificate are allowed. They are not if `allowed_identities`,
     /// `node_identities` or `role_identities` is set.
     pub fn admits_unauthenticated(&self) -> bool {
-        !self.allowed.has_rules() && !self.claims.has_rules()
+        !self.allowed.has_rules() && !self.policy.claims.has_rules()
     }
 
     /// Verifies a chain of DER certificates, leaf first, as a handshake does, but without a host
@@ -229,13 +288,15 @@ impl Material {
         verify(Purpose::Client).or_else(|_| verify(Purpose::Server))
     }
 
-    /// Checks an established connection's leaf and issuers against this material's CRLs.
+    /// Checks an established connection's leaf and issuers against this material's CRLs. An expired
+    /// CRL, or a CA that is no longer trusted, does not end the connection.
     pub(crate) fn check_revocation(
         &self,
         leaf: &CertificateDer<'_>,
         issuers: &VerifiedIssuers,
     ) -> Result<(), Error> {
-        self.verifier.check_revocation(leaf, issuers)
+        let leaf = Certificate::parse(leaf).ok_or_else(malformed)?;
+        issuers.check(&leaf, &self.trust.crls)
     }
 
     /// A host name under which peers can verify this node's server certificate, if that is not
@@ -256,17 +317,6 @@ impl Material {
             .map(str::to_owned)
     }
 
-    /// Adds the likely reason to an alert from the peer, if this node's own certificate chain is
-    /// known to use an X.509 extension that webpki does not support.
-    pub(crate) fn explain(&self, error: Error) -> Error {
-        match &self.unsupported {
-            Some(reason) if error.is_peer_alert() && error.kind() == reason.kind() => {
-                error.with_details_of(reason.clone())
-            }
-            _ => error,
-        }
-    }
-
     /// Whether there is a server certificate, which accepting connections requires.
     pub fn can_listen(&self) -> bool {
         self.server.is_some()
@@ -278,7 +328,7 @@ impl fmt::Debug for Material {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Material")
             .field("can_listen", &self.can_listen())
-            .field("require_alpn", &self.require_alpn)
+            .field("require_alpn", &self.policy.require_alpn)
             .field("rekey_records", &self.rekey_records)
             .finish_non_exhaustive()
     }
@@ -290,14 +340,15 @@ fn trust(
     provider: &CryptoProvider,
     in_force: Option<&Material>,
 ) -> Result<Trust, Error> {
-    let in_force = in_force.map(|material| &material.verifier.trust.crls);
+    let in_force = in_force.map(|material| &material.trust.crls);
     let algorithms = provider.signature_verification_algorithms;
     let anchors = Anchors::load(options, own, &algorithms)?;
     Ok(Trust {
-        crls: Crls::load(options, &anchors, &algorithms, in_force)?,
+        crls: Crls::load(options, own, &anchors, &algorithms, in_force)?,
         anchors,
         algorithms,
         profile: options.profile,
+        transition: None,
     })
 }
 

@@ -5,24 +5,45 @@ use std::sync::Arc;
 
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::CertificateDer;
-use webpki::{Cert, CertRevocationList, EndEntityCert, Error as PathError, VerifiedPath};
+use webpki::{Cert, EndEntityCert, Error as PathError, VerifiedPath};
 
 use crate::anchors::{Anchors, Ca};
 use crate::certificate::{Certificate, Presented, malformed};
 use crate::config::{CHAIN_CERTIFICATES_MAX, CHAIN_NAMESAKES_MAX, Profile};
+use crate::coverage;
 use crate::error::{Error, ErrorKind};
 use crate::profile::{check_ca, check_issuer, check_version_and_strength};
-use crate::revocation::{self, Crls};
+use crate::revocation::Crls;
 use crate::unsupported;
 
 /// What a peer's certification path is verified against: trust store, CRLs, signature algorithms
 /// and certificate profile.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(crate) struct Trust {
     pub(crate) anchors: Anchors,
     pub(crate) crls: Crls,
     pub(crate) algorithms: WebPkiSupportedAlgorithms,
     pub(crate) profile: Profile,
+    /// A further condition, if a failed reload has added CRLs that admit more peers.
+    pub(crate) transition: Option<Box<Transition>>,
+}
+
+/// The two settings of which one must accept a peer, until a reload succeeds.
+#[derive(Debug)]
+pub(crate) struct Transition {
+    /// The old trust store and CRLs. Those that were renewed before they expired are replaced.
+    pub(crate) old: Trust,
+    /// The new trust store, if it can be read, with all CRLs.
+    pub(crate) new: Option<Trust>,
+}
+
+impl Transition {
+    fn check(&self, presented: &Presented<'_>) -> Result<(), Error> {
+        match (self.old.check(presented), &self.new) {
+            (Err(_), Some(new)) => new.check(presented).map(drop),
+            (outcome, _) => outcome.map(drop),
+        }
+    }
 }
 
 /// The CAs on the verified certification path of a peer's leaf. CRLs that are loaded later are
@@ -64,11 +85,15 @@ impl Trust {
     /// Checks a presented chain's issuer, signatures, validity periods and revocation. A pinned
     /// leaf, which is itself in the trust store, needs no issuer.
     pub(crate) fn check(&self, presented: &Presented<'_>) -> Result<VerifiedIssuers, Error> {
-        match presented.leaf.is_version_3() {
+        let issuers = match presented.leaf.is_version_3() {
             _ if self.anchors.is_pinned(presented.der) => self.check_pinned(presented),
             true => self.check_path(presented),
             false => self.check_version_1(presented),
+        }?;
+        if let Some(transition) = &self.transition {
+            transition.check(presented)?;
         }
+        Ok(issuers)
     }
 
     fn check_pinned(&self, presented: &Presented<'_>) -> Result<VerifiedIssuers, Error> {
@@ -148,21 +173,14 @@ impl Trust {
         let ca = self.anchors.ca_of(path.anchor());
         let ca = ca.ok_or_else(malformed)?;
         check_ca(self.profile, &ca.certificate, &parsed, presented)?;
-        let signers: Vec<_> = parsed.iter().chain([&ca.certificate]).collect();
-        let covered = self.check_crl_coverage(presented, path, &self.crls.of(&signers));
+        let below = [&presented.leaf].into_iter().chain(&parsed);
+        let certificates: Vec<_> = below.chain([&ca.certificate]).collect();
+        coverage::check(&self.crls, &certificates, presented.now)?;
         let issuers = VerifiedIssuers {
             intermediates,
             ca: Some(ca.clone()),
         };
-        // Repeat the revocation check with our own code, because webpki does not report which
-        // certificate was revoked, and does not check the trust anchor.
-        if matches!(covered, Ok(()) | Err(PathError::CertRevoked)) {
-            issuers.check(&presented.leaf, &self.crls)?;
-        }
-        covered.map_err(|error| {
-            let explained = self.crls.explain(&error, &signers, presented.now);
-            explained.unwrap_or_else(|| describe(&error, &presented.leaf))
-        })?;
+        issuers.check(&presented.leaf, &self.crls)?;
         Ok(issuers)
     }
 
@@ -171,35 +189,6 @@ impl Trust {
         check_issuer(&issuer)?;
         check_version_and_strength(self.profile, &issuer)?;
         Ok(issuer)
-    }
-
-    /// Checks that current CRLs cover every certificate on the path and revoke none.
-    ///
-    /// webpki uses only the first CRL with the issuer's name, which a renewed CA shares with the
-    /// old one. So the path is verified a second time, with only the CRLs that its own issuers
-    /// signed.
-    fn check_crl_coverage(
-        &self,
-        presented: &Presented<'_>,
-        path: &VerifiedPath<'_>,
-        crls: &[&CertRevocationList<'_>],
-    ) -> Result<(), PathError> {
-        if crls.is_empty() && !self.crls.is_mandatory {
-            return Ok(());
-        }
-        let options = revocation::path_options(crls, self.crls.is_mandatory)
-            .ok_or(PathError::UnknownRevocationStatus)?;
-        let intermediates: Vec<_> = path.intermediate_certificates().map(Cert::der).collect();
-        let again = path.end_entity().verify_for_usage(
-            self.algorithms.all,
-            std::slice::from_ref(path.anchor()),
-            &intermediates,
-            presented.now,
-            presented.purpose.key_usage(),
-            Some(options),
-            None,
-        );
-        again.map(|_| ())
     }
 
     /// Verifies an X.509 version 1 leaf, which OpenSSL issues when given no extensions. Nothing
@@ -215,8 +204,7 @@ impl Trust {
         check_issuer(&ca.certificate)?;
         check_ca(self.profile, &ca.certificate, &[], presented)?;
         leaf.check_validity(presented.now)?;
-        self.crls
-            .check_coverage(&[&ca.certificate], presented.now)?;
+        coverage::check(&self.crls, &[leaf, &ca.certificate], presented.now)?;
         let issuers = VerifiedIssuers::of(above);
         issuers.check(leaf, &self.crls)?;
         Ok(issuers)
@@ -276,7 +264,6 @@ fn describe(error: &PathError, leaf: &Certificate) -> Error {
         | PathError::PathLenConstraintViolated => untrusted(leaf),
         PathError::CertExpired { .. } => dated(ErrorKind::CertificateExpired),
         PathError::CertNotValidYet { .. } => dated(ErrorKind::CertificateNotYetValid),
-        PathError::CertRevoked => revocation::revoked(leaf),
         PathError::RequiredEkuNotFoundContext(_) => Error::with_detail(
             ErrorKind::WrongKeyUsage,
             "its extended key usage lacks the role",

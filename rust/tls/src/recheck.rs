@@ -39,17 +39,17 @@ impl Filter {
     /// Whether the connection was created from this very instance of `material`, and not from one
     /// loaded earlier or later.
     pub fn is_made_with(&self, material: &Arc<Material>) -> bool {
-        Arc::ptr_eq(&self.material, material)
+        Arc::ptr_eq(&self.policy, &material.policy)
     }
 
     /// The time until the peer's certificate expires. `None` unless `close_at_expiry` is set and
     /// the peer is authenticated.
     pub fn expires_in(&self) -> Option<Duration> {
-        if !self.material.close_at_expiry {
+        if !self.policy.close_at_expiry {
             return None;
         }
         let end = self.session()?.certificate_not_after?;
-        let now = self.material.clock.current_time()?;
+        let now = self.policy.clock.current_time()?;
         Some(Duration::from_secs(end.saturating_sub(now.as_secs())))
     }
 
@@ -63,7 +63,7 @@ impl Filter {
             Stage::Open(connection) => presented_names(connection),
             _ => Vec::new(),
         };
-        self.material.claims.check(node_id, roles, &names)
+        self.policy.claims.check(node_id, roles, &names)
     }
 
     /// Whether the handshake has authenticated the peer by a certificate.

@@ -1,25 +1,18 @@
 //! A node's certificate revocation lists: loading, updating and applying them.
-//!
-//! webpki checks revocation while it builds a certification path. It builds none for pinned leaves
-//! and X.509 version 1 leaves, so those are checked here.
 
-use std::cmp::Reverse;
+use std::cmp::Ordering;
 use std::sync::Arc;
 
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::UnixTime;
-use webpki::{
-    CertRevocationList, ExpirationPolicy, RevocationCheckDepth, RevocationOptions,
-    RevocationOptionsBuilder, UnknownStatusPolicy,
-};
 
 use crate::anchors::Anchors;
 use crate::certificate::Certificate;
 use crate::certificates::read_crls;
-use crate::config::{Options, Source};
+use crate::config::{CRL_BYTES_MAX, Options, Source};
 use crate::crl::Crl;
 use crate::error::{Error, ErrorKind};
-use crate::keys;
+use crate::keys::{self, Credentials};
 use crate::source::Content;
 
 const CRLS_OPTION: &str = "crl_paths";
@@ -29,7 +22,7 @@ const NAMED_CAS_MAX: usize = 4;
 /// The CRLs of one node.
 #[derive(Clone, Debug)]
 pub(crate) struct Crls {
-    /// The CRLs, sorted newest first, because webpki uses the first CRL that covers a certificate.
+    /// The CRLs, sorted newest first, because the first that covers a certificate must be current.
     crls: Vec<Arc<Crl>>,
     /// Each source, and whether it is the node's own rather than inherited.
     sources: Vec<(Source, bool)>,
@@ -52,10 +45,11 @@ pub struct CrlPeriod {
 }
 
 impl Crls {
-    /// Loads all CRLs. An expired one is an error unless it is `in_force` already: handshakes
-    /// enforce its expiry, so an error would only hold back the other files.
+    /// Loads all CRLs. An expired one is an error unless it has a successor, or is `in_force`
+    /// already: handshakes enforce its expiry, so an error would only hold back the other files.
     pub(crate) fn load(
         options: &Options,
+        credentials: &[Credentials],
         anchors: &Anchors,
         algorithms: &WebPkiSupportedAlgorithms,
         in_force: Option<&Self>,
@@ -68,15 +62,33 @@ impl Crls {
             is_mandatory: !options.revocation_lists.is_empty(),
             algorithms: *algorithms,
         };
-        let found = before.read(anchors, keys::now(options)?);
-        Ok(before.with(found.into_iter().collect::<Result<_, _>>()?))
+        let mut found: Vec<_> = before.read(anchors).collect::<Result<_, _>>()?;
+        // Peers usually share this node's issuers. Verify with those now, outside the event loop.
+        let issuers = credentials.iter().flat_map(|own| &own.chain()[1..]);
+        for ca in issuers.filter_map(|der| Certificate::parse(der)) {
+            for crl in &found {
+                crl.is_issued_by(&ca);
+            }
+        }
+        let now = keys::now(options)?;
+        found.sort_by(newest_first);
+        let mut crls: Vec<Arc<Crl>> = Vec::new();
+        for mut crl in found {
+            crl.is_leftover = crl.has_expired(now) && crls.iter().any(|new| new.may_succeed(&crl));
+            if crl.has_expired(now) && !crl.is_leftover && !before.contains(&crl) {
+                return Err(expired(&crl));
+            }
+            crls.push(Arc::new(crl));
+        }
+        Ok(before.with(crls))
     }
 
     /// Adds the valid CRLs that are new in the sources; `None` if there is none. An old CRL stays
     /// unless another includes it, so a missing or broken file lifts no revocation.
     pub(crate) fn updated(&self, anchors: &Anchors, now: UnixTime) -> Option<Self> {
-        let found: Vec<_> = self.read(anchors, now).into_iter().flatten().collect();
-        let new: Vec<_> = found.iter().filter(|crl| !self.contains(crl)).collect();
+        let found: Vec<_> = self.read(anchors).flatten().map(Arc::new).collect();
+        let is_new = |crl: &&Arc<Crl>| !crl.has_expired(now) && !self.contains(crl);
+        let new: Vec<_> = found.iter().filter(is_new).collect();
         let stays = |old: &&Arc<Crl>| {
             found.iter().any(|crl| crl.der == old.der) || !new.iter().any(|crl| crl.includes(old))
         };
@@ -84,31 +96,64 @@ impl Crls {
         (!new.is_empty()).then(|| self.with(all.cloned().collect()))
     }
 
+    /// These CRLs, with each unexpired one replaced by its newest successor in `later`.
+    pub(crate) fn renewed(&self, later: &Self, now: UnixTime) -> Self {
+        let renew = |old: &Arc<Crl>| {
+            let new = later
+                .iter()
+                .find(|new| !old.has_expired(now) && new.succeeds(old));
+            new.unwrap_or(old).clone()
+        };
+        self.with(self.iter().map(renew).collect())
+    }
+
+    /// Whether each of `others`, or a successor of it, is among these CRLs.
+    pub(crate) fn succeeds(&self, others: &Self) -> bool {
+        let is_later = |own: &Crl, other| newest_first(own, other).is_le() && own.succeeds(other);
+        (others.iter()).all(|other| {
+            self.iter()
+                .any(|own| Arc::ptr_eq(own, other) || is_later(own, other))
+        })
+    }
+
     /// Reads the sources, and returns a result for each CRL and for each unreadable source.
-    fn read(&self, anchors: &Anchors, now: UnixTime) -> Vec<Result<Arc<Crl>, Error>> {
+    fn read(&self, anchors: &Anchors) -> impl Iterator<Item = Result<Crl, Error>> {
         let read_source = |(source, is_own): &(Source, bool)| -> Result<Vec<_>, Error> {
-            let content = Content::read(source, CRLS_OPTION)?;
-            let parse = |der| {
-                let crl = Crl::parse(der, &content.name, anchors, &self.algorithms, *is_own);
-                let checked = crl.and_then(|crl| self.check_expiry(crl, now));
-                checked.map_err(|reason| content.error(reason))
+            let content = Content::read_up_to(source, CRLS_OPTION, CRL_BYTES_MAX)?;
+            let parse = |der| -> Result<Crl, String> {
+                let crl = Crl::parse(der, &content.name, &self.algorithms)?;
+                crl.check_signer(anchors, *is_own)?;
+                self.iter().for_each(|earlier| crl.learn_from(earlier));
+                Ok(crl)
             };
-            Ok(read_crls(&content)?.into_iter().map(parse).collect())
+            let parsed = read_crls(&content)?.into_iter().map(parse);
+            Ok(parsed
+                .map(|crl| crl.map_err(|reason| content.error(reason)))
+                .collect())
         };
         let all = self.sources.iter().map(read_source);
         all.flat_map(|found| found.unwrap_or_else(|error| vec![Err(error)]))
+    }
+
+    pub(crate) fn sources(&self) -> Vec<Source> {
+        self.sources
+            .iter()
+            .map(|(source, _)| source.clone())
             .collect()
     }
 
-    fn check_expiry(&self, crl: Crl, now: UnixTime) -> Result<Arc<Crl>, String> {
-        if crl.has_expired(now) && !self.contains(&crl) {
-            return Err(format!(
-                "holds a list of {} that expired at {}; fetch the next one, or remove a retired \
-                 CA from trust together with its list",
-                crl.issuer, crl.next_update
-            ));
-        }
-        Ok(Arc::new(crl))
+    /// The CRLs, newest first.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Arc<Crl>> {
+        self.crls.iter()
+    }
+
+    /// The CRLs that are newer than `crl`, which is one of these.
+    fn newer_than(&self, crl: &Arc<Crl>) -> impl Iterator<Item = &Arc<Crl>> {
+        self.iter().take_while(|other| !Arc::ptr_eq(other, crl))
+    }
+
+    fn has_successor(&self, crl: &Arc<Crl>) -> bool {
+        self.newer_than(crl).any(|new| new.succeeds(crl))
     }
 
     fn contains(&self, crl: &Crl) -> bool {
@@ -116,27 +161,44 @@ impl Crls {
     }
 
     fn with(&self, mut crls: Vec<Arc<Crl>>) -> Self {
-        crls.sort_by_key(|crl| Reverse(crl.this_update.to_unix_duration()));
+        crls.sort_by(|one, other| newest_first(one, other));
         Self {
             crls,
             ..self.clone()
         }
     }
 
-    /// The periods of the CRLs that have no successor.
+    /// The periods of the CRLs that have no successor. In doubt, only a leftover has one.
     pub(crate) fn periods(&self) -> Vec<CrlPeriod> {
-        let period = |(index, crl): (usize, &Arc<Crl>)| {
-            let has_successor = self.crls[..index]
-                .iter()
-                .any(|new| new.has_coverage_of(crl));
-            (!has_successor).then(|| CrlPeriod {
-                file: crl.file.clone(),
-                issuer: crl.issuer.clone(),
-                start: crl.this_update.to_unix_duration().as_secs(),
-                end: crl.next_update.to_unix_duration().as_secs(),
+        let is_needed = |crl: &&Arc<Crl>| {
+            let replaces = |new: &Arc<Crl>| new.has_coverage_of(crl).unwrap_or(crl.is_leftover);
+            !self.newer_than(crl).any(replaces)
+        };
+        let period = |crl: &Arc<Crl>| CrlPeriod {
+            file: crl.file.clone(),
+            issuer: crl.header.issuer.to_string(),
+            start: crl.header.this_update.to_unix_duration().as_secs(),
+            end: crl.header.next_update.to_unix_duration().as_secs(),
+        };
+        self.iter().filter(is_needed).map(period).collect()
+    }
+
+    /// A warning for each CRL of `before` whose place an older one has taken.
+    pub(crate) fn rollbacks(&self, before: &Self) -> Vec<String> {
+        let warning = |old: &Arc<Crl>| {
+            let replaces =
+                |new: &&Arc<Crl>| new.has_coverage_of(old).unwrap_or(new.file == old.file);
+            let new = self.iter().find(replaces)?;
+            (new.edition() < old.edition() && !before.has_successor(old)).then(|| {
+                format!(
+                    "{}: the revocation list of {} from {} is older than the one from {} that it \
+                     replaces, so certificates that were revoked in between are accepted again; \
+                     fetch the newest list",
+                    new.file, new.header.issuer, new.header.this_update, old.header.this_update
+                )
             })
         };
-        self.crls.iter().enumerate().filter_map(period).collect()
+        before.iter().filter_map(warning).collect()
     }
 
     /// A warning about the trusted CAs that lack a mandatory CRL. A CRL of an untrusted CA gets
@@ -162,61 +224,8 @@ impl Crls {
     }
 
     /// The CRLs signed by `issuer`, newest first.
-    fn by(&self, issuer: &Certificate) -> impl Iterator<Item = &Arc<Crl>> {
-        (self.crls.iter()).filter(|crl| crl.is_issued_by(issuer, &self.algorithms))
-    }
-
-    /// The CRLs signed by any of `issuers`, in webpki's form.
-    pub(crate) fn of(&self, issuers: &[&Certificate]) -> Vec<&CertRevocationList<'static>> {
-        let is_of = |crl: &&Arc<Crl>| {
-            issuers
-                .iter()
-                .any(|ca| crl.is_issued_by(ca, &self.algorithms))
-        };
-        self.crls
-            .iter()
-            .filter(is_of)
-            .map(|crl| &crl.content)
-            .collect()
-    }
-
-    /// Fails if the newest CRL of a CA is out of date, or is mandatory and missing. `cas` begins
-    /// with the leaf's issuer.
-    pub(crate) fn check_coverage(&self, cas: &[&Certificate], now: UnixTime) -> Result<(), Error> {
-        for (depth, ca) in cas.iter().enumerate() {
-            match self.by(ca).next() {
-                None if self.is_mandatory => return Err(missing(ca, depth)),
-                Some(crl) if crl.has_expired(now) => return Err(out_of_date(crl)),
-                _ => {}
-            }
-        }
-        Ok(())
-    }
-
-    /// Finds the CA for which webpki has missed a current CRL, since webpki does not name it.
-    pub(crate) fn explain(
-        &self,
-        error: &webpki::Error,
-        cas: &[&Certificate],
-        now: UnixTime,
-    ) -> Option<Error> {
-        // If each CA's newest CRL is current, the fault is in those that cover only a part.
-        let of_scoped = match error {
-            webpki::Error::CrlExpired { .. } => {
-                let mut all = cas.iter().flat_map(|ca| self.by(ca));
-                all.find(|crl| crl.has_expired(now))
-                    .map(|crl| out_of_date(crl))
-            }
-            webpki::Error::UnknownRevocationStatus => {
-                let scoped = cas
-                    .iter()
-                    .filter(|ca| self.by(ca).all(|crl| crl.is_scoped()));
-                let names: Vec<_> = scoped.map(|ca| ca.subject()).collect();
-                (!names.is_empty()).then(|| out_of_scope(&names.join(" or ")))
-            }
-            _ => return None,
-        };
-        self.check_coverage(cas, now).err().or(of_scoped)
+    pub(crate) fn by(&self, issuer: &Certificate) -> impl Iterator<Item = &Arc<Crl>> {
+        (self.crls.iter()).filter(|crl| crl.is_issued_by(issuer))
     }
 
     /// Fails if a CRL of its issuer revokes `certificate`. Without the `issuer` certificate, CRLs
@@ -228,9 +237,10 @@ impl Crls {
     ) -> Result<(), Error> {
         let name = certificate.issuer_content();
         let revokes = |crl: &Arc<Crl>| {
-            crl.content.issuer() == name
+            crl.header.issuer_content == name
                 && crl.lists(certificate.serial())
-                && issuer.is_none_or(|issuer| crl.is_issued_by(issuer, &self.algorithms))
+                && issuer.is_none_or(|issuer| crl.is_issued_by(issuer))
+                && !(crl.is_leftover && self.has_successor(crl))
         };
         match self.crls.iter().any(revokes) {
             true => Err(revoked(certificate)),
@@ -239,51 +249,21 @@ impl Crls {
     }
 }
 
-/// webpki options that require CRLs to be current and, if `is_mandatory`, to cover the whole path.
-pub(crate) fn path_options<'a>(
-    crls: &'a [&'a CertRevocationList<'a>],
-    is_mandatory: bool,
-) -> Option<RevocationOptions<'a>> {
-    let uncovered = match is_mandatory {
-        true => UnknownStatusPolicy::Deny,
-        false => UnknownStatusPolicy::Allow,
-    };
-    let builder = RevocationOptionsBuilder::new(crls).ok()?;
-    Some(
-        builder
-            .with_depth(RevocationCheckDepth::Chain)
-            .with_status_policy(uncovered)
-            .with_expiration_policy(ExpirationPolicy::Enforce)
-            .build(),
-    )
+fn newest_first(one: &Crl, other: &Crl) -> Ordering {
+    let end = |crl: &Crl| crl.header.next_update.to_unix_duration();
+    (other.edition(), end(other)).cmp(&(one.edition(), end(one)))
 }
 
-pub(crate) fn revoked(leaf: &Certificate) -> Error {
+fn expired(crl: &Crl) -> Error {
+    let reason = format!(
+        "holds a list of {} that expired at {}; fetch the next one, or remove a retired CA from \
+         trust together with its list",
+        crl.header.issuer, crl.header.next_update
+    );
+    Error::configuration(&crl.file, reason)
+}
+
+fn revoked(leaf: &Certificate) -> Error {
     let detail = format!("issued for {} by {}", leaf.subject(), leaf.issuer());
     Error::with_detail(ErrorKind::CertificateRevoked, detail)
-}
-
-/// The error for a CA without a CRL. `depth` CAs, which have theirs, lie between it and the leaf.
-fn missing(ca: &Certificate, depth: usize) -> Error {
-    let detail = format!("no revocation list covers what {} issued", ca.subject());
-    Error::with_detail(ErrorKind::BadCertificate, detail).with_remedy(match depth {
-        0 => "add that CA's list to the verifier's crl_paths (--crl)",
-        _ => {
-            "add that CA's list to the verifier's crl_paths (--crl), or trust only the CA below it"
-        }
-    })
-}
-
-fn out_of_scope(ca: &str) -> Error {
-    let detail = format!("the revocation lists of {ca} cover only other certificates");
-    Error::with_detail(ErrorKind::BadCertificate, detail).with_remedy(
-        "add the list from each CRL distribution point in the chain to the verifier's crl_paths \
-         (--crl)",
-    )
-}
-
-fn out_of_date(crl: &Crl) -> Error {
-    let detail = format!("the revocation list of {} is out of date", crl.issuer);
-    Error::with_detail(ErrorKind::BadCertificate, detail)
-        .with_remedy("fetch that CA's next list into the verifier's crl_paths (--crl)")
 }

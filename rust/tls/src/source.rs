@@ -29,11 +29,19 @@ pub(crate) struct Content {
 
 impl Content {
     pub(crate) fn read(source: &Source, option: &str) -> Result<Self, Error> {
+        Self::read_up_to(source, option, SOURCE_BYTES_MAX)
+    }
+
+    pub(crate) fn read_up_to(
+        source: &Source,
+        option: &str,
+        bytes_max: usize,
+    ) -> Result<Self, Error> {
         let name = name(source, option);
         let (bytes, mode) = match source {
             Source::Bytes(bytes) => (Zeroizing::new(bytes.clone()), None),
             Source::Path(path) => {
-                let read = read_file(path);
+                let read = read_file(path, bytes_max);
                 let (bytes, mode) = read.map_err(|why| Error::configuration(&name, why))?;
                 (bytes, Some(mode))
             }
@@ -41,8 +49,8 @@ impl Content {
         let content = Self { name, bytes, mode };
         match content.bytes.len() {
             0 => Err(content.error("is empty")),
-            1..=SOURCE_BYTES_MAX => Ok(content),
-            _ => Err(content.error(format!("is larger than {SOURCE_BYTES_MAX} bytes"))),
+            size if size <= bytes_max => Ok(content),
+            _ => Err(content.error(format!("is larger than {bytes_max} bytes"))),
         }
     }
 
@@ -75,13 +83,13 @@ pub(crate) fn name(source: &Source, option: &str) -> String {
 /// Reads a file and its permission bits, following symlinks. Only regular files are opened, because
 /// a pipe would block and a device may be endless. A file that changes during the read is an error,
 /// since the bytes could mix two versions.
-fn read_file(path: &Path) -> Result<(Zeroizing<Vec<u8>>, u32), String> {
+fn read_file(path: &Path, bytes_max: usize) -> Result<(Zeroizing<Vec<u8>>, u32), String> {
     let text = |error: io::Error| error.to_string();
     check_regular(&path.metadata().map_err(text)?)?;
     let mut file = File::open(path).map_err(text)?;
     let before = file.metadata().map_err(text)?;
     check_regular(&before)?;
-    let bytes = read_capped(&mut file, &before).map_err(text)?;
+    let bytes = read_capped(&mut file, &before, bytes_max).map_err(text)?;
     let after = file.metadata().map_err(text)?;
     let state = |of: &Metadata| (of.len(), of.mtime(), of.mtime_nsec());
     if state(&before) != state(&after) {
@@ -100,8 +108,12 @@ fn check_regular(metadata: &Metadata) -> Result<(), String> {
 
 /// Reads at most one byte past the size limit, so that the caller can detect an oversized file. The
 /// buffer is allocated once, because reallocation would leave copies that are not zeroized.
-fn read_capped(file: &mut File, metadata: &Metadata) -> io::Result<Zeroizing<Vec<u8>>> {
-    let most = SOURCE_BYTES_MAX + 1;
+fn read_capped(
+    file: &mut File,
+    metadata: &Metadata,
+    bytes_max: usize,
+) -> io::Result<Zeroizing<Vec<u8>>> {
+    let most = bytes_max + 1;
     let expected = usize::try_from(metadata.len()).unwrap_or(most).min(most);
     let mut bytes = Zeroizing::new(Vec::with_capacity(expected + 1));
     file.take(expected as u64).read_to_end(&mut bytes)?;

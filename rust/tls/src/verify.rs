@@ -5,10 +5,12 @@
 //! key, which rustls requests through `verify_tls13_signature`.
 
 use std::net::IpAddr;
+use std::sync::{Arc, Weak};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{
-    verify_tls12_signature, verify_tls13_signature, verify_tls13_signature_with_raw_key,
+    WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
+    verify_tls13_signature_with_raw_key,
 };
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -27,7 +29,11 @@ use crate::verifier_state;
 /// The certificate verifier for both TLS roles.
 #[derive(Clone, Debug)]
 pub(crate) struct PeerVerifier {
-    pub(crate) trust: Trust,
+    /// rustls keeps the verifier as long as a connection, which must not keep replaced CRLs in
+    /// memory. The `Material` owns them.
+    pub(crate) trust: Weak<Trust>,
+    algorithms: WebPkiSupportedAlgorithms,
+    profile: Profile,
     allowed: IdentityFilter,
     /// The SPIFFE trust domain required of peers, unless `allowed_identities` has an allow pattern.
     domain: Option<String>,
@@ -36,11 +42,17 @@ pub(crate) struct PeerVerifier {
 }
 
 impl PeerVerifier {
-    pub(crate) fn new(options: &Options, trust: Trust, own: &[Credentials]) -> Result<Self, Error> {
+    pub(crate) fn new(
+        options: &Options,
+        trust: &Arc<Trust>,
+        own: &[Credentials],
+    ) -> Result<Self, Error> {
         let allowed = IdentityFilter::parse(&options.allowed_identities)?;
         Ok(Self {
             domain: domain(options, &allowed, own)?,
-            trust,
+            trust: Arc::downgrade(trust),
+            algorithms: trust.algorithms,
+            profile: trust.profile,
             client_auth: match allowed.has_rules() || has_claim_rules(options) {
                 // Identity rules make client certificates mandatory, because a peer without a
                 // certificate has no names to check.
@@ -57,10 +69,11 @@ impl PeerVerifier {
         presented: &Presented<'_>,
         name: Option<&ServerName<'_>>,
     ) -> Result<VerifiedIssuers, Error> {
-        let issuers = self.trust.check(presented)?;
-        check_leaf(self.trust.profile, &presented.leaf, presented.purpose)?;
+        let trust = self.trust.upgrade().ok_or(ErrorKind::UntrustedIssuer)?;
+        let issuers = trust.check(presented)?;
+        check_leaf(self.profile, &presented.leaf, presented.purpose)?;
         if let Some(name) = name
-            && !self.trust.anchors.is_pinned(presented.der)
+            && !trust.anchors.is_pinned(presented.der)
         {
             self.check_name(presented, name)?;
         }
@@ -68,19 +81,8 @@ impl PeerVerifier {
         Ok(issuers)
     }
 
-    /// Checks a verified leaf and its `issuers` for revocation only. An expired CRL or a CA removed
-    /// from the trust store does not end an established connection.
-    pub(crate) fn check_revocation(
-        &self,
-        leaf: &CertificateDer<'_>,
-        issuers: &VerifiedIssuers,
-    ) -> Result<(), Error> {
-        let leaf = Certificate::parse(leaf).ok_or_else(malformed)?;
-        issuers.check(&leaf, &self.trust.crls)
-    }
-
     fn check_name(&self, presented: &Presented<'_>, name: &ServerName<'_>) -> Result<(), Error> {
-        let is_compared = match self.trust.profile {
+        let is_compared = match self.profile {
             Profile::Spiffe => false,
             Profile::Zeebe => self.verify_hostname && presented.leaf.has_names(),
             Profile::Standard | Profile::Strict | Profile::Grpcio => self.verify_hostname,
@@ -139,7 +141,7 @@ impl PeerVerifier {
         der: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let algorithms = &self.trust.algorithms;
+        let algorithms = &self.algorithms;
         match Certificate::parse(der).filter(|leaf| !leaf.is_version_3()) {
             Some(old) => {
                 verify_tls13_signature_with_raw_key(message, &old.key_der(), signed, algorithms)
@@ -223,7 +225,7 @@ impl ServerCertVerifier for PeerVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, certificate, signed, &self.trust.algorithms)
+        verify_tls12_signature(message, certificate, signed, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -236,7 +238,7 @@ impl ServerCertVerifier for PeerVerifier {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.trust.algorithms.supported_schemes()
+        self.algorithms.supported_schemes()
     }
 }
 
@@ -271,7 +273,7 @@ impl ClientCertVerifier for PeerVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, certificate, signed, &self.trust.algorithms)
+        verify_tls12_signature(message, certificate, signed, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -284,6 +286,6 @@ impl ClientCertVerifier for PeerVerifier {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.trust.algorithms.supported_schemes()
+        self.algorithms.supported_schemes()
     }
 }

@@ -1,5 +1,6 @@
 //! Revoked certificates, and expired, forged or scoped CRLs.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use rcgen::{
@@ -256,4 +257,44 @@ fn scoped_crl_covers_only_certificates_with_its_distribution_point() {
             .cause()
             .contains("CN=ca cover only other")
     );
+}
+
+#[test]
+fn established_connections_keep_no_crls_in_memory() {
+    let ca = Ca::new("ca");
+    let material = load(&verifying(&ca.issue(), vec![ca.revoke(&current())]));
+    let _pair = Pair::established(&material, &material);
+    assert_eq!(Arc::strong_count(&material), 1);
+}
+
+#[test]
+fn after_a_failed_reload_the_successor_of_an_expired_crl_needs_the_new_trust() {
+    let (ca, other) = (Ca::new("ca"), Ca::new("other"));
+    let path = std::env::temp_dir().join(format!("ztransport-{}.crl", std::process::id()));
+    let publish = |years| {
+        let Source::Bytes(bytes) = &ca.revoke(&crl(years)) else {
+            unreachable!()
+        };
+        std::fs::write(&path, bytes).unwrap();
+    };
+    let (clock, now) = manual_clock(1_000_000_000);
+    publish((2000, 2002));
+    let in_force = load(&Options {
+        clock,
+        ..verifying(&ca.issue(), vec![Source::Path(path.clone())])
+    });
+    publish((2001, 3000));
+    let chain = [pem::parse(ca.issue().leaf).unwrap().into_contents()];
+    let admits = |trusted: &Ca| {
+        let options = Options {
+            trust: vec![trusted.trust()],
+            ..Options::default()
+        };
+        let next = in_force.with_new_crls(|| Some(options)).unwrap().unwrap();
+        next.verify_chain(&chain).is_ok()
+    };
+    assert!(admits(&other));
+    now.store(1_100_000_000, Ordering::Relaxed);
+    assert!(admits(&ca) && !admits(&other));
+    std::fs::remove_file(&path).unwrap();
 }
