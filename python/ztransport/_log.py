@@ -51,6 +51,8 @@ SLOW: Final = (
     " and move long work to a thread (to_thread)"
 )
 
+GOSSIP_SUBJECT: Final = "zt/gossip"
+
 UNTAKEN: Final = (
     "one-way messages on %r from %s are dropped: nothing handles them; correct the subject, or"
     " handle or subscribe to it"
@@ -118,7 +120,11 @@ class Log:
 
     def untaken(self, subject: str, sender: str | None) -> None:
         """Log that a peer's one-way messages are dropped, for lack of a handler or subscription."""
-        self._peers.write(logging.WARNING, (UNTAKEN, subject, sender), subject)
+        if subject == GOSSIP_SUBJECT:  # Members keep sending until they learn of a departure.
+            parts = "gossip from %s is dropped: this node is not a member", sender
+            self._members.write(logging.INFO, parts, subject)
+        else:
+            self._peers.write(logging.WARNING, (UNTAKEN, subject, sender), subject)
 
     def abandoned(self, subject: str) -> None:
         """Log that a one-way message is lost, because its handler's task ended before it did."""

@@ -231,3 +231,9 @@ def test_the_end_of_an_outage_is_a_warning_and_is_counted(caplog):
     log.came("client", "server", None)
     assert caplog.text.count("client: server is reachable again") == 1
     assert log.outages_ended == {"client": 1}
+
+
+def test_gossip_for_a_node_that_has_left_causes_no_warning(caplog):
+    caplog.set_level(logging.INFO)
+    Log(ManualTimer()).untaken("zt/gossip", "b")
+    assert [record.levelname for record in caplog.records] == ["INFO"]
