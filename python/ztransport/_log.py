@@ -58,6 +58,11 @@ UNTAKEN: Final = (
     " handle or subscribe to it"
 )
 
+QUERY_RESET: Final = (
+    "a dropped stream on %r was reset, because a new call needed its slot: close a stream when you"
+    " stop reading it. Further resets are not logged"
+)
+
 STREAMS_OUTLAST: Final = (
     "%s: drain() timed out after %g s with %d streams still open: leave the blocks of streams and "
     "of pubsub.subscribe before you drain"
@@ -153,6 +158,11 @@ class Log:
         """Log that a stream which the program has dropped ends with unacknowledged messages."""
         text = "a dropped stream on %r ends with %d messages unacknowledged: %s"
         self._peers.write(logging.WARNING, (text, subject, count, why), (subject, text))
+
+    def query_reset(self, subject: str) -> None:
+        """Log that a partly read, dropped stream has given up its slot."""
+        with suppress(Exception):  # Log handlers are application code, and may raise.
+            _logger.warning(QUERY_RESET, subject)
 
     def undelivered(self, subject: str, count: int, reason: str) -> None:
         """Log one-way messages that were waiting to be forwarded when their next hop failed."""

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from ztransport._backends import base as _loop
 from ztransport._core.stream import NO_PAYLOAD, Stream
+from ztransport._core.stream_slots import StreamSlots
 from ztransport._errors import Error
 
 if TYPE_CHECKING:
@@ -29,6 +30,7 @@ class DroppedStreams:
 
     def __init__(self, loop: _loop.Loop, limits: Limits) -> None:
         self._loop, self._limits = loop, limits
+        self.slots = StreamSlots(loop)
         self._discarded: dict[PeerHandle, dict[Stream, int]] = {}
         """The uploads that are kept, with the number of messages that each has discarded."""
 
@@ -40,6 +42,7 @@ class DroppedStreams:
         if is_finished is None or stream.sent_count <= opening:
             stream._release()
         elif is_finished:
+            self.slots.add(stream)
             self._loop.begin(functools.partial(self._keep, stream))
         else:
             self._release(stream, "call finish() before you drop an upload")
@@ -62,7 +65,8 @@ class DroppedStreams:
             del counts[stream]
             if not counts:
                 del self._discarded[peer]
-            self._release(stream, why)
+            if self.slots.remove(stream):
+                self._release(stream, why)
 
     async def _wait_for_handler(self, stream: Stream, counts: dict[Stream, int]) -> None:
         """Discard a handler's messages until it has ended, or stays blocked by a full window.
@@ -83,6 +87,7 @@ class DroppedStreams:
                 size >= size_max or self._has_used_its_share(counts[stream], counts)
             ):
                 return
+            self.slots.yield_to_requests(stream)
             waiter = stream._acknowledged(stream.acknowledged_count + 1)
             if waiter is None or await driver.wait_bounded(waiter, DISCARD_SECONDS, shield=False):
                 size, active_at = 0, driver.now()

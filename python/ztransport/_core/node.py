@@ -125,7 +125,7 @@ class Node(Rotating):
             loop.engine,
             peer_class=_peer_class(_loop.running()),
             stream_class=Stream,
-            close_dropped=DroppedStreams(loop, settings.limits).close,
+            dropped_streams=DroppedStreams(loop, settings.limits),
             material=None if rotation is None else rotation.material,
             limits=settings.limits.by_name(),
             **settings.native,

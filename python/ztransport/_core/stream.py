@@ -13,7 +13,7 @@ from typing import Any, Final, Generic, Self, TypeVar, overload
 from ztransport._backends import base as _loop
 from ztransport._core import parts as _parts
 from ztransport._core.sending import pause_if_due, wait_in_queue
-from ztransport._errors import Closed, ConfigurationError, Error, NotSupported
+from ztransport._errors import Closed, ConfigurationError, Error, LimitExceeded, NotSupported
 from ztransport._types import Payload
 from ztransport._ztransport import Notifier, PeerHandle, StreamCore
 from ztransport.config import check_seconds
@@ -53,7 +53,8 @@ class Stream(StreamCore):
     gRPC server is cancelled unless the server has ended it.
 
     A stream that nothing refers to any more acknowledges nothing more, and is closed. If this side
-    has sent messages and finished, that waits until the handler has ended.
+    has sent messages and finished, that waits until the handler has ended. A partly read response
+    to a single message ends sooner if a new stream needs its slot.
     """
 
     __slots__ = (
@@ -96,10 +97,14 @@ class Stream(StreamCore):
             await pause_if_due(peer._engine)
         if peer._is_grpc_server:
             self._begin_call(self.payload is not NO_PAYLOAD, getattr(self, "_call_timeout", None))
-        if not self._open():
-            await wait_in_queue(
-                self._opening_ticket(), self._open, getattr(self, "_open_timeout", None)
-            )
+        try:
+            if self._open():
+                return self
+        except LimitExceeded as error:
+            if error._limit != "streams_max":
+                raise
+        timeout = getattr(self, "_open_timeout", None)
+        await self._dropped_streams.slots.open(self, self._open, timeout)
         return self
 
     def _on_refused(self, error: Error) -> None:
@@ -122,7 +127,7 @@ class Stream(StreamCore):
         if not self._open_again():
             deadline = self.deadline
             left = None if deadline is None else max(0.0, deadline - _loop.running().now())
-            await wait_in_queue(self._opening_ticket(), self._open_again, left)
+            await self._dropped_streams.slots.open(self, self._open_again, left)
 
     async def wait_headers(self) -> tuple[tuple[str, bytes], ...]:
         """Wait for a gRPC server's `headers`, and return them. Call it in the task that reads.

@@ -504,6 +504,13 @@ impl<O: Os> Engine<O> {
         self.turn.calls.has_waiting(peer)
     }
 
+    /// The connection on which new calls to the peer start.
+    #[must_use]
+    pub fn current_connection(&self, peer: PeerKey) -> Option<ConnectionKey> {
+        let turn = &self.turn;
+        turn.peers.open_connection(&turn.connections, peer).ok()
+    }
+
     /// Whether a call to the peer would start now, without waiting for another to end.
     #[must_use]
     pub fn has_capacity(&self, peer: PeerKey) -> bool {

@@ -175,6 +175,15 @@ impl Streams {
         Some(id)
     }
 
+    /// Whether we have reset one of our streams, whose slot the peer's response will free (W-37).
+    pub(crate) fn is_freeing_slot(&self) -> bool {
+        self.ours
+            .slots
+            .iter()
+            .flatten()
+            .any(|slot| slot.stream.reset_sent)
+    }
+
     /// Whether an id belongs to streams that the peer opens.
     #[must_use]
     pub(crate) const fn is_theirs(&self, id: u64) -> bool {

@@ -49,7 +49,7 @@ impl NodeCore {
 
     /// Opens a node in the engine.
     #[staticmethod]
-    #[pyo3(signature = (engine, *, cluster, node_id, advertise, roles, limits, material, peer_class, stream_class, close_dropped, handler_budget_ms, expose_errors, accept, dial, protocols, zeebe_compression))]
+    #[pyo3(signature = (engine, *, cluster, node_id, advertise, roles, limits, material, peer_class, stream_class, dropped_streams, handler_budget_ms, expose_errors, accept, dial, protocols, zeebe_compression))]
     #[expect(
         clippy::too_many_arguments,
         reason = "they are keyword arguments in Python"
@@ -65,7 +65,7 @@ impl NodeCore {
         material: Option<&Bound<'_, Material>>,
         peer_class: Py<PyAny>,
         stream_class: Py<PyAny>,
-        close_dropped: Py<PyAny>,
+        dropped_streams: Py<PyAny>,
         handler_budget_ms: u64,
         expose_errors: bool,
         accept: Option<&str>,
@@ -94,7 +94,7 @@ impl NodeCore {
             counters: Counters::default(),
             peer_class,
             stream_class,
-            close_dropped,
+            dropped_streams,
             handler_budget_ns: handler_budget_ms.saturating_mul(1_000_000),
             node_id: node_id.clone(),
             handler_bytes_max,

@@ -4,6 +4,8 @@
 //! The connection never queues a refused message. It records only the subject or stream (the
 //! "flow") and the message's size; the caller keeps the message and sends it again after the event.
 
+use std::collections::BTreeSet;
+
 use super::Connection;
 use crate::event::{Event, SendError};
 use crate::flow_control::{Blocked, Claim, Flow, Limit, Need, Sender, Waiters, Window};
@@ -23,6 +25,8 @@ pub(super) struct Blocking {
     /// Whether we have sent a BLOCKED frame, which asks the peer for flow-control credit, since its
     /// last CREDIT frame arrived.
     pub(super) has_sent_blocked: bool,
+    /// The subjects on which a stream can open only after one of our streams has closed.
+    openers: BTreeSet<u16>,
     last: Blocked,
 }
 
@@ -122,7 +126,32 @@ impl Connection {
         if sent.must_send_blocked(window) {
             self.send_blocked();
         }
+        match flow {
+            Flow::Opening(subject)
+                if !self
+                    .held_by_peer
+                    .allows_opening(Claim::opening(bytes), self.peer.shares()) =>
+            {
+                self.block_opening(subject, Limit::Openings)
+            }
+            _ => SendError::NoCredit,
+        }
+    }
+
+    /// Refuses to open a stream on `subject` until one of our streams has closed.
+    pub(super) fn block_opening(&mut self, subject: u16, limit: Limit) -> SendError {
+        self.blocking.openers.insert(subject);
+        self.blocking.last = Blocked {
+            limit,
+            subject: Some(subject),
+        };
         SendError::NoCredit
+    }
+
+    pub(super) fn wake_openers(&mut self) {
+        while let Some(subject) = self.blocking.openers.pop_first() {
+            self.pending.push(Event::SubjectCredit { subject });
+        }
     }
 
     fn enqueue(&mut self, flow: Flow, bytes: usize) -> Need {

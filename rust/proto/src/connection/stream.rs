@@ -9,7 +9,7 @@ use crate::assembly::Key;
 use crate::error::{Error, Reason};
 use crate::event::{Body, Event, SendError};
 use crate::fault::{FaultCode, Retry};
-use crate::flow_control::{Flow, cost};
+use crate::flow_control::{Flow, Limit, cost};
 use crate::frame::{Header, Kind, LAST, METADATA, REFUSED, read_reason, reason_body};
 use crate::hello::STREAM_REFUSAL;
 use crate::lanes::message_fields;
@@ -170,6 +170,9 @@ impl Connection {
             .remove(id, &mut self.held_by_peer, &mut self.held_locally);
         self.reports.flows.remove(&Flow::Stream(id));
         self.unblock(Flow::Stream(id));
+        if !self.streams.is_theirs(id) {
+            self.wake_openers();
+        }
     }
 
     /// Removes a stream if both sides have ended it, and have returned flow-control credit for all
@@ -221,7 +224,10 @@ impl Connection {
         self.check_flow(Flow::Opening(subject), bytes)?;
         let subject = self.assign_number(subject)?;
         let Some(id) = self.streams.open(self.peer.streams_max) else {
-            return Err(SendError::Limit("streams_max"));
+            return Err(match self.streams.is_freeing_slot() {
+                true => self.block_opening(subject, Limit::Streams),
+                false => SendError::Limit("streams_max"),
+            });
         };
         self.hold_opening(id, bytes);
         let flags = LAST | if metadata.is_empty() { 0 } else { METADATA };

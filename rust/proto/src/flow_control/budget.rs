@@ -221,6 +221,12 @@ impl Held {
         self.release_messages(cost);
     }
 
+    /// Whether the opening payloads of open streams leave space for another.
+    #[inline]
+    pub(crate) const fn allows_opening(&self, claim: Claim, shares: Shares) -> bool {
+        self.openings + claim.cost <= shares.openings()
+    }
+
     /// Whether the sender may send another one-way or stream message: it must leave other subjects
     /// and streams their fair share of the byte budget, and leave the part reserved for higher
     /// priorities.
@@ -228,7 +234,7 @@ impl Held {
     #[must_use]
     pub(crate) const fn allows_message(&self, claim: Claim, shares: Shares) -> bool {
         let is_opening = matches!(claim.priority, Priority::Opening);
-        (!is_opening || self.openings + claim.cost <= shares.openings())
+        (!is_opening || self.allows_opening(claim, shares))
             && claim.fits(self.messages, shares.messages(), shares)
             && self.allows_request(claim, shares)
     }

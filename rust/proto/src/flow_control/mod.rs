@@ -82,6 +82,10 @@ pub enum Limit {
     HandlerBytes,
     /// The number of concurrent calls at a gRPC server.
     Calls,
+    /// The number of open streams, of which one was reset and ends when the peer responds.
+    Streams,
+    /// The part of the connection's bytes that the opening payloads of open streams may hold.
+    Openings,
     /// The size of the send buffer, which fills when the peer does not read.
     SendBuffer,
     /// There is no connection on which a new call or message may start.
@@ -95,13 +99,14 @@ impl Limit {
     pub const fn name(self) -> &'static str {
         match self {
             // Alerts select this label for every wait for bytes.
-            Self::ConnectionBytes | Self::Window => "connection_bytes_max",
+            Self::ConnectionBytes | Self::Window | Self::Openings => "connection_bytes_max",
             Self::RequestCount => "request_window_count",
             Self::SubjectCount => "subject_window_count",
             Self::StreamCount => "stream_window_count",
             Self::Subjects => "subjects_max",
             Self::HandlerBytes => "handler_bytes_max",
             Self::Calls => "grpc_calls_max",
+            Self::Streams => "streams_max",
             Self::SendBuffer => "send_buffer",
             Self::Connection => "connection",
         }

@@ -28,8 +28,8 @@ pub(crate) struct NodeEntry {
     pub(crate) peer_class: Py<PyAny>,
     /// The Python class to instantiate for streams that peers open.
     pub(crate) stream_class: Py<PyAny>,
-    /// `close_dropped(stream)` ends a stream that the program no longer refers to.
-    pub(crate) close_dropped: Py<PyAny>,
+    /// The `DroppedStreams`, which ends the streams that the program no longer refers to.
+    pub(crate) dropped_streams: Py<PyAny>,
     /// Calls of a synchronous handler that take longer than this are counted and logged.
     pub(crate) handler_budget_ns: u64,
     pub(crate) handler_bytes_max: u64,

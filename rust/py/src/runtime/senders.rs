@@ -91,6 +91,12 @@ impl Senders {
             .unwrap_or_default()
     }
 
+    /// Whether the tasks that open a stream are blocked until the application ends another.
+    pub(crate) fn awaits_stream_end(&self, flow: &Flow) -> bool {
+        let blocked = self.queues.get(flow).filter(|queue| queue.is_blocked);
+        blocked.is_some_and(|queue| matches!(queue.limit, Limit::Calls | Limit::Openings))
+    }
+
     /// Whether a task may try to send now: its subject or stream is not blocked, and no task is
     /// ahead of it in the queue. `ticket` is its place there, or `None` if it has not queued yet.
     pub(crate) fn take_turn(&mut self, flow: &Flow, ticket: Option<u64>) -> bool {

@@ -32,9 +32,9 @@ pub(crate) fn close(stream: &Bound<'_, StreamCore>) -> PyResult<()> {
     if !own.is_left_open() {
         return Ok(());
     }
-    let node = own.peer_handle().node;
-    let close = (own.engine()).with_node(py, node, |node| node.close_dropped.clone_ref(py))?;
-    close.map_or(Ok(()), |close| close.call1(py, (stream,)).map(drop))
+    own._dropped_streams(py)?.map_or(Ok(()), |all| {
+        all.call_method1(py, "close", (stream,)).map(drop)
+    })
 }
 
 /// Makes the connection hold a dropped stream until it has ended, and applies the events that it

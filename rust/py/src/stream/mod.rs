@@ -516,7 +516,36 @@ impl StreamCore {
         self.state.lock().ledger.taken()
     }
 
-    /// Passes a dropped stream to its node's `close_dropped`, unless it has ended meanwhile.
+    /// The node's `DroppedStreams`; `None` if the node has closed.
+    #[getter]
+    fn _dropped_streams(&self, py: Python<'_>) -> PyResult<Option<Py<PyAny>>> {
+        let node = self.peer_handle().node;
+        self.engine()
+            .with_node(py, node, |node| node.dropped_streams.clone_ref(py))
+    }
+
+    /// Whether this stream cannot open until another stream to its peer ends.
+    #[getter]
+    fn _awaits_stream_end(&self, py: Python<'_>) -> PyResult<bool> {
+        let flow = Flow::Opening(
+            self.current_peer(py).get().peer(),
+            self.name(py).to_str()?.into(),
+        );
+        self.engine()
+            .with(py, |core| core.senders.awaits_stream_end(&flow))
+    }
+
+    /// Whether the stream is on the connection that its peer's new streams use.
+    #[getter]
+    fn _is_on_current_connection(&self, py: Python<'_>) -> PyResult<bool> {
+        let (peer, key) = (self.current_peer(py).get().peer(), self.state.lock().key);
+        let current = self
+            .engine()
+            .with(py, |core| core.engine.current_connection(peer))?;
+        Ok(key.is_some_and(|(connection, _)| Some(connection) == current))
+    }
+
+    /// Passes a dropped stream to its node's `DroppedStreams`, unless it has ended meanwhile.
     fn _close_dropped(slf: &Bound<'_, Self>) -> PyResult<()> {
         dropped::close(slf)
     }
