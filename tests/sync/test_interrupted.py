@@ -4,6 +4,7 @@ import itertools
 import queue
 import signal
 import sys
+import threading
 from contextlib import suppress
 
 import pytest
@@ -153,6 +154,27 @@ def test_parts_that_an_interruption_kept_from_their_reader_are_not_acknowledged(
             stream.finish()
             interrupt_at_its_result(stream.receive_parts)
         assert outcomes.get(timeout=HANG_SECONDS)
+
+
+def test_nothing_writes_to_the_target_of_parts_after_an_interruption():
+    def allocate(_):
+        has_begun.set()
+        has_raised.wait(0.05)
+        return target
+
+    target, has_begun, has_raised = bytearray(200_000), threading.Event(), threading.Event()
+    with connected() as (node, peer):
+        node.handle_stream("parts", lambda stream: stream.send_parts([b"x" * len(target)]))
+        with peer.open_stream("parts") as stream:
+            with pytest.raises(Interrupted):
+                interrupted(
+                    lambda: stream.receive_parts(allocate=allocate),
+                    lambda name: name == "_get" and has_begun.wait(HANG_SECONDS),
+                )
+            written = target.count(b"x")
+            has_raised.set()
+            shared_loop().call(int)
+            assert target.count(b"x") == written
 
 
 def test_an_interrupted_read_takes_no_member_event():

@@ -537,7 +537,14 @@ class Stream(Block[awaited.Stream]):
         """
         unit = Unit(self._opened)
         receive = functools.partial(unit.receive, bytes_max, allocate)
-        return take_in_loop(self._loop, receive, lambda _: unit.put_back())
+        try:
+            return take_in_loop(self._loop, receive, lambda _: unit.put_back())
+        except BaseException:
+            if allocate is not bytearray:
+                # The loop writes to the program's buffers until it has seen the interruption.
+                with suppress(Error):
+                    self._loop.call(lambda: None)
+            raise
 
     def send_nowait(self, payload: Payload) -> None:
         """Send a message without waiting.
