@@ -192,8 +192,7 @@ impl<O: Os> Engine<O> {
     /// Reports the outcome of a busy poll to the idle strategy: its duration, and whether it found
     /// work.
     pub fn note_spin(&mut self, nanos: u64, found: bool) {
-        let draw = self.turn.connections.reactor.random_below(u64::MAX);
-        self.turn.idle.note_spin(nanos, found, draw);
+        self.turn.note_spin(nanos, found);
     }
 
     /// Whether the event loop must schedule a flush, because output was queued while the engine was

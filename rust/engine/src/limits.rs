@@ -113,19 +113,23 @@ pub const PING_PONG_GAP_NANOS_MAX: u64 = 250_000;
 /// After this many loop iterations with one message each, traffic counts as ping-pong and busy
 /// polling starts.
 pub const PING_PONG_TURNS_MIN: u32 = 16;
-/// After a busy poll that found no work, polling pauses for a random number of loop iterations.
-/// This is the initial upper bound of that number. With 1, only the iteration of the failure goes
-/// without polling.
+/// After a failed busy poll, polling pauses until the connection's count of round trips is a
+/// multiple of a period. This is the initial period, which doubles with each failure. With 1, only
+/// the iteration of the failure goes without polling.
 pub const PING_PONG_BACKOFF_TURNS_MIN: u32 = 1;
-/// The maximum number of loop iterations for which busy polling pauses after a poll that found no
-/// work. The bound of the pause doubles with each failure, up to this value.
+/// The period of the backoff stops doubling at this value for `PING_PONG_PLATEAU_RETRIES` failures.
+/// On a busy host, a peer often wakes too late for a poll, so starting takes several attempts.
+pub const PING_PONG_PLATEAU_TURNS: u32 = 64;
+/// The number of extra attempts with the period `PING_PONG_PLATEAU_TURNS`.
+pub const PING_PONG_PLATEAU_RETRIES: u32 = 16;
+/// The maximum period of the backoff. It bounds the cost where polls never succeed, as when both
+/// sides share a core.
 pub const PING_PONG_BACKOFF_TURNS_MAX: u32 = 1_024;
 /// The tolerance for busy polls that find work later than `PING_PONG_FAST_NANOS_MAX`. Each such
 /// poll costs 2 points of this budget, and a faster one restores 1. At 0, busy polling pauses as if
 /// a poll had found nothing.
 pub const PING_PONG_SLOW_BUDGET_MAX: u32 = 8;
-/// After this many busy polls that found work quickly, the pause that follows a failed poll is
-/// reset to its initial bound.
+/// After this many busy polls that found work quickly, the backoff returns to its initial period.
 pub const PING_PONG_FAST_TURNS: u32 = 64;
 /// A connection is replaced at a random moment within this last percentage of its maximum age, so
 /// that connections opened together are not replaced together.
@@ -230,5 +234,6 @@ const _: () = {
     assert!(CONNECTION_AGE_SPREAD_PERCENT < 100);
     assert!(PING_PONG_FAST_NANOS_MAX <= PING_PONG_SPIN_NANOS_MAX);
     assert!(PING_PONG_SPIN_NANOS_MAX <= PING_PONG_GAP_NANOS_MAX);
-    assert!(PING_PONG_BACKOFF_TURNS_MIN <= PING_PONG_BACKOFF_TURNS_MAX);
+    assert!((PING_PONG_PLATEAU_TURNS / PING_PONG_BACKOFF_TURNS_MIN).is_power_of_two());
+    assert!((PING_PONG_BACKOFF_TURNS_MAX / PING_PONG_PLATEAU_TURNS).is_power_of_two());
 };

@@ -93,7 +93,8 @@ impl Count {
 
 impl Traffic {
     /// The number of messages of all kinds.
-    pub(crate) fn messages(&self) -> u64 {
+    #[must_use]
+    pub fn messages(&self) -> u64 {
         let counts = [
             self.requests,
             self.replies,

@@ -10,10 +10,13 @@
 //! bound from `Engine::spin_nanos`, calls [`spin`], and reports the outcome to `Engine::note_spin`.
 //! Spinning starts after `PING_PONG_TURNS_MIN` loop iterations with one closely following message
 //! each, and an iteration with several messages restarts that count. A spin fails if it finds
-//! nothing, or if spins repeatedly find work too late to have been worth it. After a failure the
-//! loop goes without spinning for a number of iterations whose bound doubles each time, so a slow
-//! peer costs little. The number is random, because two sides with equal backoffs could alternate
-//! for ever, each spinning only while the other sleeps.
+//! nothing, or if spins repeatedly find work too late to have been worth it.
+//!
+//! After a failure the loop backs off exponentially, so a slow peer costs little. On a busy host,
+//! waking up takes so long that spins succeed reliably only while the peer spins too. So both sides
+//! must retry together, and they do that without a message: each ends its backoff when the
+//! connection's count of round trips, which both know, is a multiple of its period. Periods are
+//! powers of two, so the retries of the side with the longer one coincide with the other's.
 
 use std::os::fd::BorrowedFd;
 
@@ -23,8 +26,9 @@ use super::System;
 use crate::error::{Failure, FailureKind};
 use crate::limits::{
     PING_PONG_BACKOFF_TURNS_MAX, PING_PONG_BACKOFF_TURNS_MIN, PING_PONG_FAST_NANOS_MAX,
-    PING_PONG_FAST_TURNS, PING_PONG_GAP_NANOS_MAX, PING_PONG_SLOW_BUDGET_MAX,
-    PING_PONG_SPIN_NANOS_MAX, PING_PONG_TURNS_MIN, SPIN_MICROS_MAX, SPIN_TRAFFIC_NANOS_MAX,
+    PING_PONG_FAST_TURNS, PING_PONG_GAP_NANOS_MAX, PING_PONG_PLATEAU_RETRIES,
+    PING_PONG_PLATEAU_TURNS, PING_PONG_SLOW_BUDGET_MAX, PING_PONG_SPIN_NANOS_MAX,
+    PING_PONG_TURNS_MIN, SPIN_MICROS_MAX, SPIN_TRAFFIC_NANOS_MAX,
 };
 
 /// The event loop's behaviour while the engine has no work.
@@ -76,10 +80,10 @@ impl Idle {
         self.ping_pong.note_turn(messages, began, ended);
     }
 
-    /// Records the outcome of a busy poll. `random` is any random number, used to jitter the
-    /// backoff.
-    pub(crate) fn note_spin(&mut self, nanos: u64, found: bool, random: u64) {
-        self.ping_pong.note_spin(nanos, found, random);
+    /// Records the outcome of a busy poll. `round_trips` returns the count that the peer shares,
+    /// and is called only after a failure.
+    pub(crate) fn note_spin(&mut self, nanos: u64, found: bool, round_trips: impl FnOnce() -> u64) {
+        self.ping_pong.note_spin(nanos, found, round_trips);
     }
 
     /// Returns the nanoseconds to busy-poll for, given the time since the last traffic; `None` to
@@ -105,8 +109,7 @@ struct PingPong {
     ended: Time,
     /// Single-message loop iterations that must still pass before the next busy poll.
     backoff_turns: u32,
-    /// The upper bound of `backoff_turns` after the next failed busy poll.
-    next_backoff_max: u32,
+    backoff: Backoff,
     /// The remaining tolerance for busy polls that find work too late to be worthwhile. Each such
     /// poll costs 2 and a fast one restores 1. At 0, busy polling backs off.
     slow_budget: u32,
@@ -122,7 +125,7 @@ impl PingPong {
         PingPong {
             ended: Time::ZERO,
             backoff_turns: PING_PONG_TURNS_MIN,
-            next_backoff_max: PING_PONG_BACKOFF_TURNS_MIN,
+            backoff: Backoff::new(),
             slow_budget: PING_PONG_SLOW_BUDGET_MAX,
             fast_spins: 0,
             may_spin: false,
@@ -143,7 +146,8 @@ impl PingPong {
         if messages > 1 {
             self.backoff_turns = self.backoff_turns.max(PING_PONG_TURNS_MIN);
         } else if gap > PING_PONG_GAP_NANOS_MAX {
-            self.backoff_turns = self.backoff_turns.max(PING_PONG_BACKOFF_TURNS_MIN);
+            // A late message counts too, or this side would end its backoff after the peer.
+            self.backoff_turns = self.backoff_turns.saturating_sub(1).max(1);
         } else if self.backoff_turns > 0 {
             self.backoff_turns -= 1;
         } else {
@@ -151,15 +155,15 @@ impl PingPong {
         }
     }
 
-    fn note_spin(&mut self, nanos: u64, found: bool, random: u64) {
+    fn note_spin(&mut self, nanos: u64, found: bool, round_trips: impl FnOnce() -> u64) {
         self.may_spin = false;
         if !found {
-            return self.fail(random);
+            return self.fail(round_trips());
         }
         if nanos > PING_PONG_FAST_NANOS_MAX {
             self.slow_budget = self.slow_budget.saturating_sub(2);
             if self.slow_budget == 0 {
-                self.fail(random);
+                self.fail(round_trips());
             }
             return;
         }
@@ -167,18 +171,48 @@ impl PingPong {
         self.fast_spins += 1;
         if self.fast_spins >= PING_PONG_FAST_TURNS {
             self.fast_spins = 0;
-            self.next_backoff_max = PING_PONG_BACKOFF_TURNS_MIN;
+            self.backoff = Backoff::new();
         }
     }
 
-    /// Backs off after a failed busy poll. The backoff is random, because two sides with equal
-    /// backoffs could alternate and never poll at the same time.
-    fn fail(&mut self, random: u64) {
-        let half = self.next_backoff_max / 2;
-        self.backoff_turns = half + (random % u64::from(half + 1)) as u32;
-        self.next_backoff_max = (2 * self.next_backoff_max).min(PING_PONG_BACKOFF_TURNS_MAX);
+    fn fail(&mut self, round_trips: u64) {
+        self.backoff_turns = self.backoff.next_turns(round_trips);
         self.slow_budget = PING_PONG_SLOW_BUDGET_MAX;
         self.fast_spins = 0;
+    }
+}
+
+/// The lengths of the pauses after consecutive failed busy polls.
+#[derive(Debug)]
+struct Backoff {
+    period: u32,
+    plateau_retries_left: u32,
+}
+
+impl Backoff {
+    fn new() -> Backoff {
+        Backoff {
+            period: PING_PONG_BACKOFF_TURNS_MIN,
+            plateau_retries_left: PING_PONG_PLATEAU_RETRIES,
+        }
+    }
+
+    /// Returns the number of polls to skip after one that failed at the count `round_trips`, so
+    /// that the next is at a multiple of the period.
+    fn next_turns(&mut self, round_trips: u64) -> u32 {
+        let period = self.period;
+        if period == PING_PONG_PLATEAU_TURNS && self.plateau_retries_left > 0 {
+            self.plateau_retries_left -= 1;
+        } else {
+            self.period = (2 * period).min(PING_PONG_BACKOFF_TURNS_MAX);
+        }
+        let turns = period - 1 - (round_trips % u64::from(period)) as u32;
+        // With one-way traffic or several connections, the count grows more slowly than the loop
+        // iterates. Without a minimum, there would be many retries just before each multiple.
+        match turns < period / 4 {
+            true => turns + period,
+            false => turns,
+        }
     }
 }
 
@@ -209,6 +243,7 @@ mod tests {
     struct Side {
         ping_pong: PingPong,
         now: u64,
+        round_trips: u64,
         spins: u64,
         spun_nanos: u64,
     }
@@ -218,6 +253,7 @@ mod tests {
             Side {
                 ping_pong: PingPong::new(),
                 now: 1,
+                round_trips: 0,
                 spins: 0,
                 spun_nanos: 0,
             }
@@ -229,10 +265,10 @@ mod tests {
                 let spun = wait.min(PING_PONG_SPIN_NANOS_MAX);
                 self.spins += 1;
                 self.spun_nanos += spun;
-                let random = self.now;
                 self.ping_pong
-                    .note_spin(spun, wait <= PING_PONG_SPIN_NANOS_MAX, random);
+                    .note_spin(spun, wait <= PING_PONG_SPIN_NANOS_MAX, || self.round_trips);
             }
+            self.round_trips += 1;
             let began = self.now + wait;
             self.now = began + WORK;
             let (began, ended) = (Time::from_nanos(began), Time::from_nanos(self.now));
@@ -255,15 +291,49 @@ mod tests {
     }
 
     #[test]
-    fn backoff_after_a_failed_busy_poll_is_between_half_and_all_of_its_upper_bound() {
-        let mut ping_pong = PingPong::new();
-        for random in [0, 1, 7, 0, 1, 1_000_000_007] {
-            let longest = ping_pong.next_backoff_max;
-            ping_pong.fail(random);
-            assert!(
-                (longest / 2..=longest).contains(&ping_pong.backoff_turns),
-                "{random}"
-            );
+    fn a_backoff_ends_at_a_multiple_of_its_period_and_lasts_at_least_a_quarter_of_it() {
+        for round_trips in 0..=2 * PING_PONG_BACKOFF_TURNS_MAX {
+            let mut backoff = Backoff::new();
+            for _ in 0..40 {
+                let (period, turns) = (backoff.period, backoff.next_turns(round_trips.into()));
+                assert_eq!((round_trips + turns + 1) % period, 0);
+                assert!((period / 4..period / 4 + period).contains(&turns));
+            }
+            assert_eq!(backoff.period, PING_PONG_BACKOFF_TURNS_MAX);
+        }
+    }
+
+    /// Runs round trips on a busy host, where a poll succeeds only if the peer polls too. Returns
+    /// how many pass until both sides poll.
+    fn round_trips_until_both_poll(sides: &mut [Side; 2]) -> u32 {
+        let mut count = 0;
+        while count < 100_000 && !sides.iter().all(|side| side.ping_pong.is_on()) {
+            for side in &mut *sides {
+                side.turn(PING_PONG_SPIN_NANOS_MAX + 1, 1);
+            }
+            count += 1;
+        }
+        count
+    }
+
+    #[test]
+    fn two_sides_retry_together_whatever_their_earlier_failures() {
+        let periods = [
+            (500, PING_PONG_PLATEAU_TURNS),
+            (9_000, PING_PONG_BACKOFF_TURNS_MAX),
+        ];
+        for (past, period) in periods {
+            for fast in (0..past).step_by(37) {
+                let mut sides = [Side::new(), Side::new()];
+                sides[0].spins_of(past, PING_PONG_SPIN_NANOS_MAX + 1, 1);
+                sides[1].spins_of(fast, FAST, 1);
+                sides[1].spins_of(past - fast, FAST + 1, 1);
+                // Only one side sees a late message.
+                sides[0].turn(PING_PONG_GAP_NANOS_MAX + 1, 1);
+                sides[1].turn(FAST, 1);
+                let count = round_trips_until_both_poll(&mut sides);
+                assert!(count <= 2 * period, "{past}, {fast}: {count}");
+            }
         }
     }
 
@@ -290,7 +360,8 @@ mod tests {
         let mut side = Side::new();
         side.spins_of(100, FAST, 1);
         assert!(side.ping_pong.is_on());
-        side.ping_pong.note_spin(PING_PONG_SPIN_NANOS_MAX, false, 0);
+        side.ping_pong
+            .note_spin(PING_PONG_SPIN_NANOS_MAX, false, || 0);
         assert!(!side.ping_pong.is_on());
         // An iteration without messages, such as a timer's, does not restart busy polling.
         let now = Time::from_nanos(side.now);

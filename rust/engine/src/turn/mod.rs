@@ -54,6 +54,8 @@ pub(crate) struct Turn<O: Os> {
     /// The connection whose batch of events the application is handling. At the next poll, its
     /// codec is notified that those messages have been delivered.
     delivering: Option<ConnectionKey>,
+    /// The connection that had the most recent events.
+    last_active: ConnectionKey,
     /// The connection that was the only ready source in the poller's last report, and a deadline.
     /// If it was also the only one in the report before, it probably has the next message too, so
     /// it is read without calling the poller until that deadline.
@@ -87,6 +89,7 @@ impl<O: Os> Turn<O> {
             handshakes: HandshakeBudget::default(),
             redials_left: 0,
             delivering: None,
+            last_active: ConnectionKey::default(),
             sole_reader: (None, Time::ZERO),
             polled: false,
             messages: 0,
@@ -142,6 +145,16 @@ impl<O: Os> Turn<O> {
             });
             codec.unwrap_or_default();
         }
+    }
+
+    /// Reports a busy poll to the idle strategy. The poll is presumed to have waited for the
+    /// connection that had the most recent events.
+    pub(crate) fn note_spin(&mut self, nanos: u64, found: bool) {
+        self.idle.note_spin(nanos, found, || {
+            let conn = self.connections.get(self.last_active);
+            let counts = conn.and_then(|conn| conn.codec.as_ref().map(Codec::statistics));
+            counts.map_or(0, |of| (of.sent.messages() + of.received.messages()) / 2)
+        });
     }
 
     fn is_turn_over(&self) -> bool {
@@ -421,6 +434,7 @@ impl<O: Os> Turn<O> {
     fn handle_input(&mut self, connection: ConnectionKey, verdict: Verdict, batch: &mut Batch) {
         if !batch.events.is_empty() {
             self.messages += batch.events.len();
+            self.last_active = connection;
             self.prepare_batch(connection, batch);
         }
         self.connections.apply_verdict(connection, verdict);
