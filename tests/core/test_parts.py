@@ -13,6 +13,7 @@ import trio
 
 import ztransport as zt
 from tests.support.backends import TrioBackend, every_backend, pair, seeded_bytes
+from tests.support.waiting import until
 from ztransport._core.parts import CHUNK_BYTES, END, HEAD, MAGIC, PARTS_MAX, PAUSE_PARTS
 
 TRIO = TrioBackend()
@@ -178,6 +179,67 @@ async def test_cancelling_receive_parts_resets_the_stream_only_once_a_transfer_h
         assert receiver.is_closed
         with pytest.raises(zt.HandlerFailure):
             await anext(sender)
+
+
+@every_backend
+async def test_targets_are_filled_in_order_however_the_sender_cuts_its_messages(backend):
+    async def send():
+        await sender.send(header(2, len(data), len(data) // 2, len(data) // 2))
+        start, choose = 0, random.Random(1).choice
+        while start < len(data):
+            size = choose([0, 1, 32_767, 32_768, 32_769, 200_000, *[CHUNK_BYTES] * 9])
+            await sender.acknowledged(choose([0, sender.sent_count]))
+            await sender.send(data[start : (start := start + size)])
+        await sender.send_many([END, b"next"])
+
+    data = seeded_bytes(4 << 20)
+    async with stream_ends(backend) as (sender, receiver), backend.tasks() as tasks:
+        tasks.start(send)
+        parts = await receiver.receive_parts(allocate=lambda size: np.empty(size // 8))
+        assert b"".join(parts) == data
+        assert await anext(receiver) == b"next"
+
+
+@pytest.mark.parametrize("more", [-1, 0, 1])
+async def test_only_the_message_that_completes_a_target_wakes_its_reader(more, monkeypatch):
+    async def send():
+        await sender.send(header(1, len(data), len(data)))
+        await sender.acknowledged(1)
+        await sender.send_many([*chunks, END])
+
+    async def read(stream, former=zt.Stream.__anext__):
+        taken.append(await former(stream))
+        return taken[-1]
+
+    data, taken = seeded_bytes(3 * CHUNK_BYTES + more), []
+    chunks = [data[start : start + CHUNK_BYTES] for start in range(0, len(data), CHUNK_BYTES)]
+    monkeypatch.setattr(zt.Stream, "__anext__", read)
+    async with stream_ends() as (sender, receiver), TRIO.tasks() as tasks:
+        tasks.start(send)
+        assert await receiver.receive_parts(allocate=lambda _: bytearray(len(data))) == [data]
+    assert taken[1:] == [chunks[-1], END]
+
+
+@every_backend
+async def test_nothing_writes_to_a_target_after_a_cancellation(backend):
+    async def receive():
+        try:
+            await receiver.receive_parts(allocate=lambda _: target)
+        finally:
+            target.append(0)  # This fails while anything holds the buffer.
+
+    target, chunk = bytearray(9 * CHUNK_BYTES), b"x" * CHUNK_BYTES
+    async with stream_ends(backend) as (sender, receiver), backend.tasks() as tasks:
+        cancel = tasks.start(receive)
+        await sender.send_many([header(1, len(target), len(target)), chunk])
+        await sender.acknowledged(2)
+        cancel()
+        # The next message arrives before the cancelled task runs.
+        sender.send_nowait(chunk)
+        for _ in range(3):
+            sender.peer._engine.settle(polls=True)
+        await until(lambda: receiver.is_closed)
+    assert target.count(b"x") == CHUNK_BYTES
 
 
 async def test_receiving_many_empty_parts_can_be_cancelled():

@@ -67,6 +67,8 @@ class _Stream(Protocol):
     async def __anext__(self) -> bytes: ...
     def reset(self, error: Exception) -> None: ...
     def _abort(self) -> None: ...
+    def _lend(self, target: memoryview) -> None: ...
+    def _reclaim(self) -> int: ...
 
 
 def release_buffers(error: BaseException) -> None:
@@ -269,9 +271,23 @@ class _Reader:
         """Fill ``target`` with the next bytes."""
         start = 0
         while start < len(target):
+            if not self._rest and len(target) - start > CHUNK_BYTES:
+                start += await self._receive_into(target[start:])
             piece = await self._piece(len(target) - start)
             target[start : start + len(piece)] = piece
             start += len(piece)
+
+    async def _receive_into(self, target: memoryview) -> int:
+        """Let the engine write messages to ``target`` while this task sleeps; return their size.
+
+        The message that follows them wakes the task, and is the next to be read.
+        """
+        try:
+            self._stream._lend(target)
+            self._rest, self.has_several = memoryview(await self._next()), True
+        finally:
+            written = self._stream._reclaim()
+        return written
 
     async def _piece(self, size_max: int) -> memoryview:
         """Take the next bytes of one message, which is received first if none are left."""

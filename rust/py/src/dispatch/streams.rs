@@ -23,6 +23,10 @@ use crate::stream::outbound;
 use crate::stream::state::{StreamCore, StreamError};
 use crate::stream::table::{ConnectionEntry, QueuedHandler, StreamRef, forget, start_handlers};
 
+/// Only messages of at least this size go straight into a reader's target, so that small ones do not
+/// pay for looking for one.
+const TARGET_MESSAGE_BYTES_MIN: usize = 32 * 1024;
+
 /// The payload, metadata and deadline with which a peer has opened a stream.
 pub(crate) struct Opening {
     pub(crate) payload: Py<PyBytes>,
@@ -80,7 +84,8 @@ pub(crate) fn accept(
 }
 
 /// Buffers the message `first` of the stream `id`, and those of its messages that `rest` begins
-/// with, so that the stream is looked up and its reader woken only once.
+/// with, so that the stream is looked up and its reader woken only once. If the reader has lent a
+/// target, `first` goes there instead.
 pub(crate) fn receive(
     engine: &Bound<'_, Engine>,
     batch: &Batch,
@@ -89,6 +94,16 @@ pub(crate) fn receive(
     rest: &mut IterMut<'_, Event>,
     is_behind: bool,
 ) -> PyResult<()> {
+    if first.len() >= TARGET_MESSAGE_BYTES_MIN
+        && !is_behind
+        && let Some(stream) = find(engine, (batch.connection, id))?
+        && stream.get().fill_target(engine.py(), batch.bytes(first))?
+    {
+        return match rest.as_slice() {
+            [Event::StreamData { id: next, .. }, ..] if *next == id => Ok(()),
+            _ => stream.get().report_demand(engine.py()),
+        };
+    }
     let chunk = |payload: &Payload| PyBytes::new(engine.py(), batch.bytes(payload)).unbind();
     let mut chunks = vec![chunk(first)];
     while let [Event::StreamData { id: next, payload }, ..] = rest.as_slice()

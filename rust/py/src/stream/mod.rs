@@ -6,10 +6,12 @@ mod forward;
 pub(crate) mod outbound;
 pub(crate) mod state;
 pub(crate) mod table;
+mod target;
 
 use std::iter::once;
 use std::sync::OnceLock;
 
+use pyo3::buffer::PyBuffer;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyList, PyString, PyTuple, PyWeakrefReference};
 use ztransport_engine::Refusal;
@@ -363,6 +365,18 @@ impl StreamCore {
         taken.map(Option::flatten)
     }
 
+    /// Lets large messages that arrive during the reader's next wait go straight into `target`.
+    /// They count as read, and do not end the wait.
+    fn _lend(&self, target: PyBuffer<u8>) {
+        self.lend(target);
+    }
+
+    /// Releases the target of `_lend`, and returns the number of bytes that were written to it.
+    fn _reclaim(&self) -> usize {
+        let target = self.state.lock().target.take();
+        target.map_or(0, |target| target.filled)
+    }
+
     /// Takes all messages that have arrived; `None` if there are none. Normally the next read
     /// acknowledges them to the peer; with `hold`, only an explicit `acknowledge` does.
     #[pyo3(signature = (hold = false))]
@@ -449,6 +463,9 @@ impl StreamCore {
             .map(Bound::unbind);
         self.park(py, |state, token| {
             (state.reader, state.sink) = (Some(token), sink);
+            if let Some(target) = &mut state.target {
+                target.reader.get_or_insert(token);
+            }
         })
         .map(Py::into_any)
     }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::OnceLock;
 
+use pyo3::buffer::PyBuffer;
 use pyo3::exceptions::PyStopAsyncIteration;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyString, PyWeakrefReference};
@@ -48,12 +49,23 @@ pub(crate) struct State {
     /// The stream to which `reader` forwards messages. The reference is weak, because the garbage
     /// collector cannot see it, and two streams may forward to each other.
     pub(crate) sink: Option<Py<PyWeakrefReference>>,
+    pub(crate) target: Option<Box<Target>>,
     pub(crate) laziness: Laziness,
     /// The tasks that wait for acknowledgements, each as the count that it waits for and its token.
     pub(crate) acknowledgements: BTreeSet<(u64, u64)>,
     /// The places of the tasks that have waited to open the stream.
     pub(crate) openers: Vec<Py<Ticket>>,
     pub(crate) outbound: Option<Box<Outbound>>,
+}
+
+/// A buffer that a reader has lent for the messages that arrive during one wait.
+///
+/// Releasing a buffer can run Python code, so this must be dropped outside the stream's lock.
+pub(crate) struct Target {
+    pub(crate) buffer: PyBuffer<u8>,
+    pub(crate) filled: usize,
+    /// The token of that wait, once it has begun.
+    pub(crate) reader: Option<u64>,
 }
 
 /// The permission of a stream's sender to acknowledge lazily (W-96).
