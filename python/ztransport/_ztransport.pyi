@@ -206,6 +206,14 @@ class Engine:
 
         Returns `True` if work remains: let other tasks run, then call again without waiting.
         """
+    def deliver_replies(self) -> bool:
+        """Like `turn`, but deliver only replies. Returns `True` if `turn` must be called next."""
+    def set_lone_wait(self, wait: Callable[[Any], object] | None) -> None:
+        """Have a Trio task call ``wait(task)`` before it sleeps for a reply; `None` ends that.
+
+        If the reply arrives during that call, the task does not sleep. It yields the call's result
+        to Trio instead, unless that is `None`.
+        """
     def flush(self) -> None:
         """Write the output that calls have queued since `turn` last ran."""
     def flush_due(self) -> None:

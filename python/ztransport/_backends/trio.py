@@ -248,6 +248,7 @@ class Loop:
         trap = None if is_safe else _trap()
         tasks = None if is_safe else trio_internals.tasks()
         reads_scopes = not is_safe and trio_internals.has_readable_scopes()
+        self._knows_tasks = tasks is not None and reads_scopes
         works = {
             "sleeping": trap is not None,
             "resuming": tasks is not None,
@@ -365,8 +366,9 @@ class Loop:
                     self._turn,
                     spins=self.idle != "sleep",
                     is_real_time=is_real_time(),
+                    knows_tasks=self._knows_tasks,
                     failed=self._break,
-                    began=lambda stays: self._fall_back([] if stays else ["staying in the poller"]),
+                    began=self._fall_back,
                 )
             # Reached in safe mode, or if `trio_poller` does not recognise this Trio version's
             # internals. Run the engine from ordinary tasks instead.

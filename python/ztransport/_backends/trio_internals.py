@@ -11,11 +11,18 @@ import math
 import re
 from collections import deque
 from collections.abc import Sized
+from contextlib import closing
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final
 
 import trio
-from trio.lowlevel import Abort, checkpoint, current_task, wait_task_rescheduled
+from trio.lowlevel import (
+    Abort,
+    cancel_shielded_checkpoint,
+    checkpoint,
+    current_task,
+    wait_task_rescheduled,
+)
 
 from ztransport._ztransport import TrioTasks
 
@@ -148,6 +155,27 @@ def poller_context() -> Any:
             and runner.deadlines.expire(-math.inf) is False
         )
         return context if is_known else None
+
+    return _attempt(self_test)
+
+
+def checkpoint_counts() -> Any:
+    """Return the current task's counters that `trio.testing.assert_checkpoints` reads."""
+    return _attempt(lambda: [current_task()._schedule_points, current_task()._cancel_points])
+
+
+def yield_trap(counts: Any) -> object:
+    """Return what a task yields to let others run, if a caller can wait for its reply itself.
+
+    The current task must have passed exactly one checkpoint since it read ``counts``.
+    """
+
+    def self_test() -> object:
+        with closing(cancel_shielded_checkpoint()) as steps:  # noqa: ASYNC105
+            yielded = steps.send(None)
+        is_counted = checkpoint_counts() == [count + 1 for count in counts]
+        shows_ctrl_c = isinstance(current_task()._runner.ki_pending, bool)
+        return yielded if is_counted and shows_ctrl_c else None
 
     return _attempt(self_test)
 

@@ -2,15 +2,20 @@
 
 It relies on Trio's private I/O manager. If `trio_internals` finds that to be different, `drive`
 returns immediately. The backend then uses only tasks and public functions.
+
+A *lone caller* is a task that waits for a reply while no other task can run. Trio would do nothing
+but wait for I/O and resume it, so the task does that wait itself. If the wait brings anything but
+its reply, the task yields after all, and Trio's I/O step continues with what the task has found.
 """
 
 from __future__ import annotations
 
+import math
 import select
 from typing import TYPE_CHECKING, Any, Final
 
 import trio
-from trio.lowlevel import current_clock, current_task
+from trio.lowlevel import current_clock, current_task, enable_ki_protection
 
 from ztransport._backends import trio_internals
 
@@ -23,6 +28,16 @@ Events = list[tuple[int, int]]
 
 _WAIT_SECONDS_MAX: Final = 3600.0
 
+_LONE_SECONDS_MAX: Final = 0.01
+"""A lone caller yields at least this often. Trio then prunes its heap of deadlines, and a debugger
+finds the task of a slow call suspended as usual.
+"""
+
+_LONE_BACKOFF_STEPS: Final = 16
+"""After a lone task's step that has saved no iteration, this many make no attempt. Attempts never
+pay for a task that makes no requests, or whose peer is served by the same loop.
+"""
+
 
 async def drive(
     engine: Engine,
@@ -30,13 +45,15 @@ async def drive(
     *,
     spins: bool,
     is_real_time: bool,
+    knows_tasks: bool,
     failed: Callable[[BaseException], None],
-    began: Callable[[bool], None],
+    began: Callable[[list[str]], None],
 ) -> None:
     """Run the engine from Trio's I/O step until cancelled.
 
-    Synchronous handlers see the task that called this as Trio's current task. Once the self-test
-    has passed, ``began`` gets whether Trio shows enough of its work to stay in the poller.
+    Synchronous handlers see the task that called this as Trio's current task. ``knows_tasks`` says
+    whether a task's private fields may be used. Once the self-test has passed, ``began`` gets the
+    further uses of Trio's internals that have failed theirs.
     """
     if (context := trio_internals.poller_context()) is None:
         return
@@ -44,7 +61,12 @@ async def drive(
     manager = runner.io_manager
     runner.io_manager = stand_in = trio_internals.copy_of(manager)
     try:
+        counts = trio_internals.checkpoint_counts()
         is_called, shows_its_work = await trio_internals.watch_iteration(stand_in, runner)
+        trap = trio_internals.yield_trap(counts) if knows_tasks else None
+        fallbacks = [] if shows_its_work else ["staying in the poller"]
+        if knows_tasks and trap is None:
+            fallbacks.append("lone callers")
         # A mock clock jumps when Trio's own loop finds that it is idle.
         stays = shows_its_work and is_real_time
         if is_called:
@@ -53,12 +75,22 @@ async def drive(
             # asks epoll for only as many events as the dictionary has entries.
             manager._registered[descriptor]
             try:
-                poller = _Poller(manager, context, engine, turn, failed, spins=spins, stays=stays)
+                poller = _Poller(
+                    manager,
+                    context,
+                    engine,
+                    turn,
+                    failed,
+                    spins=spins,
+                    stays=stays,
+                    yield_trap=trap,
+                )
                 stand_in.get_events = poller.get_events
                 stand_in.process_events = poller.process_events
-                began(shows_its_work)
+                began(fallbacks)
                 await trio.sleep_forever()
             finally:
+                engine.set_lone_wait(None)
                 del manager._registered[descriptor]
                 manager._epoll.unregister(descriptor)
     finally:
@@ -68,7 +100,8 @@ async def drive(
 class _Poller:
     """The two methods of Trio's I/O manager that run the engine.
 
-    If it ``stays``, it returns to Trio only when Trio has something to do.
+    If it ``stays``, it returns to Trio only when Trio has something to do. With a
+    ``yield_trap``, it then also lets a lone caller wait for its reply itself.
     """
 
     def __init__(
@@ -81,9 +114,10 @@ class _Poller:
         *,
         spins: bool,
         stays: bool,
+        yield_trap: object,
     ) -> None:
         self._manager, self._context, self._runner = manager, context, context.runner
-        self._flush, self._spin = engine.flush_due, engine.spin if spins else None
+        self._engine, self._flush, self._spins = engine, engine.flush_due, spins
         self._turn, self._failed = turn, failed
         self._task, self._clock = current_task(), current_clock()
         self._instruments = trio_internals.instruments()
@@ -92,15 +126,21 @@ class _Poller:
         # `_served` has an event, so that Trio does not take the run to be idle.
         self._alone, self._served = [self._readable], [self._readable]
         self._has_more = True
+        self._served_at = 0.0
+        self._yield_trap, self._lone_backoff = yield_trap, 0
+        self._lone_step: tuple[float, int] | None = None
+        """While a task runs alone: the time until which that is certain, and its context's id."""
+        self._found: Events | BaseException | None = None
+        """The outcome of a lone caller's wait, if the task has left it to Trio's I/O step."""
 
     def get_events(self, timeout: float) -> Events:
         """Flush the engine's output, and wait for I/O."""
+        found = self._end_lone_step() if self._lone_step else None
         self._flush()
         manager, runner = self._manager, self._runner
-        while timeout > 0 and not self._has_more:
-            if self._spin is not None:
-                self._spin(timeout)
-            events: Events = manager.get_events(timeout)
+        events: Events
+        while found or (timeout > 0 and not self._has_more):
+            events, found = found or self._wait(timeout), None
             if (
                 not self._stays
                 or events != self._alone
@@ -111,6 +151,10 @@ class _Poller:
             has_more = self._serve()
             self._flush()
             if runner.runq or has_more or self._instruments:
+                if self._lone_backoff:
+                    self._lone_backoff -= 1
+                elif len(runner.runq) == 1 and not has_more and self._yield_trap is not None:
+                    self._begin_lone_step()
                 return self._served
             timeout = runner.deadlines.next_deadline() - self._clock.current_time()
             if timeout > _WAIT_SECONDS_MAX:  # `min` would cost a call.
@@ -129,20 +173,105 @@ class _Poller:
                 self._manager.process_events([one for one in events if one != self._readable])
             self._serve()
 
+    def _wait(self, timeout: float) -> Events:
+        """Wait for I/O, and busy-poll first if the engine's idle strategy allows it."""
+        wait: Callable[[float], Events] = self._manager.get_events
+        if not (self._spins and self._engine.may_spin()):
+            return wait(timeout)
+        # Check Trio's descriptors while the peer works, rather than after its message has arrived.
+        return wait(0) or (self._alone if self._engine.spin(timeout) else wait(timeout))
+
     def _serve(self) -> bool:
         """Run one turn of the engine, and return whether it has more work."""
         # Expire Trio's cancel scopes before the engine runs. Otherwise a call inside an expired
         # scope would raise the engine's own timeout instead of being cancelled.
-        self._runner.deadlines.expire(self._clock.current_time())
+        self._served_at = self._clock.current_time()
+        self._runner.deadlines.expire(self._served_at)
         self._context.task = self._task
         try:
             self._has_more = self._turn()
         except BaseException as error:
-            # The engine is broken, so it must not be used again.
-            self._has_more = False
-            self._flush, self._spin = lambda: None, None
-            self._manager._epoll.modify(self._readable[0], 0)
-            self._failed(error)
+            self._break(error)
         finally:
             del self._context.task
         return self._has_more
+
+    def _break(self, error: BaseException) -> None:
+        """Stop using an engine that has raised ``error``."""
+        self._has_more = False
+        self._flush, self._spins, self._yield_trap = lambda: None, False, None
+        self._engine.set_lone_wait(None)
+        self._manager._epoll.modify(self._readable[0], 0)
+        self._failed(error)
+
+    def _begin_lone_step(self) -> None:
+        """Let the only runnable task wait for replies itself during its next step."""
+        # Trio expires deadlines before that step. The tasks that they wake join its batch, which
+        # the run queue does not show. So the task is known to be alone only until the next one.
+        runner, until = self._runner, self._served_at + _LONE_SECONDS_MAX
+        deadline = runner.deadlines.next_deadline()
+        # A reference to the task or its context would prevent their reuse.
+        self._lone_step = min(until, deadline), id(runner.runq[0].context)
+        self._lone_backoff = _LONE_BACKOFF_STEPS
+        self._engine.set_lone_wait(self._wait_alone)
+
+    def _end_lone_step(self) -> Events | None:
+        """Return the events that a lone caller has left, or raise the exception."""
+        self._engine.set_lone_wait(None)
+        found, self._found, self._lone_step = self._found, None, None
+        if isinstance(found, BaseException):
+            raise found
+        return found
+
+    @enable_ki_protection
+    def _wait_alone(self, task: Any) -> object:
+        """Do Trio's next wait for I/O in ``task``, which is about to sleep for a reply.
+
+        Returns what the task must yield even if it then has its reply; `None` if it may continue.
+        """
+        trap = self._yield_trap
+        try:
+            self._flush()
+            until, now = self._alone_until(task), self._clock.current_time
+            if (timeout := until - now()) <= 0:
+                return trap
+            task._schedule_points += 1
+            task._cancel_points += 1
+            self._found = self._wait(timeout)
+            if self._found == self._alone and now() < until and not self._deliver_replies():
+                self._found = None
+        except RecursionError:
+            pass  # The caller's stack is nearly full, but it can still sleep.
+        except BaseException as error:
+            # A signal handler has raised. That ends the run, as it does in Trio's own wait. The run
+            # could not go on, because Trio's one-shot events may have been lost.
+            self._found = error
+        if self._found is not None or self._runner.runq:
+            return trap
+        self._lone_backoff = 0
+        return None
+
+    def _alone_until(self, task: Any) -> float:
+        """Return the time until which yielding ``task`` would only make Trio wait for I/O."""
+        assert self._lone_step is not None
+        runner, (until, context_id) = self._runner, self._lone_step
+        if (
+            runner.runq
+            or runner.ki_pending
+            or self._instruments
+            or self._found is not None
+            or task._cancel_status.effectively_cancelled
+            # A newly assigned context takes effect at the task's next step.
+            or id(task.context) != context_id
+        ):
+            return -math.inf
+        deadline: float = runner.deadlines.next_deadline()
+        return min(until, deadline)
+
+    def _deliver_replies(self) -> bool:
+        """Let the engine deliver replies, and return whether it has other work."""
+        try:
+            return self._engine.deliver_replies()
+        except BaseException as error:
+            self._break(error)
+            return False

@@ -1,0 +1,488 @@
+"""A Trio task that runs alone waits for its reply itself, yet its request stays a checkpoint."""
+
+import asyncio
+import contextvars
+import itertools
+import queue
+import signal
+import socket
+import subprocess
+import sys
+import threading
+import time
+import traceback
+from contextlib import asynccontextmanager, contextmanager, suppress
+from functools import partial
+
+import pytest
+import trio
+import trio.testing
+from trio._core import _io_epoll, _run
+
+import ztransport as zt
+from tests.support import tree
+from tests.support.backends import HANG_SECONDS, TrioBackend, open_node
+from ztransport import pubsub
+from ztransport._backends import trio as on_trio
+from ztransport._backends import trio_poller
+from ztransport._backends.safe_mode import VARIABLE
+
+TRIO = TrioBackend()
+WHO = contextvars.ContextVar("who", default="nobody")
+LONE_SECONDS_MAX = trio_poller._LONE_SECONDS_MAX
+
+endless_or_stuck = pytest.mark.parametrize("subject", ["echo", "hang"])
+
+
+async def serve(started):
+    async def call_back(message):
+        return await message.peer.request("who", b"")
+
+    def notify(message):
+        message.peer.send_nowait("who", b"")
+
+    async def hold(_):
+        held.append(released := trio.Event())
+        await released.wait()
+
+    held = []
+    async with open_node(TRIO, node_id="server", drain_timeout=0) as node:
+        node.handle("echo", lambda message: message.payload)
+        node.handle("publish", lambda _: bytes(8))
+        node.handle("hang", lambda _: TRIO.sleep_forever())
+        node.handle("call back", call_back)
+        node.handle("notify", notify)
+        node.handle("hold", hold)
+        node.handle("release", lambda _: held.pop().set() if held else None)
+        stop, token = trio.Event(), trio.lowlevel.current_trio_token()
+        started.put((node.address, partial(token.run_sync_soon, stop.set)))
+        await stop.wait()
+
+
+@pytest.fixture
+def address(monkeypatch):
+    """Run a server in another thread, because a handler in the caller's run would make it yield."""
+    monkeypatch.delenv(VARIABLE, raising=False)
+    # The periodic yield would hide a missing reason to yield.
+    monkeypatch.setattr(trio_poller, "_LONE_SECONDS_MAX", 3600)
+    started = queue.Queue()
+    thread = threading.Thread(target=trio.run, args=(serve, started))
+    thread.start()
+    address, stop = started.get(timeout=HANG_SECONDS)
+    yield address
+    stop()
+    thread.join()
+
+
+@asynccontextmanager
+async def connected(address, **settings):
+    async with open_node(TRIO, None, node_id="client", **settings) as node:
+        yield node, await node.connect(address)
+
+
+class Yields:
+    """Awaits a coroutine, and returns whether it has yielded to Trio."""
+
+    def __init__(self, coroutine):
+        self.steps = coroutine
+
+    def __await__(self):
+        sent, count = None, 0
+        with suppress(StopIteration):
+            while True:
+                sent = yield self.steps.send(sent)
+                count += 1
+        return count > 0
+
+
+async def until_alone(call):
+    """Repeat a call until it returns without having yielded."""
+    for _ in range(1_000):
+        if not await Yields(call()):
+            return
+    pytest.fail("every call has yielded")
+
+
+def echo(peer):
+    return partial(peer.request, "echo", b"")
+
+
+async def request_for_ever(peer, subject="echo"):
+    for number in itertools.count():
+        assert await peer.request(subject, b"%d" % number, timeout=None) == b"%d" % number
+
+
+async def assert_every_request_yields(peer):
+    assert all([await Yields(peer.request("echo", b"")) for _ in range(50)])
+
+
+@pytest.fixture
+def in_next_wait(monkeypatch):
+    """Return a function that has its argument called during this thread's next wait for I/O."""
+    due, thread = [], threading.current_thread()
+
+    def get_events(manager, timeout, former=_io_epoll.EpollIOManager.get_events):
+        if due and threading.current_thread() is thread:
+            due.pop()()
+        return former(manager, timeout)
+
+    monkeypatch.setattr(_io_epoll.EpollIOManager, "get_events", get_events)
+    return due.append
+
+
+@contextmanager
+def handling(number, handler):
+    former = signal.signal(number, handler)
+    try:
+        yield partial(signal.raise_signal, number)
+    finally:
+        signal.signal(number, former)
+
+
+@pytest.mark.parametrize("idle", ["adaptive", "sleep", "spin"])
+async def test_requests_of_peers_groups_and_publishers_need_no_loop_iteration(address, idle):
+    async with connected(address, idle=idle) as (node, peer):
+        await until_alone(echo(peer))
+        await until_alone(partial(pubsub.publish, peer, "topic", b""))
+        async with zt.open_group(node, [address]) as group:
+            await until_alone(echo(group))
+            await until_alone(partial(echo(group), idempotent=True))
+
+
+async def test_a_task_that_the_caller_starts_runs_during_its_next_request(address):
+    async def note():
+        ran.append(None)
+
+    ran = []
+    async with connected(address) as (_, peer), trio.open_nursery() as nursery:
+        for count in range(1, 20):
+            await until_alone(echo(peer))
+            nursery.start_soon(note)
+            assert await Yields(peer.request("echo", b""))
+            await peer.request("echo", b"")  # Trio runs the tasks of an iteration in any order.
+            assert len(ran) == count
+
+
+async def test_every_request_yields_to_a_task_that_is_always_runnable(address):
+    async def keep_running():
+        while True:
+            await trio.lowlevel.checkpoint()
+
+    async with connected(address) as (_, peer), trio.open_nursery() as nursery:
+        await until_alone(echo(peer))
+        nursery.start_soon(keep_running)
+        await assert_every_request_yields(peer)
+        nursery.cancel_scope.cancel()
+
+
+async def test_a_task_that_a_timer_adds_to_the_callers_iteration_is_not_held_up(address):
+    async def sleep(scope):
+        with scope:
+            await trio.sleep_forever()
+        woken.append(scope)
+
+    def expire(_):
+        scope.deadline = trio.current_time() + 1e-6
+
+    woken = []
+    async with connected(address) as (node, peer), trio.open_nursery() as nursery:
+        node.handle("who", expire)
+        for _ in range(20):
+            nursery.start_soon(sleep, scope := trio.CancelScope())
+            await until_alone(echo(peer))
+            await peer.request("notify", b"")
+            await peer.request("echo", b"")
+            await peer.request("echo", b"")
+            assert scope in woken
+
+
+@endless_or_stuck
+@pytest.mark.parametrize("idle", ["sleep", "spin"])
+@pytest.mark.parametrize("source", ["timer", "socket", "thread"])
+async def test_a_sleeping_task_wakes_during_requests(address, in_next_wait, source, idle, subject):
+    async def call():
+        await until_alone(echo(peer))
+        timer.deadline = trio.current_time() + (0.01 if source == "timer" else 3600)
+        in_next_wait(partial(left.send, b"."))
+        await request_for_ever(peer, subject)
+
+    (left, right), timer = socket.socketpair(), trio.CancelScope()
+    waits = {
+        "timer": trio.sleep_forever,
+        "socket": partial(trio.lowlevel.wait_readable, right),
+        "thread": partial(trio.to_thread.run_sync, right.recv, 1),
+    }
+    async with connected(address, idle=idle) as (_, peer), trio.open_nursery() as nursery:
+        nursery.start_soon(call)
+        with left, right, timer:
+            await waits[source]()
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("idle", ["sleep", "spin"])
+@pytest.mark.parametrize("cause", ["timer", "callback", "instrument", "context"])
+async def test_the_very_next_request_yields_once_trio_has_work(address, cause, idle):
+    async def sleep():
+        with timer:
+            await trio.sleep_forever()
+
+    timer = trio.CancelScope()
+    async with connected(address, idle=idle) as (_, peer), trio.open_nursery() as nursery:
+        nursery.start_soon(sleep)
+        await until_alone(echo(peer))
+        if cause == "timer":
+            timer.deadline = trio.current_time() + 0.001
+            time.sleep(0.002)  # noqa: ASYNC251
+        elif cause == "callback":
+            trio.lowlevel.current_trio_token().run_sync_soon(int)
+        elif cause == "instrument":
+            trio.lowlevel.add_instrument(trio.abc.Instrument())
+        else:
+            trio.lowlevel.current_task().context = contextvars.copy_context()
+        assert await Yields(peer.request("echo", b""))
+        timer.cancel()
+
+
+async def test_another_caller_gets_its_reply_during_requests(address):
+    async def release():
+        while True:
+            await peer.request("release", b"")
+
+    async with connected(address) as (_, peer), trio.open_nursery() as nursery:
+        nursery.start_soon(release)
+        for _ in range(20):
+            assert await peer.request("hold", b"") == b""
+        nursery.cancel_scope.cancel()
+
+
+async def test_a_request_in_a_cancelled_scope_raises_unless_it_is_shielded(address):
+    async with connected(address) as (_, peer):
+        for _ in range(20):
+            with trio.CancelScope() as scope:
+                with trio.CancelScope(shield=True):
+                    scope.cancel()
+                    await until_alone(echo(peer))
+                await peer.request("echo", b"")
+            assert scope.cancelled_caught
+
+
+@endless_or_stuck
+async def test_a_deadline_cancels_requests(address, subject):
+    async with connected(address) as (_, peer):
+        await until_alone(echo(peer))
+        with trio.move_on_after(0.01) as scope:
+            await request_for_ever(peer, subject)
+        assert scope.cancelled_caught
+
+
+async def test_a_deadline_that_passes_during_the_wait_wins_over_the_reply(address, in_next_wait):
+    async with connected(address) as (_, peer):
+        await until_alone(echo(peer))
+        in_next_wait(partial(time.sleep, 0.02))
+        with trio.move_on_after(0.01) as scope:
+            await peer.request("echo", b"")
+        assert scope.cancelled_caught
+
+
+async def test_a_lone_caller_gets_its_errors(address):
+    async with connected(address) as (_, peer):
+        await until_alone(echo(peer))
+        with pytest.raises(zt.NoHandler):
+            await peer.request("unknown", b"")
+        await until_alone(echo(peer))
+        with pytest.raises(zt.DeadlineExceeded):
+            await peer.request("hang", b"", timeout=0.01)
+
+
+@endless_or_stuck
+def test_ctrl_c_during_the_wait_goes_to_the_main_task(address, in_next_wait, subject):
+    async def call(peer):
+        await until_alone(echo(peer))
+        in_next_wait(ctrl_c)
+        await request_for_ever(peer, subject)
+
+    async def main():
+        async with connected(address) as (_, peer), trio.open_nursery() as nursery:
+            with pytest.raises(KeyboardInterrupt):
+                await call(peer)
+            nursery.start_soon(call, peer)
+            with pytest.raises(KeyboardInterrupt):
+                await trio.sleep_forever()
+            nursery.cancel_scope.cancel()
+
+    with handling(signal.SIGINT, signal.default_int_handler) as ctrl_c:
+        TRIO.run(main)
+
+
+def test_a_pending_ctrl_c_is_raised_by_the_next_request(address):
+    async def main():
+        async with connected(address) as (_, peer):
+            await until_alone(echo(peer))
+            ctrl_c()
+            with pytest.raises(KeyboardInterrupt):
+                await peer.request("echo", b"")
+
+    with handling(signal.SIGINT, signal.default_int_handler) as ctrl_c:
+        trio.run(main, restrict_keyboard_interrupt_to_checkpoints=True)
+
+
+def exit_during_the_wait(address):
+    """Run in a process of its own, because Trio abandons its tasks."""
+
+    async def main():
+        async with connected(address) as (_, peer), trio.open_nursery():
+            await until_alone(echo(peer))
+            sys.setprofile(interrupt)
+            await peer.request("hang", b"", timeout=None)
+
+    def interrupt(_frame, event, function):
+        if event == "c_call" and function.__name__ == "poll":
+            sys.exit(7)
+
+    trio_poller._LONE_SECONDS_MAX = 3600
+    trio.run(main)
+
+
+@pytest.mark.slow
+def test_an_exit_by_a_signal_handler_during_the_wait_keeps_its_status(address):
+    program = f"import {__name__} as tests; tests.exit_during_the_wait({address!r})"
+    command = [sys.executable, "-c", program]
+    assert subprocess.call(command, cwd=tree.ROOT, timeout=HANG_SECONDS) == 7
+
+
+async def test_a_caller_that_overflows_its_stack_gets_the_error(address):
+    async def recurse(depth):
+        if depth > sys.getrecursionlimit() - 150:
+            await peer.request("echo", b"")
+        await recurse(depth + 1)
+
+    async with connected(address) as (_, peer):
+        with pytest.raises(RecursionError):
+            await recurse(0)
+        await until_alone(echo(peer))
+
+
+async def test_an_instrument_sees_a_step_for_every_request(address):
+    class Steps(trio.abc.Instrument):
+        count = 0
+
+        def before_task_step(self, stepped):
+            self.count += stepped is task
+
+    task = trio.lowlevel.current_task()
+    async with connected(address) as (_, peer):
+        await until_alone(echo(peer))
+        trio.lowlevel.add_instrument(steps := Steps())
+        for count in range(1, 30):
+            await peer.request("echo", b"")
+            assert steps.count == count
+        trio.lowlevel.remove_instrument(steps)
+        await until_alone(echo(peer))
+
+
+async def test_trios_assertions_count_a_request_as_a_checkpoint(address):
+    async def expected():
+        with trio.testing.assert_checkpoints():
+            await peer.request("echo", b"")
+
+    async def forbidden():
+        with pytest.raises(AssertionError), trio.testing.assert_no_checkpoints():
+            await peer.request("echo", b"")
+
+    async with connected(address) as (_, peer):
+        await until_alone(expected)
+        await until_alone(forbidden)
+
+
+async def test_wait_all_tasks_blocked_sees_every_wait_for_a_reply(address):
+    async with connected(address) as (_, peer), trio.open_nursery() as nursery:
+        await until_alone(echo(peer))
+        nursery.start_soon(trio.testing.wait_all_tasks_blocked, 3600)
+        await assert_every_request_yields(peer)
+        for subject in ("hang", "echo"):
+            nursery.start_soon(request_for_ever, peer, subject)
+            await trio.testing.wait_all_tasks_blocked()
+        nursery.cancel_scope.cancel()
+
+
+@endless_or_stuck
+def test_a_mock_clock_jumps_during_requests(address, subject):
+    async def main():
+        async with connected(address) as (_, peer), trio.open_nursery() as nursery:
+            await assert_every_request_yields(peer)
+            nursery.start_soon(request_for_ever, peer, subject)
+            clock.autojump_threshold = 0
+            await trio.sleep(100)
+            nursery.cancel_scope.cancel()
+
+    trio.run(main, clock=(clock := trio.testing.MockClock()))
+
+
+@pytest.mark.asyncio
+async def test_the_host_of_a_guest_run_keeps_running_during_requests(address):
+    async def main():
+        async with connected(address) as (_, peer):
+            await assert_every_request_yields(peer)
+            with trio.CancelScope() as scope:
+                loop.call_later(0.01, scope.cancel)
+                await request_for_ever(peer)
+
+    loop, done = asyncio.get_running_loop(), asyncio.Future()
+    trio.lowlevel.start_guest_run(
+        main,
+        run_sync_soon_threadsafe=loop.call_soon_threadsafe,
+        done_callback=done.set_result,
+        host_uses_signal_set_wakeup_fd=True,
+    )
+    (await done).unwrap()
+
+
+@pytest.mark.parametrize("subject", ["call back", "notify"])
+async def test_no_handler_runs_on_the_callers_stack_or_after_a_later_reply(address, subject):
+    def who(_):
+        is_nested = any(frame is own for frame, _ in traceback.walk_stack(sys._getframe()))
+        seen.append((is_nested, trio.lowlevel.current_task() is task, WHO.get()))
+
+    seen, own, task = [], sys._getframe(), trio.lowlevel.current_task()
+    async with connected(address) as (node, peer):
+        node.handle("who", who)
+        WHO.set("caller")
+        for count in range(1, 20):
+            await until_alone(echo(peer))
+            await peer.request(subject, b"")
+            assert seen == [(False, False, "nobody")] * count
+
+
+async def test_a_handler_can_be_a_lone_caller(address):
+    async def who(_):
+        await until_alone(echo(peer))
+        return b"alone"
+
+    async with connected(address) as (node, peer):
+        node.handle("who", who)
+        for _ in range(5):
+            assert await peer.request("call back", b"") == b"alone"
+
+
+async def test_a_caller_that_has_been_alone_for_long_yields(address, monkeypatch):
+    monkeypatch.setattr(trio_poller, "_LONE_SECONDS_MAX", LONE_SECONDS_MAX)
+    async with connected(address) as (_, peer):
+        await until_alone(echo(peer))
+        time.sleep(LONE_SECONDS_MAX)  # noqa: ASYNC251
+        assert await Yields(peer.request("echo", b""))
+
+
+@pytest.mark.parametrize("cause", ["safe mode", "untested Trio", "failed self-test"])
+def test_every_request_yields_in_a_fallback(address, cause, monkeypatch):
+    async def main():
+        async with connected(address) as (_, peer):
+            await assert_every_request_yields(peer)
+
+    if cause == "safe mode":
+        monkeypatch.setenv(VARIABLE, "1")
+    elif cause == "untested Trio":
+        monkeypatch.setattr(trio, "__version__", "0.99.0")
+    else:
+        monkeypatch.setattr(_run.Task, "_cancel_points", property(lambda _: 0, lambda *_: None))
+        assert trio.run(on_trio.find_fallbacks) == ["lone callers"]
+    TRIO.run(main)
