@@ -1,5 +1,7 @@
 """Methods of other services that the operator declares unary."""
 
+import threading
+
 import grpc
 import pytest
 
@@ -43,6 +45,33 @@ async def test_a_stream_of_replies_fails_and_names_the_option(upstream, count, c
         code, text = await in_thread(client.refusal, PLACE)
     assert (code, upstream.names) == (Code.INTERNAL, ["Place"])
     assert cause in text
+    assert "--unary" in text
+
+
+@pytest.mark.parametrize(
+    ("count", "finishes", "code"),
+    [
+        (0, True, Code.INTERNAL),
+        (2, True, Code.INTERNAL),
+        (0, False, Code.ABORTED),
+        (1, False, Code.ABORTED),
+    ],
+)
+async def test_a_stream_of_requests_is_not_forwarded_and_names_the_option(
+    upstream, count, finishes, code
+):
+    is_over = threading.Event()
+
+    def requests():
+        yield from [b"x"] * count
+        is_over.wait(0 if finishes else 60)
+
+    limits = None if finishes else zt.Limits(assembly_grace_ms=20)
+    async with edge(upstream.address, unary=PLACE, limits=limits) as (_, client):
+        call = client.channel.stream_stream(f"/{PLACE}")(requests())
+        text = await in_thread(call.details)
+        is_over.set()
+    assert (call.code(), upstream.calls) == (code, [])
     assert "--unary" in text
 
 

@@ -73,7 +73,7 @@ class Call:
     declared as ``unary``.
     """
     metadata: dict[str, bytes] = field(repr=False)
-    """The client's headers."""
+    """The client's headers. In front of upstreams, also a ``content-type`` that names a codec."""
     peer: zt.Peer
     """The client's connection, or that of the proxy in front."""
     deadline: float | None = None

@@ -64,7 +64,8 @@ impl Connection {
         };
         let request = Request::new(body, reader, &mut self.memory);
         let mut call = Box::new(Call::new(method, request, response, self.now));
-        (call.deadline, call.metadata) = (deadline, metadata::read(&head.headers));
+        let content = self.policy.forwarded_type(&head.headers);
+        (call.deadline, call.metadata) = (deadline, metadata::read(&head.headers, content));
         self.calls.insert(id, call);
         self.new_calls.push(id);
         self.route(id, events);
@@ -119,7 +120,10 @@ impl Connection {
             return Ok(());
         };
         if call.stage == Stage::Arriving {
-            if let Some(message) = call.request.only_message(id, &mut self.memory)? {
+            if let Some(message) = call
+                .request
+                .only_message(id, &self.policy, &mut self.memory)?
+            {
                 (call.stage, call.message) = (Stage::Queued, message);
                 match call.name() == HEALTH_CHECK {
                     true => self.start(id, events),

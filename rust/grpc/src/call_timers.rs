@@ -57,12 +57,17 @@ impl Connection {
         let Some(check) = call.check.take_if(|check| check.at <= self.now) else {
             return;
         };
+        let is_stream = call.is_stream;
         if call.stage == Stage::Unrouted {
             self.route(id, events);
         } else if !was_stalled && self.has_stalled(id, check) {
             let text =
                 "the message of the call came too slowly: see the server's assembly_grace_ms";
-            self.abort(id, &Status::new(ABORTED, text), events);
+            let status = match is_stream {
+                true => Status::new(ABORTED, text),
+                false => self.policy.not_unary(ABORTED, text),
+            };
+            self.abort(id, &status, events);
         }
         self.advance(id, events);
     }

@@ -50,8 +50,8 @@
 
 // Import order: a module may import only those before it.
 //
-//   limits, status, metadata, message, policy, pipe, hpack, frames, names, flow_control, counters,
-//   server, request, response, request_head, call, guard, connection, client
+//   limits, status, content_type, metadata, message, policy, pipe, hpack, frames, names,
+//   flow_control, counters, server, request, response, request_head, call, guard, connection, client
 //
 // admit, call_timers, flood, keepalive and codec add methods to the server's `Connection`.
 mod admit;
@@ -60,6 +60,7 @@ mod call_timers;
 mod client;
 mod codec;
 mod connection;
+mod content_type;
 mod counters;
 mod flood;
 mod flow_control;

@@ -5,11 +5,13 @@ use std::borrow::Cow;
 use base64::Engine;
 use base64::alphabet::STANDARD;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
+use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use ztransport_proto::event::Metadata;
 use ztransport_proto::metadata;
 use ztransport_proto::time::Time;
 
+use crate::content_type;
 use crate::status::{INTERNAL, Status};
 
 /// Request headers that belong to HTTP and gRPC; the application gets all others.
@@ -47,9 +49,12 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 
 /// Encodes the request headers that do not belong to HTTP or gRPC as a metadata block; `None` if
 /// there are none. The values of one name are adjacent and in order. `-bin` values are split at
-/// commas and decoded from base64.
-pub(crate) fn read(headers: &HeaderMap) -> Option<Metadata> {
+/// commas and decoded from base64. A given `content_type` is included.
+pub(crate) fn read(headers: &HeaderMap, content_type: Option<&HeaderValue>) -> Option<Metadata> {
     let mut block = Vec::new();
+    if let Some(value) = content_type {
+        metadata::append(&mut block, b"content-type", value.as_bytes());
+    }
     for (name, value) in headers {
         if RESERVED.contains(&name.as_str()) {
             continue;
@@ -95,6 +100,11 @@ pub fn joined(block: &[u8]) -> Cow<'_, [u8]> {
 pub(crate) fn write(block: &[u8]) -> Option<HeaderMap> {
     let mut headers = HeaderMap::new();
     for (key, value) in metadata::pairs(block) {
+        if key == content_type::KEY {
+            let value = content_type::parse(value);
+            headers.try_insert(CONTENT_TYPE, value).ok()?;
+            continue;
+        }
         let name = HeaderName::from_bytes(key).ok().filter(is_allowed)?;
         let value = match name.as_str().as_bytes().ends_with(BINARY) {
             true => encode(value)?,
@@ -172,7 +182,7 @@ mod tests {
     #[test]
     fn reserved_headers_are_not_delivered_as_metadata() {
         let headers = headers(&[("te", "trailers"), ("tenant", "a"), ("trace-bin", "AAEC")]);
-        let block = read(&headers).unwrap();
+        let block = read(&headers, None).unwrap();
         let pairs: Vec<_> = metadata::pairs(&block).collect();
         assert_eq!(
             pairs,
@@ -189,7 +199,7 @@ mod tests {
         headers.append("k", HeaderValue::from_static("2"));
         headers.append("trace-bin", HeaderValue::from_static("Ag"));
         headers.append("trace-bin", HeaderValue::from_static("Aw==, BA"));
-        let block = read(&headers).unwrap();
+        let block = read(&headers, None).unwrap();
         let values: Vec<_> = metadata::pairs(&block).map(|(_, value)| value).collect();
         assert_eq!(values, [&b"1"[..], b"2", &[0, 1, 2], &[2], &[3], &[4]]);
         let block = joined(&block);

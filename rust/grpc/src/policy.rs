@@ -1,7 +1,8 @@
-//! Server settings that mirror grpcio's options and have no counterpart in a node's `Limits`.
+//! Server settings that have no counterpart in a node's `Limits`. Most mirror grpcio's options.
 
 use http::{HeaderMap, HeaderValue};
 
+use crate::content_type;
 use crate::limits::HEADER_LIST_BYTES_MAX;
 use crate::message::Encoding;
 use crate::metadata::list_bytes;
@@ -18,6 +19,8 @@ pub struct Policy {
     pub refuses_gzip: bool,
     /// Whether deflate is turned off in both directions.
     pub refuses_deflate: bool,
+    /// Whether the server is an edge that forwards calls to other gRPC servers.
+    pub is_edge: bool,
 }
 
 impl Policy {
@@ -40,6 +43,20 @@ impl Policy {
             return Ok(());
         };
         Err(Status::new(RESOURCE_EXHAUSTED, text))
+    }
+
+    /// A request's content type, if it names a codec and the server forwards that.
+    pub(crate) fn forwarded_type<'a>(&self, request: &'a HeaderMap) -> Option<&'a HeaderValue> {
+        self.is_edge.then(|| content_type::with_codec(request))?
+    }
+
+    /// The status of a unary call whose client behaves like that of a stream.
+    pub(crate) fn not_unary(&self, code: u8, cause: &str) -> Status {
+        let remedy = match self.is_edge {
+            true => "; if the method streams, remove it from the edge's --unary",
+            false => "",
+        };
+        Status::new(code, format!("{cause}{remedy}"))
     }
 
     pub(crate) fn allows(&self, encoding: Encoding) -> bool {

@@ -13,6 +13,7 @@ use crate::flow_control::{
 };
 use crate::limits::{INFLATE_RATIO_MAX, UNREAD_MESSAGES_MAX};
 use crate::message::{Reader, too_long};
+use crate::policy::Policy;
 use crate::status::{INTERNAL, Status};
 
 /// Accounts for the memory that received messages use on one connection.
@@ -183,14 +184,12 @@ impl Request {
     pub(crate) fn only_message(
         &mut self,
         id: u32,
+        policy: &Policy,
         memory: &mut Memory,
     ) -> Result<Option<Vec<u8>>, Status> {
         self.check_end()?;
         if !self.following.is_empty() || self.is_drained() {
-            return Err(Status::new(
-                INTERNAL,
-                "a unary call needs exactly one message",
-            ));
+            return Err(policy.not_unary(INTERNAL, "a unary call needs exactly one message"));
         }
         self.admit(id, Class::Large, memory);
         if !(self.is_admitted && self.has_ended) {

@@ -10,6 +10,7 @@ use http::header::{CONTENT_TYPE, HeaderName};
 use http::{HeaderMap, HeaderValue, StatusCode};
 use ztransport_proto::event::Body;
 
+use crate::content_type;
 use crate::limits::{
     RICH_TRAILER_BYTES_MAX, SMALL_BYTES_MAX, STATUS_MESSAGE_BYTES_MIN, TRAILER_BYTES_MAX,
 };
@@ -45,6 +46,10 @@ pub(crate) struct Response {
     /// The `grpc-encoding` of the response. `compresses` selects whether the next message uses it.
     encoding: Option<Encoding>,
     compresses: bool,
+    /// The content type to send, unless `headers` have one.
+    content_type: HeaderValue,
+    /// The request's content type, if it is forwarded.
+    requested_type: Option<HeaderValue>,
     headers: HeaderMap,
     trailers: HeaderMap,
     /// The size above which the client would reject the trailers.
@@ -74,6 +79,8 @@ impl Response {
             accept_encoding: policy.accept_encoding(),
             encoding: None,
             compresses: false,
+            content_type: content_type::DEFAULT,
+            requested_type: policy.forwarded_type(request).cloned(),
             headers: HeaderMap::new(),
             trailers: HeaderMap::new(),
             trailer_bytes_max: usize::MAX,
@@ -119,9 +126,17 @@ impl Response {
             if let Some(encoding) = self.encoding {
                 headers.insert(GRPC_ENCODING, HeaderValue::from_static(encoding.name()));
             }
-            let head = head(headers, self.accept_encoding.clone());
+            let head = self.head(headers);
             self.stream = self.respond.send_response(head, false).ok();
         }
+    }
+
+    fn head(&self, mut headers: HeaderMap) -> http::Response<()> {
+        (headers.entry(CONTENT_TYPE)).or_insert_with(|| self.content_type.clone());
+        headers.insert(GRPC_ACCEPT_ENCODING, self.accept_encoding.clone());
+        let mut response = http::Response::new(());
+        *response.headers_mut() = headers;
+        response
     }
 
     /// Queues a response message for [`poll_sent`](Self::poll_sent). A small unary reply
@@ -156,6 +171,11 @@ impl Response {
     /// Sets the status, which is sent after all queued messages. If the trailers exceed the
     /// client's limit, returns the status that is sent instead.
     pub(crate) fn finish(&mut self, status: &Status) -> Option<Status> {
+        // If the headers are still unsent, there is no message, so any codec is right. A client may
+        // ignore the status unless the codec is its own.
+        if let Some(requested) = self.requested_type.take() {
+            self.content_type = requested;
+        }
         if !self.headers.is_empty() {
             self.send_headers();
         }
@@ -241,7 +261,7 @@ impl Response {
             // No headers were sent, so send a trailers-only response: a single HEADERS frame with
             // the status.
             None => {
-                let head = head(trailers, self.accept_encoding.clone());
+                let head = self.head(trailers);
                 drop(self.respond.send_response(head, true));
             }
         }
@@ -278,17 +298,6 @@ fn poll_sent(
         }
     }
     Poll::Ready(())
-}
-
-fn head(mut headers: HeaderMap, accept_encoding: HeaderValue) -> http::Response<()> {
-    headers.insert(
-        CONTENT_TYPE,
-        const { HeaderValue::from_static("application/grpc") },
-    );
-    headers.insert(GRPC_ACCEPT_ENCODING, accept_encoding);
-    let mut response = http::Response::new(());
-    *response.headers_mut() = headers;
-    response
 }
 
 /// Refuses a request that is not gRPC, as any HTTP server would.

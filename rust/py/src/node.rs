@@ -203,6 +203,16 @@ impl NodeCore {
             metadata_bytes_max,
             refuses_gzip,
             refuses_deflate,
+            is_edge: false,
+        });
+    }
+
+    /// Like `_set_grpc_policy`, for an edge: a call's metadata includes a ``content-type`` that
+    /// names a codec.
+    fn _set_edge_policy(&self) {
+        self.grpc.set_policy(Policy {
+            is_edge: true,
+            ..Policy::default()
         });
     }
 

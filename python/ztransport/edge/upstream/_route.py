@@ -52,6 +52,11 @@ POLL_SECONDS: Final = 0.05
 _EDGE_HEADERS: Final = (AUTHORIZATION, "proxy-authorization", CALLER)
 """Headers that the edge sets itself, and so removes from the client's metadata."""
 
+_CONTENT_TYPE: Final = ":content-type"
+"""The key with which the extension sends a content type; it drops ``content-type`` itself. The
+response's headers then have this key too, so relaying them gives the client the upstream's codec.
+"""
+
 _COMMA: Final = ord(",")
 """A comma as a number, which ``in`` finds in bytes several times as fast as ``b","``."""
 
@@ -161,6 +166,10 @@ class UpstreamRoute(Route[Attempts]):
         pairs = [pair for pair in call.metadata.items() if pair[0] not in _EDGE_HEADERS]
         if _COMMA in b"".join(call.metadata.values()):
             pairs = _with_repeats(pairs, request)
+        # The upstream must decode a message as the rules did, so Zeebe's stay protobuf.
+        content_type = call.metadata.get("content-type")
+        if content_type and ZEEBE_METHODS.isdisjoint((request.subject, call.method)):
+            pairs.append((_CONTENT_TYPE, content_type))
         if call.caller.name:
             pairs.append((CALLER, _header_value(call.caller.name)))
         if self._forwards_credentials and (own := request.metadata.get(AUTHORIZATION)):
@@ -201,7 +210,7 @@ class UpstreamRoute(Route[Attempts]):
 def _cause(call: Call, error: Error) -> str:
     """Describe a failure, with the operator's remedy if a declared unary method has streamed."""
     if call.method not in ZEEBE_METHODS and (found := _REPLY_COUNT.search(error.cause)):
-        return f"{found[0]}: if the method streams, remove it from the edge's --unary"
+        return f"{found[0]}; if the method streams, remove it from the edge's --unary"
     return error.cause
 
 

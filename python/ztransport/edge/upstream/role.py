@@ -35,6 +35,7 @@ class UpstreamEdge(Front):
         self, node: zt.Node, upstreams: Upstreams, route: UpstreamRoute, tasks: trio.Nursery
     ) -> None:
         super().__init__(node)
+        node._set_edge_policy()
         self._upstreams, self._forwarder = upstreams, StreamForwarder(route, upstreams.load)
         self._jobs = JobRelay(self._forwarder, tasks, self._admit_tenant)
 

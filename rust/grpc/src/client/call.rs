@@ -3,7 +3,6 @@
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
-use h2::client::ResponseFuture;
 use h2::{Reason, SendStream};
 use ztransport_proto::event::{Body, Event, Metadata, Payload};
 use ztransport_proto::fault::FaultCode;
@@ -52,13 +51,13 @@ pub(super) struct ReceiveContext<'a> {
 }
 
 impl Call {
-    pub(super) fn new(response: ResponseFuture, request: SendStream<Bytes>, waker: Waker) -> Self {
+    pub(super) fn new(response: Response, request: SendStream<Bytes>, waker: Waker) -> Self {
         Self {
             id: request.stream_id().as_u32().into(),
             token: None,
             deadline: None,
             request,
-            response: Response::Awaited(response),
+            response,
             waker,
             sent_bytes: 0,
             is_finished: false,

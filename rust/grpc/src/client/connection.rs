@@ -22,9 +22,11 @@ use super::frames::ServerFrames;
 use super::headers;
 use super::liveness::Liveness;
 use super::outcome::Fault;
+use super::response::Response;
 use super::retry::RefusalBackoff;
 use super::target::Target;
 use super::turns::Turns;
+use crate::content_type;
 use crate::limits::{
     CLIENT_CALLS_RESET_MAX, CLIENT_WINDOW_BYTES_MIN, RESPONSE_HEADER_LIST_BYTES_MAX,
     UNARY_WINDOW_BYTES, WINDOW_BYTES_MAX,
@@ -274,13 +276,15 @@ impl Connection {
             return Err(SendError::WouldBlock);
         }
         let request = self.request_head(now, subject, deadline, metadata)?;
+        let has_codec = content_type::with_codec(request.headers()).is_some();
         // Send through a clone of `h2`'s `SendRequest`. The original would block this call while
         // its previous one waits for the place of a stream that was just reset. The clone skips
         // that check, and `has_slot` already limits concurrent calls.
         let started = self.sender.clone().send_request(request, false);
         self.is_dirty = true;
-        let (response, request) = started.map_err(|_| SendError::GoingAway)?;
+        let (future, request) = started.map_err(|_| SendError::GoingAway)?;
         let id = request.stream_id().as_u32();
+        let response = Response::Awaited { future, has_codec };
         let mut call = Box::new(Call::new(response, request, self.woken.waker(id)));
         (call.token, call.deadline) = (token, deadline);
         call.watch();

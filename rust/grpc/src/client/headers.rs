@@ -7,6 +7,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Uri};
 use ztransport_proto::event::{Metadata, SendError};
 use ztransport_proto::metadata;
 
+use crate::content_type;
 use crate::limits::RESPONSE_METADATA_BYTES_MAX;
 use crate::metadata::list_bytes;
 use crate::status::{RESOURCE_EXHAUSTED, Status, UNKNOWN};
@@ -57,10 +58,7 @@ pub(super) fn request(
     *request.uri_mut() = uri;
     let headers = request.headers_mut();
     headers.insert(TE, const { HeaderValue::from_static("trailers") });
-    headers.insert(
-        CONTENT_TYPE,
-        const { HeaderValue::from_static("application/grpc") },
-    );
+    headers.insert(CONTENT_TYPE, content_type::DEFAULT);
     if let Some(Ok(value)) = timeout_nanos.map(|nanos| timeout_text(nanos).try_into()) {
         headers.insert(GRPC_TIMEOUT, value);
     }
@@ -71,6 +69,10 @@ pub(super) fn request(
 }
 
 fn append(headers: &mut HeaderMap, name: &[u8], value: &[u8]) -> Option<()> {
+    if name == content_type::KEY {
+        let value = content_type::parse(value);
+        return headers.try_insert(CONTENT_TYPE, value).ok().map(drop);
+    }
     let name = HeaderName::from_bytes(name).ok()?;
     if !is_hop_by_hop(&name) {
         let value = match is_binary(&name) {
@@ -107,9 +109,16 @@ fn timeout_text(nanos: u64) -> String {
     format!("{count}{unit}")
 }
 
-/// Extracts the metadata from response headers or trailers, decoding `-bin` values.
-pub(super) fn metadata(headers: &HeaderMap) -> Result<Option<Metadata>, Status> {
+/// Extracts the metadata from response headers or trailers, decoding `-bin` values. With
+/// `reports_codec`, it includes a content type that names a codec.
+pub(super) fn metadata(
+    headers: &HeaderMap,
+    reports_codec: bool,
+) -> Result<Option<Metadata>, Status> {
     let (mut block, mut bytes) = (Vec::new(), 0);
+    if reports_codec && let Some(value) = content_type::with_codec(headers) {
+        metadata::append(&mut block, content_type::KEY, value.as_bytes());
+    }
     for (name, value) in headers.iter().filter(|(name, _)| !is_hop_by_hop(name)) {
         let (key, value) = (name.as_str().as_bytes(), value.as_bytes());
         bytes += key.len() + value.len() + 32;
@@ -188,7 +197,7 @@ mod tests {
         let mut headers = HeaderMap::new();
         headers.insert("a-bin", HeaderValue::from_static("AAE=, Ag"));
         headers.insert("grpc-status", HeaderValue::from_static("0"));
-        let block = metadata(&headers).unwrap().unwrap();
+        let block = metadata(&headers, false).unwrap().unwrap();
         let values: Vec<_> = metadata::pairs(&block).map(|pair| pair.1).collect();
         assert_eq!(values, [&[0, 1][..], &[2]]);
     }

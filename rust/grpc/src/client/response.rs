@@ -29,7 +29,11 @@ type Polled = Poll<Result<Part, Fault>>;
 
 #[derive(Debug)]
 pub(super) enum Response {
-    Awaited(ResponseFuture),
+    Awaited {
+        future: ResponseFuture,
+        /// Whether the request names a codec, so that the caller needs that of the response.
+        has_codec: bool,
+    },
     Arriving(Body),
 }
 
@@ -45,9 +49,9 @@ pub(super) struct Body {
 
 impl Response {
     pub(super) fn poll(&mut self, context: &mut Context<'_>, message_bytes_max: u32) -> Polled {
-        let future = match self {
+        let (future, has_codec) = match self {
             Self::Arriving(body) => return body.poll(context, message_bytes_max),
-            Self::Awaited(future) => future,
+            Self::Awaited { future, has_codec } => (future, *has_codec),
         };
         let (head, stream) = match ready!(Pin::new(future).poll(context)) {
             Ok(response) => response.into_parts(),
@@ -71,7 +75,7 @@ impl Response {
             chunk: Bytes::new(),
             uncredited: 0,
         });
-        let metadata = headers::metadata(&head.headers).map_err(Fault::of_response);
+        let metadata = headers::metadata(&head.headers, has_codec).map_err(Fault::of_response);
         Poll::Ready(metadata.map(Part::Headers))
     }
 
@@ -126,7 +130,7 @@ impl Body {
 }
 
 fn end(status: Status, trailers: &HeaderMap) -> Result<Part, Fault> {
-    let trailers = headers::metadata(trailers).map_err(Fault::of_response)?;
+    let trailers = headers::metadata(trailers, false).map_err(Fault::of_response)?;
     let fault = (status.code != OK).then(|| Fault::of_status(status));
     Ok(Part::End(trailers, fault))
 }
