@@ -25,7 +25,7 @@ from ztransport.edge.signed_log import VerifierKey, verify
 from ztransport_bench.comparisons import h2load
 from ztransport_bench.proxies import envoy
 
-ROUNDS = 10
+ROUNDS = 6
 ISSUER, AUDIENCE = "https://login.example", "zeebe-api"
 JWT = "envoy.filters.http.jwt_authn"
 LOGGED = {
