@@ -86,7 +86,7 @@ class Job:
             text = "a run across machines needs Dask: pip install 'dask[distributed]' asyncssh"
             raise BenchError(text) from None
         longest_s = max(map(self.profile.unbroken_s, self.profile.rates or [math.inf]))
-        return client.open_hosts(settings, self._port, longest_s)
+        return client.open_hosts(settings, self._port, longest_s + self.profile.closed_s)
 
 
 def _summary(record: RunDirectory) -> statistics.Summary:

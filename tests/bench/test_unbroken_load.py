@@ -21,7 +21,7 @@ def handle(message, calls=itertools.count(1)):
     return b""
 
 @pytest.mark.ztransport_benchmark(
-    handler=handle, rate=[900, 1_000], variant=["plain", "tls"], in_flight=1, blocks=1, seconds=2.5
+    handler=handle, rate=[900, 1_000], variant=["plain", "tls"], in_flight=1, blocks=1, seconds=4
 )
 def test_p99_shows_the_pause(ztransport_cost):
     assert ztransport_cost.p99_us == ztransport_cost.figures["open_unbroken_p99_us"] > 200_000
@@ -51,9 +51,9 @@ def test_only_a_handler_or_a_budget_gets_unbroken_load(given, is_checked):
         (500, {"blocks": 1}, 20),
         (50, {}, 24),
         (2e6, {}, 8),
-        (500, {"seconds": 0.5, "blocks": 2}, 1),
+        (500, {"seconds": 0.8, "blocks": 2}, 1),
         (500, {"seconds": 5}, 20),
-        (500, {"seconds": 120}, 120),
+        (500, {"seconds": 120}, 75),
     ],
 )
 def test_unbroken_load_lasts_20_seconds_unless_the_user_or_the_rate_needs_another_time(

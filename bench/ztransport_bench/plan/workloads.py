@@ -344,8 +344,7 @@ class Profile:
         for_p99_s = min(P99_SAMPLES / rate, self.open_s_at(rate) * self.blocks)
         if not self.open_s_is_fixed:
             return max(UNBROKEN_S, for_p99_s)
-        chosen_s = self.open_s + self.closed_s
-        return max(chosen_s, min(UNBROKEN_S, chosen_s * self.blocks), for_p99_s)
+        return max(self.open_s, min(UNBROKEN_S, self.open_s * self.blocks), for_p99_s)
 
     @property
     def steps(self) -> tuple[float, ...]:
