@@ -233,3 +233,58 @@ async def test_a_closed_peer_is_not_logged_as_an_outage(partition, caplog):
             async with subscribe(peer, "jobs", partition=partition):
                 pass
     assert caplog.messages == []
+
+
+async def test_an_older_broker_need_not_send_its_number_of_partitions(monkeypatch):
+    monkeypatch.setattr(wire, "PARTITIONS_KEY", "unknown to the broker")
+    async with roles.served() as (_, peer), subscribe(peer, "jobs") as jobs:
+        await publish(peer, "jobs", b"tea")
+        assert (await anext(jobs)).payload == b"tea"
+
+
+@both_kinds
+async def test_closing_the_peer_ends_the_retries(partition, caplog, monkeypatch):
+    async def close():
+        await until(lambda: "cannot subscribe" in caplog.text)
+        await peer.aclose()
+
+    monkeypatch.setattr("ztransport.pubsub._PAUSE_SECONDS_MAX", 3_600)
+    async with roles.served() as (broker, peer), trio.open_nursery() as nursery:
+        await broker.drain(0)
+        nursery.start_soon(close)
+        with pytest.raises(zt.Closed):
+            async with subscribe(peer, "jobs", partition=partition):
+                pass
+
+
+async def test_a_whole_topic_does_not_wait_for_an_unreachable_broker(monkeypatch):
+    monkeypatch.setattr("ztransport._broker.merge._SILENCE_SECONDS", 3_600)
+    async with (
+        roles.broker(topics := Topics(partitions=2)) as broker,
+        roles.gateway(broker.node.address, "unix:/nowhere", partitions=2) as gateway,
+        roles.client(gateway.node.address) as peer,
+        subscribe(peer, "jobs", partition="all"),
+    ):
+        assert [one.subscribers_count for one in topics] == [1, 0]
+
+
+@both_kinds
+async def test_a_subscriber_reads_on_after_a_cancelled_unsubscribe(partition, monkeypatch):
+    monkeypatch.setattr("ztransport.pubsub._PAUSE_SECONDS_MAX", 0.02)
+    async with roles.served() as (_, peer), subscribe(peer, "jobs", partition=partition) as jobs:
+        with trio.CancelScope() as scope:
+            scope.cancel()
+            await jobs.unsubscribe()
+        await publish(peer, "jobs", b"tea")
+        assert (await anext(jobs)).payload == b"tea"
+
+
+@pytest.mark.parametrize(
+    ("partition", "position", "text"),
+    [(0, 7, "16 bytes"), ("all", 7, "Delivery.position"), ("all", b"*" * 33, "of 2 partitions")],
+)
+async def test_a_wrong_position_is_explained(partition, position, text):
+    async with roles.served() as (_, peer):
+        with pytest.raises(zt.Error, match=text):
+            async with subscribe(peer, "jobs", partition=partition, position=position):
+                pass
