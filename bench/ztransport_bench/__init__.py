@@ -20,9 +20,9 @@ from typing import Any
 
 from ztransport_bench import _lazy
 from ztransport_bench._moved import Aliases
-from ztransport_bench.host.errors import BenchError
+from ztransport_bench.host.errors import BenchError as BenchError
 
-__all__ = ["BenchError", "answer", "latest", "load", "measure", "results"]
+__all__ = ["answer", "latest", "load", "measure", "results"]
 
 # The alias finder must precede Python's path finder, which would load a second copy of each module
 # in a moved package.
