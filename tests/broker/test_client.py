@@ -280,11 +280,15 @@ async def test_a_subscriber_reads_on_after_a_cancelled_unsubscribe(partition, mo
 
 
 @pytest.mark.parametrize(
-    ("partition", "position", "text"),
-    [(0, 7, "16 bytes"), ("all", 7, "Delivery.position"), ("all", b"*" * 33, "of 2 partitions")],
+    ("partition", "position", "error", "text"),
+    [
+        (0, 7, zt.ConfigurationError, "16 bytes"),
+        ("all", 7, zt.ConfigurationError, "Delivery.position"),
+        ("all", b"*" * 33, zt.Rejected, "of 2 partitions"),
+    ],
 )
-async def test_a_wrong_position_is_explained(partition, position, text):
+async def test_a_wrong_position_is_explained(partition, position, error, text):
     async with roles.served() as (_, peer):
-        with pytest.raises(zt.Error, match=text):
+        with pytest.raises(error, match=text):
             async with subscribe(peer, "jobs", partition=partition, position=position):
                 pass
