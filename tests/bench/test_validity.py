@@ -182,3 +182,10 @@ def test_cpu_time_is_summed_over_hosts_and_utilisation_is_that_of_the_busiest_ho
         0.5,
         0.3,
     )
+
+
+def test_late_sends_in_an_overload_are_no_sign_of_other_work_on_the_machine() -> None:
+    late = {"reasons": ["generator-bound: send delay p99 9.6 ms > 2 ms"]}
+    assert validity.is_disturbed(late)
+    assert not validity.is_disturbed(late, is_overloaded=True)
+    assert validity.is_disturbed({"reasons": [*late["reasons"], "steal: 9 %"]}, is_overloaded=True)

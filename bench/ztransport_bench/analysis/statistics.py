@@ -255,7 +255,7 @@ def summarise(run: Run) -> Summary:
     )
     scenes = [_scene(run, groups[key]) for key in known]
     invalid = sum(not validity.counts(one, rough=False) for one in windows)
-    disturbed = sum(map(validity.is_disturbed, windows))
+    disturbed = sum(_is_disturbed(one, run.manifest) for one in windows)
     throttled = sum(map(validity.is_throttled, windows))
     return Summary(run.manifest, scenes, len(windows), invalid, run.cut, disturbed, throttled)
 
@@ -331,6 +331,13 @@ def _with_additions(scene: Scene, costs: Costs) -> Costs:
         added_p50_us=added(P50, plain.p50_us),
         added_p90_us=added(P90, plain.p90_us),
     )
+
+
+def _is_disturbed(window: Record, manifest: Record) -> bool:
+    # A ladder offers too much on purpose, in enough windows to make a quiet machine look busy.
+    is_rung = bool(manifest["scenario"].get("ladder") and window["rate_asked"] and window["count"])
+    is_overloaded = is_rung and metrics.is_overloaded([window], manifest)
+    return validity.is_disturbed(window, is_overloaded=is_overloaded)
 
 
 def _usable_blocks(

@@ -73,9 +73,13 @@ def is_of_the_machine(reasons: Sequence[str]) -> bool:
     return _kinds(reasons) <= OF_THE_MACHINE
 
 
-def is_disturbed(window: Mapping[str, Any]) -> bool:
-    """Whether other work on the machine disturbed a recorded measurement window."""
-    return bool(_kinds(window["reasons"]) & OF_THE_MACHINE)
+def is_disturbed(window: Mapping[str, Any], *, is_overloaded: bool = False) -> bool:
+    """Whether other work on the machine disturbed a recorded measurement window.
+
+    An overload delays the load generator's sends by itself, so they then show no other work.
+    """
+    excused = {"generator-bound"} if is_overloaded else set()
+    return bool(_kinds(window["reasons"]) & (OF_THE_MACHINE - excused))
 
 
 def is_throttled(window: Mapping[str, Any]) -> bool:
