@@ -16,7 +16,7 @@ use crate::runtime::core::{Core, Engine};
 /// Polls the engine, delivers its events and flushes its output, in a thread other than the event
 /// loop's. Returns `false` if work remains that only the event loop may do.
 pub(crate) fn application_thread_turn(engine: &Bound<'_, Engine>) -> PyResult<bool> {
-    restricted_turn(engine, |turn, batch| turn.is_native(batch))
+    restricted_turn(engine, Turn::is_native)
 }
 
 /// Like [`application_thread_turn`], in a Trio task that waits for a reply. It delivers only
@@ -29,9 +29,12 @@ pub(crate) fn lone_caller_turn(engine: &Bound<'_, Engine>) -> PyResult<bool> {
 }
 
 /// Decides whether the messages of a batch may be delivered outside the event loop.
-type Admits = fn(&mut Turn<'_, '_>, &mut Batch) -> PyResult<bool>;
+type Admits<'a, 'py> = fn(&mut Turn<'a, 'py>, &mut Batch) -> PyResult<bool>;
 
-fn restricted_turn(engine: &Bound<'_, Engine>, admits: Admits) -> PyResult<bool> {
+fn restricted_turn<'a, 'py>(
+    engine: &'a Bound<'py, Engine>,
+    admits: Admits<'a, 'py>,
+) -> PyResult<bool> {
     let py = engine.py();
     let batch = engine.get().with(py, |core| {
         let is_free = !needs_loop(core);
@@ -62,10 +65,10 @@ fn needs_loop(core: &mut Core) -> bool {
         || !core.handlers_due.is_empty()
 }
 
-impl Turn<'_, '_> {
+impl<'a, 'py> Turn<'a, 'py> {
     /// Polls the engine and delivers the batches that it `admits`. Returns `Poll::Work` if it
     /// stopped at another batch, which the event loop must deliver.
-    fn run_while(&mut self, batch: &mut Batch, admits: Admits) -> PyResult<Poll> {
+    fn run_while(&mut self, batch: &mut Batch, admits: Admits<'a, 'py>) -> PyResult<Poll> {
         loop {
             let polled = self.poll(batch)?;
             let has_only_messages = batch.peer_events.is_empty() && batch.subjects.is_empty();
