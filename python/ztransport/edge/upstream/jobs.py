@@ -10,12 +10,12 @@ from ztransport._errors import Error
 from ztransport.edge import zeebe
 from ztransport.edge._delivery import Delivery
 from ztransport.edge.known_jobs import KnownJobs
+from ztransport.edge.upstream._streams import StreamForwarder
 
 if TYPE_CHECKING:
     from collections import deque
 
     from ztransport.edge.calls import Call
-    from ztransport.edge.upstream._streams import StreamForwarder
 
 
 class JobRelay(Delivery):
