@@ -234,6 +234,16 @@ def test_one_stalled_probe_of_the_built_in_echo_does_not_raise_its_latency():
     assert found.latency_s == pytest.approx(1e-4)
 
 
+def test_a_probe_whose_only_call_fails_is_repeated_for_longer():
+    def measure(asked):
+        calls = max(1, int(100 * asked.seconds))
+        said = {"completed": calls - 1, "seconds": asked.seconds, "errors": {"INTERNAL": 1}}
+        return SimpleNamespace(measured=SimpleNamespace(said=said))
+
+    found = Calibrator(SimpleNamespace(measure=measure), QUICK.resolved({}), WORK).calibrate()
+    assert found.latency_s == pytest.approx(0.012)
+
+
 def test_late_replies_of_the_built_in_echo_lengthen_no_window():
     assert window_lengths(WORK, [0.1]) == pytest.approx((0.03, 0.025))
 

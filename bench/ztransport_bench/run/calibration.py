@@ -281,6 +281,9 @@ class Calibrator:
     def _rate(self, name: str, work: Workload, seconds: float) -> float | None:
         if (result := self._closed(name, work, seconds)) is None:
             return None
+        # A short probe may hold only calls that got a failure status, although others succeed.
+        if not result["completed"] and seconds < LIMIT_PROBE_S:
+            return self._rate(name, work, 4 * seconds)
         return float(result["completed"] / result["seconds"] / work.deliveries)
 
     def _probe(self, name: str, work: Workload, seconds: float) -> Asked:
