@@ -115,8 +115,11 @@ async def test_many_waiting_streams_on_one_connection_block_no_call(serving):
         await trio.sleep_forever()
 
     async with serving(wait) as call:
-        calls = await in_thread(lambda: [call(b"") for _ in range(1_200)])
-        await until(lambda: len(waiting) == len(calls))
+        calls = []
+        # nginx dials for each call. On a busy machine, one burst can outlast the handshake timeout.
+        for _ in range(24):
+            calls.extend(await in_thread(lambda: [call(b"") for _ in range(50)]))
+            await until(lambda: len(waiting) == len(calls))
         assert await in_thread(list, call(b"x", method=ECHO)) == [b"x"]
 
 
