@@ -166,7 +166,7 @@ pgo: $(BUILD_STAMP) $(RUNTIME_STAMP) ## make the library's build profile-guided,
 # compiles faster and shares its crates with the Rust tests.
 develop: $(CURRENT_STAMP) $(VENV_STAMP)
 
-test: prerequisites $(CURRENT_STAMP) $(TEST_STAMP) ## run the quick tests of Rust and Python
+test: $(CURRENT_STAMP) $(TEST_STAMP) ## run the quick tests of Rust and Python
 	$(CARGO_TEST) $(QUICK_CRATES) --tests --quiet
 	$(PYTEST) $(OWN_TESTS) -m "not slow and not tools" $(PYTEST_ARGS)
 	@echo "The quick tests passed. 'make test-all' adds the slow ones, the model checkers, the"
