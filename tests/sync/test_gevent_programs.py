@@ -72,9 +72,19 @@ def test_a_signal_reaches_the_main_greenlet_and_the_node_keeps_working(place, ha
 
 
 @pytest.mark.parametrize(
-    "body", ["del number, frame; 1 / 0", "frame = frame.f_back; sys.exit()", "1 / 0"]
+    "body",
+    [
+        "1 / 0",
+        "del number, frame; 1 / 0",
+        "frame = frame.f_back; sys.exit()",
+        "frame = frame.f_back; 1 / 0",
+        "number = signal.strsignal(number); sys.exit()",
+        "number, frame = signal.Signals(number), None; sys.exit()",
+        "signal.signal(number, signal.SIG_DFL); number = signal.Signals(number); sys.exit()",
+        "signal.signal(number, signal.SIG_DFL); number = signal.Signals(number).name; sys.exit()",
+    ],
 )
-def test_a_signal_handler_may_discard_its_arguments(body):
+def test_a_signal_handler_may_discard_or_rebind_its_arguments(body):
     program = f"""
         def stop(number, frame):
             {body}

@@ -20,6 +20,7 @@ import threading
 import traceback
 from collections import deque
 from contextlib import suppress
+from types import FrameType
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 import gevent
@@ -33,7 +34,6 @@ from ztransport.sync._concurrency import Concurrency
 if TYPE_CHECKING:
     import selectors
     from collections.abc import Callable, Iterable
-    from types import FrameType
 
 Item = TypeVar("Item")
 
@@ -226,22 +226,31 @@ def _has_signal_handler(frames: Iterable[tuple[FrameType, int]], *, is_exit: boo
     """Whether Python has called one of these frames with a signal and the interrupted frame.
 
     An installed handler's code alone proves nothing: request handlers may share its decorator, or
-    call it. It counts only if the handler has discarded its arguments, or if it ends the program or
-    a node and still has the signal's number.
+    call it. Since a handler may rebind its arguments, that code counts if it has a frame or has
+    discarded an argument, or if it ends the program or a node and still has the signal's number.
     """
     installed = {each: getattr(signal.getsignal(each), "__code__", None) for each in signal.Signals}
     for frame, _ in frames:
         arguments = _arguments(frame)
         for number, caller in itertools.pairwise(arguments):
-            if frame.f_back and caller is frame.f_back and (number is _LOST or type(number) is int):
+            if frame.f_back and caller is frame.f_back and (number is _LOST or _is_signal(number)):
                 return True
         numbers = [number for number, code in installed.items() if code is frame.f_code]
         if numbers and any(
-            each is _LOST or (is_exit and type(each) is int and each in numbers)
+            each is _LOST
+            or type(each) is FrameType
+            or (is_exit and _is_signal(each) and each in numbers)
             for each in arguments
         ):
             return True
     return False
+
+
+def _is_signal(value: object) -> bool:
+    """Whether this can be a signal's number, its member of `signal.Signals` or its name."""
+    if type(value) is str:
+        return value in signal.Signals.__members__
+    return type(value) in (int, signal.Signals)
 
 
 def _arguments(frame: FrameType) -> list[object]:
