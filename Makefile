@@ -337,7 +337,9 @@ lock: $(VENV_STAMP) ## regenerate the locked requirements and the third-party li
 	scripts/lock.sh $(BIN)/python
 	$(BIN)/python scripts/licences.py
 
+# Only Cargo knows where it builds, but the machine may have no usable Cargo.
 clean: ## remove what make created
+	cargo clean --quiet 2>/dev/null || true
 	rm -rf target $(VENV) $(DOCS) results .pytest_cache .mypy_cache .ruff_cache .hypothesis
 	find python bench tests -name __pycache__ -prune -exec rm -rf {} +
 	rm -f python/ztransport/_ztransport.*.so
