@@ -57,7 +57,7 @@ http {{
     location / {{ grpc_pass grpc://behind; }}
   }}
 }}"""
-BARE = "grpc.aio, bare"
+BARE = "grpc.aio without a proxy"
 
 
 @dataclass
@@ -118,7 +118,8 @@ def _contenders(stage: Stage) -> tuple[list[Contender], str]:
         process, edge = stage.secured_edge(upstream, rules=RULES, audit=kind)
         contenders.append(Contender(f"nginx to {name}", *_nginx(stage, upstream)))
         contenders.append(Contender(f"edge to {name}", process.pid, edge["address"]))
-    contenders.append(Contender("the same, another service", process.pid, edge["address"], OTHER))
+    title = "edge to a ztransport node, service other than Zeebe's"
+    contenders.append(Contender(title, process.pid, edge["address"], OTHER))
     return contenders, stage.authorization(edge["token_url"])
 
 

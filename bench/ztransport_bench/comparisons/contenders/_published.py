@@ -23,15 +23,16 @@ TRANSPORTS = {
     (works.PARTS, CROSS): "arrays of 100 MB",
 }
 BROKERS = {
-    (works.STREAMED, CROSS): "streamed messages",
-    (works.CONFIRMED, CROSS): "confirmed messages",
-    (works.LONE, CROSS): "lone messages",
-    (works.LONE, SLEEP): 'lone messages, `idle="sleep"`',
-    (works.SPACED, CROSS): "lone messages 1 ms apart",
-    (works.GATEWAY, CROSS): "confirmed messages through a gateway",
-    (works.GATEWAY_SPACED, CROSS): "lone messages 1 ms apart, through a gateway",
+    (works.STREAMED, CROSS): "bursts on a stream",
+    (works.CONFIRMED, CROSS): "bursts of confirmed messages",
+    (works.LONE, CROSS): "one message at a time",
+    (works.LONE, SLEEP): 'one message at a time, `idle="sleep"`',
+    (works.SPACED, CROSS): "messages 1 ms apart",
+    (works.GATEWAY, CROSS): "bursts of confirmed messages, through a gateway",
+    (works.GATEWAY_SPACED, CROSS): "messages 1 ms apart, through a gateway",
     (works.FANOUT, CROSS): "fan-out to 500 subscribers",
 }
+ON_JETSTREAM = (works.CONFIRMED, *works.THROUGH_GATEWAY)
 HANDLERS = {
     works.MANY_ASYNC: "`async def` that never waits",
     works.MANY_CONTEXT: "`async def` that sets a context variable",
@@ -70,7 +71,8 @@ def brokers(samples: Samples) -> str:
     rows = []
     for key, title in BROKERS.items():
         by_cpu, *by_rate = _of(key, [TRIO])
-        rival = "NATS" if by_cpu.bases[0].contender == NATS else "ZeroMQ proxy"
+        nats = "NATS JetStream" if key[0] in ON_JETSTREAM else "Core NATS"
+        rival = nats if by_cpu.bases[0].contender == NATS else "ZeroMQ proxy"
         rate = _ratio(samples, by_rate[0]) if by_rate else NONE
         rows.append([title, rival, _ratio(samples, by_cpu), rate])
     measures = ["Messages per server CPU second, ours ÷ rival", "Messages per second, ours ÷ rival"]

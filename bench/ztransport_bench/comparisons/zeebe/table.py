@@ -7,9 +7,11 @@ from collections.abc import Iterator
 from operator import attrgetter
 
 from ztransport_bench.analysis.record import Record
+from ztransport_bench.comparisons.contenders import protocol as works
 from ztransport_bench.comparisons.contenders import rounds
 from ztransport_bench.comparisons.contenders.processes import TLS
 from ztransport_bench.comparisons.contenders.protocol import Sample
+from ztransport_bench.comparisons.contenders.tables import ratio_text
 from ztransport_bench.comparisons.zeebe.plan import OWN, REAL, SECURITIES, TITLES, WORKS, Cell
 from ztransport_bench.report import table
 from ztransport_bench.report.markdown import quantities
@@ -33,6 +35,15 @@ for up to 100 µs, and only during ping-pong traffic. """,
 }
 """The table's note for each default idle strategy. Stored results that name none used "sleep"."""
 
+_OVERVIEW = {
+    works.PING: "128 bytes, 1 in flight",
+    works.PING_SLEEP: '128 bytes, 1 in flight, `idle="sleep"`',
+    works.CALLS: "128 bytes, 64 in flight",
+    works.CALLS_64K: "64 KiB, 16 in flight",
+    works.CALLS_1M: "1 MiB, 4 in flight",
+    works.CONNECT: "128 bytes, each on a new connection",
+}
+
 
 def tables(record: Record) -> str:
     """Format all tables of a record, with the notes that explain them."""
@@ -44,8 +55,17 @@ def tables(record: Record) -> str:
 
 
 def overview(record: Record) -> str:
-    """Format the one table that the documentation shows, the rates over TLS, with its notes."""
-    return "\n\n".join([*_notes(record), _figures(rounds.loaded(record["cells"], Cell), TLS)])
+    """Format the documentation's table: Zeebe's rates over TLS, and ours over the same protocol."""
+    samples, rows = rounds.loaded(record["cells"], Cell), []
+    for work, title in _OVERVIEW.items():
+        base, *own = (
+            samples.get(Cell(name, work, TLS), []) for name in (REAL, "codec-trio", "codec-uvloop")
+        )
+        if rate := rounds.level(base, rounds.rate):
+            ratios = (ratio_text(rounds.ratio(one, base, rounds.rate)) for one in own)
+            rows.append([title, quantities(rate)[0], *ratios])
+    headers = ["Workload", "Zeebe's requests per second", "Trio ÷ Zeebe", "uvloop ÷ Zeebe"]
+    return f"{table(headers, rows)}\n\n{_measured_as(record)}"
 
 
 def page(text: str, shown: str) -> str:
@@ -75,11 +95,11 @@ def _notes(record: Record) -> list[str]:
 
 def _measured_as(record: Record) -> str:
     return (
-        f"Measured {record['finished_at'][:10]} by `{record['command']}`: {record['rounds']} "
-        f"interleaved rounds of {record['seconds']:g} s, each side on a core "
-        f"of its own; Zeebe {record['zeebe']} on {record['java']}, warmed for "
-        f"{record['warmed_s']:.0f} s; {record['negotiated']}; ECDSA P-256 certificates on both "
-        "sides."
+        f"On {record['finished_at'][:10]}, `{record['command']}` ran {record['rounds']} "
+        f"interleaved rounds of {record['seconds']:g} s, with a core for each side. "
+        f"Zeebe {record['zeebe']} ran on {record['java']}, after a warm-up of "
+        f"{record['warmed_s']:.0f} s. Both systems had ECDSA P-256 certificates "
+        f"({record['negotiated']})."
     )
 
 
