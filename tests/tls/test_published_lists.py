@@ -5,6 +5,8 @@ import os
 
 import pytest
 from cryptography import x509
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding
 
 import ztransport as zt
@@ -73,6 +75,43 @@ def test_a_list_of_only_leaves_or_only_cas_covers_no_others(root, load, has_cas)
     covered, other = (ca, root) if has_cas else (root, ca)
     assert Issued("leaf", covered).refusal(material) == ""
     assert "cover only other" in Issued("leaf", other).refusal(material)
+
+
+def rewritten(der, signer, old, new):
+    """Replace bytes in a certificate or a list, and sign it again."""
+    try:
+        signed = x509.load_der_x509_crl(der).tbs_certlist_bytes
+    except ValueError:
+        signed = x509.load_der_x509_certificate(der).tbs_certificate_bytes
+    assert old in signed
+    signed = signed.replace(old, new)
+    algorithm = bytes.fromhex("300a06082a8648ce3d040302")  # ecdsa-with-SHA256
+    signature = b"\0" + signer.key.sign(signed, ec.ECDSA(hashes.SHA256()))
+    content = signed + algorithm + bytes([3, len(signature)]) + signature
+    length = len(content).to_bytes(2).lstrip(b"\0")
+    return bytes([0x30, 0x80 + len(length)]) + length + content
+
+
+def test_a_list_revokes_although_the_attributes_in_the_name_of_its_ca_are_unsorted(tmp_path):
+    ca = Issued("a+O=b")
+    good, bad = Issued("leaf", ca), Issued("leaf", ca)
+    attributes = ca.name.public_bytes()[4:]
+    change = ca, attributes, attributes[10:] + attributes[:10]
+    for one in ca, good, bad:
+        one.der = rewritten(one.der, *change)
+    crl = rewritten(ca.crl([bad.serial], encoding=Encoding.DER), *change)
+    (file := tmp_path / "ca.crl").write_bytes(crl)
+    material = zt.TLSConfig(trust=[ca.der], crl_paths=[file]).load()
+    assert good.refusal(material) == ""
+    assert "revoked" in bad.refusal(material)
+
+
+def test_a_list_revokes_a_serial_number_that_it_pads_with_zeros(root, load):
+    leaf = Issued("leaf", root)
+    longer = leaf.serial + (1 << 168)
+    crl = root.crl([longer], encoding=Encoding.DER)
+    padded = rewritten(crl, root, longer.to_bytes(22), leaf.serial.to_bytes(22))
+    assert "revoked" in leaf.refusal(load(padded))
 
 
 def test_the_error_for_an_unusable_file_names_its_cause(root, load):

@@ -184,6 +184,11 @@ impl Certificate {
         self.fields().subject() == name
     }
 
+    /// Whether the certificate's issuer is the distinguished name `name`.
+    pub(crate) fn has_issuer(&self, name: &x509_cert::name::Name) -> bool {
+        self.fields().issuer() == name
+    }
+
     /// The subject name in DER.
     pub(crate) fn subject_der(&self) -> Vec<u8> {
         self.fields().subject().to_der().unwrap_or_default()

@@ -81,7 +81,7 @@ impl Crl {
     /// Verifies the signature with the keys that handshakes have tried on `earlier`, so that the
     /// event loop does not have to.
     pub(crate) fn learn_from(&self, earlier: &Self) {
-        if self.header.issuer_content == earlier.header.issuer_content {
+        if self.header.issuer == earlier.header.issuer {
             let verdicts = earlier.verdicts().clone();
             for (key, _) in &verdicts {
                 self.is_signed_by(key);
@@ -147,7 +147,7 @@ impl Crl {
     /// neither CA's certificate has been seen yet.
     pub(crate) fn has_coverage_of(&self, other: &Self) -> Option<bool> {
         let (own, its) = (&self.header, &other.header);
-        if own.issuer_content != its.issuer_content || own.scope != its.scope {
+        if own.issuer != its.issuer || own.scope != its.scope {
             return Some(false);
         }
         match self.signer().or_else(|| other.signer()) {

@@ -27,8 +27,6 @@ const NO_EXTENSIONS: &str = "holds a list without extensions; have the CA add a 
 #[derive(Debug)]
 pub(crate) struct Header {
     pub(crate) issuer: Name,
-    /// The issuer in the form of [`Certificate::subject_content`].
-    pub(crate) issuer_content: Vec<u8>,
     pub(crate) this_update: Time,
     pub(crate) next_update: Time,
     /// The CRL number in DER, which sorts as the number does.
@@ -59,7 +57,6 @@ impl Header {
         };
         Ok(Self {
             issuer: issuer.decode_as().map_err(|_| MALFORMED)?,
-            issuer_content: issuer.value().to_vec(),
             this_update,
             next_update,
             number: extension(ID_CE_CRL_NUMBER),
@@ -76,7 +73,11 @@ pub(crate) fn index_serials(der: &[u8]) -> Result<Vec<Range<usize>>, String> {
     let crl = BorrowedCertRevocationList::from_der(der).map_err(|error| describe(&error))?;
     let mut serials = Vec::new();
     for entry in &crl {
-        let serial = entry.map_err(|error| describe(&error))?.serial_number;
+        let mut serial = entry.map_err(|error| describe(&error))?.serial_number;
+        // webpki accepts a padded number, which would match no certificate's.
+        while let [0, 0..0x80, ..] | [0xff, 0x80..=0xff, ..] = serial {
+            serial = &serial[1..];
+        }
         let start = serial.as_ptr().addr() - der.as_ptr().addr();
         serials.push(start..start + serial.len());
     }

@@ -235,9 +235,8 @@ impl Crls {
         certificate: &Certificate,
         issuer: Option<&Certificate>,
     ) -> Result<(), Error> {
-        let name = certificate.issuer_content();
         let revokes = |crl: &Arc<Crl>| {
-            crl.header.issuer_content == name
+            certificate.has_issuer(&crl.header.issuer)
                 && crl.lists(certificate.serial())
                 && issuer.is_none_or(|issuer| crl.is_issued_by(issuer))
                 && !(crl.is_leftover && self.has_successor(crl))
