@@ -1,5 +1,8 @@
 """The edge balances the calls of other services by load, without knowing their kind."""
 
+from contextlib import suppress
+
+import grpc
 import pytest
 
 from tests.support.edges import in_thread
@@ -21,6 +24,8 @@ def respond(request):
             return request.begin()
         case b"event":
             return request.begin() + frame(DATA, request.stream, request.body)
+        case b"failure":
+            return request.echo({b"grpc-status": b"13"})
     return request.echo()
 
 
@@ -55,6 +60,44 @@ async def test_calls_avoid_an_upstream_with_a_slow_call_but_not_one_with_an_idle
             assert list(map(len, servers)) == shares
             waiting.cancel()
             await until(lambda: loads(opened) == [0, 0])
+
+
+@pytest.mark.parametrize("unary", [[], [PLACE]])
+async def test_an_idle_upstream_gets_only_its_share_of_streams_and_of_calls_that_it_fails(unary):
+    def place(payload):
+        with suppress(grpc.RpcError):
+            client.call(PLACE, payload)
+
+    def watch(payload):
+        next(call := client.channel.unary_stream(f"/{WATCH}")(payload))
+        call.cancel()
+
+    async def shares(call, payload):
+        for count in (2, 4):  # The first round shows the edge how such calls end.
+            first.clear()
+            second.clear()
+            for _ in range(count):
+                await in_thread(call, payload)
+        return sorted([len(first), len(second)])
+
+    with scripted(respond) as (one, first), scripted(respond) as (other, second):
+        async with edge(one, other, unary=unary) as (_, client):
+            waiting = client.channel.unary_stream(f"/{PLACE}")(b"silence")
+            await until(lambda: first or second)
+            assert await shares(place, b"x") == [0, 4]
+            assert await shares(watch, b"event") == [2, 2]
+            assert await shares(place, b"failure") == [2, 2]
+            assert await shares(place, b"x") == [0, 4]
+            waiting.cancel()
+
+
+def test_only_the_latest_failures_are_remembered():
+    load, upstream = _load.StreamLoad(), Endpoint("a")
+    calls = [Call(f"a.B/C{number}", b"", {}, None) for number in range(_load.FAILURES_MAX + 1)]
+    for call in calls:
+        call.details["upstream"] = upstream.name
+        load.failed(call)
+    assert [call for call in calls if load.may_divert(call, upstream)] == calls[:1]
 
 
 async def test_a_retried_call_counts_at_the_upstream_that_processes_it():

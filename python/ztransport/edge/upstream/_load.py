@@ -1,4 +1,4 @@
-"""Counts unary calls as their upstream's load, although they are forwarded as streams."""
+"""Decides which calls of other services are their upstream's load, and which are balanced by it."""
 
 from __future__ import annotations
 
@@ -10,6 +10,9 @@ if TYPE_CHECKING:
 
 METHODS_MAX: Final = 4_096
 """Limit of the methods that are remembered as unary. A further one replaces the oldest."""
+
+FAILURES_MAX: Final = 1_024
+"""Limit of the failures that are remembered. A further one replaces the oldest."""
 
 
 class StreamLoad:
@@ -23,6 +26,27 @@ class StreamLoad:
         self._unary: dict[str, None] = {}
         self._waiting: dict[str, dict[Call, Endpoint | None]] = {}
         """By method, the calls that have had no reply, and their upstreams once they are chosen."""
+        self._failed: dict[tuple[str, object], None] = {}
+        """Each method and name of an upstream whose last call has failed."""
+
+    def may_divert(self, call: Call, least_busy: Endpoint) -> bool:
+        """Whether a call may go to the least busy upstream out of turn.
+
+        Streams add no load, and neither do calls that fail at once, so one upstream would get all.
+        """
+        is_unary = call.stream is None or call.method in self._unary
+        return is_unary and (call.method, least_busy.name) not in self._failed
+
+    def failed(self, call: Call) -> None:
+        """Record that a call has failed at its upstream."""
+        self._failed[call.method, call.details["upstream"]] = None
+        if len(self._failed) > FAILURES_MAX:
+            del self._failed[next(iter(self._failed))]
+
+    def succeeded(self, call: Call) -> None:
+        """Record that a call has succeeded at its upstream."""
+        if self._failed:
+            self._failed.pop((call.method, call.details["upstream"]), None)
 
     def add(self, call: Call) -> None:
         """Track a call until `remove`."""

@@ -92,7 +92,8 @@ class Attempts(group.Call):
         pool = self.pool
         full: tuple[Replica, ...] = ()
         while True:
-            replica = pool.balancer.pick(0.0, None, {*self.tried, *full})
+            skipped = {*self.tried, *full}
+            replica = pool.balancer.pick(0.0, None, skipped) if skipped else self._first_choice()
             if replica is None and self.tried and not isinstance(self._error, Overloaded):
                 replica = pool.balancer.pick(0.0, None, full)
             if replica is None or (
@@ -108,6 +109,15 @@ class Attempts(group.Call):
         if self._call.stream is not None:
             self._upstreams.load.assign(self._call, replica)
         return replica
+
+    def _first_choice(self) -> Replica | None:
+        """Return the least busy upstream, or else the one whose turn it is in the round robin."""
+        balancer, call = self.pool.balancer, self._call
+        least_busy = balancer.pick(0.0, None)
+        if least_busy is None or len(balancer.healthy) <= 1 or call.method in ZEEBE_METHODS:
+            return least_busy
+        may_divert = self._upstreams.load.may_divert(call, least_busy)
+        return least_busy if may_divert else balancer.healthy[0]
 
     def _is_last_resort(self, replica: Replica, full: tuple[Replica, ...]) -> bool:
         """Whether to use an upstream that reports NOT_SERVING, for lack of a healthy one."""
@@ -188,14 +198,18 @@ class UpstreamRoute(Route[Attempts]):
         choice.pool.budget.calls += 1
         while True:
             try:
-                return await group.ask(choice, replica, call.payload, metadata, relay)
+                reply = await group.ask(choice, replica, call.payload, metadata, relay)
             except Error as error:
                 if not choice.retries(replica, error):
                     raise
+            else:
+                self._upstreams.load.succeeded(call)
+                return reply
             replica = await choice.next_replica()
 
     def status(self, call: Call, error: Error) -> Error:
         """Return an upstream's status unchanged, and choose one for any other error."""
+        self._upstreams.load.failed(call)
         if isinstance(error, Rejected) and error.retry != "unknown":
             return error
         is_late = call.deadline is not None and trio.current_time() >= call.deadline

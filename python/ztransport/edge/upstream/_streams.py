@@ -54,6 +54,7 @@ class StreamForwarder(Forwarder[Attempts]):
             load.remove(call)
             if onward is not None:
                 onward.close()
+        load.succeeded(call)
         load.classify(call.method, is_unary=client.sent_count == onward.sent_count == 1)
         return b""
 
