@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
-from dataclasses import replace
+from dataclasses import fields, replace
 from typing import TYPE_CHECKING, Any, Final, get_args
 
 import ztransport as zt
@@ -23,7 +23,7 @@ from ztransport.cli._workers import WORKERS
 from ztransport.edge import Access, Edge, UpstreamEdge, open_edge, open_upstream_edge
 from ztransport.edge._proxy import _network
 from ztransport.edge.audit import AuditLog, OnFailure
-from ztransport.edge.front import _PLAINTEXT_LIMITS, STREAMS_MAX
+from ztransport.edge.front import STREAMS_MAX, _default_limits
 
 if TYPE_CHECKING:
     from ztransport.edge.token_endpoint import Issuer
@@ -124,6 +124,14 @@ def _check(settings: Settings) -> None:
         )
 
 
+def _edge_arguments(settings: Settings) -> dict[str, Any]:
+    """Return a server's keyword arguments, with an edge's defaults for the limits."""
+    arguments = server_arguments(settings)
+    names = settings.given.keys() & {one.name for one in fields(zt.Limits)}
+    limits = _default_limits(arguments["tls"], **{name: settings[name] for name in names})
+    return arguments | {"limits": limits}
+
+
 async def _edge(settings: Settings) -> None:
     """Authenticate, authorize and audit the gRPC calls of client applications."""
     _check(settings)
@@ -132,9 +140,7 @@ async def _edge(settings: Settings) -> None:
         # --plaintext excludes TLS settings, but here --dial is for the upstreams, so allow it.
         settings.given.pop("dial", None)
     settings.given.setdefault("cluster", "edge")
-    if settings["plaintext"]:
-        settings.given.update(_PLAINTEXT_LIMITS | settings.given)
-    arguments = server_arguments(settings)
+    arguments = _edge_arguments(settings)
     upstream = settings["upstream"] and upstream_arguments(settings, arguments["tls"], dial)
     authentication, issuer = authentication_of(settings)
     _warn_of_unchecked_certificates(settings)

@@ -202,8 +202,10 @@ class Front(ABC):
     def _forward(self, call: Call) -> Awaitable[bytes]: ...
 
 
-def _default_limits(tls: zt.TLSConfig | None) -> zt.Limits:
-    return zt.Limits(streams_max=STREAMS_MAX, **(_PLAINTEXT_LIMITS if tls is None else {}))
+def _default_limits(tls: zt.TLSConfig | None, **given: int) -> zt.Limits:
+    """Return an edge's default limits, except for those that are given."""
+    defaults = {"streams_max": STREAMS_MAX} | (_PLAINTEXT_LIMITS if tls is None else {})
+    return zt.Limits(**defaults | given)
 
 
 def _read_physical_tenant(call: Call) -> None:
