@@ -440,6 +440,16 @@ def test_a_run_with_long_windows_still_measures_each_variant_six_times(monkeypat
     assert virtual_run.windows(monkeypatch)[:6] == [CELLS] * 6
 
 
+def test_the_time_left_follows_the_pace_of_the_run(monkeypatch) -> None:
+    slow = VirtualRun(dataclasses.replace(TINY, blocks=200, spare_s=1e4), 10 * WINDOW_S, [])
+    shown = []
+    slow._progress = lambda line: shown.append((slow.now, line))
+    slow.windows(monkeypatch)
+    halfway, line = shown[len(shown) // 2]
+    minutes, seconds = map(int, line.split()[2].split(":"))
+    assert 60 * minutes + seconds == pytest.approx(slow.now - halfway, rel=0.15)
+
+
 AN_HOUR_S = 3600.0
 
 

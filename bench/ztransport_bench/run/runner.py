@@ -38,6 +38,10 @@ After this many seconds it is shown as soon as the current pass over the variant
 gets longer, because its passes are short and each further block narrows the interval severalfold.
 """
 FIRST_ROUNDS_S = 3.0
+_USUAL_PACE, _USUAL_PACE_WEIGHT_S = 1.5, 30.0
+"""A default run takes this multiple of its plan, which omits calibration and opening connections.
+The progress line assumes so at first, and weighs that like this many seconds of its own pace.
+"""
 
 Told = Callable[[str], None]
 Shown = Callable[[RunDirectory], None]
@@ -143,7 +147,8 @@ class _Run:
         planned_s = [sum(map(self._expected_s, places)) for places in blocks]
         # The later workloads are not calibrated during the opening, so their time is a guess.
         later_s = profile.seconds_expected - profile.opening().seconds_expected if is_opening else 0
-        self._left_s = sum(planned_s) + later_s
+        self._planned_s = self._left_s = sum(planned_s) + later_s
+        self._planned_at = time.monotonic()
         # The deadline drops later blocks (repetitions) if measurements are slow, but leaves time
         # for the `BLOCKS_MIN` that a verdict on significance needs.
         lacking = BLOCKS_MIN if is_opening else BLOCKS_MIN - profile.opening_blocks
@@ -236,7 +241,9 @@ class _Run:
     def _measure_place(self, place: Place) -> bool:
         """Take and store one scheduled measurement; return False if other load disturbed it."""
         cell = place.cell
-        left_s = round(max(0.0, min(self._left_s, self._deadline - time.monotonic())))
+        left_s = round(
+            max(0.0, min(self._left_s * self._pace(), self._deadline - time.monotonic()))
+        )
         left_s += round(self._profile.unbroken_s()) if self._profile.checks_tail else 0
         self._progress(
             f"block {place.block + 1}/{self._profile.blocks}, "
@@ -246,6 +253,12 @@ class _Run:
         found = self._window(place)
         self._record.append(found)
         return bool(found["valid"]) or not validity.is_of_the_machine(found["reasons"])
+
+    def _pace(self) -> float:
+        """Estimate the seconds that a planned second takes. Only the progress line uses this."""
+        assumed = _USUAL_PACE if self._profile.opening_blocks else 1.0
+        spent_s, done_s = time.monotonic() - self._planned_at, self._planned_s - self._left_s
+        return (spent_s + assumed * _USUAL_PACE_WEIGHT_S) / (done_s + _USUAL_PACE_WEIGHT_S)
 
     def _calibrate(self, name: str) -> None:
         """Find a workload's concurrency and offered rates, and record them."""
