@@ -9,7 +9,9 @@ from nbclient import NotebookClient
 
 from tests.support.bench_runs import swept
 from ztransport import sync
-from ztransport_bench import answer, load, measure
+from ztransport_bench import answer, latest, load, measure
+from ztransport_bench.report.budget import advice as advice_for
+from ztransport_bench.report.sweep import main_sweep
 
 NOTEBOOK = Path(__file__).parents[2] / "notebooks" / "tls_or_proxy.ipynb"
 
@@ -18,7 +20,7 @@ def test_the_notebook_summarises_the_latest_run_and_recommends_a_variant_for_a_l
     tmp_path,
 ):
     shutil.copytree(NOTEBOOK.parents[1] / "tests/compat/record-b3e305a", tmp_path / "results/old")
-    latest = swept(tmp_path / "results/new")
+    newest = swept(tmp_path / "results/new")
     (tmp_path / "notebooks").mkdir()
     notebook = nbformat.read(NOTEBOOK, as_version=4)
     (budget,) = (cell for cell in notebook.cells if cell.source.startswith("messages_per_second"))
@@ -28,7 +30,7 @@ def test_the_notebook_summarises_the_latest_run_and_recommends_a_variant_for_a_l
     NotebookClient(notebook, kernel_name="python3", timeout=300, resources=place).execute()
     outputs = [one for cell in notebook.cells for one in cell.get("outputs", [])]
     text = "".join(one.get("text", "") for one in outputs)
-    assert str(answer(load(latest))) in text
+    assert str(answer(load(newest))) in text
     assert "B: ../results/old" in text
     assert "at 15,000 messages/s" in text
     assert "was within 300 µs in windows of" in " ".join(text.split())
@@ -42,7 +44,9 @@ def test_the_notebook_answers_for_the_published_default_run_without_edits(tmp_pa
     place = {"metadata": {"path": str(tmp_path / "notebooks")}}
     NotebookClient(notebook, kernel_name="python3", timeout=300, resources=place).execute()
     (advice,) = (cell for cell in notebook.cells if "budget.advice" in cell.source)
-    assert advice.outputs[0]["text"].startswith("Use TLS in the process")
+    summary = load(latest(tmp_path / "bench/records")).summary()
+    expected = advice_for(summary, main_sweep(summary).stated.rate, 10)
+    assert "".join(one["text"] for one in advice.outputs) == f"{expected}\n"
 
 
 @pytest.mark.parametrize(("kind", "charts"), [("grpc", 3), ("target", 0)])
