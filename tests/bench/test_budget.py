@@ -201,3 +201,17 @@ def test_a_published_ladder_replaces_only_its_own_section():
     ((_, text),) = update_docs._sections_of_run(Path("new"), summary)
     assert text.startswith("<!-- ladder: new -->\nUse TLS in the process.")
     assert dict(update_docs._charts_of_run(summary)).keys() == update_docs.LADDER_CHARTS.keys()
+
+
+@pytest.mark.parametrize(
+    ("checks", "said"),
+    [
+        ([(2_000, 1)], "It carries 2,000 messages a second"),
+        ([(2_000, 900), (1_000, 1)], "It carries 1,000 messages a second"),
+        ([(2_000, 900)], "No rate is shown to fit the budget"),
+    ],
+)
+def test_a_published_ladder_names_no_rate_that_unbroken_load_refuted(checks, said):
+    summary = summary_of(LADDER, *itertools.starmap(unbroken, checks))
+    summary.manifest["environment"]["commit"] = "0123456789"
+    assert said in update_docs._sections_of_run(Path("new"), summary)[0][1]

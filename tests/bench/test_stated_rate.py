@@ -8,6 +8,7 @@ import pytest
 from tests.support.bench_runs import manifest, window
 from ztransport_bench.analysis import statistics
 from ztransport_bench.analysis.record import Run
+from ztransport_bench.comparisons import update_docs
 from ztransport_bench.host.placement import assigned
 from ztransport_bench.plan import workloads
 from ztransport_bench.report import answer, budget, compare, export, provisional
@@ -119,6 +120,32 @@ def test_the_first_answer_has_an_interval_from_the_rounds_of_one_block():
         one | {"round": one["block"], "block": 0, "generation": 0} for one in run.windows
     ]
     assert "+18 ±4" in provisional.text(run)
+
+
+def test_the_first_answer_shows_a_long_title_whole():
+    run, title = run_of(), "cluster, 4 KiB on 64 connections, 256 in flight, orders.api:handle"
+    run.manifest["scenario"]["titles"]["cluster-echo"] = title
+    text = provisional.text(run)
+    assert title in text
+    assert "..." not in text
+    assert max(map(len, text.splitlines())) <= 80
+
+
+@pytest.mark.parametrize(
+    ("load", "nginx_us", "said"),
+    [
+        (STATED, 215, "For small messages, TLS in the process is cheapest."),
+        (STATED, 168, "TLS in the process and TLS at nginx show no clear difference"),
+        (STATED, 155, "For small messages, TLS at nginx is cheapest."),
+        (LARGE, 546, f"At 64 KiB, {TIE}"),
+        (LARGE, 650, "needs 25 % more CPU time than TLS in the process, and leaves"),
+        (LARGE, 390, "needs 25 % less CPU time than TLS in the process, but leaves"),
+    ],
+)
+def test_the_readmes_verdict_follows_the_figures(load, nginx_us, said):
+    plain, tls, _, mesh = CPU_US[load]
+    summary = statistics.summarise(run_of({load: (plain, tls, nginx_us, mesh)}))
+    assert said in update_docs.costs(Path("new"), summary)
 
 
 def test_a_users_cluster_names_each_variant_with_a_plaintext_inner_hop():

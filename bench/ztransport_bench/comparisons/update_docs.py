@@ -20,7 +20,7 @@ from ztransport_bench.analysis import record as records
 from ztransport_bench.analysis import statistics
 from ztransport_bench.analysis.record import open_run
 from ztransport_bench.analysis.statistics import Summary
-from ztransport_bench.comparisons import _results, readme
+from ztransport_bench.comparisons import _answers, _results, readme
 from ztransport_bench.comparisons.contenders import _published, tables
 from ztransport_bench.comparisons.membership import table as membership_table
 from ztransport_bench.comparisons.sim import overview as sim_overview
@@ -64,7 +64,7 @@ def summary_of(record: Path) -> Summary:
 
 def section(record: Path, summary: Summary) -> str:
     """Build the results page's section for the main workload, with its marker comments."""
-    answer = _results.question(main_sweep(summary), "request")
+    answer = _results.question(main_sweep(summary), "request", _answers.small)
     return _paragraphs("headline", record, [*answer, f"![{COSTS_TITLE}]({COSTS_CHART.name})"])
 
 
@@ -78,9 +78,11 @@ def grpc(record: Path, summary: Summary) -> str:
     if (scene := grpc_scene(summary)) is None:
         return _marked("grpc", record, ["This record has no gRPC workload."])
     chart = f"![CPU time of a gRPC call for each place where TLS can end]({GRPC_CHART.name})"
-    table = _results.setups(replace(sweep_of(summary, scene.workload), stated=None), "call")
-    origin = f"Workload: {scene.title}. {_results.origin(summary)}"
-    return _paragraphs("grpc", record, [claims.of_grpc(scene), *table, chart, origin])
+    sweep = replace(sweep_of(summary, scene.workload), stated=None)
+    answer = f"{_answers.cheapest(sweep, 'gRPC')} {claims.of_grpc(scene)}"
+    table = _results.setups(sweep, "call")
+    origin = " ".join([_results.origin(summary), *_results.proxies(summary)])
+    return _paragraphs("grpc", record, [answer, *table, chart, origin])
 
 
 def grpc_chart(summary: Summary) -> str | None:
@@ -223,20 +225,23 @@ def _sections_of_run(record: Path, summary: Summary) -> list[tuple[Path, str]]:
         raise SystemExit(f"{record} is of an emulated processor: measure on real hardware")
     _check_commit(record, summary.manifest["environment"])
     if _is_ladder(summary):
+        from ztransport_bench.report.charts import MARKS
+
         images = [f"![{title}]({path.name})" for path, title in LADDER_CHARTS.items()]
-        parts = [*_results.ladder(summary), " ".join(images), _results.origin(summary)]
+        parts = [*_results.ladder(summary), " ".join(images), MARKS, _results.origin(summary)]
         return [(PAGE, _paragraphs("ladder", record, parts))]
     found = [(PAGE, grpc(record, summary))] if grpc_scene(summary) else []
     if _is_only_grpc(summary):
         return found
-    for name, (workload, unit) in _results.QUESTIONS.items():
-        answer = _results.question(sweep_of(summary, workload), unit)
-        found.append((PAGE, _paragraphs(name, record, answer)))
+    for name, (workload, unit, answer) in _results.QUESTIONS.items():
+        parts = _results.question(sweep_of(summary, workload), unit, answer)
+        found.append((PAGE, _paragraphs(name, record, parts)))
     more = f"`ztransport bench report {record} --verbose` prints every table."
+    origin = [_results.surroundings(summary), f"{_results.origin(summary)} {more}"]
     return [
         (README, costs(record, summary)),
         (PAGE, section(record, summary)),
-        (PAGE, _marked("origin", record, [f"{_results.origin(summary)} {more}"])),
+        (PAGE, _paragraphs("origin", record, origin)),
         *found,
     ]
 

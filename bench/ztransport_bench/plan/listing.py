@@ -36,7 +36,7 @@ def text() -> str:
     parts = [
         _table(["profile", "variants", "workloads", "blocks", "minutes"], _profiles()),
         _table(["variant", "way", "protocols", "measurable here"], _variants(missing)),
-        'The reports\' "mesh" is proxy-sidecars, not proxy-mesh.',
+        'What reports call the "mesh" is proxy-sidecars. They call proxy-mesh a "pair".',
         _table(["workload", "what", "payload B"], _workloads()),
         *(f"missing: {reason}" for reason in missing.values()),
     ]

@@ -184,7 +184,7 @@ def _of_limit(sweep: Sweep, limit: Limit, budget_s: float | None, opening: str) 
         highest = f"{passed.rate:,.0f} {sweep.noun} a second"
         yield f"{opening} highest rate{within} is {highest}; {above}."
     if limit.noise and not limit.is_refuted:
-        yield f"Noise decided that: {limit.noise}."
+        yield f"Noise decided that: {limit.noise}, so another run may find a different limit."
     yield from _unbroken.observed(sweep, limit.variant)
     if passed:
         yield from _unbroken.caveat(passed.costs, budget_s, is_checked=bool(passed.costs.unbroken))

@@ -59,6 +59,6 @@ def legend(scenes: Sequence[Scene]) -> str:
     """Explain the mark of `cell`; empty if these results have none."""
     if any(costs.unbroken for scene in scenes for costs in scene.costs):
         return (
-            f"{MARK} is of unbroken load. The others are of short windows, which can hide a pause."
+            f"{MARK} marks unbroken load. The rest comes from short windows, which can hide pauses."
         )
     return ""

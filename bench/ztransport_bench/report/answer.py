@@ -137,7 +137,7 @@ def _fitted(grid: Grid) -> list[str]:
     """Format a table. If wide intervals would cut its short row names, drop mutual TLS's column."""
     grid = words.narrowed(grid, grids.OPTIONAL)
     lines = words.aligned(grid)
-    names = zip((row[0] for row in grid.rows), lines[1:], strict=True)
+    names = zip((row[0] for row in (grid.headers, *grid.rows)), lines, strict=True)
     if any(len(name) <= SHORT_NAME_MAX and not line.startswith(name) for name, line in names):
         return words.aligned(words.narrowed(grid, [words.heading(st.MTLS)]))
     return lines

@@ -299,7 +299,8 @@ def _draw_verdict(panel: Axes, sweep: Sweep, colours: Mapping[str, str]) -> None
         heights.append(us := 1e6 * sweep.budget_s)
         panel.axhline(us, color=INK, linestyle=":", linewidth=1.5)
         label = f"budget: {words.duration(us)}"
-        panel.text(0.01, us, label, transform=panel.get_yaxis_transform(), va="bottom", fontsize=9)
+        place = panel.get_yaxis_transform()
+        panel.text(0.99, us, label, transform=place, ha="right", va="bottom", fontsize=9)
     for scene, (variant, colour) in product(sweep.rates, colours.items()):
         if (costs := scene.of(variant)) and costs.unbroken and costs.unbroken.p99_us:
             heights.append(costs.unbroken.p99_us)

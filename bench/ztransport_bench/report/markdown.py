@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from io import StringIO
 
 from rich import box
@@ -26,9 +26,15 @@ def grid_text(grid: Grid) -> str:
 
 def table(headers: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
     """A Markdown table with aligned columns; the first column is left-aligned, the others right."""
+    return _table(headers, rows, text_columns=[0])
+
+
+def _table(
+    headers: Sequence[str], rows: Sequence[Sequence[str]], text_columns: Container[int]
+) -> str:
     grid = Table(box=box.MARKDOWN)
     for number, header in enumerate(headers):
-        grid.add_column(header, justify="right" if number else "left", no_wrap=True)
+        grid.add_column(header, justify="left" if number in text_columns else "right", no_wrap=True)
     for row in rows:
         grid.add_row(*map(printable, row))
     text = StringIO()
@@ -44,9 +50,9 @@ def table(headers: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
     console.print(grid)
     first, ruler, *rest = text.getvalue().strip().splitlines()
     # Markdown aligns a column to the right where its rule ends with a colon.
-    left, *right = ruler.strip("|").split("|")
-    ruler = "|".join(["", left, *(f"{rule[:-1]}:" for rule in right), ""])
-    return "\n".join([first, ruler, *rest])
+    rules = enumerate(ruler.strip("|").split("|"))
+    ruler = "|".join(rule if number in text_columns else f"{rule[:-1]}:" for number, rule in rules)
+    return "\n".join([first, f"|{ruler}|", *rest])
 
 
 def quantity(value: float | None, unit: str = "") -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import replace
 
 from ztransport_bench.analysis import intervals, metrics
@@ -30,9 +31,8 @@ def text(run: Run) -> str:
         return f"{TITLE}\n{answer.of(summary).table_text()}"
     names, lines = sweep.columns, [f"{TITLE} (± is the 95 % interval)"]
     if sweep.stated:
-        lines += [*words.aligned(_at_rate(sweep.stated, names)), ""]
-    rows = [[scene.title, *(_cell(scene, name) for name in names)] for scene in closed]
-    lines += words.aligned(words.Grid(["full load, requests/s", *map(words.heading, names)], rows))
+        lines += [*answer._fitted(_at_rate(sweep.stated, names)), ""]
+    lines += _at_full_load(closed, names)
     return "\n".join([*lines, *words.wrapped(_cores.sentences(run.manifest, closed))])
 
 
@@ -55,6 +55,22 @@ def _at_rate(scene: st.Scene, names: list[str]) -> words.Grid:
     ]
     title = f"at {scene.rate or 0:,.0f} requests/s"
     return words.Grid([title, *map(words.heading, names)], rows)
+
+
+def _at_full_load(scenes: list[st.Scene], names: list[str]) -> Iterator[str]:
+    """Format a row for each workload. A long title goes above its figures."""
+    titles = [own.title if len(own.title) <= answer.SHORT_NAME_MAX else "" for own in scenes]
+    rows = [
+        [title, *(_cell(scene, name) for name in names)]
+        for title, scene in zip(titles, scenes, strict=True)
+    ]
+    header, *lines = answer._fitted(
+        words.Grid(["full load, requests/s", *map(words.heading, names)], rows)
+    )
+    yield header
+    for title, scene, line in zip(titles, scenes, lines, strict=True):
+        yield from () if title else words.wrapped(scene.title)
+        yield line
 
 
 def _cell(scene: st.Scene, variant: str) -> str:
