@@ -159,6 +159,19 @@ def test_a_cgroup_limits_private_pages_and_rlimit_data_mapped_ones(
     assert process.read() == expected * page
 
 
+@pytest.mark.parametrize("limit", ["_resident_limit", "_data_limit"])
+def test_a_program_may_outgrow_a_limit_that_has_been_raised(monkeypatch, tmp_path, limit):
+    (sizes := tmp_path / "statm").write_text("0 0 0 0 0 0 0")
+    monkeypatch.setattr(memory, "_SIZES", sizes)
+    monkeypatch.setattr(memory, limit, lambda: 128 * MIB)
+    topics = Topics()
+    monkeypatch.setattr(memory, limit, lambda: 512 * MIB)
+    pages = 200 * MIB // resource.getpagesize()
+    sizes.write_text(f"{pages} {pages} 0 0 0 {pages} 0")
+    assert fill(topics, b"jobs") == 64
+
+
+@pytest.mark.parametrize("kind", [bytes, memoryview])
 @pytest.mark.parametrize("size", [0, 1, 511, 512, 513])
-def test_a_message_that_is_moved_to_the_heap_is_unchanged(size):
-    assert memory.on_heap(b"m" * size) == b"m" * size
+def test_a_message_that_is_moved_to_the_heap_is_unchanged(size, kind):
+    assert memory.on_heap(kind(b"m" * size)) == b"m" * size

@@ -12,6 +12,8 @@ from io import BytesIO
 from pathlib import Path, PurePosixPath
 from typing import Final
 
+from ztransport._broker.reports import Throttle
+
 MESSAGE_OVERHEAD: Final = 64
 """The bytes that a message costs beyond its payload: object header, alignment and list slot."""
 
@@ -21,21 +23,29 @@ _PADDING: Final = bytes(512)
 _SIZES: Final = Path("/proc/self/statm")
 _PAGE_BYTES: Final = resource.getpagesize()
 
+_LIMITS_SECONDS: Final = 1.0
+"""How often a process that is short of memory reads its limits again."""
+
 _LIMIT_FILES: Final = {"cgroup2": "memory.max", "cgroup": "memory.limit_in_bytes"}
 
 
 class Headroom:
-    """Measures by how many bytes this process can grow, under the limits that it has at first."""
+    """Measures by how many bytes this process can grow."""
 
     def __init__(self) -> None:
         self._resident_max, self._data_max = _resident_limit(), _data_limit()
         self._resident = self._data = 0
+        self._rereads = Throttle(_LIMITS_SECONDS)
 
     def read(self) -> int:
         """Return the headroom, or its last value if the process's size cannot be read."""
         if pages := _read(_SIZES).split():
             _, resident, of_files, _, _, data, _ = (int(one) * _PAGE_BYTES for one in pages)
             self._resident, self._data = resident - of_files, data
+            # A running container can be resized, and its program may then outgrow the old limit.
+            is_short = self.lacks_address_space or 2 * self._resident > self._resident_max
+            if is_short and self._rereads.allows():
+                self._resident_max, self._data_max = _resident_limit(), _data_limit()
         return min(self._resident_max - self._resident, self._data_max - self._data)
 
     @property
@@ -52,7 +62,7 @@ def on_heap(message: bytes) -> bytes:
     """
     if len(message) >= len(_PADDING):
         return message
-    buffer = BytesIO(message + _PADDING)
+    buffer = BytesIO(b"".join((message, _PADDING)))
     buffer.truncate(len(message))
     return buffer.getvalue()
 
