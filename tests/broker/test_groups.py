@@ -60,15 +60,30 @@ async def test_a_broker_that_refuses_messages_ejects_no_gateway(state):
         assert total(group, "ejections") == 0
 
 
-async def test_a_broker_that_does_not_reply_ejects_no_gateway(monkeypatch):
-    monkeypatch.setattr("ztransport._group.pool.PROBE_SECONDS", 3_600)
+async def test_publishers_avoid_a_gateway_whose_call_to_the_broker_has_stalled(monkeypatch):
+    for name in ("EJECTION_SECONDS_MIN", "EJECTION_SECONDS_MAX"):
+        monkeypatch.setattr(f"ztransport._group.balancer.{name}", 3_600)
     async with served(Topics()) as (broker, _, group):
         replies = []
-        broker.node.handle("publish", lambda message: replies.append(message.defer()))
+        broker.node.handle(
+            "publish", lambda one: replies.append(one.defer()) if one.payload else b""
+        )
         with pytest.raises(zt.DeadlineExceeded):
-            await publish(group, "jobs", b"", timeout=0.01)
-        await until(lambda: not any(one.is_probed for one in group._pool.replicas.values()))
-        assert (total(group, "timeouts"), total(group, "ejections")) == (1, 0)
+            await publish(group, "jobs", b"stall", timeout=0.01)
+        for _ in range(4):
+            await publish(group, "jobs", b"")
+        counts = {(peer.ejections, peer.calls) for peer in group.statistics().values()}
+        assert counts == {(1, 1), (0, 4)}
+
+
+async def test_without_a_retry_budget_a_call_tries_each_gateway_once(monkeypatch):
+    monkeypatch.setattr("ztransport._group.calls.Call.withdraw_retry", lambda *_: False)
+    async with served(Topics()) as (broker, _, group):
+        await publish(group, "jobs", b"")
+        await broker.drain(0)
+        with pytest.raises(zt.ShuttingDown):
+            await group.request("publish", b"", metadata={"topic": b"jobs"})
+        assert [peer.errors for peer in group.statistics().values()] == [1, 1]
 
 
 async def test_a_gateway_that_does_not_reply_is_ejected(monkeypatch):

@@ -36,10 +36,14 @@ def now() -> float:
 
 
 def may_be_from_broker(error: zt.Error) -> bool:
-    """Whether a healthy gateway fails a call like this while its broker is down or full."""
+    """Whether a healthy gateway fails a call like this while its broker is down or full.
+
+    A timeout does not count. The gateway may be the only one whose broker connection has stalled,
+    and each further call through it would fail with an unknown outcome.
+    """
     if isinstance(error, zt.Overloaded):
         return wire.QUEUE_FULL in error.text
-    return isinstance(error, zt.ConnectionLost | zt.ShuttingDown | zt.DeadlineExceeded)
+    return isinstance(error, zt.ConnectionLost | zt.ShuttingDown)
 
 
 def abandon(stream: zt.Stream) -> None:
@@ -155,6 +159,7 @@ class Source:
             return await self._open_at(last, metadata, timeout)
         except zt.LimitExceeded as error:
             # After a failover, the streams fit again once the other gateway has returned.
+            # A broker's limit arrives through the gateway as text, without `_limit`.
             if self.is_established and "streams_max" in str(error):
                 raise zt.Overloaded(str(error)) from error
             raise

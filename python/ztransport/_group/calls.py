@@ -171,9 +171,7 @@ class Call:
             # it.
             if isinstance(error, ConnectionLost | ShuttingDown) and error.retry_safe:
                 return "free"
-        # A proxy that cannot reach its server stays in service, so its calls must all move on.
-        is_unforwarded = not isinstance(error, Overloaded) and self.pool.is_upstream_error(error)
-        if error.retry_safe and (is_unforwarded or self.pool.is_blameless(error)):
+        if error.retry_safe and (self._may_try_next_proxy(error) or self.pool.is_blameless(error)):
             return "free"
         # A connection that ends without a failure reports `Closed` to the calls that wait for it.
         is_open = not self.pool.is_closing and not self.pool.node._is_closed
@@ -190,6 +188,15 @@ class Call:
             is_connected=replica.is_connected,
             has_run=self.has_run,
         )
+
+    def _may_try_next_proxy(self, error: Error) -> bool:
+        """Whether a proxy cannot reach its server, and the call has not tried all the others.
+
+        Such a proxy stays in service, so all its calls must move on. Further rounds need the retry
+        budget, or they would multiply the load while the server itself is down.
+        """
+        is_unforwarded = not isinstance(error, Overloaded) and self.pool.is_upstream_error(error)
+        return is_unforwarded and self._attempts + 1 < len(self.pool.replicas)
 
     def _finds_larger(self, limit: str, refusing: Replica) -> bool:
         """Rule out the peers that would refuse an oversized call too; return if any are left."""

@@ -274,10 +274,8 @@ class Pool:
             self._disconnected(replica)
             return
         replica.note_error(error)
-        if self.is_upstream_error(error):
-            if isinstance(error, DeadlineExceeded):
-                self.probe(replica)  # This ejects the peer if it is the one that is frozen.
-        elif isinstance(error, self.failures) and not self.is_blameless(error):
+        is_excused = self.is_blameless(error) or self.is_upstream_error(error)
+        if isinstance(error, self.failures) and not is_excused:
             self._count_failure(replica, error)
 
     def is_blameless(self, error: Error) -> bool:
