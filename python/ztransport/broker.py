@@ -265,6 +265,8 @@ class Broker:
     ) -> Iterator[Subscription]:
         """Subscribe during the block. A subscriber that did not close its stream can resume."""
         grace, offset = self._subscriber_grace, self._requested_offset(stream)
+        if offset is None and wire.LATE_KEY in stream.metadata:
+            offset = partition._late_start(name)
         block = wire.block_of(stream.metadata)
         with partition._subscribe(name, grace, offset, stream.peer, block) as subscription:
             try:

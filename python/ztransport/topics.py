@@ -331,6 +331,13 @@ class Partition:
             self._places.leave(subscription, may_return=grace > 0)
             self._limit_places(name, grace)
 
+    def _late_start(self, name: str | None) -> int | None:
+        """Return 0 if a subscriber that has waited for a new broker must get the history.
+
+        Others may have reconnected sooner, and consumed messages since its subscription began.
+        """
+        return None if self._history is None or self._places.knows(name) else 0
+
     def _restore(self, offset: int) -> int:
         """Queue the history from ``offset`` on again, and return the first such offset kept."""
         if offset > self.end:

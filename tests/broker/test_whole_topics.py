@@ -119,6 +119,32 @@ async def test_an_unreachable_broker_holds_up_no_other_and_is_read_once_it_is_up
             assert caplog.text.count("cannot subscribe") == 1
 
 
+@pytest.mark.parametrize(("has_place", "expected"), [(False, b"first"), (True, b"second")])
+async def test_a_partition_that_is_reached_late_delivers_what_others_have_read(has_place, expected):
+    async with (
+        roles.broker(Topics(partitions=2)) as even,
+        roles.served(topics := Topics(partitions=2)) as (odd, direct),
+        roles.gateway(even.node.address, odd.node.address, partitions=2) as gateway,
+        roles.client(gateway.node.address) as peer,
+    ):
+        queue = topics.partition(b"jobs", {"partition": b"1"})
+        if has_place:
+            queue.append([b"first"])
+            async with subscribe(direct, "jobs", partition=1) as jobs:
+                await anext(jobs)
+            await until(lambda: queue.absent_count)
+        connection = gateway.brokers.peers.pop(1)
+        async with subscribe(peer, "jobs", partition="all") as jobs:
+            with queue.subscribe() as quicker:
+                queue.append([expected])
+                queue.acknowledge(quicker, queue.end)
+            queue.append([b"last"])
+            # An attempt from before the block began may still be on its way.
+            await publish(peer, "other", b"")
+            gateway.brokers.peers[1] = connection
+            assert await take(jobs, 1) == [expected]
+
+
 @both_routes
 async def test_only_the_default_partition_warns_of_the_others_and_only_once(is_direct, caplog):
     async with filled(is_direct) as (_, peer):

@@ -103,6 +103,10 @@ class Places:
         """Return the places of a name."""
         return [one for one in self._by_name.get(name, ()) if one in self.absent]
 
+    def knows(self, name: str | None) -> bool:
+        """Whether a name has a place or a connected subscription."""
+        return name in self._by_name
+
     def join(
         self, name: str | None, position: int | None, connection: object, block: Block | None
     ) -> Subscription:

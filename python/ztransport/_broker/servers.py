@@ -147,6 +147,8 @@ class Source:
         self, metadata: Mapping[str, bytes], timeout: float | None
     ) -> tuple[zt.Stream, bytes]:
         """Open a ``subscribe`` stream at a peer that accepts it, and read its first message."""
+        if self.is_established and not metadata.get(wire.POSITION_KEY):
+            metadata = {**metadata, wire.LATE_KEY: b""}
         if self._process:
             oldest = tuple(itertools.islice(self._siblings, wire.OPEN_BLOCKS_MAX))
             block = wire.Block(self._process, self._number, oldest)

@@ -16,6 +16,9 @@ POSITION_KEY: Final = "with_epoch"
 PARTITIONS_KEY: Final = "with_partitions"
 BLOCK_KEY: Final = "subscriber_block"
 
+LATE_KEY: Final = "subscriber_late"
+"""Marks the first stream to a partition that was unreachable when its subscription began."""
+
 PARTITIONS_QUERY: Final = {"partition": b"all", PARTITIONS_KEY: b""}
 """The metadata of a ``subscribe`` stream that only asks for the number of partitions."""
 
