@@ -20,7 +20,6 @@ from dataclasses import dataclass, field
 from importlib import metadata
 from pathlib import Path
 
-from ztransport_bench import report
 from ztransport_bench.analysis import bootstrap, record, record_file
 from ztransport_bench.comparisons.contenders import rounds, tables
 from ztransport_bench.comparisons.contenders.protocol import LONG_WINDOW_S, Sample
@@ -30,6 +29,7 @@ from ztransport_bench.host.errors import BenchError
 from ztransport_bench.host.placement import placement
 from ztransport_bench.host.processes import ANSWER_S_MAX, Role, scratch_folder
 from ztransport_bench.host.progress import Progress
+from ztransport_bench.report.markdown import _table
 
 KIND = "grpc"
 SECONDS = 0.5
@@ -213,7 +213,7 @@ def table(found: record.Record) -> str:
         rows.append([cell.work, cell.server, cpu, "1" if base is samples else share, rate, other])
     headers = ["work", "server", "CPU µs per response", "÷ first", "responses/s", "other"]
     width = len(headers) - (not any(row[-1] for row in rows))
-    return report.table(headers[:width], [row[:width] for row in rows])
+    return _table(headers[:width], [row[:width] for row in rows], range(2))
 
 
 def _caption(found: record.Record) -> str:

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 
-from ztransport_bench import report
 from ztransport_bench.comparisons.contenders import protocol as works
 from ztransport_bench.comparisons.contenders import rounds, tables
 from ztransport_bench.comparisons.contenders.plan import CONTENDERS, NATS, SYNC, TRIO, UVLOOP
 from ztransport_bench.comparisons.contenders.processes import CROSS, SAME, SLEEP, Cell
 from ztransport_bench.comparisons.contenders.tables import NONE, Comparison, Samples
+from ztransport_bench.report.markdown import _table, table
 
 TRANSPORTS = {
     (works.PING, CROSS): "1 request in flight",
@@ -53,7 +53,7 @@ def transports(samples: Samples) -> str:
         ratios = [_ratio(samples, own) for own in (trio, uvloop)]
         rows.append([title, _rival(samples, trio), MEASURES[trio.figure], *ratios])
     headers = ["Workload", "Rival", "Messages per", "Trio ÷ rival", "uvloop ÷ rival"]
-    return f"{report.table(headers, rows)}\n\n{' '.join(_remarks(samples))}"
+    return f"{_table(headers, rows, range(3))}\n\n{' '.join(_remarks(samples))}"
 
 
 def _remarks(samples: Samples) -> Iterator[str]:
@@ -76,7 +76,7 @@ def brokers(samples: Samples) -> str:
         rate = _ratio(samples, by_rate[0]) if by_rate else NONE
         rows.append([title, rival, _ratio(samples, by_cpu), rate])
     measures = ["Messages per server CPU second, ours ÷ rival", "Messages per second, ours ÷ rival"]
-    return report.table(["Workload", "Rival", *measures], rows)
+    return _table(["Workload", "Rival", *measures], rows, range(2))
 
 
 def handlers(samples: Samples) -> str:
@@ -87,7 +87,7 @@ def handlers(samples: Samples) -> str:
         return tables.ratio_text(rounds.ratio(base, own, rounds.per_server_second))
 
     rows = [[title, cost(TRIO, work), cost(UVLOOP, work)] for work, title in HANDLERS.items()]
-    return report.table(["Server CPU time ÷ a synchronous handler's", "Trio", "uvloop"], rows)
+    return table(["Server CPU time ÷ a synchronous handler's", "Trio", "uvloop"], rows)
 
 
 def _of(key: tuple[str, str], contenders: Iterable[str]) -> Sequence[Comparison]:
