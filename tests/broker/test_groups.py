@@ -60,20 +60,33 @@ async def test_a_broker_that_refuses_messages_ejects_no_gateway(state):
         assert total(group, "ejections") == 0
 
 
-async def test_publishers_avoid_a_gateway_whose_call_to_the_broker_has_stalled(monkeypatch):
-    for name in ("EJECTION_SECONDS_MIN", "EJECTION_SECONDS_MAX"):
-        monkeypatch.setattr(f"ztransport._group.balancer.{name}", 3_600)
+async def test_a_broker_that_does_not_reply_ejects_no_gateway(monkeypatch):
+    monkeypatch.setattr("ztransport._group.pool.PROBE_SECONDS", 3_600)
+    async with served(Topics()) as (broker, _, group):
+        replies = []
+        broker.node.handle("publish", lambda message: replies.append(message.defer()))
+        with pytest.raises(zt.DeadlineExceeded):
+            await publish(group, "jobs", b"", timeout=0.01)
+        await until(lambda: not any(one.is_probed for one in group._pool.replicas.values()))
+        assert (total(group, "timeouts"), total(group, "ejections")) == (1, 0)
+
+
+@pytest.mark.parametrize(("stalls", "ejections"), [("x.x", 1), ("xxxx", 0), ("xx..x", 0)])
+async def test_a_gateway_is_ejected_if_its_calls_alone_time_out(monkeypatch, stalls, ejections):
+    """The calls alternate between two gateways, and each "x" gets no reply."""
+    monkeypatch.setattr("ztransport._group.pool.PROBE_SECONDS", 3_600)
     async with served(Topics()) as (broker, _, group):
         replies = []
         broker.node.handle(
             "publish", lambda one: replies.append(one.defer()) if one.payload else b""
         )
-        with pytest.raises(zt.DeadlineExceeded):
-            await publish(group, "jobs", b"stall", timeout=0.01)
-        for _ in range(4):
-            await publish(group, "jobs", b"")
-        counts = {(peer.ejections, peer.calls) for peer in group.statistics().values()}
-        assert counts == {(1, 1), (0, 4)}
+        for mark in stalls:
+            if mark == "x":
+                with pytest.raises(zt.DeadlineExceeded):
+                    await publish(group, "jobs", b"stall", timeout=0.01)
+            else:
+                await publish(group, "jobs", b"")
+        assert total(group, "ejections") == ejections
 
 
 async def test_without_a_retry_budget_a_call_tries_each_gateway_once(monkeypatch):

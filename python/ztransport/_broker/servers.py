@@ -36,14 +36,10 @@ def now() -> float:
 
 
 def may_be_from_broker(error: zt.Error) -> bool:
-    """Whether a healthy gateway fails a call like this while its broker is down or full.
-
-    A timeout does not count. The gateway may be the only one whose broker connection has stalled,
-    and each further call through it would fail with an unknown outcome.
-    """
+    """Whether a healthy gateway fails a call like this while its broker is down or full."""
     if isinstance(error, zt.Overloaded):
         return wire.QUEUE_FULL in error.text
-    return isinstance(error, zt.ConnectionLost | zt.ShuttingDown)
+    return isinstance(error, zt.ConnectionLost | zt.ShuttingDown | zt.DeadlineExceeded)
 
 
 def abandon(stream: zt.Stream) -> None:

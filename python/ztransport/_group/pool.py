@@ -275,6 +275,9 @@ class Pool:
             return
         replica.note_error(error)
         is_excused = self.is_blameless(error) or self.is_upstream_error(error)
+        if is_excused and isinstance(error, DeadlineExceeded):
+            is_excused = not replica.times_out_alone(self.replicas.values())
+            self.probe(replica)  # This ejects the peer if it is the one that is frozen.
         if isinstance(error, self.failures) and not is_excused:
             self._count_failure(replica, error)
 

@@ -11,6 +11,8 @@ from ztransport._group.errors import detached
 from ztransport._group.statistics import GroupPeerStatistics
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
     from ztransport._core.peer import Peer
     from ztransport._ztransport import Notifier
 
@@ -49,6 +51,8 @@ class Replica(Endpoint):
         self.last_error: Error | None = None
         self.calls = self.errors = self.timeouts = self.ejections = 0
         self.retries = self.retries_denied = 0
+        self._others_at_timeout: tuple[int, int] | None = None
+        """The other replicas' replies and timeouts, as counted at this one's last timeout."""
 
     def connection(self) -> Peer | None:
         """Return the connection for the next call."""
@@ -60,6 +64,17 @@ class Replica(Endpoint):
     def note_error(self, error: Error) -> None:
         """Keep a copy of the last error."""
         self.last_error = detached(error)
+
+    def times_out_alone(self, replicas: Iterable[Replica]) -> bool:
+        """Note a timeout, and return whether the others have only had replies since the last one.
+
+        That tells a proxy whose upstream connection has stalled from a frozen upstream.
+        """
+        others = [each for each in replicas if each is not self]
+        replies = sum(each.calls - each.errors - each.running for each in others)
+        timeouts = sum(each.timeouts for each in others)
+        before, self._others_at_timeout = self._others_at_timeout, (replies, timeouts)
+        return before is not None and replies > before[0] and timeouts == before[1]
 
     def check_name(self, peer: Peer) -> None:
         """Close a new connection and raise if another node has taken over the member's address."""
