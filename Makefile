@@ -67,7 +67,7 @@ ABI_FLAGS := $(shell $(or $(wildcard $(BIN)/python),$(BASE_PYTHON)) -c 'import s
 FREE_THREADED := $(findstring t,$(ABI_FLAGS))
 GRPCIO ?= $(if $(FREE_THREADED),no,yes)
 WITHOUT_GRPCIO := $(filter no,$(GRPCIO))
-LOCKED = $(if $(WITHOUT_GRPCIO),<(awk '/^[a-z]/ { keep = !/^grpcio/ } keep' $^),$^)
+LOCKED = $(if $(WITHOUT_GRPCIO),<(awk '/^[^ ]/ { keep = !/^grpcio/ } keep' $^),$^)
 
 # Cargo shows its progress. pip stays quiet and offline, because the locked packages are installed.
 DEVELOP = PIP_QUIET=1 PIP_NO_INDEX=1 VIRTUAL_ENV=$(call absolute,$(VENV)) \
@@ -120,7 +120,7 @@ help:
 prerequisites:
 	@$(PREREQUISITES)
 
-$(MATURIN_STAMP): LOCKED = <(awk '/^[a-z]/ { keep = /maturin/ } keep' $^)
+$(MATURIN_STAMP): LOCKED = <(awk '/^[^ ]/ { keep = /maturin/ } keep' $^)
 $(MATURIN_STAMP): requirements/runtime.txt
 $(RUNTIME_STAMP): requirements/runtime.txt | $(MATURIN_STAMP)
 $(TEST_STAMP): requirements/test.txt | $(RUNTIME_STAMP)
