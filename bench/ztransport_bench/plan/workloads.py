@@ -418,7 +418,9 @@ def load_profiles() -> dict[str, Profile]:
 
 
 def _profile(name: str, table: Table) -> Profile:
-    rows = {work: Row(**_frozen(row)) for work, row in table["workloads"].items()}
+    if not isinstance(given := table["workloads"], dict):
+        given = {work: {} for work in given}
+    rows = {work: Row(**_frozen(row)) for work, row in given.items()}
     return parsed(Profile, name, {**table, "workloads": list(rows), "rows": rows})
 
 
