@@ -44,7 +44,7 @@ def write_checkout(folder, wheel):
         for name, text in RECORDING_MATURIN.items():
             archive.writestr(name, text)
     digest = hashlib.sha256(wheel.read_bytes()).hexdigest()
-    (folder / "requirements/runtime.txt").write_text(f"{wheel.as_uri()} --hash=sha256:{digest}\n")
+    (folder / "requirements/runtime.txt").write_text(f"{wheel} --hash=sha256:{digest}\n")
 
 
 def leave_interrupted(venv):
