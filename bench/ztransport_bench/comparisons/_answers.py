@@ -27,14 +27,9 @@ def small(sweep: Sweep) -> Iterator[str]:
 
 
 def handler(sweep: Sweep) -> Iterator[str]:
-    """Say how much throughput each setup leaves to a handler that works."""
-    shares = [
-        f"{words.percent(found.ratio.median)} with {name(own)}"
-        for own in _main_setups(sweep)
-        if (found := paired(sweep.closed, own, st.PLAIN, st.THROUGHPUT))
-    ]
-    if shares:
-        yield f"Of its throughput in plaintext, this handler keeps {words.listed(shares)}."
+    """Say how much CPU time each setup adds to a handler that works."""
+    if added := _additions(sweep, st.SERVER_CPU):
+        yield f"In server CPU time, encrypting an order costs {added}."
 
 
 def large(sweep: Sweep) -> Iterator[str]:

@@ -82,6 +82,8 @@ def ladder(summary: Summary) -> list[str]:
     remarks = [*_unbroken.observed(sweep, best[0])]
     rest = "The other figures" if remarks else "These figures"
     remarks.append(f"{rest} come from short windows of load, which can hide a pause.")
+    if any(scene.rough for scene in summary.scenes):
+        remarks.append("Other programs disturbed some of those windows.")
     if unsure := [_answers.name(name) for name, own in limits.items() if own.noise]:
         names = "every setup" if len(unsure) == len(limits) else words.listed(unsure)
         remarks.append(f"Because of noise, another run may find a different limit for {names}.")
@@ -97,10 +99,10 @@ def _limit_row(limit: _ladder.Limit) -> list[str]:
 
 
 def origin(summary: Summary) -> str:
-    """Say how to repeat a run, and whether other load disturbed it."""
+    """Say how to repeat a run, and whether it was disturbed or cut short."""
     commit = str(summary.manifest["environment"].get("commit"))[:7]
     command = f"Measured with `{conditions.command(summary.manifest)}` at commit {commit}."
-    return " ".join([command, *_disturbance(summary)])
+    return " ".join([command, *_disturbance(summary), *conditions._of_length(summary)])
 
 
 def surroundings(summary: Summary) -> str:

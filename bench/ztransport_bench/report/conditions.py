@@ -192,13 +192,7 @@ def _is_in_every_block(scene: st.Scene, scenario: Record) -> bool:
     return scene.workload not in (scenario.get("sparse") or ())
 
 
-def _of_blocks(summary: Summary) -> Iterator[str]:
-    rows = [costs for scene in summary.scenes for costs in scene.costs]
-    rough = [words.title(scene) for scene in summary.scenes if scene.rough]
-    if rough and _is_busy(summary):
-        yield "Rough: the machine was busy, so disturbed windows are used too. See bench doctor."
-    elif rough:
-        yield f"Rough, from a disturbed window: {'; '.join(rough)}."
+def _of_length(summary: Summary) -> Iterator[str]:
     scenario = summary.manifest["scenario"]
     full = [one for one in summary.scenes if _is_in_every_block(one, scenario)] or summary.scenes
     blocks = min((costs.blocks for scene in full for costs in scene.costs), default=0)
@@ -209,6 +203,16 @@ def _of_blocks(summary: Summary) -> Iterator[str]:
         yield f"Time was up after {blocks} of {planned} blocks."
     elif blocks < intervals.BLOCKS_MIN:
         yield f"Intervals and verdicts need --blocks {intervals.BLOCKS_MIN} or more."
+
+
+def _of_blocks(summary: Summary) -> Iterator[str]:
+    rows = [costs for scene in summary.scenes for costs in scene.costs]
+    rough = [words.title(scene) for scene in summary.scenes if scene.rough]
+    if rough and _is_busy(summary):
+        yield "Rough: the machine was busy, so disturbed windows are used too. See bench doctor."
+    elif rough:
+        yield f"Rough, from a disturbed window: {'; '.join(rough)}."
+    yield from _of_length(summary)
     if failed := {words.way(costs.variant) for costs in rows if costs.is_thin and not costs.rough}:
         yield f"Most windows failed for {'; '.join(sorted(failed))}: see --verbose."
     controls = (one for scene in summary.scenes for one in scene.find(st.TWIN, st.SERVER_CPU))
