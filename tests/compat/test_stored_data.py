@@ -25,7 +25,7 @@ from ztransport.edge import Access, Caller
 from ztransport.edge.passwords import Passwords
 from ztransport.edge.signed_log import SigningKey, VerifierKey, verify
 from ztransport.topics import Topics
-from ztransport_bench import load
+from ztransport_bench import load, results
 
 pytestmark = pytest.mark.slow
 
@@ -277,3 +277,15 @@ def test_a_stored_benchmark_record_yields_the_same_measurements(stored, expected
         assert {column: sum(windows[column]) for column in sums} == pytest.approx(sums, rel=1e-5)
     done = ztransport("bench", "report", stored / "record")
     assert done.returncode in (0, 3), done.stderr  # Status 3: too few windows for a verdict.
+
+
+@releases_with("ladder")
+def test_a_stored_ladder_keeps_the_p99_of_each_rate_and_of_its_sustained_load(stored, expected):
+    runs, wanted = load(stored / "record"), expected["ladder"]
+    rows = {(row["variant"], row["offered_rate"]): row for row in results(runs)}
+    for variant, steps in wanted["p99_us"].items():
+        for rate, p99 in steps:
+            assert rows[variant, rate]["overall_p99_us"] == pytest.approx(p99, rel=0.01)
+    for variant, rate, p99 in wanted["unbroken"]:
+        assert rows[variant, rate]["unbroken_p99_us"] == pytest.approx(p99, rel=0.01)
+    assert list(runs.where(unbroken=True)["counts"]) == [False] * len(wanted["unbroken"])

@@ -13,7 +13,7 @@ from tests.support.tree import ROOT
 
 pytestmark = pytest.mark.stress
 
-RELEASES = ("c871384", "4f754d6", "e7ae581", "80b5ab7", "47785ea", "e57572f")
+RELEASES = ("c871384", "4f754d6", "e7ae581", "80b5ab7", "47785ea", "e57572f", "4d16345")
 NODE = ROOT / "tests/stress/mixed_versions/node.py"
 MEMBERS = ROOT / "tests/stress/mixed_versions/members.py"
 PIPES = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
