@@ -12,7 +12,7 @@ import pytest
 
 from ztransport_bench.analysis import coverage, record
 from ztransport_bench.pytest_plugin import Cost, Measurement
-from ztransport_bench.report import claims
+from ztransport_bench.report import answer
 
 pytestmark = pytest.mark.ztransport_benchmark
 
@@ -33,7 +33,7 @@ def test_the_record_is_complete(ztransport_measurement: Measurement) -> None:
 
 
 def test_the_html_page_contains_the_summary_sentences(ztransport_measurement: Measurement) -> None:
-    """The HTML page compares the variants in sentences."""
+    """The HTML page has the recommendation that the terminal shows."""
     assert ztransport_measurement.fault is None
-    sentence = claims.sentence(ztransport_measurement.summary)
+    sentence = answer.of(ztransport_measurement.summary).recommendation
     assert sentence in html.unescape(ztransport_measurement.page.read_text(encoding="utf-8"))

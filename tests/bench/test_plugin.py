@@ -1,7 +1,7 @@
 """The pytest plugin: `--benchmark` alone, together with pytest-benchmark, and without the flag.
 
-The measurement, which takes minutes, is replaced by a synthetic run, and the page, which has its
-own tests, by a stub. Everything else runs as for a user, in a separate pytest process.
+The measurement, which takes minutes, is replaced by a synthetic run. Everything else runs as for a
+user, in a separate pytest process. `.ci/run` runs the real measurement too.
 """
 
 from __future__ import annotations
@@ -36,9 +36,7 @@ import json
 import os
 import types
 from tests.support.bench_runs import COSTS, write_run
-from ztransport_bench.report import page
 from ztransport_bench.run import runner
-from ztransport_bench.report import verdict
 
 def run(profile, directory, tell, **_):
     assert profile.name == "quick"
@@ -54,12 +52,7 @@ def run(profile, directory, tell, **_):
         file.write_text("".join(json.dumps(window) + "\\n" for window in windows))
     return types.SimpleNamespace(path=directory)
 
-def build(run, summary):
-    path = run.path / page.PAGE
-    path.write_text(f"<h1>{{verdict.sentence(summary)}}</h1>")
-    return path
-
-runner.run, page.build = run, build
+runner.run = run
 """
 
 

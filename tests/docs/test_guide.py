@@ -18,6 +18,7 @@ import sys
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import reduce
 from pathlib import Path
 from typing import NamedTuple
 
@@ -165,6 +166,24 @@ def run_page(page: Path, folder: Path, *replacements: Path) -> None:
 
 def test_the_readmes_example_prints_the_output_it_shows(tmp_path: Path) -> None:
     run_page(PAGES[0], tmp_path)
+
+
+@pytest.mark.slow
+def test_the_readmes_example_works_under_asyncio_with_the_two_changes_it_names(tmp_path):
+    changes = {
+        "import trio": "import asyncio",
+        "trio.run(main)": "asyncio.run(main())",
+        "await trio.sleep_forever()": "await asyncio.Event().wait()",
+    }
+    page, files = PAGES[0].read_text(encoding="utf-8"), []
+    assert all(f"`{new}`" in page for new in list(changes.values())[1:])
+    for _, name, text in blocks(PAGES[0], "127.0.0.1"):
+        if name.endswith(".py"):
+            files.append(tmp_path / name)
+            files[-1].write_text(
+                reduce(lambda own, pair: own.replace(*pair), changes.items(), text)
+            )
+    run_page(PAGES[0], tmp_path, *files)
 
 
 @pytest.mark.slow
