@@ -55,6 +55,8 @@ PREREQUISITES := scripts/prerequisites.sh $(BASE_PYTHON) $(RUST)
 export PATH := $(abspath $(RUST)/bin):$(value PATH)
 # pyproject.toml names a wrapper of maturin's backend.
 export MATURIN_NO_MISSING_BUILD_BACKEND_WARNING := 1
+# maturin refuses to choose between .venv and an active conda environment.
+unexport CONDA_PREFIX
 
 # Rust's default linker, lld, takes a % in the output's path for a placeholder. GNU ld does not.
 ifneq ($(findstring %,$(CURDIR)),)

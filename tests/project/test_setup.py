@@ -22,6 +22,7 @@ RECORDING_MATURIN = {
     "recorder.py": """import os, subprocess
 def main():
     print("paths:", os.environ["VIRTUAL_ENV"], os.environ.get("CARGO"))
+    assert "CONDA_PREFIX" not in os.environ, "maturin would refuse it beside VIRTUAL_ENV"
     with open("main.rs", "w") as source:
         source.write("fn main() {}")
     flags = os.environ.get("CARGO_BUILD_RUSTFLAGS", "").split()
@@ -64,7 +65,7 @@ def test_make_builds_in_a_path_with_the_special_characters_of_the_shell(is_inter
         leave_interrupted(folder / ".venv")
     python = sys.executable.replace("$", "$$")
     command = ["make", ".venv/.stamp-extension", f"PYTHON={python}", "GRPCIO=yes"]
-    variables = os.environ | {"MAKEFLAGS": "", "PIP_NO_INDEX": "1"}
+    variables = os.environ | {"MAKEFLAGS": "", "PIP_NO_INDEX": "1", "CONDA_PREFIX": str(tmp_path)}
     done = subprocess.run(command, cwd=folder, env=variables, capture_output=True, text=True)
     assert done.returncode == 0, done.stderr
     assert f"paths: {folder}/.venv {folder}/scripts/cargo_both.sh\n" in done.stdout
