@@ -43,9 +43,9 @@ distinguish it from noise.
 """
 REJECTIONS = (zt.Rejected, zt.Overloaded)
 """Errors that a handler raises on purpose. They count as replies, not as failures."""
-REJECTED = 0x80
-"""The flag that tells the load generator that the handler rejected a published message. It is set
-in the last byte of the timestamps at the start of the payload.
+REJECTED, SHED = 0x80, 0x40
+"""The flags that tell the load generator that the handler rejected a published message, and that it
+did so with `Overloaded`. They are set in the last byte of the timestamps that start the payload.
 """
 
 Function = Callable[..., Any]
@@ -168,11 +168,10 @@ async def _publish(broker: Broker, handle: Function, skip: int, stream: zt.Strea
                     result = handle(Published(payload[skip:], metadata, peer))
                     if inspect.isawaitable(result):
                         await result
-                except (
-                    REJECTIONS
-                ):  # deliver only the timestamps, flagged as rejected for the load generator
+                except REJECTIONS as error:  # deliver only the timestamps, with their flags
                     *stamps, last = payload[:TIMESTAMP_BYTES]
-                    batch[index] = bytes([*stamps, last | REJECTED])
+                    flags = REJECTED | SHED * isinstance(error, zt.Overloaded)
+                    batch[index] = bytes([*stamps, last | flags])
             taken = partition.append(batch)
             queued += taken
             stream.acknowledge(queued)

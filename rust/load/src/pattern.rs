@@ -139,6 +139,7 @@ impl RequestTemplate {
         let (name, is_reply) = status.unwrap_or((names::fault(code), is_rejection));
         if self.any_reply && is_reply {
             window.tally.rejected += 1;
+            window.tally.shed += u64::from(matches!(name, "Overloaded" | "RESOURCE_EXHAUSTED"));
             self.replied(operation, 0, window, now);
         } else {
             let text = || String::from_utf8_lossy(text).into_owned();

@@ -12,6 +12,8 @@ const SUBJECT: &str = "subscribe";
 /// The benchmark's server sets this bit in a message's send timestamp to tell subscribers that its
 /// handler rejected the message.
 const REJECTED: u64 = 1 << 63;
+/// The server sets this bit too if the rejection was `Overloaded`.
+const SHED: u64 = 1 << 62;
 
 /// One subscriber's stream.
 #[derive(Clone, Copy, Debug, Default)]
@@ -124,8 +126,11 @@ impl Subscriptions {
             && intended >= window.begin()
         {
             subscription.delivered += 1;
-            window.tally.completed(intended, sent & !REJECTED, now);
+            window
+                .tally
+                .completed(intended, sent & !(REJECTED | SHED), now);
             window.tally.rejected += u64::from(sent & REJECTED != 0);
+            window.tally.shed += u64::from(sent & SHED != 0);
             window.tally.bytes += message.len() as u64;
         }
     }

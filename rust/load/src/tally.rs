@@ -21,6 +21,8 @@ pub(crate) struct Tally {
     pub(crate) completed: u64,
     /// Number of completed operations whose result was a rejection by the server's handler.
     pub(crate) rejected: u64,
+    /// Number of those rejections that shed load: `Overloaded`, or gRPC's `RESOURCE_EXHAUSTED`.
+    pub(crate) shed: u64,
     /// Payload bytes of the completed operations: requests and replies, or deliveries.
     pub(crate) bytes: u64,
     /// Scheduled sends that had to wait for the in-flight limit or for flow-control credit.
@@ -43,6 +45,7 @@ impl Tally {
             sent: 0,
             completed: 0,
             rejected: 0,
+            shed: 0,
             bytes: 0,
             capped: 0,
             errors: BTreeMap::new(),
