@@ -23,7 +23,7 @@ from typer.core import TyperGroup
 
 from ztransport.cli._help import GroupedCommand
 from ztransport_bench import proxies
-from ztransport_bench.analysis import coverage, record, statistics
+from ztransport_bench.analysis import coverage, decision, record, statistics
 from ztransport_bench.diagnostics import doctor, wiretap
 from ztransport_bench.host.errors import BenchError, InvalidMeasurement
 from ztransport_bench.host.progress import Progress
@@ -181,7 +181,7 @@ def run_command(
         Texts,
         _option(
             "RATE",
-            "Offered messages/s, such as 20k; repeatable. auto climbs to saturation (default: "
+            "Offered messages/s, such as 20k; repeatable. auto finds each capacity (default: "
             "fractions of plaintext's capacity).",
             LOAD,
         ),
@@ -244,7 +244,7 @@ def run_command(
         Text,
         _rare(
             "SECONDS",
-            "Time per variant and block: one unbroken open-loop window plus all closed-loop ones "
+            "Time per variant and block: one continuous open-loop window plus all closed-loop ones "
             "(default: 1.9 for your workload, in short windows).",
             MEASUREMENT,
         ),
@@ -358,7 +358,8 @@ def _report(run: record.Run, csv: Path | None, *, verbose: bool, as_json: bool =
     if csv is not None:
         export.write_csv(csv, summary)
     if as_json:
-        typer.echo(json.dumps(summary.as_json(), indent=1))
+        decided = decision.as_json(decision.decide(summary))
+        typer.echo(json.dumps({**summary.as_json(), "decision": decided}, indent=1))
     else:
         typer.echo(answer.of(summary))
         if verbose:

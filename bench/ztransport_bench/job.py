@@ -8,12 +8,13 @@ from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 
 from ztransport_bench.analysis import statistics
+from ztransport_bench.analysis.decision import decide
 from ztransport_bench.analysis.record import Run, RunDirectory
+from ztransport_bench.analysis.sweep import sweep_of
 from ztransport_bench.host.errors import BenchError
 from ztransport_bench.plan import options
 from ztransport_bench.plan.settings import Settings, profile_of
-from ztransport_bench.report import budget, export
-from ztransport_bench.report.sweep import sweep_of
+from ztransport_bench.report import export
 from ztransport_bench.run import manifest, runner
 from ztransport_bench.run.hosts import Hosts
 
@@ -21,7 +22,7 @@ __all__ = ["Job"]
 
 PORT_MAX = 65_000
 CHECKS_MAX = 3
-"""The most unbroken windows for a recommendation: after one fails, a lower rate gets the next."""
+"""The most sustained loads for a recommendation: after one fails, a lower rate gets the next."""
 
 
 class Job:
@@ -57,15 +58,15 @@ class Job:
             )
 
     def _checks(self, record: RunDirectory) -> Iterator[tuple[str, str, float]]:
-        """Yield what needs an unbroken window. The caller records each before it takes the next."""
+        """Yield what needs sustained load. The caller records each before it takes the next."""
         if not self.profile.checks_tail:
             return
         summary = _summary(record)
         further_targets = len(self.profile.targets[1:])
         for _ in range(CHECKS_MAX + further_targets):
-            if (check := budget.next_check(summary)) is None:
+            if not (found := decide(summary)._evidence).to_check:
                 break
-            yield check
+            yield found.sweep.workload, *found.to_check[0]
             summary = _summary(record)
         for workload, variant in self.asserted:
             scene = sweep_of(summary, workload).stated

@@ -13,6 +13,7 @@ import contextlib
 import dataclasses
 import math
 import shlex
+import warnings
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise
@@ -20,6 +21,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 import pytest
+
+from ztransport_bench import _pytest_terminal
 
 if TYPE_CHECKING:
     from ztransport_bench.analysis.record import Run
@@ -36,6 +39,10 @@ MARKER = "ztransport_benchmark"
 SKIPPED = "measures for minutes: give --benchmark or --benchmark=PROFILE"
 SHADOWED = "--benchmark is this project's own option: rename it, or use `ztransport bench run`"
 UNUSED = f"{FLAG} measured nothing: mark a test `{MARKER}` and let it take `ztransport_cost`"
+NOTHING_ACCEPTED = (
+    "the server accepted no message, so the figures are those of rejections: check the handler and "
+    "its payload, and assert ztransport_cost.rejected_share"
+)
 OF_THE_ID = ("profile", "workload", "variant", "without", "pattern", "rate")
 """The settings that choose a test's workloads and variants, and that name no file."""
 WITH_LATENCY = ("request-128", "request-128-x64")
@@ -72,6 +79,7 @@ class Cost:
     cell: Cell
     costs: dict[str, Costs]
     figures: dict[str, Any] = field(repr=False)
+    _has_budget: bool = field(default=False, repr=False)
 
     @property
     def throughput(self) -> float | None:
@@ -87,13 +95,14 @@ class Cost:
     def p99_us(self) -> float | None:
         """The p99 latency at the summary's offered rate; None with fewer than 1,000 messages.
 
-        With your handler, or your workload and `p99`, it comes from the final unbroken load, so it
-        includes pauses. It is infinite if more than 1 % of that load got no reply.
+        With your handler, or your workload and `p99`, it comes from the final sustained load, so it
+        includes pauses. It is infinite if more than 1 % of that load got no reply. With `p99`, a
+        request that got `Overloaded` counts as one without a reply.
         """
         interleaved: float | None = self.figures.get("open_response_p99_us")
         if "open" not in self.costs or (tail := self.costs["open"].unbroken) is None:
             return interleaved
-        if tail.lost > 0.01 * (tail.count + tail.lost):
+        if tail.lost + (tail.shed if self._has_budget else 0) > 0.01 * (tail.count + tail.lost):
             return math.inf
         if tail.count >= P99_SAMPLES_MIN:
             return tail.p99_us
@@ -103,6 +112,15 @@ class Cost:
     def cores(self) -> float | None:
         """The cores that the server's side uses at the summary's rate; None for a `--target`."""
         return self.figures.get("open_server_cores")
+
+    @property
+    def rejected_share(self) -> float:
+        """The share of messages that the server rejected or shed, from 0 to 1.
+
+        Rejections count as replies, and can make throughput and latency look good. So this is the
+        larger of the shares under those two loads.
+        """
+        return max((one.rejected / max(1, one.offered) for one in self.costs.values()), default=0.0)
 
 
 class NotMeasured(Exception):
@@ -179,6 +197,8 @@ def pytest_configure(config: pytest.Config) -> None:
     """With `--benchmark`, refuse settings that cannot work and select the benchmark's tests."""
     config.addinivalue_line("markers", f"{MARKER}(**settings): {SKIPPED}")
     config.stash[MEASUREMENTS] = {}
+    config.stash[_pytest_terminal.TIMER] = timer = _pytest_terminal.Timer()
+    config.pluginmanager.register(timer)
     if config.getoption(DESTINATION, None) is None:
         return
     if hasattr(config, "workerinput") or config.getoption("dist", "no") != "no":
@@ -243,6 +263,7 @@ def ztransport_cost(request: pytest.FixtureRequest, ztransport_cell: Cell) -> Co
         pytest.skip(reason)
     found, seconds = _cost(measured, ztransport_cell)
     request.node.user_properties.extend(found.figures.items())
+    _warn_if_all_rejected(request.node, found)
     replay = request.node.stash.get(REPLAY, None)
     if replay is not None:
         replay.seconds = seconds
@@ -263,7 +284,7 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
         from ztransport_bench.report import answer
 
         terminalreporter.section("what encryption costs")
-        terminalreporter.write_line(answer.of(found.summary)._unabridged())
+        terminalreporter.write_line(str(answer.of(found.summary)))
         terminalreporter.write_line(found.fault or f"Page: {found.page}")
 
 
@@ -286,6 +307,15 @@ def pytest_benchmark_update_json(config: pytest.Config, output_json: dict[str, A
     """Add the paths of the full record and its page to pytest-benchmark's JSON."""
     for found in _measured(config)[:1]:
         output_json["ztransport"] = {"record": str(found.run.path), "page": str(found.page)}
+
+
+def _warn_if_all_rejected(item: pytest.Item, found: Cost) -> None:
+    """Warn even under `-W error` without failing: the test may be measuring rejections."""
+    loads = (one for one in found.costs.values() if one.rejected)
+    if any(one.rejected + one.failed + one.unfinished >= one.offered for one in loads):
+        with warnings.catch_warnings():
+            warnings.simplefilter("always")
+            item.warn(pytest.PytestWarning(NOTHING_ACCEPTED))
 
 
 def _skip_reason(run: Run, cell: Cell) -> str | None:
@@ -331,7 +361,8 @@ def _job(config: pytest.Config, own: dict[str, Any]) -> Job:
         raise pytest.UsageError(f"{FLAG}: {error}") from None
     named = [one for one in workloads.load_workloads() if one in config.getoption("keyword")]
     if job.profile.custom is None:
-        every = tuple(dict.fromkeys([*job.profile.workloads, *named]))
+        kept = (one for one in job.profile.workloads if job.profile.row(one).is_collected)
+        every = tuple(dict.fromkeys([*kept, *named]))
         # A test may assert on any workload, so none is cut to one round.
         profile = job.profile.with_rows(one_round=False).with_rows(WITH_LATENCY, closed_only=False)
         job.profile = dataclasses.replace(profile, workloads=every)
@@ -392,10 +423,12 @@ def _register_with_pytest_benchmark(item: pytest.Item) -> None:
 def _measurement(session: pytest.Session, own: dict[str, Any]) -> Measurement:
     from ztransport_bench.host.errors import BenchError
 
-    known, key = session.config.stash[MEASUREMENTS], repr(own)
+    config = session.config
+    known, key = config.stash[MEASUREMENTS], repr(own)
     if key not in known:
         try:
-            known[key] = _measure(_selected(session, own), _progress_callback(session.config))
+            with _pytest_terminal.without_timeouts(config):
+                known[key] = _measure(_selected(session, own), _pytest_terminal.progress(config))
         except BenchError as error:
             known[key] = str(error)
     if isinstance(found := known[key], str):
@@ -435,28 +468,19 @@ def _measure(job: Job, progress: Callable[[str], None]) -> Measurement:
         return Measurement(run, summary, run.path / page.PAGE, str(error))
 
 
-def _progress_callback(config: pytest.Config) -> Callable[[str], None]:
-    """Return a progress callback that writes to the terminal, bypassing output capture."""
-    reporter = config.pluginmanager.getplugin("terminalreporter")
-    capture = config.pluginmanager.getplugin("capturemanager")
-
-    def progress(line: str) -> None:
-        if reporter is not None and reporter.isatty():
-            with capture.global_and_fixture_disabled():
-                reporter.rewrite(line, erase=True)
-
-    return progress
-
-
 def _cost(measured: Measurement, cell: Cell) -> tuple[Cost, list[float]]:
     """Return a workload's results for one variant, and each closed loop's seconds per message."""
-    from ztransport_bench.report import _fixture, answer
+    from ztransport_bench.analysis.decision import decide
+    from ztransport_bench.analysis.sweep import sweep_of
+    from ztransport_bench.report import _fixture_figures
 
-    sweep = answer.sweep_of(measured.summary, cell.workload)
+    sweep = sweep_of(measured.summary, cell.workload)
     costs, figures = dict[str, "Costs"](), dict[str, Any](cell._asdict())
     for scene in filter(None, (sweep.stated, sweep.closed)):
         if own := scene.of(cell.variant):
             costs[scene.load] = own
-            figures |= _fixture.figures_of(scene, own)
+            figures |= _fixture_figures.figures_of(scene, own)
     windows = sweep.closed.windows(measured.run, cell.variant) if sweep.closed else []
-    return Cost(cell, costs, figures), [one["seconds"] / one["count"] for one in windows]
+    figures |= _fixture_figures.of_capacity(decide(measured.summary, sweep=sweep), cell.variant)
+    found = Cost(cell, costs, figures, _has_budget=bool(sweep.budget_s))
+    return found, [one["seconds"] / one["count"] for one in windows]

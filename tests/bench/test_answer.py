@@ -1,10 +1,9 @@
-"""The one-screen summary, the recommendation and the CSV, on synthetic runs with known costs."""
+"""The summary, the recommendation and the CSV, on synthetic runs with known costs."""
 
 import csv
 import itertools
 import subprocess
 import sys
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -198,7 +197,7 @@ def test_a_default_run_answers_first_and_then_shows_the_stated_rate_and_full_loa
     stated, cpu, throughput = (one.grid.rows for one in found.sections)
     assert throughput[0][1:] == ["83,300", "-20 % ±1", "-20 % ±1", "-71 % ±1"]
     assert [(row[0], row[2], row[4]) for row in cpu] == [
-        ("echo at full load", "+3.0 ±0.1", "+30 ±1"),
+        ("echo", "+3.0 ±0.1", "+30 ±1"),
         ("each new connection", "+250 ±1", "+2,500 ±10"),
     ]
     assert stated[1][:3] == ["median latency, µs", "120", "+30.0 ±0.4"]
@@ -277,46 +276,21 @@ def test_the_conditions_line_names_cores_cpu_quota_processor_and_cipher():
     assert ["emulated" in found.notes[0], "built-in relay" in found.notes[1]] == [True, True]
 
 
-@pytest.mark.parametrize("count", [3, 6, 9, len(variants.VARIANTS)])
-def test_the_summary_fits_30_lines_of_80_columns_for_any_number_of_variants(count):
+def test_the_summary_has_every_row_and_note_within_80_columns():
     windows = [
         window(name, 0, costs={"broker": 19.9}, workload=work, load=kind)
-        for name in list(variants.VARIANTS)[:count]
+        for name in variants.VARIANTS
         for work in workloads.profile("standard").workloads
         for kind in ("open", "closed")
     ]
-    skipped = {f"proxy-tls:{number}": f"{number} long " * 40 for number in range(count // 3)}
-    lines = str(of_windows(windows, label="long " * 40, skipped=skipped)).splitlines()
-    assert len(lines) < 30
+    skipped = {f"proxy-tls:{number}": f"{number} long " * 40 for number in range(6)}
+    found = of_windows(windows, label="long " * 40, skipped=skipped)
+    lines, text = str(found).splitlines(), " ".join(str(found).split())
     assert max(map(len, lines)) <= 80
-    assert ("TLS in the process" if count > 3 else "encrypted variant") in lines[1] + lines[2]
-
-
-@pytest.mark.parametrize("notes", [0, 1, 2])
-def test_notes_do_not_push_a_default_runs_rows_off_the_screen(notes):
-    skipped = {f"proxy-tls:{number}": f"{number} long " * 20 for number in range(notes)}
-    found = default_run(skipped=skipped)
-    lines = str(found).splitlines()
-    assert len(lines) < 30
-    assert max(map(len, lines)) <= 80
+    for part in (found.title, found.recommendation, found.caption, *found.notes):
+        assert " ".join(part.split()) in text
     for name, *_ in (row for one in found.sections for row in one.grid.rows):
         assert any(line.startswith(name) for line in lines)
-
-
-@pytest.mark.parametrize("part", ["recommendation", "caption", "conditions"])
-def test_a_paragraph_is_truncated_only_when_the_screen_is_full(part):
-    found = of_windows([window("tls", load="closed")])
-    for count in range(1, 40):
-        text = str(replace(found, **{part: " ".join(["x" * 70] * count)}))
-        lines = text.splitlines()
-        assert len(lines) < 30
-        assert text.count("x" * 70) == count or sum(map(bool, lines)) == 29
-
-
-def test_every_note_is_shown_if_there_is_room():
-    notes = [f"Note{number}." for number in range(8)]
-    text = str(replace(of_windows([window("tls", load="closed")]), notes=notes))
-    assert all(one in text for one in notes)
 
 
 def test_a_report_prints_on_an_ascii_only_terminal(record):

@@ -1,4 +1,4 @@
-"""Latency budgets on synthetic runs: unbroken load, and the highest rate within a budget."""
+"""Latency budgets on synthetic runs: sustained load, and the highest rate within a budget."""
 
 import itertools
 from pathlib import Path
@@ -7,6 +7,7 @@ import pytest
 
 from tests.support.bench_runs import manifest, window
 from ztransport_bench.analysis import coverage, statistics
+from ztransport_bench.analysis.decision import decide
 from ztransport_bench.analysis.record import Run
 from ztransport_bench.comparisons import update_docs
 from ztransport_bench.report import answer, budget, charts, export, style
@@ -40,26 +41,30 @@ def summary_of(rates, *more, change=lambda one: one, budget_s=0.005, **scenario)
     return statistics.summarise(Run(Path("made"), made, [*windows, *more]))
 
 
+def next_check(summary):
+    return next(iter(decide(summary)._evidence.to_check), None)
+
+
 def limits(summary):
     return {name: cells for name, *cells in answer.of(summary).sections[0].grid.rows}
 
 
-def test_short_windows_promise_no_p99_and_ask_for_unbroken_load():
+def test_short_windows_promise_no_p99_and_ask_for_sustained_load():
     summary = summary_of(ONE_RATE)
     text = budget.recommendation(summary)
     assert "stays within" not in text
     assert "in windows of 200 ms, but those can hide a pause" in text
-    assert budget.next_check(summary) == ("custom", "tls", 1_000)
+    assert next_check(summary) == ("tls", 1_000)
 
 
 @pytest.mark.parametrize("rates", [ONE_RATE, {1_000: (9, 9, 9)}])
-def test_unbroken_load_gives_the_verdict_with_its_length_and_slowest_request(rates):
+def test_sustained_load_gives_the_verdict_with_its_length_and_slowest_request(rates):
     summary = summary_of(rates, unbroken(1_000, 4))
     text = budget.recommendation(summary)
     assert text.startswith("Use TLS in the process. Its p99 stays within 5.0 ms. In 20 s of")
     assert "the slowest of 20,000 messages took 4.0 ms" in text
     assert ("its short windows had a p99 of 9.0 ms" in text) == (rates != ONE_RATE)
-    assert budget.next_check(summary) is None
+    assert next_check(summary) is None
 
 
 @pytest.mark.parametrize(
@@ -71,13 +76,13 @@ def test_unbroken_load_gives_the_verdict_with_its_length_and_slowest_request(rat
         (unbroken(1_000) | {"count": 0, "seconds": 0, "histograms": None}, "messages failed"),
     ],
 )
-def test_after_a_failure_under_unbroken_load_no_variant_wins_by_its_short_windows(check, reason):
+def test_after_a_failure_under_sustained_load_no_variant_wins_by_its_short_windows(check, reason):
     text = budget.recommendation(summary_of(ONE_RATE, check))
     assert text.startswith("No encrypted variant is shown to carry")
     assert f"Ruled out: TLS in the process ({reason})" in text
 
 
-def test_unbroken_load_changes_no_comparison_and_has_columns_of_its_own():
+def test_sustained_load_changes_no_comparison_and_has_columns_of_its_own():
     before, after = summary_of(ONE_RATE), summary_of(ONE_RATE, unbroken(1_000, 900))
     assert after.scenes[0].comparisons == before.scenes[0].comparisons
     row = export.rows(after)[1]
@@ -85,9 +90,9 @@ def test_unbroken_load_changes_no_comparison_and_has_columns_of_its_own():
     assert figures == pytest.approx([1e3, 9e5, 20], rel=0.01)
 
 
-def test_each_target_gets_unbroken_load():
+def test_each_target_gets_sustained_load():
     summary = summary_of(ONE_RATE, unbroken(1_000), targets=[{"name": "plain"}])
-    assert budget.next_check(summary) == ("custom", NGINX, 1_000)
+    assert next_check(summary) == (NGINX, 1_000)
 
 
 def test_several_rates_give_a_row_each_and_every_variants_limit():
@@ -95,7 +100,7 @@ def test_several_rates_give_a_row_each_and_every_variants_limit():
     assert "is 2,000 messages a second; 4,000/s failed (p99 8.0 ms)." in found.recommendation
     assert limits(summary)["TLS at nginx"] == ["1,000", "2,000", "p99 7.0 ms"]
     assert [row[0] for row in found.sections[1].grid.rows] == ["1,000/s", "2,000/s", "4,000/s"]
-    assert budget.next_check(summary) == ("custom", "tls", 2_000)
+    assert next_check(summary) == ("tls", 2_000)
 
 
 def test_the_variant_that_fits_more_load_wins_although_it_needs_more_cpu_time():
@@ -120,27 +125,29 @@ def test_a_failure_below_a_rate_that_passed_counts_as_noise():
     assert "Noise decided that: the lower rate of 1,000/s failed" in text
 
 
-def test_a_ladder_names_a_lower_rate_only_once_that_has_passed_unbroken_load():
+def test_a_ladder_names_a_lower_rate_only_once_that_has_passed_sustained_load():
     failed = summary_of(LADDER, unbroken(2_000, 900))
     assert budget.recommendation(failed).startswith("No rate is shown to pass")
-    assert budget.next_check(failed) == ("custom", "tls", 1_000)
+    assert next_check(failed) == ("tls", 1_000)
     passed = summary_of(LADDER, unbroken(2_000, 900), unbroken(1_000))
-    assert limits(passed)["TLS in the process"] == ["*1,000", "*2,000", "p99 900 ms"]
-    assert budget.next_check(passed) is None
+    assert "Plan with 1,000 messages a second" in budget.recommendation(passed)
+    assert (decide(failed).recommended, decide(passed).sustained_rate) == ((), 1_000)
+    assert limits(passed) == limits(failed) == limits(summary_of(LADDER))
+    assert next_check(passed) is None
 
 
 def test_a_tighter_budget_for_a_stored_ladder_names_a_lower_rate_without_a_promise():
     text = budget.recommendation(summary_of(LADDER, unbroken(2_000, 2)), p99_s=0.0015)
-    assert "within 1.5 ms is 1,000 messages a second" in text
+    assert "within 1.5 ms in short windows is 1,000 messages a second" in text
     assert "can hide a pause" in text
 
 
-def test_the_advice_calls_no_variant_within_a_budget_that_unbroken_load_missed():
+def test_the_advice_calls_no_variant_within_a_budget_that_sustained_load_missed():
     rows = budget.advice(summary_of(ONE_RATE, unbroken(1_000, 900)), 1_000, 5).splitlines()[-3:]
     assert [row.split()[-1] for row in rows] == ["inconclusive", "over", "inconclusive"]
 
 
-def test_a_pause_under_unbroken_load_also_rules_out_higher_rates():
+def test_a_pause_under_sustained_load_also_rules_out_higher_rates():
     summary = summary_of(LADDER, unbroken(1_000, 900))
     assert "TLS in the process (p99 900 ms)" in budget.recommendation(summary, 1_500)
 
@@ -175,7 +182,7 @@ def test_full_load_decides_between_variants_that_all_fill_their_core():
     assert budget.recommendation(summary).startswith("Use TLS at nginx.")
 
 
-def test_the_latency_chart_keeps_the_budget_and_the_unbroken_load_in_view():
+def test_the_latency_chart_keeps_the_budget_and_the_sustained_load_in_view():
     summary = summary_of(LADDER, unbroken(2_000, 900), budget_s=1e-4)
     (panel,) = charts.latency(answer.main_sweep(summary)).axes
     low, high = panel.get_ylim()
@@ -206,12 +213,53 @@ def test_a_published_ladder_replaces_only_its_own_section():
 @pytest.mark.parametrize(
     ("checks", "said"),
     [
-        ([(2_000, 1)], "It carries 2,000 messages a second"),
-        ([(2_000, 900), (1_000, 1)], "It carries 1,000 messages a second"),
-        ([(2_000, 900)], "No rate is shown to fit the budget"),
+        ([(2_000, 1)], "Plan with 2,000 messages a second"),
+        ([(2_000, 900), (1_000, 1)], "Plan with 1,000 messages a second"),
+        ([(2_000, 900)], "No rate is shown to pass"),
     ],
 )
-def test_a_published_ladder_names_no_rate_that_unbroken_load_refuted(checks, said):
+def test_a_published_ladder_names_no_rate_that_sustained_load_refuted(checks, said):
     summary = summary_of(LADDER, *itertools.starmap(unbroken, checks))
     summary.manifest["environment"]["commit"] = "0123456789"
     assert said in update_docs._sections_of_run(Path("new"), summary)[0][1]
+
+
+@pytest.mark.parametrize(("shed", "highest"), [(0, 2_000), (4, 2_000), (5, 1_000), (340, 1_000)])
+def test_a_rate_fails_if_over_one_request_in_100_is_shed_but_not_for_other_rejections(
+    shed, highest
+):
+    def rejecting(one):
+        return one | {"rejected": one["count"], "shed": shed * (one["rate_asked"] == 2_000)}
+
+    assert decide(summary_of(LADDER, change=rejecting)).capacity["tls"].rate == highest
+
+
+@pytest.mark.parametrize(("budget_s", "recommended"), [(0.005, ()), (None, ("tls",))])
+def test_shedding_rules_a_variant_out_at_one_rate_only_within_a_budget(budget_s, recommended):
+    shedding = {"rejected": 170, "shed": 170}
+    summary = summary_of(ONE_RATE, change=lambda one: one | shedding, budget_s=budget_s)
+    assert decide(summary).recommended == recommended
+    assert ("TLS in the process (sheds 85 %)" in budget.recommendation(summary)) == bool(budget_s)
+
+
+def test_shed_and_slow_requests_use_up_the_budget_together():
+    check = measured("tls", 5, 1_000, [1] * 994 + [900] * 6, seconds=20) | {"unbroken": True}
+    for shed, recommended in ((60, ("tls",)), (120, ())):
+        summary = summary_of(ONE_RATE, check | {"rejected": shed, "shed": shed})
+        assert decide(summary).recommended == recommended
+
+
+def test_the_shares_of_listed_rates_are_bounded_by_the_steps_between_them():
+    found = decide(summary_of(LADDER))
+    nginx = found.capacity[NGINX]
+    assert (nginx.rate, nginx.share, nginx.share_low, nginx.share_high) == (1_000, 0.5, 0.25, 1)
+    assert (found.recommended, found.ruled_out[NGINX].cause) == (("tls",), "less capacity")
+
+
+def test_the_cpu_time_of_a_users_workload_includes_its_rare_costly_messages():
+    def costly(one):
+        is_hit = (one["variant"], one["block"]) == ("tls", 3)
+        return one | {"cpu_us": one["cpu_us"] | {"broker": 624}} if is_hit else one
+
+    tls = summary_of(ONE_RATE, change=costly).scenes[0].of("tls")
+    assert (tls.server_cpu_us.median, tls.added_server_cpu_us.median) == pytest.approx((124, 104))

@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.bench_runs import SWEPT, WORKLOADS, manifest, swept, window, write_run
+from tests.support.bench_runs import SWEPT, WORKLOADS, encoded, manifest, swept, window, write_run
 from ztransport_bench.analysis.intervals import Estimate
 from ztransport_bench.analysis.record import Run, open_run
 from ztransport_bench.host.processes import BenchError
-from ztransport_bench.report import compare
+from ztransport_bench.report import compare, page
 
 
 @pytest.fixture(scope="module")
@@ -217,3 +217,57 @@ def test_p99_is_compared_from_merged_windows_if_no_single_window_has_enough_samp
     found = compare.of(open_run(record), open_run(record), metrics=["p99"])
     assert "p99" in {one.metric for one in found.changes}
     assert (found.regressions, found.faults) == ([], [])
+
+
+def with_sustained_load(record, ms, variant="tls", **more):
+    run = open_run(record)
+    times = {"latencies_ns": [ms * 10**6] * 100, "workload": WORKLOADS[1]}
+    check = window(variant, 5, **times) | {"rate_asked": 10_000, "unbroken": True} | more
+    return replace(run, windows=[*run.windows, check])
+
+
+STALLED = {"response": encoded([90 * 10**6]), "service": None, "send_delay": encoded([60 * 10**6])}
+
+
+@pytest.mark.parametrize(
+    ("ms", "more", "regressions", "doubts"),
+    [
+        (5, {}, 0, 0),
+        (10, {}, 0, 1),
+        (30, {}, 1, 0),
+        (30, {"valid": False, "reasons": ["steal: much"]}, 0, 1),
+        (90, {"histograms": STALLED}, 0, 1),
+        (900, {"valid": False, "reasons": ["steal: much"]}, 1, 0),
+        (900, {"variant": "mtls"}, 1, 0),
+    ],
+)
+def test_the_p99_of_sustained_load_fails_only_beyond_what_noise_explains(
+    record, ms, more, regressions, doubts
+):
+    before, after = with_sustained_load(record, 3), with_sustained_load(record, ms, **more)
+    found = compare.of(before, after, metrics=["p99"])
+    assert (len(found.regressions), len(found.doubts), found.faults) == (regressions, doubts, [])
+    assert not compare.of(after, before, metrics=["p99"]).regressions
+    assert not compare.of(before, after).regressions
+
+
+def test_a_rate_that_a_stored_ladder_did_not_offer_a_variant_is_not_missing(record):
+    before, after = open_run(record), open_run(record)
+    after.windows[:] = [
+        one for one in after.windows if (one["variant"], one["rate_asked"]) != ("mtls", 110_000)
+    ]
+    after.manifest["scenario"]["ceilings"] = {WORKLOADS[1]: {"mtls": 20_000}}
+    assert compare.of(before, after).faults == []
+
+
+def test_runs_on_different_processors_show_what_each_variant_adds_on_both(record, tmp_path):
+    arm = {"cpu_model": "Arm Neoverse V1", "architecture": "aarch64"}
+    other = swept(tmp_path / "run", SWEPT | {"tls": 7.0}, environment=arm)
+    for threshold in (None, 10):
+        found = compare.of(open_run(record), open_run(other), threshold)
+        (grid,) = (grid for title, grid in found.tables if "server CPU time" in title)
+        (tls,) = (row for row in grid.rows if row[0] == "TLS in the process")
+        assert [float(cell.split()[0]) for cell in tls[1:]] == pytest.approx(
+            [1, 3, 20, 60], rel=0.05
+        )
+    assert tls[2] in page.build_comparison(tmp_path / "both.html", found).read_text()

@@ -130,6 +130,9 @@ def test_a_handlers_rejections_count_as_replies_and_are_reported(pattern):
     runs = ztransport_bench.measure(handler="mine:rejects", pattern=pattern, rate=200, **SHORT)
     closed = runs.summary().scenes[-1].of("tls")
     assert (closed.rejected / closed.offered, closed.failed) == (pytest.approx(0.5, abs=0.05), 0)
+    windows = runs.run.windows
+    shed, rejected = (sum(one[name] for one in windows) for name in ("shed", "rejected"))
+    assert shed / rejected == pytest.approx(0.5, abs=0.05)  # half of them are `Overloaded`
     assert "of the replies were rejections" in ztransport_bench.answer(runs).recommendation
 
 

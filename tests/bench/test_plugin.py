@@ -334,3 +334,61 @@ def test_a_skipped_benchmark_reads_none_of_its_files_and_keeps_its_id(tmp_path):
 def test_the_benchmark_flag_without_a_marked_test_says_that_nothing_was_measured(tmp_path):
     (tmp_path / "test_own.py").write_text("def test_unit(): pass\n")
     assert "--benchmark measured nothing" in run_pytest(tmp_path, "--benchmark").stdout
+
+
+TIMED = """
+import time, pytest
+
+@pytest.mark.ztransport_benchmark(rate=500, in_flight=1, variant="plain", blocks=1, seconds=3)
+def test_hangs_after_its_measurement(ztransport_cost):
+    open("measured", "w").close()
+    time.sleep(60)
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "limit",
+    [
+        "-ofaulthandler_timeout=2 -ofaulthandler_exit_on_timeout=true",
+        "-ppytest_timeout --timeout=2 --timeout-method=signal",
+        "-ppytest_timeout --timeout=2 --timeout-method=thread",
+    ],
+)
+def test_a_timeout_spares_the_measurement_but_not_the_test_after_it(limit, tmp_path):
+    if "pytest_timeout" in limit:
+        pytest.importorskip("pytest_timeout")
+    (tmp_path / "test_own.py").write_text(TIMED)
+    done = run_pytest(tmp_path, "--benchmark", *limit.split())
+    assert (tmp_path / "measured").exists(), done.stdout + done.stderr
+    assert (done.returncode, "Timeout" in done.stdout + done.stderr) == (1, True)
+    assert len(re.findall(r"^block 1/1, \d:\d\d left$", done.stdout, re.MULTILINE)) == 1
+
+
+SHEDDING = """
+import math, pytest, ztransport as zt
+
+def handle(message):
+    raise zt.Overloaded("try later")
+
+@pytest.mark.ztransport_benchmark(
+    handler=handle, rate=500, p99="1s", in_flight=1, variant="tls", blocks=1, seconds=0.3
+)
+def test_rejections(ztransport_cost):
+    assert (ztransport_cost.rejected_share, ztransport_cost.p99_us) == (1, math.inf)
+"""
+
+
+@pytest.mark.slow
+def test_a_handler_that_accepts_nothing_gets_a_warning_that_fails_no_test(tmp_path):
+    (tmp_path / "test_own.py").write_text(SHEDDING)
+    done = run_pytest(tmp_path, "--benchmark", "-W", "error")
+    assert "1 passed, 1 warning" in done.stdout, done.stdout
+    assert "the server accepted no message" in done.stdout
+
+
+@pytest.mark.slow
+def test_the_brief_profile_collects_only_its_released_workloads(tmp_path):
+    text = run_pytest(tmp_path, ROOT / "bench", "--benchmark=brief", "--collect-only", "-q").stdout
+    cluster = {f"cluster-{name}" for name in ("echo", "json", "64k", "publish")}
+    assert set(re.findall(r"test_cost\[(.*)-plain\]", text)) == {*cluster, "connect-128"}

@@ -52,11 +52,11 @@ def test_the_answer_and_the_first_answer_lead_with_the_cost_at_the_stated_rate()
     assert "At 2,000 requests a second it adds 18.0 ±2.0 µs of server CPU time to a" in text
     assert "The nginx mesh adds 180 ±4 µs" in text
     assert "64 KiB at 400/s 300 +220 ±6" in text
-    assert "echo at full load 15.0 +3.0" in text
+    assert "echo, 64 in flight 15.0 +3.0" in text
     assert "TLS at nginx with plaintext behind it adds 65" in text
     assert "capacity" not in text
     first = provisional.text(run_of(blocks=4))
-    assert first.index("+18 ±4") < first.index("median latency") < first.index("full load")
+    assert first.index("+18 ±4") < first.index("median latency") < first.index("64 in flight")
 
 
 @pytest.mark.parametrize(
@@ -190,13 +190,27 @@ def brief_run():
     return run
 
 
-def test_a_brief_run_fits_the_screen_with_a_row_for_delivery_and_a_pointer_to_grpc():
+def test_a_brief_run_has_a_row_for_delivery_and_a_pointer_to_grpc():
     lines = str(answer.of(statistics.summarise(brief_run()))).splitlines()
-    assert (len(lines) < 30, max(map(len, lines)) <= 80) == (True, True)
+    assert max(map(len, lines)) <= 80
     text = " ".join(" ".join(lines).split())
     assert "publish to delivery, µs 400 +" in text
     assert "ztransport bench run --pattern grpc" in text
-    assert ("..." in text, answer.MORE in text) == (False, False)
+    assert "..." not in text
+
+
+def test_each_throughput_names_its_concurrency_on_the_terminal_and_in_the_readme():
+    run, deep = brief_run(), "cluster-echo-x1024"
+    echo = [one for one in run.windows if (one["workload"], one["load"]) == (STATED[0], "closed")]
+    more = {"workload": deep, "in_flight": 1_024}
+    run.windows.extend(one | more | {"count": 3 * one["count"]} for one in echo)
+    run.manifest["scenario"]["shown"].append(deep)
+    run.manifest["scenario"]["titles"][deep] = workloads.workload(deep).title
+    assert "echo, 64 in flight 66,700" in text_of(run)
+    assert "echo, 1,024 in flight 200,000" in text_of(run)
+    assert "full load" not in text_of(run)
+    table = update_docs.costs(Path("new"), statistics.summarise(run))
+    assert "| Throughput, 64 in flight | Throughput, 1,024 in flight |" in table
 
 
 def test_wide_intervals_cost_a_column_rather_than_the_names_of_the_rows():
@@ -216,12 +230,12 @@ def test_a_brief_and_a_quick_run_compare_what_both_profiles_have():
     assert compare.of(quick, brief).faults == ["TLS in the process is missing"]
 
 
-def test_a_run_at_a_rate_has_its_concurrency_only_above_the_table_of_full_load():
+def test_a_run_at_a_rate_has_its_concurrency_only_above_the_table_of_throughput():
     run = run_of()
     echo = [one for one in run.windows if one["workload"] == "cluster-echo"]
-    run.windows[:] = [one | {"workload": "custom"} for one in echo]
+    run.windows[:] = [one | {"workload": "custom", "in_flight": 256} for one in echo]
     run.manifest["scenario"]["titles"] = {"custom": "cluster, 256 in flight on 64 connections"}
     run.manifest["scenario"]["calibration"] = {"custom": {"is_plateau": True}}
     found = answer.of(statistics.summarise(run))
     assert found.title == "cluster on 64 connections"
-    assert found.sections[1].grid.headers[0] == "full load, 256 in flight"
+    assert found.sections[1].grid.headers[0] == "with 256 in flight"

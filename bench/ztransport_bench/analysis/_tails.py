@@ -13,6 +13,9 @@ from ztransport_bench.analysis import histograms, intervals, metrics
 from ztransport_bench.analysis.intervals import Estimate
 from ztransport_bench.analysis.record import Record
 
+LATE_SHARE = 0.01
+"""The share of the requests that a budget for the p99 allows to be late."""
+
 
 @dataclass(frozen=True, slots=True)
 class Tail:
@@ -21,6 +24,9 @@ class Tail:
     The windows were planned to last `seconds` together, and `window_s` at most. `count` requests
     were completed, and `lost` ones failed, were shed or got no reply. The percentiles are those of
     the completed requests, however few; `p99_interval` needs 1,000.
+
+    Of the completed requests, the handler answered `shed` with `Overloaded`. Up to `LATE_SHARE`,
+    they count as the slowest in the p99. Beyond that, no budget is met.
     """
 
     seconds: float
@@ -32,11 +38,17 @@ class Tail:
     p99_us: float | None
     slowest_us: float | None
     p99_interval: Estimate | None
+    shed: int = 0
 
 
 def is_unbroken(window: Record) -> bool:
-    """Whether a window is the long one that ends a run, which has no others to pair with."""
+    """Whether a window is the sustained load that ends a run, which belongs to no round."""
     return bool(window.get("unbroken"))
+
+
+def shed(window: Record) -> int:
+    """Count the replies that were `Overloaded`. Older records know that only for gRPC."""
+    return int(window.get("shed", window.get("statuses", {}).get("RESOURCE_EXHAUSTED", 0)))
 
 
 def of(windows: Sequence[Record], manifest: Record) -> Tail | None:
@@ -46,13 +58,14 @@ def of(windows: Sequence[Record], manifest: Record) -> Tail | None:
     generations = sorted({window["generation"] for window in windows})
     parts = histograms.by_generation(windows, generations)
     whole, blocks = histograms.merged(parts), len({window["block"] for window in windows})
-    p50, p99, slowest = (ns / 1e3 for ns in whole.curve([0.5, 0.99, 1])) if whole else [None] * 3
+    count, refused = sum(window["count"] for window in windows), sum(map(shed, windows))
+    share = 0.99 + (refused / count if 0 < refused <= LATE_SHARE * count else 0)
+    shares = [0.5, min(1, share), 1]
+    p50, p99, slowest = (ns / 1e3 for ns in whole.curve(shares)) if whole else [None] * 3
     resampled = intervals.percentiles(parts, [0.99], blocks, manifest["seed"]).get(0.99)
+    interval = resampled.estimate() if resampled else None
     lengths = [window.get("seconds_asked") or window["seconds"] for window in windows]
-    count, offered = (
-        sum(window["count"] for window in windows),
-        metrics.outcomes(windows)["offered"],
-    )
+    offered = metrics.outcomes(windows)["offered"]
     return Tail(
         seconds=sum(lengths),
         window_s=max(lengths),
@@ -62,5 +75,6 @@ def of(windows: Sequence[Record], manifest: Record) -> Tail | None:
         p50_us=p50,
         p99_us=p99,
         slowest_us=slowest,
-        p99_interval=resampled.estimate() if resampled else None,
+        p99_interval=interval.scaled(p99 / interval.median) if interval and p99 else None,
+        shed=refused,
     )

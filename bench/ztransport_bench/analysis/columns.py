@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
-from ztransport_bench.analysis import _tails, histograms
+from ztransport_bench.analysis import _staircase, _tails, histograms
 from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis.record import Record, Run, open_run
 from ztransport_bench.analysis.statistics import Scene, Summary
@@ -29,8 +29,9 @@ class Runs(Mapping[str, Column]):
     (whether the summary uses the window), `rate_asked`, `in_flight`, `count`, `sent`, `rejected`,
     `bytes`, `seconds`, `throughput` (messages/s), `cores`, `cpu_us` and `cpu_us_<role>` (per
     message), `response_p50_us` … `send_delay_p999_us`, `steal_share`, `generator_busy_share`,
-    `unbroken` (whether it is the long window that ends a run, which only the tail uses). A number
-    that is not known, as a percentile of too few samples, is NaN.
+    `unbroken` (whether it is the sustained load that ends a run), `staircase` (whether it is a step
+    of the search for capacity). A number that is not known, as a percentile of too few samples, is
+    NaN.
     """
 
     def __init__(self, run: Run, summary: Summary, columns: Mapping[str, Column]) -> None:
@@ -73,7 +74,8 @@ def load(path: Path | str) -> Runs:
     run = open_run(Path(path))
     summary = st.summarise(run)
     scenes = {(scene.workload, scene.load, scene.rate): scene for scene in summary.scenes}
-    windows = [*st.measured(run), *filter(_tails.is_unbroken, run.windows)]
+    steps, long = (filter(kind, run.windows) for kind in (_staircase.is_step, _tails.is_unbroken))
+    windows = [*st.measured(run), *steps, *long]
     rows = [_row(one, scenes.get(st.scene_key(one))) for one in windows]
     names = rows[0] if rows else dict.fromkeys(NAMES)
     return Runs(run, summary, {name: _column([row[name] for row in rows]) for name in names})
@@ -93,7 +95,7 @@ def _row(window: Record, scene: Scene | None) -> dict[str, object]:
         found = histograms.decoded(window, kind)
         for name, share in SHARES.items():
             row[f"{kind}_{name}_us"] = _number(histograms.percentile_us(found, share))
-    row["unbroken"] = _tails.is_unbroken(window)
+    row["unbroken"], row["staircase"] = _tails.is_unbroken(window), _staircase.is_step(window)
     return row
 
 

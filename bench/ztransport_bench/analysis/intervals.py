@@ -83,8 +83,9 @@ class Estimate:
     """A point estimate and its 95 % confidence interval.
 
     `median` is the point estimate. In a run's summary it is a percentile of all messages, or a
-    geometric mean, which estimates the median of values with multiplicative noise. If the processes
-    were started only once (one generation), `low` and `high` are just the range of the values.
+    geometric mean, which estimates the median of values with multiplicative noise. The CPU time of
+    a user's handler or bodies is the mean over all messages. If the processes were started only
+    once (one generation), `low` and `high` are just the range of the values.
     """
 
     median: float
@@ -134,6 +135,30 @@ def ratio(over: Values, base: Values) -> Estimate | None:
     return level(
         {round_key: over[round_key] / base[round_key] for round_key in over.keys() & base.keys()}
     )
+
+
+def _pooled(values: Values, counts: Values, *base: Values) -> Estimate | None:
+    """Estimate the mean over all messages, from each round's mean and number of messages.
+
+    With a `base` of such values and counts, estimate the ratio to its mean over the same rounds.
+    Unlike a geometric mean, this includes the rare messages that cost far more than the others.
+    """
+    sides = [(values, counts, 1), *([(base[0], base[1], -1)] if base else [])]
+    if not (keys := sorted(values.keys() & sides[-1][0].keys())):
+        return None
+    value, residuals = 1.0, defaultdict[int, float](float)
+    for means, weights, sign in sides:
+        total = math.fsum(means[key] * weights[key] for key in keys)
+        mean = total / math.fsum(weights[key] for key in keys)
+        value *= mean**sign
+        for key in keys:
+            residuals[key.generation] += sign * (means[key] - mean) * weights[key] / total
+    blocks, count = len({key.block for key in keys}), len(residuals)
+    if count == 1:
+        each = [value, *(math.prod(one[key] ** sign for one, _, sign in sides) for key in keys)]
+        return Estimate(value, min(each), max(each), blocks, count)
+    error = math.hypot(*residuals.values()) * math.sqrt(count / (count - 1))
+    return _with_interval(value, error, blocks, count)
 
 
 def difference(ratio: Estimate, base: Estimate) -> Estimate:

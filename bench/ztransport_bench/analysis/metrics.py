@@ -12,6 +12,7 @@ from ztransport_bench.analysis import histograms, validity
 from ztransport_bench.analysis.intervals import Round
 from ztransport_bench.analysis.record import Record
 from ztransport_bench.host.placement import ON_CLIENT, ROLES
+from ztransport_bench.plan.settings import CUSTOM
 
 __all__ = [
     "CPU",
@@ -80,6 +81,22 @@ def by_round(windows: Sequence[Record], metric: str) -> dict[Round, float]:
         if (known := value(one, metric)) is not None:
             found.setdefault(round_of(one), []).append(known)
     return {round_key: fmean(known) for round_key, known in found.items()}
+
+
+def _counts(windows: Sequence[Record], metric: str, manifest: Record) -> dict[Round, float] | None:
+    """Return each round's messages if the metric is a mean over messages; None if it is geometric.
+
+    A user's handler or bodies may make rare messages costly, which a geometric mean of short
+    windows hides. An echo of one payload has none, and there that mean gives a stall less weight.
+    """
+    custom = manifest["scenario"].get("custom") or {}
+    is_echo = custom.get("bodies_sha256", "") is None and not custom.get("handler")
+    if metric not in SUMMED or not windows or windows[0]["workload"] != CUSTOM or is_echo:
+        return None
+    found: dict[Round, list[int]] = {}
+    for one in windows:
+        found.setdefault(round_of(one), []).append(one["count"])
+    return {round_key: fmean(counts) for round_key, counts in found.items()}
 
 
 def cores(window: Record, roles: Sequence[str] = ROLES) -> float:

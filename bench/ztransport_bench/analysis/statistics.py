@@ -18,7 +18,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 
-from ztransport_bench.analysis import _tails, histograms, intervals, metrics, validity
+from ztransport_bench.analysis import _staircase, _tails, histograms, intervals, metrics, validity
 from ztransport_bench.analysis._tails import Tail
 from ztransport_bench.analysis.histograms import Histogram
 from ztransport_bench.analysis.intervals import Estimate, Percentile
@@ -199,7 +199,7 @@ class Scene:
 
     def counts(self, window: Record) -> bool:
         """Whether the given measurement window is valid enough to enter these statistics."""
-        return validity.counts(window, rough=self.rough) and not _tails.is_unbroken(window)
+        return validity.counts(window, rough=self.rough) and _is_in_round(window)
 
     def windows(self, run: Run, variant: str | None = None) -> list[Record]:
         """Return the run's measurement windows for this workload and load.
@@ -238,10 +238,14 @@ class Summary:
     cut: str | None
     disturbed: int = 0
     throttled: int = 0
+    _steps: list[_staircase.Step] = field(default_factory=list)
+    """The windows of the search for each variant's capacity."""
+    _checks: list[Scene] = field(default_factory=list)
+    """The sustained loads at rates that no scene has, each for one variant."""
 
     def as_json(self) -> dict[str, Any]:
         """Return the summary as dictionaries and lists, ready for JSON."""
-        return asdict(self)
+        return {name: value for name, value in asdict(self).items() if not name.startswith("_")}
 
 
 def summarise(run: Run) -> Summary:
@@ -257,13 +261,21 @@ def summarise(run: Run) -> Summary:
     invalid = sum(not validity.counts(one, rough=False) for one in windows)
     disturbed = sum(_is_disturbed(one, run.manifest) for one in windows)
     throttled = sum(map(validity.is_throttled, windows))
-    return Summary(run.manifest, scenes, len(windows), invalid, run.cut, disturbed, throttled)
+    steps = [_staircase.step(one, run.manifest) for one in run.windows if _staircase.is_step(one)]
+    long = filter(_tails.is_unbroken, run.windows)
+    checks = [_check(run, one) for one in long if scene_key(one) not in groups]
+    counts = len(windows), invalid, run.cut, disturbed, throttled
+    return Summary(run.manifest, scenes, *counts, steps, checks)
 
 
 def measured(run: Run) -> list[Record]:
     """Return a run's interleaved windows, except those of the echo that tracks machine speed."""
-    interleaved = (one for one in run.windows if not _tails.is_unbroken(one))
-    return [one for one in interleaved if one["variant"] != REFERENCE.name]
+    return [one for one in run.windows if _is_in_round(one) and one["variant"] != REFERENCE.name]
+
+
+def _is_in_round(window: Record) -> bool:
+    """Whether the other variants have a window under the same load, to pair with."""
+    return not (_tails.is_unbroken(window) or _staircase.is_step(window))
 
 
 def scene_key(window: Record) -> tuple[str, str, float | None]:
@@ -306,6 +318,12 @@ def _scene(run: Run, windows: Sequence[Record]) -> Scene:
     load, rate = first["load"], first["rate_asked"]
     scene = Scene(first["workload"], title, load, rate, costs, floors, comparisons, baseline)
     return replace(scene, costs=[_with_additions(scene, own) for own in costs])
+
+
+def _check(run: Run, window: Record) -> Scene:
+    """Summarise a sustained load alone."""
+    scene = _scene(replace(run, windows=[]), [window])
+    return replace(scene, costs=[replace(own, unbroken=own.overall) for own in scene.costs])
 
 
 def _unbroken(run: Run, like: Record) -> list[Record]:
@@ -408,6 +426,7 @@ class _Row:
         self._used = used = [one for one in windows if validity.counts(one, rough=rough)]
         names = (CPU, SERVER_CPU, THROUGHPUT, *ROLES)
         self._values = {name: metrics.by_round(used, name) for name in names}
+        self._counts = {name: metrics._counts(used, name, manifest) for name in names}
         by_generation = histograms.by_generation(used, generations)
         self._response = histograms.merged(by_generation)
         shares = list(metrics.SHARES.values()) if windows[0]["load"] == "open" else []
@@ -419,17 +438,25 @@ class _Row:
     def over(self, base: _Row, metric: str) -> Estimate | None:
         """Return this variant's ratio to another; None if either lacks the metric."""
         if metric not in metrics.SHARES:
-            return intervals.ratio(self._values[metric], base._values[metric])
+            over, under = self._values[metric], base._values[metric]
+            counts, base_counts = self._counts[metric], base._counts[metric]
+            if counts and base_counts:
+                return intervals._pooled(over, counts, under, base_counts)
+            return intervals.ratio(over, under)
         own, other = self._latencies.get(metric), base._latencies.get(metric)
         return own.over(other).estimate() if own and other else None
 
+    def _mean(self, metric: str) -> Estimate | None:
+        values, counts = self._values[metric], self._counts[metric]
+        return intervals._pooled(values, counts) if counts else intervals.level(values)
+
     def _level(self, metric: str, baseline: _Row) -> Estimate | None:
-        """Estimate a metric as the baseline's geometric mean times this variant's ratio to it.
+        """Estimate a metric as the baseline's mean times this variant's ratio to it.
 
         The two printed figures then divide to the printed ratio, even if some measurements have no
         counterpart to pair with.
         """
-        own, base = (intervals.level(one._values[metric]) for one in (self, baseline))
+        own, base = self._mean(metric), baseline._mean(metric)
         if own is None or base is None or (ratio := self.over(baseline, metric)) is None:
             return own
         return own.scaled(base.median * ratio.median / own.median)

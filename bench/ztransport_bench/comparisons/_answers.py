@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from ztransport_bench.analysis import intervals
+from ztransport_bench.analysis import _choice, intervals
 from ztransport_bench.analysis import statistics as st
-from ztransport_bench.report import _choice, words
-from ztransport_bench.report.sweep import Sweep, paired
+from ztransport_bench.analysis.sweep import Sweep, paired
+from ztransport_bench.report import _added_costs, words
 
 SIMILAR_SHARE = 0.1
 """CPU times that differ by at most this share are called about the same."""
@@ -15,7 +15,7 @@ SIMILAR_SHARE = 0.1
 
 def cheapest(sweep: Sweep, subject: str = "small messages") -> str:
     """Name the encrypted setups that need the least CPU time."""
-    names = [*map(name, _cheapest(sweep))]
+    names = [*map(words.named, _cheapest(sweep))]
     verdict = "show no clear difference in CPU time" if names[1:] else "is cheapest"
     return f"**For {subject}, {words.listed(names)} {verdict}.**"
 
@@ -23,7 +23,7 @@ def cheapest(sweep: Sweep, subject: str = "small messages") -> str:
 def small(sweep: Sweep) -> Iterator[str]:
     """Say which setup is cheapest, and what TLS costs."""
     yield cheapest(sweep)
-    yield from _cost_of_tls(sweep, "It" if _cheapest(sweep) == [st.TLS] else name(st.TLS))
+    yield from _cost_of_tls(sweep, "It" if _cheapest(sweep) == [st.TLS] else words.named(st.TLS))
 
 
 def handler(sweep: Sweep) -> Iterator[str]:
@@ -34,7 +34,7 @@ def handler(sweep: Sweep) -> Iterator[str]:
 
 def large(sweep: Sweep) -> Iterator[str]:
     """Say what TLS costs, and whether a proxy is cheaper."""
-    yield from _cost_of_tls(sweep, name(st.TLS))
+    yield from _cost_of_tls(sweep, words.named(st.TLS))
     yield from proxy_instead(sweep)
 
 
@@ -63,12 +63,7 @@ def proxy_instead(sweep: Sweep) -> Iterator[str]:
         cost = f"needs {abs(100 * change):.0f} % {way} CPU time than TLS in the process"
     else:
         cost = "shows no clear difference in CPU time"
-    yield f"{name(proxy)} {cost}, {link} leaves the hop to the broker unencrypted."
-
-
-def name(variant: str) -> str:
-    """Name a setup inside a sentence."""
-    return "the " * variant.startswith(st.PROXY_SIDECARS) + words.way(variant)
+    yield f"{words.named(proxy)} {cost}, {link} leaves the hop to the broker unencrypted."
 
 
 def _main_setups(sweep: Sweep) -> list[str]:
@@ -77,24 +72,25 @@ def _main_setups(sweep: Sweep) -> list[str]:
 
 def _cheapest(sweep: Sweep) -> list[str]:
     best, exposed = _choice.choose(sweep, sweep.candidates(sweep.variants))
-    return best + exposed
+    return [*best, *exposed]
 
 
 def _cost_of_tls(sweep: Sweep, subject: str) -> Iterator[str]:
-    cpu = sweep.stated and _choice.addition(sweep.stated, st.TLS, st.SERVER_CPU)
+    cpu = sweep.stated and _added_costs.addition(sweep.stated, st.TLS, st.SERVER_CPU)
     rate = paired(sweep.closed, st.TLS, st.PLAIN, st.THROUGHPUT)
-    if cpu and rate:
+    if cpu and rate and sweep.closed:
+        held = f" with {own}" if (own := words.concurrency(sweep.closed)) else ""
         yield (
             f"{subject} needs {cpu.share} more CPU time than plaintext, "
-            f"and keeps {words.percent(rate.ratio.median)} of the throughput."
+            f"and keeps {words.percent(rate.ratio.median)} of the throughput{held}."
         )
 
 
 def _additions(sweep: Sweep, metric: str) -> str:
     scene = sweep.stated or sweep.closed
     amounts = [
-        f"{found.amount} with {name(own)}"
+        f"{found.amount} with {words.named(own)}"
         for own in _main_setups(sweep)
-        if scene and (found := _choice.addition(scene, own, metric))
+        if scene and (found := _added_costs.addition(scene, own, metric))
     ]
     return words.listed(amounts)

@@ -5,21 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 
 from ztransport_bench.analysis import statistics as st
-from ztransport_bench.analysis.statistics import Summary
-from ztransport_bench.comparisons import _answers
-from ztransport_bench.plan.variants import TWINS
-from ztransport_bench.report import (
-    _added,
-    _choice,
-    _cores,
-    _ladder,
-    _unbroken,
-    conditions,
-    markdown,
-    overview,
-    words,
-)
-from ztransport_bench.report.sweep import (
+from ztransport_bench.analysis.decision import decide
+from ztransport_bench.analysis.statistics import Scene, Summary
+from ztransport_bench.analysis.sweep import (
+    _CLUSTER_DEEP,
     CLUSTER_JSON,
     CLUSTER_LARGE,
     CLUSTER_PUBLISH,
@@ -27,12 +16,24 @@ from ztransport_bench.report.sweep import (
     main_sweep,
     sweep_of,
 )
+from ztransport_bench.comparisons import _answers
+from ztransport_bench.plan.variants import TWINS
+from ztransport_bench.report import (
+    _added_costs,
+    _capacities,
+    _cores,
+    _recommendation,
+    _workload_tables,
+    conditions,
+    markdown,
+    words,
+)
 
 QUESTIONS = {
     "handler": (CLUSTER_JSON, "request", _answers.handler),
     "large": (CLUSTER_LARGE, "request", _answers.large),
     "publishing": (CLUSTER_PUBLISH, "message", _answers.publishing),
-    "connections": (overview.CONNECT, "connection", _answers.connections),
+    "connections": (_workload_tables.CONNECT, "connection", _answers.connections),
 }
 """A default run's other workloads by their mark on the page, with their units and answers."""
 
@@ -43,59 +44,48 @@ def first_screen(summary: Summary) -> list[str]:
     names = [name for name in sweep.columns if name != st.MTLS]
     at_size = (f"At 64 KiB, {text}" for text in _answers.proxy_instead(large))
     remarks = [*_load(sweep, "request"), *_machine(summary), *_disturbance(summary)]
-    return [_table(sweep, names), " ".join([_answers.cheapest(sweep), *at_size]), " ".join(remarks)]
+    table = _table(sweep, names, deep(summary))
+    return [table, " ".join([_answers.cheapest(sweep), *at_size]), " ".join(remarks)]
 
 
-def question(sweep: Sweep, unit: str, answer: Callable[[Sweep], Iterator[str]]) -> list[str]:
+def deep(summary: Summary) -> Scene | None:
+    """Return the main workload's results at the higher concurrency, if the run has them."""
+    return sweep_of(summary, _CLUSTER_DEEP).closed
+
+
+def question(
+    sweep: Sweep, unit: str, answer: Callable[[Sweep], Iterator[str]], more: Scene | None = None
+) -> list[str]:
     """Return the paragraphs for one workload: its answer, and the table."""
     if not sweep.variants:
         return ["The published run did not measure this; `make bench` does."]
-    return [" ".join(answer(sweep)), *setups(sweep, unit)]
+    return [" ".join(answer(sweep)), *setups(sweep, unit, more)]
 
 
-def setups(sweep: Sweep, unit: str) -> list[str]:
+def setups(sweep: Sweep, unit: str, more: Scene | None = None) -> list[str]:
     """Return a workload's table of all setups but the controls, and the caption below it."""
     names, remarks = [name for name in sweep.variants if name not in TWINS], [*_load(sweep, unit)]
     bound = (
-        name for name in names if sweep.closed and overview.is_generator_bound(sweep.closed, name)
+        name
+        for name in names
+        if sweep.closed and _workload_tables.is_generator_bound(sweep.closed, name)
     )
     if limited := words.listed([words.brief_way(name) for name in bound]):
         remarks.append(f"The load generator, not the server, limited the rate of {limited}.")
-    return [_table(sweep, names), " ".join(remarks)]
+    return [_table(sweep, names, more), " ".join(remarks)]
 
 
 def ladder(summary: Summary) -> list[str]:
-    """Return the paragraphs for a run of several rates: its answer, and each setup's limit."""
-    sweep = main_sweep(summary)
-    limits = _ladder.limits(summary, sweep, sweep.budget_s)
-    priced, leaders = _ladder._leaders(summary, sweep, sweep.budget_s)
-    best = _choice.choose(priced, leaders).best
-    limit = limits[best[0]]
-    if limit.passed and not limit.is_refuted:
-        subject = _choice._capitalised(_answers.name(best[0])) if best[1:] else "It"
-        carried = f"carries {limit.rate:,.0f} {sweep.noun} a second within the budget"
-        answer = f"{_choice.verdict(priced, best, best)} {subject} {carried}."
-    else:
-        answer = f"No rate is shown to fit the budget with {_answers.name(best[0])}."
-    headers = ["Setup", "Highest rate that passed", "Next rate", "Why that failed"]
-    table = markdown._table(headers, [*map(_limit_row, limits.values())], text_columns=(0, 3))
-    remarks = [*_unbroken.observed(sweep, best[0])]
-    rest = "The other figures" if remarks else "These figures"
-    remarks.append(f"{rest} come from short windows of load, which can hide a pause.")
-    if any(scene.rough for scene in summary.scenes):
-        remarks.append("Other programs disturbed some of those windows.")
-    if unsure := [_answers.name(name) for name, own in limits.items() if own.noise]:
-        names = "every setup" if len(unsure) == len(limits) else words.listed(unsure)
-        remarks.append(f"Because of noise, another run may find a different limit for {names}.")
-    return [answer, table, " ".join(remarks)]
-
-
-def _limit_row(limit: _ladder.Limit) -> list[str]:
-    passed = f"{limit.rate:,.0f}/s" if limit.passed and not limit.is_refuted else "none"
-    step = limit.failed
-    reason = ((step and step.failure) or "").replace("p99", "the p99 was")
-    failed = [f"{step.rate:,.0f}/s", reason] if step else ["not offered", ""]
-    return [words.way(limit.variant), passed, *failed]
+    """Return the paragraphs for a run of several rates: its answer, and each variant's capacity."""
+    decision = decide(summary)
+    search, (variant, *_) = decision._evidence.search, decision._evidence.checked
+    answer = [*_capacities.shares(search)]
+    answer += [_recommendation.verdict(decision)] if decision.recommended else []
+    answer += _capacities.limit(search, variant, f"For {words.named(variant)}, the")
+    headers, rows = _capacities.table(search)
+    table = markdown._table([*map(words.capitalised, headers)], rows, text_columns=(0, 3))
+    plan = " ".join(_capacities.planning(search, variant))
+    return [" ".join(answer), table, _capacities.remark(search), plan]
 
 
 def origin(summary: Summary) -> str:
@@ -143,20 +133,17 @@ def _disturbance(summary: Summary) -> Iterator[str]:
 def _load(sweep: Sweep, unit: str) -> Iterator[str]:
     """Name the loads of a table's columns, and anything that casts doubt on them."""
     rows = [costs for scene in (sweep.stated, sweep.closed) if scene for costs in scene.costs]
-    held = max(costs.in_flight or 0 for costs in rows)
-    full = f"with {held:,} in flight" if held else "at full load"
     if sweep.stated:
-        rate = f"at {sweep.stated.rate:,.0f} a second"
-        yield f"CPU time and latency are per {unit} {rate}, and throughput is measured {full}."
+        yield f"CPU time and latency are per {unit} at {sweep.stated.rate:,.0f} a second."
     else:
-        yield f"CPU time per {unit} and throughput are both measured {full}."
+        yield f"CPU time is per {unit}, under the same load as the throughput."
     if any(costs.rough for costs in rows):
         yield "These figures include windows that other programs disturbed."
     if lost := sum(costs.failed + costs.unfinished for costs in rows):
         yield f"**{lost:,} failed or got no reply.**"
 
 
-def _table(sweep: Sweep, names: Sequence[str]) -> str:
+def _table(sweep: Sweep, names: Sequence[str], more: Scene | None) -> str:
     columns = {"Setup": [words.way(name) for name in names]}
     if sweep.is_cluster:
         columns["Encrypts"] = [_hops(sweep, name) for name in names]
@@ -166,10 +153,12 @@ def _table(sweep: Sweep, names: Sequence[str]) -> str:
         ("Median latency, µs", sweep.stated, st.P50),
     ):
         if scene:
-            columns[title] = [_added.cell(scene, name, metric) for name in names]
-    if closed := sweep.closed:
-        rates = (overview.change(closed, name) + "/s" * (name == st.PLAIN) for name in names)
-        columns["Throughput"] = list(rates)
+            columns[title] = [_added_costs.cell(scene, name, metric) for name in names]
+    for closed in filter(None, (sweep.closed, more)):
+        rates = (
+            _workload_tables.change(closed, name) + "/s" * (name == st.PLAIN) for name in names
+        )
+        columns[words.with_concurrency("Throughput", closed)] = list(rates)
     return markdown._table(list(columns), list(zip(*columns.values(), strict=True)), texts)
 
 

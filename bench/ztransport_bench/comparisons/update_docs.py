@@ -20,14 +20,14 @@ from ztransport_bench.analysis import record as records
 from ztransport_bench.analysis import statistics
 from ztransport_bench.analysis.record import open_run
 from ztransport_bench.analysis.statistics import Summary
+from ztransport_bench.analysis.sweep import grpc_scene, main_sweep, sweep_of
 from ztransport_bench.comparisons import _answers, _results, readme
 from ztransport_bench.comparisons.contenders import _published, tables
 from ztransport_bench.comparisons.membership import table as membership_table
 from ztransport_bench.comparisons.sim import overview as sim_overview
 from ztransport_bench.comparisons.zeebe import table as zeebe_table
 from ztransport_bench.host.errors import BenchError
-from ztransport_bench.report import claims, conditions
-from ztransport_bench.report.sweep import grpc_scene, main_sweep, sweep_of
+from ztransport_bench.report import _comparison_sentences, conditions
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
@@ -64,7 +64,9 @@ def summary_of(record: Path) -> Summary:
 
 def section(record: Path, summary: Summary) -> str:
     """Build the results page's section for the main workload, with its marker comments."""
-    answer = _results.question(main_sweep(summary), "request", _answers.small)
+    answer = _results.question(
+        main_sweep(summary), "request", _answers.small, _results.deep(summary)
+    )
     return _paragraphs("headline", record, [*answer, f"![{COSTS_TITLE}]({COSTS_CHART.name})"])
 
 
@@ -79,7 +81,7 @@ def grpc(record: Path, summary: Summary) -> str:
         return _marked("grpc", record, ["This record has no gRPC workload."])
     chart = f"![CPU time of a gRPC call for each place where TLS can end]({GRPC_CHART.name})"
     sweep = replace(sweep_of(summary, scene.workload), stated=None)
-    answer = f"{_answers.cheapest(sweep, 'gRPC')} {claims.of_grpc(scene)}"
+    answer = f"{_answers.cheapest(sweep, 'gRPC')} {_comparison_sentences.of_grpc(scene)}"
     table = _results.setups(sweep, "call")
     origin = " ".join([_results.origin(summary), *_results.proxies(summary)])
     return _paragraphs("grpc", record, [answer, *table, chart, origin])

@@ -42,8 +42,8 @@ seconds, until all blocks together expect `P99_SAMPLES`.
 """
 UNBROKEN_S = 20.0
 """The length of the final window, which shows the pauses that short windows hide."""
-LADDER_OPEN_S, LADDER_CLOSED_S, LADDER_RATES = 0.2, 0.09, 8
-"""For `--rate auto`: `Profile.open_s` and `closed_s`, and the usual number of rates."""
+LADDER_OPEN_S, LADDER_CLOSED_S, LADDER_RATES = 0.2, 0.09, 4
+"""For `--rate auto`: `Profile.open_s` and `closed_s`, and the usual number of shared rates."""
 CLOSED_OVERHEAD, OPEN_OVERHEAD = 1.35, 1.15
 """Elapsed time per second measured, in closed and open loop, for estimating a run's duration. It
 includes warm-ups and the reference echo that tracks the machine's speed.
@@ -134,6 +134,8 @@ class Row:
     closed_s: float | None = None
     blocks: int | None = None
     one_round: bool = False
+    window_s: float = 0.0
+    is_collected: bool = True
     without: tuple[str, ...] = ()
 
 
@@ -158,7 +160,7 @@ class Profile:
     open_s_is_fixed: bool = False
     """Whether the user chose `open_s`, which is then one window at every rate."""
     has_time_limit: bool = True
-    """Whether the run ends after `seconds_max`, even if blocks are missing."""
+    """Whether the run drops rounds to end within `seconds_max`."""
     is_opening: bool = False
     focus: Table = field(default_factory=dict)
     targets: tuple[Target, ...] = ()
@@ -175,7 +177,7 @@ class Profile:
     rates: tuple[float, ...] = ()
     """Offered rates that the user chose, in messages per second."""
     is_ladder: bool = False
-    """Whether the run chooses rates up to each variant's saturation, for `--rate auto`."""
+    """Whether the run searches each variant's capacity and chooses its rates: `--rate auto`."""
     cipher_suite: str = CIPHER_SUITE
     rtt_s: float = 0.0
     """The emulated round-trip time."""
@@ -189,7 +191,7 @@ class Profile:
         return replace(whole, **_frozen(self.focus))
 
     def as_ladder(self) -> Profile:
-        """Return the plan for `--rate auto`, which has little time for each of its many rates."""
+        """Return the plan for `--rate auto`, which gives most of its time to the search."""
         omitted = (*variants.TWINS, f"proxy-{variants.MTLS}:{variants.AUTO}")
         return replace(
             self.focused(),
@@ -332,11 +334,11 @@ class Profile:
 
     @property
     def checks_tail(self) -> bool:
-        """Whether the run ends with an unbroken window: for the user's code, or a p99 budget."""
-        return bool(self.p99_s or (self.custom and self.custom.handler))
+        """Whether the run ends with sustained load: for the user's code, a budget or a capacity."""
+        return bool(self.p99_s or self.is_ladder or (self.custom and self.custom.handler))
 
     def unbroken_s(self, rate: float = math.inf) -> float:
-        """The length of the final unbroken window at this rate.
+        """The length of the final sustained load at this rate.
 
         It follows the user's --seconds, so that a short run stays short. At a low rate it grows to
         collect a p99, up to the time that all blocks together had.
@@ -396,7 +398,7 @@ class Profile:
 
     @property
     def seconds_max(self) -> float:
-        """The time at which a run that `has_time_limit` ends with the blocks that it has."""
+        """The time by which a run that `has_time_limit` ends."""
         return self.seconds_expected + self.spare_s
 
 

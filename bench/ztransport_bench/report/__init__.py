@@ -6,7 +6,7 @@ The names here are released API. The modules of this package import from each ot
 from __future__ import annotations
 
 from ztransport_bench.analysis.statistics import Comparison, Scene, Summary
-from ztransport_bench.report import answer, grids, words
+from ztransport_bench.report import _variant_tables, answer, words
 from ztransport_bench.report.markdown import grid_text, quantity, table, whole
 from ztransport_bench.report.verbose import details, reasons, tables
 from ztransport_bench.report.words import Grid, estimate
@@ -36,12 +36,12 @@ def key_grids(summary: Summary) -> list[Grid]:
 
 def cost_grid(scene: Scene) -> Grid:
     """Tabulate each variant's speed, CPU time, failed messages and usable repetitions."""
-    return grids.costs(scene)
+    return _variant_tables.costs(scene)
 
 
 def part_grid(scene: Scene) -> Grid:
     """Tabulate the cost of encryption, of the extra hop through a proxy, and of both together."""
-    return grids.parts(scene)
+    return _variant_tables.parts(scene)
 
 
 def ratio(one: Comparison | None) -> str:

@@ -1,4 +1,4 @@
-"""A run's one-screen summary, for the terminal, the HTML report, notebooks and the README."""
+"""A run's summary, for the terminal, the HTML report, notebooks and the README."""
 
 from __future__ import annotations
 
@@ -9,37 +9,32 @@ from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 from ztransport_bench.analysis import statistics as st
+from ztransport_bench.analysis.decision import Decision, decide
 from ztransport_bench.analysis.statistics import Scene, Summary
+from ztransport_bench.analysis.sweep import BRIEF, CLUSTER_PUBLISH, Sweep, main_sweep, sweep_of
 from ztransport_bench.plan.variants import TWINS
 from ztransport_bench.report import (
-    _added,
+    _added_costs,
+    _capacities,
     _cores,
-    _ladder,
-    _unbroken,
-    budget,
+    _recommendation,
+    _sustained_load,
+    _variant_tables,
+    _workload_tables,
     conditions,
-    grids,
-    overview,
     words,
 )
-from ztransport_bench.report._choice import EXPOSED
-from ztransport_bench.report.claims import sentences
-from ztransport_bench.report.sweep import BRIEF, CLUSTER_PUBLISH, Sweep, main_sweep, sweep_of
+from ztransport_bench.report._comparison_sentences import sentences
+from ztransport_bench.report._recommendation import EXPOSED
 from ztransport_bench.report.words import Grid
 
 __all__ = ["Answer", "Sweep", "main_sweep", "of", "sentences", "sweep_of"]
 
-LINES_MAX = 29
-"""The summary's height in lines. The command adds one with the HTML report's path, for 30 in all.
-"""
-HEAD_LINES_MIN, CAPTION_LINES_MIN, NOTE_LINES_MIN = 8, 5, 2
-"""The lines that a paragraph keeps even if the tables must then lose rows."""
-REMARK_LINES_MAX, SHORT_NAME_MAX = 5, 24
+SHORT_NAME_MAX = 24
 SETTING = "A cluster is 64 clients, a gateway and a broker under Trio, with 128 B requests."
 MESH = "A mesh has three proxies."
 GRPC = "For gRPC, run: ztransport bench run --pattern grpc"
 TITLE = "What encryption costs on this machine"
-MORE = "More variants or workloads: see --verbose."
 OUTCOMES = ("failed", "unfinished", "rejected")
 
 
@@ -69,103 +64,59 @@ class Answer:
     """Notes under the tables: lost messages, and how far the figures can be trusted."""
     conditions: str
     notes: list[str]
-    _fits_screen: bool = True
-    """False for several rates, whose rows must all be shown."""
+    decision: Decision
+    """The recommendation, the reasons against the other variants and the capacities, as data."""
 
     def table_text(self) -> str:
         """The title and the tables."""
-        return "\n".join([words.shortened(self.title), *self._tables()]).rstrip()
+        return "\n".join([*words.wrapped(self.title), "\n\n".join(self._tables())]).rstrip()
 
     def __str__(self) -> str:
-        """Format within `LINES_MAX` lines of `WIDTH` columns, leaving the rest to --verbose."""
-        if not self._fits_screen:
-            return self._unabridged()
-        tables = list(self._tables())
-        head, foot = self._paragraphs(tables)
-        lines = [*head, *tables, *foot]
-        # The blank lines below the title and above the caption separate no tables, and go first.
-        blanks = [number for number, line in enumerate(lines) if not line]
-        blanks.sort(key=lambda number: number not in (1, len(head) + len(tables) - 1))
-        dropped = blanks[: max(0, len(lines) - LINES_MAX)]
-        lines = [line for number, line in enumerate(lines) if number not in dropped]
-        if (excess := len(lines) - LINES_MAX) > 0:
-            lines = list(filter(None, [*head, *self._tables(excess + 1), MORE, *foot]))
-        return "\n".join(lines)
+        head = map(_paragraph, (self.title, self.recommendation))
+        foot = (_paragraph(self.caption), _paragraph(self.conditions, *self.notes))
+        return "\n\n".join(filter(None, (*head, *self._tables(), *foot)))
 
-    def _paragraphs(self, tables: list[str]) -> tuple[list[str], list[str]]:
-        """Wrap the text above and below the tables, and truncate it only if the screen is full."""
-
-        def room(*others: str) -> int:
-            return LINES_MAX - sum(map(bool, [*tables, *others]))
-
-        notes = (words.shortened(one, 2 * words.WIDTH) for one in self.notes)
-        facts = " ".join([self.conditions, *notes])
-        head, caption = self._head(HEAD_LINES_MIN), words.wrapped(self.caption, CAPTION_LINES_MIN)
-        last = words.wrapped(facts, max(NOTE_LINES_MIN, room(*head, *caption)))
-        head = self._head(max(HEAD_LINES_MIN, room(*self._title(), *caption, *last)))
-        caption = words.wrapped(self.caption, max(CAPTION_LINES_MIN, room(*head, *last)))
-        return head, [*caption, *last]
-
-    def _unabridged(self) -> str:
-        """Format the whole summary, for a log that need not fit a screen."""
-        foot = (self.caption, " ".join([self.conditions, *self.notes]))
-        lines = [line for text in foot for line in words.wrapped(text)]
-        return "\n".join([*self._head(), *self._tables(), *lines])
-
-    def _head(self, lines_max: int | None = None) -> list[str]:
-        return [*self._title(), *words.wrapped(self.recommendation, lines_max), ""]
-
-    def _title(self) -> list[str]:
-        """Return two lines: a long title takes the blank one, so that it keeps its handler."""
-        return [*words.wrapped(self.title, 2), ""][:2]
-
-    def _tables(self, fewer: int = 0) -> Iterator[str]:
-        """Yield the tables' lines, with `fewer` rows taken from the ends of the longest ones."""
-        kept = [len(one.grid.rows) for one in self.sections]
-        for _ in range(fewer):
-            kept[kept.index(max(kept))] -= 1
-        for ((headers, rows), remark), count in zip(self.sections, kept, strict=True):
-            yield from _fitted(Grid(headers, rows[:count]))
-            yield from words.wrapped(remark, REMARK_LINES_MAX)
-            yield ""
+    def _tables(self) -> Iterator[str]:
+        return ("\n".join([*_fitted(grid), *words.wrapped(text)]) for grid, text in self.sections)
 
     def _repr_html_(self) -> str:
         return f"<pre>{html.escape(str(self))}</pre>"
 
 
+def _paragraph(*texts: str) -> str:
+    """Wrap some texts, each from the start of a line."""
+    return "\n".join(line for text in texts for line in words.wrapped(text))
+
+
 def _fitted(grid: Grid) -> list[str]:
-    """Format a table. If wide intervals would cut its short row names, drop mutual TLS's column."""
-    grid = words.narrowed(grid, grids.OPTIONAL)
-    lines = words.aligned(grid)
-    names = zip((row[0] for row in (grid.headers, *grid.rows)), lines, strict=True)
-    if any(len(name) <= SHORT_NAME_MAX and not line.startswith(name) for name, line in names):
-        return words.aligned(words.narrowed(grid, [words.heading(st.MTLS)]))
-    return lines
+    """Format a table. If wide intervals leave no room for short names, drop mutual TLS's column."""
+    grid = words.narrowed(grid, _variant_tables.OPTIONAL)
+    short = [row for row in grid.rows if len(row[0]) <= SHORT_NAME_MAX]
+    if len(words.aligned(Grid(grid.headers, short))) > 1 + len(short):
+        grid = words.narrowed(grid, [words.heading(st.MTLS)])
+    return words.aligned(grid)
 
 
 def of(summary: Summary) -> Answer:
     """Build the summary of a run, which may be unfinished."""
     sweep, label = main_sweep(summary), summary.manifest.get("label")
-    # The most important variants come first, because a long table is truncated.
     variants = list(dict.fromkeys([*sweep.leading, *sweep.variants]))
     without_controls = [name for name in variants if name not in TWINS or sweep.closed is None]
     rated = without_controls or variants
-    scenes, claims = overview.closed_scenes(summary, sweep), sentences(sweep)
+    scenes, claims = _workload_tables.closed_scenes(summary, sweep), sentences(sweep)
     shown = [*scenes, *filter(None, [sweep.stated])]
-    advice, others, remark = budget.recommendation(summary), Grid([], []), ""
+    decision, others, remark = decide(summary), Grid([], []), ""
+    advice = _recommendation.text(summary, decision)
     if len(scenes) > 1:
-        shown += [scene for scene in summary.scenes if overview.cpu_title(scene, sweep)]
+        shown += [scene for scene in summary.scenes if _workload_tables.cpu_title(scene, sweep)]
         if delivery := _delivery(summary, sweep):
             shown, remark = [*shown, delivery], "Delivery is a median."
         title, sections = TITLE, _of_workloads(summary, sweep, advice)
         others = sections[-1].grid
     else:
         title, sections = _title(sweep), _of_variants(summary, sweep, rated, variants)
-    if is_ladder := _ladder.is_asked(summary, sweep, sweep.budget_s):
-        # The rates replace the stated one's table, and that of full load if they reach saturation.
-        is_whole = summary.manifest["scenario"].get("ladder") and not others.rows
-        sections = [*_of_rates(summary, sweep), *([] if is_whole else sections[1:])]
-        remark = _cores.with_latency(summary.manifest, sweep.rates) if is_whole else ""
+    if decision.capacity:
+        sections = _of_capacity(summary, decision, sections, rated)
     shown = [scene for scene in summary.scenes if any(scene is own for own in shown)]
     # A rough result that the summary does not show must not cast doubt on the others.
     relevant = replace(
@@ -175,14 +126,14 @@ def of(summary: Summary) -> Answer:
         title=f"{label}: {title}" if label else title,
         recommendation=advice,
         sections=[section for section in sections if section.grid.rows],
-        table=grids.throughput(sweep.closed, variants),
-        at_rate=grids.at_rate(sweep.stated, rated),
+        table=_variant_tables.throughput(sweep.closed, variants),
+        at_rate=_variant_tables.at_rate(sweep.stated, rated),
         others=others,
         sentences=claims,
         caption=_joined(*_outcomes(summary, shown), *_legend(sweep, scenes), remark),
         conditions=conditions.line(relevant),
         notes=conditions.notes(relevant),
-        _fits_screen=not is_ladder,
+        decision=decision,
     )
 
 
@@ -199,16 +150,18 @@ def _delivery(summary: Summary, main: Sweep) -> Scene | None:
 
 def _of_workloads(summary: Summary, sweep: Sweep, advice: str) -> list[Section]:
     """Build the tables for several workloads, with a column for each main variant."""
-    scenes = overview.closed_scenes(summary, sweep)
+    scenes = _workload_tables.closed_scenes(summary, sweep)
     unnamed = [name for name in sweep.columns if f"{words.way(name)} {EXPOSED}" not in advice]
     cores = _cores.with_latency(summary.manifest, [*scenes, *sweep.rates])
-    remarks = [cores, overview.generator_limits(scenes, sweep)]
+    remarks = [cores, _workload_tables.generator_limits(scenes, sweep)]
     if summary.manifest["profile"] == BRIEF and not summary.manifest["scenario"].get("grpc"):
         remarks.append(GRPC)
     return [
-        Section(overview.latency(sweep, _delivery(summary, sweep)), _inner_hops(sweep, unnamed)),
-        Section(overview.added_cpu(summary.scenes, sweep)),
-        Section(overview.throughput(scenes, sweep), _joined(*remarks)),
+        Section(
+            _workload_tables.latency(sweep, _delivery(summary, sweep)), _inner_hops(sweep, unnamed)
+        ),
+        Section(_workload_tables.added_cpu(summary.scenes, sweep)),
+        Section(_workload_tables.throughput(scenes, sweep), _joined(*remarks)),
     ]
 
 
@@ -216,26 +169,29 @@ def _of_variants(
     summary: Summary, sweep: Sweep, rated: Sequence[str], variants: Sequence[str]
 ) -> list[Section]:
     """Build the tables for one workload, with a row for each variant."""
-    mark = _unbroken.legend([sweep.stated] if sweep.stated else [])
-    full = grids.throughput(sweep.closed, variants, is_brief=True)
+    mark = _sustained_load.legend(sweep.stated)
+    full = _variant_tables.throughput(sweep.closed, variants, is_brief=True)
     cores = _cores.with_latency(summary.manifest, [*filter(None, [sweep.closed]), *sweep.rates])
-    held = words.IN_FLIGHT.search(sweep.title)
-    if held and held[0] not in _title(sweep):
-        full = Grid([f"full load, {held[1]}", *full.headers[1:]], full.rows)
     hops = _inner_hops(sweep, variants)
     return [
-        Section(grids.added_at_rate(sweep.judged, rated), _joined(mark, hops)),
+        Section(_variant_tables.added_at_rate(sweep.judged, rated), _joined(mark, hops)),
         Section(full, cores),
     ]
 
 
-def _of_rates(summary: Summary, sweep: Sweep) -> list[Section]:
-    """Build the tables for several rates: each variant's limit, and the p99 at each rate."""
-    limits = _ladder.limit_grid(summary, sweep, sweep.budget_s)
-    return [
-        Section(limits, _inner_hops(sweep, sweep.variants)),
-        Section(_ladder.rate_grid(sweep, sweep.columns), _unbroken.legend(sweep.rates)),
-    ]
+def _of_capacity(
+    summary: Summary, decision: Decision, usual: list[Section], rated: Sequence[str]
+) -> list[Section]:
+    """Lead with each variant's capacity and the p99 at each rate, in place of the stated rate."""
+    sweep, search = decision._evidence.sweep, decision._evidence.search
+    remark = _joined(_capacities.remark(search), _inner_hops(sweep, sweep.variants))
+    sections = [Section(_capacities.table(search), remark), Section(_capacities.p99_by_rate(sweep))]
+    if not summary.manifest["scenario"].get("ladder") or len(usual) > 2:
+        return [*sections, *usual[1:]]
+    # Next to a capacity, the throughput at one concurrency would only be a second answer.
+    costs = _variant_tables.added_at_rate(sweep.judged, rated)
+    cores = _cores.with_latency(summary.manifest, sweep.rates)
+    return [*sections, Section(costs, _joined(_sustained_load.legend(sweep.stated), cores))]
 
 
 def _joined(*sentences: str) -> str:
@@ -259,8 +215,8 @@ def _legend(sweep: Sweep, closed: Sequence[Scene]) -> Iterator[str]:
     scenes = list(filter(None, (sweep.stated, sweep.closed)))
     if any(found.ratio.generations > 1 for scene in scenes for found in scene.comparisons):
         yield "± is the 95 % interval."
-    if closed[1:] and (control := _added.of(scenes[0], st.TWIN_1, st.SERVER_CPU)):
-        yield f"Two identical servers differed by {_added.text(control, '')} µs."
+    if closed[1:] and (control := _added_costs.of(scenes[0], st.TWIN_1, st.SERVER_CPU)):
+        yield f"Two identical servers differed by {_added_costs.text(control, '')} µs."
     if closed[1:] and sweep.is_cluster:
         yield SETTING
     elif sweep.is_publishing:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from itertools import product
 from statistics import median_low
 from typing import Any
 
@@ -15,12 +14,13 @@ from matplotlib.ticker import EngFormatter, FixedLocator, FuncFormatter, LogLoca
 
 from ztransport_bench.analysis import metrics
 from ztransport_bench.analysis import statistics as st
+from ztransport_bench.analysis.decision import Decision
 from ztransport_bench.analysis.intervals import Estimate
 from ztransport_bench.analysis.statistics import Comparison, Costs, Scene, Summary
+from ztransport_bench.analysis.sweep import Sweep, main_sweep
 from ztransport_bench.plan.variants import TWINS
-from ztransport_bench.report import _added, style, words
-from ztransport_bench.report.overview import closed_scenes, is_generator_bound
-from ztransport_bench.report.sweep import Sweep, main_sweep
+from ztransport_bench.report import _added_costs, _capacities, style, words
+from ztransport_bench.report._workload_tables import closed_scenes, is_generator_bound
 
 __all__ = [
     "added",
@@ -36,7 +36,7 @@ __all__ = [
 WIDTH_INCHES, ROW_INCHES, PLOT_INCHES = 4.6, 0.42, 2.7
 BAR_INCHES, HEADING_BARS, HEADING_CHARACTERS_MAX = 0.19, 2.1, 54
 SHARES = {share: name for name, share in metrics.SHARES.items()}
-MARKS = "Vertical lines are 95 % intervals. A ring marks overload, and a star unbroken load."
+MARKS = "Vertical lines are 95 % intervals. A ring marks overload, and a star sustained load."
 SPREAD, MARGIN = 0.3, 1.3
 OUTLIER_FACTOR = 10
 """A latency axis ends at this multiple of the variants' typical worst value."""
@@ -74,7 +74,7 @@ def added(sweep: Sweep) -> Figure | None:
         panels = figure.subplots(len(groups), squeeze=False).flat
         for panel, (metric, own) in zip(panels, groups.items(), strict=True):
             _draw_additions(panel, own)
-            panel.set_title(f"added {_added.TITLES[metric]}, µs", fontsize=9, weight="bold")
+            panel.set_title(f"added {_added_costs.TITLES[metric]}, µs", fontsize=9, weight="bold")
         load = f"{sweep.stated.rate:,.0f} {sweep.noun} a second"
         figure.supxlabel(f"over plaintext at {load}, with 95 % intervals", fontsize=9)
     return figure
@@ -82,7 +82,7 @@ def added(sweep: Sweep) -> Figure | None:
 
 def _additions(sweep: Sweep, metric: str) -> Iterator[tuple[str, Estimate]]:
     for name in sweep.variants:
-        more = _added.of(sweep.stated, name, metric)
+        more = _added_costs.of(sweep.stated, name, metric)
         if name not in TWINS and more and more.has_verdict:
             yield name, more
 
@@ -92,7 +92,7 @@ def _draw_additions(panel: Axes, additions: Mapping[str, Estimate]) -> None:
         panel.barh(place, more.median, 0.7, color=style.setup_colour(name))
         panel.plot([more.low, more.high], [place] * 2, color=INK, linewidth=1.5)
         edges = panel.get_yaxis_transform()
-        panel.text(1.02, place, _added.text(more), transform=edges, va="center", fontsize=9)
+        panel.text(1.02, place, _added_costs.text(more), transform=edges, va="center", fontsize=9)
     panel.set_yticks(range(len(additions)), list(map(words.brief_way, additions)))
     panel.tick_params(labelsize=9, left=False)
     panel.locator_params(axis="x", nbins=4)
@@ -135,9 +135,7 @@ def overview(summary: Summary) -> Figure | None:
         panel.spines["left"].set_visible(False)
         panel.spines["bottom"].set_bounds(0, most)
         baseline = words.shortened(words.way(groups[0][0].baseline), 16)
-        panel.set_xlabel(
-            f"share of {baseline}'s throughput at full load, with 95 % intervals", fontsize=9
-        )
+        panel.set_xlabel(f"share of {baseline}'s throughput, with 95 % intervals", fontsize=9)
     return figure
 
 
@@ -149,7 +147,7 @@ def _draw_workload(panel: Axes, top: float, scene: Scene, changes: Sequence[Comp
     if is_generator_bound(scene, scene.baseline):
         rate += ", limited by the load generator"
     text: dict[str, Any] = {"va": "center", "fontsize": 9, "in_layout": False}
-    title = words.shortened(scene.title, HEADING_CHARACTERS_MAX)
+    title = words.shortened(words.with_concurrency(scene.title, scene), HEADING_CHARACTERS_MAX)
     panel.text(0, top + 0.3, title, transform=edges, weight="bold", **text)
     panel.text(0, top + 1.2, words.shortened(rate, 64), transform=edges, **text)
     first = top + HEADING_BARS + 0.2
@@ -214,7 +212,9 @@ def _latency_range(panel: Axes, low: float, high: float) -> None:
 
 def throughput(sweep: Sweep, most: float | None = None) -> Figure:
     """Plot closed-loop throughput with intervals. `most` fixes the end of the axis."""
-    figure = _bars(sweep.closed, lambda one: one.throughput, words.supported, "messages/s")
+    held = words.concurrency(sweep.closed) if sweep.closed else ""
+    label = f"messages/s with {held}" if held else "messages/s"
+    figure = _bars(sweep.closed, lambda one: one.throughput, words.supported, label)
     figure.axes[0].set_xlim(0, most and most * 1.05)
     figure.axes[0].xaxis.set_major_formatter(EngFormatter(sep=""))
     return figure
@@ -228,14 +228,31 @@ def _bars(
 ) -> Figure:
     """Draw a bar chart of `value`, with one bar and confidence interval for each variant."""
     costs = scene.costs if scene else []
-    known = [(one.variant, found) for one in costs if (found := value(one))][::-1]
+    bars = [(one.variant, found, show(found)) for one in costs if (found := value(one))]
+    return _draw_bars(bars[::-1], label)
+
+
+def _capacity(decision: Decision) -> Figure | None:
+    """Plot each variant's share of the baseline's capacity; None unless a staircase found some."""
+    search, bars = decision._evidence.search, []
+    for name, own in reversed(dict(decision.capacity).items()):
+        if search.steps and (share := own.share):
+            found = Estimate(share, own.share_low or share, own.share_high or share, 0)
+            bars.append((name, found.scaled(100), _capacities.share(own)))
+    label = (
+        f"% of {words.shortened(words.way(search.baseline), 16)}'s capacity, with 95 % intervals"
+    )
+    return _draw_bars(bars, label) if bars else None
+
+
+def _draw_bars(known: Sequence[tuple[str, Estimate, str]], label: str) -> Figure:
     with mpl.rc_context(STYLE):
         figure = Figure((WIDTH_INCHES, 0.7 + ROW_INCHES * len(known)), layout="constrained")
         panel = figure.subplots()
-        for place, (variant, found) in enumerate(known):
+        for place, (variant, found, shown) in enumerate(known):
             panel.barh(place, found.median, 0.36, color=style.setup_colour(variant))
             panel.plot([found.low, found.high], [place, place], color=INK, linewidth=1.5)
-            text = f"{words.way(variant)}: {show(found)}"
+            text = f"{words.way(variant)}: {shown}"
             panel.annotate(text, (0, place + 0.26), (3, 0), textcoords="offset points")
         panel.set(xlabel=label, yticks=[], ylim=(-0.4, len(known) - 0.2 if known else 1))
         panel.set_xlim(0, None)
@@ -264,7 +281,7 @@ def cpu_per_call(scene: Scene) -> Figure:
 def latency(sweep: Sweep, share: float = 0.99) -> Figure:
     """A percentile of the response time against the offered rate; at a single rate as bars.
 
-    The p99 is that of all requests, and comes with the sweep's budget and its unbroken loads.
+    The p99 is that of all requests, and comes with the sweep's budget and its sustained loads.
     """
     if len(sweep.rates) == 1:
         label = f"p{100 * share:g} latency in µs at {sweep.rates[0].rate:,.0f} messages/s"
@@ -293,7 +310,7 @@ def _tail(costs: Costs) -> Estimate | None:
 
 
 def _draw_verdict(panel: Axes, sweep: Sweep, colours: Mapping[str, str]) -> None:
-    """Draw the budget as a line and each unbroken load as a star, and keep them in view."""
+    """Draw the budget as a line and each sustained load as a star, and keep them in view."""
     heights = []
     if sweep.budget_s:
         heights.append(us := 1e6 * sweep.budget_s)
@@ -301,10 +318,10 @@ def _draw_verdict(panel: Axes, sweep: Sweep, colours: Mapping[str, str]) -> None
         label = f"budget: {words.duration(us)}"
         place = panel.get_yaxis_transform()
         panel.text(0.99, us, label, transform=place, ha="right", va="bottom", fontsize=9)
-    for scene, (variant, colour) in product(sweep.rates, colours.items()):
-        if (costs := scene.of(variant)) and costs.unbroken and costs.unbroken.p99_us:
-            heights.append(costs.unbroken.p99_us)
-            panel.plot(scene.rate or 0, heights[-1], "*", ms=13, color=colour, mec=INK, mew=0.5)
+    for variant, colour in colours.items():
+        for rate, tail in (one for one in sweep._sustained(variant) if one[1].p99_us):
+            heights.append(tail.p99_us or 0)
+            panel.plot(rate, heights[-1], "*", ms=13, color=colour, mec=INK, mew=0.5)
     low, high = panel.get_ylim()
     _latency_range(panel, min([low * MARGIN, *heights]), max([high / MARGIN, *heights]))
 
@@ -347,7 +364,8 @@ def _against_rate(sweep: Sweep, curves: Curves) -> tuple[Figure, Axes]:
     figure, panel = _curves(curves)
     if panel.lines:
         panel.set_xscale("log")
-        panel.xaxis.set_major_locator(FixedLocator([scene.rate or 0 for scene in sweep.rates]))
+        rates = {scene.rate or 0 for scene in (*sweep.rates, *sweep._checks[:1])}
+        panel.xaxis.set_major_locator(FixedLocator(sorted(rates)))
         panel.xaxis.set_minor_locator(NullLocator())
         panel.xaxis.set_major_formatter(EngFormatter(sep=""))
     panel.set_xlabel(f"offered {sweep.noun}/s")

@@ -10,8 +10,8 @@ from ztransport_bench.analysis import coverage, intervals
 from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis.record import Record
 from ztransport_bench.analysis.statistics import Summary
+from ztransport_bench.analysis.sweep import main_sweep
 from ztransport_bench.report import words
-from ztransport_bench.report.sweep import main_sweep
 
 __all__ = ["caveats", "command", "is_emulated", "line", "notes", "processor"]
 

@@ -12,7 +12,7 @@ from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis.intervals import Estimate
 from ztransport_bench.analysis.statistics import Comparison, Costs, Scene, Summary
 from ztransport_bench.host.errors import BenchError
-from ztransport_bench.report import _added
+from ztransport_bench.report import _added_costs
 
 __all__ = ["rows", "writable", "write_csv"]
 
@@ -44,14 +44,16 @@ def _added_columns(metric: str) -> dict[str, _Column]:
 
     def column(meaning: str, field: str) -> _Column:
         def value(row: _Row) -> object:
-            added = _added.of(row.scene, row.costs.variant, metric)
+            added = _added_costs.of(row.scene, row.costs.variant, metric)
             is_known = added is not None and (field == "median" or added.generations > 1)
             return getattr(added, field) if is_known else None
 
         return _Column(meaning, value)
 
     return {
-        f"added_{metric}_us": column(f"the {_added.TITLES[metric]} added to plaintext's", "median"),
+        f"added_{metric}_us": column(
+            f"the {_added_costs.TITLES[metric]} added to plaintext's", "median"
+        ),
         f"added_{metric}_low_us": column("the lower end of its 95 % interval", "low"),
         f"added_{metric}_high_us": column("the upper end of its 95 % interval", "high"),
     }
@@ -63,7 +65,9 @@ _COLUMNS = {
     "workload": _Column("the preset's name, or `custom`", lambda row: row.scene.workload),
     "title": _Column("the workload in words", lambda row: row.scene.title),
     "variant": _Column("the name of the variant or target", lambda row: row.costs.variant),
-    "load": _Column("`open` at an offered rate, `closed` at full load", lambda row: row.scene.load),
+    "load": _Column(
+        "`open` at an offered rate, `closed` at a fixed concurrency", lambda row: row.scene.load
+    ),
     "offered_rate": _Column("messages a second offered in open loop", lambda row: row.scene.rate),
     "messages_per_second": _Column(
         "the throughput achieved", lambda row: _estimate(row.costs.throughput)
@@ -148,7 +152,7 @@ _COLUMNS = {
         lambda row: row.costs.overall and row.costs.overall.p99_us,
     ),
     "unbroken_seconds": _Column(
-        "the length of the unbroken load that ended the run, for the variant and rate that got it",
+        "the length of the sustained load that ended the run, for the variant and rate that got it",
         lambda row: row.costs.unbroken and row.costs.unbroken.seconds,
     ),
     "unbroken_p99_us": _Column(
@@ -175,7 +179,7 @@ def rows(summary: Summary) -> list[dict[str, object]]:
     label = summary.manifest.get("label") or ""
     return [
         {name: column.value(_Row(label, scene, costs)) for name, column in _COLUMNS.items()}
-        for scene in summary.scenes
+        for scene in (*summary.scenes, *summary._checks)
         for costs in scene.costs
     ]
 

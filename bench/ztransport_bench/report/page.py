@@ -8,32 +8,34 @@ from pathlib import Path
 from typing import NamedTuple
 
 import jinja2
+from matplotlib.figure import Figure
 
+from ztransport_bench.analysis.decision import Decision, decide
 from ztransport_bench.analysis.record import Record, Run, write_whole
 from ztransport_bench.analysis.statistics import Scene, Summary
+from ztransport_bench.analysis.sweep import grpc_scene
 from ztransport_bench.host.errors import BenchError
 from ztransport_bench.plan.variants import TWINS, VARIANTS, Hop
 from ztransport_bench.report import (
+    _capacities,
+    _comparison_sentences,
     _cores,
-    _ladder,
-    _unbroken,
+    _variant_tables,
     answer,
     charts,
-    claims,
     conditions,
-    grids,
     verbose,
     words,
 )
+from ztransport_bench.report._workload_tables import closed_scenes
 from ztransport_bench.report.compare import RunComparison
-from ztransport_bench.report.overview import closed_scenes
-from ztransport_bench.report.sweep import grpc_scene
 from ztransport_bench.report.words import Grid
 
 __all__ = ["PAGE", "build", "build_comparison", "render"]
 
 PAGE = "page.html"
-THROUGHPUT = "Throughput at full load"
+THROUGHPUT = "Throughput"
+CAPACITY, COST = "Capacity", "Cost at the stated rate"
 TAIL = "p99 latency against offered rate"
 COLUMNS_MAX = 7
 """The most columns of figures that fit the page. A wider table is split."""
@@ -70,8 +72,8 @@ def render(run: Run, summary: Summary) -> str:
         title=found.title,
         answer=found,
         notes=[*filter(None, [run.cut]), *found.notes],
-        uncompared=[text for text in found.sentences if text == claims.UNCOMPARED],
-        charts=list(_charts(summary)),
+        uncompared=[text for text in found.sentences if text == _comparison_sentences.UNCOMPARED],
+        charts=list(_charts(summary, found.decision)),
         tables=[
             answer.Section(part, text)
             for grid, text in _tables(summary, found)
@@ -93,12 +95,20 @@ def build_comparison(path: Path, comparison: RunComparison) -> Path:
     common = next((one for one in (main, *a) if one in b), main)
     sweeps = [answer.sweep_of(one, common) for one in comparison.summaries]
     most = max((one.throughput(name) or 0 for one in sweeps for name in one.variants), default=0)
+    kinds: dict[str, list[Figure | None]] = {
+        CAPACITY: [charts._capacity(decide(one)) for one in comparison.summaries],
+        COST: list(map(charts.added, sweeps)),
+        THROUGHPUT: [charts.throughput(sweep, most or None) for sweep in sweeps],
+    }
+    title = sweeps[0].title
+    machines = [conditions.processor(one.manifest["environment"]) for one in comparison.summaries]
     drawn = [
         Chart(
-            charts.svg(charts.throughput(sweep, most or None), letter, "Throughput"),
-            f"{letter}: {conditions.processor(summary.manifest['environment'])}; {sweep.title}",
+            charts.svg(figure, f"{letter}{number}", kind), f"{kind}, {letter}: {machine}; {title}"
         )
-        for letter, sweep, summary in zip("AB", sweeps, comparison.summaries, strict=True)
+        for number, (kind, figures) in enumerate(kinds.items())
+        for letter, machine, figure in zip("AB", machines, figures, strict=True)
+        if figure
     ]
     text = _filled("comparison", title="Two benchmark runs", comparison=comparison, charts=drawn)
     return _write(path, text, "name another file")
@@ -122,11 +132,11 @@ def _write(path: Path, text: str, remedy: str) -> Path:
     return path
 
 
-def _charts(summary: Summary) -> Iterator[Chart]:
+def _charts(summary: Summary, decision: Decision) -> Iterator[Chart]:
     """Draw cost, throughput and latency. If the run asks how much load fits, that comes first."""
     sweep = answer.main_sweep(summary)
     drawn = {
-        "Cost at the stated rate": charts.added(sweep),
+        COST: charts.added(sweep),
         THROUGHPUT: charts.overview(summary) or charts.throughput(sweep),
     }
     if sweep.stated:
@@ -136,11 +146,12 @@ def _charts(summary: Summary) -> Iterator[Chart]:
             TAIL: charts.latency(sweep, 0.99),
             "Server cores against offered rate": None if sweep.has_targets else charts.cores(sweep),
         }
-        is_first = _ladder.is_asked(summary, sweep, sweep.budget_s)
-        drawn = by_rate | drawn if is_first else drawn | by_rate
+        drawn = by_rate | drawn if decision.capacity else drawn | by_rate
+    drawn = {CAPACITY: charts._capacity(decision)} | drawn
     remarks = {
         THROUGHPUT: _cores.sentences(summary.manifest, closed_scenes(summary, sweep)),
         TAIL: charts.MARKS,
+        CAPACITY: _capacities.STAIRCASE,
     }
     for number, (caption, figure) in enumerate(drawn.items()):
         if figure and figure.axes[0].has_data():
@@ -149,11 +160,10 @@ def _charts(summary: Summary) -> Iterator[Chart]:
 
 
 def _tables(summary: Summary, found: answer.Answer) -> list[answer.Section]:
-    """Return the summary's tables, and the p99 at each rate even if the screen left it out."""
+    """Return the summary's tables, and the p99 at each rate if there are several."""
     sweep = answer.main_sweep(summary)
-    rates = answer.Section(_ladder.rate_grid(sweep, sweep.columns), _unbroken.legend(sweep.rates))
-    is_missing = len(sweep.rates) > 1 and rates not in found.sections
-    return [*found.sections, rates] if is_missing else found.sections
+    is_missing = len(sweep.rates) > 1 and not found.decision.capacity
+    return [*found.sections, *[answer.Section(_capacities.p99_by_rate(sweep))] * is_missing]
 
 
 def _topologies(summary: Summary) -> dict[str, list[Hop]]:
@@ -171,17 +181,17 @@ def _topologies(summary: Summary) -> dict[str, list[Hop]]:
 def _grpc(summary: Summary) -> dict[str, object] | None:
     if (scene := grpc_scene(summary)) is None:
         return None
-    caption = "CPU time of a call"
+    caption, cores = "CPU time of a call", _cores.sentences(summary.manifest, [scene])
     return {
         "title": words.marked(scene.title, scene),
-        "table": grids.grpc(scene),
-        "sentence": f"{claims.of_grpc(scene)} {_cores.sentences(summary.manifest, [scene])}",
+        "table": _variant_tables.grpc(scene),
+        "sentence": f"{_comparison_sentences.of_grpc(scene)} {cores}",
         "chart": Chart(charts.svg(charts.cpu_per_call(scene), "grpc", caption), caption),
     }
 
 
 def _section(summary: Summary, scene: Scene) -> Section:
-    tables = [*_split(grids.costs(scene)), grids.parts(scene)]
+    tables = [*_split(_variant_tables.costs(scene)), _variant_tables.parts(scene)]
     cores = _cores.sentences(summary.manifest, [scene])
     return Section(words.marked(words.title(scene), scene), tables, verbose.reasons(scene), cores)
 

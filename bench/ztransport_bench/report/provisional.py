@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from dataclasses import replace
 
 from ztransport_bench.analysis import intervals, metrics
 from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis.record import Record, Run
-from ztransport_bench.report import _added, _cores, answer, words
+from ztransport_bench.report import _added_costs, _cores, _workload_tables, answer, words
 
 __all__ = ["text"]
 
@@ -16,7 +15,7 @@ TITLE = "Provisional result"
 
 
 def text(run: Run) -> str:
-    """Format the cost at the stated rate and at full load, with their intervals."""
+    """Format the cost at the stated rate and the throughput, with their intervals."""
     scenario = run.manifest["scenario"]
     lead = scenario.get("lead") or scenario["workloads"]
     # A closed loop's histograms are not shown, and decoding them would delay the run.
@@ -32,7 +31,7 @@ def text(run: Run) -> str:
     names, lines = sweep.columns, [f"{TITLE} (± is the 95 % interval)"]
     if sweep.stated:
         lines += [*answer._fitted(_at_rate(sweep.stated, names)), ""]
-    lines += _at_full_load(closed, names)
+    lines += answer._fitted(_throughputs(closed, names))
     return "\n".join([*lines, *words.wrapped(_cores.sentences(run.manifest, closed))])
 
 
@@ -50,27 +49,19 @@ def _as_samples(windows: list[Record]) -> list[Record]:
 
 def _at_rate(scene: st.Scene, names: list[str]) -> words.Grid:
     rows = [
-        [f"{_added.TITLES[metric]}, µs", *(_added.cell(scene, name, metric) for name in names)]
+        [
+            f"{_added_costs.TITLES[metric]}, µs",
+            *(_added_costs.cell(scene, name, metric) for name in names),
+        ]
         for metric in (st.SERVER_CPU, st.P50)
     ]
     title = f"at {scene.rate or 0:,.0f} requests/s"
     return words.Grid([title, *map(words.heading, names)], rows)
 
 
-def _at_full_load(scenes: list[st.Scene], names: list[str]) -> Iterator[str]:
-    """Format a row for each workload. A long title goes above its figures."""
-    titles = [own.title if len(own.title) <= answer.SHORT_NAME_MAX else "" for own in scenes]
-    rows = [
-        [title, *(_cell(scene, name) for name in names)]
-        for title, scene in zip(titles, scenes, strict=True)
-    ]
-    header, *lines = answer._fitted(
-        words.Grid(["full load, requests/s", *map(words.heading, names)], rows)
-    )
-    yield header
-    for title, scene, line in zip(titles, scenes, lines, strict=True):
-        yield from () if title else words.wrapped(scene.title)
-        yield line
+def _throughputs(scenes: list[st.Scene], names: list[str]) -> words.Grid:
+    rows = [[_workload_tables._row(own), *(_cell(own, name) for name in names)] for own in scenes]
+    return words.Grid(["requests/s", *map(words.heading, names)], rows)
 
 
 def _cell(scene: st.Scene, variant: str) -> str:

@@ -4,9 +4,15 @@ from __future__ import annotations
 
 from ztransport.cli._terminal import printable
 from ztransport_bench.analysis.statistics import Scene, Summary
-from ztransport_bench.report import _cores, claims, conditions, grids, words
+from ztransport_bench.analysis.sweep import grpc_scene
+from ztransport_bench.report import (
+    _comparison_sentences,
+    _cores,
+    _variant_tables,
+    conditions,
+    words,
+)
 from ztransport_bench.report.markdown import grid_text
-from ztransport_bench.report.sweep import grpc_scene
 
 __all__ = ["MEASURED_AS", "details", "reasons", "tables"]
 
@@ -18,21 +24,27 @@ MEASURED_AS = (
 
 def tables(summary: Summary) -> str:
     """Format the summary sentences followed by every table."""
-    return f"{claims.sentence(summary)}\n{details(summary)}"
+    return f"{_comparison_sentences.sentence(summary)}\n{details(summary)}"
 
 
 def details(summary: Summary) -> str:
     """Format the `--verbose` report: the caveats, and two tables for each workload and load."""
     parts = [MEASURED_AS, *(f"Note: {line}" for line in conditions.caveats(summary))]
     if grpc := grpc_scene(summary):
-        parts += ["", printable(words.marked(grpc.title, grpc)), grid_text(grids.grpc(grpc))]
-        parts += filter(None, [claims.of_grpc(grpc), _cores.sentences(summary.manifest, [grpc])])
+        parts += [
+            "",
+            printable(words.marked(grpc.title, grpc)),
+            grid_text(_variant_tables.grpc(grpc)),
+        ]
+        parts += filter(
+            None, [_comparison_sentences.of_grpc(grpc), _cores.sentences(summary.manifest, [grpc])]
+        )
     for scene in summary.scenes:
         title = printable(words.marked(words.title(scene), scene))
-        parts += ["", title, grid_text(grids.costs(scene))]
+        parts += ["", title, grid_text(_variant_tables.costs(scene))]
         parts += filter(None, [_cores.sentences(summary.manifest, [scene])])
         parts += [f"invalid, {printable(line)}" for line in reasons(scene)]
-        if (apart := grids.parts(scene)).rows:
+        if (apart := _variant_tables.parts(scene)).rows:
             parts += ["", grid_text(apart)]
     return "\n".join(parts)
 

@@ -10,7 +10,7 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from ztransport.cli._terminal import printable
-from ztransport_bench.analysis import coverage, intervals
+from ztransport_bench.analysis import _reasons, coverage, intervals
 from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis.intervals import Estimate
 from ztransport_bench.analysis.statistics import Comparison, Costs, Scene
@@ -67,8 +67,8 @@ def aligned(grid: Grid) -> list[str]:
     """Format a table without borders: the first column left-aligned, the others right-aligned.
 
     A table wider than `WIDTH` loses the spaces before its percent signs, and then one space between
-    columns. If even that is not enough, its first column is truncated, and it keeps all spaces if
-    they leave that column `NAME_WIDTH_MIN`.
+    columns. If even that is not enough, a long name goes above its figures, and the table keeps all
+    spaces if they leave the first column `NAME_WIDTH_MIN`.
     """
     lines = [[printable(cell) for cell in line] for line in (grid.headers, *grid.rows)]
     tight = [[name, *(cell.replace(" %", "%") for cell in cells)] for name, *cells in lines]
@@ -78,11 +78,12 @@ def aligned(grid: Grid) -> list[str]:
     lines, gap = next((one for one in layouts if _width(*one) <= WIDTH), fallback)
     first, *others = _column_widths(lines)
     first = max(8, min(first, WIDTH - sum(width + gap for width in others)))
-    padded = (
-        [shortened(name, first).ljust(first), *map(str.rjust, cells, others)]
-        for name, *cells in lines
-    )
-    return [(" " * gap).join(cells).rstrip() for cells in padded]
+    text = list[str]()
+    for name, *cells in lines:
+        above, beside = ([], name) if len(name) <= first else (wrapped(name), "")
+        padded = [beside.ljust(first), *map(str.rjust, cells, others)]
+        text += [*above, (" " * gap).join(padded).rstrip()]
+    return text
 
 
 def _column_widths(lines: Sequence[Sequence[str]]) -> list[int]:
@@ -103,12 +104,10 @@ def narrowed(grid: Grid, optional: Sequence[str]) -> Grid:
     return Grid(headers, rows)
 
 
-def wrapped(text: str, lines_max: int | None = None) -> list[str]:
+def wrapped(text: str) -> list[str]:
     """Wrap text to `WIDTH`, without separating a number from its interval or unit."""
     glued = re.sub(r"(?<=\d) (?=%|±|[µm]?s\b)", "\0", printable(text))
-    lines = textwrap.wrap(
-        glued, WIDTH, max_lines=lines_max, placeholder=" ...", break_on_hyphens=False
-    )
+    lines = textwrap.wrap(glued, WIDTH, break_on_hyphens=False)
     return [line.replace("\0", " ") for line in lines]
 
 
@@ -136,6 +135,16 @@ def way(variant: str) -> str:
     return words.get(variant.partition(":")[0], variant.removeprefix(TARGET))
 
 
+def named(variant: str) -> str:
+    """Name a variant inside a sentence."""
+    return "the " * variant.startswith(st.PROXY_SIDECARS) + way(variant)
+
+
+def capitalised(text: str) -> str:
+    """Begin a sentence, and keep its other capitals."""
+    return text[0].upper() + text[1:]
+
+
 def brief_way(variant: str) -> str:
     """Return a variant's display name for a place beside that of TLS in the process."""
     return "mutual TLS" if variant == st.MTLS else way(variant).replace("the built-in ", "")
@@ -155,8 +164,20 @@ def proxy(variant: str) -> str:
 def title(scene: Scene) -> str:
     """Name a workload and its load, as in "request/reply 128 B at 50,000 messages/s"."""
     if scene.load == "closed":
-        return f"{scene.title}, closed loop"
+        return f"{with_concurrency(scene.title, scene)}, closed loop"
     return f"{workload(scene)} at {scene.rate or 0:,.0f} messages/s"
+
+
+def concurrency(scene: Scene) -> str:
+    """Name a closed loop's concurrency: "64 in flight"; empty if the record lacks it."""
+    counts = {costs.in_flight for costs in scene.costs if costs.in_flight}
+    return f"{'up to ' * (len(counts) > 1)}{max(counts):,} in flight" if counts else ""
+
+
+def with_concurrency(name: str, scene: Scene) -> str:
+    """Append a closed loop's concurrency to a workload's name, unless that has it."""
+    held = "" if "in flight" in name or "at a time" in name else concurrency(scene)
+    return f"{name}, {held}" if held else name
 
 
 def workload(scene: Scene) -> str:
@@ -178,6 +199,21 @@ def state(costs: Costs) -> str:
     if costs.server_is_saturated:
         return "saturated"
     return "load generator saturated" if costs.generator_is_saturated else ""
+
+
+def reason(found: _reasons.Reason | None) -> str:
+    """Format why a variant is ruled out, or why the run cannot tell."""
+    if found is None:
+        return ""
+    cause, figures = found.cause, found.figures
+    if cause in (_reasons.REJECTS, _reasons.SHEDS):
+        return f"{cause} {percent(*figures)}"
+    if cause == _reasons.REACHED:
+        loop = (f" with {held:,} in flight" if held else " in closed loop" for held in figures[1:])
+        return f"{cause} {count(figures[0])}/s{''.join(loop)}"
+    if cause == _reasons.FEW_SAMPLES:
+        return f"{cause}: raise --seconds"
+    return f"{cause} {' to '.join(map(duration, figures))}".strip()
 
 
 def listed(names: Sequence[str]) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import pickle
+import random
 import sys
 from pathlib import Path
 
@@ -39,7 +40,9 @@ class Supply:
         self._rates: dict[str, float] = {}
         self._maker: Role | None = None
         if bodies.function is None:
-            self._file.write_bytes(payloads.packed(bodies.files))
+            # In the order of their names, similar files would all fall into one variant's window.
+            shuffled = random.Random(0).sample(bodies.files, len(bodies.files))
+            self._file.write_bytes(payloads.packed(shuffled))
             return
         (job := folder / "body-maker").write_bytes(pickle.dumps(bodies.function))
         command = [sys.executable, "-m", body_maker.__name__, str(job)]

@@ -5,7 +5,6 @@ from __future__ import annotations
 import math
 import time
 from dataclasses import dataclass, replace
-from functools import partial
 from statistics import geometric_mean, median
 
 from ztransport_bench.analysis import metrics, statuses, validity
@@ -15,7 +14,7 @@ from ztransport_bench.plan import payloads, variants
 from ztransport_bench.plan.settings import CUSTOM, SERVERS
 from ztransport_bench.plan.targets import GRPC
 from ztransport_bench.plan.workloads import SENDS_MIN, Profile, Workload
-from ztransport_bench.run import capacity, ladder
+from ztransport_bench.run import capacity
 from ztransport_bench.run.capacity import BACKLOG_S, Capacity
 from ztransport_bench.run.driver import IN_FLIGHT_MAX, KEPT_WARM_UP_SHARE, Asked, Result
 from ztransport_bench.run.session import Session
@@ -68,8 +67,8 @@ measurements that this time is divided into.
 PEAK_S = 1.0
 PROBE_S, PROBES = 0.1, 3
 """A variant cannot carry a rate if it falls behind in each of `PROBES` windows of `PROBE_S`."""
-LIMIT_PROBE_S = 0.25
-"""The same near saturation, where a steady latency must not read as falling behind."""
+RETRY_S_MAX = 0.25
+"""A probe in which nothing succeeded is repeated for longer, unless it had this length."""
 CARRIED_SHARE = 0.7
 """The most that a lowered rate takes of what the slowest variant achieved."""
 START_BYTES, START_S = 256 << 10, 0.01
@@ -207,30 +206,18 @@ class Calibrator:
         if (rate := self._profile.latency_rate_of(self._work.name)) is None:
             return sweep(self._profile, self._work, peak)
         for name in reversed(self._names):  # the longest path first
-            if achieved := self._falls_behind(name, found, peak, PROBE_S, rate):
+            if achieved := self._falls_behind(name, found, peak, rate):
                 rate = lower_rate(achieved)
         return [rate] if rate * self._profile.open_s >= SENDS_MIN else []
 
-    def ladder(self, found: Calibration, peak: float) -> tuple[list[float], dict[str, float]]:
-        """Choose the rates of `--rate auto`, and the highest of them that each variant gets."""
-        start = min(peak, found.least_rate or peak) / 2
-        limits = {
-            name: ladder.limit(start, partial(self._falls_behind, name, found, peak, LIMIT_PROBE_S))
-            for name in self._names
-        }
-        rates = ladder.rates(limits.values())
-        rates = [rate for rate in rates if rate * self._profile.open_s_at(rate) >= SENDS_MIN]
-        limits[self._names[0]] = math.inf  # every window needs one of the baseline to pair with
-        return rates, {name: ladder.ceiling(rates, most) for name, most in limits.items() if rates}
-
     def _falls_behind(
-        self, name: str, found: Calibration, peak: float, probe_s: float, rate: float
+        self, name: str, found: Calibration, peak: float, rate: float
     ) -> float | None:
         """Return the most that an overloaded variant achieves; None if it carries the rate.
 
         That is 0 for a variant that fails for another reason, which its windows will report.
         """
-        seconds = max(probe_s, LATENCIES_MIN * found.latency_s, _grown_s(found.tail_s))
+        seconds = max(PROBE_S, LATENCIES_MIN * found.latency_s, _grown_s(found.tail_s))
         seconds = min(max(seconds, SENDS_MIN / rate), _sends_max(self._work) / rate)
         most = in_flight_max(self._work, rate, peak, found.latency_s)
         asked = replace(self._probe(name, self._work, seconds), rate=rate, in_flight_max=most)
@@ -282,7 +269,7 @@ class Calibrator:
         if (result := self._closed(name, work, seconds)) is None:
             return None
         # A short probe may hold only calls that got a failure status, although others succeed.
-        if not result["completed"] and seconds < LIMIT_PROBE_S:
+        if not result["completed"] and seconds < RETRY_S_MAX:
             return self._rate(name, work, 4 * seconds)
         return float(result["completed"] / result["seconds"] / work.deliveries)
 
@@ -360,6 +347,7 @@ def closed_windows(profile: Profile, name: str, found: Calibration) -> tuple[flo
     work = profile.work(name)
     has_few = work.handler or (work.window_is_fixed and work.in_flight <= FEW_IN_FLIGHT)
     short_s = max(SHORT_WINDOW_S if has_few else WINDOW_S, 2 * found.overhead_s)
+    short_s = max(short_s, profile.row(name).window_s)
     seconds = max(min(short_s, total_s), total_s / ROUNDS_MAX, grown_s)
     spare_s = DRAIN_SHARE_MAX * profile.spare_s / (profile.blocks * len(profile.variants))
     rounds = min(total_s / seconds, (total_s + spare_s) / (seconds + found.drain_s))
@@ -399,7 +387,7 @@ def open_window_s(
 
 
 def unbroken_window_s(profile: Profile, rate: float) -> float:
-    """Return the length of the final unbroken window at this rate."""
+    """Return the length of the final sustained load at this rate."""
     return min(profile.unbroken_s(rate), _sends_max(profile.custom) / rate)
 
 

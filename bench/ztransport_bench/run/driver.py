@@ -133,7 +133,10 @@ class Asked:
         if self.rate is not None:
             seed = self.seed + self.round * SEEDS_PER_ROUND
             load = {"mode": "open", "rate": self.rate, "arrivals": "poisson", "seed": seed}
-        kept = f"{peer} {self.work.name} {self.work.senders} {self.subject}"
+        # Workloads that differ only in concurrency share connections, which are slow to open.
+        work = self.work
+        shape = work.pattern, work.payload_bytes, work.senders, work.subscribers
+        kept = f"{peer} {shape} {self.subject}"
         return {
             "protocol": self.variant.protocol,
             "redials": self.variant.protocol == GRPC,
@@ -170,7 +173,15 @@ def merged(results: Sequence[Result]) -> Result:
     """Merge the results of several generators that ran at the same time."""
     if len(results) == 1:
         return results[0]
-    counts = ("sent", "completed", "rejected", "bytes", "in_flight_capped", "in_flight_mean")
+    counts = (
+        "sent",
+        "completed",
+        "rejected",
+        "shed",
+        "bytes",
+        "in_flight_capped",
+        "in_flight_mean",
+    )
     return {
         **results[0],
         **{name: sum(one[name] for one in results) for name in counts},

@@ -43,6 +43,7 @@ RESULTS = Path("results")
 DRAWN_SEED_BITS = 32
 SETTINGS = {
     "ladder": "choice of rates (--rate auto)",
+    "staircase_budget_s": "budget in seconds (--p99)",
     "variants": "variants (--variant, --without)",
     "workloads": "workloads (--workload)",
     "blocks_asked": "blocks (--blocks)",
@@ -134,7 +135,7 @@ def _scenario(profile: Profile, names: list[str], placement: Record) -> Record:
         or None,
         "throughput_only": list(profile.throughput_only),
         "rates_asked": list(profile.rates),
-        **({"ladder": True} if profile.is_ladder else {}),
+        **({"ladder": True, "staircase_budget_s": profile.p99_s} if profile.is_ladder else {}),
         "emulated_rtt_s": profile.rtt_s,
         "placement": placement,
         **{name: {} for name in MEASURED},

@@ -6,7 +6,7 @@ import math
 import time
 from collections.abc import Callable, Iterable
 from dataclasses import asdict, replace
-from itertools import groupby, pairwise
+from itertools import chain, groupby, pairwise
 from pathlib import Path
 
 from ztransport_bench.analysis import validity
@@ -17,7 +17,9 @@ from ztransport_bench.host import environment, tls_settings
 from ztransport_bench.host.cpu import unmeasured
 from ztransport_bench.plan import variants
 from ztransport_bench.plan.workloads import Profile
-from ztransport_bench.run import calibration, manifest
+from ztransport_bench.run import _search, calibration, manifest
+from ztransport_bench.run._pacing import Pacing
+from ztransport_bench.run._search import Search
 from ztransport_bench.run.blocks import OPEN, Cell, Place
 from ztransport_bench.run.calibration import Calibration, Calibrator
 from ztransport_bench.run.driver import Asked, Measured
@@ -38,6 +40,11 @@ After this many seconds it is shown as soon as the current pass over the variant
 gets longer, because its passes are short and each further block narrows the interval severalfold.
 """
 FIRST_ROUNDS_S = 3.0
+CALIBRATION_S, SEARCH_BLOCK_S, SEARCH_FACTOR = 25.0, 22.5, 1.5
+"""A run with a staircase aims at `CALIBRATION_S`, plus `SEARCH_BLOCK_S` per block and workload,
+so a cluster ends within four minutes even after three sustained loads. A slow server gets this
+factor times its other windows instead. The staircase has the time that those leave.
+"""
 _USUAL_PACE, _USUAL_PACE_WEIGHT_S = 1.5, 30.0
 """A default run takes this multiple of its plan, which omits calibration and opening connections.
 The progress line assumes so at first, and weighs that like this many seconds of its own pace.
@@ -66,7 +73,7 @@ def run(
     each step, and `provisional` gets the run directory at the first result and after each block.
     Raises BenchError; the measurements so far are kept, as they are on KeyboardInterrupt. `planned`
     is the result of `manifest.planned` for these arguments, if the caller has it already.
-    After the last block, `checks` yields each workload, variant and rate for an unbroken window.
+    After the last block, `checks` yields each workload, variant and rate for sustained load.
     """
     hosts = hosts or Hosts.local()
     profile = hosts.checked(profile)
@@ -115,6 +122,8 @@ class _Run:
         self._peaks: dict[tuple[str, str], float] = {}
         """The latest closed-loop throughput, by workload and variant."""
         self._seed = record.manifest["seed"]
+        self._pacing = Pacing()
+        self._searches: list[Search] = []
         self._generation = 1 + max((one["generation"] for one in record.windows), default=-1)
 
     def measure(self) -> None:
@@ -134,12 +143,12 @@ class _Run:
         )
         # Otherwise the idle connections of earlier windows would time out during this one.
         self._session.start_generators()
-        found = window(place, spec, timestamp(), self._session.measure(spec))
-        self._record.append({**found, "unbroken": True})
+        self._record.append({**self._measured(place, spec), "unbroken": True})
 
     def _measure_blocks(self, schedule: Schedule, *, is_opening: bool) -> None:
         self._schedule, profile = schedule, self._profile
-        short = (one for one in self._record.windows if not one.get("unbroken"))
+        windows = self._record.windows
+        short = (one for one in windows if not (one.get("unbroken") or one.get("staircase")))
         done = {(one["block"], one.get("round", 0), _cell(one)) for one in short}
         left = [one for one in schedule.places() if (one.block, one.round, one.cell) not in done]
         blocks = [list(places) for _, places in groupby(left, lambda place: place.block)]
@@ -149,45 +158,75 @@ class _Run:
         later_s = profile.seconds_expected - profile.opening().seconds_expected if is_opening else 0
         self._planned_s = self._left_s = sum(planned_s) + later_s
         self._planned_at = time.monotonic()
-        # The deadline drops later blocks (repetitions) if measurements are slow, but leaves time
-        # for the `BLOCKS_MIN` that a verdict on significance needs.
+        self._pacing.expect({one.cell: schedule.expected_s(one.cell) for one in left})
+        # If calibration finds slow windows, the run gets time for the `BLOCKS_MIN` blocks that a
+        # verdict on significance needs.
         lacking = BLOCKS_MIN if is_opening else BLOCKS_MIN - profile.opening_blocks
         needed = time.monotonic() + sum(planned_s[:lacking])
         self._end = max(self._started + profile.seconds_expected, needed) + profile.spare_s
         self._deadline = self._end if profile.has_time_limit else math.inf
-        first, restart_s = self._generation, 0.0
+        usual_s = SEARCH_BLOCK_S * len(self._searches) * len(blocks)
+        self._search_end = (
+            self._started + CALIBRATION_S + max(usual_s, SEARCH_FACTOR * self._left_s)
+        )
         for number, places in enumerate(blocks):
-            generation = first + number // profile.blocks_per_generation
             if number and time.monotonic() > self._deadline:
                 break
-            if generation != self._session.generation:
-                begun = time.monotonic()
-                self._session.restart(generation)
-                restart_s = time.monotonic() - begun
-            self._generation = generation + 1
-            self._measure_block(places)
-            can_wait = time.monotonic() + restart_s < self._started + OPENING_S
+            if not number or self._needs_restart(number, blocks[number:]):
+                self._restart(self._generation)
+            self._measure_block(places, blocks[number + 1 :])
+            self._search(places[0].block, len(blocks) - number)
+            can_wait = time.monotonic() + self._pacing.restart_s < self._started + OPENING_S
             is_early = places[0].block + 1 < profile.opening_blocks and can_wait
             if not is_early and (is_opening or places is not blocks[-1]):
                 self._show()
 
+    def _needs_restart(self, number: int, blocks: list[list[Place]]) -> bool:
+        """Whether the first of these blocks gets new processes. It is the `number`th to run."""
+        if number % self._profile.blocks_per_generation:
+            return False
+        # With a single generation, the workloads that skip the opening would have no interval.
+        return number == 1 or self._pacing.can_restart(blocks, self._deadline - time.monotonic())
+
+    def _restart(self, generation: int) -> None:
+        if generation != self._session.generation:
+            begun = time.monotonic()
+            self._session.restart(generation)
+            self._pacing.restarted(time.monotonic() - begun)
+        self._generation = generation + 1
+
+    def _search(self, block: int, blocks_left: int) -> None:
+        """Give each workload's staircase its share of the time that the other windows leave."""
+        for done, search in enumerate(self._searches):
+            now, turns = time.monotonic(), blocks_left * len(self._searches) - done
+            end = now + (self._search_end - now - self._left_s) / turns
+            for place, seconds in search.places(block, self._record.windows, end):
+                self._tell(place)
+                spec = self._schedule.step(place, self._peak(place.cell), seconds)
+                self._record.append({**self._measured(place, spec), "staircase": True})
+
     def _expected_s(self, place: Place) -> float:
         return self._schedule.expected_s(place.cell) + (0 if place.order else self._start_s)
 
-    def _measure_block(self, places: list[Place]) -> None:
+    def _measure_block(self, places: list[Place], later: list[list[Place]]) -> None:
         """Take one repetition's measurements, then redo disturbed ones while time allows."""
         disturbed = []
         due = self._started + (OPENING_S if self._profile.opening_blocks else PROVISIONAL_S)
         if not self._record.windows:  # even after a slow calibration, show more than one round
             due = max(due, time.monotonic() + FIRST_ROUNDS_S)
-        for before, place in pairwise([places[0], *places]):
+        kept = self._pacing.kept(places, later, lambda: self._deadline - time.monotonic())
+        left_s = self._left_s - sum(map(self._expected_s, places))
+        for before, place in pairwise(chain(places[:1], kept)):
             if place.block and time.monotonic() > self._deadline:
                 return
             if time.monotonic() > due and not self._has_shown and not place.is_in_round_of(before):
                 self._show()
+            begun = time.monotonic()
             if not self._measure_place(place) and self._schedule.is_only_window(place.cell):
                 disturbed.append(place)
+            self._pacing.measured(place, time.monotonic() - begun)
             self._left_s -= self._expected_s(place)
+        self._left_s = left_s
         # A ladder judges a rate by all its requests, so a repeat would replace nothing.
         for _ in range(0 if self._profile.is_ladder else REPEATS_MAX):
             disturbed = [
@@ -225,8 +264,9 @@ class _Run:
             if name not in self._scenario["calibration"]:
                 self._calibrate(name)
         found = {name: Calibration(**one) for name, one in self._scenario["calibration"].items()}
-        ceilings = self._scenario.get("ceilings")
-        return Schedule(part, found, self._scenario["sweeps"], self._seed, ceilings)
+        plans = self._scenario.get("staircases", {})
+        self._searches = [Search(part, name, record.manifest, **own) for name, own in plans.items()]
+        return Schedule(part, found, self._scenario["sweeps"], self._seed)
 
     @property
     def _scenario(self) -> Record:
@@ -240,9 +280,16 @@ class _Run:
 
     def _measure_place(self, place: Place) -> bool:
         """Take and store one scheduled measurement; return False if other load disturbed it."""
-        cell = place.cell
+        self._tell(place)
+        found = self._window(place)
+        self._record.append(found)
+        return bool(found["valid"]) or not validity.is_of_the_machine(found["reasons"])
+
+    def _tell(self, place: Place) -> None:
+        cell, now = place.cell, time.monotonic()
+        left_s = min(self._left_s * self._pace(), self._deadline - now)
         left_s = round(
-            max(0.0, min(self._left_s * self._pace(), self._deadline - time.monotonic()))
+            max(0.0, max(self._left_s, self._search_end - now) if self._searches else left_s)
         )
         left_s += round(self._profile.unbroken_s()) if self._profile.checks_tail else 0
         self._progress(
@@ -250,9 +297,6 @@ class _Run:
             f"{left_s // 60}:{left_s % 60:02d} left: {cell.variant}, {cell.workload}, "
             f"{cell.load} loop"
         )
-        found = self._window(place)
-        self._record.append(found)
-        return bool(found["valid"]) or not validity.is_of_the_machine(found["reasons"])
 
     def _pace(self) -> float:
         """Estimate the seconds that a planned second takes. Only the progress line uses this."""
@@ -272,7 +316,7 @@ class _Run:
         elif name not in profile.throughput_only:
             facts["peaks"] = peak = calibrator.peak(found)
             if profile.is_ladder:
-                facts["sweeps"], facts["ceilings"] = calibrator.ladder(found, peak)
+                facts["sweeps"], facts["staircases"] = self._start_search(name, found, peak)
             else:
                 facts["sweeps"] = calibrator.rates(found, peak)
             facts |= {"rates": facts["sweeps"][-1]} if facts["sweeps"] else {}
@@ -282,15 +326,30 @@ class _Run:
             scenario["rates_asked"] = sorted({*scenario["rates_asked"], *facts["sweeps"]})
         self._record.update(scenario=scenario)
 
+    def _start_search(
+        self, name: str, found: Calibration, peak: float
+    ) -> tuple[list[float], Record]:
+        """Return the rates that all variants share, and the plan of the staircase."""
+        schedule = Schedule(self._profile, {name: found}, {}, self._seed)
+
+        def offer(place: Place, seconds: float) -> Record:
+            return self._measured(place, schedule.step(place, peak, seconds))
+
+        return _search.start(self._profile, name, found, peak, offer, self._record.manifest)
+
+    def _measured(self, place: Place, spec: Asked) -> Record:
+        started_at = timestamp()
+        return window(place, spec, started_at, self._session.measure(spec))
+
     def _peak(self, cell: Cell) -> float:
         calibrated: float = self._scenario["peaks"].get(cell.workload, cell.rate or 0.0)
         return self._peaks.get((cell.workload, cell.variant)) or calibrated
 
     def _window(self, place: Place) -> Record:
-        cell, started_at = place.cell, timestamp()
+        cell = place.cell
         own = cell.workload, cell.variant
         spec = self._schedule.asked(place, self._peak(cell))
-        found = window(place, spec, started_at, self._session.measure(spec))
+        found = self._measured(place, spec)
         if cell.rate is None and found["count"] and spec.variant != variants.REFERENCE:
             self._peaks[own] = found["count"] / found["seconds"] / spec.work.deliveries
         return found
@@ -344,6 +403,7 @@ def _numbers(measured: Measured) -> Record:
         "count": result["completed"],
         "sent": result["sent"],
         "rejected": result["rejected"],
+        "shed": result["shed"],
         "bytes": result["bytes"],
         "seconds": result["seconds"],
         "errors": result["errors"],

@@ -33,12 +33,9 @@ class Schedule:
         calibrations: Mapping[str, Calibration],
         sweeps: Mapping[str, Sequence[float]],
         seed: int,
-        ceilings: Mapping[str, Mapping[str, float]] | None = None,
     ) -> None:
         self._profile, self._calibrations = profile, calibrations
         self._sweeps, self._seed = sweeps, seed
-        self._ceilings = ceilings or {}
-        """The highest rate to offer, by workload and variant."""
         self._variants = {
             name: {one.name: one for one in profile.variants_of(name)} for name in profile.workloads
         }
@@ -66,9 +63,7 @@ class Schedule:
 
         def series(rate: float | None, first_round: int = 0) -> Series:
             rounds = math.ceil(profile.share_of(block) * self._windows(name, rate)[1])
-            ceilings = self._ceilings.get(name, {})
-            able = {one for one in names if (rate or 0) <= ceilings.get(one, math.inf)}
-            return Series(name, rate, rounds, able, [block], first_round)
+            return Series(name, rate, rounds, names, [block], first_round)
 
         rates = self._sweeps.get(name, ()) if block in profile.open_blocks_of(name) else ()
         early = [rate for rate in rates if rate in (profile.rates or rates) and rate < least][:1]
@@ -114,8 +109,17 @@ class Schedule:
             round=place.round,
         )
 
+    def step(self, place: Place, peak: float, seconds: float) -> Asked:
+        """Specify a window of the search for capacity.
+
+        Its seed does not follow its rate, so that it keeps the topic and connections of its block.
+        """
+        seed = blocks.schedule_seed(replace(place, cell=replace(place.cell, rate=None)), self._seed)
+        warm_up_s = max(self._profile.warm_up_s, seconds * KEPT_WARM_UP_SHARE)
+        return replace(self.asked(place, peak), seconds=seconds, warm_up_s=warm_up_s, seed=seed)
+
     def unbroken(self, place: Place, peak: float) -> Asked:
-        """Specify the final unbroken window, as `asked` does a short one.
+        """Specify the final sustained load, as `asked` does a short one.
 
         It has new connections and a topic of its own. Their warm-up is brief, because a pause in
         the warm-up would go unseen.

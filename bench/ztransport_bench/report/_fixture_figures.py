@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from dataclasses import asdict
 from typing import Any
 
+from ztransport_bench.analysis.decision import Decision
 from ztransport_bench.analysis.statistics import Costs, Scene
 
 
@@ -32,6 +34,12 @@ def figures_of(scene: Scene, costs: Costs) -> dict[str, Any]:
             figures[f"{one.metric}_finding"] = one.finding
     figures |= _additions(costs) | _unbroken(costs)
     return {f"{scene.load}_{name}": value for name, value in figures.items()}
+
+
+def of_capacity(decision: Decision, variant: str) -> dict[str, Any]:
+    """Flatten a variant's capacity; empty unless the run asks how much load fits."""
+    own = asdict(decision.capacity[variant]) if variant in decision.capacity else {}
+    return {f"capacity_{name}": value for name, value in own.items()}
 
 
 def _additions(costs: Costs) -> dict[str, Any]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from typing import NamedTuple
 
 from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis.intervals import Estimate
@@ -52,3 +53,20 @@ def cell(scene: Scene, variant: str, metric: str) -> str:
     if not is_comparable(scene, metric):
         return "saturated"
     return text(of(scene, variant, metric))
+
+
+class Addition(NamedTuple):
+    """What a variant adds, plaintext's own figure, and the former's share of the latter."""
+
+    amount: str
+    base: str
+    share: str
+
+
+def addition(scene: Scene, variant: str, metric: str) -> Addition | None:
+    """Format what a variant adds to plaintext for a sentence; None if they cannot be compared."""
+    more, base = of(scene, variant, metric), level(scene, st.PLAIN, metric)
+    if more is None or base is None:
+        return None
+    share = words.signed(1 + more.median / base.median).removeprefix("+")
+    return Addition(f"{text(more, '')} µs", f"{cell(scene, st.PLAIN, metric)} µs", share)

@@ -19,7 +19,7 @@ from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis.record import Record, Run
 from ztransport_bench.analysis.statistics import Costs, Scene, Summary
 from ztransport_bench.report import words
-from ztransport_bench.report.grids import ROLE_TITLES
+from ztransport_bench.report._variant_tables import ROLE_TITLES
 from ztransport_bench.report.style import (
     BLUE,
     GREEN,

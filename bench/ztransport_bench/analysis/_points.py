@@ -1,8 +1,8 @@
 """Judges each variant at one offered rate.
 
 Only a missed rate, failures or latency rule a variant out. A full core does not, because servers
-batch more as the load grows. Unbroken load decides where it was measured. Elsewhere, a variant
-meets a budget only if the whole interval of its p99 does.
+batch more as the load grows. Sustained load decides where it was measured. Elsewhere, a variant
+meets a budget only if the whole interval of its p99 does. A request that is shed counts as late.
 """
 
 from __future__ import annotations
@@ -14,24 +14,22 @@ from typing import Any
 
 import numpy as np
 
-from ztransport_bench.analysis import intervals, metrics, validity
-from ztransport_bench.analysis._tails import Tail
+from ztransport_bench.analysis import _reasons, intervals, metrics, validity
+from ztransport_bench.analysis._reasons import FAILED, OVERLOADED, Reason
+from ztransport_bench.analysis._tails import LATE_SHARE, Tail
 from ztransport_bench.analysis.statistics import Costs, Scene, Summary
+from ztransport_bench.analysis.sweep import Sweep
 from ztransport_bench.plan.variants import TWINS, VARIANTS
-from ztransport_bench.report import words
-from ztransport_bench.report.sweep import Sweep
 
 MEETS, UNSURE, MISSES = "within", "inconclusive", "over"
-FAILED, OVERLOADED = "messages failed", "overloaded"
-GENERATOR_BEHIND = "the load generator fell behind"
 
 
 @dataclass(frozen=True, slots=True)
 class Point:
     """A variant's latency and CPU use at one offered rate, NaN if unknown.
 
-    `fault` is the reason why it cannot sustain that rate, and `doubt` why the run cannot tell.
-    `unbroken` is the unbroken load that decided, which may have run at a lower rate and failed.
+    `fault` is the cause for which it cannot carry that rate, and `doubt` why the run cannot tell.
+    `unbroken` is the sustained load that decided, which may have run at a lower rate and failed.
     """
 
     variant: str
@@ -44,6 +42,8 @@ class Point:
     server_cores: float = math.nan
     doubt: str | None = None
     unbroken: Tail | None = None
+    _figures: tuple[float, ...] = ()
+    """The figures of the `fault` or `doubt`."""
 
     @property
     def is_encrypted(self) -> bool:
@@ -61,10 +61,28 @@ class Point:
         return MISSES if self.p99_low_us > 1e6 * budget_s else UNSURE
 
 
-def at_rate(summary: Summary, sweep: Sweep, rate: float, budget_s: float | None) -> list[Point]:
+def reason(point: Point, status: str) -> Reason:
+    """Return the reason why a point is over its budget, or inconclusive."""
+    if cause := point.fault or point.doubt:
+        return Reason(cause, point._figures)
+    if math.isnan(point.p99_us):
+        return Reason(_reasons.FEW_SAMPLES)
+    if math.isnan(point.p99_high_us):
+        return Reason(_reasons.FEW_BLOCKS)
+    if status == MISSES:
+        return Reason(_reasons.P99, (point.p99_us,))
+    return Reason(_reasons.P99_UP_TO, (point.p99_high_us,))
+
+
+def _with_fault(point: Point, fault: Reason | None) -> Point:
+    if fault is None:
+        return replace(point, fault=None, _figures=())
+    return replace(point, fault=fault.cause, _figures=fault.figures)
+
+
+def at_rate(summary: Summary, sweep: Sweep, rate: float) -> list[Point]:
     """Judge the variants by all that was measured; empty outside the measured rates."""
-    points = interleaved(summary, sweep, rate)
-    return [_checked(sweep, point, rate, budget_s) for point in points]
+    return [_checked(sweep, point, rate) for point in interleaved(summary, sweep, rate)]
 
 
 def interleaved(summary: Summary, sweep: Sweep, rate: float) -> list[Point]:
@@ -81,30 +99,55 @@ def interleaved(summary: Summary, sweep: Sweep, rate: float) -> list[Point]:
             figures: dict[str, Any] = {
                 name: float(np.interp(rate, rates, (first[name], last[name]))) for name in first
             }
-            fault = _fault(sweep, high, rates[-1], rate) or _rejects_more(ends[-1], variant)
-            has_failed = _has_failed(summary, variant, rates[-1])
-            points.append(Point(variant, FAILED if has_failed else fault, **figures))
+            fault = (
+                (Reason(FAILED) if _has_failed(summary, variant, rates[-1]) else None)
+                or _fault(sweep, high, rates[-1], rate)
+                or _rejects_more(ends[-1], variant)
+                or (sheds(high.overall) if sweep.budget_s else None)
+            )
+            points.append(_with_fault(Point(variant, None, **figures), fault))
     return points
 
 
-def _checked(sweep: Sweep, point: Point, rate: float, budget_s: float | None) -> Point:
-    """Let unbroken load decide: that at this rate, or else a failed one at a lower rate."""
-    for scene in reversed(sweep.rates):
-        costs = scene.of(point.variant)
-        if (scene.rate or 0) > rate or costs is None or (tail := costs.unbroken) is None:
-            continue
-        fault = FAILED if point.fault == FAILED else _rejects_more(scene, point.variant)
-        p99 = math.nan if tail.p99_us is None else tail.p99_us
-        checked = replace(
-            point,
-            fault=fault or (OVERLOADED if tail.is_overloaded else None),
-            p99_us=p99,
-            p99_low_us=p99,
-            p99_high_us=p99,
-            unbroken=tail,
+def _checked(sweep: Sweep, point: Point, rate: float) -> Point:
+    """Let sustained load decide: that at this rate, or else a failed one at a lower rate."""
+    if not (loads := [one for one in sweep._sustained(point.variant) if one[0] <= rate]):
+        return point
+    offered, tail = loads[-1]
+    p99 = math.nan if tail.p99_us is None else tail.p99_us
+    checked = replace(point, p99_us=p99, p99_low_us=p99, p99_high_us=p99, unbroken=tail)
+    if point.fault != FAILED:
+        scene = next((one for one in sweep.rates if one.rate == offered), None)
+        fault = (
+            _rejects_more(scene, point.variant)
+            or (Reason(OVERLOADED) if tail.is_overloaded else None)
+            or (sheds(tail) if sweep.budget_s else None)
         )
-        return checked if scene.rate == rate or checked.judged(budget_s) == MISSES else point
-    return point
+        checked = _with_fault(checked, fault)
+    return checked if offered == rate or checked.judged(sweep.budget_s) == MISSES else point
+
+
+def sheds(tail: Tail | None) -> Reason | None:
+    """Return the share of requests that got `Overloaded`, if no budget allows so many."""
+    if tail is None or tail.shed <= LATE_SHARE * tail.count:
+        return None
+    return Reason(_reasons.SHEDS, (tail.shed / (tail.count + tail.lost or tail.shed),))
+
+
+def over_budget(tail: Tail, budget_s: float | None) -> Reason | None:
+    """Return the p99 of all requests if it exceeds the budget."""
+    if budget_s is None or (tail.p99_us or 0) <= 1e6 * budget_s:
+        return None
+    return Reason(_reasons.P99, (tail.p99_us or 0,))
+
+
+def failure_of(sustained: Tail, budget_s: float | None) -> Reason | None:
+    """Return the reason why a sustained load failed; None if it passed."""
+    if sustained.is_overloaded:
+        return Reason(OVERLOADED)
+    if sustained.lost or not sustained.count:
+        return Reason(FAILED)
+    return sheds(sustained) or over_budget(sustained, budget_s)
 
 
 def _figures(costs: Costs) -> dict[str, float]:
@@ -130,7 +173,7 @@ def _has_failed(summary: Summary, variant: str, rate: float) -> bool:
     )
 
 
-def _fault(sweep: Sweep, costs: Costs, offered: float, rate: float) -> str | None:
+def _fault(sweep: Sweep, costs: Costs, offered: float, rate: float) -> Reason | None:
     """Say why a variant cannot carry `rate`, from its `costs` at the next `offered` one."""
     # Also compare with the closed-loop capacity: a rate just above it builds a backlog too slowly
     # to show in one short measurement.
@@ -139,12 +182,12 @@ def _fault(sweep: Sweep, costs: Costs, offered: float, rate: float) -> str | Non
     has_lost = costs.overall and costs.overall.lost
     if is_behind or has_lost or (capacity and rate > capacity):
         is_generator = costs.generator_is_saturated and not costs.server_is_saturated
-        return GENERATOR_BEHIND if is_generator else OVERLOADED
+        return Reason(_reasons.GENERATOR_BEHIND if is_generator else OVERLOADED)
     return None
 
 
-def _rejects_more(scene: Scene | None, variant: str) -> str | None:
-    """Describe a variant's rejections if another variant serves clearly more of the same load.
+def _rejects_more(scene: Scene | None, variant: str) -> Reason | None:
+    """Return a variant's rejections if another variant serves clearly more of the same load.
 
     Rejections count as replies, so a proxy that sheds load would otherwise look fast.
     """
@@ -154,7 +197,7 @@ def _rejects_more(scene: Scene | None, variant: str) -> str | None:
     margin = intervals.TIE_SHARE + 2 / math.sqrt(max(1, own.offered))
     served = (one for one in scene.costs if one.completed and not (one.failed or one.unfinished))
     if any(rejected(own) > rejected(one) + margin for one in served):
-        return f"rejects {words.percent(rejected(own))}"
+        return Reason(_reasons.REJECTS, (rejected(own),))
     return None
 
 
@@ -173,12 +216,12 @@ def by_throughput(summary: Summary, sweep: Sweep, rate: float) -> Iterator[Point
         elif costs is None or not most:
             continue
         elif rate < validity.SATURATED_SHARE * most:
-            yield Point(variant, _rejects_more(sweep.closed, variant))
+            yield _with_fault(Point(variant, None), _rejects_more(sweep.closed, variant))
         elif is_exhausted(sweep, costs) or any(_overloads(scene, variant) for scene in lower):
-            yield Point(variant, f"reached {words.count(most)}/s")
+            yield Point(variant, _reasons.REACHED, _figures=(most,))
         else:
-            held = f"with {costs.in_flight:,} in flight" if costs.in_flight else "in closed loop"
-            yield Point(variant, None, doubt=f"reached {words.count(most)}/s {held}")
+            figures = (most, costs.in_flight or 0)
+            yield Point(variant, None, doubt=_reasons.REACHED, _figures=figures)
 
 
 def _overloads(scene: Scene, variant: str) -> bool:
@@ -195,16 +238,3 @@ def is_exhausted(sweep: Sweep, costs: Costs) -> bool:
         return costs.server_is_saturated
     others = metrics.GENERATOR, metrics.IN_FLIGHT
     return sweep.is_capacity and not any(limit in costs.limited_by for limit in others)
-
-
-def why(point: Point, status: str) -> str:
-    """Give the reason why a point is over its budget, or inconclusive."""
-    if reason := point.fault or point.doubt:
-        return reason
-    if math.isnan(point.p99_us):
-        return "too few samples for p99: raise --seconds"
-    if math.isnan(point.p99_high_us):
-        return "too few blocks for p99"
-    if status == MISSES:
-        return f"p99 {words.duration(point.p99_us)}"
-    return f"p99 up to {words.duration(point.p99_high_us)}"

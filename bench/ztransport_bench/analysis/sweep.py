@@ -3,21 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from itertools import takewhile
 
-from ztransport_bench.analysis import intervals, validity
+from ztransport_bench.analysis import _placement, intervals, validity
 from ztransport_bench.analysis import statistics as st
+from ztransport_bench.analysis._tails import Tail
 from ztransport_bench.analysis.statistics import Comparison, Costs, Scene, Summary
 from ztransport_bench.plan.variants import EDGE, PLAIN, TWINS, VARIANTS
-from ztransport_bench.report import _cores
 
 __all__ = ["MANY_CLIENTS", "Sweep", "grpc_scene", "main_sweep", "paired", "sweep_of"]
 
 MANY_CLIENTS = "connections-64-x1"
 """The workload that earlier default runs lead with."""
 CLUSTER_ECHO, CLUSTER_JSON, CLUSTER_LARGE = "cluster-echo", "cluster-json", "cluster-64k"
-CLUSTER_PUBLISH = "cluster-publish"
+CLUSTER_PUBLISH, _CLUSTER_DEEP = "cluster-publish", "cluster-echo-x1024"
 MAIN_WORKLOADS = ("request-128", "request-128-x64")
 BRIEF = "brief"
 """The profile of `make bench`, which measures only what the summary shows."""
@@ -52,6 +52,14 @@ class Sweep:
     """Whether a latency is the time from publishing to delivery."""
     budget_s: float | None = None
     """The run's budget for the p99."""
+    _checks: list[Scene] = field(default_factory=list)
+    """The sustained loads at other rates than those of `rates`."""
+
+    def _sustained(self, variant: str) -> list[tuple[float, Tail]]:
+        """List a variant's sustained loads with their rates, in ascending order."""
+        rows = ((scene.rate or 0, scene.of(variant)) for scene in (*self.rates, *self._checks))
+        found = {rate: costs.unbroken for rate, costs in rows if costs and costs.unbroken}
+        return sorted(found.items())
 
     @property
     def noun(self) -> str:
@@ -91,7 +99,7 @@ class Sweep:
 
     @property
     def leading(self) -> list[str]:
-        """The most important variants, which are kept when a table must be shortened."""
+        """The most important variants, which come first in a table."""
         wanted = (st.PLAIN, st.TWIN_1, st.TLS, st.MTLS, *self.proxies, self.mesh, EDGE)
         return [one for one in self.variants if one in wanted]
 
@@ -172,7 +180,7 @@ def sweep_of(summary: Summary, workload: str) -> Sweep:
         carried = list(takewhile(_has_idle_time, wanted))
     else:
         carried = list(filter(_is_carried, wanted))
-    cores, custom = _cores.of_servers(summary.manifest, workload), scenario.get("custom") or {}
+    cores, custom = _placement.of_servers(summary.manifest, workload), scenario.get("custom") or {}
     is_publishing = "publish" in custom.get("pattern", workload)
     return Sweep(
         title=scenes[0].title if scenes else "Nothing is measured yet",
@@ -180,9 +188,9 @@ def sweep_of(summary: Summary, workload: str) -> Sweep:
         rates=rates,
         stated=carried[-1] if carried else next(iter(wanted), None),
         is_capacity=scenario.get("calibration", {}).get(workload, {}).get("is_plateau", False),
-        proxy_shares_core=_cores.core_of(summary.manifest, workload, "server_proxy") in cores,
+        proxy_shares_core=_placement.core_of(summary.manifest, workload, "server_proxy") in cores,
         cores=len(cores),
-        has_gateway=_cores.has_gateway(summary.manifest, workload),
+        has_gateway=_placement.has_gateway(summary.manifest, workload),
         is_cluster=workload in scenario.get("cluster", ()),
         is_echo=not (custom.get("handler") or scenario.get("targets") or workload == CLUSTER_JSON)
         and not is_publishing,
@@ -190,6 +198,7 @@ def sweep_of(summary: Summary, workload: str) -> Sweep:
         budget_s=summary.manifest.get("p99_budget_s"),
         has_targets=bool(scenario.get("targets")),
         workload=workload,
+        _checks=[scene for scene in summary._checks if scene.workload == workload],
     )
 
 

@@ -40,7 +40,7 @@ def test_p99_shows_the_pause(ztransport_cost):
         ({"handler": lambda _: b""}, True),
     ],
 )
-def test_only_a_handler_or_a_budget_gets_unbroken_load(given, is_checked):
+def test_only_a_handler_or_a_budget_gets_sustained_load(given, is_checked):
     assert profile_of(Settings(**given)).checks_tail == is_checked
 
 
@@ -56,7 +56,7 @@ def test_only_a_handler_or_a_budget_gets_unbroken_load(given, is_checked):
         (500, {"seconds": 120}, 75),
     ],
 )
-def test_unbroken_load_lasts_20_seconds_unless_the_user_or_the_rate_needs_another_time(
+def test_sustained_load_lasts_20_seconds_unless_the_user_or_the_rate_needs_another_time(
     rate, given, seconds
 ):
     profile = profile_of(Settings(rate=rate, **given))
@@ -89,7 +89,7 @@ def test_the_fixtures_p99_is_not_lowered_by_few_samples_or_lost_requests(
 
 
 @pytest.mark.slow
-def test_a_run_that_is_interrupted_before_its_unbroken_load_resumes_with_it(tmp_path):
+def test_a_run_that_is_interrupted_before_its_sustained_load_resumes_with_it(tmp_path):
     def interrupt(line):
         if line.startswith("watching"):
             raise KeyboardInterrupt

@@ -7,8 +7,13 @@ from collections.abc import Sequence
 from ztransport_bench.analysis import metrics
 from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis.statistics import Scene, Summary
-from ztransport_bench.report import _added, words
-from ztransport_bench.report.sweep import CLUSTER_ECHO, CLUSTER_LARGE, MANY_CLIENTS, Sweep
+from ztransport_bench.analysis.sweep import (
+    CLUSTER_ECHO,
+    CLUSTER_LARGE,
+    MANY_CLIENTS,
+    Sweep,
+)
+from ztransport_bench.report import _added_costs, words
 from ztransport_bench.report.words import UNKNOWN, Grid
 
 __all__ = [
@@ -22,6 +27,14 @@ __all__ = [
 ]
 
 CONNECT = "connect-128"
+SHORT_TITLES = {
+    "cluster, echo": "echo",
+    "cluster, echo, 1,024 in flight": "echo",
+    "cluster, JSON handler": "JSON",
+    "cluster, 64 KiB echo": "64 KiB",
+    "gRPC echo, 64 clients": "gRPC",
+}
+"""Names for the workloads of a default run, which leave room for their concurrency."""
 
 
 def closed_scenes(summary: Summary, main: Sweep) -> list[Scene]:
@@ -34,14 +47,18 @@ def closed_scenes(summary: Summary, main: Sweep) -> list[Scene]:
 
 def throughput(scenes: Sequence[Scene], main: Sweep) -> Grid:
     """Tabulate each workload's throughput in plaintext, and each variant's change from it."""
-    rows = [[scene.title, *(change(scene, one) for one in main.columns)] for scene in scenes]
-    return Grid([f"full load, {main.noun}/s", *map(words.heading, main.columns)], rows)
+    rows = [[_row(scene), *(change(scene, one) for one in main.columns)] for scene in scenes]
+    return Grid([f"{main.noun}/s", *map(words.heading, main.columns)], rows)
+
+
+def _row(scene: Scene) -> str:
+    return words.with_concurrency(SHORT_TITLES.get(scene.title, scene.title), scene)
 
 
 def generator_limits(scenes: Sequence[Scene], main: Sweep) -> str:
     """Name the figures of `throughput` that the load generator limited; empty if there are none."""
     parts = [
-        f'"{scene.title}" for {words.listed(names)}'
+        f'"{_row(scene)}" for {words.listed(names)}'
         for scene in scenes
         if (
             names := [
@@ -55,7 +72,7 @@ def generator_limits(scenes: Sequence[Scene], main: Sweep) -> str:
 def added_cpu(scenes: Sequence[Scene], main: Sweep) -> Grid:
     """Tabulate the server's and proxies' CPU time under the other loads that `cpu_title` names."""
     rows = [
-        [title, *(_added.cell(scene, name, st.SERVER_CPU) for name in main.columns)]
+        [title, *(_added_costs.cell(scene, name, st.SERVER_CPU) for name in main.columns)]
         for scene in sorted(scenes, key=lambda scene: scene.rate is None)
         if (title := cpu_title(scene, main))
     ]
@@ -65,7 +82,7 @@ def added_cpu(scenes: Sequence[Scene], main: Sweep) -> Grid:
 def cpu_title(scene: Scene, main: Sweep) -> str | None:
     """Name a result's row in `added_cpu`; None if it has none."""
     if scene is main.closed:
-        return f"{_name(main)} at full load"
+        return words.with_concurrency(_name(main), scene)
     if scene.workload == CLUSTER_LARGE != main.workload and scene.rate:
         return f"64 KiB at {scene.rate:,.0f}/s"
     return "each new connection" if scene.workload == CONNECT and not scene.rate else None
@@ -84,15 +101,17 @@ def latency(main: Sweep, delivery: Scene | None = None) -> Grid:
         return Grid([], [])
     costs = list(filter(None, map(scene.of, main.columns)))
     rows = [
-        [f"{title}, µs", *(_added.cell(scene, own.variant, metric) for own in costs)]
-        for metric, title in _added.TITLES.items()
+        [f"{title}, µs", *(_added_costs.cell(scene, own.variant, metric) for own in costs)]
+        for metric, title in _added_costs.TITLES.items()
     ]
     if any(states := list(map(words.state, costs))):
         rows.append(["state", *states])
     if delivery:
         is_same = delivery.rate == scene.rate
         name = "publish to delivery" if is_same else f"delivery at {delivery.rate:,.0f}/s"
-        rows.append([f"{name}, µs", *(_added.cell(delivery, own.variant, st.P50) for own in costs)])
+        rows.append(
+            [f"{name}, µs", *(_added_costs.cell(delivery, own.variant, st.P50) for own in costs)]
+        )
     title = f"{_name(main)} at {scene.rate or 0:,.0f}/s"
     return Grid([title, *(words.heading(own.variant) for own in costs)], rows)
 
@@ -113,5 +132,5 @@ def change(scene: Scene, variant: str) -> str:
 
 def added(scene: Scene, variant: str, units: int = 1) -> str:
     """Format the CPU time that a variant adds on the server's side, with its interval."""
-    more = _added.of(scene, variant, st.SERVER_CPU)
-    return f"{_added.text(more.scaled(1 / units), '')} µs" if more else UNKNOWN
+    more = _added_costs.of(scene, variant, st.SERVER_CPU)
+    return f"{_added_costs.text(more.scaled(1 / units), '')} µs" if more else UNKNOWN

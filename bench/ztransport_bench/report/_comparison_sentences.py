@@ -7,9 +7,9 @@ from collections.abc import Iterator, Sequence
 from ztransport_bench.analysis import intervals
 from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis.statistics import Comparison, Scene, Summary
+from ztransport_bench.analysis.sweep import Sweep, main_sweep, paired
 from ztransport_bench.plan.variants import EDGE
 from ztransport_bench.report import words
-from ztransport_bench.report.sweep import Sweep, main_sweep, paired
 
 __all__ = ["of_grpc", "sentence", "sentences"]
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis.intervals import Estimate
 from ztransport_bench.analysis.statistics import Costs, Scene
-from ztransport_bench.report import _added, _unbroken, words
+from ztransport_bench.report import _added_costs, _sustained_load, words
 from ztransport_bench.report.words import UNKNOWN, Grid
 
 __all__ = ["OPTIONAL", "ROLE_TITLES", "at_rate", "costs", "grpc", "parts", "throughput"]
@@ -42,7 +42,8 @@ def throughput(scene: Scene | None, variants: Sequence[str], *, is_brief: bool =
     rate: Column = "messages/s", lambda one: words.supported(one.throughput)
     cpu: Column = "server CPU", _server_cpu
     columns = [rate, change, limit, size, NO_CPU if scene.has_targets else cpu, *_outcomes(scene)]
-    title = "at full load" if is_brief and not scene.has_targets else _kind(scene)
+    held = words.concurrency(scene) if is_brief else ""
+    title = f"with {held}" if held else _kind(scene)
     return _grid(title, scene, variants, columns)
 
 
@@ -71,7 +72,7 @@ def at_rate(scene: Scene | None, variants: Sequence[str]) -> Grid:
         ("achieved/s", _rate),
         ("p50", lambda one: words.supported_duration(one.p50_us)),
         ("p90", lambda one: words.supported_duration(one.p90_us)),
-        ("p99", _unbroken.cell),
+        ("p99", _sustained_load.cell),
     ]
     columns += [*more, *_state(scene), *_outcomes(scene)]
     return _grid(f"at {scene.rate or 0:,.0f} messages/s", scene, variants, columns)
@@ -82,10 +83,10 @@ def added_at_rate(scene: Scene | None, variants: Sequence[str]) -> Grid:
     if scene is None or not scene.of(st.PLAIN):
         return at_rate(scene, variants)
     columns: list[Column] = [
-        ("CPU µs", lambda one: _added.cell(scene, one.variant, st.SERVER_CPU)),
-        ("p50 µs", lambda one: _added.cell(scene, one.variant, st.P50)),
+        ("CPU µs", lambda one: _added_costs.cell(scene, one.variant, st.SERVER_CPU)),
+        ("p50 µs", lambda one: _added_costs.cell(scene, one.variant, st.P50)),
         ("p90", lambda one: words.supported_duration(one.p90_us)),
-        ("p99", _unbroken.cell),
+        ("p99", _sustained_load.cell),
         *_cores(),
         ("achieved/s", _rate),
     ]

@@ -1,0 +1,1 @@
+"""Deprecated modules, which `_moved` keeps importable under their released paths."""

@@ -1,0 +1,302 @@
+"""The change of each figure between two runs, and whether noise can explain it.
+
+Separate runs cannot be paired, and a machine's speed drifts by more than a usual threshold. So each
+run also measures a reference, a plaintext echo without the user's code, and the reference's change
+is divided out. That needs the same reference load and the same build of ztransport in both runs.
+Not every workload follows the reference, so a regression must also show in the measured figures.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from statistics import fmean, geometric_mean
+
+from ztransport_bench.analysis import _tails, histograms, intervals, metrics, validity
+from ztransport_bench.analysis import statistics as st
+from ztransport_bench.analysis.decision import decide
+from ztransport_bench.analysis.intervals import Estimate
+from ztransport_bench.analysis.record import Record, Run
+from ztransport_bench.analysis.statistics import Costs, Scene, Summary
+from ztransport_bench.analysis.sweep import BRIEF, sweep_of
+from ztransport_bench.host.placement import BROKER_SIDECAR
+from ztransport_bench.plan.variants import REFERENCE
+
+METRICS = (st.THROUGHPUT, st.P50, st.P99, st.CPU)
+SAME_BUILD = ("library_sha256", "python")
+MEASURED_SHARE_MIN = 0.5
+"""The part of a loss that must show without the correction, unless the threshold is less."""
+PLATEAU_SHARE, HANDLER_S_MIN = 0.25, 20e-6
+"""Two searches for capacity may end at different concurrencies, which can explain a change of
+`PLATEAU_SHARE`. It explains none if the user's handler makes a message take `HANDLER_S_MIN`.
+"""
+TAIL_NOISE, DISTURBED_NOISE, TAIL_DOUBT = 4.0, 4.0, 2.0
+"""A sustained load is one sample, so its p99 has no interval. Between runs of the same code, it can
+differ by the factor `TAIL_NOISE`, and by `DISTURBED_NOISE` more if other programs disturbed it. A
+rise beyond `TAIL_DOUBT` is worth another run.
+"""
+SATURATION_SHARE = 0.5
+"""Above this share of a capacity, a slower machine can explain any p99."""
+
+Sustained = tuple[Record, Record]
+
+
+@dataclass(frozen=True, slots=True)
+class Change:
+    """One metric of one variant in runs A and B, and the ratio B/A.
+
+    Where possible, the ratio is corrected for the change in the machine's speed between the runs.
+    """
+
+    title: str
+    variant: str
+    metric: str
+    a: float
+    b: float
+    ratio: Estimate
+    allowance: float = 0.0
+    """The loss that a difference in concurrency can explain, as a fraction."""
+
+    def is_worse_than(self, threshold: float) -> bool:
+        """Whether B is significantly worse than A, by more than the fraction `threshold`."""
+        return self.ratio.excludes_one and self._exceeds(self.ratio.median, threshold)
+
+    def _may_be_worse_than(self, threshold: float) -> bool:
+        """Whether a loss beyond `threshold` is significant, or has too few blocks to tell.
+
+        The correction for drift understates a loss if the workload slows down less than the
+        reference, so it is enough that the measured loss is beyond `threshold`.
+        """
+        ratio = self.ratio
+        is_loss = self._loss(ratio.median) > 0 and (ratio.excludes_one or not ratio.has_verdict)
+        worse = max(ratio.median, self.b / self.a, key=self._loss)
+        return is_loss and self._exceeds(worse, threshold)
+
+    def _exceeds(self, ratio: float, threshold: float) -> bool:
+        return self._loss(ratio) > threshold + self.allowance
+
+    def is_confirmed(self, threshold: float, among: int) -> bool:
+        """Whether a loss also shows without the correction for drift, and is more than chance.
+
+        One in 20 intervals misses, so this one is widened for being one `among` many (Bonferroni).
+        """
+        ratio, widening = self.ratio, intervals.widening(self.ratio, among)
+        reach = math.log(ratio.high / ratio.low) / 2
+        is_clear = abs(math.log(ratio.median)) > widening * reach
+        needed = min(threshold, MEASURED_SHARE_MIN * self._loss(ratio.median))
+        return is_clear and self._loss(self.b / self.a) > needed
+
+    def _loss(self, ratio: float) -> float:
+        return 1 - ratio if self.metric == st.THROUGHPUT else ratio - 1
+
+
+@dataclass(frozen=True, slots=True)
+class SustainedChange(Change):
+    """The p99 under sustained load. The lower bound of `ratio` is B over what noise can explain."""
+
+    def _may_be_worse_than(self, threshold: float) -> bool:
+        return self.ratio.median > max(TAIL_DOUBT, 1 + threshold)
+
+    def is_confirmed(self, threshold: float, among: int) -> bool:  # noqa: ARG002
+        """Whether the loss is more than chance. The bound for noise already allows for that."""
+        return self.is_worse_than(threshold)
+
+
+@dataclass(frozen=True, slots=True)
+class Side:
+    """One run's data for the workload and load that are being compared."""
+
+    run: Run
+    scene: Scene
+    closed: Scene | None
+
+    @property
+    def reference(self) -> dict[intervals.Round, float]:
+        """The throughput, by round, of the plaintext echo that tracks the machine's speed."""
+        windows = self.closed.windows(self.run, REFERENCE.name) if self.closed else []
+        return metrics.by_round(windows, st.THROUGHPUT)
+
+    @property
+    def is_capacity(self) -> bool:
+        """Whether the run searched the concurrency, and found the peak."""
+        found = self.run.manifest["scenario"].get("calibration", {}).get(self.scene.workload, {})
+        return bool(found.get("is_plateau"))
+
+    def omits(self, variant: str, other: Side) -> bool:
+        """Whether the run's release, profile or ladder lacks a variant, so it is not missing."""
+        ceilings = self.run.manifest["scenario"].get("ceilings", {}).get(self.scene.workload, {})
+        if (self.scene.rate or 0) > ceilings.get(variant, math.inf):
+            return True
+        if self.run.manifest["profile"] == BRIEF != other.run.manifest["profile"]:
+            kinds = {name.partition(":")[0] for name in variants(self.run)}
+            return variant.partition(":")[0] not in kinds
+        cores = self.run.manifest["scenario"].get("cluster_placement", {})
+        return variant.startswith(st.PROXY_SIDECARS) and BROKER_SIDECAR not in cores
+
+    def is_handler_bound(self, rate: float) -> bool:
+        """Whether, at this throughput, the user's handler takes most of a message's time."""
+        custom = self.run.manifest["scenario"].get("custom") or {}
+        return bool(custom.get("handler")) and rate * HANDLER_S_MIN <= 1
+
+    def cpu_share(self, variant: str) -> float:
+        """The CPU-bound fraction of a variant's time, which follows the machine's speed."""
+        costs = self.closed and self.closed.of(variant)
+        return min(1.0, costs.cores) if costs and costs.cores is not None else 1.0
+
+    def adjusted(self, variant: str, metric: str, exponent: float) -> Estimate | None:
+        """Estimate a metric, corrected for the machine's speed at the time.
+
+        The values from each start of the processes (generation) are multiplied by the reference
+        echo's throughput in that generation, raised to `exponent`.
+        """
+        speeds: dict[int, list[float]] = {}
+        for round_key, rate in self.reference.items():
+            speeds.setdefault(round_key.generation, []).append(rate)
+        factors = {number: geometric_mean(own) ** exponent for number, own in speeds.items()}
+        own = st.SERVER_CPU if metric == st.CPU else metric
+        windows = self.scene.windows(self.run, variant)
+        values = {
+            at: one * factors[at.generation]
+            for at, one in metrics.by_round(windows, own).items()
+            if at.generation in factors
+        }
+        counts = metrics._counts(windows, own, self.run.manifest)
+        return intervals._pooled(values, counts) if counts else intervals.level(values)
+
+
+def variants(run: Run) -> list[str]:
+    """The variants that a run planned."""
+    return list(run.manifest["scenario"]["variants"])
+
+
+def pairs(runs: tuple[Run, Run], summaries: tuple[Summary, Summary]) -> Iterator[list[Side]]:
+    """Pair the two runs' results by workload and offered rate, closed-loop results first.
+
+    `--rate auto` also offers rates near saturation, where the machine's speed decides everything.
+    """
+    theirs = {(one.workload, one.rate): one for one in summaries[1].scenes}
+    for scene in sorted(summaries[0].scenes, key=lambda one: one.load != "closed"):
+        other = theirs.get((scene.workload, scene.rate))
+        if other and not is_above_stated(summaries[0], scene):
+            yield [
+                Side(run, own, sweep_of(summary, own.workload).closed)
+                for run, summary, own in zip(runs, summaries, (scene, other), strict=True)
+            ]
+
+
+def is_above_stated(summary: Summary, scene: Scene) -> bool:
+    """Whether the run chose its rates, and a variant had no idle time left at the scene's."""
+    if not (scene.rate and summary.manifest["scenario"].get("ladder")):
+        return False
+    stated = sweep_of(summary, scene.workload).stated
+    return stated is not None and scene.rate > (stated.rate or 0)
+
+
+def without_reference(a: Run, b: Run) -> str | None:
+    """Explain why the runs cannot be corrected for a change in machine speed; None if they can."""
+    loads = [one.manifest["scenario"].get("reference") for one in (a, b)]
+    builds = [[*map(one.manifest["environment"].get, SAME_BUILD)] for one in (a, b)]
+    if not all(loads) or loads[0] != loads[1]:
+        cause = "The runs have no reference in common"
+    elif builds[0] != builds[1]:
+        cause = "The reference ran on different builds of ztransport or Python"
+    else:
+        return None
+    return f"{cause}, so B vs A includes the drift of the machine."
+
+
+def speed(sides: Sequence[Side]) -> Estimate | None:
+    """Estimate the machine's change in speed: the reference echo's throughput in B over A."""
+    a, b = (intervals.level(side.reference) for side in sides)
+    return intervals.quotient(b, a) if a and b else None
+
+
+def figure(costs: Costs, metric: str) -> Estimate | None:
+    """A variant's figure for one of `METRICS`."""
+    found = {st.THROUGHPUT: costs.throughput, st.CPU: costs.server_cpu_us, st.P50: costs.p50_us}
+    return found.get(metric, costs.p99_us)
+
+
+def metrics_of(scene: Scene) -> Sequence[str]:
+    """The metrics that are compared under a scene's load."""
+    return METRICS[:1] if scene.load == "closed" else METRICS[1:]
+
+
+def of(title: str, sides: Sequence[Side], *, has_reference: bool) -> Iterator[Change]:
+    """Compare each figure of one workload and load."""
+    for before in sides[0].scene.costs:
+        after = sides[1].scene.of(before.variant)
+        for metric in metrics_of(sides[0].scene):
+            if after and (a := figure(before, metric)) and (b := figure(after, metric)):
+                ratio = intervals.quotient(b, a)
+                if has_reference:
+                    ratio = _without_drift(sides, before.variant, metric, ratio)
+                allowance = _allowance(sides, before, after)
+                yield Change(title, before.variant, metric, a.median, b.median, ratio, allowance)
+
+
+def _allowance(sides: Sequence[Side], before: Costs, after: Costs) -> float:
+    """Return the loss of throughput that the two runs' concurrencies can explain."""
+    if before.in_flight == after.in_flight or None in (before.in_flight, after.in_flight):
+        return 0.0
+    if not all(side.is_capacity for side in sides):
+        return math.inf
+    is_handler_bound = before.throughput and sides[0].is_handler_bound(before.throughput.median)
+    return 0.0 if is_handler_bound else PLATEAU_SHARE
+
+
+def _without_drift(sides: Sequence[Side], variant: str, metric: str, raw: Estimate) -> Estimate:
+    """Correct a ratio for the machine's change in speed, which affects only CPU-bound time."""
+    share = 1.0 if metric == st.CPU else fmean(side.cpu_share(variant) for side in sides)
+    if metric in metrics.SHARES:
+        drift = speed(sides)
+        return intervals.quotient(raw, drift.raised(-share)) if drift else raw
+    exponent = -share if metric == st.THROUGHPUT else share
+    a, b = (side.adjusted(variant, metric, exponent) for side in sides)
+    return intervals.quotient(b, a) if a and b else raw
+
+
+def sustained(runs: tuple[Run, Run], summaries: tuple[Summary, Summary]) -> Iterator[Sustained]:
+    """Pair each sustained load of B with the one of A that is nearest, but not at a lower rate.
+
+    A run checks the variant that it recommends, so the two may differ. They share their handler.
+    """
+    old, new = ([*filter(_tails.is_unbroken, run.windows)] for run in runs)
+    has_targets = bool(runs[1].manifest["scenario"].get("targets"))
+    for after in (one for one in new if not _is_near_saturation(summaries[1], one)):
+        others = [
+            one
+            for one in old
+            if one["workload"] == after["workload"] and one["rate_asked"] >= after["rate_asked"]
+        ]
+        same = [one for one in others if one["variant"] == after["variant"]]
+        if found := same if has_targets else same or others:
+            yield min(found, key=lambda one: one["rate_asked"]), after
+
+
+def _is_near_saturation(summary: Summary, window: Record) -> bool:
+    """Whether the run chose a window's rate, and that close to the variant's capacity."""
+    if not summary.manifest["scenario"].get("ladder"):
+        return False
+    capacities = decide(summary, sweep=sweep_of(summary, window["workload"])).capacity
+    own = capacities.get(window["variant"])
+    return bool(own and own.rate and window["rate_asked"] > SATURATION_SHARE * own.rate)
+
+
+def of_sustained(title: str, pair: Sustained, a: Summary, b: Summary) -> Iterator[Change]:
+    """Compare the p99 of two sustained loads, if both have one."""
+    before, after = (_tails.of([one], own.manifest) for one, own in zip(pair, (a, b), strict=True))
+    if not (before and after and before.p99_us and after.p99_us):
+        return
+    window, scenes = pair[1], (one for one in a.scenes if one.rate == pair[1]["rate_asked"])
+    rows = (one.of(window["variant"]) for one in scenes if one.workload == window["workload"])
+    short_us = [costs.overall.p99_us or 0 for costs in rows if costs and costs.overall]
+    delays = histograms.decoded(window, "send_delay")
+    # A's slowest request shows the stalls of its machine, and B's load generator those of B's.
+    stalls_us = before.slowest_us or 0, 2 * delays.value_at(1) / 1e3 if delays else 0
+    noise_us = max(TAIL_NOISE * max([before.p99_us, *short_us]), *stalls_us)
+    noise_us *= DISTURBED_NOISE if validity.is_disturbed(window) else 1
+    change = after.p99_us / before.p99_us
+    ratio = Estimate(change, after.p99_us / noise_us, change * TAIL_NOISE, 1, 1)
+    yield SustainedChange(title, window["variant"], st.P99, before.p99_us, after.p99_us, ratio)

@@ -1,0 +1,29 @@
+"""The reasons for which a variant is ruled out, or for which a run cannot tell."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+# The causes, with the figures that each one has.
+FAILED, OVERLOADED = "messages failed", "overloaded"
+GENERATOR_BEHIND = "the load generator fell behind"
+REJECTS, SHEDS = "rejects", "sheds"  # a share of the requests
+P99, P99_UP_TO = "p99", "p99 up to"  # µs
+P99_SPAN = "p99 from"  # the two ends of an interval, in µs
+REACHED = "reached"  # a throughput, and its concurrency if more in flight might raise it
+FEW_SAMPLES, FEW_BLOCKS = "too few samples for p99", "too few blocks for p99"
+MOSTLY_KEPT_UP, DISTURBED = "most windows kept up", "other programs disturbed it"
+NO_RATE, LESS_CAPACITY = "no rate passed", "less capacity"
+MORE_CPU, EXPOSED = "more CPU time", "plaintext inner hop"
+UNCHECKED = "no sustained load"
+
+
+@dataclass(frozen=True, slots=True)
+class Reason:
+    """A `cause`, such as "overloaded" or "p99", and the `figures` that show it.
+
+    Latencies are in µs, rates in messages per second, and shares from 0 to 1.
+    """
+
+    cause: str
+    figures: tuple[float, ...] = ()

@@ -1,0 +1,165 @@
+"""Decides whether a run passes against an earlier one: no regression, and no broken variant."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from statistics import geometric_mean
+
+from ztransport_bench.analysis import _changes, _reasons, coverage, intervals
+from ztransport_bench.analysis import statistics as st
+from ztransport_bench.analysis._changes import METRICS, Change, Side
+from ztransport_bench.analysis._reasons import Reason
+from ztransport_bench.analysis.record import Run
+from ztransport_bench.analysis.statistics import Costs, Scene, Summary
+from ztransport_bench.analysis.sweep import sweep_of
+from ztransport_bench.host.errors import BenchError
+
+# The causes of a fault, with the figures that each one has.
+MISSING = "is missing"
+BROKEN = "is broken"  # the blocks that count, and all blocks
+FEW_BLOCKS = "has too few blocks"  # their number
+LOSSES = ("failed", "unfinished")  # the messages of B, their share, and those of A
+NO_FIGURE = {metric: f"has no {metric}" for metric in METRICS}
+
+Fault = tuple[str, Reason]
+"""A variant or workload, and what is wrong with it in B."""
+
+
+@dataclass(frozen=True, slots=True)
+class Verdict:
+    """The comparison of two runs, before it is put into words."""
+
+    threshold: float
+    changes: list[Change]
+    regressions: list[Change]
+    doubts: list[Change]
+    faults: list[Fault]
+    obstacle: str | None
+    """Why the machine's drift cannot be divided out; None if it can."""
+    drift: float | None
+    """The reference's throughput in B over that in A."""
+
+
+def judge(
+    runs: tuple[Run, Run],
+    summaries: tuple[Summary, Summary],
+    threshold: str | float | None,
+    metrics: Sequence[str],
+    title: Callable[[Scene], str],
+) -> Verdict:
+    """Judge run B against run A. Without a `threshold`, nothing is a regression.
+
+    `title` names a workload and its load. Raises BenchError if the runs share nothing.
+    """
+    (a, b), share = runs, _share(10 if threshold is None else threshold)
+    for name in set(metrics) - set(METRICS):
+        raise BenchError(f"--metric {name}: choose among {', '.join(METRICS)}")
+    pairs, obstacle = list(_changes.pairs(runs, summaries)), _changes.without_reference(a, b)
+    changes = list[Change]()
+    for pair in pairs:
+        name = " / ".join(dict.fromkeys(title(side.scene) for side in pair))
+        changes += _changes.of(name, pair, has_reference=obstacle is None)
+    scenes = {(one.workload, one.rate): one for one in summaries[1].scenes + summaries[1]._checks}
+    for loads in _changes.sustained(runs, summaries):
+        name = f"{title(scenes[loads[1]['workload'], loads[1]['rate_asked']])}, sustained load"
+        changes += _changes.of_sustained(name, loads, *summaries)
+    present = {one.metric for one in changes}
+    without_closed = st.P50 if a.manifest["scenario"].get("targets") else st.CPU
+    gated = set(metrics) or {st.THROUGHPUT if st.THROUGHPUT in present else without_closed}
+    faults = [
+        *_unmeasured(*summaries),
+        *(one for pair in pairs for one in _faults(pair, gated, share)),
+        *_faults_at_other_rates(*summaries, share),
+    ]
+    is_other_run = not changes and not {*_changes.variants(a)} & {*_changes.variants(b)}
+    if (missing := sorted(gated - present)) and (is_other_run or not faults):
+        raise BenchError(
+            f"{a.path} and {b.path} have no {missing[0] if changes else 'workload and variant'} in "
+            "common: measure both with the same workload, variants and --rate"
+        )
+    judged = [one for one in changes if threshold is not None and one.metric in gated]
+    worse = (one for one in judged if one.is_worse_than(share))
+    regressions = [one for one in worse if one.is_confirmed(share, len(judged))]
+    doubts = [one for one in judged if one._may_be_worse_than(share) and one not in regressions]
+    speeds = [one.median for one in map(_changes.speed, pairs) if one]
+    drift = geometric_mean(speeds) if speeds else None
+    return Verdict(share, changes, regressions, doubts, faults, obstacle, drift)
+
+
+def _share(threshold: str | float) -> float:
+    try:
+        share = float(str(threshold).strip().removesuffix("%")) / 100
+    except ValueError:
+        share = math.nan
+    if not 0 <= share < math.inf:
+        raise BenchError(f"--threshold {threshold}: give a percentage, such as 5")
+    return share
+
+
+def _unmeasured(a: Summary, b: Summary) -> Iterator[Fault]:
+    """Report the workloads of run A that run B planned too, but never measured."""
+    lacking = set(b.manifest["scenario"]["workloads"]) - {one.workload for one in b.scenes}
+    yield from ((one.workload, Reason(MISSING)) for one in a.scenes if one.workload in lacking)
+
+
+def _faults(sides: Sequence[Side], gated: set[str], threshold: float) -> Iterator[Fault]:
+    scene = sides[0].scene
+    for before in filter(coverage.answers, scene.costs):
+        after = sides[1].scene.of(before.variant)
+        if after is None and sides[1].omits(before.variant, sides[0]):
+            continue
+        if fault := _fault(before, after, gated & {*_changes.metrics_of(scene)}, threshold):
+            yield before.variant, fault
+
+
+def _faults_at_other_rates(a: Summary, b: Summary, threshold: float) -> Iterator[Fault]:
+    """Report the messages that run B lost at rates that run A did not offer.
+
+    Without --rate, each run derives its rates from its own throughput. Such a rate is held against
+    A's next higher one; above A's highest, overload is no fault.
+    """
+    for scene in (one for one in b.scenes if one.load == "open"):
+        rates = sweep_of(a, scene.workload).rates
+        is_shared = any(one.rate == scene.rate for one in rates)
+        if not rates or is_shared or _changes.is_above_stated(b, scene):
+            continue
+        higher = [one for one in rates if (one.rate or 0) > (scene.rate or 0)]
+        for before in filter(coverage.answers, (higher or rates[-1:])[0].costs):
+            after = scene.of(before.variant)
+            if after is None or (after.is_overloaded and not higher):
+                continue
+            if loss := _lost_messages(before, after, threshold):
+                yield before.variant, loss
+
+
+def _fault(before: Costs, after: Costs | None, gated: set[str], threshold: float) -> Reason | None:
+    """Explain why a variant that worked in A has no trustworthy result in B; None if it has."""
+    if after is None:
+        return Reason(MISSING)
+    if not coverage.answers(after):
+        return Reason(BROKEN, (after.blocks_counted, after.blocks))
+    if after.blocks < min(intervals.BLOCKS_MIN, before.blocks):
+        return Reason(FEW_BLOCKS, (after.blocks,))
+    # Fail if more messages are rejected: a handler that rejects everything would otherwise look
+    # like a speed-up.
+    was, now = (one.rejected / max(1, one.offered) for one in (before, after))
+    if now > was + max(threshold, intervals.TIE_SHARE):
+        return Reason(_reasons.REJECTS, (now, was))
+    if loss := _lost_messages(before, after, threshold):
+        return loss
+    lost = sorted(
+        one for one in gated if _changes.figure(before, one) and not _changes.figure(after, one)
+    )
+    return Reason(NO_FIGURE[lost[0]]) if lost else None
+
+
+def _lost_messages(before: Costs, after: Costs, threshold: float) -> Reason | None:
+    """Return the failed or unfinished messages that A did not have, or had far fewer of."""
+    # The number that an overloaded variant gives up follows the machine's speed.
+    for name in LOSSES[:1] if before.is_overloaded else LOSSES:
+        was, now = (getattr(one, name) / max(1, one.offered) for one in (before, after))
+        if now > was + min(was, max(threshold, intervals.TIE_SHARE)):
+            return Reason(name, (getattr(after, name), now, getattr(before, name)))
+    return None

@@ -1,0 +1,65 @@
+"""A run that is short of time drops rounds and restarts, but no block. It runs in virtual time."""
+
+from collections import Counter, defaultdict
+from types import SimpleNamespace
+
+import pytest
+
+from ztransport_bench.plan import workloads
+from ztransport_bench.run import runner
+from ztransport_bench.run.calibration import Calibration
+from ztransport_bench.run.schedule import Schedule
+
+BRIEF = workloads.profile("brief").resolved({})
+RATES = {"cluster-echo": [2_000], "cluster-64k": [400], "cluster-publish": [2_000]}
+
+
+class SlowRun(runner._Run):
+    """`make bench` on a machine that needs `slowness` times as long to start and to connect."""
+
+    def __init__(self, slowness):
+        windows = []
+        record = SimpleNamespace(manifest={"seed": 1}, windows=windows, append=windows.append)
+        session = SimpleNamespace(restart=self._start, generation=0)
+        super().__init__(session, record, BRIEF, lambda _: None)
+        self.now, self.slowness, self.connected = 0.0, slowness, set()
+
+    def _start(self, generation):
+        self.now += 2 * self.slowness
+        self._session.generation, self.connected = generation, set()
+
+    def _prepared(self, part):
+        self.now += 3 * self.slowness
+        found = dict.fromkeys(part.workloads, Calibration(5e-4, {}, False, 0.0, least_rate=1e4))
+        return Schedule(part, found, RATES, 1)
+
+    def _window(self, place):
+        cell = place.cell
+        self.now += self._schedule.expected_s(cell)
+        self.now += 0.1 * self.slowness * ((cell.workload, cell.variant) not in self.connected)
+        self.connected.add((cell.workload, cell.variant))
+        facts = {"variant": cell.variant, "workload": cell.workload, "load": cell.load}
+        facts |= {"rate_asked": cell.rate, "generation": self._session.generation}
+        return facts | {"block": place.block, "round": place.round, "valid": True, "reasons": []}
+
+
+@pytest.mark.parametrize(
+    ("slowness", "drops_rounds", "generations"),
+    [(1, False, [6]), (2, True, [6]), (4, True, range(2, 6))],
+)
+def test_every_row_keeps_its_blocks_within_the_time_limit(
+    slowness, drops_rounds, generations, monkeypatch
+):
+    run = SlowRun(slowness)
+    monkeypatch.setattr(runner, "time", SimpleNamespace(monotonic=lambda: run.now))
+    run.measure()
+    assert run.now <= 150
+    rows, windows = defaultdict(list), run._record.windows
+    for one in (one for one in windows if one["variant"] != "reference"):
+        rows[one["workload"], one["load"]].append(one)
+    assert len(rows) == 9
+    for (workload, _), own in rows.items():
+        assert {one["block"] for one in own} == set(BRIEF.blocks_of(workload))
+        assert len(set(Counter((one["block"], one["round"]) for one in own).values())) == 1
+    assert len({one["generation"] for one in rows["cluster-json", "closed"]}) in generations
+    assert (len(windows) < len(list(run._schedule.places()))) == drops_rounds
