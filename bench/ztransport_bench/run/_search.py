@@ -152,7 +152,7 @@ class Search:
 
     def _rate(self, variant: str, windows: Sequence[Record], size: float) -> float:
         if not (own := [one for one in self._steps(windows) if one["variant"] == variant]):
-            return self._first[variant]
+            return self._first.get(variant) or min(self._first.values())  # it was skipped before
         last = _staircase.step(own[-1], self._manifest)
         return stepped(last.rate, self._seconds, size, has_passed=last.failure is None)
 
