@@ -11,6 +11,7 @@ import pytest
 
 import ztransport
 from tests.support.backends import Backend, every_backend, open_node
+from tests.support.waiting import until
 from ztransport.certs import Authority
 
 NAMES = ["127.0.0.1", "localhost"]
@@ -176,6 +177,33 @@ async def test_a_plaintext_peer_has_no_identity_and_cannot_claim_an_authenticate
         assert seen[1].dns == ("localhost",)
         with pytest.raises(backend.zt.IdentityNotAllowed):
             await thief.connect(server.address, pooled=False)
+
+
+@every_backend
+async def test_a_node_id_is_held_until_its_last_authenticated_connection_ends(
+    backend: Backend, tls: ztransport.TLSConfig
+) -> None:
+    async with (
+        open_node(backend, tls=tls, accept="permissive") as server,
+        open_node(backend, tls=tls, accept="permissive") as neighbour,
+        open_node(backend, None, node_id="broker", tls=tls) as broker,
+        open_node(backend, None, node_id="broker") as namesake,
+        open_node(backend, None, node_id="broker-2") as other,
+    ):
+        plain = [await node.connect(server.address, pooled=False) for node in (namesake,) * 3]
+        bystanders = [
+            await other.connect(server.address),
+            await namesake.connect(neighbour.address),
+        ]
+        holders = [await broker.connect(server.address, pooled=False) for _ in range(2)]
+        await until(lambda: not any(peer.is_up for peer in plain))
+        for left, holder in zip((2, 1), holders, strict=True):
+            with pytest.raises(backend.zt.IdentityNotAllowed):
+                await namesake.connect(server.address, pooled=False)
+            await holder.aclose()
+            await until(lambda count=left: len(server.peers) == count)
+        assert (await namesake.connect(server.address, pooled=False)).is_up
+        assert all(peer.is_up for peer in bystanders)
 
 
 @every_backend

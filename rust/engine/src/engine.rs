@@ -22,7 +22,7 @@ use crate::keys::{CallKey, ConnectionKey, InboundKey, NodeKey, PeerKey};
 use crate::members::{Member, MembershipSettings};
 use crate::node::{NodeSettings, NodeStatistics, PeerInfo, PeerStatistics};
 use crate::os::{IdleStrategy, Os, Owner, Reactor, System};
-use crate::peers::{DialOptions, Listening, Stage};
+use crate::peers::{DialOptions, Former, Listening, Stage};
 use crate::turn::Turn;
 use crate::value::Value;
 
@@ -220,7 +220,7 @@ impl<O: Os> Engine<O> {
     #[inline]
     pub fn peer_value(&mut self, peer: PeerKey) -> Option<&mut Value> {
         let Turn { peers, nodes, .. } = &mut self.turn;
-        (peers.value(peer)).or_else(|| nodes.value_of_ended_peer(peer))
+        (peers.value(peer)).or_else(|| nodes.events.value_of(Former::Peer(peer)))
     }
 
     /// Returns the connections of a node.
@@ -236,7 +236,8 @@ impl<O: Os> Engine<O> {
         let Turn {
             connections, nodes, ..
         } = &mut self.turn;
-        (connections.value(connection)).or_else(|| nodes.value_of_ended_connection(connection))
+        (connections.value(connection))
+            .or_else(|| nodes.events.value_of(Former::Connection(connection)))
     }
 
     /// Removes and returns all user data, for an application that is shutting the engine down.

@@ -85,6 +85,10 @@ pub const EARLY_REDIAL_NANOS_MIN: u64 = 250_000_000;
 /// How long a draining node that has finished its handlers waits for the requests and streams that
 /// it began during the drain.
 pub const LATE_CALL_NANOS: u64 = 1_000_000_000;
+/// With up to this many connections, every flush examines those of a draining node.
+pub(crate) const DRAIN_SCAN_CONNECTIONS_FREE: usize = 256;
+/// The pause between two such scans for each further connection: about ten times a scan's cost.
+pub(crate) const DRAIN_SCAN_NANOS_PER_CONNECTION: u64 = 2_000;
 /// How long a draining node waits for the response to its GOAWAY on a connection that has nothing
 /// to finish or deliver.
 pub const IDLE_GOAWAY_NANOS: u64 = 100_000_000;

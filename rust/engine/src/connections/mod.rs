@@ -172,6 +172,11 @@ impl<O: Os> Connections<O> {
         connections.filter(|conn| conn.phase != Phase::Lingering)
     }
 
+    /// Returns the number of sockets, those in a lingering close included.
+    pub(crate) fn count(&self) -> usize {
+        self.connections.len()
+    }
+
     pub(crate) fn sockets(&self) -> impl Iterator<Item = &O::Socket> {
         self.connections.iter().map(|(_, conn)| &conn.socket)
     }

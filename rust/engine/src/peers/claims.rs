@@ -1,6 +1,9 @@
 //! Verifies the node id and roles that a peer claims in its HELLO, before this side sends its own
 //! HELLO.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
 use ztransport_proto::table::Role;
 use ztransport_tls::ErrorKind;
 
@@ -10,6 +13,39 @@ use crate::error::{Failure, FailureKind};
 use crate::keys::ConnectionKey;
 use crate::node::{Accept, NodeSettings};
 use crate::os::Os;
+
+/// A node id, and whether the peer that claims it is authenticated.
+type Claim = (Arc<str>, bool);
+
+/// The node ids that a node's established inbound connections claim, indexed so that admitting one
+/// more costs the same however many there are.
+#[derive(Default)]
+pub(super) struct Claims {
+    claimants: BTreeSet<(Claim, ConnectionKey)>,
+    by_connection: BTreeMap<ConnectionKey, Claim>,
+}
+
+impl Claims {
+    fn insert(&mut self, connection: ConnectionKey, claim: Claim) {
+        self.claimants.insert((claim.clone(), connection));
+        self.by_connection.insert(connection, claim);
+    }
+
+    pub(super) fn remove(&mut self, connection: ConnectionKey) {
+        if let Some(claim) = self.by_connection.remove(&connection) {
+            self.claimants.remove(&(claim, connection));
+        }
+    }
+
+    /// Returns the connections with this claim. One that has just closed is listed until its end
+    /// has been handled.
+    fn connections(&self, claim: Claim) -> impl Iterator<Item = ConnectionKey> {
+        let from = self
+            .claimants
+            .range((claim.clone(), ConnectionKey::default())..);
+        from.map_while(move |(other, connection)| (*other == claim).then_some(*connection))
+    }
+}
 
 /// Checks that the peer on a connection may use the node id and roles that its HELLO claims.
 pub(crate) fn check_claim<O: Os>(
@@ -30,7 +66,7 @@ pub(crate) fn check_claim<O: Os>(
         conn.identity().check_claim(node_id, &hello.roles)?;
     }
     match conn.role == Role::Acceptor && !conn.identity().is_authenticated() {
-        true => check_not_held(connections, conn, node_id),
+        true => check_not_held(connections, &node.claims, node_id),
         false => Ok(()),
     }
 }
@@ -40,13 +76,11 @@ pub(crate) fn check_claim<O: Os>(
 /// itself still dial in plaintext.
 fn check_not_held<O: Os>(
     connections: &Connections<O>,
-    conn: &Connection<O>,
+    claims: &Claims,
     node_id: &str,
 ) -> Result<(), Failure> {
-    let holds = |other: &Connection<O>| {
-        is_inbound_as(other, conn.node, node_id) && other.identity().is_authenticated()
-    };
-    if !connections.iter().any(holds) {
+    let mut holders = claims.connections((node_id.into(), true));
+    if !holders.any(|holder| connections.get(holder).is_some()) {
         return Ok(());
     }
     let cause = format!(
@@ -58,28 +92,38 @@ fn check_not_held<O: Os>(
     ))
 }
 
-/// If `connection` is authenticated, gracefully shuts down the unauthenticated inbound connections
-/// that claim the same node id. This applies only to listeners that accept both TLS and plaintext.
-pub(crate) fn displace_unauthenticated<O: Os>(
+/// Records the node id that a newly established inbound connection claims. If it is authenticated,
+/// and its listener accepts both TLS and plaintext, the unauthenticated inbound connections that
+/// claim the same id are shut down gracefully.
+pub(crate) fn record_claim<O: Os>(
     connections: &mut Connections<O>,
-    nodes: &Nodes<O>,
+    nodes: &mut Nodes<O>,
     connection: ConnectionKey,
 ) {
-    let Some(conn) = connections.get(connection) else {
+    let conn = connections.get(connection);
+    let Some(conn) = conn.filter(|conn| conn.role == Role::Acceptor) else {
         return;
     };
-    let is_match = conn.role == Role::Acceptor && conn.identity().is_authenticated();
-    let accepts = nodes.get(conn.node).map(|node| node.settings.accepts());
-    let (true, Some(Accept::Permissive), Some(hello)) = (is_match, accepts, conn.hello()) else {
+    let hello = conn.hello().filter(|hello| !hello.node_id.is_empty());
+    let (Some(node), Some(hello)) = (nodes.get_mut(conn.node), hello) else {
         return;
     };
-    let displaced = |other: &&Connection<O>| {
-        !other.identity().is_authenticated() && is_inbound_as(other, conn.node, &hello.node_id)
-    };
-    let found = connections.iter().filter(displaced);
-    let found: Vec<ConnectionKey> = found.map(|other| other.key).collect();
+    let node_id: Arc<str> = hello.node_id.as_str().into();
+    let is_authenticated = conn.identity().is_authenticated();
+    (node.claims).insert(connection, (Arc::clone(&node_id), is_authenticated));
+    if is_authenticated && node.settings.accepts() == Accept::Permissive {
+        displace_unauthenticated(connections, &mut node.claims, node_id);
+    }
+}
+
+fn displace_unauthenticated<O: Os>(
+    connections: &mut Connections<O>,
+    claims: &mut Claims,
+    node_id: Arc<str>,
+) {
     let text = "another peer has authenticated with this node id";
-    for other in found {
+    for other in claims.connections((node_id, false)).collect::<Vec<_>>() {
+        claims.remove(other);
         let failure = not_allowed(text.to_owned(), "let it dial with TLS");
         connections.shut_down(other, Graceful::Displaced(failure));
     }
@@ -97,12 +141,6 @@ fn check_plaintext_allowed(settings: &NodeSettings, node_id: &str) -> Result<(),
         )),
         _ => Ok(()),
     }
-}
-
-fn is_inbound_as<O: Os>(conn: &Connection<O>, node: u32, node_id: &str) -> bool {
-    let is_in = conn.is_established && conn.node == node && conn.role == Role::Acceptor;
-    let claims = || conn.hello().is_some_and(|hello| hello.node_id == node_id);
-    is_in && !node_id.is_empty() && claims()
 }
 
 fn not_allowed(cause: String, remedy: &'static str) -> Failure {

@@ -42,6 +42,10 @@ pub(crate) struct Drain {
     pub(crate) serves_nothing: bool,
     /// In `Stage::Confirming`, the time from which idle connections are no longer waited for.
     pub(crate) idle_until: Option<Time>,
+    /// The time before which a flush does not examine the node's connections again.
+    pub(crate) next_scan_at: Option<Time>,
+    /// Whether a flush has left that scan to a timer.
+    pub(crate) is_scan_deferred: bool,
 }
 
 impl Drain {

@@ -47,6 +47,10 @@ impl Handshakes {
         self.all.connections.len()
     }
 
+    pub(super) fn connections(&self) -> impl Iterator<Item = ConnectionKey> {
+        self.all.connections.iter().map(|(_, key)| *key)
+    }
+
     pub(super) fn begin(&mut self, key: ConnectionKey, source: Option<IpAddr>, now: Time) {
         self.all.insert(key, now);
         if let Some(source) = source {

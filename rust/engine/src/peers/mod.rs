@@ -6,6 +6,7 @@ mod accept;
 mod claims;
 mod dial;
 mod drain;
+mod events;
 mod handshakes;
 mod listening;
 mod names;
@@ -19,9 +20,10 @@ use ztransport_proto::event::Body;
 use ztransport_proto::fault::Retry;
 use ztransport_proto::limits::METADATA_BYTES_INITIAL;
 
-pub(crate) use claims::{check_claim, displace_unauthenticated};
+pub(crate) use claims::{check_claim, record_claim};
 pub use dial::{DialOptions, Protocol};
 pub(crate) use drain::{Drain, Stage};
+pub(crate) use events::Former;
 pub use listening::Listening;
 pub(crate) use nodes::Nodes;
 

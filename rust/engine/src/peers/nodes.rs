@@ -1,6 +1,6 @@
 //! Nodes with their listeners and counters.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -12,7 +12,9 @@ use ztransport_proto::statistics::Statistics as ProtocolStatistics;
 use ztransport_proto::table::Role;
 use ztransport_tls::{self as tls, Alpn};
 
+use super::claims::Claims;
 use super::drain::{Drain, Stage};
+use super::events::Events;
 use super::handshakes::Handshakes;
 use super::listening::Listening;
 use super::names::Names;
@@ -43,6 +45,7 @@ pub(crate) struct Node {
     /// The accepted connections that this node has told their dialers to replace.
     replaced: BTreeSet<ConnectionKey>,
     pub(super) handshakes: Handshakes,
+    pub(super) claims: Claims,
     pub(crate) counters: Counters,
     /// Opaque data that the application has attached to this node.
     pub(crate) value: Value,
@@ -82,7 +85,7 @@ pub(crate) struct Nodes<O: Os> {
     pub(super) listeners: Slab<Listener<O>>,
     /// The number of nodes whose graceful shutdown (drain) is in progress.
     pub(crate) draining: usize,
-    pub(crate) events: VecDeque<(PeerKey, NodeKey, PeerEvent)>,
+    pub(crate) events: Events,
 }
 
 impl<O: Os> Nodes<O> {
@@ -91,7 +94,7 @@ impl<O: Os> Nodes<O> {
             nodes: Slab::new(),
             listeners: Slab::new(),
             draining: 0,
-            events: VecDeque::new(),
+            events: Events::default(),
         }
     }
 
@@ -144,6 +147,11 @@ impl<O: Os> Nodes<O> {
         (self.get(slot)).is_some_and(|node| node.drain.excused_on(connection).next().is_some())
     }
 
+    /// Returns a node's accepted connections that are not established yet.
+    pub(crate) fn handshaking(&self, slot: u32) -> Vec<ConnectionKey> {
+        (self.get(slot)).map_or_else(Vec::new, |node| node.handshakes.connections().collect())
+    }
+
     /// Records that an accepted connection is about to get a successor.
     pub(crate) fn note_replaced(&mut self, slot: u32, connection: ConnectionKey) {
         if let Some(node) = self.get_mut(slot) {
@@ -162,30 +170,12 @@ impl<O: Os> Nodes<O> {
     /// is `PeerKey::default()`.
     pub(crate) fn push_event(&mut self, node: u32, peer: PeerKey, event: PeerEvent) {
         let node = self.key_of(node);
-        self.events.push_back((peer, node, event));
-    }
-
-    /// Returns the user data of a removed peer whose final event is still queued.
-    pub(crate) fn value_of_ended_peer(&mut self, key: PeerKey) -> Option<&mut Value> {
-        let is_match = |peer: PeerKey, event: &PeerEvent| {
-            peer == key && !matches!(event, PeerEvent::Ended { .. })
-        };
-        let events = self.events.iter_mut();
-        let mut own = events.filter(|(peer, _, event)| is_match(*peer, event));
-        own.find_map(|(_, _, event)| event.value())
-    }
-
-    /// Returns the user data of a closed connection whose `Ended` event is still queued.
-    pub(crate) fn value_of_ended_connection(&mut self, key: ConnectionKey) -> Option<&mut Value> {
-        let is_match = |event: &PeerEvent| matches!(event, PeerEvent::Ended { connection, .. } if *connection == key);
-        let mut events = self.events.iter_mut();
-        events.find(|(_, _, event)| is_match(event))?.2.value()
+        self.events.push(peer, node, event);
     }
 
     /// Removes and returns the user data of all nodes and of all queued events.
     pub(crate) fn take_values(&mut self) -> impl Iterator<Item = Value> {
-        let events = self.events.drain(..);
-        let queued = events.filter_map(|(_, _, mut event)| event.value().map(std::mem::take));
+        let queued = self.events.take_values();
         let kept = self.nodes.iter_mut();
         queued.chain(kept.map(|(_, node)| std::mem::take(&mut node.value)))
     }
@@ -386,6 +376,7 @@ impl<O: Os> Nodes<O> {
         if ended.role == Role::Acceptor {
             node.accepted_open -= 1;
             node.replaced.remove(&ended.connection);
+            node.claims.remove(ended.connection);
             if !ended.is_established {
                 node.handshakes.end(ended.connection, ended.source, None);
             }
@@ -440,6 +431,7 @@ impl Node {
             accepted_open: 0,
             replaced: BTreeSet::new(),
             handshakes: Handshakes::default(),
+            claims: Claims::default(),
             counters: Counters::default(),
             value: Value::default(),
         }

@@ -9,7 +9,7 @@ use crate::error::{Failure, FailureKind};
 use crate::keys::ConnectionKey;
 use crate::members::GOSSIP_SUBJECT;
 use crate::os::Os;
-use crate::peers::{check_claim, displace_unauthenticated};
+use crate::peers::{check_claim, record_claim};
 
 impl<O: Os> Turn<O> {
     /// Labels a batch with its peer and node, and handles the events that concern the engine:
@@ -92,7 +92,7 @@ impl<O: Os> Turn<O> {
             return connections.close(connection, Close::Lost(failure));
         };
         connections.establish(connection, peer);
-        displace_unauthenticated(connections, nodes, connection);
+        record_claim(connections, nodes, connection);
         if dialled.is_some() {
             self.peers.up(connections, peer, connection);
             self.members.peer_up(connections, &self.peers, node, peer);

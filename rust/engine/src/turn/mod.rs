@@ -184,7 +184,7 @@ impl<O: Os> Turn<O> {
         self.connections.flush_all();
         self.settle();
         if self.nodes.draining > 0 {
-            self.check_drained();
+            self.check_drained_if_due();
         }
         self.connections.flush_all();
         if !self.connections.reactor.is_in_turn() {
@@ -208,17 +208,14 @@ impl<O: Os> Turn<O> {
     }
 
     pub(crate) fn take_peer_events(&mut self, batch: &mut Batch) -> bool {
-        let Some((peer, node, event)) = self.nodes.events.pop_front() else {
+        let events = &mut self.nodes.events;
+        let Some(origin) = events.next_origin() else {
             return false;
         };
-        (batch.peer, batch.node) = (peer, node);
-        batch.peer_events.push(event);
-        // Node events such as `Drained` all have the default peer key, so compare the node too.
-        while let Some((next, owner, _)) = self.nodes.events.front()
-            && (*next, *owner) == (peer, node)
-            && let Some((_, _, event)) = self.nodes.events.pop_front()
-        {
-            batch.peer_events.push(event);
+        (batch.peer, batch.node) = origin;
+        // Node events such as `Drained` all have the default peer key, so the node is compared too.
+        while events.next_origin() == Some(origin) {
+            batch.peer_events.extend(events.pop());
         }
         true
     }

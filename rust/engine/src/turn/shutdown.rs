@@ -7,7 +7,8 @@
 //! The connections do not close one by one as they become idle, because a request that is still
 //! running for one peer may need another. Instead, every flush derives the node's [`Stage`] from
 //! the work that is left. When there is none, all connections close together, and the application
-//! gets `PeerEvent::Drained`.
+//! gets `PeerEvent::Drained`. Deriving the stage examines every connection, so with many of them
+//! only some flushes do it.
 //!
 //! A peer's response to GOAWAY proves that no call of its own is under way. If such a call could
 //! not be served anyway, or the peer has only ever gossiped, its connection is *idle*, unless it has
@@ -28,7 +29,10 @@ use crate::batch::{Batch, PeerEvent};
 use crate::connections::{Close, Connection, Graceful, Usage};
 use crate::error::{Failure, FailureKind};
 use crate::keys::{ConnectionKey, NodeKey, PeerKey};
-use crate::limits::{IDLE_GOAWAY_NANOS, LATE_CALL_NANOS};
+use crate::limits::{
+    DRAIN_SCAN_CONNECTIONS_FREE, DRAIN_SCAN_NANOS_PER_CONNECTION, IDLE_GOAWAY_NANOS,
+    LATE_CALL_NANOS,
+};
 use crate::os::{Os, Owner};
 use crate::peers::{Drain, Stage, down};
 use crate::value::Value;
@@ -81,22 +85,53 @@ impl<O: Os> Turn<O> {
 
     /// Advances the drain of each draining node, and reports `Drained` once its connections have
     /// closed.
-    pub(super) fn check_drained(&mut self) {
+    fn check_drained(&mut self) {
         for slot in self.nodes.draining_slots() {
-            let stage = self.stage_due(slot);
-            if stage != self.nodes.stage(slot) {
-                self.enter(slot, stage);
-            }
-            let now = self.connections.reactor.now();
-            let late_until = &mut self.nodes.drain(slot).late_until;
-            if late_until.take_if(|end| *end <= now).is_some() {
-                self.abort_late_calls(slot);
-            }
-            if stage == Stage::Confirming && self.is_confirmed(slot) && !self.await_unsent(slot) {
-                self.enter(slot, Stage::Closing);
-            }
-            self.close_unneeded(slot);
+            self.advance_drain(slot);
         }
+    }
+
+    /// Like [`Turn::check_drained`], for a flush.
+    pub(super) fn check_drained_if_due(&mut self) {
+        for slot in self.nodes.draining_slots() {
+            // The stage of a drain that is held follows without a scan.
+            if self.nodes.drain(slot).is_held || self.take_scan(slot) {
+                self.advance_drain(slot);
+            }
+        }
+    }
+
+    /// Whether a draining node's connections may be examined now. If not, a timer prompts another
+    /// flush. The pause grows with their number, so that scans take a bounded share of the time.
+    fn take_scan(&mut self, slot: u32) -> bool {
+        let count = (self.connections.count()).saturating_sub(DRAIN_SCAN_CONNECTIONS_FREE) as u64;
+        let (reactor, drain) = (&mut self.connections.reactor, self.nodes.drain(slot));
+        let now = reactor.now();
+        if let Some(at) = drain.next_scan_at.filter(|at| *at > now) {
+            if !std::mem::replace(&mut drain.is_scan_deferred, true) {
+                reactor.schedule(at, Owner::Wake);
+            }
+            return false;
+        }
+        drain.next_scan_at = Some(now.after_nanos(count * DRAIN_SCAN_NANOS_PER_CONNECTION));
+        drain.is_scan_deferred = false;
+        true
+    }
+
+    fn advance_drain(&mut self, slot: u32) {
+        let stage = self.stage_due(slot);
+        if stage != self.nodes.stage(slot) {
+            self.enter(slot, stage);
+        }
+        let now = self.connections.reactor.now();
+        let late_until = &mut self.nodes.drain(slot).late_until;
+        if late_until.take_if(|end| *end <= now).is_some() {
+            self.abort_late_calls(slot);
+        }
+        if stage == Stage::Confirming && self.is_confirmed(slot) && !self.await_unsent(slot) {
+            self.enter(slot, Stage::Closing);
+        }
+        self.close_unneeded(slot);
     }
 
     /// Returns the stage that fits a draining node's remaining work.
@@ -254,12 +289,14 @@ impl<O: Os> Turn<O> {
     /// others. One with an excused call closes itself after that call.
     fn close_unneeded(&mut self, slot: u32) {
         let is_over = self.nodes.stage(slot) == Stage::Closing;
-        for connection in self.connections.of_node(slot) {
-            let conn = self.connections.get(connection);
-            let is_new = conn.is_some_and(|it| it.role == Role::Acceptor && !it.is_established);
+        let unneeded = match is_over {
+            true => self.connections.of_node(slot),
+            false => self.nodes.handshaking(slot),
+        };
+        for connection in unneeded {
             if is_over && self.nodes.is_excused(slot, connection) {
                 self.connections.shut_down(connection, Graceful::Drained);
-            } else if is_over || is_new {
+            } else {
                 let failure = Failure::new(FailureKind::ShuttingDown, "this node was drained");
                 (self.connections).close(connection, Close::Finished(Some(failure)));
             }
