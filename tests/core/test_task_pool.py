@@ -21,6 +21,7 @@ from tests.support.backends import (
     pair,
 )
 from tests.support.threads import IS_FREE_THREADED
+from tests.support.waiting import until
 from ztransport._backends import asyncio as on_asyncio
 from ztransport._backends import reuse
 from ztransport._backends import trio as on_trio
@@ -32,6 +33,11 @@ asyncio_backends = pytest.mark.parametrize(
 
 CALLER = contextvars.ContextVar("caller", default=b"nobody")
 BURST = [b"%d" % number for number in range(300)]
+SUBJECTS = itertools.count()
+
+
+def is_reused(backend):
+    return not is_safe_mode() and (backend.name == "trio" or not IS_FREE_THREADED)
 
 
 @pytest.fixture
@@ -69,12 +75,11 @@ def test_a_burst_of_short_handlers_runs_in_order_in_few_tasks(backend, spawned):
 
     backend.run(main)
     assert seen == BURST
-    is_reused = not is_safe_mode() and (backend.name == "trio" or not IS_FREE_THREADED)
-    assert (len(spawned) < len(BURST) / 10) if is_reused else (len(spawned) >= len(BURST))
+    assert len(spawned) < len(BURST) / 10 if is_reused(backend) else len(spawned) >= len(BURST)
 
 
-@every_backend
-async def test_handlers_that_wait_for_each_other_all_run(backend):
+async def meet_in_handlers(backend, server, peer):
+    """Make a burst of requests whose handlers all wait for the last one."""
     arrived, all_arrived = [], backend.Event()
 
     async def meet(message):
@@ -84,9 +89,100 @@ async def test_handlers_that_wait_for_each_other_all_run(backend):
         await all_arrived.wait()
         return message.payload
 
+    subject = f"meet-{next(SUBJECTS)}"
+    server.handle(subject, meet)
+    assert await peer.request_many(subject, BURST) == BURST
+
+
+def pooled_tasks(server):
+    loop = server._current_worker.__self__
+    workers = loop._workers if isinstance(loop, on_trio.Loop) else loop._tasks
+    return sum(worker is not None for worker in workers.values())
+
+
+@every_backend
+async def test_handlers_that_wait_for_each_other_all_run(backend):
     async with pair(backend) as (server, peer):
-        server.handle("meet", meet)
-        assert await peer.request_many("meet", BURST) == BURST
+        await meet_in_handlers(backend, server, peer)
+
+
+@pytest.mark.slow
+@every_backend
+async def test_the_tasks_of_a_burst_wait_for_the_next_one_and_then_end(backend):
+    if not is_reused(backend):
+        pytest.skip("no task is reused")
+    async with pair(backend) as (server, peer):
+        await meet_in_handlers(backend, server, peer)
+        assert pooled_tasks(server) > len(BURST) / 2
+        await until(lambda: pooled_tasks(server) == 0)
+        await meet_in_handlers(backend, server, peer)
+
+
+@pytest.mark.slow
+@every_backend
+async def test_a_trickle_of_requests_does_not_keep_the_tasks_of_a_burst(backend):
+    async def echo(message):
+        return message.payload
+
+    async with pair(backend) as (server, peer):
+        server.handle("echo", echo)
+        await meet_in_handlers(backend, server, peer)
+        while pooled_tasks(server) > 1:
+            assert await peer.request("echo", b"x") == b"x"
+
+
+@asyncio_backends
+async def test_tasks_are_not_watched_while_every_handler_prevents_their_reuse(
+    backend, spawned, monkeypatch
+):
+    if not is_reused(backend):
+        pytest.skip("no task is reused")
+    watched, validated = itertools.count(), reuse.validated
+    monkeypatch.setattr(reuse, "validated", lambda watch: (next(watched), validated(watch))[1])
+
+    async def swap(message):
+        before = CALLER.get()
+        if message.payload:
+            CALLER.set(message.payload)
+        return before
+
+    CALLER.set(b"opener")
+    async with pair(backend) as (server, peer):
+        server.handle("swap", swap)
+        assert await peer.request_many("swap", BURST) == [b"opener"] * len(BURST)
+        assert next(watched) < len(BURST) / 10
+        spawned.clear()
+        for _ in BURST:
+            assert await peer.request("swap", b"") == b"opener"
+        assert len(spawned) < len(BURST) / 4
+
+
+@asyncio_backends
+@pytest.mark.parametrize("change", ["reference", "name", "attribute", "callback"])
+async def test_a_task_that_is_changed_while_it_is_idle_runs_no_further_handler(backend, change):
+    kept, marked = [], set()
+    changes = {
+        "reference": kept.append,
+        "name": lambda task: task.set_name("changed"),
+        "attribute": lambda task: setattr(task, "user", "ann"),
+        "callback": lambda task: task.add_done_callback(id),
+    }
+
+    async def name(_):
+        return asyncio.current_task().get_name().encode()
+
+    def change_idle_tasks():
+        for task in asyncio.all_tasks():
+            if task.get_coro().__qualname__ == "Loop._work":
+                changes[change](task)
+                marked.add(task.get_name().encode())
+
+    async with pair(backend) as (server, peer):
+        server.handle("name", name)
+        await meet_in_handlers(backend, server, peer)
+        change_idle_tasks()
+        assert bool(marked) == is_reused(backend)
+        assert marked.isdisjoint(await peer.request_many("name", BURST))
 
 
 @every_backend

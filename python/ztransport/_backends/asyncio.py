@@ -8,12 +8,14 @@ import functools
 import math
 import socket
 from concurrent.futures import Future
+from gc import get_referents
+from sys import getrefcount
 from typing import TYPE_CHECKING, Any, Final, TypeVar
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, getweakrefcount
 
 from ztransport._backends import resolver as _names
 from ztransport._backends.awaiting import with_awaiters
-from ztransport._backends.reuse import NO_REUSE, AsyncioWatch, validated
+from ztransport._backends.reuse import AsyncioReuse
 from ztransport._backends.safe_mode import is_safe_mode
 from ztransport._backends.threads import start_thread
 from ztransport._errors import ConfigurationError
@@ -234,7 +236,7 @@ class Loop:
     """The engine of one asyncio loop and the tasks it has started, shared by all its nodes."""
 
     def __init__(self, idle: IdleStrategy) -> None:
-        self._is_safe_mode = is_safe_mode()
+        self._reuse = AsyncioReuse(is_enabled=not is_safe_mode())
         self._loop = asyncio.get_running_loop()
         self.log = Log(functools.partial(self._loop.call_later, INTERVAL_SECONDS))
         backend = Backend.asyncio(
@@ -253,6 +255,8 @@ class Loop:
         self.users = 0
         self._is_turn_scheduled = False
         self._tasks: dict[asyncio.Task[None], Worker | None] = {}
+        # One object, because adding and removing a bound method as a callback takes twice as long.
+        self._forget = functools.partial(_forget, self._tasks)
         self._loop.add_reader(self.engine.fileno(), self._turn)
 
     # Entering and leaving are methods, not an `asynccontextmanager`. At shutdown, asyncio closes
@@ -352,7 +356,10 @@ class Loop:
         self._start(_names.resolve_for_engine(peer_ref, functools.partial(look_up, host, port)))
 
     def _start(self, coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        return self._keep(self._loop.create_task(coroutine), None)
+        task = self._loop.create_task(coroutine)
+        self._tasks[task] = None
+        task.add_done_callback(self._forget)
+        return task
 
     def _spawn(self, worker: Worker, context: Context | None) -> None:
         coroutine = self._work(worker)
@@ -365,57 +372,71 @@ class Loop:
                 # A task factory from before Python 3.11 takes no context, and copies the current
                 # one.
                 task = context.run(self._loop.create_task, coroutine)
-        self._keep(task, worker)
-
-    def _keep(self, task: asyncio.Task[None], worker: Worker | None) -> asyncio.Task[None]:
         self._tasks[task] = worker
         task.add_done_callback(self._forget)
-        return task
 
-    def _forget(self, task: asyncio.Task[None]) -> None:
-        # A task that is cancelled before its first step never runs the `finally` of `_work`.
-        if (worker := self._tasks.pop(task, None)) is not None:
-            worker.end()
-
-    async def _work(self, worker: Worker) -> None:
+    async def _work(self, worker: Worker) -> None:  # noqa: C901 - the hot path, in one frame
         """Run handlers in one pooled task, for as long as the task may be reused.
 
         Cancelling a request cancels this task, and the pool creates another when it needs one.
         """
-        task = _current_task()
+        task = asyncio.current_task(self._loop)  # Without the loop, Python 3.11 calls `getpid`.
+        assert task is not None
         self._tasks[task] = worker  # An eager task gets here before `_spawn` has recorded it.
         # From here on, the `finally` below cleans up. Removing the done callback saves running it
         # in a later loop iteration.
         task.remove_done_callback(self._forget)
         try:
-            job = worker.start(task.cancel)
-            watch = NO_REUSE if self._is_safe_mode else validated(AsyncioWatch(task))
-            watch.begin()
-            while job is not None:
-                try:
-                    result = await job[0](job[1])
-                except asyncio.CancelledError as error:
-                    if task.cancelling():
+            reuse, factory = self._reuse, self._loop.get_task_factory
+            step: Any = worker.start(task.cancel)  # A handler call, or a waiter while idle.
+            if is_watched := reuse.should_watch(task):
+                strong, weak, held = getrefcount(task), getweakrefcount(task), get_referents(task)
+            while step is not None:
+                if is_idle := type(step) is Waiter:
+                    try:
+                        await step.future  # This is faster than awaiting the waiter.
+                    except asyncio.CancelledError:
+                        step.cancel()
                         raise
-                    # The task itself was not cancelled, but something that the handler awaited was.
-                    worker.fail(error)
-                except Exception as error:
-                    worker.fail(error)
                 else:
-                    worker.finish(result)
-                following = worker.next() if watch.is_untouched() else None
-                if isinstance(following, Waiter):
-                    job = result = None
-                    await following
-                    following = worker.woken() if watch.is_untouched() else None
-                job = following
+                    try:
+                        result = await step[0](step[1])
+                    except (Exception, asyncio.CancelledError) as error:
+                        # Unless this task was cancelled, something that the handler awaited was.
+                        if isinstance(error, asyncio.CancelledError) and task.cancelling():
+                            raise
+                        worker.fail(error)
+                    else:
+                        worker.finish(result)
+                        del result
+                if not is_watched:
+                    return
+                # This is `AsyncioWatch.is_untouched`.
+                if (
+                    getrefcount(task) != strong
+                    or getweakrefcount(task) != weak
+                    or get_referents(task) != held
+                    or task.cancelling()
+                    or factory() is not None
+                ):
+                    step = None
+                else:
+                    step = worker.woken() if is_idle else worker.next()
+                if not is_idle:
+                    reuse.misses = reuse.misses + 1 if step is None else 0
         finally:
             self._tasks.pop(task, None)
             worker.end()
             # Break a reference cycle: a cancelled task holds its exception, which holds this frame
             # and so the handler's message.
             del task
-            watch = NO_REUSE
+            held = []
+
+
+def _forget(tasks: dict[asyncio.Task[None], Worker | None], task: asyncio.Task[None]) -> None:
+    # A task that is cancelled before its first step never runs the `finally` of `Loop._work`.
+    if (worker := tasks.pop(task, None)) is not None:
+        worker.end()
 
 
 def _current_task() -> asyncio.Task[Any]:

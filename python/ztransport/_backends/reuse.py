@@ -31,6 +31,9 @@ if TYPE_CHECKING:
 
 _IS_CPYTHON: Final = sys.implementation.name == "cpython"
 
+_MISSES_MAX: Final = 8
+_TASKS_PER_PROBE: Final = 64
+
 _is_watchable: dict[type, bool] = {}
 """For each task class, whether a self-test has shown that `Watch` detects every kind of change to
 such a task.
@@ -62,7 +65,11 @@ NO_REUSE: Final = Watch()
 
 
 class AsyncioWatch(Watch):
-    """Watches an asyncio task, whose referents include its callbacks, name and attributes."""
+    """Watches an asyncio task, whose referents include its callbacks, name and attributes.
+
+    This class serves the self-test. `asyncio.Loop._work` makes the same check inline, because two
+    method calls would add 4 % to the cost of a request whose handler waits.
+    """
 
     __slots__ = ("_factory", "_referents", "_strong", "_task", "_weak")
 
@@ -102,6 +109,31 @@ class AsyncioWatch(Watch):
         self._task.trial = True  # type: ignore[attr-defined]
         yield
         del self._task.trial  # type: ignore[attr-defined]
+
+
+class AsyncioReuse:
+    """Decides which new asyncio tasks are watched. The others run a single handler.
+
+    Watching costs nearly as much as creating a task, and is wasted if the task cannot be reused, as
+    after every handler that sets a context variable. So after `_MISSES_MAX` such tasks in a row,
+    only one in `_TASKS_PER_PROBE` is watched, until one can be reused again.
+    """
+
+    __slots__ = ("_is_enabled", "_unwatched", "misses")
+
+    def __init__(self, *, is_enabled: bool) -> None:
+        self._is_enabled = is_enabled
+        self._unwatched = 0
+        self.misses = 0
+        """How many handlers in a row have ended a watched task."""
+
+    def should_watch(self, task: asyncio.Task[Any]) -> bool:
+        """Whether to watch a new task, so that it may run further handlers."""
+        if self.misses >= _MISSES_MAX:
+            self._unwatched += 1
+            if self._unwatched % _TASKS_PER_PROBE:
+                return False
+        return self._is_enabled and validated(AsyncioWatch(task)) is not NO_REUSE
 
 
 class TrioWatch(Watch):

@@ -93,7 +93,8 @@ impl CallQueue {
     fn take(&self, py: Python<'_>) -> PyResult<Option<Call>> {
         let pop = |core: &mut Core| {
             let call = core.pop_call(&mut self.state.lock())?;
-            let is_wanted = (call.key()).is_none_or(|key| core.workers().for_threads.remove(&key));
+            let is_wanted =
+                (call.key()).is_none_or(|key| core.workers().for_threads.remove(key).is_some());
             Some((call, is_wanted))
         };
         while let Some((call, is_wanted)) = self.engine.get().with(py, pop)? {

@@ -32,8 +32,7 @@ POLL_S = 0.25
 SAMPLE_S = 0.02
 WARM_UP_SOCKETS = 2_000
 PARTIAL_CLIENT_HELLO = bytes((22, 3, 1, 2))
-# A node keeps up to this many idle tasks for its next async handlers, so that many extra tasks
-# after an attack are not a leak.
+# A node keeps the idle tasks that its current load needs, so a few extra ones are not a leak.
 IDLE_TASKS_MAX = 64
 
 

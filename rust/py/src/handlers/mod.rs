@@ -2,8 +2,10 @@
 //! subscriptions.
 
 pub(crate) mod backlog;
+pub(crate) mod by_connection;
 pub(crate) mod drain;
 pub(crate) mod early;
+mod idle;
 pub(crate) mod inbox;
 pub(crate) mod message;
 pub(crate) mod outcome;

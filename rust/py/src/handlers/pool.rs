@@ -8,10 +8,9 @@
 //! a handler has changed it or kept a reference to it (`ztransport._backends.reuse`). After a
 //! handler that sets a context variable, a Trio task gets a new context and an asyncio task ends.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use foldhash::{HashMap, HashSet};
 use pyo3::prelude::*;
 use slab::Slab;
 use ztransport_engine::limits::TURN_TASKS_MAX;
@@ -21,16 +20,16 @@ use ztransport_proto::time::Time;
 
 use crate::faults::Fault;
 use crate::handlers::backlog::{Backlog, Delayed};
+use crate::handlers::by_connection::ByConnection;
+use crate::handlers::idle::IdleTasks;
 use crate::handlers::message::Message;
 use crate::handlers::workers::{
     Expected, Job, JobKey, PendingJob, Worker, cancelled_fault, overloaded_fault, stopped_fault,
 };
 use crate::routing::routes::Handler;
 use crate::runtime::Key;
-use crate::runtime::core::{Core, Engine, Waiter};
+use crate::runtime::core::{Core, Engine};
 
-/// The maximum number of idle handler tasks that a node keeps for reuse.
-const WORKERS_IDLE_MAX: usize = 64;
 /// The maximum number of busy handler tasks per engine, not counting the scheduler's spare ones.
 const WORKERS_MAX: usize = 65_536;
 /// The maximum number of stream handlers that keep running after their peer is gone. Beyond it, the
@@ -47,13 +46,12 @@ pub(crate) struct Workers {
     /// All tasks, by `Worker::slot`.
     tasks: Slab<Py<Worker>>,
     /// The task that runs the handler of each request or stream, so that it can be cancelled.
-    running: HashMap<JobKey, Py<Worker>>,
-    /// The idle tasks of each node, with the tokens that wake them.
-    idle: BTreeMap<NodeKey, Vec<(u64, Py<Worker>)>>,
+    running: ByConnection<Py<Worker>>,
+    pub(super) idle: IdleTasks,
     /// The keys of the calls in `scheduler` and `backlog` that have not been cancelled.
-    wanted: HashSet<JobKey>,
+    wanted: ByConnection<()>,
     /// The keys of the requests that are queued for a handler thread and have not been cancelled.
-    pub(crate) for_threads: HashSet<JobKey>,
+    pub(crate) for_threads: ByConnection<()>,
     /// The nodes that have paused requests in the queue of their handler threads.
     pub(crate) paused_for_threads: BTreeSet<NodeKey>,
     /// Tasks to cancel at the end of the loop iteration, each only if it still runs the handler
@@ -73,10 +71,10 @@ impl Default for Workers {
             scheduler: Scheduler::new(WORKERS_MAX),
             backlog: Backlog::default(),
             tasks: Slab::new(),
-            running: HashMap::default(),
-            idle: BTreeMap::new(),
-            wanted: HashSet::default(),
-            for_threads: HashSet::default(),
+            running: ByConnection::default(),
+            idle: IdleTasks::default(),
+            wanted: ByConnection::default(),
+            for_threads: ByConnection::default(),
             paused_for_threads: BTreeSet::new(),
             cancelling: VecDeque::new(),
             lost: Default::default(),
@@ -107,38 +105,37 @@ impl Workers {
 
     /// Returns all tasks of a node that is stopping, for the caller to cancel.
     pub(crate) fn tasks_of(&mut self, py: Python<'_>, node: NodeKey) -> Vec<Py<Worker>> {
-        let idle = self.idle.remove(&node).unwrap_or_default();
+        let idle = self.idle.take(node);
         let tasks = self.tasks.iter().map(|(_, worker)| worker);
         let own = tasks.filter(|worker| worker.get().node == node);
         // The idle ones are returned too, since they must not be dropped with the engine locked.
-        own.map(|worker| worker.clone_ref(py))
-            .chain(idle.into_iter().map(|(_, worker)| worker))
-            .collect()
+        own.map(|worker| worker.clone_ref(py)).chain(idle).collect()
     }
 
     /// Removes and returns what waits for a node's handlers, in the pool and in the backlog.
     pub(crate) fn take_queued(&mut self, node: NodeKey) -> (Vec<PendingJob>, Vec<Delayed>) {
         let jobs = self.scheduler.extract(|pending| pending.job.node() == node);
         for key in jobs.iter().filter_map(|pending| pending.key) {
-            self.wanted.remove(&key);
+            self.wanted.remove(key);
         }
         (jobs, self.backlog.extract(node))
     }
 
-    /// Records that a call waits in the backlog, where it can be cancelled.
+    /// Records that a call waits, for a task or in the backlog, so that it can be cancelled.
+    #[inline]
     pub(crate) fn enqueue(&mut self, key: JobKey) {
-        self.wanted.insert(key);
+        self.wanted.insert(key, ());
     }
 
     /// Records that a call no longer waits. Returns `false` if it was cancelled meanwhile.
     #[inline]
     pub(crate) fn unqueue(&mut self, key: JobKey) -> bool {
-        self.wanted.remove(&key)
+        self.wanted.remove(key).is_some()
     }
 
     /// Lets the running handler of a request continue even if its caller cancels or disconnects.
     pub(crate) fn detach(&mut self, request: Key) {
-        self.running.remove(&JobKey::Call(request));
+        self.running.remove(JobKey::Call(request));
     }
 
     /// Records that a stream's peer is gone, so that the stream's handler can be cancelled.
@@ -148,10 +145,10 @@ impl Workers {
     /// `outlives_peer` is set.
     pub(crate) fn lose_peer(&mut self, key: Option<JobKey>, outlives_peer: bool) {
         let Some(key) = key else { return };
-        if self.running.contains_key(&key) {
+        if self.running.contains(key) {
             self.lost[0].push(key);
         } else if !outlives_peer && !self.scheduler.assigned().any(|one| one.key == Some(key)) {
-            self.wanted.remove(&key);
+            self.wanted.remove(key);
         }
     }
 
@@ -160,7 +157,7 @@ impl Workers {
     fn end_lost(&mut self) {
         self.lost.swap(0, 1);
         for key in std::mem::take(&mut self.lost[0]) {
-            let worker = self.running.get(&key);
+            let worker = self.running.get(key);
             if !worker.is_some_and(|worker| worker.get().outlives_peer()) {
                 self.cancel(key);
                 continue;
@@ -177,9 +174,9 @@ impl Workers {
     /// Schedules the cancellation of a running handler, or prevents a queued one from starting.
     /// Returns `false` if no task of the pool runs the handler or is due to.
     fn cancel(&mut self, key: JobKey) -> bool {
-        let Some(worker) = self.running.remove(&key) else {
-            self.for_threads.remove(&key);
-            return self.wanted.remove(&key);
+        let Some(worker) = self.running.remove(key) else {
+            self.for_threads.remove(key);
+            return self.unqueue(key);
         };
         self.cancelling.push_back((worker, key));
         true
@@ -210,7 +207,7 @@ impl Core {
         let fits = |pending: &PendingJob| {
             pending.can_chain()
                 && pending.fits(worker.get(), None)
-                && pending.key.is_none_or(|key| workers.wanted.contains(&key))
+                && pending.key.is_none_or(|key| workers.wanted.contains(key))
         };
         let mut is_overdue = false;
         let pending = workers.scheduler.chain(fits, || {
@@ -218,7 +215,7 @@ impl Core {
             slice_time(worker.get(), engine.now())
         })?;
         let replaced = pending.key.and_then(|key| {
-            workers.wanted.remove(&key);
+            workers.wanted.remove(key);
             workers.running.insert(key, worker.clone().unbind())
         });
         // Replies must not wait while this task runs many more handlers back to back.
@@ -242,7 +239,7 @@ impl Core {
         let Some(key) = pending.key else {
             return Some(Taken::Wanted(pending, None));
         };
-        if !workers.wanted.remove(&key) {
+        if !workers.unqueue(key) {
             self.free_task(false);
             return Some(Taken::Cancelled(pending));
         }
@@ -262,7 +259,7 @@ impl Core {
             return None;
         }
         self.free_task(key.is_none());
-        self.workers().running.remove(&key?)
+        self.workers().running.remove(key?)
     }
 
     #[inline]
@@ -270,44 +267,6 @@ impl Core {
         if self.workers().scheduler.finish(is_one_way) {
             self.engine.wake();
         }
-    }
-
-    /// Puts a task to sleep until its node has another handler call. Returns `None`, which ends the
-    /// task, if the node has stopped or has enough idle tasks.
-    pub(crate) fn park_idle(
-        &mut self,
-        worker: &Bound<'_, Worker>,
-        sleeper: Py<PyAny>,
-    ) -> PyResult<Option<Py<Waiter>>> {
-        let own = worker.get();
-        if (self.node(own.node)).is_none_or(|node| node.routes.is_stopped) {
-            return Ok(None);
-        }
-        let idle = Workers::of(&mut self.workers)
-            .idle
-            .entry(own.node)
-            .or_default();
-        if idle.len() >= WORKERS_IDLE_MAX {
-            // Remove the idle tasks that were cancelled while they slept.
-            idle.retain(|(token, _)| self.waiters.get(*token).is_some());
-        }
-        if idle.len() >= WORKERS_IDLE_MAX {
-            return Ok(None);
-        }
-        idle.push((self.waiters.next_token(), worker.clone().unbind()));
-        self.park(own.engine.bind(worker.py()), sleeper).map(Some)
-    }
-
-    /// Wakes the most recently parked idle task of a node, and returns its worker.
-    fn wake_idle(&mut self, node: NodeKey) -> Option<Py<Worker>> {
-        let idle = Workers::of(&mut self.workers).idle.get_mut(&node)?;
-        let mut latest_first = std::iter::from_fn(|| idle.pop());
-        // A task that Ctrl-C has ended just before it slept has left its waiter behind.
-        let (token, worker) = latest_first.find(|(token, worker)| {
-            self.waiters.get(*token).is_some() && !worker.get().state.lock().has_ended
-        })?;
-        self.wake([token]);
-        Some(worker)
     }
 
     /// Removes an ended task from the pool, and returns it to be dropped after the engine is
@@ -352,7 +311,9 @@ impl Core {
             Arrival::Wait => Step::Wait,
         };
         let workers = self.workers();
-        workers.wanted.extend(pending.key);
+        if let Some(key) = pending.key {
+            workers.enqueue(key);
+        }
         match found {
             Step::Wait => workers.scheduler.queue(pending),
             _ => (workers.scheduler).assign(pending, can_chain, matches!(found, Step::Spawn(..))),
@@ -367,7 +328,7 @@ impl Core {
         let Some(due) = workers.scheduler.due() else {
             return Ok(Step::Wait);
         };
-        if due.key.is_some_and(|key| !workers.wanted.contains(&key)) {
+        if due.key.is_some_and(|key| !workers.wanted.contains(key)) {
             let cancelled = workers.scheduler.remove_due();
             return Ok(cancelled.map_or(Step::Wait, |job| Step::Refuse(job, cancelled_fault())));
         }
@@ -514,8 +475,8 @@ pub(crate) fn begin_turn(core: &mut Core) {
     workers.end_lost();
 }
 
-/// Cancels and starts as many handlers as the budgets of one loop iteration allow. Returns whether
-/// work remains for the next iteration.
+/// Cancels and starts as many handlers as the budgets of one loop iteration allow, and ends the
+/// tasks that have been idle for too long. Returns whether work remains for the next iteration.
 pub(crate) fn end_turn(engine: &Bound<'_, Engine>) -> PyResult<bool> {
     let (py, own) = (engine.py(), engine.get());
     for _ in 0..CANCELS_PER_TURN {
@@ -528,7 +489,9 @@ pub(crate) fn end_turn(engine: &Bound<'_, Engine>) -> PyResult<bool> {
         }
     }
     while (own.with(py, |core| core.schedule_waiting(engine))??).take(engine)? {}
-    own.with(py, |core| core.workers().has_more())
+    let (_released, has_more) =
+        own.with(py, |core| (core.release_idle(), core.workers().has_more()))?;
+    Ok(has_more)
 }
 
 /// Cancels a request whose caller has given up or whose deadline has passed. A running handler is
@@ -546,10 +509,9 @@ pub(crate) fn cancel(engine: &Bound<'_, Engine>, key: Key) -> PyResult<()> {
 pub(crate) fn cancel_all(engine: &Bound<'_, Engine>, from: ConnectionKey) -> PyResult<()> {
     engine.get().with(engine.py(), |core| {
         let workers = core.workers();
-        let is_theirs = |key: &JobKey| matches!(key, JobKey::Call((owner, _)) if *owner == from);
-        workers.wanted.retain(|key| !is_theirs(key));
-        workers.for_threads.retain(|key| !is_theirs(key));
-        let lost = workers.running.extract_if(|key, _| is_theirs(key));
+        workers.wanted.remove_requests(from);
+        workers.for_threads.remove_requests(from);
+        let lost = workers.running.remove_requests(from).into_iter();
         workers
             .cancelling
             .extend(lost.map(|(key, worker)| (worker, key)));

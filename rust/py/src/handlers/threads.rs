@@ -32,7 +32,7 @@ impl Call {
     /// cancelled.
     fn is_wanted(&self, core: &mut Core) -> bool {
         self.key()
-            .is_none_or(|key| core.workers().for_threads.contains(&key))
+            .is_none_or(|key| core.workers().for_threads.contains(key))
     }
 
     /// Ends a call that will never start, because its node has stopped.
@@ -95,7 +95,7 @@ impl CallQueue {
             let mut state = self.state.lock();
             state.is_closed = true;
             for key in state.calls.iter().filter_map(Call::key) {
-                core.workers().for_threads.remove(&key);
+                core.workers().for_threads.remove(key);
             }
             (state.wake_idle(core), state.calls.extract(|_| true))
         })?;
@@ -143,7 +143,9 @@ impl InThread {
                 return Err(call);
             }
             let cancelled = state.sweep(core);
-            core.workers().for_threads.extend(call.key());
+            if let Some(key) = call.key() {
+                core.workers().for_threads.insert(key, ());
+            }
             state.calls.push(call);
             let is_own =
                 |idle: &Py<Waiter>| idle.get().thread_sleeper(py).is_some_and(Sleeper::is_own);

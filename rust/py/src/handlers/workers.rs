@@ -29,6 +29,14 @@ pub(crate) enum JobKey {
     Stream(Key),
 }
 
+impl JobKey {
+    #[inline]
+    pub(crate) fn connection(self) -> ConnectionKey {
+        let (JobKey::Call((connection, _)) | JobKey::Stream((connection, _))) = self;
+        connection
+    }
+}
+
 /// The operations that the task pool needs from a stream. It is a trait because streams are a
 /// higher layer, which depends on the pool.
 pub(crate) trait StreamJob: Send + Sync {
@@ -174,7 +182,7 @@ impl Queued for PendingJob {
     fn connection(&self) -> ConnectionKey {
         match (&self.job, self.key) {
             (Job::Message(message), _) => message.get().envelope.from,
-            (_, Some(JobKey::Call(key) | JobKey::Stream(key))) => key.0,
+            (_, Some(key)) => key.connection(),
             (_, None) => ConnectionKey::default(),
         }
     }
