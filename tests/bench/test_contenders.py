@@ -15,7 +15,7 @@ import pytest
 
 from tests.support.tree import ROOT
 from ztransport_bench.analysis import bootstrap, record
-from ztransport_bench.comparisons.contenders import frames, plan, rounds, tables
+from ztransport_bench.comparisons.contenders import _published, frames, plan, rounds, tables
 from ztransport_bench.comparisons.contenders.__main__ import ENVIRONMENT, main
 from ztransport_bench.comparisons.contenders.processes import SPIN, Cell, open_stage
 from ztransport_bench.comparisons.contenders.protocol import (
@@ -25,13 +25,16 @@ from ztransport_bench.comparisons.contenders.protocol import (
     GATEWAY,
     GATEWAY_SPACED,
     IDLE,
+    ITERATED,
     KEEPALIVE,
     LONE,
     PARTS,
     PING,
     PUBLISHING,
+    QUERY_CONTEXT,
     SPACED,
     STREAMED,
+    WAITING,
     Sample,
 )
 
@@ -164,6 +167,44 @@ def test_spaced_messages_are_compared_only_by_cpu_time(work: str) -> None:
     assert "1 ms apart | nats-server, per server CPU second | 0.50 " in row
 
 
+def default_run(without: tuple[str, ...] = ()) -> tables.Samples:
+    """Return the samples of a default run in which all transports are equally fast."""
+    works = [work for work in plan.DEFAULT_WORKS if work not in without]
+    cells = plan.cells([*plan.OURS, *plan.PEERS, *plan.BASELINES], works)
+    return samples({cell: [100] for cell in cells if cell.security == "tls"})
+
+
+def without_intervals(table: str) -> str:
+    return re.sub(r" \[.*?\]", "", squeezed(table))
+
+
+def test_waiting_handlers_are_compared_with_a_task_for_each_request_on_the_same_loop() -> None:
+    rivals = {Cell("aiofastnet", QUERY_CONTEXT): [200], Cell("trio-tasks", QUERY_CONTEXT): [25]}
+    rows = without_intervals(_published.handlers(default_run() | samples(rivals))).splitlines()
+    assert rows[-3:] == [
+        "| waits for a query, 64 in flight | 1.0 | 1.0 |",
+        "| sets a context variable and waits for a query, 64 in flight | 4.0 | 0.50 |",
+        "| sleeps for 1 ms, 512 in flight | 1.0 | 1.0 |",
+    ]
+
+
+def test_one_way_messages_are_compared_between_receivers_of_the_same_kind() -> None:
+    rivals = {Cell("aiofastnet", EACH): [200], Cell("aiofastnet", ITERATED): [50]}
+    table = without_intervals(_published.transports(default_run() | samples(rivals)))
+    assert "| one-way messages, to a callback | aiofastnet | second | 0.50 | 0.50 |" in table
+    assert "| one-way messages, to `async for` | aiofastnet | second | 2.0 | 2.0 |" in table
+    assert "unlike" not in table
+
+
+def test_the_pages_say_what_a_record_without_matching_receivers_and_waiting_handlers_lacks() -> (
+    None
+):
+    found = default_run(without=(ITERATED, *WAITING))
+    assert "the one-way figures compare unlike receivers" in _published.transports(found)
+    assert "to a callback" not in _published.transports(found)
+    assert "does not compare waiting handlers" in _published.handlers(found)
+
+
 def test_a_checkout_without_pubsub_is_left_out_of_only_the_workloads_that_need_it(tmp_path) -> None:
     assert [one for one in ALL_WORKS if plan.predates(tmp_path, one)] == [GATEWAY, GATEWAY_SPACED]
     assert not plan.predates(ROOT, GATEWAY)
@@ -263,7 +304,7 @@ def test_every_contender_completes_messages_in_each_of_its_workloads(
         pytest.skip("`make compare NAME=contenders` installs it")
     kept = tmp_path / "record.json"
     works = f"ping,calls64,each128,oneway128,many64-waits,connections256,{PARTS}"
-    works += f",bulk1m,{','.join(PUBLISHING)}"
+    works += f",bulk1m,{ITERATED},{','.join((*PUBLISHING, *WAITING))}"
     options = ["--only", contender, "--works", works, "--placements", "cross"]
     options += ["--environment", str(ROOT / ENVIRONMENT), "--record", str(kept)]
     assert main([*options, "--rounds", "1", "--seconds", "0.1"]) == 0

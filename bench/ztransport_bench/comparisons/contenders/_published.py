@@ -16,12 +16,19 @@ TRANSPORTS = {
     (works.PING, SLEEP): '1 request in flight, `idle="sleep"`',
     (works.CALLS, CROSS): "64 requests in flight",
     (works.ASYNC, CROSS): "64 requests in flight, `async def` handler",
-    (works.EACH, CROSS): "one-way messages",
+    (works.EACH, CROSS): "one-way messages, to a callback",
+    (works.ITERATED, CROSS): "one-way messages, to `async for`",
     (works.BULK_1M, CROSS): "messages of 1 MiB",
     (works.SPREAD, SAME): "256 connections, both sides on one core",
     (works.SPREAD, CROSS): "256 connections, a core for each side",
     (works.PARTS, CROSS): "arrays of 100 MB",
 }
+UNMATCHED = {
+    key: "one-way messages, unlike receivers" if key[0] == works.EACH else title
+    for key, title in TRANSPORTS.items()
+    if key[0] != works.ITERATED
+}
+"""The rows of a record in which ztransport and its rivals received in different ways."""
 BROKERS = {
     (works.STREAMED, CROSS): "bursts on a stream",
     (works.CONFIRMED, CROSS): "bursts of confirmed messages",
@@ -48,7 +55,7 @@ MEASURES: dict[rounds.Figure, str] = {
 def transports(samples: Samples) -> str:
     """Tabulate ztransport's ratios to the best other transport, with a column for each loop."""
     rows = []
-    for key, title in TRANSPORTS.items():
+    for key, title in (TRANSPORTS if tables.has_matching_receivers(samples) else UNMATCHED).items():
         trio, uvloop = _of(key, (TRIO, UVLOOP))
         ratios = [_ratio(samples, own) for own in (trio, uvloop)]
         rows.append([title, _rival(samples, trio), MEASURES[trio.figure], *ratios])
@@ -57,6 +64,11 @@ def transports(samples: Samples) -> str:
 
 
 def _remarks(samples: Samples) -> Iterator[str]:
+    if not tables.has_matching_receivers(samples):
+        yield (
+            "**In this record, the one-way figures compare unlike receivers,** here and above: "
+            "ztransport used `async for`, and aiofastnet a callback, which is cheaper."
+        )
     ping, each = (_ratio(samples, *_of((work, CROSS), [SYNC])) for work in (works.PING, works.EACH))
     yield (
         f"In a CPU second, `ztransport.sync` completes {ping} times as many requests as blocking "
@@ -80,14 +92,30 @@ def brokers(samples: Samples) -> str:
 
 
 def handlers(samples: Samples) -> str:
-    """Tabulate the CPU time of async handlers, as multiples of a synchronous one's."""
+    """Tabulate async handlers against a synchronous one, and those that wait against a rival."""
 
     def cost(loop: str, work: str) -> str:
         base, own = (samples[Cell(loop, name)] for name in (works.MANY, work))
         return tables.ratio_text(rounds.ratio(base, own, rounds.per_server_second))
 
     rows = [[title, cost(TRIO, work), cost(UVLOOP, work)] for work, title in HANDLERS.items()]
-    return table(["Server CPU time ÷ a synchronous handler's", "Trio", "uvloop"], rows)
+    own = table(["Server CPU time ÷ a synchronous handler's", "Trio", "uvloop"], rows)
+    return f"{own}\n\n{_waiting(samples)}"
+
+
+def _waiting(samples: Samples) -> str:
+    if not any(cell.work in works.WAITING for cell in samples):
+        return "This record does not compare waiting handlers with a rival; a new run does."
+    rows = [
+        [title, *(_ratio(samples, own) for own in _of((work, CROSS), (TRIO, UVLOOP)))]
+        for work, title in tables.WAITING.items()
+    ]
+    lead = (
+        "The next table compares waiting handlers with a task for each request. It divides the "
+        "rival's server CPU time by ours, so ztransport is ahead above 1."
+    )
+    headers = ["A handler that", "Trio, against its streams", "uvloop, against aiofastnet"]
+    return f"{lead}\n\n{table(headers, rows)}"
 
 
 def _of(key: tuple[str, str], contenders: Iterable[str]) -> Sequence[Comparison]:

@@ -5,21 +5,24 @@ from __future__ import annotations
 import asyncio
 import itertools
 import time
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 from functools import partial
 from typing import Any, cast
 
-from ztransport_bench.comparisons.contenders import awaiting, frames
+from ztransport_bench.comparisons.contenders import awaiting, frames, waiting
 from ztransport_bench.comparisons.contenders.protocol import (
     EACH,
     EVERY_WORK,
+    ITERATED,
+    WAITING,
     Config,
     Sample,
+    measure_calls,
     measure_one_way,
     measure_sends,
     negotiated_by_ssl,
 )
-from ztransport_bench.comparisons.windows import Phase
+from ztransport_bench.comparisons.windows import Phase, repeat
 
 LoopFactory = Callable[[], asyncio.AbstractEventLoop] | None
 WRITE_BUFFER_BYTES_MAX = 262_144
@@ -40,27 +43,103 @@ class _Reader(asyncio.BufferedProtocol):
         self._receive(self._buffer[:count].tobytes())
 
 
-class Server(_Reader):
-    """The server's side of one connection; its first byte selects echoing or counting."""
+class Inbox:
+    """Passes one-way messages to a task that reads them with ``async for``.
 
-    def __init__(self, tally: frames.Tally) -> None:
+    That task takes all of them in the next loop iteration, so none pile up.
+    """
+
+    def __init__(self) -> None:
+        self._payloads: list[bytes] = []
+        self.take = self._payloads.append
+        self.arrived = asyncio.Event()
+
+    async def __aiter__(self) -> AsyncIterator[bytes]:
+        while await self.arrived.wait():
+            for payload in self._payloads:
+                yield payload
+            self._payloads.clear()
+            self.arrived.clear()
+
+
+class Tasks:
+    """Starts a task for each request. The replies of one loop iteration leave in one write."""
+
+    def __init__(self, transport: asyncio.WriteTransport, handler: waiting.Handler) -> None:
+        self._transport, self._handler = transport, handler
+        self._loop = asyncio.get_running_loop()
+        self._running: dict[int, asyncio.Task[None]] = {}
+        self._out: list[bytes] = []
+        self._rest = b""
+
+    def feed(self, data: bytes) -> None:
+        """Consume the bytes of one socket read."""
+        requests, self._rest = frames.split(self._rest + data if self._rest else data)
+        for identity, payload in requests:
+            self._running[identity] = self._loop.create_task(self._answer(identity, payload))
+
+    async def _answer(self, identity: int, payload: bytes) -> None:
+        reply = await self._handler(payload)
+        del self._running[identity]
+        if not self._out:
+            self._loop.call_soon(self._flush)
+        self._out += (frames.HEADER.pack(len(reply), identity), reply)
+
+    def _flush(self) -> None:
+        self._transport.write(b"".join(self._out))
+        self._out.clear()
+
+
+class Server(_Reader):
+    """The server's side of one connection; its first byte selects what it does."""
+
+    def __init__(
+        self, tally: frames.Tally, handlers: dict[str, waiting.Handler] | None = None
+    ) -> None:
         self._tally = tally
+        self._handlers = {frames.TASK_MODES[work]: own for work, own in (handlers or {}).items()}
+        self._reader: asyncio.Task[None] | None = None
         self._rest = b""
         self._receive = self._choose
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
 
+    def connection_lost(self, _error: Exception | None) -> None:
+        if self._reader is not None:
+            self._reader.cancel()
+
     def _choose(self, data: bytes) -> None:
-        modes = {
+        self._receive = self._receiver(data[:1])
+        if len(data) > 1:
+            self._receive(data[1:])
+
+    def _receiver(self, mode: bytes) -> Callable[[bytes], None]:
+        if mode in self._handlers:
+            return Tasks(self._transport, self._handlers[mode]).feed
+        if mode == frames.ITERATED_MODE:
+            return self._start_reader()
+        return {
             frames.CALLS_MODE: self._echo,
             frames.SINK_MODE: frames.Walker(self._tally).feed,
             frames.EACH_MODE: frames.Splitter(self._tally).feed,
             frames.MESSAGES_MODE: frames.Assembler(self._tally).feed,
-        }
-        self._receive = modes[data[:1]]
-        if len(data) > 1:
-            self._receive(data[1:])
+        }[mode]
+
+    def _start_reader(self) -> Callable[[bytes], None]:
+        inbox, tally = Inbox(), self._tally
+        splitter = frames.Splitter(inbox)
+
+        async def read() -> None:
+            async for payload in inbox:
+                tally.take(payload)
+
+        def feed(data: bytes) -> None:
+            splitter.feed(data)
+            inbox.arrived.set()
+
+        self._reader = asyncio.create_task(read())
+        return feed
 
     def _echo(self, data: bytes) -> None:
         replies, self._rest = frames.echo(self._rest + data if self._rest else data, self._tally)
@@ -105,6 +184,33 @@ class Calls(_Reader):
             waiter = self._waiters.pop(identity)
             if not waiter.done():
                 waiter.set_result(payload)
+
+
+class Batches(_Reader):
+    """A client connection that has one batch of requests in flight."""
+
+    def __init__(self, mode: bytes) -> None:
+        self._mode = mode
+        self._complete = asyncio.Event()
+        self._left = 0
+        self._rest = b""
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.transport = cast("asyncio.Transport", transport)
+        self.transport.write(self._mode)
+
+    async def call(self, payloads: list[bytes]) -> None:
+        """Send the requests in one write, and wait for all replies."""
+        self._left = len(payloads)
+        self._complete.clear()
+        self.transport.write(frames.batch(payloads))
+        await self._complete.wait()
+
+    def _receive(self, data: bytes) -> None:
+        replies, self._rest = frames.split(self._rest + data if self._rest else data)
+        self._left -= len(replies)
+        if not self._left:
+            self._complete.set()
 
 
 class Sender(asyncio.Protocol):
@@ -171,12 +277,13 @@ class ProtocolContender:
 
 
 async def _serve(config: Config, ready: Callable[[int], None]) -> None:
-    tally = frames.Tally()
+    tally, database = frames.Tally(), waiting.AsyncioDatabase()
+    handlers = waiting.handlers(database.query, asyncio.sleep)
     server = await asyncio.get_running_loop().create_server(
-        partial(Server, tally), config.host, 0, ssl=config.server_context()
+        partial(Server, tally, handlers), config.host, 0, ssl=config.server_context()
     )
     ready(server.sockets[0].getsockname()[1])
-    await server.serve_forever()
+    await asyncio.gather(server.serve_forever(), database.serve())
 
 
 async def _connect(config: Config, protocol: Callable[[], asyncio.BaseProtocol]) -> Any:
@@ -187,6 +294,8 @@ async def _connect(config: Config, protocol: Callable[[], asyncio.BaseProtocol])
 
 
 async def _drive(config: Config) -> Sample:
+    if config.work in WAITING:
+        return await _drive_batches(config)
     calls: Calls = await _connect(config, Calls)
     if EVERY_WORK[config.work].callers:
         sample = await awaiting.measure_calls(config, calls.call)
@@ -197,10 +306,21 @@ async def _drive(config: Config) -> Sample:
     return sample
 
 
+async def _drive_batches(config: Config) -> Sample:
+    work = EVERY_WORK[config.work]
+    batches: Batches = await _connect(config, partial(Batches, frames.TASK_MODES[config.work]))
+    call = partial(batches.call, [bytes(work.payload_bytes)] * work.batch)
+    sample = await measure_calls(config, partial(repeat, call), work.batch)
+    sample.negotiated = negotiated_by_ssl(batches.transport.get_extra_info("ssl_object"))
+    batches.transport.abort()
+    return sample
+
+
 async def _drive_one_way(config: Config, calls: Calls) -> Sample:
     work, received = EVERY_WORK[config.work], partial(calls.call, b"", frames.COUNT_ID)
-    if config.work == EACH:
-        sender: Sender = await _connect(config, partial(Sender, frames.EACH_MODE))
+    if config.work in (EACH, ITERATED):
+        mode = frames.EACH_MODE if config.work == EACH else frames.ITERATED_MODE
+        sender: Sender = await _connect(config, partial(Sender, mode))
         sample = await measure_sends(config, sender.send_gathered, received)
     else:
         mode = frames.MESSAGES_MODE if work.is_bulk else frames.SINK_MODE

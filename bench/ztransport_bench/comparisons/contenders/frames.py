@@ -1,13 +1,18 @@
 """The framing of the raw-stream baselines: 4-byte length, 8-byte id, payload; big-endian.
 
-A connection's first byte selects the server's mode: echo calls, only count messages (`Walker`), or
-build a `bytes` object for each small (`Splitter`) or large (`Assembler`) message.
+A connection's first byte selects the server's mode: echo calls, start a task for each call, only
+count messages (`Walker`), or build a `bytes` object for each small (`Splitter`) or large
+(`Assembler`) message.
 """
 
 from __future__ import annotations
 
 import struct
+from collections.abc import Callable
 from dataclasses import dataclass, field
+from typing import Protocol
+
+from ztransport_bench.comparisons.contenders.protocol import WAITING
 
 HEADER = struct.Struct("!IQ")
 HEADER_BYTES = HEADER.size
@@ -15,6 +20,8 @@ CALLS_MODE = b"c"
 SINK_MODE = b"s"
 MESSAGES_MODE = b"m"
 EACH_MODE = b"e"
+ITERATED_MODE = b"i"
+TASK_MODES = {work: b"%d" % number for number, work in enumerate(WAITING)}
 COUNT_ID = 2**64 - 1
 MESSAGES_PER_BLOB = 64
 BULK_BYTES_MIN = 65_536
@@ -23,6 +30,11 @@ BULK_BYTES_MIN = 65_536
 def frame(identity: int, payload: bytes) -> bytes:
     """Encode one frame."""
     return HEADER.pack(len(payload), identity) + payload
+
+
+def batch(payloads: list[bytes]) -> bytes:
+    """Encode a batch of requests, whose ids are their positions."""
+    return b"".join(map(frame, range(len(payloads)), payloads))
 
 
 def blob_messages(payload_bytes: int) -> int:
@@ -47,6 +59,14 @@ def split(data: bytes) -> tuple[list[tuple[int, bytes]], bytes]:
         frames.append((identity, data[position + HEADER_BYTES : end]))
         position = end
     return frames, data[position:]
+
+
+class Receiver(Protocol):
+    """The application's side of one-way messages."""
+
+    @property
+    def take(self) -> Callable[[bytes], None]:
+        """The function to call with each payload."""
 
 
 @dataclass(slots=True)
@@ -102,7 +122,7 @@ class Walker:
 class Splitter:
     """Hands each small message of a stream to the application, as `bytes`."""
 
-    tally: Tally
+    tally: Receiver
     rest: bytes = b""
 
     def feed(self, chunk: bytes) -> None:

@@ -36,10 +36,12 @@ class Entry:
 
 FRAMED = frozenset(works.WORKS)
 COMMON = frozenset({works.PING, works.CALLS, works.EACH, works.BULK_64K, works.BULK_1M})
+ON_PROTOCOL = FRAMED | COMMON | {works.ITERATED, *works.WAITING}
 AWAITED = frozenset(works.ALL_WORKS)
 TRIO_ONLY = frozenset({works.FANOUT, works.KEEPALIVE, *works.PUBLISHING})
 TRIO, UVLOOP, SYNC = "zt-trio", "zt-uvloop", "zt-sync"
 PICOWS, ZMQ, NATS, SSL = "picows", "pyzmq", "nats", "ssl"
+AIOFASTNET, TRIO_TASKS = "aiofastnet", "trio-tasks"
 
 OURS = {
     UVLOOP: Entry("**ztransport** on uvloop", AWAITED - TRIO_ONLY),
@@ -48,19 +50,22 @@ OURS = {
     SYNC: Entry("**ztransport.sync**", COMMON - {works.CALLS}),
 }
 PEERS = {
-    "aiofastnet": Entry("aiofastnet, own framing", FRAMED | COMMON, "aiofastnet"),
+    AIOFASTNET: Entry("aiofastnet, own framing", ON_PROTOCOL, "aiofastnet"),
     PICOWS: Entry("picows", COMMON | {works.SPREAD}, "picows"),
     ZMQ: Entry("pyzmq, blocking", COMMON | {works.FANOUT}, "pyzmq"),
     "zenoh": Entry("zenoh", COMMON, "eclipse-zenoh"),
     NATS: Entry("nats-py", COMMON | {*works.PUBLISHING}, "nats-py", "nats-server"),
     "grpc": Entry("grpc.aio", COMMON, "grpcio"),
 }
-BASELINES = {SSL: Entry("blocking `ssl`", frozenset({works.PARTS}))}
-"""Transports that are measured in a single workload only, as its baseline."""
+BASELINES = {
+    SSL: Entry("blocking `ssl`", frozenset({works.PARTS})),
+    TRIO_TASKS: Entry("Trio's streams, a task for each request", frozenset(works.WAITING)),
+}
+"""Transports that are measured in a single kind of workload only, as its baseline."""
 REFERENCES = {
     "trio": Entry("Trio, own framing", FRAMED),
-    "asyncio": Entry("asyncio, own framing", FRAMED | COMMON),
-    "uvloop": Entry("uvloop, own framing", FRAMED | COMMON),
+    "asyncio": Entry("asyncio, own framing", ON_PROTOCOL),
+    "uvloop": Entry("uvloop, own framing", ON_PROTOCOL),
     "zt-rust": Entry("ztransport, Rust to Rust", FRAMED),
     "trio-alone": Entry("Trio without a transport", frozenset({works.CALLS})),
 }
@@ -72,11 +77,13 @@ DEFAULT_WORKS = (
     works.CALLS,
     works.ASYNC,
     works.EACH,
+    works.ITERATED,
     works.BULK_1M,
     works.MANY,
     works.MANY_ASYNC,
     works.MANY_CONTEXT,
     works.MANY_WAITS,
+    *works.WAITING,
     works.FANOUT,
     *works.PUBLISHING,
     works.SPREAD,

@@ -16,8 +16,10 @@ import psutil
 from ztransport import certs
 from ztransport_bench.comparisons.contenders.protocol import (
     EVERY_WORK,
+    PING,
     PUBLISHING,
     THROUGH_GATEWAY,
+    WAITING,
     Config,
     Sample,
     write_trust,
@@ -189,10 +191,12 @@ class Stage:
         return self._ports[server]
 
     def _server(self, cell: Cell, upstream_port: int = 0) -> Role:
-        # Workloads share a server if they give it the same `Config.cores`.
-        key = replace(cell, work="publishing" if cell.work in PUBLISHING else "")
+        # Workloads share a server unless they give it other `Config.cores`, or need its database,
+        # whose socket would be one more for the others to poll.
+        work = next((kind[0] for kind in (PUBLISHING, WAITING) if cell.work in kind), PING)
+        key = replace(cell, work=work)
         if key not in self._servers:
-            config = replace(self._config(cell), port=upstream_port)
+            config = replace(self._config(cell), port=upstream_port, work=work)
             started = self._start("serve", cell, config, self.server_core)
             self._servers[key] = self._roles.enter_context(closing(started))
         return self._servers[key]

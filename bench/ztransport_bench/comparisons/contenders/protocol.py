@@ -30,6 +30,7 @@ BULK_1M = "bulk1m"
 MANY = "many64"
 ASYNC = "async64"
 EACH = "each128"
+ITERATED = "each128-async-for"
 CALLS_4K = "calls64x4k"
 ONEWAY_4K = "oneway4k"
 CONNECT = "connect1"
@@ -38,6 +39,10 @@ IDLE = "idle1000"
 MANY_ASYNC = "many64-async"
 MANY_CONTEXT = "many64-context"
 MANY_WAITS = "many64-waits"
+QUERY = "query64"
+QUERY_CONTEXT = "query64-context"
+TIMER = "timer512"
+WAITING = (QUERY, QUERY_CONTEXT, TIMER)
 FANOUT = "fanout500"
 SPREAD = "connections256"
 PARTS = "parts100m"
@@ -69,6 +74,8 @@ class Work:
     """The length of one measurement. With `None`, the workload is not interleaved with others, but
     measured once per repetition against a new server.
     """
+    batch: int = 0
+    """If not 0, the one caller sends this many requests at once, and waits for all replies."""
 
     @property
     def is_bulk(self) -> bool:
@@ -89,9 +96,12 @@ WORKS = {
     BULK_1M: Work(1_048_576, subject="each", window_s=LONG_WINDOW_S),
 }
 ALL_WORKS = WORKS | {
-    MANY_ASYNC: Work(128, callers=1, subject="async"),
-    MANY_CONTEXT: Work(128, callers=1, subject="context"),
-    MANY_WAITS: Work(128, callers=1, subject="waits"),
+    MANY_ASYNC: Work(128, callers=1, subject="async", batch=64),
+    MANY_CONTEXT: Work(128, callers=1, subject="context", batch=64),
+    MANY_WAITS: Work(128, callers=1, subject="waits", batch=64),
+    QUERY: Work(128, callers=1, subject=QUERY, batch=64),
+    QUERY_CONTEXT: Work(128, callers=1, subject=QUERY_CONTEXT, batch=64),
+    TIMER: Work(128, callers=1, subject=TIMER, window_s=LONG_WINDOW_S, batch=512),
     FANOUT: Work(128, callers=1, window_s=LONG_WINDOW_S),
     STREAMED: Work(128, callers=1, window_s=LONG_WINDOW_S),
     CONFIRMED: Work(128, callers=64, window_s=LONG_WINDOW_S),
@@ -102,9 +112,10 @@ ALL_WORKS = WORKS | {
     SPREAD: Work(128, callers=256, window_s=LONG_WINDOW_S),
     PARTS: Work(100_000_000, callers=1, subject="parts", window_s=LONG_WINDOW_S),
     KEEPALIVE: Work(0, window_s=None),
-    MANY: Work(128, callers=1),
+    MANY: Work(128, callers=1, batch=64),
     ASYNC: Work(128, callers=64, subject="async"),
     EACH: Work(128, subject="each", window_s=LONG_WINDOW_S),
+    ITERATED: Work(128, subject="iterated", window_s=LONG_WINDOW_S),
     CALLS_4K: Work(4096, callers=64),
     ONEWAY_4K: Work(4096, subject="sink", window_s=LONG_WINDOW_S),
     CONNECT: Work(128, callers=1, window_s=2 * LONG_WINDOW_S),

@@ -31,6 +31,7 @@ MODULES = {
     "nats": "nats_client",
     "grpc": "grpc_aio",
     "ssl": "ssl_blocking",
+    "trio-tasks": "trio_tasks",
     "trio": "trio_streams",
     "asyncio": "asyncio_streams",
     "uvloop": "uvloop_protocol",

@@ -12,6 +12,7 @@ from ztransport_bench.analysis.record import Record
 from ztransport_bench.comparisons.contenders import protocol as works
 from ztransport_bench.comparisons.contenders import rounds
 from ztransport_bench.comparisons.contenders.plan import (
+    AIOFASTNET,
     CONTENDERS,
     NATS,
     PEERS,
@@ -19,6 +20,7 @@ from ztransport_bench.comparisons.contenders.plan import (
     SSL,
     SYNC,
     TRIO,
+    TRIO_TASKS,
     UVLOOP,
     ZMQ,
     earlier,
@@ -40,6 +42,14 @@ COLUMNS = {
     works.EACH: "one-way messages",
     works.BULK_1M: "bytes, 1 MiB each",
 }
+WAITING = {
+    works.QUERY: "waits for a query, 64 in flight",
+    works.QUERY_CONTEXT: "sets a context variable and waits for a query, 64 in flight",
+    works.TIMER: "sleeps for 1 ms, 512 in flight",
+}
+LOOPS = {TRIO: "Trio", UVLOOP: "uvloop"}
+TASK_RIVALS = {TRIO: TRIO_TASKS, UVLOOP: AIOFASTNET}
+"""The server with a task for each request that ztransport is compared with, on each event loop."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,34 +67,27 @@ def _comparisons() -> Iterator[Comparison]:
     for title, work in (("`sync` send", works.EACH), ("`sync` request", works.PING)):
         base = "pyzmq, per CPU second"
         yield Comparison(title, Cell(SYNC, work), base, [Cell(ZMQ, work)], rounds.per_cpu_second)
-    loops = {TRIO: "Trio", UVLOOP: "uvloop"}
-    for title, work in (
-        ("`async def` handler", works.MANY_ASYNC),
-        ("`async def` handler that sets a context variable", works.MANY_CONTEXT),
-        ("`async def` handler that waits once", works.MANY_WAITS),
-    ):
-        for name, loop in loops.items():
-            base, plain = "a synchronous one, per server CPU second", [Cell(name, works.MANY)]
-            cell = Cell(name, work)
-            yield Comparison(f"{title}, {loop}", cell, base, plain, rounds.per_server_second)
+    yield from _comparisons_of_handlers()
     for title, work, placement, base_work in (
         ("1 request in flight", works.PING, CROSS, works.PING),
         ('1 request in flight, `idle="sleep"`', works.PING, SLEEP, works.PING),
         ("64 in flight", works.CALLS, CROSS, works.CALLS),
         ("64 in flight, `async def` handler", works.ASYNC, CROSS, works.CALLS),
         ("`await send`", works.EACH, CROSS, works.EACH),
+        ("`await send` to `async for`", works.ITERATED, CROSS, works.ITERATED),
         ("1 MiB", works.BULK_1M, CROSS, works.BULK_1M),
     ):
-        for name, loop in loops.items():
-            cell, peers = Cell(name, work, placement=placement), [Cell(p, base_work) for p in PEERS]
+        peers = [Cell(name, base_work) for name, entry in PEERS.items() if base_work in entry.works]
+        for name, loop in LOOPS.items():
+            cell = Cell(name, work, placement=placement)
             yield Comparison(f"{title}, {loop}", cell, "rate of {}", peers, rounds.rate)
-    for name, loop in loops.items():
+    for name, loop in LOOPS.items():
         for cores, placement in (("one core", SAME), ("two cores", CROSS)):
             cell = Cell(name, works.SPREAD, placement=placement)
             title, base = f"256 connections, {cores}, {loop}", "picows, per server CPU second"
             peers = [replace(cell, contender=PICOWS)]
             yield Comparison(title, cell, base, peers, rounds.per_server_second)
-    for name, loop in loops.items():
+    for name, loop in LOOPS.items():
         title, base = f"arrays of 100 MB, {loop}", "{}, per CPU second"
         cell, peers = Cell(name, works.PARTS), [Cell(SSL, works.PARTS)]
         yield Comparison(title, cell, base, peers, rounds.per_cpu_second)
@@ -93,6 +96,23 @@ def _comparisons() -> Iterator[Comparison]:
         "broker fan-out", Cell(TRIO, works.FANOUT), base, proxy, rounds.per_server_second
     )
     yield from _comparisons_with_nats()
+
+
+def _comparisons_of_handlers() -> Iterator[Comparison]:
+    for title, work in (
+        ("`async def` handler", works.MANY_ASYNC),
+        ("`async def` handler that sets a context variable", works.MANY_CONTEXT),
+        ("`async def` handler that waits once", works.MANY_WAITS),
+    ):
+        for name, loop in LOOPS.items():
+            base, plain = "a synchronous one, per server CPU second", [Cell(name, works.MANY)]
+            cell = Cell(name, work)
+            yield Comparison(f"{title}, {loop}", cell, base, plain, rounds.per_server_second)
+    for work, title in WAITING.items():
+        for name, loop in LOOPS.items():
+            base, rival = "tasks on {}, per server CPU second", [Cell(TASK_RIVALS[name], work)]
+            cell, row = Cell(name, work), f"handler that {title}, {loop}"
+            yield Comparison(row, cell, base, rival, rounds.per_server_second)
 
 
 def _comparisons_with_nats() -> Iterator[Comparison]:
@@ -120,6 +140,14 @@ def samples_of(record: Record) -> Samples:
     stored = rounds.loaded(record.get("cells_before", []), Cell)
     before = {replace(cell, is_before=True): found for cell, found in stored.items()}
     return rounds.loaded(record["cells"], Cell) | before
+
+
+def has_matching_receivers(samples: Samples) -> bool:
+    """Whether ztransport received one-way messages in a callback, as its rivals did.
+
+    In a record without the workload for ``async for``, it used that in all one-way workloads.
+    """
+    return any(cell.work == works.ITERATED for cell in samples)
 
 
 def speeds(samples: Samples) -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
 
 import trio
@@ -87,7 +87,14 @@ class TrioStreams:
 
 
 async def _serve(config: Config, ready: Callable[[int], None]) -> None:
-    tally, context = frames.Tally(), config.server_context()
+    await listen(config, ready, partial(_serve_stream, tally=frames.Tally()))
+
+
+async def listen(
+    config: Config, ready: Callable[[int], None], serve: Callable[[Stream], Awaitable[None]]
+) -> None:
+    """Listen, call `ready` with the port, and `serve` each connection."""
+    context = config.server_context()
     listeners = await trio.open_tcp_listeners(0, host=config.host)
     ready(listeners[0].socket.getsockname()[1])
 
@@ -96,9 +103,9 @@ async def _serve(config: Config, ready: Callable[[int], None]) -> None:
         if context is not None:
             stream = trio.SSLStream(socket_stream, context, server_side=True)
         try:
-            await _serve_stream(stream, tally)
-        except trio.BrokenResourceError:
-            return  # the client closed the connection after its measurement
+            await serve(stream)
+        except* trio.BrokenResourceError:
+            pass  # the client closed the connection after its measurement
 
     await trio.serve_listeners(accepted, listeners)
 
@@ -122,7 +129,8 @@ async def _echo(stream: Stream, tally: frames.Tally) -> None:
             await stream.send_all(replies)
 
 
-async def _connect(config: Config, mode: bytes) -> Stream:
+async def connect(config: Config, mode: bytes) -> Stream:
+    """Connect to the server, and select its mode."""
     context = config.client_context()
     stream: Stream = await trio.open_tcp_stream(config.host, config.port)
     if context is not None:
@@ -132,7 +140,8 @@ async def _connect(config: Config, mode: bytes) -> Stream:
     return stream
 
 
-def _negotiated(stream: Stream) -> str | None:
+def negotiated(stream: Stream) -> str | None:
+    """Return the TLS version and suite; None for plaintext."""
     if isinstance(stream, trio.SSLStream):
         return f"{stream.version()} {stream.cipher()[0]}"
     return None
@@ -140,7 +149,7 @@ def _negotiated(stream: Stream) -> str | None:
 
 async def _drive(config: Config) -> Sample:
     work = WORKS[config.work]
-    stream = await _connect(config, frames.CALLS_MODE)
+    stream = await connect(config, frames.CALLS_MODE)
     async with trio.open_nursery() as nursery:
         calls = Calls(stream)
         nursery.start_soon(calls.receive)
@@ -150,7 +159,7 @@ async def _drive(config: Config) -> Sample:
         else:
             sample = await _drive_one_way(config, calls)
         nursery.cancel_scope.cancel()
-    sample.negotiated = _negotiated(stream)
+    sample.negotiated = negotiated(stream)
     await trio.aclose_forcefully(stream)
     return sample
 
@@ -165,7 +174,7 @@ async def _run_callers(calls: Calls, payload: bytes, callers: int, phase: Phase)
 async def _drive_one_way(config: Config, calls: Calls) -> Sample:
     work = WORKS[config.work]
     mode = frames.MESSAGES_MODE if work.is_bulk else frames.SINK_MODE
-    stream, blob = await _connect(config, mode), frames.blob(work.payload_bytes)
+    stream, blob = await connect(config, mode), frames.blob(work.payload_bytes)
 
     async def send(phase: Phase) -> None:
         while time.perf_counter_ns() < phase.end_ns:

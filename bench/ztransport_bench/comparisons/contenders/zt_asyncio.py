@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from ztransport_bench.comparisons.contenders.asyncio_protocol import LoopFactory
+from ztransport_bench.comparisons.contenders.waiting import AsyncioDatabase
 from ztransport_bench.comparisons.contenders.zt_face import FaceContender, Job
 
 
@@ -12,6 +13,7 @@ class AsyncioFace:
     """Runs the ztransport contender on asyncio, or on the loop that `loop_factory` creates."""
 
     sleep = staticmethod(asyncio.sleep)
+    database = AsyncioDatabase
 
     def __init__(self, loop_factory: LoopFactory = None) -> None:
         self._loop_factory = loop_factory

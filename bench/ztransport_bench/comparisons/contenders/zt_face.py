@@ -16,6 +16,7 @@ import ztransport as zt
 from ztransport.broker import CREDIT_TIMEOUT_SECONDS, Broker
 from ztransport.topics import Topics
 from ztransport_bench.comparisons import windows
+from ztransport_bench.comparisons.contenders import waiting
 from ztransport_bench.comparisons.contenders.frames import Tally
 from ztransport_bench.comparisons.contenders.protocol import (
     ALL_WORKS,
@@ -27,15 +28,12 @@ from ztransport_bench.comparisons.contenders.protocol import (
     FANOUT,
     IDLE,
     KEEPALIVE,
-    MANY,
-    MANY_ASYNC,
-    MANY_CONTEXT,
-    MANY_WAITS,
     PARTS,
     PUBLISHING,
     SPREAD,
     SUBSCRIBERS,
     THROUGH_GATEWAY,
+    WAITING,
     Config,
     Sample,
     array,
@@ -62,6 +60,16 @@ REQUEST_ID: ContextVar[bytes] = ContextVar("request_id")
 Job = Callable[[], Awaitable[None]]
 
 
+class Database(Protocol):
+    """The stand-in for a database driver on one event loop."""
+
+    def query(self) -> Awaitable[None]:
+        """Begin a query."""
+
+    async def serve(self) -> None:
+        """Complete queries until cancelled."""
+
+
 class Face(Protocol):
     """The adapter for an event loop: Trio, asyncio or uvloop."""
 
@@ -73,6 +81,9 @@ class Face(Protocol):
 
     def sleep(self, seconds: float, /) -> Awaitable[object]:
         """Suspend the task; with 0, for one loop iteration."""
+
+    def database(self) -> Database:
+        """Create the database that the waiting handlers query."""
 
 
 class FaceContender:
@@ -98,7 +109,12 @@ class FaceContender:
             async for payloads in subscription.payloads():
                 tally.messages += len(payloads)
 
-        async def each(subscription: zt.Subscription) -> None:
+        def take(message: zt.Message) -> None:
+            # Not `tally.take`: the rivals' callback also costs one Python call for each message.
+            _payload = message.payload
+            tally.messages += 1
+
+        async def iterate(subscription: zt.Subscription) -> None:
             async for message in subscription:
                 tally.take(message.payload)
 
@@ -115,14 +131,20 @@ class FaceContender:
             node.handle("waits", echo_later)
             node.handle_stream("parts", _receive_arrays)
             node.handle("count", tally.reply)
+            node.handle("each", take)
             if self._has_broker:
                 Broker(node, Topics(), CREDIT_TIMEOUT_SECONDS)
-            readers = [
+            jobs: list[Job] = [
                 partial(batches, node.subscribe("sink")),
-                partial(each, node.subscribe("each")),
+                partial(iterate, node.subscribe("iterated")),
             ]
+            if config.work in WAITING:
+                database = self._loop.database()
+                jobs.append(database.serve)
+                for work, handler in waiting.handlers(database.query, sleep).items():
+                    node.handle(ALL_WORKS[work].subject, handler)
             ready(port_of(node.address))
-            await self._loop.together([*readers])
+            await self._loop.together(jobs)
 
 
 def settings(config: Config, *, is_server: bool) -> dict[str, Any]:
@@ -182,10 +204,10 @@ async def _drive(loop: Face, config: Config) -> Sample:
 
 async def _drive_peer(loop: Face, config: Config, node: Any, peer: Any) -> Sample:
     work = EVERY_WORK[config.work]
-    if config.work in (MANY, MANY_ASYNC, MANY_CONTEXT, MANY_WAITS):
-        payloads = [bytes(work.payload_bytes)] * BATCH
+    if work.batch:
+        payloads = [bytes(work.payload_bytes)] * work.batch
         batches = _callers(loop, partial(peer.request_many, work.subject, payloads), 1)
-        return await measure_calls(config, batches, calls_each=BATCH)
+        return await measure_calls(config, batches, calls_each=work.batch)
     if config.work == IDLE:
         return await _drive_idle(loop, config, node, peer)
     if config.work == PARTS:
@@ -209,7 +231,7 @@ async def _drive_one_way(config: Config, node: Any, peer: Any) -> Sample:
     work = EVERY_WORK[config.work]
     control_peer = await node.connect(f"{config.host}:{config.port}", pooled=False)
     received = partial(control_peer.request, "count", b"")
-    if work.subject == "each":
+    if work.subject in ("each", "iterated"):
         return await measure_sends(config, peer.send, received, work.subject)
     send = partial(_send, peer, work.subject, bytes(work.payload_bytes))
     return await measure_one_way(config, send, received)

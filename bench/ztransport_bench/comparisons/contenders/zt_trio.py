@@ -5,6 +5,7 @@ from typing import Any
 
 import trio
 
+from ztransport_bench.comparisons.contenders.trio_database import TrioDatabase
 from ztransport_bench.comparisons.contenders.zt_face import FaceContender, Job
 
 
@@ -12,6 +13,7 @@ class TrioFace:
     """Runs the ztransport contender on Trio."""
 
     sleep = staticmethod(trio.sleep)
+    database = TrioDatabase
 
     def run(self, main: Callable[[], Awaitable[Any]]) -> Any:
         return trio.run(main)

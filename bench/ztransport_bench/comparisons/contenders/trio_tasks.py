@@ -1,0 +1,93 @@
+"""The rival for waiting handlers under Trio: a task for each request, on Trio's streams."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+import trio
+
+from ztransport_bench.comparisons.contenders import frames, trio_streams, waiting
+from ztransport_bench.comparisons.contenders.protocol import (
+    ALL_WORKS,
+    WAITING,
+    Config,
+    Sample,
+    measure_calls,
+)
+from ztransport_bench.comparisons.contenders.trio_database import TrioDatabase
+from ztransport_bench.comparisons.contenders.trio_streams import Stream
+from ztransport_bench.comparisons.windows import repeat
+
+READ_BYTES_MAX = 262_144
+
+
+def serve(config: Config, ready: Callable[[int], None]) -> None:
+    """Serve until the process is ended."""
+    trio.run(_serve, config, ready)
+
+
+def drive(config: Config) -> Sample:
+    """Run the client for the workload in `config`, and return its last measurement."""
+    return trio.run(_drive, config)
+
+
+async def _serve(config: Config, ready: Callable[[int], None]) -> None:
+    database = TrioDatabase()
+    handlers = waiting.handlers(database.query, trio.sleep)
+    by_mode = {frames.TASK_MODES[work]: handlers[work] for work in WAITING}
+
+    async def serve_stream(stream: Stream) -> None:
+        await _start_tasks(stream, by_mode[bytes(await stream.receive_some(1))])
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(database.serve)
+        await trio_streams.listen(config, ready, serve_stream)
+
+
+async def _start_tasks(stream: Stream, handler: waiting.Handler) -> None:
+    """Start a task for each request. The replies of one loop iteration leave in one write."""
+    out: list[bytes] = []
+    writer, rest = trio.lowlevel.ParkingLot(), b""
+
+    async def answer(identity: int, payload: bytes) -> None:
+        reply = await handler(payload)
+        if not out:
+            writer.unpark()
+        out.extend((frames.HEADER.pack(len(reply), identity), reply))
+
+    async def write() -> None:
+        while True:
+            if not out:
+                await writer.park()
+            data = b"".join(out)
+            out.clear()
+            await stream.send_all(data)
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(write)
+        while data := await stream.receive_some(READ_BYTES_MAX):
+            requests, rest = frames.split(rest + data if rest else bytes(data))
+            for identity, payload in requests:
+                nursery.start_soon(answer, identity, payload)
+        nursery.cancel_scope.cancel()
+
+
+async def _drive(config: Config) -> Sample:
+    work = ALL_WORKS[config.work]
+    stream = await trio_streams.connect(config, frames.TASK_MODES[config.work])
+    payloads = [bytes(work.payload_bytes)] * work.batch
+
+    async def call() -> None:
+        await stream.send_all(frames.batch(payloads))
+        left, rest = len(payloads), b""
+        while left:
+            if not (data := await stream.receive_some(READ_BYTES_MAX)):
+                raise ConnectionError("the server closed the connection before it replied")
+            replies, rest = frames.split(rest + data if rest else bytes(data))
+            left -= len(replies)
+
+    sample = await measure_calls(config, partial(repeat, call), work.batch)
+    sample.negotiated = trio_streams.negotiated(stream)
+    await trio.aclose_forcefully(stream)
+    return sample
