@@ -394,7 +394,8 @@ class Loop:
             while step is not None:
                 if is_idle := type(step) is Waiter:
                     try:
-                        await step.future  # This is faster than awaiting the waiter.
+                        # This is faster than awaiting the waiter. Under asyncio, it has a future.
+                        await step.future  # type: ignore[misc]
                     except asyncio.CancelledError:
                         step.cancel()
                         raise
