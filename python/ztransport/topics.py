@@ -529,7 +529,8 @@ class Topics:
         """The budget's `traffic` at which the next review is due."""
         self._drained: dict[Partition, set[Subscription]] = {}
         """The subscriptions that a broker's shutdown has ended."""
-        self._stall_checks = Throttle(0.5)
+        self._stall_checks, self._trims = Throttle(0.5), Throttle(0.5)
+        self._pauses = memory.Pauses()
 
     @contextmanager
     def using(self, topic: bytes, metadata: Mapping[str, bytes]) -> Iterator[Partition]:
@@ -644,14 +645,20 @@ class Topics:
         return available
 
     def _compact(self) -> None:
-        """Measure the process, and return the memory of consumed messages if that is much."""
+        """Measure the process, and return the memory that queues or the program have freed."""
         budget = self._budget
         budget.measure()
-        if budget.is_fragmented:
-            costs = {one: one._cost_with_history for one in self}
-            short = _smallest(costs, min(budget.headroom // 4, _COMPACTED_BYTES_MAX))
-            memory.compact(queue for one in short for queue in one._storage())
-            budget.compacted()
+        if not self._pauses.allow():
+            return
+        with self._pauses.charged():
+            if budget.is_fragmented:
+                costs = {one: one._cost_with_history for one in self}
+                short = _smallest(costs, min(budget.headroom // 4, _COMPACTED_BYTES_MAX))
+                memory.compact(queue for one in short for queue in one._storage())
+                budget.compacted()
+            elif budget.capacity < budget.limit and self._trims.allows():
+                memory.trim()  # No measurement shows what the rest of the program has freed.
+                budget.measure()
 
     def _reclaim(self, wanting: bytes) -> bool:
         """Drop histories, or else evict one place. Return `False` if neither would free memory.

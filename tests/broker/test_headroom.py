@@ -3,13 +3,14 @@
 import resource
 import subprocess
 import sys
+from types import SimpleNamespace
 
 import pytest
 import trio.testing
 
 from tests.support import roles
 from tests.support.waiting import until
-from ztransport._broker import memory
+from ztransport._broker import memory, reports
 from ztransport.pubsub import publish, subscribe
 from ztransport.topics import Topics
 
@@ -39,6 +40,25 @@ for size in (400, 65_536, 400, 4_000):
 topics._tidy()
 assert sys.argv[1] == "rlimit" or process.read() > LIMIT // 2
 assert unread.read(0, len(notes)) == [b"n" * size for size in notes]
+"""
+
+FREED = """
+import sys, time
+from ztransport._broker import memory
+from ztransport.topics import Topics
+
+memory.cgroup_limits = lambda: [160 << 20]
+rows = [b"r" * 4_000 + b"%d" % number for number in range(28_000)]
+if sys.argv[1] == "before":
+    rows = rows[::2_000] + rows[-1:]
+jobs = Topics(queue_bytes_max=1e9).partition(b"jobs", {})
+end = time.monotonic() + 30
+while len(jobs) <= 80 and time.monotonic() < end:
+    if not jobs.append([b"j" * (1 << 20)]):
+        assert sys.argv[1] == "after"
+        rows = rows[::2_000] + rows[-1:]
+        time.sleep(0.1)
+print(len(jobs))
 """
 
 
@@ -175,3 +195,60 @@ def test_a_program_may_outgrow_a_limit_that_has_been_raised(monkeypatch, tmp_pat
 @pytest.mark.parametrize("size", [0, 1, 511, 512, 513])
 def test_a_message_that_is_moved_to_the_heap_is_unchanged(size, kind):
     assert memory.on_heap(kind(b"m" * size)) == b"m" * size
+
+
+@pytest.fixture
+def machine(monkeypatch, tmp_path):
+    """The files and limits of a process without any pages, which are read again at once."""
+    (tmp_path / "statm").write_text("0 0 0 0 0 0 0")
+    monkeypatch.setattr(memory, "_SIZES", tmp_path / "statm")
+    monkeypatch.setattr(memory, "_LIMITS_SECONDS", 0)
+    return tmp_path
+
+
+@pytest.mark.usefixtures("machine")
+@pytest.mark.parametrize("limit", ["_resident_limit", "_data_limit"])
+@pytest.mark.parametrize(("before", "after"), [(1_024, 200), (8_192, 200), (200, 400)])
+def test_the_queues_get_three_quarters_of_a_limit_that_has_changed(
+    monkeypatch, limit, before, after
+):
+    monkeypatch.setattr(memory, limit, lambda: before * MIB)
+    topics = Topics(queue_bytes_max=1 << 40)
+    monkeypatch.setattr(memory, limit, lambda: after * MIB)
+    assert fill(topics, b"jobs") == after * 3 // 4
+    assert topics._budget.reserve == after * MIB * 3 // 64
+
+
+def test_shared_memory_counts_and_mapped_files_do_not(monkeypatch, machine):
+    monkeypatch.setattr(memory, "cgroup_limits", lambda: [100 * MIB])
+    process, pages = memory.Headroom(), MIB // resource.getpagesize()
+    for shared in (0, 30):
+        (machine / "statm").write_text(f"0 {(60 + shared) * pages} {(50 + shared) * pages} 0 0 0 0")
+        (machine / "status").write_text(f"RssFile:\t 51200 kB\nRssShmem:\t {shared << 10} kB\n")
+        assert process.read() == (90 - shared) * MIB
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("moment", ["before", "after"])
+def test_memory_that_the_program_frees_before_or_after_a_refusal_is_available(moment):
+    assert int(subprocess.check_output([sys.executable, "-c", FREED, moment])) > 80
+
+
+def test_compactions_take_a_twentieth_of_a_full_brokers_time(process, monkeypatch):
+    def compact(*_):
+        clock.now += 0.1
+        clock.paused += 0.1
+
+    clock = SimpleNamespace(now=0.0, paused=0.0)
+    clock.monotonic = clock.thread_time = lambda: clock.now
+    for module in (memory, reports):
+        monkeypatch.setattr(module, "time", clock)
+    for function in ("compact", "trim"):
+        monkeypatch.setattr(memory, function, compact)
+    process.other = 390
+    fill(topics := process.open_topics(), b"jobs")
+    while clock.now < 100:
+        clock.now += 0.1
+        topics._budget.is_fragmented = clock.now < 50
+        assert fill(topics, b"jobs") == 0
+    assert 4.5 < clock.paused < 5.5

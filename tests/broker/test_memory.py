@@ -109,6 +109,8 @@ def test_the_budget_counts_exactly_what_queues_and_histories_hold(seed):
         ("0::/a/b", "/ cgroup2", {"a/b/memory.max": "max", "a/memory.max": "200"}, [200]),
         ("3:cpu:/x\n4:memory:/a", "/ cgroup", {"a/memory.limit_in_bytes": "300"}, [300]),
         ("4:memory:/docker/a", "/docker/a cgroup", {"memory.limit_in_bytes": "400"}, [400]),
+        ("0::/", "/ cgroup2", {"memory.max": "max", "memory.high": "500"}, [500]),
+        ("4:memory:/", "/ cgroup", {"memory.stat": "rss 1\nhierarchical_memory_limit 600"}, [600]),
         ("", "/ ext4", {"memory.max": "100"}, []),
     ],
 )

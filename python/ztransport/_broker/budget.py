@@ -18,7 +18,7 @@ from __future__ import annotations
 import sys
 from typing import Final
 
-from ztransport._broker.memory import Headroom
+from ztransport._broker import memory
 
 _MARGIN_BYTES_MIN: Final = 16 << 20
 """The least headroom for the buffers of connections, which can grow between two measurements."""
@@ -33,15 +33,13 @@ _WASTE_BYTES_MAX: Final = 32 << 20
 class Budget:
     """Counts the bytes of queues and histories, which update `free` directly for speed.
 
-    ``limit`` is the capacity while ``process`` has enough headroom.
+    ``limit`` is the capacity while ``process`` has enough headroom. It follows the process's limit.
     """
 
-    def __init__(self, limit: int = sys.maxsize, process: Headroom | None = None) -> None:
+    def __init__(self, limit: int = sys.maxsize, process: memory.Headroom | None = None) -> None:
         self.limit = self.capacity = limit
         self.free = limit
         """The capacity that is not used. It is negative while the queues exceed the capacity."""
-        self.reserve = limit // 16
-        """The bytes by which short queues may exceed the limit."""
         self.refused = 0
         """The cost of the last message that was refused."""
         self.until_measurement = self._step = 0
@@ -55,9 +53,22 @@ class Budget:
         self.headroom = 0
         self._potential = 0
         """The highest sum of headroom and queued bytes since the last compaction."""
-        self._margin = max(limit // 12, _MARGIN_BYTES_MIN)
         self._process = process
+        if process is not None:
+            process.on_resized = self._resize
         self.measure()
+
+    @property
+    def reserve(self) -> int:
+        """The bytes by which short queues may exceed the limit."""
+        return self.limit // 16
+
+    @property
+    def _margin(self) -> int:
+        return max(self.limit // 12, _MARGIN_BYTES_MIN)
+
+    def _resize(self) -> None:
+        self.limit, self._potential = memory.queues_limit(), 0
 
     @property
     def used(self) -> int:
