@@ -183,6 +183,7 @@ class Broker:
         )
         self._layouts = layouts.Layouts(node, topics.partitions)
         topics._drained.clear()
+        topics._set_grace(subscriber_grace)
         node._server_samples = self._samples
         node._admission.expect_gateways()
         node.handle("publish", self._publish_one)
@@ -367,6 +368,7 @@ class Broker:
             for partition in self.topics:
                 await partition.wait_delivered()
         self.topics._note_shutdown()
+        self.topics._set_grace(math.inf)  # The topics may outlive the event loop and its timers.
         for subscriber in self._subscribers:
             subscriber.cancel()
 
@@ -479,7 +481,8 @@ async def open_broker(
 
     Two settings apply even while the queue has space. With ``credit_timeout``, a subscriber that is
     behind and acknowledges nothing for that long is cut off. With ``subscriber_grace``, a lost
-    subscriber keeps its place only for that long.
+    subscriber keeps its place only for that long. So does one that ``topics`` declares, until it
+    connects.
     """
     serving._require_trio()
     if credit_timeout is not None and not credit_timeout >= 0:

@@ -4,10 +4,11 @@ A message's number in its partition is its *offset*. A partition keeps a message
 subscriber has acknowledged it, and keeps everything while it has no subscriber. A subscriber that
 reconnects gets its unacknowledged messages again.
 
-A subscriber that was lost is *absent*, and keeps its place under its name. What is kept for absent
-subscribers alone is given up when a publisher needs the space. So are the consumed messages that a
-broker keeps during its first minute, which do not count as queued. All queues together use about
-three quarters of the process's memory limit, or less if the rest of the process leaves less.
+A subscriber that was lost is *absent*, and keeps its place under its name. So is a *declared*
+subscriber until it connects. What is kept for absent subscribers alone is given up when a publisher
+needs the space. So are the consumed messages that a broker keeps during its first minute, which do
+not count as queued. All queues together use about three quarters of the process's memory limit, or
+less if the rest of the process leaves less.
 
 A topic without messages or users is removed. If its name is used again, offsets continue above the
 earlier ones, so subscribers can still deduplicate by offset.
@@ -23,7 +24,7 @@ import sys
 import zlib
 from bisect import bisect_left, insort
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, MutableSequence, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, MutableSequence, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial
 from itertools import accumulate, islice
@@ -32,7 +33,7 @@ from typing import Final, TypeVar
 from trio.lowlevel import ParkingLot
 
 import ztransport as zt
-from ztransport._broker import memory, wire
+from ztransport._broker import declarations, memory, wire
 from ztransport._broker.budget import Budget
 from ztransport._broker.history import History
 from ztransport._broker.memory import MESSAGE_OVERHEAD
@@ -110,6 +111,12 @@ class Partition:
         """Caches the total bytes of the messages before each place's offset."""
         self._timers = Timers()
         self._places = Places(begin, self._timers.cancel)
+        self._declared: tuple[str, ...] = ()
+        """The declared subscribers, until the partition's first use gives them their places.
+
+        Behind a gateway, a broker serves only some of its partitions. No subscriber would ever
+        claim a place in the others.
+        """
         self._history: History | None = None
         self._refused_at: int | None = None
         """The oldest offset that was needed when a message was last refused."""
@@ -331,6 +338,13 @@ class Partition:
             self._places.leave(subscription, may_return=grace > 0)
             self._limit_places(name, grace)
 
+    def _place_declared(self, grace: float) -> None:
+        """Give each declared subscriber the place that it would have after a lost connection."""
+        names, self._declared = self._declared, ()
+        for name in names:
+            with self._subscribe(name, grace, None, None):
+                pass
+
     def _late_start(self, name: str | None) -> int | None:
         """Return 0 if a subscriber that has waited for a new broker must get the history.
 
@@ -356,13 +370,16 @@ class Partition:
         """Apply the grace period and ``subscriptions_max``, after a subscriber joins or leaves."""
         places = self._places
         self._release()
-        if grace < math.inf:
-            for place in places.of(name):
-                self._timers.start(place, grace, partial(self._expire, place))
+        self._start_grace(name, grace)
         excess = max(0, self.subscribers_count + self.absent_count - self._subscriptions_max)
         unreserved = (place for place in places.absent if place not in places.reserved)
         for place in list(islice(unreserved, excess)):
             self._release_place(place, "subscriptions_max")
+
+    def _start_grace(self, name: str | None, grace: float) -> None:
+        if grace < math.inf:
+            for place in self._places.of(name):
+                self._timers.start(place, grace, partial(self._expire, place))
 
     def _expire(self, place: Subscription, is_due: bool) -> None:
         self._release_place(place, "subscriber_grace" if is_due else "the broker has ended")
@@ -497,10 +514,15 @@ class Topics:
         queue_messages_max: int = 131_072,
         queue_bytes_max: int = 64 << 20,
         subscriptions_max: int = 1_024,
+        subscribers: Mapping[str, Iterable[str]] | None = None,
     ) -> None:
         """Every partition keeps at most ``queue_messages_max`` and ``queue_bytes_max``.
 
-        Raises `ConfigurationError` for a number below 1, or more than 4,096 partitions of a topic.
+        ``subscribers`` declares node ids by topic, as in ``{"orders": ["billing"]}``. Each has a
+        place in every partition from the first message on, and counts as absent until it connects.
+
+        Raises `ConfigurationError` for a number below 1, more than 4,096 partitions of a topic, or
+        a declaration that is invalid or exceeds ``topics_max`` or ``subscriptions_max``.
         """
         bounds = (topics_max, queue_messages_max, queue_bytes_max, subscriptions_max)
         if min(bounds) < 1 or not 1 <= partitions <= PARTITIONS_MAX:
@@ -513,6 +535,13 @@ class Topics:
         """Eight random bytes. Offsets are comparable only within one epoch."""
         self._topics_max = topics_max
         self._bounds = (queue_messages_max, queue_bytes_max, subscriptions_max)
+        self._declared = declarations.checked(
+            {} if subscribers is None else subscribers, topics_max, subscriptions_max
+        )
+        self._unused = set(self._declared)
+        """The topics with declared subscribers that have never existed."""
+        self._grace = math.inf
+        """The ``subscriber_grace`` of the broker that serves these topics."""
         self._topics: dict[bytes, _Topic] = {}
         self._evictable: list[tuple[int, bytes]] = []
         """The sizes and names of the topics that are kept only for disconnected subscribers,
@@ -556,7 +585,8 @@ class Topics:
         if type(self) is Topics and (topic := self._topics.get(name)) is not None:
             is_routed = self.partitions > 1 or "partition" in metadata
             number = partition_of(metadata, self.partitions) if is_routed else 0
-            if (partition := topic.partitions[number])._has_space_for(payload):
+            partition = topic.partitions[number]
+            if not partition._declared and partition._has_space_for(payload):
                 return partition._end - 1 if partition.append([payload]) else None
         with self.using(name, metadata) as partition:
             return partition.end - 1 if partition.append([payload]) else None
@@ -599,16 +629,30 @@ class Topics:
                 self._evict_topic(name)
             numbers = range(self.partitions)
             self._topics[name] = _Topic([self._new_partition(name, one) for one in numbers])
+            self._unused.discard(name)
+        if (partition := self._topics[name].partitions[number])._declared:
+            partition._place_declared(self._grace)
         return number, name
 
     def _new_partition(self, name: bytes, number: int) -> Partition:
         label = f"partition {number} of {name.decode()!r}"
         tidy = partial(self._remove_if_unused, name)
-        made = Partition(*self._bounds, self._forgotten_end, label=label, on_place_lost=tidy)
+        # Offset 0 shows a subscriber that arrives late that it has missed nothing.
+        begin = 0 if name in self._unused else self._forgotten_end
+        made = Partition(*self._bounds, begin, label=label, on_place_lost=tidy)
+        made._declared = self._declared.get(name, ())
         made._budget, made._reports = self._budget, self._reports
         made._measure, made._find_memory = self._measure, partial(self._find_memory, name)
         made._keep_history(self._keeps_history)
         return made
+
+    def _set_grace(self, grace: float) -> None:
+        """Limit how long the places of declared subscribers are kept, also those that exist."""
+        self._grace = grace
+        for name in self._declared.keys() & self._topics.keys():
+            for partition in self._topics[name].partitions:
+                for subscriber in self._declared[name]:
+                    partition._start_grace(subscriber, grace)
 
     def _keep_history(self, is_kept: bool) -> None:
         """Begin to keep the messages that all subscribers have consumed, or drop them."""
@@ -721,6 +765,7 @@ class Topics:
     def _samples(self) -> Iterator[tuple[str, tuple[str, ...], float]]:
         """Yield the gauges and counters of the queues for `ztransport.metrics`."""
         absent = {name for one in self if one.absent_count for name in one._places.awaited()}
+        absent.update(name for topic in self._unused for name in self._declared[topic])
         unacknowledged = sum(one.end - one._places.needed for one in self)
         yield "broker_unacknowledged_messages", (), unacknowledged
         yield "broker_queued_messages", (), sum(map(len, self))

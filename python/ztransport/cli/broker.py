@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final
+from typing import Any, Final
 
 from ztransport._errors import ConfigurationError
 from ztransport.broker import open_broker
@@ -11,8 +11,36 @@ from ztransport.cli._command import run_with_settings
 from ztransport.cli._node import NODE_COMMON, node_table
 from ztransport.cli._server import SERVER, serve, server_arguments
 from ztransport.cli._settings import Setting, Settings, under
-from ztransport.cli._values import BYTES, COUNT, SECONDS
+from ztransport.cli._values import BYTES, COUNT, SECONDS, Kind
 from ztransport.topics import Topics
+
+
+def _declaration(text: str) -> tuple[str, str]:
+    topic, _, node_id = (part.strip() for part in text.partition("="))
+    if not topic or not node_id:
+        raise ValueError(f"must be TOPIC=NODE_ID, such as orders=billing, not {text!r}")
+    if "," in node_id:
+        raise ValueError(f"must name one node id, not {node_id!r}: repeat it for each subscriber")
+    return topic, node_id
+
+
+class _Declarations(Setting):
+    """Pairs of topic and node id. A TOML file may also give a table, as `Topics` takes it."""
+
+    def parse(self, value: object, place: str) -> Any:
+        if not (isinstance(value, dict) and value):
+            return super().parse(value, place)
+        pairs = []
+        for topic, given in value.items():
+            names = given if isinstance(given, list) else [given]
+            if not (names and all(isinstance(name, str) for name in names)):
+                raise ConfigurationError(
+                    f"{place}: the subscribers of {topic!r} must be a list of node ids: write, for"
+                    ' example, "orders.eu" = ["billing"]'
+                )
+            pairs += [(topic, name) for name in names]
+        return tuple(pairs)
+
 
 TOPICS: Final = under(
     "Topics",
@@ -35,11 +63,19 @@ SUBSCRIBERS: Final = under(
         "Keep a disconnected subscriber's position for this long; by default while there is space.",
     ),
 )
+DECLARED: Final = _Declarations(
+    "subscriber",
+    Kind("TOPIC=NODE_ID", _declaration),
+    "Keep a topic's messages for this node id from the first one on, even before it connects.",
+    many=True,
+    field="subscribers",
+    heading="Subscribers",
+)
 ONE_WORKER: Final = Setting(
     "workers", COUNT, "Must be 1: queues live in one process.", 1, heading="Server"
 )
 
-_COMMON: Final = {*NODE_COMMON, "listen", "client_auth", "partitions"}
+_COMMON: Final = {*NODE_COMMON, "listen", "client_auth", "partitions", "subscriber"}
 
 
 async def _broker(settings: Settings) -> None:
@@ -49,7 +85,10 @@ async def _broker(settings: Settings) -> None:
             "a broker cannot have --workers: each process would have its own queues. Run several"
             " brokers behind `ztransport gateway`"
         )
-    topics = Topics(**settings.fields(TOPICS))
+    declared: dict[str, list[str]] = {}
+    for topic, node_id in settings["subscriber"] or ():
+        declared.setdefault(topic, []).append(node_id)
+    topics = Topics(**settings.fields(TOPICS), subscribers=declared)
     async with open_broker(
         topics=topics, **settings.fields(SUBSCRIBERS), **server_arguments(settings)
     ) as broker:
@@ -60,5 +99,5 @@ async def _broker(settings: Settings) -> None:
 
 def main(arguments: Sequence[str] | None = None) -> None:
     """Run a broker until it is stopped."""
-    table = (*SERVER, *TOPICS, *SUBSCRIBERS, ONE_WORKER, *node_table("broker"))
+    table = (*SERVER, *TOPICS, DECLARED, *SUBSCRIBERS, ONE_WORKER, *node_table("broker"))
     run_with_settings("broker", _broker, table, arguments, "broker", common=_COMMON)

@@ -1,0 +1,58 @@
+"""Validates the subscribers that are declared for a broker's topics."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from typing import Final
+
+import ztransport as zt
+
+_NAME_BYTES_MAX: Final = 255
+"""The maximum length of a topic's name, and of a node id."""
+
+
+def checked(
+    subscribers: object, topics_max: int, subscriptions_max: int
+) -> dict[bytes, tuple[str, ...]]:
+    """Return the distinct node ids of each topic that has any. Raises `ConfigurationError`."""
+    if not isinstance(subscribers, Mapping):
+        raise zt.ConfigurationError(
+            f"subscribers must map topics to node ids, but is a {type(subscribers).__name__}:"
+            ' write subscribers={"orders": ["billing"]}'
+        )
+    declared = {}
+    for topic, names in subscribers.items():
+        key = _name(topic, "a topic with declared subscribers").encode()
+        if node_ids := _node_ids(topic, names, subscriptions_max):
+            declared[key] = node_ids
+    if len(declared) > topics_max:
+        raise zt.ConfigurationError(
+            f"subscribers are declared for {len(declared)} topics, but the broker may have only"
+            f" {topics_max}: raise topics_max (--topics-max)"
+        )
+    return declared
+
+
+def _node_ids(topic: str, names: object, count_max: int) -> tuple[str, ...]:
+    if isinstance(names, str | bytes) or not isinstance(names, Iterable):
+        raise zt.ConfigurationError(
+            f"the subscribers of {topic!r} must be a list of node ids, not {names!r}:"
+            f" write [{names if isinstance(names, str) else 'billing'!r}]"
+        )
+    node_ids = tuple(dict.fromkeys(_name(one, f"a subscriber of {topic!r}") for one in names))
+    if len(node_ids) > count_max:
+        raise zt.ConfigurationError(
+            f"{len(node_ids)} subscribers are declared for {topic!r}, but a partition may have only"
+            f" {count_max}: declare fewer, or raise subscriptions_max"
+        )
+    return node_ids
+
+
+def _name(name: object, role: str) -> str:
+    with suppress(UnicodeEncodeError):
+        if isinstance(name, str) and 1 <= len(name.encode()) <= _NAME_BYTES_MAX:
+            return name
+    raise zt.ConfigurationError(
+        f"{role} must be a str of 1 to {_NAME_BYTES_MAX} bytes in UTF-8, not {name!r}"
+    )

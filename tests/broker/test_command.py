@@ -1,0 +1,100 @@
+"""`ztransport broker` takes its declared subscribers from options, variables and files."""
+
+import pytest
+import yaml
+
+import ztransport as zt
+from tests.support import roles
+from tests.support.servers import PLAINTEXT, refused, running_server
+from tests.support.tree import ROOT
+from ztransport.cli._settings import Settings
+from ztransport.cli.broker import DECLARED
+from ztransport.pubsub import publish, subscribe
+
+__all__ = ["refused"]
+
+PAIRS = (("orders", "billing"), ("orders", "a=b"), ("orders.eu", "search"))
+
+
+@pytest.fixture
+def config(tmp_path):
+    def write(text):
+        (path := tmp_path / "broker.toml").write_text(text)
+        return "--config", str(path)
+
+    return write
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("source", ["options", "variable", "list", "table"])
+async def test_each_declared_subscriber_gets_what_another_has_read(source, config, monkeypatch):
+    texts = ["=".join(pair) for pair in PAIRS]
+    arguments = [word for text in texts for word in ("--subscriber", text)]
+    if source == "variable":
+        monkeypatch.setenv("ZTRANSPORT_SUBSCRIBER", ", ".join(texts))
+        arguments = []
+    elif source == "list":
+        arguments = config(f"subscriber = {texts}")
+    elif source == "table":
+        arguments = config('[subscribers]\norders = ["billing", "a=b"]\n"orders.eu" = "search"')
+    async with running_server("broker", *PLAINTEXT, *arguments) as (_, announced):
+        async with roles.client(announced["address"]) as shop:
+            for topic in ("orders", "orders.eu"):
+                async with subscribe(shop, topic) as orders:
+                    await publish(shop, topic, b"first")
+                    await anext(orders)
+                    await orders.unsubscribe()
+                await publish(shop, topic, b"second")
+        for topic, name in PAIRS:
+            async with (
+                roles.client(announced["address"], name) as peer,
+                subscribe(peer, topic) as orders,
+            ):
+                assert (await anext(orders)).payload == b"first"
+
+
+@pytest.mark.slow
+async def test_the_kubernetes_guides_broker_keeps_orders_for_both_services(authority, tmp_path):
+    deployment, _ = yaml.safe_load_all((ROOT / "docs/kubernetes/broker.yaml").read_text())
+    (container,) = deployment["spec"]["template"]["spec"]["containers"]
+    authority.write(tmp_path)
+    authority.issue("127.0.0.1").write(tmp_path, "a")
+    files = {"tls.crt": "a.chain.pem", "tls.key": "a.key.pem", "ca.crt": "ca.pem"}
+    paths = {f"/tls/{mounted}": str(tmp_path / name) for mounted, name in files.items()}
+    values = {**paths, "0.0.0.0:9000": "127.0.0.1:0"}
+    options = (argument.split("=", 1) for argument in container["args"])
+    arguments = [f"{option}={values.get(value, value)}" for option, value in options]
+    chain, key, ca = paths.values()
+    tls = zt.TLSConfig(certificate_chain_path=chain, private_key_path=key, trust=(ca,))
+    async with running_server("broker", *arguments) as (_, announced):
+        for name in ("billing", "shipping"):
+            async with zt.open_node(None, cluster="shop", node_id=name, tls=tls) as node:
+                peer = await node.connect(announced["address"])
+                await publish(peer, "orders", name.encode())
+                async with subscribe(peer, "orders") as orders:
+                    assert (await anext(orders)).payload == b"billing"
+
+
+def test_a_declaration_that_is_overridden_is_no_security_warning(monkeypatch, caplog):
+    monkeypatch.setenv("ZTRANSPORT_SUBSCRIBERS", "a=b")
+    assert Settings([DECLARED], {"subscriber": ["c=d"]})["subscriber"] == (("c", "d"),)
+    assert caplog.messages == []
+
+
+@pytest.mark.parametrize(
+    ("given", "cause"),
+    [
+        ("orders", "--subscriber: subscriber must be TOPIC=NODE_ID, such as orders=billing"),
+        ("orders=", "must be TOPIC=NODE_ID"),
+        ("=billing", "must be TOPIC=NODE_ID"),
+        ("orders=billing,shipping", "repeat it for each subscriber"),
+        ("orders=" + "n" * 256, "1 to 255 bytes"),
+        ("[subscribers]\norders = []", "broker.toml: the subscribers of 'orders' must be a list"),
+        ("[subscribers]\norders = [7]", "must be a list of node ids"),
+        ('[subscribers]\norders.eu = ["billing"]', '"orders.eu" = ["billing"]'),
+        ('[subscribers]\norders = [""]', "a subscriber of 'orders' must be"),
+    ],
+)
+def test_a_bad_declaration_stops_the_start_with_its_cause(given, cause, refused, config):
+    arguments = config(given) if given.startswith("[") else ("--subscriber", given)
+    assert cause in refused("broker", *PLAINTEXT, *arguments)
