@@ -165,7 +165,8 @@ async def subscribe(
     the next one is requested, or when the block ends without an exception.
 
     The broker keeps the subscriber's place under its node id, also after the block, until
-    `Subscriber.unsubscribe` or until it needs the space.
+    `Subscriber.unsubscribe` or until it needs the space. A subscriber that is declared at the
+    broker has a place before it connects.
 
     Args:
         peer: A broker, a gateway in front of brokers, or a group of such gateways.
@@ -177,8 +178,9 @@ async def subscribe(
         position: A stored `Delivery.position` to resume after. Default: the subscriber's place, or
             else the oldest message that is not consumed.
         on_gap: A function that is called or awaited before the first message after a gap. It gets
-            the number of messages that the broker has dropped, or `None` if the broker has
-            restarted. By default, a gap is only logged.
+            the number of messages that the broker has dropped, or `None` if that is unknown: the
+            broker has restarted, or was reached late by a subscription without a position. By
+            default, a gap is only logged.
 
     Raises:
         Rejected: The topic's name or the partition is invalid, or ``position`` is beyond the

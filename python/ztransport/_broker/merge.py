@@ -139,6 +139,8 @@ async def open_merge(
 ) -> AsyncIterator[Merge]:
     """Subscribe to all partitions during the block."""
     positions = _split(position)
+    # A stored position that lacks a partition is of a subscription that still waits for it.
+    source.has_waited = b"" in positions or not source.is_up
     count = source.partitions_read = await _count_partitions(source)
     if len(positions) > count:
         text = f"the position is of {len(positions)} partitions, but the topic has {count}"
@@ -173,8 +175,11 @@ def _split(position: object) -> list[bytes]:
 
 
 async def _count_partitions(source: Source) -> int:
+    def failed() -> None:
+        source.has_waited = True
+
     try:
-        stream, first = await source.open_patiently(PARTITIONS_QUERY, lambda: None)
+        stream, first = await source.open_patiently(lambda: PARTITIONS_QUERY, failed)
     except zt.Rejected as error:
         text = 'the server is too old for partition="all"'
         raise zt.NotSupported(f"{text}: upgrade it, or subscribe to each partition") from error

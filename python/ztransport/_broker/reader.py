@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager, closing, suppress
 import ztransport as zt
 from ztransport._backends import base as _loop
 from ztransport._broker.servers import INTERRUPTED, Source, abandon, now
-from ztransport._broker.wire import PARTITIONS, PARTITIONS_KEY, POSITION, POSITION_KEY
+from ztransport._broker.wire import LATE_KEY, PARTITIONS, PARTITIONS_KEY, POSITION, POSITION_KEY
 from ztransport._ztransport import Notifier
 
 
@@ -35,6 +35,10 @@ class Reader:
     """Reads one partition: call `take`, and whenever that has nothing, `resume` or else `wait`.
 
     Another task may do the waiting, because that consumes no message and calls no user code.
+
+    A reader without a position cannot count what it has missed. If it reaches its broker *late*,
+    others may have consumed messages that were queued after `subscribe` was called. It then asks
+    for the oldest message that is kept, and reports a gap unless it gets offset 0.
     """
 
     def __init__(
@@ -51,6 +55,8 @@ class Reader:
         self._successor: Feed | None = None
         """The stream that is read once `feed` has no more messages."""
         self._retry_at = -math.inf
+        self._is_late = False
+        source.add_readers(1)
         self.must_resume = False
         """Whether `feed` is exhausted, and its successor is open."""
         self._is_waiting = self._is_leaving = self._has_left = self._is_closed = False
@@ -106,7 +112,10 @@ class Reader:
         feed = self._successor
         assert feed is not None
         if (missed := self._missed(feed)) != 0:
-            self._source.warnings.gap(self._source.topic, missed, feed.epoch)
+            if self.position:
+                self._source.warnings.gap(self._source.topic, missed, feed.epoch)
+            else:
+                self._source.warnings.late_start(self._source.topic)
             if self._on_gap is not None and inspect.isawaitable(result := self._on_gap(missed)):
                 await result
         if missed != 0 or not self.position:
@@ -196,13 +205,21 @@ class Reader:
                 self._drop_feed()
 
     async def _open_successor(self, on_failure: Callable[[], object]) -> None:
+        def failed() -> None:
+            self._is_late = True
+            on_failure()
+
         if self._successor is None:
             if (pause := self._retry_at - now()) > 0:
                 await self._source.server._closes_within(pause)
-            await self._adopt(self._source.open_patiently(self._metadata(), on_failure))
+            # A disconnected peer does not fail the attempt, but holds it until it has redialled.
+            self._is_late |= self._source.is_late or not self._source.is_up
+            await self._adopt(self._source.open_patiently(self._metadata, failed))
+            self._is_late |= self._source.is_late
 
     def _metadata(self) -> dict[str, bytes]:
-        return {**self._route, POSITION_KEY: self.position, PARTITIONS_KEY: b""}
+        metadata = {**self._route, POSITION_KEY: self.position, PARTITIONS_KEY: b""}
+        return {**metadata, LATE_KEY: b""} if self._is_late and not self.position else metadata
 
     async def _adopt(self, opening: Awaitable[tuple[zt.Stream, bytes]]) -> Feed:
         """Wait for a stream to open, and make it the successor of `feed`."""
@@ -223,7 +240,7 @@ class Reader:
     def _missed(self, feed: Feed) -> int | None:
         """Return the number of messages between the position and a stream; `None` if unknown."""
         if not self.position:
-            return 0
+            return None if self._is_late and feed.start > 0 else 0
         offset, epoch = POSITION.unpack(self.position)
         return max(0, int(feed.start - offset)) if epoch == feed.epoch else None
 

@@ -22,7 +22,8 @@ _LOSSES: Final = {
 }
 """The limits that can evict a place: the metric's label, and the log's text."""
 
-_REPEAT_SECONDS: Final = 60.0
+REPEAT_SECONDS: Final = 60.0
+"""The least time between two warnings of a lasting condition."""
 
 _OVERLAP_SWEEPS_MAX: Final = 3
 """The sweeps, a minute apart, for which the two processes of a rolling deploy may overlap."""
@@ -53,7 +54,7 @@ class Reports:
         self._overlaps: Counter[tuple[str, bytes]] = Counter()
         """For how many consecutive sweeps each process has shared its name and a partition."""
         self._shared_names: set[str] = set()
-        self._topics, self._memory = Throttle(_REPEAT_SECONDS), Throttle(_REPEAT_SECONDS)
+        self._topics, self._memory = Throttle(REPEAT_SECONDS), Throttle(REPEAT_SECONDS)
 
     def place_lost(self, name: str | None, partition: str, missed: int, reason: str) -> None:
         """Report a lost place. ``reason`` is a limit's label, or any other text."""

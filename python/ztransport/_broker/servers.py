@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import logging
 import random
+import time
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
@@ -14,6 +15,7 @@ from weakref import WeakKeyDictionary
 import ztransport as zt
 from ztransport._backends import base as _loop
 from ztransport._broker import wire
+from ztransport._broker.reports import REPEAT_SECONDS, Throttle
 
 Server: TypeAlias = zt.Peer | zt.Group
 
@@ -24,6 +26,15 @@ INTERRUPTED: Final = (*TEMPORARY, zt.DeadlineExceeded, zt.ProtocolError)
 """The errors after which a subscriber subscribes again."""
 
 PAUSE_SECONDS_MIN: Final = 0.02
+
+_PROMPT_SECONDS: Final = 0.4
+"""How long a broker may take to accept a subscription before its start counts as late.
+
+That covers two round trips between continents, which a whole topic needs.
+"""
+
+_PROMPT_SECONDS_PER_PARTITION: Final = 0.002
+"""Extends `_PROMPT_SECONDS` for a process that opens hundreds of streams at once."""
 
 _UNREAD_PARTITIONS: Final = "the subscriber of %r reads only %d of its %d partitions: %s"
 
@@ -56,6 +67,7 @@ class Warnings:
         self._retrying = 0
         self._restarts: deque[bytes] = deque(maxlen=256)
         self._has_warned_of_partitions = False
+        self._late_starts = Throttle(REPEAT_SECONDS)
 
     @contextmanager
     def retrying(self, topic: str, error: Exception) -> Iterator[None]:
@@ -79,6 +91,15 @@ class Warnings:
             self._restarts.append(epoch)
             _logger.warning(text, topic, "its broker has restarted, which affects all its topics")
 
+    def late_start(self, topic: str) -> None:
+        """Log that others may have consumed messages before a subscription reached its broker."""
+        if self._late_starts.allows():
+            _logger.warning(
+                "the subscriber of %r may have missed messages: it reached its broker late. To keep"
+                " them for it, declare it at the broker (--subscriber)",
+                topic,
+            )
+
     def default_partition(self, topic: str, count: int) -> None:
         """Log that a subscriber that has selected no partition reads only the first."""
         if not self._has_warned_of_partitions:
@@ -88,6 +109,8 @@ class Warnings:
 
 
 _warnings: Final[WeakKeyDictionary[Server, Warnings]] = WeakKeyDictionary()
+_readers: Final[WeakKeyDictionary[Server, int]] = WeakKeyDictionary()
+"""The number of partitions that the running `subscribe` calls read through each server."""
 _block_numbers: Final = itertools.count(1)
 _open_blocks: Final[dict[tuple[bytes, bytes], dict[int, None]]] = {}
 """The numbers of the running `subscribe` calls, oldest first, by node token and topic."""
@@ -104,6 +127,9 @@ class Source:
         self.warnings = _warnings.setdefault(server, Warnings())
         self.is_established = False
         """Whether `subscribe` has returned its subscriber."""
+        self.has_waited = False
+        """Whether the subscription was held up before it could open any partition's stream."""
+        self._began, self._readers = time.monotonic(), 0
         self.has_default_partition = False
         self.partitions_read: int | None = None
         """The number of partitions of a whole-topic subscription."""
@@ -117,9 +143,21 @@ class Source:
 
     def close(self) -> None:
         """Record that the `subscribe` call has ended."""
+        self.add_readers(-self._readers)
         del self._siblings[self._number]
         if not self._siblings:
             _open_blocks.pop((self._process, self._name), None)
+
+    def add_readers(self, count: int) -> None:
+        """Record that the subscription reads ``count`` more partitions."""
+        self._readers += count
+        _readers[self.server] = _readers.get(self.server, 0) + count
+
+    @property
+    def is_late(self) -> bool:
+        """Whether a partition's first stream would no longer be part of an ordinary start."""
+        allowed = _PROMPT_SECONDS + _PROMPT_SECONDS_PER_PARTITION * _readers.get(self.server, 0)
+        return self.is_established or self.has_waited or time.monotonic() - self._began > allowed
 
     @property
     def is_up(self) -> bool:
@@ -143,8 +181,6 @@ class Source:
         self, metadata: Mapping[str, bytes], timeout: float | None
     ) -> tuple[zt.Stream, bytes]:
         """Open a ``subscribe`` stream at a peer that accepts it, and read its first message."""
-        if self.is_established and not metadata.get(wire.POSITION_KEY):
-            metadata = {**metadata, wire.LATE_KEY: b""}
         if self._process:
             oldest = tuple(itertools.islice(self._siblings, wire.OPEN_BLOCKS_MAX))
             block = wire.Block(self._process, self._number, oldest)
@@ -186,11 +222,11 @@ class Source:
         return [first, *(peer for peer in self.server.peers.values() if peer is not first)]
 
     async def open_patiently(
-        self, metadata: Mapping[str, bytes], on_failure: Callable[[], object]
+        self, metadata: Callable[[], Mapping[str, bytes]], on_failure: Callable[[], object]
     ) -> tuple[zt.Stream, bytes]:
         """Like `open`, but call ``on_failure`` once and retry, until the server is closed."""
         try:
-            return await self.open(metadata, None)
+            return await self.open(metadata(), None)
         except INTERRUPTED as error:
             if await self.server._closes_within(PAUSE_SECONDS_MIN):
                 raise
@@ -200,7 +236,7 @@ class Source:
             while True:
                 is_closed = await self.server._closes_within(self.jittered_pause())
                 try:
-                    return await self.open(metadata, None)
+                    return await self.open(metadata(), None)
                 except INTERRUPTED:
                     if is_closed:
                         raise

@@ -1,0 +1,64 @@
+"""A link to a server that can stall or break. Unlike a relay, it drops no bytes."""
+
+from contextlib import asynccontextmanager, suppress
+
+import trio
+
+_ENDED = (OSError, trio.BrokenResourceError, trio.ClosedResourceError)
+
+
+class Link:
+    """Carries connections from `address` to ``server``, and closes them while that is `None`."""
+
+    def __init__(self, address, server):
+        self.address, self.server = address, server
+        self._flowing, self._connections = trio.Event(), set()
+        self._flowing.set()
+        self._is_cut = False
+
+    def stall(self):
+        """Hold back all bytes, as a frozen server would."""
+        if self._flowing.is_set():
+            self._flowing = trio.Event()
+
+    def cut(self):
+        """End all connections, and each new one."""
+        self._is_cut = True
+        for connection in self._connections:
+            connection.cancel()
+
+    def restore(self):
+        """End a stall or a cut."""
+        self._is_cut = False
+        self._flowing.set()
+
+    async def _carry(self, client):
+        if self._is_cut or self.server is None:
+            return
+        host, port = self.server.rsplit(":", 1)
+        with suppress(*_ENDED), trio.CancelScope() as connection:
+            self._connections.add(connection)
+            async with (
+                await trio.open_tcp_stream(host, int(port)) as server,
+                trio.open_nursery() as directions,
+            ):
+                directions.start_soon(self._copy, client, server, connection)
+                await self._copy(server, client, connection)
+
+    async def _copy(self, source, sink, connection):
+        with suppress(*_ENDED):
+            async for data in source:
+                await self._flowing.wait()
+                await sink.send_all(data)
+        connection.cancel()
+
+
+@asynccontextmanager
+async def linked(server=None):
+    """Yield a `Link` on loopback."""
+    (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
+    link = Link(f"127.0.0.1:{listener.socket.getsockname()[1]}", server)
+    async with listener, trio.open_nursery() as nursery:
+        await nursery.start(trio.serve_listeners, link._carry, [listener])
+        yield link
+        nursery.cancel_scope.cancel()
