@@ -20,7 +20,8 @@ It keeps a connection to each broker, redials it when it is lost, and forwards c
 
 It sheds load with `Overloaded` when ``waiting_max`` requests wait for one broker, or ``relays_max``
 streams are open. One client can use at most half of ``waiting_max``, and ``limits.streams_max``
-streams.
+streams. With several brokers, a client may have more requests running than one broker can hold, so
+that a frozen broker does not block its requests to the others.
 
 The gateway dials all brokers concurrently and serves once each was tried, so it may start before
 them. An unreachable broker is redialled, logged and listed in `Brokers.away`; its requests fail
@@ -44,6 +45,7 @@ import ztransport as zt
 from ztransport import serving
 from ztransport._broker import layouts, wire
 from ztransport._broker.departures import Departures
+from ztransport._broker.overflow import Overflow, client_window
 from ztransport._core.redial import Backoff
 from ztransport.config import DRAIN_TIMEOUT_SECONDS, NodeSettings
 from ztransport.security import TLSConfig
@@ -512,11 +514,18 @@ async def open_gateway(
         **settings,
     )
     dialling = dataclasses.replace(limits, pending_calls_max=waiting_max)
+    window = limits.request_window_count
+    if len(brokers) > 1:
+        limits = dataclasses.replace(
+            limits, request_window_count=client_window(window, waiting_max)
+        )
     async with (
         open_brokers(brokers, partitions, partial(open_node, limits=dialling)) as known,
         open_node(address, limits=limits) as node,
     ):
         gateway = Gateway(node, known, relays_max)
+        if limits.request_window_count > window:
+            node.handle_prefix("", Overflow(known.forward, known.of, window, known._tasks).forward)
         try:
             yield gateway
         finally:
