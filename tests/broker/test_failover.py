@@ -139,3 +139,16 @@ async def test_a_gateway_acknowledges_only_what_its_broker_has_queued():
         with pytest.raises(zt.ConnectionLost):
             await stream.acknowledged(2)
         assert (stream.acknowledged_count, queued(broker)) == (1, [b"queued"])
+
+
+@pytest.mark.parametrize("messages", [[], [b"queued"]])
+async def test_a_stream_that_a_stopping_gateway_has_forwarded_is_not_retry_safe(messages):
+    async with deployed() as (broker, group, hops):
+        gateway, front, _ = hops[0]
+        stream = await group.peers[front.address].open_stream("publish", b"jobs")
+        await stream.send_many(messages)
+        await until(lambda: broker._publishers and queued(broker) == messages)
+        gateway.stop_relays()
+        with pytest.raises(zt.ShuttingDown) as caught:
+            await anext(stream)
+        assert not caught.value.retry_safe
