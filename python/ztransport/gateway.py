@@ -45,7 +45,7 @@ import ztransport as zt
 from ztransport import serving
 from ztransport._broker import layouts, wire
 from ztransport._broker.departures import Departures
-from ztransport._broker.overflow import Overflow, client_window
+from ztransport._broker.overflow import Overflow, client_limits
 from ztransport._core.redial import Backoff
 from ztransport.config import DRAIN_TIMEOUT_SECONDS, NodeSettings
 from ztransport.security import TLSConfig
@@ -515,16 +515,12 @@ async def open_gateway(
     )
     dialling = dataclasses.replace(limits, pending_calls_max=waiting_max)
     window = limits.request_window_count
-    if len(brokers) > 1:
-        limits = dataclasses.replace(
-            limits, request_window_count=client_window(window, waiting_max)
-        )
     async with (
         open_brokers(brokers, partitions, partial(open_node, limits=dialling)) as known,
-        open_node(address, limits=limits) as node,
+        open_node(address, limits=client_limits(limits, waiting_max, known.count)) as node,
     ):
         gateway = Gateway(node, known, relays_max)
-        if limits.request_window_count > window:
+        if node._limits.request_window_count > window:
             node.handle_prefix("", Overflow(known.forward, known.of, window, known._tasks).forward)
         try:
             yield gateway

@@ -9,6 +9,7 @@ in order, and are refused only while their broker is frozen.
 
 from __future__ import annotations
 
+import dataclasses
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -29,14 +30,16 @@ _POLL_SECONDS: Final = 0.005
 """How often waiting requests are offered again. The engine reports no forwarded reply to Python."""
 
 
-def client_window(window: int, waiting_max: int) -> int:
-    """Return a window of which ``window`` requests remain when one broker holds all that it can.
+def client_limits(limits: zt.Limits, waiting_max: int, brokers: int) -> zt.Limits:
+    """Widen the request window by all that one broker can hold, if there are others.
 
     A window below the default is kept, because it was set to bound the memory for each client.
     """
-    if window < zt.Limits.request_window_count:
-        return window
-    return min(2 * window + waiting_max // 2, _WINDOW_COUNT_MAX)
+    window = limits.request_window_count
+    if brokers == 1 or window < zt.Limits.request_window_count:
+        return limits
+    widened = min(2 * window + waiting_max // 2, _WINDOW_COUNT_MAX)
+    return dataclasses.replace(limits, request_window_count=widened)
 
 
 class _Waiting:
