@@ -33,10 +33,10 @@ class Issued:
         self.key_pem = self.key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
         self.chain = [self, *issuer.chain] if issuer else []
 
-    def crl(self, serials=(), *, age=1, left=YEAR, extensions=(), encoding=Encoding.PEM):
-        start = _at(-age)
+    def crl(self, serials=(), *, age=1, left=YEAR, extensions=(), encoding=Encoding.PEM, name=None):
+        start, name = _at(-age), name or self.name
         entries = [x509.RevokedCertificateBuilder(serial, start).build() for serial in serials]
-        builder = x509.CertificateRevocationListBuilder(self.name, start, _at(left), [], entries)
+        builder = x509.CertificateRevocationListBuilder(name, start, _at(left), [], entries)
         for extension in x509.CRLNumber(1), *extensions:
             builder = builder.add_extension(extension, critical=False)
         return builder.sign(self.key, hashes.SHA256()).public_bytes(encoding)

@@ -1,17 +1,24 @@
 """Revocation lists as CAs publish them: long, partial, out of order, or from a renewed CA."""
 
 import base64
+import json
 import os
 
 import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.hazmat.primitives.serialization import Encoding
+from cryptography.hazmat.primitives.serialization import Encoding, pkcs7
+from cryptography.x509.name import _ASN1Type
 
 import ztransport as zt
 from tests.support.backends import TrioBackend, open_node
 from tests.support.pki import Issued
+
+POINT = [x509.UniformResourceIdentifier("http://ca.example/list")]
+PARTIAL = [x509.IssuingDistributionPoint(POINT, None, False, False, None, False, False)]
+NAMES_POINT = [x509.CRLDistributionPoints([x509.DistributionPoint(POINT, None, None, None)])]
+ONLY_CERTIFICATES = [x509.KeyUsage(*[False] * 5, True, *[False] * 3)]
 
 
 @pytest.fixture
@@ -21,9 +28,10 @@ def root():
 
 @pytest.fixture
 def load(root, tmp_path):
-    def load_lists(*lists, after=None):
+    def load_lists(*lists, after=None, trust=(root,), own=None):
         (file := tmp_path / "all.crl").write_bytes(b"".join(lists))
-        return zt.TLSConfig(trust=[root.pem], crl_paths=[file])._after(after).load()
+        configure = own.tls if own else zt.TLSConfig
+        return configure(trust=[one.pem for one in trust], crl_paths=[file])._after(after).load()
 
     return load_lists
 
@@ -77,6 +85,119 @@ def test_a_list_of_only_leaves_or_only_cas_covers_no_others(root, load, has_cas)
     assert "cover only other" in Issued("leaf", other).refusal(material)
 
 
+def test_the_full_list_of_a_new_key_revokes_what_the_old_key_only_presumably_covers(root, load):
+    old, new = Issued("issuing", root), Issued("issuing", root)
+    good, bad, covered = (Issued("leaf", old, extensions=one) for one in ([], [], NAMES_POINT))
+    serials = [bad.serial, covered.serial]
+    material = load(root.crl(), old.crl(extensions=PARTIAL), new.crl(serials))
+    assert good.refusal(material) == covered.refusal(material) == ""
+    assert "in a list of another key of that name" in bad.refusal(material)
+    pinning = load(root.crl(), new.crl(serials), trust=[root, old, new, good, bad])
+    assert good.refusal(pinning) == ""
+    assert "was revoked" in bad.refusal(pinning)
+
+
+@pytest.mark.parametrize("scope", [[], PARTIAL])
+def test_cas_that_share_a_name_and_each_have_a_list_revoke_only_their_own(root, load, scope):
+    other, leaf = Issued("root"), Issued("leaf", root)
+    lists = root.crl(extensions=scope), other.crl([leaf.serial], extensions=scope)
+    assert leaf.refusal(load(*lists, trust=[root, other])) == ""
+
+
+def test_the_list_of_a_namesake_does_not_revoke_a_root(root, load):
+    other = Issued("root")
+    material = load(root.crl(extensions=PARTIAL), other.crl([root.serial]), trust=[root, other])
+    assert Issued("leaf", root).refusal(material) == ""
+
+
+def test_a_partial_list_does_not_stand_in_for_an_expired_full_one(root, load):
+    ca = Issued("issuing", root)
+    leaf, partial = Issued("leaf", ca), ca.crl(extensions=PARTIAL)
+    # The newer list of a namesake makes the expired one look like a leftover, so that it loads.
+    full = ca.crl(age=72, left=-1) + Issued("issuing").crl()
+    assert leaf.refusal(load(root.crl(), partial)) == ""
+    assert "out of date" in leaf.refusal(load(root.crl(), partial, full))
+
+
+@pytest.mark.parametrize("point", [b"\x30\x1d%b\x81", b"\x31\x1c%b"], ids=["truncated", "set"])
+def test_only_a_full_list_covers_a_malformed_distribution_point(root, load, point):
+    point %= NAMES_POINT[0].public_bytes()[4:]
+    points = bytes([0x30, len(point)]) + point
+    extension = x509.UnrecognizedExtension(NAMES_POINT[0].oid, points)
+    leaf = Issued("leaf", root, extensions=[extension])
+    assert "points of CN=leaf are malformed" in leaf.refusal(load(root.crl(extensions=PARTIAL)))
+    assert leaf.refusal(load(root.crl())) == ""
+
+
+def spelled(text, kind=_ASN1Type.UTF8String):
+    return x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, text, kind)])
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        spelled("my ca", _ASN1Type.PrintableString),
+        spelled("my ca", _ASN1Type.T61String),
+        spelled("my ca", _ASN1Type.BMPString),
+        spelled(" My  CA "),
+    ],
+)
+def test_a_list_applies_however_it_spells_the_name_of_its_ca(load, name):
+    ca = Issued("my ca")
+    good, bad = Issued("leaf", ca), Issued("leaf", ca)
+    crl = ca.crl([bad.serial], name=name)
+    for trust in [ca], [ca, bad], [good, bad]:
+        material = load(ca.crl(age=72, left=-1), crl, trust=trust)
+        assert (material.warnings, good.refusal(material)) == ([], "")
+        assert "was revoked" in bad.refusal(material)
+    assert "no revocation list" in good.refusal(load(ca.crl(name=spelled("myca")), trust=[ca]))
+
+
+def test_an_issuing_ca_may_differ_from_its_root_only_in_case(root, load):
+    leaf = Issued("leaf", ca := Issued("ROOT", root))
+    material = load(root.crl([leaf.serial]), ca.crl([ca.serial]))
+    assert (material.warnings, leaf.refusal(material)) == ([], "")
+
+
+def test_a_root_that_was_reissued_to_sign_lists_may_come_anywhere_in_trust(root, load):
+    old = Issued("root", key=root.key, extensions=ONLY_CERTIFICATES)
+    for trust in [old, root], [root, old]:
+        assert Issued("leaf", root).refusal(load(root.crl(), trust=trust)) == ""
+    with pytest.raises(zt.ConfigurationError, match="lacks cRLSign"):
+        load(root.crl(), trust=[old])
+
+
+def test_lists_that_lock_out_the_nodes_own_ca_get_a_warning(root, load):
+    own = Issued("leaf", ca := Issued("issuing", root), extensions=NAMES_POINT)
+    elsewhere = [x509.UniformResourceIdentifier("http://ca.example/other")]
+    scope = x509.IssuingDistributionPoint(elsewhere, None, False, False, None, False, False)
+    assert load(root.crl(), ca.crl(), own=own).warnings == []
+    for lists, words in [
+        (root.crl(), "no revocation list covers what CN=issuing issued"),
+        (root.crl() + Issued("issuing").crl(), "CN=issuing did not sign"),
+        (root.crl() + ca.crl(extensions=[scope]), "CN=issuing cover only other"),
+        (root.crl([ca.serial]) + ca.crl(), "was revoked (issued for CN=issuing"),
+    ]:
+        (warning,) = load(lists, own=own).warnings
+        assert "own chain" in warning
+        assert words in warning
+    (warning,) = load(ca.crl(), own=own).warnings
+    assert "trusted CA CN=root" in warning
+
+
+def test_a_node_needs_no_list_of_its_own_ca_if_it_does_not_trust_that(root, load):
+    assert load(root.crl(), own=Issued("leaf", Issued("issuing", Issued("public")))).warnings == []
+
+
+def test_a_list_of_another_key_that_replaces_one_in_use_gets_a_warning(root, load):
+    old, new = Issued("issuing", root), Issued("issuing", root)
+    in_force = load(root.crl(), old.crl())
+    assert Issued("leaf", old).refusal(in_force) == ""
+    assert load(root.crl(), old.crl(), new.crl(), after=in_force).warnings == []
+    (warning,) = load(root.crl(), new.crl(), after=in_force).warnings
+    assert "all.crl: the revocation list of CN=issuing is not signed by the key" in warning
+
+
 def rewritten(der, signer, old, new):
     """Replace bytes in a certificate or a list, and sign it again."""
     try:
@@ -125,6 +246,60 @@ def test_the_error_for_an_unusable_file_names_its_cause(root, load):
     ]:
         with pytest.raises(zt.ConfigurationError, match=words):
             load(content)
+
+
+def section(label, der):
+    body = base64.encodebytes(der).decode()
+    return f"-----BEGIN {label}-----\n{body}-----END {label}-----\n".encode()
+
+
+def nested(tag, content):
+    return bytes([tag, 0x82]) + len(content).to_bytes(2) + content
+
+
+@pytest.mark.parametrize("is_first", [False, True])
+def test_no_list_in_a_file_is_skipped(root, load, is_first):
+    pem, der = root.crl(), root.crl(range(1, 9), encoding=Encoding.DER)
+    bundle = nested(0x30, nested(0xA0, nested(0x30, nested(0xA1, der))))
+    for content, words in [
+        (der + b"\n", "binary data"),
+        (pem.decode().encode("utf-16") + b"\n", "binary data"),
+        (b"# no line break" + der + b"\n", "binary data"),
+        (b"# no line break" + pem, "outside its PEM sections"),
+        (pem[-60:], "outside its PEM sections"),
+        (base64.encodebytes(der), "outside its PEM sections"),
+        (json.dumps({"crl": pem.decode()}).encode() + b"\n", "outside its PEM sections"),
+        (section("CRL", der), "other than X509 CRL"),
+        (section("CERTIFICATE", der), "other than X509 CRL"),
+        (section("PKCS7", bundle), "other than X509 CRL"),
+        (pem.strip() + pem, "lacks a line break"),
+    ]:
+        with pytest.raises(zt.ConfigurationError, match=f"all.crl: .*{words}"):
+            load(*((content, pem) if is_first else (pem, content)))
+    with pytest.raises(zt.ConfigurationError, match="more data after a list in DER"):
+        load(der, der)
+    with pytest.raises(zt.ConfigurationError, match="UTF-16"):
+        load(pem.decode().encode("utf-16"))
+
+
+def test_a_list_file_may_also_hold_comments_certificates_and_keys(root, load):
+    leaf = Issued("leaf", root)
+    disabled = b"".join(b"# " + line for line in root.crl([leaf.serial]).splitlines(keepends=True))
+    bundle = pkcs7.serialize_certificates([x509.load_der_x509_certificate(root.der)], Encoding.PEM)
+    text = "Issuer: Zürich\n-----\n  30:45:02:20\nAdd -----BEGIN X509 CRL----- blocks below.\n"
+    material = load(text.encode("latin-1"), root.pem, disabled, root.crl(), leaf.key_pem, bundle)
+    assert (material.warnings, leaf.refusal(material)) == ([], "")
+
+
+async def test_a_new_list_applies_although_the_rest_of_its_file_is_refused(root, tmp_path):
+    leaf = Issued("leaf", root)
+    (file := tmp_path / "all.crl").write_bytes(root.crl(age=2))
+    tls = Issued("leaf", root).tls(trust=[root.pem], crl_paths=[file])
+    async with open_node(TrioBackend(), tls=tls) as node:
+        file.write_bytes(root.crl([leaf.serial]) + root.crl(encoding=Encoding.DER))
+        with pytest.raises(zt.ConfigurationError, match="binary data"):
+            await node.reload_tls()
+        assert "was revoked" in leaf.refusal(node._rotation.material)
 
 
 @pytest.mark.slow

@@ -16,11 +16,11 @@ use std::sync::Arc;
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::{CertificateDer, TrustAnchor};
-use x509_cert::name::Name;
 
 use crate::certificate::{Certificate, Presented, subject_of};
 use crate::certificates;
 use crate::config::{CRL_BYTES_MAX, Options, Profile, SOURCE_BYTES_MAX, Source, TrustSource};
+use crate::crl_file::holds_crl;
 use crate::error::Error;
 use crate::keys::{self, Credentials};
 use crate::signed::is_signed_by;
@@ -230,12 +230,6 @@ impl Anchors {
         all.map(|der| CertificateDer::from(der.as_ref())).collect()
     }
 
-    /// The trusted CAs with subject `name`. A renewed CA keeps its name, so there may be several.
-    pub(crate) fn cas_named<'a>(&'a self, name: &'a Name) -> impl Iterator<Item = &'a Certificate> {
-        let all = self.cas.iter().map(|one| &one.certificate);
-        all.filter(|ca| ca.is_named(name))
-    }
-
     /// The unexpired CAs that the user has chosen, as opposed to those of the operating system.
     pub(crate) fn chosen_cas(&self) -> impl Iterator<Item = &Certificate> {
         let valid = self.chosen.iter().filter(|one| !one.has_expired);
@@ -275,7 +269,8 @@ impl Anchors {
     }
 
     /// The trusted CAs above a presented leaf, from the one that signed it up to a trust anchor.
-    /// Empty if no trusted CA signed it. Of a CA and its renewal, one that is valid now is chosen.
+    /// Empty if no trusted CA signed it. Of a CA and its renewal, one that is valid now is chosen,
+    /// and then one whose key usage allows more.
     pub(crate) fn above(
         &self,
         presented: &Presented<'_>,
@@ -286,11 +281,12 @@ impl Anchors {
         let (mut path, mut candidates) = (Vec::new(), &self.cas[..]);
         loop {
             let all = candidates.iter().enumerate();
-            let mut signers = all.filter(|(_, ca)| ca.issued(der, certificate, algorithms));
-            let first = signers.next();
-            let mut signers = first.into_iter().chain(signers);
-            let valid = signers.find(|(_, ca)| ca.certificate.check_validity(now).is_ok());
-            let Some((index, ca)) = valid.or(first) else {
+            let signers = all.filter(|(_, ca)| ca.issued(der, certificate, algorithms));
+            let defects = |ca: &Certificate| {
+                let is_valid = ca.check_validity(now).is_ok();
+                (!is_valid, !ca.may_sign_certificates(), !ca.may_sign_crls())
+            };
+            let Some((index, ca)) = signers.min_by_key(|(_, ca)| defects(&ca.certificate)) else {
                 return path;
             };
             path.push(ca);
@@ -333,7 +329,7 @@ pub fn read_trust(source: &Source) -> Result<TrustFile, Error> {
     let (name, left_out) = (&content.name, trusted.warning_for(&content));
     anchors.warnings = anchors.add_all(trusted.certificates, name, &Options::default(), &[])?;
     anchors.warnings.extend(left_out);
-    if certificates::holds_crl(&content) {
+    if holds_crl(&content.bytes) {
         anchors
             .warnings
             .push(format!("{name}: {UNUSED_CRL}; remove it"));
@@ -389,7 +385,7 @@ fn collect(
                 SOURCE_BYTES_MAX
             };
             let content = Content::read_up_to(source, TRUST_OPTION, bytes_max)?;
-            if !is_list && certificates::holds_crl(&content) {
+            if !is_list && holds_crl(&content.bytes) {
                 let reason = format!("{UNUSED_CRL}; also name it in crl_paths");
                 if !has_lists {
                     return Err(content.error(reason));

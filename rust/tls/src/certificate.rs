@@ -14,6 +14,7 @@ use x509_cert::ext::pkix::{
 };
 use x509_cert::spki::SubjectPublicKeyInfoOwned;
 
+use crate::distinguished_name;
 use crate::error::{Error, ErrorKind};
 
 const ID_KP_SERVER_AUTH: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.5.5.7.3.1");
@@ -179,14 +180,19 @@ impl Certificate {
         self.names_issuer(self)
     }
 
-    /// Whether the certificate's subject is the distinguished name `name`.
+    /// Whether the certificate's subject is the distinguished name `name`, in any encoding.
     pub(crate) fn is_named(&self, name: &x509_cert::name::Name) -> bool {
+        distinguished_name::is_same(self.fields().subject(), name)
+    }
+
+    /// Whether the certificate's subject is `name`, in the same encoding.
+    pub(crate) fn is_named_exactly(&self, name: &x509_cert::name::Name) -> bool {
         self.fields().subject() == name
     }
 
-    /// Whether the certificate's issuer is the distinguished name `name`.
+    /// Whether the certificate's issuer is the distinguished name `name`, in any encoding.
     pub(crate) fn has_issuer(&self, name: &x509_cert::name::Name) -> bool {
-        self.fields().issuer() == name
+        distinguished_name::is_same(self.fields().issuer(), name)
     }
 
     /// The subject name in DER.

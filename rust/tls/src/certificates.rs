@@ -1,10 +1,13 @@
-//! Reads certificates and CRLs from PEM, DER and PKCS#12.
+//! Reads certificates from PEM, DER and PKCS#12.
 
 use p12_keystore::Pkcs12Archive;
 use rustls::pki_types::CertificateDer;
-use x509_cert::der::{Encode, Header, Reader, SliceReader};
+use x509_cert::der::asn1::AnyRef;
+use x509_cert::der::oid::db::rfc5911::ID_SIGNED_DATA;
+use x509_cert::der::{Decode, Encode, Header, Reader, SliceReader};
 
 use crate::config::{Password, Source};
+use crate::crl_scope::elements;
 use crate::error::Error;
 use crate::key_store::open_store;
 use crate::pem::{self, Section};
@@ -12,13 +15,12 @@ use crate::private_key::{check_not_java_store, is_pkcs12};
 use crate::source::Content;
 use crate::store_entries::{self, Selection};
 
-const CRL_LABEL: &str = "X509 CRL";
 const TRUSTED_LABEL: &str = "TRUSTED CERTIFICATE";
 const IGNORED_SETTINGS: &str = "holds a TRUSTED CERTIFICATE whose trust settings are ignored, so \
      trusting it admits both clients and servers; remove it if they should restrict it, or else \
      strip them with openssl x509 -in FILE";
-const NOT_A_CRL: &str = "is neither PEM nor complete DER, so perhaps an error page or a malformed \
-     download; fetch the list again";
+const PKCS7: &str = "is a PKCS#7 bundle (.p7b), which is not supported; convert it with openssl \
+     pkcs7 -print_certs -in FILE, adding -inform DER if it is binary";
 const EMPTY_DER_SEQUENCE: &[u8] = &[0x30, 0];
 const EMPTY_STORE: &str = "is a PKCS#12 store without a certificate; export it with the chain";
 
@@ -31,6 +33,9 @@ pub(crate) fn read(
     password: Option<&Password>,
     select: Select,
 ) -> Result<Selection, Error> {
+    if is_pkcs7(&content.bytes) {
+        return Err(content.error(PKCS7));
+    }
     let found = parse(&content.bytes, password, select).map_err(|reason| content.error(reason))?;
     match found.certificates.is_empty() {
         true => Err(content.error(EMPTY_STORE)),
@@ -72,6 +77,13 @@ pub(crate) fn read_trusted(
     content: &Content,
     password: Option<&Password>,
 ) -> Result<Selection, Error> {
+    if is_pkcs7(&content.bytes) {
+        // Like a malformed certificate, it does not invalidate the other sources of trust.
+        return Ok(Selection {
+            certificates: Vec::new(),
+            warning: Some(PKCS7.to_owned()),
+        });
+    }
     // Try to open the trust file without the password first, because the password may be meant only
     // for the private key.
     let open = |password| parse(&content.bytes, password, store_entries::trusted);
@@ -79,10 +91,9 @@ pub(crate) fn read_trusted(
     opened.map_err(|reason| content.error(reason))
 }
 
-/// Whether a file has a PEM section with a CRL.
-pub(crate) fn holds_crl(content: &Content) -> bool {
-    let sections = pem::sections(&content.bytes).unwrap_or_default();
-    sections.iter().any(|section| section.label == CRL_LABEL)
+fn is_pkcs7(der: &[u8]) -> bool {
+    let kind = AnyRef::from_der(der).into_iter().flat_map(elements).next();
+    kind.is_some_and(|kind| kind.decode_as() == Ok(ID_SIGNED_DATA))
 }
 
 fn parse(
@@ -100,6 +111,8 @@ fn parse(
     let sections = pem::sections(bytes)?;
     let certificates: Vec<_> = sections.iter().filter_map(certificate).collect();
     match certificates.is_empty() {
+        true if sections.iter().any(|section| section.label == "PKCS7") => Err(PKCS7),
+        true if pem::is_utf16(bytes) => Err(pem::UTF16),
         true => Err("holds no PEM section CERTIFICATE"),
         false => Ok(Selection {
             certificates,
@@ -127,25 +140,9 @@ fn certificate(section: &Section) -> Option<CertificateDer<'static>> {
 }
 
 /// Returns the first DER element of `der`, including its tag and length.
-fn first_element(der: &[u8]) -> Option<&[u8]> {
+pub(crate) fn first_element(der: &[u8]) -> Option<&[u8]> {
     let mut reader = SliceReader::new(der).ok()?;
     let header = Header::peek(&reader).ok()?;
     let length = (header.encoded_len().ok()? + header.length()).ok()?;
     reader.read_slice(length).ok()
-}
-
-/// Reads all CRLs of a source as DER. Fails if there is none.
-pub(crate) fn read_crls(content: &Content) -> Result<Vec<Vec<u8>>, Error> {
-    if !pem::is_pem(&content.bytes) {
-        return match first_element(&content.bytes) {
-            Some(der) if der.len() == content.bytes.len() => Ok(vec![der.to_vec()]),
-            _ => Err(content.error(NOT_A_CRL)),
-        };
-    }
-    let mut sections = pem::sections(&content.bytes).map_err(|reason| content.error(reason))?;
-    sections.retain(|section| section.label == CRL_LABEL);
-    match sections.is_empty() {
-        true => Err(content.error(format!("holds no PEM section {CRL_LABEL}"))),
-        false => Ok(sections.iter().map(|one| one.der.to_vec()).collect()),
-    }
 }

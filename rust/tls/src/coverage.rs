@@ -4,6 +4,9 @@
 //! the CRLs of CAs that share a name.
 
 use rustls::pki_types::UnixTime;
+use x509_cert::der::Decode;
+use x509_cert::der::oid::AssociatedOid;
+use x509_cert::ext::pkix::CrlDistributionPoints;
 
 use crate::certificate::Certificate;
 use crate::crl::Crl;
@@ -32,10 +35,11 @@ fn check_one(
     depth: usize,
     now: UnixTime,
 ) -> Result<(), Error> {
-    match crls.by(ca).find(|crl| crl.covers(certificate, depth == 0)) {
+    match crls.covering(certificate, ca) {
         Some(crl) if crl.has_expired(now) => Err(out_of_date(crl)),
         Some(_) if !ca.may_sign_crls() => Err(not_a_signer(ca)),
         None if crls.is_mandatory => Err(match crls.by(ca).next() {
+            Some(_) if has_malformed_points(certificate) => malformed_points(certificate),
             Some(_) => out_of_scope(ca),
             None => missing(crls, ca, depth),
         }),
@@ -61,6 +65,18 @@ fn missing(crls: &Crls, ca: &Certificate, depth: usize) -> Error {
             "add that CA's list to the verifier's crl_paths (--crl), or trust only the CA below it"
         }
     })
+}
+
+fn has_malformed_points(certificate: &Certificate) -> bool {
+    let points = certificate.extension(CrlDistributionPoints::OID);
+    points.is_some_and(|der| CrlDistributionPoints::from_der(der).is_err())
+}
+
+fn malformed_points(certificate: &Certificate) -> Error {
+    let subject = certificate.subject();
+    let detail = format!("the CRL distribution points of {subject} are malformed");
+    Error::with_detail(ErrorKind::BadCertificate, detail)
+        .with_remedy("reissue it, or add its CA's full list to the verifier's crl_paths (--crl)")
 }
 
 fn out_of_scope(ca: &Certificate) -> Error {

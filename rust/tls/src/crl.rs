@@ -11,7 +11,8 @@ use x509_cert::spki::SubjectPublicKeyInfoOwned as Key;
 use crate::anchors::Anchors;
 use crate::certificate::Certificate;
 use crate::crl_format::{Header, index_serials};
-use crate::crl_scope;
+use crate::crl_scope::{self, Coverage};
+use crate::distinguished_name;
 use crate::signed::{has_supported_algorithm, is_signed_by};
 
 /// The most keys for which a CRL remembers whether they signed it.
@@ -51,19 +52,24 @@ impl Crl {
         })
     }
 
-    /// Verifies the CRL if it names a trusted CA. A CRL that is not the node's own was configured
-    /// for another trust store, whose CAs may have the same names.
+    /// Verifies the CRL if it names a trusted CA. It is rejected only for CAs whose name it spells
+    /// exactly, because path building takes one with another spelling for another CA. Likewise, a
+    /// CRL that is not the node's own is for another trust store, whose CAs may have the same names.
     pub(crate) fn check_signer(&self, anchors: &Anchors, is_own: bool) -> Result<(), String> {
         let issuer = &self.header.issuer;
-        let (signers, others): (Vec<_>, Vec<_>) =
-            (anchors.cas_named(issuer)).partition(|ca| self.is_signed_by(ca.key()));
-        match signers.first() {
-            None if is_own && !others.is_empty() => Err(format!("holds {}", self.unverified())),
-            Some(ca) if !ca.may_sign_crls() => Err(format!(
-                "holds a list of {issuer}, whose key usage lacks cRLSign"
-            )),
-            _ => Ok(()),
+        let trusted = anchors.cas().map(|ca| &ca.certificate);
+        let (signers, others): (Vec<_>, Vec<_>) = trusted.partition(|ca| self.is_issued_by(ca));
+        let names_any = |cas: &[&Certificate]| cas.iter().any(|ca| ca.is_named_exactly(issuer));
+        if signers.is_empty() && is_own && names_any(&others) {
+            return Err(format!("holds {}", self.unverified()));
         }
+        // A CA that was reissued with cRLSign may be trusted along with its old certificate.
+        if names_any(&signers) && !signers.iter().any(|ca| ca.may_sign_crls()) {
+            return Err(format!(
+                "holds a list of {issuer}, whose key usage lacks cRLSign"
+            ));
+        }
+        Ok(())
     }
 
     /// Describes this CRL, after its signature has failed with the key of the CA that it names.
@@ -81,7 +87,7 @@ impl Crl {
     /// Verifies the signature with the keys that handshakes have tried on `earlier`, so that the
     /// event loop does not have to.
     pub(crate) fn learn_from(&self, earlier: &Self) {
-        if self.header.issuer == earlier.header.issuer {
+        if distinguished_name::is_same(&self.header.issuer, &earlier.header.issuer) {
             let verdicts = earlier.verdicts().clone();
             for (key, _) in &verdicts {
                 self.is_signed_by(key);
@@ -126,13 +132,15 @@ impl Crl {
     }
 
     /// Whether a certificate of this CRL's CA is in its scope.
-    pub(crate) fn covers(&self, certificate: &Certificate, is_leaf: bool) -> bool {
-        let scope = self.header.scope.as_ref();
-        scope.is_none_or(|scope| crl_scope::covers(scope, certificate, is_leaf))
+    pub(crate) fn coverage(&self, certificate: &Certificate) -> Coverage {
+        match &self.header.scope {
+            Some(scope) => crl_scope::coverage(scope, certificate),
+            None => Coverage::Certain,
+        }
     }
 
-    /// Whether `serial` is on the CRL. An encoded serial number may have a leading zero byte to
-    /// stay positive, so both forms are tried.
+    /// Whether `serial` is on the CRL. A CA that omits the leading zero byte, which keeps a number
+    /// positive, from a certificate may still write it in the CRL. So both forms are tried.
     pub(crate) fn lists(&self, serial: &[u8]) -> bool {
         let found = |serial: &[u8]| {
             let compare = |place: &Range<usize>| self.der[place.clone()].cmp(serial);
@@ -141,13 +149,25 @@ impl Crl {
         found(serial) || found(&[&[0], serial].concat())
     }
 
+    fn has_name_and_scope_of(&self, other: &Self) -> bool {
+        let (own, its) = (&self.header, &other.header);
+        own.scope == its.scope && distinguished_name::is_same(&own.issuer, &its.issuer)
+    }
+
+    /// Whether this CRL passes for the successor of `other`, but is signed by another, unknown key.
+    pub(crate) fn only_resembles(&self, other: &Self) -> bool {
+        self.has_name_and_scope_of(other)
+            && self.has_coverage_of(other) == Some(false)
+            && self.signer().is_none()
+    }
+
     /// Whether both CRLs cover the same certificates, so that the newer one succeeds the older.
     ///
     /// A renewed CA keeps its name. So this is `None` if the CRLs do not identify their keys, and
     /// neither CA's certificate has been seen yet.
     pub(crate) fn has_coverage_of(&self, other: &Self) -> Option<bool> {
         let (own, its) = (&self.header, &other.header);
-        if own.issuer != its.issuer || own.scope != its.scope {
+        if !self.has_name_and_scope_of(other) {
             return Some(false);
         }
         match self.signer().or_else(|| other.signer()) {

@@ -17,6 +17,7 @@ use rustls::{ClientConfig, NoKeyLog, ServerConfig, SupportedCipherSuite};
 use crate::anchors::Anchors;
 use crate::certificate::{Certificate, Name, Presented, Purpose, malformed};
 use crate::config::{ALPN_PROTOCOL, Options, REKEY_RECORDS_MAX};
+use crate::crl_warnings;
 use crate::error::Error;
 use crate::expiry::{self, CertificatePeriod};
 use crate::identity::{ClaimRules, IdentityFilter};
@@ -120,11 +121,11 @@ impl Material {
         let own = keys::load(options)?;
         let trust = Arc::new(trust(options, &own, &provider, in_force)?);
         let mut warnings = trust.anchors.warnings.clone();
-        warnings.extend(trust.crls.warning(&trust.anchors));
+        warnings.extend(crl_warnings::of(&trust, &own, keys::now(options)?));
         warnings.extend(
             in_force
                 .iter()
-                .flat_map(|old| trust.crls.rollbacks(&old.trust.crls)),
+                .flat_map(|old| trust.crls.regressions(&old.trust.crls)),
         );
         let verifier = Arc::new(PeerVerifier::new(options, &trust, &own)?);
         warnings.extend(own.iter().flat_map(|own| own.warnings.clone()));

@@ -85,15 +85,25 @@ impl Trust {
     /// Checks a presented chain's issuer, signatures, validity periods and revocation. A pinned
     /// leaf, which is itself in the trust store, needs no issuer.
     pub(crate) fn check(&self, presented: &Presented<'_>) -> Result<VerifiedIssuers, Error> {
-        let issuers = match presented.leaf.is_version_3() {
-            _ if self.anchors.is_pinned(presented.der) => self.check_pinned(presented),
-            true => self.check_path(presented),
-            false => self.check_version_1(presented),
+        let issuers = match self.anchors.is_pinned(presented.der) {
+            true => self.check_pinned(presented),
+            false => self.check_unpinned(presented),
         }?;
         if let Some(transition) = &self.transition {
             transition.check(presented)?;
         }
         Ok(issuers)
+    }
+
+    /// Checks a chain as if its leaf were not pinned.
+    pub(crate) fn check_unpinned(
+        &self,
+        presented: &Presented<'_>,
+    ) -> Result<VerifiedIssuers, Error> {
+        match presented.leaf.is_version_3() {
+            true => self.check_path(presented),
+            false => self.check_version_1(presented),
+        }
     }
 
     fn check_pinned(&self, presented: &Presented<'_>) -> Result<VerifiedIssuers, Error> {

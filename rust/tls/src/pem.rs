@@ -14,6 +14,18 @@ const END: &str = "-----END ";
 const DASHES: &str = "-----";
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
+pub(crate) const UTF16: &str =
+    "is text in UTF-16, as Windows PowerShell writes it; save it as UTF-8";
+const JOINED: &str = "lacks a line break after a PEM END line, as when files without a final one \
+     are joined; add it";
+
+/// A piece of a PEM file.
+pub(crate) enum Part<'a> {
+    Section(Section),
+    /// A line outside the sections, without the spaces around it.
+    Text(&'a [u8]),
+}
+
 /// One PEM section, from its BEGIN line to its END line.
 pub(crate) struct Section {
     pub(crate) label: String,
@@ -29,22 +41,44 @@ pub(crate) fn is_pem(bytes: &[u8]) -> bool {
         && !AnyRef::from_der(bytes).is_ok_and(|whole| whole.tag() == Tag::Sequence)
 }
 
+/// Whether `bytes` have PEM in UTF-16, of either byte order.
+pub(crate) fn is_utf16(bytes: &[u8]) -> bool {
+    let marker = b"-\0B\0E\0G\0I\0N\0";
+    bytes.windows(marker.len()).any(|window| window == marker)
+}
+
+/// Whether `line` is the END line of a section.
+pub(crate) fn is_end(line: &[u8]) -> bool {
+    line.starts_with(END.as_bytes())
+}
+
 /// Parses all sections, in order. Text between them is ignored.
 pub(crate) fn sections(bytes: &[u8]) -> Result<Vec<Section>, &'static str> {
-    let mut lines = bytes.split(|byte| matches!(byte, b'\n' | b'\r'));
     let mut sections = Vec::new();
-    while let Some(line) = lines.next() {
-        if let Some(label) = begin_label(line)? {
-            sections.push(section(&label, &mut lines)?);
+    for part in parts(bytes) {
+        if let Part::Section(section) = part? {
+            sections.push(section);
         }
     }
     Ok(sections)
 }
 
-fn begin_label(line: &[u8]) -> Result<Option<String>, &'static str> {
-    // Concatenated files can have a byte order mark at the start of any section.
-    let line = line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line);
-    let Ok(line) = std::str::from_utf8(line.trim_ascii()) else {
+/// Parses the sections and the lines between them, in order.
+pub(crate) fn parts(bytes: &[u8]) -> impl Iterator<Item = Result<Part<'_>, &'static str>> {
+    let mut lines = bytes.split(|byte| matches!(byte, b'\n' | b'\r'));
+    std::iter::from_fn(move || {
+        let line = lines.next()?;
+        // Concatenated files can have a byte order mark at the start of any section.
+        let line = (line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line)).trim_ascii();
+        Some(begin_label(line).and_then(|label| match label {
+            Some(label) => section(label, &mut lines).map(Part::Section),
+            None => Ok(Part::Text(line)),
+        }))
+    })
+}
+
+fn begin_label(line: &[u8]) -> Result<Option<&str>, &'static str> {
+    let Ok(line) = std::str::from_utf8(line) else {
         return Ok(None);
     };
     let Some(rest) = line.strip_prefix(BEGIN) else {
@@ -52,7 +86,7 @@ fn begin_label(line: &[u8]) -> Result<Option<String>, &'static str> {
     };
     let label = rest.strip_suffix(DASHES);
     let label = label.ok_or("holds a broken PEM BEGIN line")?;
-    Ok(Some(label.to_owned()))
+    Ok(Some(label))
 }
 
 fn section<'a>(
@@ -68,6 +102,9 @@ fn section<'a>(
                 is_encrypted,
                 der: decode(&body)?,
             });
+        }
+        if line.starts_with(end.as_bytes()) {
+            return Err(JOINED);
         }
         if line.starts_with(DASHES.as_bytes()) {
             break;

@@ -132,6 +132,7 @@ fn from_der(der: &[u8], password: Option<&Password>) -> Result<PrivateKey, &'sta
         (Some((Tag::Integer, [1])), Some(Tag::OctetString)) => {
             Ok(PrivateKey::new(KeyFormat::Sec1, copy()))
         }
+        _ if pem::is_utf16(der) => Err(pem::UTF16),
         _ => Err(NO_KEY),
     }
 }

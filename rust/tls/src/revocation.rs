@@ -8,16 +8,15 @@ use rustls::pki_types::UnixTime;
 
 use crate::anchors::Anchors;
 use crate::certificate::Certificate;
-use crate::certificates::read_crls;
 use crate::config::{CRL_BYTES_MAX, Options, Source};
 use crate::crl::Crl;
+use crate::crl_file;
+use crate::crl_scope::Coverage;
 use crate::error::{Error, ErrorKind};
 use crate::keys::{self, Credentials};
 use crate::source::Content;
 
-const CRLS_OPTION: &str = "crl_paths";
-/// The most CAs that a warning names, since a trust file may be a bundle of hundreds.
-const NAMED_CAS_MAX: usize = 4;
+pub(crate) const CRLS_OPTION: &str = "crl_paths";
 
 /// The CRLs of one node.
 #[derive(Clone, Debug)]
@@ -120,13 +119,13 @@ impl Crls {
     fn read(&self, anchors: &Anchors) -> impl Iterator<Item = Result<Crl, Error>> {
         let read_source = |(source, is_own): &(Source, bool)| -> Result<Vec<_>, Error> {
             let content = Content::read_up_to(source, CRLS_OPTION, CRL_BYTES_MAX)?;
-            let parse = |der| -> Result<Crl, String> {
-                let crl = Crl::parse(der, &content.name, &self.algorithms)?;
+            let parse = |der: Result<_, &str>| -> Result<Crl, String> {
+                let crl = Crl::parse(der?, &content.name, &self.algorithms)?;
                 crl.check_signer(anchors, *is_own)?;
                 self.iter().for_each(|earlier| crl.learn_from(earlier));
                 Ok(crl)
             };
-            let parsed = read_crls(&content)?.into_iter().map(parse);
+            let parsed = crl_file::split(&content.bytes).into_iter().map(parse);
             Ok(parsed
                 .map(|crl| crl.map_err(|reason| content.error(reason)))
                 .collect())
@@ -160,6 +159,14 @@ impl Crls {
         self.crls.iter().any(|known| known.der == crl.der)
     }
 
+    /// No CRLs, and none required.
+    pub(crate) fn emptied(&self) -> Self {
+        Self {
+            is_mandatory: false,
+            ..self.with(Vec::new())
+        }
+    }
+
     fn with(&self, mut crls: Vec<Arc<Crl>>) -> Self {
         crls.sort_by(|one, other| newest_first(one, other));
         Self {
@@ -183,49 +190,35 @@ impl Crls {
         self.iter().filter(is_needed).map(period).collect()
     }
 
-    /// A warning for each CRL of `before` whose place an older one has taken.
-    pub(crate) fn rollbacks(&self, before: &Self) -> Vec<String> {
+    /// A warning for each CRL of `before` whose place an older one has taken, or one of another key.
+    pub(crate) fn regressions(&self, before: &Self) -> Vec<String> {
         let warning = |old: &Arc<Crl>| {
             let replaces =
                 |new: &&Arc<Crl>| new.has_coverage_of(old).unwrap_or(new.file == old.file);
-            let new = self.iter().find(replaces)?;
-            (new.edition() < old.edition() && !before.has_successor(old)).then(|| {
-                format!(
-                    "{}: the revocation list of {} from {} is older than the one from {} that it \
-                     replaces, so certificates that were revoked in between are accepted again; \
-                     fetch the newest list",
-                    new.file, new.header.issuer, new.header.this_update, old.header.this_update
-                )
-            })
+            let resembles = |new: &&Arc<Crl>| new.only_resembles(old) && !before.contains(new);
+            match self.iter().find(replaces) {
+                _ if before.has_successor(old) => None,
+                Some(new) => (new.edition() < old.edition()).then(|| rolled_back(new, old)),
+                None if self.is_mandatory => self.iter().find(resembles).map(|new| rekeyed(new)),
+                None => None,
+            }
         };
         before.iter().filter_map(warning).collect()
-    }
-
-    /// A warning about the trusted CAs that lack a mandatory CRL. A CRL of an untrusted CA gets
-    /// none, because that CA may be an intermediate that peers present.
-    pub(crate) fn warning(&self, anchors: &Anchors) -> Option<String> {
-        let lacks_crl = |ca: &&Certificate| self.is_mandatory && self.by(ca).next().is_none();
-        let lacking = anchors.chosen_cas().filter(lacks_crl);
-        let mut names: Vec<_> = lacking.map(Certificate::subject).collect();
-        names.sort_unstable();
-        names.dedup();
-        if names.len() > NAMED_CAS_MAX {
-            let others = names.split_off(NAMED_CAS_MAX).len();
-            names.push(format!("{others} more"));
-        }
-        (!names.is_empty()).then(|| {
-            format!(
-                "{CRLS_OPTION}: has no revocation list of the trusted CA {}, so all certificates \
-                 below it are refused; add its list (--crl), or trust only CAs that have one, such \
-                 as an issuing CA without its root",
-                names.join(" or ")
-            )
-        })
     }
 
     /// The CRLs signed by `issuer`, newest first.
     pub(crate) fn by(&self, issuer: &Certificate) -> impl Iterator<Item = &Arc<Crl>> {
         (self.crls.iter()).filter(|crl| crl.is_issued_by(issuer))
+    }
+
+    /// The newest CRL of `issuer` that covers `certificate`, preferring one that certainly does.
+    pub(crate) fn covering(
+        &self,
+        certificate: &Certificate,
+        issuer: &Certificate,
+    ) -> Option<&Arc<Crl>> {
+        let newest = |wanted| (self.by(issuer)).find(|crl| crl.coverage(certificate) == wanted);
+        newest(Coverage::Certain).or_else(|| newest(Coverage::Presumed))
     }
 
     /// Fails if a CRL of its issuer revokes `certificate`. Without the `issuer` certificate, CRLs
@@ -235,16 +228,38 @@ impl Crls {
         certificate: &Certificate,
         issuer: Option<&Certificate>,
     ) -> Result<(), Error> {
-        let revokes = |crl: &Arc<Crl>| {
-            certificate.has_issuer(&crl.header.issuer)
-                && crl.lists(certificate.serial())
-                && issuer.is_none_or(|issuer| crl.is_issued_by(issuer))
+        let lists_it = |crl: &&Arc<Crl>| {
+            crl.lists(certificate.serial())
+                && certificate.has_issuer(&crl.header.issuer)
                 && !(crl.is_leftover && self.has_successor(crl))
         };
-        match self.crls.iter().any(revokes) {
-            true => Err(revoked(certificate)),
-            false => Ok(()),
+        for crl in self.iter().filter(lists_it) {
+            match issuer.filter(|issuer| !crl.is_issued_by(issuer)) {
+                None => return Err(revoked(certificate, "")),
+                Some(issuer) if self.may_have_moved(certificate, issuer, crl) => {
+                    return Err(revoked(
+                        certificate,
+                        ", in a list of another key of that name",
+                    ));
+                }
+                Some(_) => {}
+            }
         }
+        Ok(())
+    }
+
+    /// Whether the status of `certificate` may have moved to `crl`, which has the name of its
+    /// `issuer` but another signer.
+    ///
+    /// A CA that changes its key may sign the full CRL for all its certificates with the new one
+    /// (RFC 5280 section 6.3.3 (f)), and a revoked peer would not present that key's certificate.
+    /// So such a CRL can revoke, though never admit, unless the issuer's own key has a CRL that
+    /// certainly covers the certificate.
+    fn may_have_moved(&self, certificate: &Certificate, issuer: &Certificate, crl: &Crl) -> bool {
+        let is_root = certificate.key() == issuer.key();
+        let needs_crl = self.is_mandatory || self.by(issuer).next().is_some();
+        let is_certain = |own: &Arc<Crl>| own.coverage(certificate) == Coverage::Certain;
+        crl.header.scope.is_none() && !is_root && needs_crl && !self.by(issuer).any(is_certain)
     }
 }
 
@@ -262,7 +277,23 @@ fn expired(crl: &Crl) -> Error {
     Error::configuration(&crl.file, reason)
 }
 
-fn revoked(leaf: &Certificate) -> Error {
-    let detail = format!("issued for {} by {}", leaf.subject(), leaf.issuer());
+fn rolled_back(new: &Crl, old: &Crl) -> String {
+    format!(
+        "{}: the revocation list of {} from {} is older than the one from {} that it replaces, so \
+         certificates that were revoked in between are accepted again; fetch the newest list",
+        new.file, new.header.issuer, new.header.this_update, old.header.this_update
+    )
+}
+
+fn rekeyed(new: &Crl) -> String {
+    format!(
+        "{}: the revocation list of {} is not signed by the key of the one that it replaces, so \
+         that key's certificates are refused; if the CA was renewed, give the lists of both keys",
+        new.file, new.header.issuer
+    )
+}
+
+fn revoked(leaf: &Certificate, note: &str) -> Error {
+    let detail = format!("issued for {} by {}{note}", leaf.subject(), leaf.issuer());
     Error::with_detail(ErrorKind::CertificateRevoked, detail)
 }

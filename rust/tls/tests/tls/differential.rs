@@ -19,6 +19,7 @@ use ztransport_tls::{ClientAuth, Filter, Options, TrustSource};
 
 use crate::peer;
 use crate::pki::{Ca, Node, bytes, dns, expired, load, not_yet_valid};
+use crate::random::Random;
 
 const SEED: u64 = 1;
 const COUNT: u64 = 300;
@@ -108,23 +109,6 @@ const KNOWN_DIFFERENCES: [(&str, Accepts, &str); 18] = [
         "a common name names no host (RFC 9525 2)",
     ),
 ];
-
-/// A seeded SplitMix64 generator.
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, bound: usize) -> usize {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        usize::try_from((mixed ^ (mixed >> 31)) % bound as u64).unwrap()
-    }
-
-    fn pick<'a, T>(&mut self, from: &'a [T]) -> &'a T {
-        &from[self.below(from.len())]
-    }
-}
 
 /// An unsigned chain: the leaf, the intermediates and the root, in that order.
 struct ChainSpec {

@@ -7,6 +7,7 @@ mod craft;
 mod pair;
 mod peer;
 mod pki;
+mod random;
 
 mod alpn;
 mod chains;
@@ -25,6 +26,7 @@ mod profiles;
 mod rekey;
 mod resumption;
 mod revocation;
+mod revocation_differential;
 mod splits;
 mod trust;
 mod weak;

@@ -165,6 +165,25 @@ fn handshake_fails_once_the_crl_has_expired() {
 }
 
 #[test]
+fn version_1_leaf_is_admitted_wherever_its_reissued_root_is_in_trust() {
+    let new = Ca::new("ca");
+    let old = new.renewed("ca", |params| {
+        params.key_usages = vec![rcgen::KeyUsagePurpose::KeyCertSign];
+    });
+    let leaf = craft::version_1(&new.issue_with(serial(GOOD)).leaf, new.key());
+    let chain = [pem::parse(leaf).unwrap().into_contents()];
+    for trust in [[&old, &new], [&new, &old]] {
+        let material = load(&Options {
+            profile: Profile::Zeebe,
+            trust: trust.map(Ca::trust).into(),
+            revocation_lists: vec![new.revoke(&current())],
+            ..Options::default()
+        });
+        assert_eq!(material.verify_chain(&chain), Ok(()));
+    }
+}
+
+#[test]
 fn expired_crl_in_force_holds_back_no_reload_and_still_refuses_its_leaves() {
     let (ca, retired) = (Ca::new("ca"), Ca::new("retired"));
     let (clock, now) = manual_clock(1_000_000_000);
