@@ -17,6 +17,7 @@ from tests.stress.rolling_updates.cluster import MEMBERS, Cluster
 from tests.support.backends import Backend, TrioBackend, every_backend, open_node
 from tests.support.mount import Mount, revoke
 from tests.support.mount import issue as issue_for_member
+from tests.support.pki import Issued
 from tests.support.waiting import until
 from ztransport._backends.base import running
 from ztransport._core import tls_reload
@@ -282,6 +283,46 @@ def test_tls_file_watcher_reports_each_replacement_or_deletion_once(
     with pytest.raises(ztransport.ConfigurationError):
         rotation.look()
     assert rotation.look() is None
+
+
+@pytest.mark.parametrize(
+    ("fault", "is_retried"),
+    [("list", False), ("key", False), ("early", True), ("unreadable", True), ("function", True)],
+)
+async def test_a_failed_load_is_repeated_only_if_it_may_succeed_with_the_same_files(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault: str, is_retried: bool
+) -> None:
+    own = Issued("leaf", root := Issued("root"))
+    (chain := tmp_path / "chain").write_bytes(own.pem)
+    (key := tmp_path / "key").write_bytes(own.key_pem)
+    (crl := tmp_path / "crl").write_bytes(root.crl())
+    rotation = Rotation(
+        ztransport.TLSConfig(
+            certificate_chain_path=chain,
+            private_key=key.read_bytes if fault == "function" else key,
+            crl_paths=[crl],
+        )
+    )
+    rotation.material = rotation.load()
+    if fault == "list":
+        crl.write_bytes(b"<html>")
+    elif fault == "unreadable":
+        crl.unlink()
+    elif fault == "early":
+        chain.write_bytes(Issued("leaf", root, key=own.key, age=-1).pem)
+    else:
+        chain.write_bytes(Issued("leaf", root).pem)
+    monkeypatch.setattr(tls_reload, "RETRY_INTERVAL_SECONDS", 0)
+    async with open_node(TrioBackend()) as node:
+        with pytest.raises(ztransport.ConfigurationError):
+            await rotation.reload(rotation.load, node._loader, None)
+    if is_retried:
+        with pytest.raises(ztransport.ConfigurationError):
+            rotation.look()
+    assert rotation.look() is None
+    chain.write_bytes(own.pem + b"\n")
+    crl.write_bytes(root.crl() + b"\n")
+    assert rotation.look() is not None
 
 
 def test_a_link_that_is_swapped_back_right_after_a_reload_is_loaded_again(

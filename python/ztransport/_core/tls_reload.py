@@ -7,9 +7,11 @@ second.
 from __future__ import annotations
 
 import contextlib
+import errno
 import functools
 import logging
 import math
+import os
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -24,16 +26,16 @@ from ztransport._ztransport import Material, NodeCore
 from ztransport.security import TLSConfig, _FileOf
 
 RETRY_INTERVAL_SECONDS: Final = 10.0
-"""The interval at which invalid TLS files are loaded again even if they have not changed.
-
-A certificate that was not valid yet may have become valid.
-"""
+"""The interval at which a failed load is repeated, if it may succeed with the same files."""
 
 FAILED: Final = (
     "%s keeps its certificates, key and trust, and reloads them by itself once its files are valid."
     " Valid new revocation lists still apply: %s"
 )
 LOADED: Final = "%s: %s; %d connections of revoked certificates were closed"
+
+_TEMPORARY: Final = ("not valid yet", *map(os.strerror, errno.errorcode))
+"""Words in the errors about a file that do not depend on its content alone."""
 
 _logger = logging.getLogger("ztransport")
 
@@ -113,8 +115,8 @@ class Rotation:
     ) -> None:
         """Run `load` or `look`, and use the result; an edge's token endpoint has no ``node``.
 
-        A failure is counted, retried later, logged unless it is a repeat, and raised. It does not
-        hold back new revocation lists.
+        A failure is counted, logged unless it is a repeat, and raised. It does not hold back new
+        revocation lists.
         """
         try:
             material = await self._run(load, loader)
@@ -122,7 +124,8 @@ class Rotation:
                 self._use(material, node, "certificates, key and trust were loaded again")
                 self._refused = None
         except Exception as error:
-            self._watcher.retry_at = time.monotonic() + RETRY_INTERVAL_SECONDS
+            if self._may_recover(error):
+                self._watcher.retry_at = time.monotonic() + RETRY_INTERVAL_SECONDS
             if node is not None:
                 await self._add_new_crls(loader, node)
                 node._count_tls_failure()
@@ -131,6 +134,14 @@ class Rotation:
                 _logger.warning(FAILED, _owner(node), reason)
             raise
         self.admission.warn()
+
+    def _may_recover(self, error: Exception) -> bool:
+        """Whether a load may succeed although no file changes. If not, they are not read again."""
+        if not isinstance(error, ConfigurationError) or any(not f.file for f in self._functions):
+            return True
+        reason = str(error)
+        is_about_file = any(reason.startswith(f"{file}: ") for file in self.files)
+        return not is_about_file or any(words in reason for words in _TEMPORARY)
 
     async def _run(self, load: Callable[[], Material | None], loader: Loader) -> Material | None:
         try:
