@@ -81,6 +81,8 @@ def test_rules_match_on_caller_method_and_resource(
         ("allow = 1", "only rules may be in this file"),
         ('[[deny]]\ncallers="a"', "only rules may be in this file"),
         ("[[allow", "access.toml is not valid TOML: "),
+        ("```toml\n[[allow]]\n```", "remove the Markdown fence"),
+        ("[[allow]]\nmethods\N{NO-BREAK SPACE}= []", "replace the no-break space"),
     ],
 )
 def test_a_rules_file_error_names_its_location_and_remedy(

@@ -141,13 +141,26 @@ def read_toml(path: AnyPath, remedy: str, bytes_max: int = SETTINGS_BYTES_MAX) -
     except RecursionError:
         raise too_deep(path) from None
     except ValueError as error:
-        raise ConfigurationError(f"{path} is not valid TOML: {error}") from None
+        raise ConfigurationError(
+            f"{path} is not valid TOML: {error}{_toml_remedy(text, error)}"
+        ) from None
     level: list[object] = [document]
     for _ in range(DEPTH_MAX + 1):
         level = [child for value in level for child in _children(value)]
     if level:
         raise too_deep(path)
     return document
+
+
+def _toml_remedy(text: str, error: ValueError) -> str:
+    """Name what a copy from a web page or a chat has left at the position of an error."""
+    if position := re.search(r"at line (\d+), column (\d+)\)$", str(error)):
+        rest = text.split("\n")[int(position[1]) - 1][int(position[2]) - 1 :]
+        if rest.startswith("```"):
+            return "; remove the Markdown fence"
+        if rest.startswith("\N{NO-BREAK SPACE}"):
+            return "; replace the no-break space with a plain one"
+    return ""
 
 
 def _children(value: object) -> Iterable[object]:
