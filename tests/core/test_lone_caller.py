@@ -13,6 +13,7 @@ import time
 import traceback
 from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -220,7 +221,7 @@ async def test_a_sleeping_task_wakes_during_requests(address, in_next_wait, sour
 
 
 @pytest.mark.parametrize("idle", ["sleep", "spin"])
-@pytest.mark.parametrize("cause", ["timer", "callback", "instrument", "context"])
+@pytest.mark.parametrize("cause", ["timer", "callback", "instrument", "context", "coroutine"])
 async def test_the_very_next_request_yields_once_trio_has_work(address, cause, idle):
     async def sleep():
         with timer:
@@ -237,10 +238,23 @@ async def test_the_very_next_request_yields_once_trio_has_work(address, cause, i
             trio.lowlevel.current_trio_token().run_sync_soon(int)
         elif cause == "instrument":
             trio.lowlevel.add_instrument(trio.abc.Instrument())
+        elif cause == "coroutine":  # as greenback's portals do
+            task = trio.lowlevel.current_task()
+            task.coro = SimpleNamespace(send=task.coro.send, cr_frame=task.coro.cr_frame)
         else:
             trio.lowlevel.current_task().context = contextvars.copy_context()
         assert await Yields(peer.request("echo", b""))
         timer.cancel()
+
+
+async def test_a_lone_caller_survives_a_clock_that_goes_back(address, monkeypatch):
+    async with connected(address, idle="sleep") as (_, peer):
+        await until_alone(echo(peer))
+        # Trio's clock goes back by decades at the end of freezegun's `freeze_time`.
+        with monkeypatch.context() as patch:
+            patch.setattr(_run, "perf_counter", lambda: time.perf_counter() - 1e9)
+            assert await Yields(peer.request("echo", b""))
+            await until_alone(echo(peer))
 
 
 async def test_another_caller_gets_its_reply_during_requests(address):

@@ -16,6 +16,7 @@ import trio
 import ztransport as zt
 import ztransport.sync
 from ztransport._backends.reuse import TrioWatch
+from ztransport._backends.trio_poller import _Poller
 from ztransport.sync._loop import shared_loop
 
 
@@ -55,6 +56,28 @@ class Trio(trio.abc.Instrument):
 
     def in_loop(self, function):
         function()
+
+
+class LoneTrio(Trio):
+    """Trio as lone callers see it, which every instrument turns off.
+
+    Its hooks are therefore missing from Trio's list of all instruments. A lone caller's requests
+    are no steps of the scheduler, so each of its waits counts as one too.
+    """
+
+    def run(self, main, step, seed):
+        wait_alone = _Poller._wait_alone
+
+        def step_and_wait(poller, task):
+            step()
+            return wait_alone(poller, task)
+
+        async def hidden():
+            del trio.lowlevel.current_task()._runner.instruments["_all"][self]
+            await main()
+
+        with mock.patch.object(_Poller, "_wait_alone", step_and_wait):
+            super().run(hidden, step, seed)
 
 
 class Asyncio:
@@ -190,4 +213,4 @@ class Blocking:
             raise StopAsyncIteration from None
 
 
-BACKENDS = {"trio": Trio, "asyncio": Asyncio, "threads": Threads}
+BACKENDS = {"trio": Trio, "lone-trio": LoneTrio, "asyncio": Asyncio, "threads": Threads}

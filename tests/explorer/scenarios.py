@@ -4,9 +4,14 @@ from __future__ import annotations
 
 import functools
 import importlib.util
+import queue
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, suppress
 from functools import partial
+from types import SimpleNamespace
+
+import trio
 
 import ztransport as zt
 from tests.explorer import calls
@@ -76,6 +81,31 @@ async def requests(run):
     server = await run.node("server", serve)
     peer = await dial(run, await client(run), server)
     await run.race({**requests_to(run, peer), "batch": partial(calls.request_many, run, peer)})
+
+
+@scenario(["lone-trio"])
+async def lone_caller(run):
+    """One task calls a server in another thread, so that it waits for its replies itself."""
+
+    def inline(message):
+        with run.ledger.working(None, message.payload) as key:
+            return key
+
+    async def serve_in_thread():
+        async with zt.open_node(f"{own_loopback()}:0", **run.settings("server")) as node:
+            run.nodes.remove(node)  # Disturbances cannot reach into this thread.
+            node.handle(INLINE, inline)
+            stop, token = trio.Event(), trio.lowlevel.current_trio_token()
+            started.put((node.address, partial(token.run_sync_soon, stop.set)))
+            await stop.wait()
+
+    node, started = await client(run), queue.Queue()
+    (thread := threading.Thread(target=trio.run, args=(serve_in_thread,))).start()
+    address, stop = started.get()
+    run.cleanup.callback(thread.join)
+    run.cleanup.callback(stop)
+    peer = await dial(run, node, SimpleNamespace(address=address))
+    await run.race({"request": partial(request, run, peer, INLINE, 40)})
 
 
 @scenario()

@@ -128,8 +128,10 @@ class _Poller:
         self._has_more = True
         self._served_at = 0.0
         self._yield_trap, self._lone_backoff = yield_trap, 0
-        self._lone_step: tuple[float, int] | None = None
-        """While a task runs alone: the time until which that is certain, and its context's id."""
+        self._lone_step: tuple[float, int, int] | None = None
+        """While a task runs alone: until when that is certain, and the ids of its context and
+        coroutine.
+        """
         self._found: Events | BaseException | None = None
         """The outcome of a lone caller's wait, if the task has left it to Trio's I/O step."""
 
@@ -209,9 +211,9 @@ class _Poller:
         # Trio expires deadlines before that step. The tasks that they wake join its batch, which
         # the run queue does not show. So the task is known to be alone only until the next one.
         runner, until = self._runner, self._served_at + _LONE_SECONDS_MAX
-        deadline = runner.deadlines.next_deadline()
+        deadline, task = runner.deadlines.next_deadline(), runner.runq[0]
         # A reference to the task or its context would prevent their reuse.
-        self._lone_step = min(until, deadline), id(runner.runq[0].context)
+        self._lone_step = min(until, deadline), id(task.context), id(task.coro)
         self._lone_backoff = _LONE_BACKOFF_STEPS
         self._engine.set_lone_wait(self._wait_alone)
 
@@ -233,11 +235,12 @@ class _Poller:
         try:
             self._flush()
             until, now = self._alone_until(task), self._clock.current_time
-            if (timeout := until - now()) <= 0:
+            # A patched clock may have gone back, which would make the wait last for years.
+            if not self._served_at <= (began := now()) < until:
                 return trap
             task._schedule_points += 1
             task._cancel_points += 1
-            self._found = self._wait(timeout)
+            self._found = self._wait(until - began)
             if self._found == self._alone and now() < until and not self._deliver_replies():
                 self._found = None
         except RecursionError:
@@ -254,15 +257,16 @@ class _Poller:
     def _alone_until(self, task: Any) -> float:
         """Return the time until which yielding ``task`` would only make Trio wait for I/O."""
         assert self._lone_step is not None
-        runner, (until, context_id) = self._runner, self._lone_step
+        runner, (until, context_id, coro_id) = self._runner, self._lone_step
         if (
             runner.runq
             or runner.ki_pending
             or self._instruments
             or self._found is not None
             or task._cancel_status.effectively_cancelled
-            # A newly assigned context takes effect at the task's next step.
+            # A newly assigned context or coroutine takes effect at the task's next step.
             or id(task.context) != context_id
+            or id(task.coro) != coro_id
         ):
             return -math.inf
         deadline: float = runner.deadlines.next_deadline()
