@@ -511,6 +511,14 @@ impl<O: Os> Engine<O> {
         turn.peers.open_connection(&turn.connections, peer).ok()
     }
 
+    /// Whether the peer's current connection has received bytes that were not read yet.
+    #[must_use]
+    pub fn has_unread_input(&self, peer: PeerKey) -> bool {
+        let current = self.current_connection(peer);
+        (current.and_then(|key| self.turn.connections.get(key)))
+            .is_some_and(Connection::has_unread_input)
+    }
+
     /// Whether a call to the peer would start now, without waiting for another to end.
     #[must_use]
     pub fn has_capacity(&self, peer: PeerKey) -> bool {

@@ -87,7 +87,7 @@ impl ExternalCodec for Connection {
     }
 
     fn handle_timeout(&mut self, now: Time, events: &mut Vec<Event>) -> Result<(), Error> {
-        let late = now.saturating_since(self.next_deadline());
+        let late = now.saturating_since(self.timeout_at());
         let was_stalled = late > u64::from(LOCAL_STALL_MS) * 1_000_000;
         if was_stalled {
             // The event loop was stalled, so that time does not count as the client's silence.
@@ -116,8 +116,12 @@ impl ExternalCodec for Connection {
         Some(if has_work {
             Time::ZERO
         } else {
-            self.next_deadline()
+            self.timeout_at()
         })
+    }
+
+    fn next_deadline(&self) -> Option<Time> {
+        Some(self.timeout_at())
     }
 
     fn poll_output(&mut self, now: Time) -> &[u8] {
@@ -386,7 +390,7 @@ impl Connection {
         self.now = self.now.max(now);
     }
 
-    fn next_deadline(&self) -> Time {
+    fn timeout_at(&self) -> Time {
         let goaway = self.goaway_until.filter(|until| *until > self.now);
         let throttle = self.memory.throttled_millis();
         let throttle = throttle.map(|millis| self.now.after_millis(millis));

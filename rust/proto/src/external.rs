@@ -89,6 +89,9 @@ pub trait ExternalCodec: fmt::Debug + Send {
     /// The time at which to call [`handle_timeout`](Self::handle_timeout) next.
     fn poll_timeout(&self) -> Option<Time>;
 
+    /// The time of the next timeout, whether or not events are pending.
+    fn next_deadline(&self) -> Option<Time>;
+
     /// The next bytes to send, or an empty slice if there are none.
     fn poll_output(&mut self, now: Time) -> &[u8];
 

@@ -89,8 +89,8 @@ pub(crate) struct Connection<O: Os> {
     pub(super) phase_deadline: Option<Time>,
     /// The time of the next attempt to connect to a Unix socket whose backlog was full.
     pub(super) connect_again_at: Option<Time>,
-    /// Whether the last timeout was put off, so that overlooked input could be read first.
-    pub(super) has_caught_up: bool,
+    /// The time at which a timeout last checked the socket for events that were not served yet.
+    pub(super) caught_up_at: Time,
     /// The earliest timer that is scheduled for this connection.
     pub(super) wake_at: Option<Time>,
     /// The time at which the connection reaches its maximum age and must be replaced.
@@ -161,7 +161,7 @@ impl<O: Os> Connection<O> {
             watched: Some((true, phase == Phase::Connecting)),
             phase_deadline: Some(now.after_millis(limit_ms)),
             connect_again_at: None,
-            has_caught_up: false,
+            caught_up_at: Time::ZERO,
             wake_at: None,
             retire_at: None,
             expire_at: None,
@@ -293,10 +293,15 @@ impl<O: Os> Connection<O> {
         }
         let is_first = self.bytes_received == input.len() as u64;
         if let Filter::Tls(tls) = &mut self.filter {
+            let unsent = tls.pending_bytes();
             let opened = tls.handle_input(cipher, input);
             if self.phase == Phase::Handshaking {
                 if !tls.is_handshaking() {
                     self.open_codec(now);
+                } else if tls.pending_bytes() > unsent {
+                    // We may have read the peer's message late, so it gets time to respond to ours.
+                    let earliest = now.after_millis(self.limits.handshake_timeout_ms / 2);
+                    self.phase_deadline = self.phase_deadline.max(Some(earliest));
                 }
                 if self.phase == Phase::Open || self.filter.pending_bytes() > 0 {
                     self.waiting_since = now;
@@ -516,7 +521,12 @@ impl<O: Os> Connection<O> {
         if self.phase == Phase::Lingering {
             return self.phase_deadline;
         }
-        let codec = self.codec.as_ref().and_then(Codec::poll_timeout);
+        self.deadline_with(self.codec.as_ref().and_then(Codec::poll_timeout))
+    }
+
+    /// Returns the earliest of the `codec`'s deadline and those of the connection itself.
+    #[inline]
+    pub(super) fn deadline_with(&self, codec: Option<Time>) -> Option<Time> {
         let ends = [self.phase_deadline, self.retire_at, self.expire_at];
         let delays = [self.connect_again_at, self.goaway_at];
         let deadlines = [codec, self.stall_at()]

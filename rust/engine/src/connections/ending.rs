@@ -22,6 +22,10 @@ use crate::os::{Os, Socket};
 const REPLACED: &str = "the connection is being replaced";
 const EXPIRED: &str = "the certificate has expired";
 
+/// The remedy for a dial that the listener ends before it has sent a byte.
+const TURNED_AWAY: &str = "the server sent nothing, so it may be full (Limits.connections_max), \
+    stopping, or behind a proxy that cannot reach it: check its log";
+
 impl Graceful {
     /// Whether the text of a GOAWAY says that its sender stays, and expects a new connection.
     pub(crate) fn invites_successor(text: &[u8]) -> bool {
@@ -311,8 +315,12 @@ impl<O: Os> Connection<O> {
     }
 
     /// Replaces the symptom of a connection's end, such as a reset, with the GOAWAY in which a gRPC
-    /// server has given its reason.
+    /// server has given its reason. If the server has sent nothing, suggests the likely causes.
     fn explained(&self, failure: Failure) -> Failure {
+        let has_left = self.has_input_ended() || failure.is_connection_lost();
+        if has_left && self.role == Role::Dialer && self.bytes_received == 0 {
+            return failure.with_remedy(TURNED_AWAY);
+        }
         let is_symptom = self.shutdown <= Shutdown::ByPeer
             && matches!(
                 failure.kind(),

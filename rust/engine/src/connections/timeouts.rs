@@ -1,11 +1,11 @@
 //! Handles the timeouts of a connection.
 
+use ztransport_proto::Codec;
 use ztransport_proto::error::Reason;
-use ztransport_proto::limits::LOCAL_STALL_MS;
 use ztransport_proto::table::Role;
 use ztransport_proto::time::Time;
 
-use super::state::{Close, CloseReason, Phase, ReadHalf};
+use super::state::{Close, CloseReason, Phase};
 use super::{Connection, ConnectionEvent, Connections, Verdict};
 use crate::batch::Batch;
 use crate::error::{Failure, FailureKind};
@@ -104,36 +104,20 @@ impl<O: Os> Connections<O> {
 
 impl<O: Os> Connection<O> {
     /// Returns the socket's readiness if a timeout may be about to blame the peer for something that
-    /// it has done already (W-49). Timers run before sockets, so after a stall of the event loop
-    /// nobody has seen that it sent, read or accepted. The socket is then served first, and a TLS
-    /// handshake gets its time again.
+    /// it has done already (W-49). Timers run before sockets, so a busy event loop handles a timer
+    /// on time without having seen that the peer sent, read or accepted. The socket is then served
+    /// first.
     ///
-    /// This happens at most for every second timeout, so that a busy peer cannot put them off.
+    /// That happens once for each deadline, so that a peer cannot put it off by sending more.
     fn overlooked(&mut self, now: Time) -> Option<Ready> {
-        // A deadline of zero only announces pending events.
-        let deadline = self.deadline().filter(|deadline| *deadline > Time::ZERO);
-        let deadline = deadline.or(self.stall_at()).filter(|at| *at <= now)?;
-        let is_late = deadline.after_millis(LOCAL_STALL_MS.into()) < now;
-        if std::mem::take(&mut self.has_caught_up) || !is_late {
+        // `poll_timeout` would hide the codec's deadline while it has pending events.
+        let deadline = self.deadline_with(self.codec.as_ref().and_then(Codec::next_deadline))?;
+        if deadline > now || deadline <= self.caught_up_at {
             return None;
         }
-        let (readable, writable) = match self.phase {
-            Phase::Connecting => (false, self.socket.peer_ip().is_some()),
-            _ => (
-                self.read_half == ReadHalf::Open && self.has_unread_input(),
-                self.stall_at().is_some(),
-            ),
-        };
-        if readable && self.phase == Phase::Handshaking {
-            self.phase_deadline = Some(now.after_millis(self.limits.handshake_timeout_ms));
-        }
-        self.has_caught_up = readable || writable;
-        self.has_caught_up.then_some(Ready {
-            source: Source::Connection(self.key.slot, self.key.serial),
-            readable,
-            writable,
-            broken: false,
-            ended: false,
-        })
+        self.caught_up_at = now;
+        let (reads, writes) = self.watched?;
+        let source = Source::Connection(self.key.slot, self.key.serial);
+        self.socket.ready(source, reads, writes)
     }
 }

@@ -193,6 +193,10 @@ pub trait Socket: io::Write + Sized {
         false
     }
 
+    /// Returns the event that the poller would report for this socket, if it is watched as `source`
+    /// with this interest.
+    fn ready(&self, source: Source, reads: bool, writes: bool) -> Option<Ready>;
+
     /// Returns [`Ready::ended`] for each of `sockets`, without disturbing the poller's order. An
     /// implementation that cannot check returns nothing.
     fn have_ended(_sockets: &[&Self]) -> Vec<bool> {

@@ -286,6 +286,23 @@ impl Socket for SystemSocket {
         rustix::io::ioctl_fionread(&self.0).is_ok_and(|bytes| bytes > 0)
     }
 
+    fn ready(&self, source: Source, reads: bool, writes: bool) -> Option<Ready> {
+        let mut interest = PollFlags::empty();
+        interest.set(PollFlags::IN | PollFlags::RDHUP, reads);
+        interest.set(PollFlags::OUT, writes);
+        let mut polled = [PollFd::new(&self.0, interest)];
+        poll(&mut polled, Some(&NOW)).ok()?;
+        let found = polled[0].revents();
+        let broken = found.intersects(PollFlags::ERR | PollFlags::HUP);
+        (!found.is_empty()).then_some(Ready {
+            source,
+            readable: broken || found.contains(PollFlags::IN),
+            writable: broken || found.contains(PollFlags::OUT),
+            broken,
+            ended: broken || found.contains(PollFlags::RDHUP),
+        })
+    }
+
     fn have_ended(sockets: &[&Self]) -> Vec<bool> {
         let watched = sockets
             .iter()

@@ -63,7 +63,7 @@ impl ExternalCodec for Connection {
     }
 
     fn handle_timeout(&mut self, now: Time, events: &mut Vec<Event>) -> Result<(), Error> {
-        let late = now.saturating_since(self.next_deadline());
+        let late = now.saturating_since(self.timeout_at());
         if late > u64::from(LOCAL_STALL_MS) * 1_000_000 {
             self.liveness.stalled(now, late);
         }
@@ -77,8 +77,12 @@ impl ExternalCodec for Connection {
             || self.error.is_some() && !self.is_awaiting_readers();
         Some(match has_work {
             true => Time::ZERO,
-            false => self.next_deadline(),
+            false => self.timeout_at(),
         })
+    }
+
+    fn next_deadline(&self) -> Option<Time> {
+        Some(self.timeout_at())
     }
 
     fn poll_output(&mut self, _: Time) -> &[u8] {
@@ -325,7 +329,7 @@ impl Connection {
         }
     }
 
-    fn next_deadline(&self) -> Time {
+    fn timeout_at(&self) -> Time {
         let others = [
             self.deadlines.next(),
             self.backoff.paused_until,

@@ -106,7 +106,7 @@ impl Connection {
         }
     }
 
-    fn next_deadline(&self) -> Option<Time> {
+    pub(crate) fn next_deadline(&self) -> Option<Time> {
         let deadlines = [
             self.liveness.next_deadline(),
             self.assembly.next_deadline(),

@@ -124,6 +124,12 @@ impl Codec {
         any_protocol!(self, codec => codec.poll_timeout())
     }
 
+    /// The time of the next timeout, whether or not events are pending.
+    #[must_use]
+    pub fn next_deadline(&self) -> Option<Time> {
+        any_protocol!(self, codec => codec.next_deadline())
+    }
+
     /// The next bytes to send, or an empty slice if there are none.
     #[inline]
     pub fn poll_output(&mut self, now: Time) -> &[u8] {

@@ -55,7 +55,7 @@ impl Connection {
         }
     }
 
-    fn next_deadline(&self) -> Option<Time> {
+    pub(crate) fn next_deadline(&self) -> Option<Time> {
         let beat = self
             .heartbeat
             .next_heartbeat()

@@ -132,7 +132,10 @@ fn encode<'py>(
         let value = body_under(&value, Some(key), &mut held)?;
         let is_short = u16::try_from(value.size()).is_ok();
         if !(is_short && metadata::append(&mut block, key.as_bytes(), value.as_slice())) {
-            let text = format!("the metadata pair {key:?} has an empty key or is too long");
+            let text = format!(
+                "the metadata pair {key:?} has an empty key or is too long: a key must be 1 to \
+                 255 bytes, and a value at most 65,535; send large data in the payload"
+            );
             return Err(errors::configuration(name.py(), &text));
         }
     }

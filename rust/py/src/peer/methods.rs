@@ -214,6 +214,12 @@ impl PeerHandle {
         (self.engine.get()).with(py, |core| core.engine.has_capacity(self.peer()))
     }
 
+    /// Whether bytes of the peer have arrived that the event loop has not read yet.
+    #[getter]
+    fn _has_unread_input(&self, py: Python<'_>) -> PyResult<bool> {
+        (self.engine.get()).with(py, |core| core.engine.has_unread_input(self.peer()))
+    }
+
     /// Cancels a request and raises `error` in its task; `False` if it has ended already.
     fn _interrupt(&self, waiter: &Waiter, error: Bound<'_, PyAny>) -> PyResult<bool> {
         let (py, engine, token) = (error.py(), self.engine.get(), waiter.token());

@@ -142,6 +142,10 @@ impl Socket for SocketHandle {
         self.kernel.borrow_mut().read(self.id, into, bytes_max)
     }
 
+    fn ready(&self, _: Source, _: bool, _: bool) -> Option<Ready> {
+        self.kernel.borrow().ready(self.id)
+    }
+
     fn reset_on_close(&self) {
         if let Some(socket) = self.kernel.borrow_mut().socket(self.id) {
             socket.is_abandoned = true;

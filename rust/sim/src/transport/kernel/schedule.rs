@@ -2,6 +2,7 @@
 
 use ztransport_engine::os::{Ready, Source};
 
+use super::socket::SocketId;
 use super::{Kernel, Scheduled};
 
 /// The maximum scheduling latency between a wake-up and the process running.
@@ -114,6 +115,12 @@ impl Kernel {
         if let Some(schedule) = self.schedules.get_mut(&pid) {
             schedule.alarm = nanos.map(|nanos| now + schedule.spent + nanos);
         }
+    }
+
+    /// The event that `wait` would report for one socket.
+    pub(crate) fn ready(&self, id: SocketId) -> Option<Ready> {
+        let socket = self.sockets.get(&id)?;
+        socket.ready(self.free_of(socket))
     }
 
     pub(crate) fn wait(&mut self, pid: u32, ready: &mut Vec<Ready>) {
