@@ -1,4 +1,4 @@
-"""The edge balances the calls of other services by load, without knowing their kind."""
+"""The edge balances calls by load, and streams and failing calls round robin."""
 
 from contextlib import suppress
 
@@ -10,7 +10,7 @@ from tests.support.scripted_http2 import DATA, Request, frame, scripted
 from tests.support.upstreams import edge
 from tests.support.waiting import until
 from ztransport._group.balancer import Endpoint
-from ztransport.edge import Call
+from ztransport.edge import Call, zeebe
 from ztransport.edge.upstream import _load
 
 PLACE, WATCH = "shop.Orders/Place", "shop.Orders/Watch"
@@ -89,6 +89,34 @@ async def test_an_idle_upstream_gets_only_its_share_of_streams_and_of_calls_that
             assert await shares(place, b"failure") == [2, 2]
             assert await shares(place, b"x") == [0, 4]
             waiting.cancel()
+
+
+@pytest.mark.slow
+async def test_an_idle_gateway_gets_only_its_share_of_job_streams_and_of_calls_that_it_fails():
+    def serve(request):
+        if b"result" in request.body:
+            return b""
+        return request.begin() if b"pay" in request.body else request.echo({b"grpc-status": b"14"})
+
+    def counts(word):
+        return [sum(word in request.body for request in each) for each in (first, second)]
+
+    def create(process):
+        return zeebe.CreateProcessInstanceRequest(bpmnProcessId=process)
+
+    with scripted(serve) as (one, first), scripted(serve) as (other, second):
+        async with edge(one, other) as (_, client):
+            method = client.channel.unary_unary(f"/{zeebe.SERVICE}/CreateProcessInstance")
+            calls = [method.future(create("result").SerializeToString())]
+            await until(lambda: first or second)
+            await in_thread(client.refused, "CreateProcessInstance", create("first"))
+            for _ in range(4):  # The two methods alternate, as the upstreams do.
+                calls.append(client.streaming())
+                await in_thread(calls[-1].initial_metadata)
+                await in_thread(client.refused, "CreateProcessInstance", create("order"))
+            assert counts(b"pay") == counts(b"order") == [2, 2]
+            for call in calls:
+                call.cancel()
 
 
 def test_only_the_latest_failures_are_remembered():

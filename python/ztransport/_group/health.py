@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import re
 from typing import TYPE_CHECKING, Final, Literal
 
 from ztransport._core.health import CHECK, NOT_SERVING
-from ztransport._errors import Closed, Error
+from ztransport._errors import Closed, ConnectionLost, Error, Rejected
 from ztransport._ztransport import Notifier
 
 if TYPE_CHECKING:
@@ -14,7 +15,13 @@ if TYPE_CHECKING:
     from ztransport._types import Metadata
     from ztransport._ztransport import Waiter
 
-Health = Literal["serving", "not serving", "silent"]
+Health = Literal["serving", "not serving", "unavailable", "silent"]
+"""The verdict on a server. A check of an unavailable one ends with ``UNAVAILABLE`` or HTTP 502 to
+504: its proxy cannot reach it, or does not forward health checks.
+"""
+
+Outcome = Health | Literal["busy"]
+"""A verdict, or that a live server has not replied yet."""
 
 CHECK_SECONDS: Final = 1.0
 """The time between two checks."""
@@ -27,6 +34,11 @@ live server acknowledges even if its handlers are busy.
 FIRST_REPLY_SECONDS: Final = 0.5
 """The longest time that a new connection stays unused while its first health check runs."""
 
+_UNAVAILABLE: Final = 14
+
+_BAD_GATEWAY: Final = re.compile("the server answered HTTP 50[234]")
+"""The gRPC client's errors for these responses, which have the class of a lost connection."""
+
 
 class Check:
     """One health check. It has no deadline.
@@ -38,10 +50,10 @@ class Check:
     def __init__(self, node: Node, peer: Peer) -> None:
         self.peer = peer
         self.is_outstanding = True
+        self.found: Health | None = None
         self._node = node
         self._ended = Notifier(node.engine)
         self._waiter: Waiter | None = None
-        self._found: Health | None = None
 
     async def run(self, metadata: Metadata | None) -> None:
         """Make the call. A server that lacks the health service or refuses the check is serving."""
@@ -49,11 +61,10 @@ class Check:
             if self.is_outstanding:
                 self._waiter = waiter = self.peer._request(CHECK, b"", None, metadata)
                 await waiter
-                self._found = (
-                    "not serving" if waiter.unwrap().startswith(NOT_SERVING) else "serving"
-                )
-        except Error:
-            self._found = "serving" if self.is_outstanding and self.peer._takes_calls else None
+                self.found = "not serving" if waiter.unwrap().startswith(NOT_SERVING) else "serving"
+        except Error as error:
+            if self.is_outstanding and self.peer._takes_calls:
+                self.found = "unavailable" if _is_unavailable(error) else "serving"
         finally:
             self.is_outstanding, self._waiter = False, None
             self._ended.notify()
@@ -64,7 +75,7 @@ class Check:
         if self._waiter is not None:
             self.peer._interrupt(self._waiter, Closed("the health check was cancelled"))
 
-    async def result(self, peer: Peer, seconds: float) -> Health | None:
+    async def result(self, peer: Peer, seconds: float) -> Outcome | None:
         """Wait up to ``seconds``, and judge the server at ``peer``; `None` is inconclusive.
 
         Without a reply it is silent if a probe stays unanswered, and otherwise only busy.
@@ -76,14 +87,22 @@ class Check:
                     wait = self._node._driver.wait_bounded
                     await wait(self._ended.wait(), seconds / 2, shield=False)
                 if not self.is_outstanding:
-                    return self._found if peer is self.peer else None
+                    return self.found if peer is self.peer else None
                 probes.append(_unanswered_probe(peer))
         except Error:
             return None
-        return "silent" if probes[0] and probes[0] == probes[1] else "serving"
+        return "silent" if probes[0] and probes[0] == probes[1] else "busy"
+
+
+def _is_unavailable(error: Error) -> bool:
+    if isinstance(error, Rejected):
+        return error.code == _UNAVAILABLE
+    return isinstance(error, ConnectionLost) and _BAD_GATEWAY.match(error.cause) is not None
 
 
 def _unanswered_probe(peer: Peer) -> int:
     """Return the number of the probe that awaits the server's acknowledgement, or 0."""
+    if peer._has_unread_input:  # A busy event loop may not have reached the acknowledgement.
+        return 0
     counted = peer.statistics()
     return counted.sent.pings if counted.sent.pings > counted.received.pings else 0

@@ -338,7 +338,7 @@ class Pool:
             return not isinstance(error, DeadlineExceeded)
         return True
 
-    async def _check(self, replica: Replica, seconds: float) -> health.Health | None:
+    async def _check(self, replica: Replica, seconds: float) -> health.Outcome | None:
         if (peer := replica.connection()) is None:
             return None
         if not peer._has_capacity:  # Long-lived streams would otherwise starve every check.
@@ -354,6 +354,9 @@ class Pool:
         with self._checking(check.peer):
             await check.run(metadata)
         replica.check = None
+        # A proxy may fail the check only at its own timeout, when nobody waits for the result.
+        if check.found is not None and replica.is_connected and check.peer._takes_calls:
+            self._note_health(replica, check.found)
 
     @contextmanager
     def _checking(self, peer: Peer) -> Iterator[None]:
@@ -374,16 +377,37 @@ class Pool:
                 self._note_health(replica, found)
             await self.sleep(health.CHECK_SECONDS)
 
-    def _note_health(self, replica: Replica, found: health.Health) -> None:
-        is_healthy = found == "serving"
-        replica.ejections += not is_healthy and not replica.is_ejected
-        self.balancer.checked(replica, is_healthy=is_healthy, is_responsive=found != "silent")
-        if found != replica.health:
-            replica.health = found
+    def _note_health(self, replica: Replica, found: health.Outcome) -> None:
+        if found == "busy":  # Behind a proxy, that is no sign that the server is back.
+            found = "unavailable" if replica.health == "unavailable" else "serving"
+        is_new, replica.health = found != replica.health, found
+        if found != "unavailable":
+            self._apply_health(replica, is_healthy=found == "serving", is_new=is_new)
+        if is_new:
+            self._review_unavailable()
             self.changed.notify()
-            if not is_healthy:
-                replica.note_error(error := ConnectFailed(f"its health check finds it {found}"))
-                self._log_ejection(replica, error.cause)
+
+    def _review_unavailable(self) -> None:
+        """Keep unavailable servers out of service while another is serving, and otherwise use them.
+
+        Their proxies may refuse only the health checks. A serving one that reconnects still counts.
+        """
+        replicas = self.replicas.values()
+        has_serving = any(
+            each.health == "serving" and (each.is_connected or each.is_pending) for each in replicas
+        )
+        for replica in [each for each in replicas if each.health == "unavailable"]:
+            is_new = has_serving != replica.is_unhealthy
+            self._apply_health(replica, is_healthy=not has_serving, is_new=is_new)
+
+    def _apply_health(self, replica: Replica, *, is_healthy: bool, is_new: bool) -> None:
+        replica.ejections += not is_healthy and not replica.is_ejected
+        is_responsive = replica.health != "silent"
+        self.balancer.checked(replica, is_healthy=is_healthy, is_responsive=is_responsive)
+        if is_new and not is_healthy:
+            error = ConnectFailed(f"its health check finds it {replica.health}")
+            replica.note_error(error)
+            self._log_ejection(replica, error.cause)
 
     def widen(self, replica: Replica) -> None:
         """Dial a further connection to a replica in the background; signal `changed` once up."""
@@ -467,7 +491,7 @@ class Pool:
         replica.check_name(peer)
         if self.is_grpc:
             first = await self._check(replica, health.FIRST_REPLY_SECONDS)
-            self._note_health(replica, first if first == "not serving" else "serving")
+            self._note_health(replica, "busy" if first is None or first == "silent" else first)
             self.tasks.start(self._follow_health, replica, peer)
         if not replica.is_removed:
             self.balancer.connected(replica)
@@ -475,6 +499,8 @@ class Pool:
 
     def _end_pending(self, replica: Replica) -> None:
         replica.is_pending = False
+        if self.is_grpc:
+            self._review_unavailable()
         replica.dialled.notify()
         self.changed.notify()
 

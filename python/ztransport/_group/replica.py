@@ -38,7 +38,8 @@ class Replica(Endpoint):
         self.spares: list[Peer] = []
         """More connections, for when `peer` is at a gRPC server's limit of concurrent calls."""
         self.is_widening = False
-        self.health: health.Health = "serving"
+        self.health: health.Health | None = None
+        """The verdict of the last health check; `None` before the first."""
         self.check: health.Check | None = None
         """The health check that is outstanding, on any of the replica's connections."""
         self.is_pending = True

@@ -1,15 +1,18 @@
-"""Decides which calls of other services are their upstream's load, and which are balanced by it."""
+"""Decides which calls are their upstream's load, and which are balanced by it."""
 
 from __future__ import annotations
 
+from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from ztransport._group.balancer import Endpoint
+    from collections.abc import Sequence
+
+    from ztransport._group.balancer import Endpoint, Item
     from ztransport.edge.calls import Call
 
 METHODS_MAX: Final = 4_096
-"""Limit of the methods that are remembered as unary. A further one replaces the oldest."""
+"""Limit of the methods whose kind or turn is remembered. A further one replaces the oldest."""
 
 FAILURES_MAX: Final = 1_024
 """Limit of the failures that are remembered. A further one replaces the oldest."""
@@ -28,6 +31,8 @@ class StreamLoad:
         """By method, the calls that have had no reply, and their upstreams once they are chosen."""
         self._failed: dict[tuple[str, object], None] = {}
         """Each method and name of an upstream whose last call has failed."""
+        self._turns: dict[str, str] = {}
+        """By method, the name of the upstream that has had the last turn."""
 
     def may_divert(self, call: Call, least_busy: Endpoint) -> bool:
         """Whether a call may go to the least busy upstream out of turn.
@@ -36,6 +41,20 @@ class StreamLoad:
         """
         is_unary = call.stream is None or call.method in self._unary
         return is_unary and (call.method, least_busy.name) not in self._failed
+
+    def next_in_turn(self, method: str, healthy: Sequence[Item]) -> Item:
+        """Return the next upstream in a method's own round robin.
+
+        In a shared one, clients that alternate between methods would send each to one upstream.
+        """
+        chosen = healthy[0]
+        if (last := self._turns.pop(method, None)) is not None:
+            later = [each for each in healthy if each.name > last]
+            chosen = min(later or healthy, key=attrgetter("name"))
+        self._turns[method] = chosen.name
+        if len(self._turns) > METHODS_MAX:
+            del self._turns[next(iter(self._turns))]
+        return chosen
 
     def failed(self, call: Call) -> None:
         """Record that a call has failed at its upstream."""

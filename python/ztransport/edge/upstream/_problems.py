@@ -14,6 +14,10 @@ _NOT_GRPC: Final = "give --upstream the gRPC port (Zeebe: 26500), or use --broke
 _NO_TLS: Final = "if it has no TLS, use --dial plaintext"
 _HAS_TLS: Final = "if it uses TLS, do not dial plaintext, and give its CA with --upstream-trust"
 _CLIENT_CERTIFICATE: Final = "give --upstream-certificate-chain and --upstream-private-key"
+_UNAVAILABLE: Final = (
+    "fails its health check with UNAVAILABLE or HTTP 502 to 504, so it gets calls only while no "
+    "other is serving: check the server behind its proxy, or let that forward grpc.health.v1.Health"
+)
 
 _TLS_REMEDIES: Final[dict[type[errors.Error], str]] = {
     errors.UntrustedIssuer: "give its CA with --upstream-trust",
@@ -37,6 +41,8 @@ def problem_of(replica: Replica, *, has_tls: bool) -> str:
         return "does not respond: check it and the network"
     if replica.health == "not serving":
         return "reports NOT_SERVING: look into its log"
+    if replica.health == "unavailable":
+        return _UNAVAILABLE
     return ""
 
 
@@ -49,7 +55,10 @@ def _of_dial(error: errors.Error, *, has_tls: bool) -> str:
         return f"cannot be used ({cause}): {_NOT_GRPC}"
     if isinstance(error, errors.ConnectionLost | errors.HandshakeTimeout):
         guess = f"{_NO_TLS}; if it needs a client certificate, {_CLIENT_CERTIFICATE}"
-        return f"fails the handshake ({cause}): {guess if has_tls else _HAS_TLS}; else {_NOT_GRPC}"
+        remedy = f"{guess if has_tls else _HAS_TLS}; else {_NOT_GRPC}"
+        if "connections_max" in error.remedy:
+            remedy += "; if those are right, it may be full: look into its log"
+        return f"fails the handshake ({cause}): {remedy}"
     if not isinstance(error, errors.TLSError):
         return f"cannot be used ({cause}): {error.remedy}"
     remedy = _TLS_REMEDIES.get(type(error), error.remedy.replace("--crl", "--upstream-crl"))

@@ -114,13 +114,15 @@ class Attempts(group.Call):
         """Return the least busy upstream, or else the one whose turn it is in the round robin."""
         balancer, call = self.pool.balancer, self._call
         least_busy = balancer.pick(0.0, None)
-        if least_busy is None or len(balancer.healthy) <= 1 or call.method in ZEEBE_METHODS:
+        if least_busy is None or len(balancer.healthy) <= 1:
             return least_busy
-        may_divert = self._upstreams.load.may_divert(call, least_busy)
-        return least_busy if may_divert else balancer.healthy[0]
+        load = self._upstreams.load
+        if load.may_divert(call, least_busy):
+            return least_busy
+        return load.next_in_turn(call.method, balancer.healthy)
 
     def _is_last_resort(self, replica: Replica, full: tuple[Replica, ...]) -> bool:
-        """Whether to use an upstream that reports NOT_SERVING, for lack of a healthy one."""
+        """Whether to use an upstream that fails its health check, for lack of a healthy one."""
         expected = [*full, *(each for each in self.pool.replicas.values() if each.is_pending)]
         return replica.health != "silent" and all(each.is_unhealthy for each in expected)
 

@@ -67,6 +67,14 @@ class Upstreams:
             for name, found in problems.items()
         ]
 
+    def can_forward(self) -> bool:
+        """Whether an upstream is up, or fails its health checks in a way that calls may not."""
+        replicas = self.pool.replicas.values()
+        return any("down" not in each for each in self.described()) or any(
+            each.health == "unavailable" and (each.is_connected or each.is_pending)
+            for each in replicas
+        )
+
     async def watch(self) -> None:
         """Log each upstream that goes down or comes up, until cancelled."""
         logged: dict[tuple[str, str], str] = {}

@@ -59,7 +59,7 @@ class UpstreamEdge(Front):
             register(method.removesuffix("*"), self._unary)
 
     def _can_forward(self) -> bool:
-        return any("down" not in each for each in self._upstreams.described())
+        return self._upstreams.can_forward()
 
     def _nodes(self) -> tuple[zt.Node, ...]:
         return self.node, self._upstreams.pool.node

@@ -1,0 +1,152 @@
+"""Upstreams and gRPC replicas whose proxies fail their health checks."""
+
+import time
+
+import pytest
+import trio
+
+import ztransport as zt
+from tests.support.backends import TrioBackend, open_node
+from tests.support.edges import in_thread
+from tests.support.scripted_http2 import END_STREAM, Request, headers, scripted
+from tests.support.upstreams import edge
+from tests.support.waiting import until
+from ztransport._group import health
+from ztransport.edge import zeebe
+
+pytestmark = pytest.mark.slow
+
+PLACE, TOPOLOGY = "shop.Orders/Place", f"{zeebe.SERVICE}/Topology"
+MESSAGE = b"\x7a\x01x"
+
+
+@pytest.fixture(autouse=True)
+def frequent_checks(monkeypatch):
+    monkeypatch.setattr(health, "CHECK_SECONDS", 0.02)
+
+
+def ending(code):
+    """Return a script that ends calls with an HTTP status, or below 100 with a gRPC status."""
+    pairs = {b":status": b"%d" % code}
+    if code < 100:
+        pairs = {b":status": b"200", b"content-type": b"application/grpc"}
+        pairs[b"grpc-status"] = b"%d" % code
+    return lambda request: headers(request.stream, pairs, END_STREAM)
+
+
+def not_serving(request):
+    return Request(request.connection, request.stream, b"\0\0\0\0\2\x08\x02").echo()
+
+
+def verdicts(opened, *addresses):
+    return [opened._upstreams.pool.replicas[address].health for address in addresses]
+
+
+async def shares(client, *servers):
+    for requests in servers:
+        requests.clear()
+    for method in [TOPOLOGY] * 2 + [PLACE] * 2:
+        assert await in_thread(client.call, method, MESSAGE) == MESSAGE
+    return [len(requests) for requests in servers]
+
+
+@pytest.mark.parametrize("code", [14, 502, 503, 504])
+async def test_an_unavailable_upstream_gets_no_calls_until_a_check_passes(code, caplog):
+    checks = [ending(code)]
+    with (
+        scripted(Request.echo) as (good, first),
+        scripted(Request.echo, check=lambda request: checks[-1](request)) as (bad, second),
+    ):
+        async with edge(good, bad) as (opened, client):
+            await until(lambda: f"upstream {bad} fails its health check" in caplog.text)
+            assert ["down" in each for each in opened.upstreams()] == [False, True]
+            assert await shares(client, first, second) == [4, 0]
+            checks.append(Request.echo)
+            await until(lambda: f"upstream {bad} is up" in caplog.text)
+            assert await shares(client, first, second) == [2, 2]
+    assert caplog.text.count("fails its health check") == 1
+
+
+@pytest.mark.parametrize("code", [12, 13, 16, 403, 404, 500, 505])
+async def test_other_failures_of_a_check_leave_an_upstream_in_service(code):
+    def check(request):
+        checks.append(request)
+        return ending(code)(request)
+
+    checks = []
+    with scripted(Request.echo) as (one, first), scripted(Request.echo, check=check) as found:
+        async with edge(one, found[0]) as (_, client):
+            await until(lambda: len(checks) > 1)
+            assert await shares(client, first, found[1]) == [2, 2]
+
+
+async def test_unavailable_upstreams_share_the_calls_while_no_other_is_serving():
+    checks = [not_serving]
+    with (
+        scripted(Request.echo, check=ending(502)) as (one, first),
+        scripted(Request.echo, check=ending(14)) as (other, second),
+        scripted(Request.echo, check=lambda request: checks[-1](request)) as (last, third),
+    ):
+        async with edge(one, other, last) as (opened, client):
+            for check, verdict, expected in [
+                (not_serving, "not serving", [2, 2, 0]),
+                (Request.echo, "serving", [0, 0, 4]),
+                (ending(503), "unavailable", None),
+            ]:
+                checks.append(check)
+                wanted = ["unavailable", "unavailable", verdict]
+                await until(lambda wanted=wanted: verdicts(opened, one, other, last) == wanted)
+                found = await shares(client, first, second, third)
+                assert found == expected if expected else max(found) <= 2
+                assert opened.is_healthy
+
+
+async def test_a_check_that_a_proxy_fails_only_at_its_timeout_counts(monkeypatch):
+    def check(request):
+        held.append(request)
+        return b""
+
+    monkeypatch.setattr(health, "REPLY_SECONDS", 0.002)
+    held = []
+    with scripted(Request.echo) as (good, first), scripted(Request.echo, check=check) as found:
+        async with edge(good, found[0]) as (opened, client):
+            await until(lambda: held)
+            found[1].send(held[0], ending(504)(held[0]))
+            await until(lambda: len(held) == 2)
+            await trio.sleep(0.1)  # The second check outlasts several waits for its reply.
+            assert verdicts(opened, found[0]) == ["unavailable"]
+            assert await shares(client, first, found[1]) == [4, 0]
+
+
+async def test_a_group_ejects_an_unavailable_server_unless_it_is_the_last(caplog):
+    def states():
+        return [group.statistics()[address].state for address in (good, bad)]
+
+    checks = [Request.echo]
+    with (
+        scripted(Request.echo, check=lambda request: checks[-1](request)) as (good, _),
+        scripted(Request.echo, check=ending(502)) as (bad, requests),
+    ):
+        async with (
+            open_node(TrioBackend(), None) as node,
+            zt.open_group(node, [good, bad], protocol="grpc") as group,
+        ):
+            await until(lambda: states() == ["healthy", "ejected"])
+            assert "its health check finds it unavailable" in caplog.text
+            checks.append(not_serving)
+            await until(lambda: states() == ["ejected", "healthy"])
+            assert await group.request(PLACE, b"x") == b"x"
+            assert len(requests) == 1
+
+
+async def test_a_probe_is_not_unanswered_while_the_servers_bytes_are_unread():
+    with scripted(lambda _: b"") as (address, requests):
+        async with open_node(TrioBackend(), None, drain_timeout=0) as node:
+            peer = await node.connect(address, protocol="grpc")
+            with requests.connections[0]._lock:  # The server cannot acknowledge the probe.
+                waiter = peer._request(PLACE, b"x", None, None)
+                await until(lambda: health._unanswered_probe(peer))
+            while not peer._has_unread_input:
+                time.sleep(0.001)  # noqa: ASYNC251 the event loop must not read
+            assert not health._unanswered_probe(peer)
+            waiter.cancel()
