@@ -8,6 +8,7 @@ Blank lines and comments, which start with ``#``, are ignored and kept.
 from __future__ import annotations
 
 import logging
+import os
 import re
 import sys
 from collections.abc import Iterator
@@ -52,6 +53,9 @@ def _read_all(path: Path) -> dict[str, tuple[str, ...]]:
 
 def _lines(path: Path) -> list[str]:
     remedy = f"make it with `ztransport users set {path} NAME`"
+    with suppress(OSError, ValueError):
+        if os.path.getsize(path) > _files.TABLE_BYTES_MAX:  # noqa: PTH202 it may be a str
+            remedy = "remove users, or keep them in an LDAP directory (--directory)"
     text = _files.read_text(path, remedy, _files.TABLE_BYTES_MAX)
     updates.check_owner_writes(path)
     return text.split("\n")[:-1]

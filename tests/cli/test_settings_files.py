@@ -126,3 +126,9 @@ def test_errors_hide_a_secret_key_passed_in_place_of_a_file_path(authority, tmp_
             with pytest.raises(zt.ConfigurationError) as raised:
                 use(key)
             assert key[40:60] not in str(raised.value)
+
+
+def test_an_oversized_users_file_gets_no_advice_to_create_it(link):
+    os.truncate(link, _files.TABLE_BYTES_MAX + 1)
+    with pytest.raises(zt.ConfigurationError, match=r"is larger than \d+ bytes; remove users"):
+        users.read(link)

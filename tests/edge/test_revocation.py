@@ -21,7 +21,8 @@ from tests.support.edges import cluster, edge, failing, in_thread
 from tests.support.full_disk import full_disk
 from tests.support.ldap import DOMAIN, slapd
 from tests.support.tokens import encoded, forged, tokens
-from tests.support.waiting import until
+from tests.support.waiting import block_until, until
+from ztransport._formats.files import read_toml
 from ztransport.edge import (
     Access,
     Rule,
@@ -276,6 +277,31 @@ def test_a_failed_reload_of_a_watched_file_is_retried(users):
     failures.append(OSError("too many open files"))
     users.write_text("new")
     assert ([file.look() for _ in range(3)], file.content) == ([False, True, False], "new")
+
+
+def test_an_invalid_file_is_read_once_but_an_unreadable_one_again(tmp_path):
+    def read(path):
+        readings.append(path)
+        return read_toml(path, "correct it")
+
+    readings = []
+    (path := tmp_path / "file").write_text("a = 1")
+    file = watched.Watched(path, read)
+    for text, count, content in [("a mistake", 1, 1), (None, 3, 1), ("a = 22", 1, 22)]:
+        readings.clear()
+        path.write_text(text) if text else path.unlink()
+        for _ in range(3):
+            file.look()
+        assert (len(readings), file.content["a"], file.is_failing) == (count, content, content == 1)
+
+
+def test_a_users_file_applies_once_its_mode_is_corrected(users):
+    file = Passwords(users)._watched_files[0]
+    users.write_text("")
+    users.chmod(0o666)
+    assert (file.look(), file.is_failing) == (False, True)
+    block_until(lambda: users.chmod(0o600) or file.look())
+    assert (file.content, file.is_failing) == ({}, False)
 
 
 async def test_a_quiet_edge_loads_each_version_of_its_files(users, tmp_path, monkeypatch):

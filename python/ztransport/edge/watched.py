@@ -24,7 +24,7 @@ TIMER_SECONDS: Final = CHECK_SECONDS
 """Interval at which `keep_current` checks its files."""
 
 RETRY_SECONDS: Final = 1.0
-"""Interval at which an invalid or unreadable file is retried, even if it has not changed."""
+"""Interval at which an unreadable file is retried. An invalid one must change first."""
 
 Content = TypeVar("Content")
 
@@ -93,6 +93,8 @@ class Watched(Generic[Content]):
     def __init__(self, path: Path, read: Callable[[Path], Content]) -> None:
         self.path = path
         self.reloads: Counter[str] = Counter(done=0, failed=0)
+        self.is_failing = False
+        """Whether the last reload failed, so that older content is in force."""
         self._read = read
         self._watcher = Watcher([path])
         self._look_at = -math.inf
@@ -103,11 +105,6 @@ class Watched(Generic[Content]):
         self._run = _current_run()
         with _all_lock:
             _all.add(self)
-
-    @property
-    def is_failing(self) -> bool:
-        """Whether the last reload failed, so that older content is in force."""
-        return self._watcher.retry_at < math.inf
 
     def look(self) -> bool:
         """Reload the file if it has changed and is not being written. Return whether it did."""
@@ -134,7 +131,8 @@ class Watched(Generic[Content]):
             if (found, str(error)) != (watcher.seen, self._problem):
                 self.reloads["failed"] += 1
                 _logger.error("%s; what it held before stays in force", error)  # noqa: TRY400
-            watcher.seen, watcher.retry_at, self._problem = found, now + RETRY_SECONDS, str(error)
+            watcher.seen, self._problem, self.is_failing = found, str(error), True
+            watcher.retry_at = now + RETRY_SECONDS if _is_of_system(error) else math.inf
             return False
         if stamps([self.path]) != found:
             return False  # the file changed while it was read
@@ -142,4 +140,10 @@ class Watched(Generic[Content]):
             self.reloads["done"] += 1
             _logger.info("%s has changed and is in force", self.path)
         watcher.seen, watcher.retry_at, self.content = found, math.inf, content
+        self.is_failing = False
         return True
+
+
+def _is_of_system(error: Exception) -> bool:
+    """Whether a failure is not due to the file's content, as when descriptors have run out."""
+    return any(isinstance(one, OSError | MemoryError) for one in (error, error.__context__))
