@@ -73,6 +73,25 @@ async def test_a_group_attribute_that_no_group_has_is_reported(slapd, caplog):
     assert "--group-attribute" in caplog.text
 
 
+async def test_a_disabled_account_is_refused_and_is_no_outage(slapd):
+    found = ldap(slapd, user_dn="uid={name},dc=disabled")
+    assert await found.authenticate(login("ada")) is None
+    assert found._outages.checks == {"done": 1, "failed": 0}
+
+
+async def test_a_user_with_too_many_groups_is_logged_with_the_size_limit(slapd, caplog):
+    admin = ldap3.Connection(f"ldap://127.0.0.1:{slapd.ports[0]}", DOMAIN, "admin", auto_bind=True)
+    admin.add(
+        dn := f"uid=many,{DOMAIN}", "inetOrgPerson", {"cn": "M", "sn": "M", "userPassword": "pw"}
+    )
+    for group in "one", "two":
+        admin.add(f"cn={group},{DOMAIN}", "groupOfNames", {"member": dn})
+    admin.unbind()
+    found = ldap(slapd, **USER_DN, group_base=DOMAIN)
+    assert await refusals(found, [login("many")]) == [Status.UNAVAILABLE]
+    assert "raise the directory's size limit" in caplog.text
+
+
 async def test_an_edge_is_unready_until_it_has_reached_its_only_directory(
     slapd, upstream, monkeypatch
 ):

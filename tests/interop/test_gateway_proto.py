@@ -10,7 +10,7 @@ from tests.support.tools import built
 from ztransport.edge import Call, _replies, zeebe
 from ztransport.edge._zeebe_messages import _MESSAGES
 
-NEWER = {"UpdateJobPriority", "jobLeaseToken"}
+NEWER = {"AssignProcessInstanceBusinessId", "UpdateJobPriority", "jobLeaseToken"}
 """Names from Zeebe 8.10's documentation that this ``gateway.proto`` does not have yet."""
 
 WHOLE_NUMBERS = {3, 4, 5, 8, 14}

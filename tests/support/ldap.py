@@ -42,6 +42,9 @@ class Slapd:
             "moduleload back_mdb\n"
             "allow bind_anon_cred bind_anon_dn\n"  # like directories that accept empty passwords
             f"database mdb\nsuffix {DOMAIN}\ndirectory {folder}\nrootdn {DOMAIN}\nrootpw admin\n"
+            f"limits dn.exact=uid=many,{DOMAIN} size=1\n"
+            # Binds get unwillingToPerform here, as disabled accounts do in 389 Directory Server.
+            f"database ldif\nsuffix dc=disabled\ndirectory {folder}\nrestrict bind\n"
         )
         people = (
             f"dn: {DOMAIN}\nobjectClass: dcObject\nobjectClass: organization\ndc: example\no: x\n\n"

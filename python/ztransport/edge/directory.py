@@ -258,6 +258,11 @@ class Directory(Basic):
             text = f"the search below {base!r} is not valid ({error}): check its base and filter"
             raise ConfigurationError(text) from None
         code, description = connection.result["result"], connection.result["description"]
+        if code == results.RESULT_SIZE_LIMIT_EXCEEDED:
+            raise ConfigurationError(
+                f"{self._url} answers {description} to a search below {base!r}: narrow the base or "
+                "the filter, or raise the directory's size limit"
+            )
         if code != results.RESULT_SUCCESS:
             kind = ConnectFailed if code in BUSY else ConfigurationError
             raise kind(f"{self._url} answers {description} to a search: check {base!r} and bind_dn")
@@ -267,7 +272,10 @@ class Directory(Basic):
     def _bind_account(self, connection: ldap3.Connection) -> None:
         password = read_password(self._bind_password, "bind_password") or b""
         if self._bind_dn and not self._bind(connection, self._bind_dn, password):
-            raise ConfigurationError(f"{self._url} refuses {self._bind_dn}: check bind_password")
+            raise ConfigurationError(
+                f"{self._url} refuses {self._bind_dn}: check bind_password, and that the account "
+                "is not locked or disabled"
+            )
 
     def _bind(self, connection: ldap3.Connection, dn: str, password: bytes) -> bool:
         # Pass the password as bytes: ldap3 would normalize a string (SASLprep), and directories do
@@ -369,8 +377,9 @@ WRONG: Final = {
     results.RESULT_INVALID_DN_SYNTAX,
     results.RESULT_INAPPROPRIATE_AUTHENTICATION,
     results.RESULT_INVALID_CREDENTIALS,
+    results.RESULT_UNWILLING_TO_PERFORM,
 }
-"""Results of a bind that mean a wrong name or password, or a locked account."""
+"""Results of a bind that mean a wrong name or password, or a locked or disabled account."""
 
 
 class _VerifiedTLS(ldap3.Tls):

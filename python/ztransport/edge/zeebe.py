@@ -204,6 +204,7 @@ def _of_nothing(_: bytes) -> Subject:
 
 _SUBJECTS: Final[dict[str, Callable[[bytes], Subject]]] = {
     "ActivateJobs": partial(_of_worker, ActivateJobsRequest),
+    "AssignProcessInstanceBusinessId": _of_key,
     "BroadcastSignal": _of_signal,
     "CancelProcessInstance": _of_key,
     "CompleteJob": _of_job,
