@@ -59,8 +59,9 @@ UNTAKEN: Final = (
 )
 
 QUERY_RESET: Final = (
-    "a dropped stream on %r was reset, because a new call needed its slot: close a stream when you"
-    " stop reading it. Further resets are not logged"
+    "a dropped stream on %r was reset, because a new call needed its slot: call reset() with an"
+    " error on a watch that you stop reading, as close() keeps its slot until the handler ends."
+    " Further resets are not logged"
 )
 
 STREAMS_OUTLAST: Final = (

@@ -68,6 +68,17 @@ async def test_concurrent_queries_all_get_a_slot(backend, protocol):
 
 
 @every_backend
+async def test_closed_watches_keep_their_slots_and_the_error_advises_a_reset(backend):
+    async with watched(backend) as (_, peer, _):
+        for _ in range(2 * SLOTS):
+            (await query(peer)).reset(zt.Rejected(1, "no longer watched"))
+        for _ in range(SLOTS):
+            (await query(peer)).close()
+        with pytest.raises(zt.LimitExceeded, match=r"call reset\(\) with an error on a watch"):
+            await query(peer)
+
+
+@every_backend
 @pytest.mark.parametrize("has_sent", [False, True])
 async def test_streams_give_way_as_soon_as_they_are_dropped(backend, has_sent):
     async with watched(backend) as (_, peer, _):

@@ -404,6 +404,7 @@ class Stream(StreamCore):
 
         An exception that was already being handled when the stream was opened does not count.
         It never waits. Call `finish` first, or messages that are still under way may be lost.
+        A finished stream keeps its slot until the handler ends or sends more, so `reset` a watch.
         """
         error, outer = sys.exception(), getattr(self, "_outer_error", None)
         self._end(has_failed=error is not None and error is not outer)

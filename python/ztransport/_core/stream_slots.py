@@ -32,8 +32,12 @@ YIELD_SECONDS: Final = 1.0
 """How long gRPC requests get to use a freed slot, before another query is reset for them."""
 
 _HELD_BY_UPLOADS: Final = (
-    "{} dropped streams stay open until their handlers end: close those that are no uploads, or "
+    "{} dropped streams stay open until their handlers end: reset those that are no uploads, or "
     "raise Limits.streams_max there"
+)
+_HELD_BY_WATCHES: Final = (
+    "; call reset() with an error on a watch that you stop reading, as close() keeps its slot "
+    "until the handler ends"
 )
 
 
@@ -141,6 +145,7 @@ class StreamSlots:
                 elif not await claims.wait_for_upload(deadline - driver.now()):
                     if claims.dropped:
                         error.remedy = _HELD_BY_UPLOADS.format(len(claims.dropped))
+                    error.remedy += _HELD_BY_WATCHES
                     raise
                 timeout = None if timeout is None else max(0.0, deadline - driver.now())
             else:

@@ -633,6 +633,7 @@ class Stream(Block[awaited.Stream]):
 
         An exception that was already being handled when the stream was opened does not count.
         It never waits. Call `finish` first, or messages that are still under way may be lost.
+        A finished stream keeps its slot until the handler ends or sends more, so `reset` a watch.
         """
         error = sys.exception()
         self._leave(None if error is self._outer_error else error)
