@@ -1,6 +1,6 @@
 """Upstreams and gRPC replicas whose proxies fail their health checks."""
 
-import time
+from unittest import mock
 
 import pytest
 import trio
@@ -8,9 +8,16 @@ import trio
 import ztransport as zt
 from tests.support.backends import TrioBackend, open_node
 from tests.support.edges import in_thread
-from tests.support.scripted_http2 import END_STREAM, Request, headers, scripted
+from tests.support.scripted_http2 import (
+    END_STREAM,
+    WINDOW_UPDATE,
+    Request,
+    frame,
+    headers,
+    scripted,
+)
 from tests.support.upstreams import edge
-from tests.support.waiting import until
+from tests.support.waiting import block_until, until
 from ztransport._group import health
 from ztransport.edge import zeebe
 
@@ -139,14 +146,15 @@ async def test_a_group_ejects_an_unavailable_server_unless_it_is_the_last(caplog
             assert len(requests) == 1
 
 
-async def test_a_probe_is_not_unanswered_while_the_servers_bytes_are_unread():
-    with scripted(lambda _: b"") as (address, requests):
-        async with open_node(TrioBackend(), None, drain_timeout=0) as node:
-            peer = await node.connect(address, protocol="grpc")
-            with requests.connections[0]._lock:  # The server cannot acknowledge the probe.
-                waiter = peer._request(PLACE, b"x", None, None)
-                await until(lambda: health._unanswered_probe(peer))
-            while not peer._has_unread_input:
-                time.sleep(0.001)  # noqa: ASYNC251 the event loop must not read
-            assert not health._unanswered_probe(peer)
-            waiter.cancel()
+async def test_a_server_is_not_silent_while_its_bytes_are_unread():
+    async def result(*_):
+        """Judge as if a probe had stayed unanswered, and then the server's bytes had arrived."""
+        requests.connections[0].send(frame(WINDOW_UPDATE, 0, (1).to_bytes(4)))
+        block_until(lambda: replica.peer._has_unread_input)
+        return "silent"
+
+    with scripted(Request.echo, check=lambda _: b"") as (address, requests):
+        async with edge(address) as (opened, _):
+            replica = opened._upstreams.pool.replicas[address]
+            with mock.patch.object(replica.check, "result", result):
+                assert await opened._upstreams.pool._check(replica, 0) is None

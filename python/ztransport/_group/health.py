@@ -20,9 +20,6 @@ Health = Literal["serving", "not serving", "unavailable", "silent"]
 504: its proxy cannot reach it, or does not forward health checks.
 """
 
-Outcome = Health | Literal["busy"]
-"""A verdict, or that a live server has not replied yet."""
-
 CHECK_SECONDS: Final = 1.0
 """The time between two checks."""
 
@@ -75,7 +72,7 @@ class Check:
         if self._waiter is not None:
             self.peer._interrupt(self._waiter, Closed("the health check was cancelled"))
 
-    async def result(self, peer: Peer, seconds: float) -> Outcome | None:
+    async def result(self, peer: Peer, seconds: float) -> Health | None:
         """Wait up to ``seconds``, and judge the server at ``peer``; `None` is inconclusive.
 
         Without a reply it is silent if a probe stays unanswered, and otherwise only busy.
@@ -91,7 +88,7 @@ class Check:
                 probes.append(_unanswered_probe(peer))
         except Error:
             return None
-        return "silent" if probes[0] and probes[0] == probes[1] else "busy"
+        return "silent" if probes[0] and probes[0] == probes[1] else "serving"
 
 
 def _is_unavailable(error: Error) -> bool:
@@ -102,7 +99,5 @@ def _is_unavailable(error: Error) -> bool:
 
 def _unanswered_probe(peer: Peer) -> int:
     """Return the number of the probe that awaits the server's acknowledgement, or 0."""
-    if peer._has_unread_input:  # A busy event loop may not have reached the acknowledgement.
-        return 0
     counted = peer.statistics()
     return counted.sent.pings if counted.sent.pings > counted.received.pings else 0

@@ -338,7 +338,7 @@ class Pool:
             return not isinstance(error, DeadlineExceeded)
         return True
 
-    async def _check(self, replica: Replica, seconds: float) -> health.Outcome | None:
+    async def _check(self, replica: Replica, seconds: float) -> health.Health | None:
         if (peer := replica.connection()) is None:
             return None
         if not peer._has_capacity:  # Long-lived streams would otherwise starve every check.
@@ -346,7 +346,14 @@ class Pool:
         elif replica.check is None:
             replica.check = health.Check(self.node, peer)
             self.tasks.start(self._run_check, replica, replica.check, self.check_metadata())
-        return None if replica.check is None else await replica.check.result(peer, seconds)
+        if (check := replica.check) is None:
+            return None
+        found = await check.result(peer, seconds)
+        if found == "silent" and peer._has_unread_input:
+            return None  # A busy event loop has not reached the server's acknowledgement yet.
+        if found == "serving" and check.is_outstanding and replica.health == "unavailable":
+            return None  # A proxy's acknowledgement is no sign that its server is back.
+        return found
 
     async def _run_check(
         self, replica: Replica, check: health.Check, metadata: Metadata | None
@@ -377,9 +384,7 @@ class Pool:
                 self._note_health(replica, found)
             await self.sleep(health.CHECK_SECONDS)
 
-    def _note_health(self, replica: Replica, found: health.Outcome) -> None:
-        if found == "busy":  # Behind a proxy, that is no sign that the server is back.
-            found = "unavailable" if replica.health == "unavailable" else "serving"
+    def _note_health(self, replica: Replica, found: health.Health) -> None:
         is_new, replica.health = found != replica.health, found
         if found != "unavailable":
             self._apply_health(replica, is_healthy=found == "serving", is_new=is_new)
@@ -491,7 +496,9 @@ class Pool:
         replica.check_name(peer)
         if self.is_grpc:
             first = await self._check(replica, health.FIRST_REPLY_SECONDS)
-            self._note_health(replica, "busy" if first is None or first == "silent" else first)
+            if first is None or first == "silent":
+                first = "unavailable" if replica.health == "unavailable" else "serving"
+            self._note_health(replica, first)
             self.tasks.start(self._follow_health, replica, peer)
         if not replica.is_removed:
             self.balancer.connected(replica)
