@@ -2,6 +2,7 @@
 
 import base64
 import random
+import threading
 import time
 from contextlib import asynccontextmanager, nullcontext
 from functools import partial
@@ -51,21 +52,44 @@ def serving(request, idp, authority, tmp_path):
         dial = partial(grpc.secure_channel, credentials=trust)
 
     @asynccontextmanager
-    async def serve(handler):
+    async def upstream(handler):
+        async with zt.open_node("127.0.0.1:0", **settings) as node:
+            node.handle_stream(METHOD, handler)
+            node.handle(ECHO, lambda message: message.payload)
+            yield node.address
+
+    @asynccontextmanager
+    async def serve(handler, host=lambda block: block):
         def call(*messages, method=METHOD, metadata=(), token=bearer(idp)):  # noqa: B008
             options = {"metadata": [token, *metadata], "timeout": 50, "wait_for_ready": True}
             if len(messages) == 1:  # grpcio starts a thread for each stream of requests
                 return channel.unary_stream(f"/{method}")(*messages, **options)
             return channel.stream_stream(f"/{method}")(iter(messages), **options)
 
-        async with zt.open_node("127.0.0.1:0", **settings) as node:
-            node.handle_stream(METHOD, handler)
-            node.handle(ECHO, lambda message: message.payload)
-            async with edge(node.address) as (opened, _):
-                with proxy(opened.node.address) as at, dial(at, options=OPTIONS) as channel:
-                    yield call
+        async with host(upstream(handler)) as address, edge(address) as (opened, _):
+            with proxy(opened.node.address) as at, dial(at, options=OPTIONS) as channel:
+                yield call
 
     return serve
+
+
+@asynccontextmanager
+async def in_own_loop(block):
+    """Hold an ``async with`` block open in another thread's event loop, and yield its value."""
+
+    async def hold():
+        async with block as value:
+            values.append(value)
+            await in_thread(stop.wait)
+
+    values, stop = [], threading.Event()
+    async with trio.open_nursery() as tasks:
+        tasks.start_soon(in_thread, trio.run, hold)
+        try:
+            await until(lambda: values)
+            yield values[0]
+        finally:
+            stop.set()
 
 
 async def test_an_upload_may_be_longer_than_any_message(serving):
@@ -114,12 +138,10 @@ async def test_many_waiting_streams_on_one_connection_block_no_call(serving):
         waiting.append(stream)
         await trio.sleep_forever()
 
-    async with serving(wait) as call:
-        calls = []
-        # nginx dials for each call. On a busy machine, one burst can outlast the handshake timeout.
-        for _ in range(24):
-            calls.extend(await in_thread(lambda: [call(b"") for _ in range(50)]))
-            await until(lambda: len(waiting) == len(calls))
+    # In the edge's loop, the upstream would wait behind the burst, and so fail its health check.
+    async with serving(wait, in_own_loop) as call:
+        calls = await in_thread(lambda: [call(b"") for _ in range(1_200)])
+        await until(lambda: len(waiting) == len(calls))
         assert await in_thread(list, call(b"x", method=ECHO)) == [b"x"]
 
 
