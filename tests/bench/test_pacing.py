@@ -63,3 +63,20 @@ def test_every_row_keeps_its_blocks_within_the_time_limit(
         assert len(set(Counter((one["block"], one["round"]) for one in own).values())) == 1
     assert len({one["generation"] for one in rows["cluster-json", "closed"]}) in generations
     assert (len(windows) < len(list(run._schedule.places()))) == drops_rounds
+
+
+def test_the_rounds_that_fit_are_spread_over_the_blocks_and_favour_the_lead(monkeypatch):
+    run = SlowRun(2)
+    monkeypatch.setattr(runner, "time", SimpleNamespace(monotonic=lambda: run.now))
+    run.measure()
+
+    def rounds(workload):
+        own = (one for one in run._record.windows if one["workload"] == workload)
+        found = Counter(
+            one["block"] for one in own if one["rate_asked"] and one["variant"] == "tls"
+        )
+        return [found[block] for block in BRIEF.blocks_of("cluster-publish")]
+
+    lead, other = rounds("cluster-echo"), rounds("cluster-publish")
+    assert max(lead) <= 2 * min(lead)
+    assert sum(lead) / (6 * 20) > sum(other) / (6 * 8)  # of the planned rounds

@@ -122,7 +122,7 @@ class _Run:
         self._peaks: dict[tuple[str, str], float] = {}
         """The latest closed-loop throughput, by workload and variant."""
         self._seed = record.manifest["seed"]
-        self._pacing = Pacing()
+        self._pacing = Pacing(profile.lead)
         self._searches: list[Search] = []
         self._generation = 1 + max((one["generation"] for one in record.windows), default=-1)
 
