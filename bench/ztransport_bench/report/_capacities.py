@@ -14,7 +14,7 @@ from ztransport_bench.report.words import UNKNOWN, Grid
 
 STAIRCASE = (
     "At these rates three of four short windows pass, so some requests are late. They compare the "
-    "variants and promise no p99. Rates drift with the machine far more than shares do."
+    "variants and promise no p99. Rates drift with the machine more than shares do."
 )
 LADDER = "Every row is judged by short windows, which can hide a pause."
 

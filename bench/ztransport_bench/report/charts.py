@@ -317,7 +317,7 @@ def _draw_verdict(panel: Axes, sweep: Sweep, colours: Mapping[str, str]) -> None
         panel.axhline(us, color=INK, linestyle=":", linewidth=1.5)
         label = f"budget: {words.duration(us)}"
         place = panel.get_yaxis_transform()
-        panel.text(0.99, us, label, transform=place, ha="right", va="bottom", fontsize=9)
+        panel.text(0.01, us, label, transform=place, ha="left", va="bottom", fontsize=9)
     for variant, colour in colours.items():
         for rate, tail in (one for one in sweep._sustained(variant) if one[1].p99_us):
             heights.append(tail.p99_us or 0)
@@ -364,7 +364,7 @@ def _against_rate(sweep: Sweep, curves: Curves) -> tuple[Figure, Axes]:
     figure, panel = _curves(curves)
     if panel.lines:
         panel.set_xscale("log")
-        rates = {scene.rate or 0 for scene in (*sweep.rates, *sweep._checks[:1])}
+        rates = {scene.rate or 0 for scene in (*sweep.rates, *sweep._checks)}
         panel.xaxis.set_major_locator(FixedLocator(sorted(rates)))
         panel.xaxis.set_minor_locator(NullLocator())
         panel.xaxis.set_major_formatter(EngFormatter(sep=""))
