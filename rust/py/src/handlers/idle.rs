@@ -4,12 +4,10 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use pyo3::prelude::*;
-use ztransport_engine::NodeKey;
+use ztransport_engine::{Engine, NodeKey};
 use ztransport_proto::time::Time;
 
-use crate::handlers::pool::Workers;
 use crate::handlers::workers::Worker;
-use crate::runtime::core::{Core, Waiter};
 
 /// The maximum number of idle tasks of a node: one for each request that a peer may have in flight
 /// by default.
@@ -19,10 +17,10 @@ const IDLE_MS_MAX: u64 = 1_000;
 /// The maximum number of idle tasks that end in one loop iteration.
 const RELEASES_PER_TURN: usize = 64;
 
-struct Sleeping {
+pub(super) struct Sleeping {
     /// Wakes the task. It is stale if the task was cancelled while it slept.
-    token: u64,
-    worker: Py<Worker>,
+    pub(super) token: u64,
+    pub(super) worker: Py<Worker>,
     until: Time,
 }
 
@@ -41,70 +39,55 @@ impl IdleTasks {
         let own = self.by_node.remove(&node).unwrap_or_default();
         own.into_iter().map(|sleeping| sleeping.worker)
     }
-}
 
-impl Core {
-    /// Puts a task to sleep until its node has another handler call. Returns `None`, which ends the
-    /// task, if the node has stopped or has enough idle tasks.
-    pub(crate) fn park_idle(
+    /// Adds a task that `token` wakes. Returns `false` if its node has enough idle tasks.
+    #[inline]
+    pub(super) fn park(
         &mut self,
         worker: &Bound<'_, Worker>,
-        sleeper: Py<PyAny>,
-    ) -> PyResult<Option<Py<Waiter>>> {
-        let own = worker.get();
-        if (self.node(own.node)).is_none_or(|node| node.routes.is_stopped) {
-            return Ok(None);
-        }
-        let idle = &mut Workers::of(&mut self.workers).idle;
-        let tasks = idle.by_node.entry(own.node).or_default();
+        token: u64,
+        engine: &mut Engine,
+    ) -> bool {
+        let tasks = self.by_node.entry(worker.get().node).or_default();
         if tasks.len() >= IDLE_TASKS_MAX {
-            return Ok(None);
+            return false;
         }
-        let until = self.engine.now().after_millis(IDLE_MS_MAX);
+        let until = engine.now().after_millis(IDLE_MS_MAX);
+        let worker = worker.clone().unbind();
         tasks.push_back(Sleeping {
-            token: self.waiters.next_token(),
-            worker: worker.clone().unbind(),
+            token,
+            worker,
             until,
         });
-        if idle.release_at.is_none() {
-            idle.release_at = Some(until);
-            self.engine.wake_at(until);
+        if self.release_at.is_none() {
+            self.release_at = Some(until);
+            engine.wake_at(until);
         }
-        self.park(own.engine.bind(worker.py()), sleeper).map(Some)
+        true
     }
 
-    /// Wakes the most recently parked idle task of a node, and returns its worker.
-    pub(super) fn wake_idle(&mut self, node: NodeKey) -> Option<Py<Worker>> {
-        let idle = &mut Workers::of(&mut self.workers).idle;
-        let tasks = idle.by_node.get_mut(&node)?;
-        let mut latest_first = std::iter::from_fn(|| tasks.pop_back());
-        // A task that Ctrl-C has ended just before it slept has left its waiter behind.
-        let found = latest_first.find(|one| {
-            self.waiters.get(one.token).is_some() && !one.worker.get().state.lock().has_ended
-        })?;
-        self.wake([found.token]);
-        Some(found.worker)
-    }
-
-    /// Wakes the tasks that have been idle for too long. They find no job, and end. Returns their
-    /// workers, to be dropped after the engine is unlocked.
+    /// Removes and returns the most recently parked task of a node.
     #[inline]
-    pub(super) fn release_idle(&mut self) -> Vec<Py<Worker>> {
-        let (now, idle) = (self.engine.now(), &mut Workers::of(&mut self.workers).idle);
-        if idle.release_at.is_none_or(|at| at > now) {
-            return Vec::new();
+    pub(super) fn pop(&mut self, node: NodeKey) -> Option<Sleeping> {
+        self.by_node.get_mut(&node)?.pop_back()
+    }
+
+    /// Removes and returns the tasks that have been idle for too long.
+    #[inline]
+    pub(super) fn overdue(&mut self, engine: &mut Engine) -> Vec<Sleeping> {
+        let (now, mut released) = (engine.now(), Vec::new());
+        if self.release_at.is_none_or(|at| at > now) {
+            return released;
         }
-        let mut released = Vec::new();
-        for tasks in idle.by_node.values_mut() {
+        for tasks in self.by_node.values_mut() {
             let overdue = tasks.partition_point(|one| one.until <= now);
             released.extend(tasks.drain(..overdue.min(RELEASES_PER_TURN - released.len())));
         }
-        idle.by_node.retain(|_, tasks| !tasks.is_empty());
-        idle.release_at = idle.by_node.values().map(|tasks| tasks[0].until).min();
-        if let Some(at) = idle.release_at {
-            self.engine.wake_at(at);
+        self.by_node.retain(|_, tasks| !tasks.is_empty());
+        self.release_at = self.by_node.values().map(|tasks| tasks[0].until).min();
+        if let Some(at) = self.release_at {
+            engine.wake_at(at);
         }
-        self.wake(released.iter().map(|one| one.token));
-        released.into_iter().map(|one| one.worker).collect()
+        released
     }
 }

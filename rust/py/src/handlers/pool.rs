@@ -28,7 +28,7 @@ use crate::handlers::workers::{
 };
 use crate::routing::routes::Handler;
 use crate::runtime::Key;
-use crate::runtime::core::{Core, Engine};
+use crate::runtime::core::{Core, Engine, Waiter};
 
 /// The maximum number of busy handler tasks per engine, not counting the scheduler's spare ones.
 const WORKERS_MAX: usize = 65_536;
@@ -47,7 +47,7 @@ pub(crate) struct Workers {
     tasks: Slab<Py<Worker>>,
     /// The task that runs the handler of each request or stream, so that it can be cancelled.
     running: ByConnection<Py<Worker>>,
-    pub(super) idle: IdleTasks,
+    idle: IdleTasks,
     /// The keys of the calls in `scheduler` and `backlog` that have not been cancelled.
     wanted: ByConnection<()>,
     /// The keys of the requests that are queued for a handler thread and have not been cancelled.
@@ -267,6 +267,46 @@ impl Core {
         if self.workers().scheduler.finish(is_one_way) {
             self.engine.wake();
         }
+    }
+
+    /// Puts a task to sleep until its node has another handler call. Returns `None`, which ends the
+    /// task, if the node has stopped or has enough idle tasks.
+    pub(crate) fn park_idle(
+        &mut self,
+        worker: &Bound<'_, Worker>,
+        sleeper: Py<PyAny>,
+    ) -> PyResult<Option<Py<Waiter>>> {
+        let own = worker.get();
+        if (self.node(own.node)).is_none_or(|node| node.routes.is_stopped) {
+            return Ok(None);
+        }
+        let idle = &mut Workers::of(&mut self.workers).idle;
+        if !idle.park(worker, self.waiters.next_token(), &mut self.engine) {
+            return Ok(None);
+        }
+        self.park(own.engine.bind(worker.py()), sleeper).map(Some)
+    }
+
+    /// Wakes the most recently parked idle task of a node, and returns its worker.
+    fn wake_idle(&mut self, node: NodeKey) -> Option<Py<Worker>> {
+        let idle = &mut Workers::of(&mut self.workers).idle;
+        // A task that Ctrl-C has ended just before it slept has left its waiter behind.
+        let found = std::iter::from_fn(|| idle.pop(node)).find(|one| {
+            self.waiters.get(one.token).is_some() && !one.worker.get().state.lock().has_ended
+        })?;
+        self.wake([found.token]);
+        Some(found.worker)
+    }
+
+    /// Wakes the tasks that have been idle for too long. They find no job, and end. Returns their
+    /// workers, to be dropped after the engine is unlocked.
+    #[inline]
+    fn release_idle(&mut self) -> Vec<Py<Worker>> {
+        let released = Workers::of(&mut self.workers)
+            .idle
+            .overdue(&mut self.engine);
+        self.wake(released.iter().map(|one| one.token));
+        released.into_iter().map(|one| one.worker).collect()
     }
 
     /// Removes an ended task from the pool, and returns it to be dropped after the engine is
