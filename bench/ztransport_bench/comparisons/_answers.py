@@ -29,7 +29,7 @@ def small(sweep: Sweep) -> Iterator[str]:
 def handler(sweep: Sweep) -> Iterator[str]:
     """Say how much CPU time each setup adds to a handler that works."""
     if added := _additions(sweep, st.SERVER_CPU):
-        yield f"In server CPU time, encrypting an order costs {added}."
+        yield f"On the server's CPU, encrypting an order takes {added}."
 
 
 def large(sweep: Sweep) -> Iterator[str]:
@@ -88,9 +88,10 @@ def _cost_of_tls(sweep: Sweep, subject: str) -> Iterator[str]:
 
 def _additions(sweep: Sweep, metric: str) -> str:
     scene = sweep.stated or sweep.closed
-    amounts = [
-        f"{found.amount} with {words.named(own)}"
-        for own in _main_setups(sweep)
-        if scene and (found := _added_costs.addition(scene, own, metric))
-    ]
+    amounts = []
+    for own in _main_setups(sweep):
+        if more := _added_costs.of(scene, own, metric):
+            is_clear = not more.low <= 0 <= more.high
+            amount = f"{_added_costs.text(more, '')} µs" if is_clear else "no measurable time"
+            amounts.append(f"{amount} with {words.named(own)}")
     return words.listed(amounts)
