@@ -46,7 +46,7 @@ type IdleClients = HashMap<String, (Clients, u64)>;
 enum Output<'a> {
     Begin,
     End,
-    Result(Outcome<'a>),
+    Result(&'a Outcome<'a>),
     Refused { error: String },
 }
 
@@ -158,7 +158,7 @@ fn measure_window(
     // may be lost or have replies in flight.
     let name = spec.keep.filter(|_| window.tally.is_clean());
     kept.extend(name.map(|name| (name, (clients, ended))));
-    Ok(write_line(output, &Output::Result(outcome))?)
+    Ok(write_line(output, &Output::Result(&outcome))?)
 }
 
 /// The facts about this program that go into a benchmark record.
