@@ -251,6 +251,20 @@ def test_the_p99_of_sustained_load_fails_only_beyond_what_noise_explains(
     assert not compare.of(before, after).regressions
 
 
+@pytest.mark.parametrize(
+    ("reasons", "delay_us", "fails"), [([], 0, True), ([], 900, False), (["steal: much"], 0, False)]
+)
+def test_a_p99_that_the_stalls_of_the_new_runs_machine_explain_is_no_regression(
+    record, tmp_path, reasons, delay_us, fails
+):
+    after = open_run(swept(tmp_path / "run", SWEPT | {"tls": 7.0}))
+    for one in after.windows:
+        one |= {"valid": not reasons, "reasons": reasons}
+        one["histograms"]["send_delay"] = encoded([1_000 * delay_us] * 200)
+    found = compare.of(open_run(record), after, metrics=["p99"])
+    assert (bool(found.regressions), bool(found.doubts)) == (fails, not fails)
+
+
 def test_a_rate_that_a_stored_ladder_did_not_offer_a_variant_is_not_missing(record):
     before, after = open_run(record), open_run(record)
     after.windows[:] = [

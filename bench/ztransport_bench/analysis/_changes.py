@@ -57,6 +57,8 @@ class Change:
     ratio: Estimate
     allowance: float = 0.0
     """The loss that a difference in concurrency can explain, as a fraction."""
+    _stalled: float = 0.0
+    """The p99 that the stalls of B's machine can explain. The interval misses those that last."""
 
     def is_worse_than(self, threshold: float) -> bool:
         """Whether B is significantly worse than A, by more than the fraction `threshold`."""
@@ -85,7 +87,7 @@ class Change:
         reach = math.log(ratio.high / ratio.low) / 2
         is_clear = abs(math.log(ratio.median)) > widening * reach
         needed = min(threshold, MEASURED_SHARE_MIN * self._loss(ratio.median))
-        return is_clear and self._loss(self.b / self.a) > needed
+        return is_clear and self._loss(self.b / self.a) > needed and self.b > self._stalled
 
     def _loss(self, ratio: float) -> float:
         return 1 - ratio if self.metric == st.THROUGHPUT else ratio - 1
@@ -233,7 +235,15 @@ def of(title: str, sides: Sequence[Side], *, has_reference: bool) -> Iterator[Ch
                 if has_reference:
                     ratio = _without_drift(sides, before.variant, metric, ratio)
                 allowance = _allowance(sides, before, after)
-                yield Change(title, before.variant, metric, a.median, b.median, ratio, allowance)
+                stalled = _stalled_us(a.median, after) if metric == st.P99 else 0.0
+                figures = a.median, b.median, ratio, allowance, stalled
+                yield Change(title, before.variant, metric, *figures)
+
+
+def _stalled_us(before_us: float, after: Costs) -> float:
+    """Return the p99 that stalls can make of A's. The load generator's delay shows their length."""
+    delay_us = after.send_delay_us.get(0.99) or 0.0
+    return (before_us + 2 * delay_us) * (DISTURBED_NOISE if after.rough else 1)
 
 
 def _allowance(sides: Sequence[Side], before: Costs, after: Costs) -> float:
