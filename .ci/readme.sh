@@ -8,13 +8,16 @@ pip_install() (
 
 # JupyterLab must serve the notebook. tests/bench runs its cells.
 open_notebook() {
-    local socket=$scratch/jupyter status=0
-    local options="--allow-root --no-browser --sock=$socket --IdentityProvider.token=ci"
-    local request=(curl --silent --fail --output /dev/null --unix-socket "$socket" --header 'Authorization: token ci')
-    timeout 15m make notebook NOTEBOOK_ARGS="$options --log-level=WARN" &
+    local port status=0
+    port=$(python3 -c 'import socket; print(socket.create_server(("127.0.0.1", 0)).getsockname()[1])')
+    local api=http://127.0.0.1:$port/api token=$RANDOM$RANDOM$RANDOM
+    local request=(curl --silent --fail --noproxy '*' --output /dev/null --header "Authorization: token $token")
+    local options="--allow-root --no-browser --ip=127.0.0.1 --port=$port --port-retries=0 --log-level=WARN"
+    options+=" --LabApp.extension_manager=readonly"
+    JUPYTER_TOKEN=$token timeout 10m make notebook NOTEBOOK_ARGS="$options" &
     local server=$!
-    while kill -0 "$server" 2>/dev/null && [ ! -S "$socket" ]; do sleep 1; done
-    "${request[@]}" http://localhost/api/contents/notebooks/tls_or_proxy.ipynb || status=$?
-    "${request[@]}" --request POST http://localhost/api/shutdown || status=$?
+    while kill -0 "$server" 2>/dev/null && ! "${request[@]}" "$api/status"; do sleep 1; done
+    "${request[@]}" "$api/contents/tls_or_proxy.ipynb" || status=$?
+    "${request[@]}" --request POST "$api/shutdown" || status=$?
     wait "$server" && return "$status"
 }
