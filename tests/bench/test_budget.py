@@ -142,6 +142,12 @@ def test_a_tighter_budget_for_a_stored_ladder_names_a_lower_rate_without_a_promi
     assert "can hide a pause" in text
 
 
+def test_sustained_load_that_passed_covers_the_lower_rates():
+    summary = summary_of(LADDER, unbroken(2_000))
+    assert "can hide a pause" not in budget.recommendation(summary, 1_000)
+    assert "can hide a pause" in budget.recommendation(summary_of(LADDER), 1_000)
+
+
 def test_the_advice_calls_no_variant_within_a_budget_that_sustained_load_missed():
     rows = budget.advice(summary_of(ONE_RATE, unbroken(1_000, 900)), 1_000, 5).splitlines()[-3:]
     assert [row.split()[-1] for row in rows] == ["inconclusive", "over", "inconclusive"]

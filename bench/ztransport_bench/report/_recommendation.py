@@ -64,7 +64,7 @@ def _of_rate(decision: Decision) -> Iterator[str]:
         for name in names if sweep.has_targets else names[:1]:
             yield from _sustained_load.observed(sweep, name)
         unchecked = [one for one in found.points if one.variant in found.able and not one.unbroken]
-        yield from _caveat(sweep, unchecked[0]) if unchecked else ()
+        yield from _caveat(found, unchecked[0]) if unchecked else ()
     yield from _ruled_out(decision)
 
 
@@ -80,7 +80,7 @@ def _of_choice(decision: Decision) -> Iterator[str]:
         subject = f"With {words.way(best.variant)}, the" if names[1:] else "Its"
         yield f"{subject} p99 stays within {words.duration(1e6 * sweep.budget_s)}."
     yield from _sustained_load.observed(sweep, best.variant)
-    yield from _caveat(sweep, best)
+    yield from _caveat(found, best)
     yield from _costs(decision)
     if (large := found.large).best and large.best != names:
         others = " or ".join(_named(sweep, name) for name in large.best)
@@ -109,9 +109,11 @@ def _named(sweep: Sweep, variant: str) -> str:
     return f"{words.way(variant)} {EXPOSED}" if is_exposed else words.named(variant)
 
 
-def _caveat(sweep: Sweep, point: _points.Point) -> Iterator[str]:
+def _caveat(found: Evidence, point: _points.Point) -> Iterator[str]:
+    sweep, passed = found.sweep, found.search.sustained_rate(point.variant)
     costs = sweep.stated.of(point.variant) if sweep.stated else None
-    return _sustained_load.caveat(costs, sweep.budget_s, is_checked=bool(point.unbroken))
+    is_checked = bool(point.unbroken or (passed and passed >= (found.rate or 0)))
+    return _sustained_load.caveat(costs, sweep.budget_s, is_checked=is_checked)
 
 
 def _costs(decision: Decision) -> Iterator[str]:
