@@ -285,3 +285,10 @@ def test_runs_on_different_processors_show_what_each_variant_adds_on_both(record
             [1, 3, 20, 60], rel=0.05
         )
     assert tls[2] in page.build_comparison(tmp_path / "both.html", found).read_text()
+
+
+def test_other_programs_that_take_the_cores_cause_no_regression():
+    runs = run_of(), run_of(0.5, seed=1)
+    for one in runs[0].windows + runs[1].windows:
+        one["cpu_us"]["broker"] *= 0.4
+    assert compare.of(*runs).regressions == []

@@ -142,9 +142,16 @@ class Side:
         return bool(custom.get("handler")) and rate * HANDLER_S_MIN <= 1
 
     def cpu_share(self, variant: str) -> float:
-        """The CPU-bound fraction of a variant's time, which follows the machine's speed."""
-        costs = self.closed and self.closed.of(variant)
-        return min(1.0, costs.cores) if costs and costs.cores is not None else 1.0
+        """The CPU-bound fraction of a variant's time, which follows the machine's speed.
+
+        The reference's server never waits, so on a busy machine it shows how much of a core there
+        was to get.
+        """
+        if not (self.closed and (costs := self.closed.of(variant))) or costs.cores is None:
+            return 1.0
+        windows = self.closed.windows(self.run, REFERENCE.name)
+        available = fmean([st.cores(one, metrics.ON_SERVER) for one in windows] or [1.0]) or 1.0
+        return min(1.0, max(costs.cores, (costs.server_cores or 0) / available))
 
     def adjusted(self, variant: str, metric: str, exponent: float) -> Estimate | None:
         """Estimate a metric, corrected for the machine's speed at the time.
