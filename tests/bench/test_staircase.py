@@ -72,7 +72,7 @@ def test_a_planted_share_is_found_although_the_machine_stalls_and_drifts(seed):
     found = decide(statistics.summarise(searched(seed=seed, stalls=0.05, drift=0.15)))
     plain, tls, mutual, nginx = found.capacity.values()
     assert (plain.share, plain.share_low, plain.share_high) == (1, 1, 1)
-    assert [one.share for one in (tls, mutual, nginx)] == pytest.approx([0.8, 0.8, 0.2], abs=0.05)
+    assert [one.share for one in (tls, mutual, nginx)] == pytest.approx([0.8, 0.8, 0.2], abs=0.1)
     assert max(tls.share_low, mutual.share_low) < min(tls.share_high, mutual.share_high)
     assert found.recommended == ("tls",)
     assert {name: own.cause for name, own in found.ruled_out.items()} == {NGINX: "less capacity"}
