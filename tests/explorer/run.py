@@ -8,6 +8,7 @@ import os
 import random
 import re
 import socket
+import threading
 import time
 import traceback
 from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
@@ -163,6 +164,8 @@ class Run:
         self._due = {step: name for name, step in schedule.disturbances}
         self._excuses, self._waits = {}, ["the run hangs"]
         self._is_disturbed = False
+        self._disturbing = threading.Lock()
+        """Keeps a slow thread from disturbing the end of the run, when servers do not restart."""
         self._blocks, self._tasks, self._readers = [], [], []
 
     def execute(self, scenario):
@@ -216,9 +219,12 @@ class Run:
             return
         self.steps = step = next(counter)
         if name := self._due.get(step):
-            self.trace(name.upper())
-            self._is_disturbed = True
-            self.disturbances[name]()
+            with self._disturbing:
+                if self._counter is None:
+                    return
+                self.trace(name.upper())
+                self._is_disturbed = True
+                self.disturbances[name]()
             if self.is_threaded:
                 time.sleep(0.001)  # Let the thread that disturbs run at this point.
 
@@ -360,7 +366,8 @@ class Run:
             lambda: self._is_disturbed or self.ledger.tolerance or not self.ledger.outstanding,
             "a one-way message never arrives",
         )
-        self._counter = None
+        with self._disturbing:
+            self._counter = None
         for task in self._tasks:
             await self.join(task)
         for block in self._blocks:

@@ -3,10 +3,13 @@
 import json
 import subprocess
 import sys
+import threading
+import time
 
 import pytest
 
 from tests.explorer.planted import PLANTED
+from tests.explorer.run import Run
 from tests.explorer.scenarios import SCENARIOS
 from tests.explorer.schedule import Schedule, regressions
 from tests.support.tree import ROOT
@@ -37,3 +40,27 @@ def test_a_schedule_that_has_found_a_fault_is_replayed_at_its_own_and_nearby_ste
         assert first == original
         assert {tuple(other.names) for other in others} == {tuple(original.names)}
         assert len({other.disturbances for other in others}) > 2
+
+
+def test_a_race_waits_for_a_disturbance_that_a_slow_thread_has_begun():
+    begun, order = threading.Event(), []
+
+    async def scenario(run):
+        async def drain():
+            order.append("disturbance")
+
+        def disturb_slowly():
+            begun.set()
+            time.sleep(0.05)
+            run.spawn("draining", drain)
+
+        async def call():
+            threading.Thread(target=run._step).start()  # A handler's thread outlives the call.
+            begun.wait()
+
+        run.offer("slow", disturb_slowly)
+        await run.race({"call": call})
+        order.append("end")
+
+    Run(Schedule.parse("any:threads:default:0:slow@1"), lambda *_: None).execute(scenario)
+    assert order == ["disturbance", "end"]
