@@ -325,6 +325,24 @@ async def test_a_failed_load_is_repeated_only_if_it_may_succeed_with_the_same_fi
     assert rotation.look() is not None
 
 
+async def test_a_function_that_has_written_an_invalid_file_is_called_again(
+    authority: Authority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    downloads = iter([authority.certificate_pem, b"<html>", 2 * authority.certificate_pem])
+
+    def fetch_trust() -> Path:
+        (path := tmp_path / "trust").write_bytes(next(downloads))
+        return path
+
+    rotation = Rotation(ztransport.TLSConfig(trust=(fetch_trust,)))
+    rotation.material = rotation.load()
+    monkeypatch.setattr(tls_reload, "RETRY_INTERVAL_SECONDS", 0)
+    async with open_node(TrioBackend()) as node:
+        with pytest.raises(ztransport.ConfigurationError):
+            await rotation.reload(rotation.load, node._loader, None)
+    assert rotation.look() is not None
+
+
 def test_a_link_that_is_swapped_back_right_after_a_reload_is_loaded_again(
     authority: Authority, tmp_path: Path
 ) -> None:

@@ -137,7 +137,8 @@ class Rotation:
 
     def _may_recover(self, error: Exception) -> bool:
         """Whether a load may succeed although no file changes. If not, they are not read again."""
-        if not isinstance(error, ConfigurationError) or any(not f.file for f in self._functions):
+        # A function that has returned a path may write that file again, or return another.
+        if self._functions or not isinstance(error, ConfigurationError):
             return True
         reason = str(error)
         is_about_file = any(reason.startswith(f"{file}: ") for file in self.files)
