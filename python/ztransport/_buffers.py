@@ -13,7 +13,7 @@ MESSAGE_BYTES_CEILING: Final = 1 << 30
 _FIELD_NAMES: Final = re.compile(r":[^:]*:")
 
 
-def checked_view(buffer: Any, what: str = "messages are") -> memoryview:
+def checked_view(buffer: Any, what: str = "messages must be") -> memoryview:
     """Return a view of a buffer of plain data. ``what`` is the start of any error message."""
     if isinstance(buffer, str):
         raise TypeError(f"{what} bytes, not text: encode it, as in text.encode()")
@@ -32,7 +32,7 @@ def checked_view(buffer: Any, what: str = "messages are") -> memoryview:
     return view
 
 
-def contiguous_view(buffer: Any, what: str = "messages are") -> memoryview:
+def contiguous_view(buffer: Any, what: str = "messages must be") -> memoryview:
     """Return a flat view of bytes without copying. A buffer in Fortran order keeps its shape."""
     view = checked_view(buffer, what)
     if view.nbytes == 0:
@@ -43,7 +43,7 @@ def contiguous_view(buffer: Any, what: str = "messages are") -> memoryview:
     return view.cast("B") if view.c_contiguous else view
 
 
-def byte_buffer(buffer: Any, what: str = "messages are") -> memoryview:
+def byte_buffer(buffer: Any, what: str = "messages must be") -> memoryview:
     """Return any buffer as unsigned bytes. Rust calls this for buffers of another item type."""
     view = contiguous_view(buffer, what)
     return view if view.c_contiguous else memoryview(_check_ceiling(view).tobytes())

@@ -16,7 +16,7 @@ def check_flag(name: str, value: object) -> bool:
     if type(value) is int and value in (0, 1):
         _logger.warning("%s=%d is read as %s: write True or False", name, value, bool(value))
     elif not isinstance(value, bool):
-        raise ConfigurationError(f"{name} is True or False, not a {type(value).__name__}")
+        raise ConfigurationError(f"{name} must be True or False, not {type(value).__name__}")
     return bool(value)
 
 
@@ -40,7 +40,7 @@ def as_names(name: str, value: object) -> tuple[str, ...]:
         items = list(value)
     names = tuple(item for item in items if isinstance(item, str))
     if len(names) != len(items):
-        raise ConfigurationError(f"{name} is a name or a list of names")
+        raise ConfigurationError(f"{name} must be a name or a list of names")
     if any(redacted(item) != item for item in names):  # Warnings and reprs quote names.
         raise ConfigurationError(f"{name} holds a key or a certificate (not shown): give names")
     return names

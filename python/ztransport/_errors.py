@@ -245,7 +245,7 @@ class Rejected(Error):
         if type(code).__name__ == "StatusCode":  # grpcio's enum, whose values are (code, name)
             code = code.value[0]  # type: ignore[attr-defined]
         if not _is_code(code):
-            wrong = f"a rejection's code is from 0 to {REJECTED_CODE_MAX}, not {code!r}"
+            wrong = f"a rejection's code must be from 0 to {REJECTED_CODE_MAX}, not {code!r}"
             raise ConfigurationError(f'{wrong}: write Rejected(404, "no such order")')
         super().__init__(text, retry)
         self.code = code

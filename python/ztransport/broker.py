@@ -486,9 +486,9 @@ async def open_broker(
     """
     serving._require_trio()
     if credit_timeout is not None and not credit_timeout >= 0:
-        raise zt.ConfigurationError("credit_timeout is a number of seconds, 0 or more")
+        raise zt.ConfigurationError("credit_timeout must be a number of seconds, 0 or more")
     if not subscriber_grace >= 0:
-        raise zt.ConfigurationError("subscriber_grace is a number of seconds, 0 or more")
+        raise zt.ConfigurationError("subscriber_grace must be a number of seconds, 0 or more")
     queues = Topics() if topics is None else topics
     try:
         async with zt.open_node(

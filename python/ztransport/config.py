@@ -322,7 +322,7 @@ COUNT_MAX: Final = (1 << 63) - 1
 def check_range(name: str, value: object, least: int, greatest: int) -> None:
     """Raise `ConfigurationError` unless a value is a whole number in a range."""
     if not isinstance(value, int):
-        raise ConfigurationError(f"{name} is a whole number, not {value!r}")
+        raise ConfigurationError(f"{name} must be a whole number, not {value!r}")
     if not least <= value <= greatest:
         raise ConfigurationError(f"{name} is {value!r}: choose {least} to {greatest}")
 
@@ -330,25 +330,25 @@ def check_range(name: str, value: object, least: int, greatest: int) -> None:
 def check_text(name: str, value: object, example: str) -> None:
     """Raise `ConfigurationError` unless a value is a `str`. The message suggests ``example``."""
     if not isinstance(value, str):
-        raise ConfigurationError(f'{name} is a str, not {value!r}: write {name}="{example}"')
+        raise ConfigurationError(f'{name} must be a str, not {value!r}: write {name}="{example}"')
 
 
 def check_type(name: str, value: object, kind: type) -> None:
     """Raise `ConfigurationError` unless a value is of a class, or `None`."""
     if not isinstance(value, kind | None):
-        raise ConfigurationError(f"{name} is a {kind.__name__}, not a {type(value).__name__}")
+        raise ConfigurationError(f"{name} must be a {kind.__name__}, not {type(value).__name__}")
 
 
 def check_choice(name: str, value: object, choices: Sequence[str]) -> None:
     """Raise `ConfigurationError` unless a value is one of ``choices``."""
     if value not in choices:
-        raise ConfigurationError(f"{name} is one of {', '.join(choices)}, not {value!r}")
+        raise ConfigurationError(f"{name} must be one of {', '.join(choices)}, not {value!r}")
 
 
 def check_several(name: str, value: object) -> None:
     """Raise `ConfigurationError` for a single item, such as a string, where a tuple is expected."""
     if isinstance(value, str | bytes) or not isinstance(value, Iterable):
-        raise ConfigurationError(f"{name} is a tuple; put the one item into (…,)")
+        raise ConfigurationError(f"{name} must be a tuple; put the one item into (…,)")
 
 
 def check_seconds(name: str, value: float) -> float:
@@ -358,4 +358,4 @@ def check_seconds(name: str, value: float) -> float:
             return value
     except TypeError:
         pass
-    raise ConfigurationError(f"{name} is a number of seconds, not {value!r}")
+    raise ConfigurationError(f"{name} must be a number of seconds, not {value!r}")

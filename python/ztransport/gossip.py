@@ -374,7 +374,7 @@ def open(  # noqa: A001 the word of the field
 
 def _fields(message: Message) -> tuple[Any, ...]:
     if type(message) not in _CLASSES:
-        text = f"a body holds messages such as Ping or Alive, not a {type(message).__name__}"
+        text = f"a body must hold messages such as Ping or Alive, not {type(message).__name__}"
         raise ConfigurationError(text)
     values = [getattr(message, field.name) for field in dataclasses.fields(message)]
     if isinstance(message, Alive):

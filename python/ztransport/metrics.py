@@ -285,5 +285,5 @@ def _check_in_loop() -> None:
     try:
         sniffio.current_async_library()
     except sniffio.AsyncLibraryNotFoundError:
-        text = "a Collector is made in the running loop of its nodes, and here is none"
+        text = "a Collector must be made in the running loop of its nodes, and here is none"
         raise NotSupported(f"{text}: make it inside `async with open_node(…)`") from None

@@ -178,7 +178,7 @@ class TLSConfig:
             as_names(name, getattr(self, name))
         for name in ("node_identities", "role_identities"):
             if not isinstance(patterns := getattr(self, name), Mapping):
-                raise ConfigurationError(f'{name} is a mapping, such as {{"*": "PATTERN"}}')
+                raise ConfigurationError(f'{name} must be a mapping, such as {{"*": "PATTERN"}}')
             as_names(f"each key and value of {name}", [*patterns, *patterns.values()])
         for path in self.crl_paths:
             if is_pem(path):
@@ -312,7 +312,7 @@ def read_password(given: Password | None, name: str = "private_key_password") ->
     if (path := _password_file(given)) is not None:
         return _first_line(path)
     if not isinstance(given, str):
-        raise ConfigurationError(f"{name} is a string, bytes, a path or a function")
+        raise ConfigurationError(f"{name} must be a string, bytes, a path or a function")
     if given.startswith("env:"):
         return _variable(name, given.removeprefix("env:"))
     with suppress(UnicodeEncodeError):  # It holds the password, so it must not become a context.
@@ -337,7 +337,7 @@ def _first_line(path: Path) -> bytes:
     password = content.partition(b"\n")[0].removesuffix(b"\r")
     if not 0 < len(password) <= PASSWORD_BYTES_MAX:
         limit = f"1 to {PASSWORD_BYTES_MAX} bytes"
-        raise ConfigurationError(f"{path}: its first line is the password and has {limit}")
+        raise ConfigurationError(f"{path}: its first line is the password and must have {limit}")
     return password
 
 

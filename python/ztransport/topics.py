@@ -73,7 +73,7 @@ def partition_of(metadata: Mapping[str, bytes], partitions: int) -> int:
     """
     if (number := metadata.get("partition")) is not None:
         if not (number.isdigit() and len(number) <= 9 and int(number) < partitions):
-            raise zt.Rejected(BAD_REQUEST, f"a partition is a number below {partitions}")
+            raise zt.Rejected(BAD_REQUEST, f"a partition must be a number below {partitions}")
         return int(number)
     key = metadata.get("key")
     return 0 if key is None else zlib.crc32(key) % partitions
@@ -527,7 +527,8 @@ class Topics:
         bounds = (topics_max, queue_messages_max, queue_bytes_max, subscriptions_max)
         if min(bounds) < 1 or not 1 <= partitions <= PARTITIONS_MAX:
             raise zt.ConfigurationError(
-                f"a topic has 1 to {PARTITIONS_MAX} partitions, and its bounds are at least 1"
+                f"a topic must have 1 to {PARTITIONS_MAX} partitions, "
+                "and its bounds must be at least 1"
             )
         self.partitions = partitions
         """The number of partitions of each topic."""
@@ -809,4 +810,4 @@ def _check_name(topic: bytes) -> None:
     except UnicodeDecodeError:
         name = ""
     if len(topic) > TOPIC_BYTES_MAX or not name:
-        raise zt.Rejected(BAD_REQUEST, f"a topic is 1 to {TOPIC_BYTES_MAX} bytes of UTF-8")
+        raise zt.Rejected(BAD_REQUEST, f"a topic must be 1 to {TOPIC_BYTES_MAX} bytes of UTF-8")

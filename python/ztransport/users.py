@@ -71,7 +71,9 @@ def _parse(path: Path, lines: list[str]) -> dict[str, tuple[str, ...]]:
         for hashed in hashes:
             _check_line(place, name, hashed)
         if len(hashes) > _PASSWORDS_MAX:
-            raise ConfigurationError(f"{place}: a name has at most two hashes: remove the oldest")
+            raise ConfigurationError(
+                f"{place}: a name must have at most two hashes: remove the oldest"
+            )
         if name in found:
             _logger.warning("%s: %r is listed twice; only the last line counts", place, name)
         if name != name.strip():
@@ -193,7 +195,7 @@ def _ask_password(name: str) -> str:
     if not (line := line.removeprefix("\ufeff").removesuffix("\n").removesuffix("\r")):
         raise ConfigurationError("standard input has no password in its first line")
     if len(line) > PASSWORD_LENGTH_MAX:
-        raise ConfigurationError(f"a password has at most {PASSWORD_LENGTH_MAX} characters")
+        raise ConfigurationError(f"a password must have at most {PASSWORD_LENGTH_MAX} characters")
     return line
 
 

@@ -155,7 +155,7 @@ class ZeebeConfig:
         base_dir: str | PathLike[str] | None = None,
     ) -> None:
         if role not in SECTIONS:
-            raise ConfigurationError(f"role is 'broker' or 'gateway', not {role!r}")
+            raise ConfigurationError(f"role must be 'broker' or 'gateway', not {role!r}")
         if path is not None:
             check_path("path", path)
         self._role, self._environ, self._base = role, environ, Path(base_dir or Path.cwd())
@@ -276,7 +276,7 @@ class _Section:
 
     def _count(self, key: str, text: str) -> int:
         if not _COUNT.fullmatch(text):
-            raise self._error(key, f"is a whole number, not {text!r}")
+            raise self._error(key, f"must be a whole number, not {text!r}")
         return int(text)
 
     def _milliseconds(self, key: str, text: str) -> int:
@@ -286,14 +286,14 @@ class _Section:
             days, hours, minutes, seconds = (int(part or 0) for part in iso.groups()[:4])
             millis = int((iso[5] or "").ljust(3, "0"))
             return (((days * 24 + hours) * 60 + minutes) * 60 + seconds) * 1_000 + millis
-        raise self._error(key, f"is a duration such as 250ms, 10s or PT10S, not {text!r}")
+        raise self._error(key, f"must be a duration such as 250ms, 10s or PT10S, not {text!r}")
 
     def flag(self, key: str, *, default: bool) -> bool:
         """Return a boolean setting, in any of the spellings that Spring accepts."""
         if not (word := self.text(key).strip().lower()):
             return default
         if word not in TRUTHS | FALSEHOODS:
-            raise self._error(key, f"is true or false, not {word!r}")
+            raise self._error(key, f"must be true or false, not {word!r}")
         return word in TRUTHS
 
     def _own_certificate(self) -> dict[str, Any]:
@@ -347,7 +347,7 @@ class _Section:
     def _pairs(self, key: str) -> dict[str, str]:
         items = [item.partition("=") for item in self._items(key)]
         if not all(name and pattern for name, _, pattern in items):
-            raise self._error(key, "holds items of the form NAME=PATTERN")
+            raise self._error(key, "must hold items of the form NAME=PATTERN")
         return {name.strip(): pattern.strip() for name, _, pattern in items}
 
     def text(self, key: str) -> str:

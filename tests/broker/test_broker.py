@@ -76,7 +76,7 @@ async def test_a_publish_request_is_routed_alike_to_a_new_and_to_an_existing_top
     topics, route = Topics(partitions=partitions), {"key": b"customer-7"}
     async with roles.served(topics) as (_, peer):
         for offset in range(2):
-            with pytest.raises(zt.Rejected, match="a partition is a number below"):
+            with pytest.raises(zt.Rejected, match="a partition must be a number below"):
                 await peer.request("publish", b"", metadata={"topic": b"t", "partition": b"3"})
             reply = await peer.request("publish", b"m", metadata={"topic": b"t", **route})
             assert reply == OFFSET.pack(offset)

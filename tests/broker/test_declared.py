@@ -153,7 +153,7 @@ def test_declarations_are_copied_and_may_repeat_a_name_and_reach_the_limits():
 @pytest.mark.parametrize(
     ("subscribers", "cause"),
     [
-        (["orders=billing"], "must map topics to node ids, but is a list"),
+        (["orders=billing"], "must map topics to node ids, not list"),
         ("", "must map topics to node ids"),
         ({"orders": "billing"}, r"list of node ids, not 'billing': write \['billing'\]"),
         ({"orders": None}, "list of node ids, not None"),

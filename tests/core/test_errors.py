@@ -26,7 +26,7 @@ async def test_an_empty_or_overlong_subject_error_states_the_allowed_length(
     backend: Backend, subject: str
 ) -> None:
     async with pair(backend) as (_, peer):
-        expected_text = f"a subject has 1 to 255 bytes, not {len(subject)}"
+        expected_text = f"a subject must have 1 to 255 bytes, not {len(subject)}"
         for call in (peer.request, peer.send, peer.send_many, peer.request_many):
             with pytest.raises(backend.zt.ConfigurationError, match=expected_text):
                 await call(subject, [b""] if call.__name__.endswith("many") else b"")
@@ -102,15 +102,15 @@ def test_acknowledge_docstring_explains_that_the_count_is_cumulative() -> None:
 @pytest.mark.parametrize(
     ("settings", "expected_text"),
     [
-        ({"address": 5}, "address is a str, not 5"),
-        ({"cluster": None}, "cluster is a str, not None"),
-        ({"node_id": 5}, "node_id is a str, not 5"),
-        ({"advertise": 5}, "advertise is a str, not a int"),
-        ({"roles": 5}, "roles is a tuple"),
-        ({"protocols": 5}, "protocols is a tuple"),
-        ({"expose_errors": "yes"}, "expose_errors is a bool"),
+        ({"address": 5}, "address must be a str, not 5"),
+        ({"cluster": None}, "cluster must be a str, not None"),
+        ({"node_id": 5}, "node_id must be a str, not 5"),
+        ({"advertise": 5}, "advertise must be a str, not int"),
+        ({"roles": 5}, "roles must be a tuple"),
+        ({"protocols": 5}, "protocols must be a tuple"),
+        ({"expose_errors": "yes"}, "expose_errors must be a bool"),
         ({"handler_budget_ms": -1}, "handler_budget_ms is -1: choose 0 to"),
-        ({"handler_budget_ms": 0.5}, r"handler_budget_ms is a whole number, not 0\.5"),
+        ({"handler_budget_ms": 0.5}, r"handler_budget_ms must be a whole number, not 0\.5"),
     ],
 )
 def test_an_invalid_node_setting_is_named_in_the_error(settings: Any, expected_text: str) -> None:
@@ -127,7 +127,7 @@ def check_wrong_arguments(node: Any) -> None:
         (node.handle_prefix, "prefix"),
     ):
         for wrong in (5, b"orders", check_wrong_arguments):
-            with pytest.raises(ztransport.ConfigurationError, match=f"{name} is a str, not"):
+            with pytest.raises(ztransport.ConfigurationError, match=f"{name} must be a str, not"):
                 call(wrong)
     with pytest.raises(ztransport.ConfigurationError, match="buffer_bytes_max is -1"):
         node.subscribe("orders", buffer_bytes_max=-1)
@@ -149,10 +149,10 @@ def test_an_invalid_argument_of_a_sync_node_is_named_in_the_error() -> None:
 @every_backend
 async def test_a_metadata_type_error_names_the_offending_key(backend: Backend) -> None:
     wrong = (
-        ({"a": "b"}, r'metadata\["a"\] is bytes, not text'),
-        ({"a": 5}, r'metadata\["a"\] is bytes, not int'),
-        ({5: b"b"}, "keys of metadata are str, not 5"),
-        (5, "metadata maps str to bytes"),
+        ({"a": "b"}, r'metadata\["a"\] must be bytes, not text'),
+        ({"a": 5}, r'metadata\["a"\] must be bytes, not int'),
+        ({5: b"b"}, "keys of metadata must be str, not 5"),
+        (5, "metadata must be a mapping of str to bytes"),
     )
     async with pair(backend) as (_, peer):
         for metadata, expected_text in wrong:
@@ -263,7 +263,7 @@ def test_creating_a_metrics_collector_outside_a_loop_explains_the_remedy() -> No
         pytest.raises(ztransport.NotSupported, match="make it inside `async with"),
     ):
         Collector(node._inner)
-    with pytest.raises(ztransport.ConfigurationError, match="node is a Node"):
+    with pytest.raises(ztransport.ConfigurationError, match="node must be a Node"):
         Collector(5)  # type: ignore[arg-type]
 
 
@@ -307,7 +307,7 @@ def test_a_nan_timeout_option_is_a_usage_error_that_names_the_setting(
     with pytest.raises(SystemExit) as ended:
         broker.main(["--cluster", "c", "--plaintext", "--drain-timeout", "nan"])
     assert ended.value.code == 2
-    assert "drain_timeout is a number of seconds, not nan" in capsys.readouterr().err
+    assert "drain_timeout must be a number of seconds, not nan" in capsys.readouterr().err
 
 
 CLASSES = [one for _, one in inspect.getmembers(zt, inspect.isclass) if issubclass(one, zt.Error)]

@@ -146,7 +146,9 @@ async def test_a_handler_that_is_not_callable_is_rejected(backend: Backend) -> N
     async with pair(backend) as (server, _):
         for method in (server.handle, server.handle_prefix, server.handle_stream):
             for wrong in (None, "orders", 7):
-                with pytest.raises(backend.zt.ConfigurationError, match="a handler is a function"):
+                with pytest.raises(
+                    backend.zt.ConfigurationError, match="a handler must be a function"
+                ):
                     method("orders", wrong)
 
 

@@ -582,7 +582,7 @@ async def test_streams_that_busy_tasks_open_at_once_are_spread_evenly():
 async def test_invalid_arguments_raise_in_the_caller_and_eject_no_peer(backend):
     async with replicas(backend) as (group, *_):
         for call in (group.request, group.request_all, group.send, group.send_all):
-            with pytest.raises(zt.ConfigurationError, match="a subject has"):
+            with pytest.raises(zt.ConfigurationError, match="a subject must have"):
                 await call("", b"")
             with pytest.raises(zt.ConfigurationError, match="timeout"):
                 await call("who", b"", timeout=float("nan"))

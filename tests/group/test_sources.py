@@ -250,12 +250,12 @@ async def test_messages_that_were_queued_arrive_after_the_group_is_closed():
     [
         ([], {}, "is empty"),
         ("store", {}, "host:port"),
-        ("a:1,b:2", {}, "several go into a list"),
-        (["a:1", 7], {}, "7 is none"),
+        ("a:1,b:2", {}, "put several into a list"),
+        (["a:1", 7], {}, "not 7"),
         (["a:0"], {}, "host:port"),
         (None, {}, "a list of addresses"),
         (["a:1"], {"where": bool}, "omit it"),
-        (["a:1"], {"name": 3}, "name is a str"),
+        (["a:1"], {"name": 3}, "name must be a str"),
     ],
 )
 async def test_an_invalid_group_source_is_rejected_with_its_remedy(source, options, text):

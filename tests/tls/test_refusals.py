@@ -202,7 +202,7 @@ async def test_the_roles_that_a_peer_advertises_must_match_its_certificate_by_ro
         async with zt.open_node(None, roles=("broker", "gateway"), **settings) as dialer:
             with pytest.raises(zt.IdentityNotAllowed):
                 await dialer.connect(node.address)
-    with pytest.raises(zt.ConfigurationError, match="roles is a tuple"):
+    with pytest.raises(zt.ConfigurationError, match="roles must be a tuple"):
         async with zt.open_node(None, roles="broker", **settings):
             pass
     with pytest.raises(zt.ConfigurationError, match="at most 16"):

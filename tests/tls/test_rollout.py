@@ -213,8 +213,8 @@ async def test_a_node_id_is_held_until_its_last_authenticated_connection_ends(
         ({"accept": "tls"}, False, 'accept="tls" needs a TLS configuration'),
         ({"accept": "permissive"}, False, 'accept="permissive" needs a TLS configuration'),
         ({"dial": "tls"}, False, 'dial="tls" needs a TLS configuration'),
-        ({"accept": "both"}, True, "accept is plaintext, permissive or tls"),
-        ({"dial": "permissive"}, True, "dial is plaintext or tls"),
+        ({"accept": "both"}, True, "accept must be plaintext, permissive or tls"),
+        ({"dial": "permissive"}, True, "dial must be plaintext or tls"),
     ],
 )
 async def test_invalid_values_of_open_nodes_accept_and_dial_arguments_are_rejected(

@@ -281,7 +281,7 @@ def test_an_invalid_tls_config_is_rejected_on_load(choices: dict[str, Any]) -> N
 def test_conflicting_or_malformed_tls_config_arguments_are_rejected() -> None:
     with pytest.raises(ztransport.ConfigurationError, match="not both"):
         ztransport.TLSConfig(private_key_path="k", private_key=b"k")
-    with pytest.raises(ztransport.ConfigurationError, match="trust is a tuple"):
+    with pytest.raises(ztransport.ConfigurationError, match="trust must be a tuple"):
         ztransport.TLSConfig(trust="chain")  # type: ignore[arg-type]
     with pytest.raises(ztransport.ConfigurationError, match="profile"):
         ztransport.TLSConfig(profile="lax")  # type: ignore[arg-type]

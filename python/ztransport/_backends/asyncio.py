@@ -459,5 +459,7 @@ def serving(idle: IdleStrategy | None, default: IdleStrategy = "adaptive") -> Lo
     if loop is None:
         loop = _loops[running] = Loop(idle or default)
     if idle not in {None, loop.idle}:
-        raise ConfigurationError(f"the nodes of one loop share the idle strategy {loop.idle!r}")
+        raise ConfigurationError(
+            f"the nodes of one loop must share the idle strategy {loop.idle!r}"
+        )
     return loop

@@ -606,7 +606,9 @@ async def serving(idle: IdleStrategy | None) -> AsyncIterator[Loop]:
         loop = Loop(idle or "adaptive")
         _loop.set(loop)
     if idle not in {None, loop.idle}:
-        raise ConfigurationError(f"the nodes of one loop share the idle strategy {loop.idle!r}")
+        raise ConfigurationError(
+            f"the nodes of one loop must share the idle strategy {loop.idle!r}"
+        )
     loop.users += 1
     try:
         await loop.start()

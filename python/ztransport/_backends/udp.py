@@ -113,5 +113,5 @@ def _bound(host: str, port: int) -> socket.socket:
 def host_port(address: str) -> tuple[str, int]:
     """Split ``host:port`` or ``[v6]:port``. Raises `ConfigurationError` for anything else."""
     if (parsed := addresses.parse(address)) is None or not parsed.port:
-        raise ConfigurationError(f"a member's address is host:port, not {address!r}")
+        raise ConfigurationError(f"a member's address must be host:port, not {address!r}")
     return parsed.host, parsed.port

@@ -18,7 +18,7 @@ def checked(
     """Return the distinct node ids of each topic that has any. Raises `ConfigurationError`."""
     if not isinstance(subscribers, Mapping):
         raise zt.ConfigurationError(
-            f"subscribers must map topics to node ids, but is a {type(subscribers).__name__}:"
+            f"subscribers must map topics to node ids, not {type(subscribers).__name__}:"
             ' write subscribers={"orders": ["billing"]}'
         )
     declared = {}

@@ -93,7 +93,9 @@ def _decode(payload: bytes) -> Layout:
         match json.loads(payload):
             case {"partitions": int(count), "number": int(number), "brokers": list(brokers)}:
                 return Layout(count, number, tuple(map(str, brokers)))
-    raise zt.Rejected(BAD_REQUEST, "a layout is a JSON object with partitions, number and brokers")
+    raise zt.Rejected(
+        BAD_REQUEST, "a layout must be a JSON object with partitions, number and brokers"
+    )
 
 
 async def keep_announcing(

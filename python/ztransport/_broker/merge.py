@@ -168,7 +168,9 @@ def _split(position: object) -> list[bytes]:
         return []
     size = POSITION.size
     if not (isinstance(position, bytes) and position[: len(position) % size] == _MARK):
-        text = 'position is a Delivery.position from a subscription with partition="all", or None'
+        text = (
+            'position must be a Delivery.position from a subscription with partition="all", or None'
+        )
         raise zt.ConfigurationError(text)
     parts = (position[start : start + size] for start in range(len(_MARK), len(position), size))
     return [b"" if part == _UNKNOWN else part for part in parts]

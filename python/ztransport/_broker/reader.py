@@ -255,7 +255,7 @@ async def open_reader(
     """Subscribe to one partition during the block."""
     position = position or b""
     if not (isinstance(position, bytes) and len(position) in {0, POSITION.size}):
-        text = "position is the 16 bytes of a Delivery.position, or None"
+        text = "position must be the 16 bytes of a Delivery.position, or None"
         raise zt.ConfigurationError(f'{text}; that of a whole topic needs partition="all"')
     source.has_default_partition = not route
     with closing(Reader(source, route, position, on_gap)) as reader:

@@ -23,7 +23,9 @@ _Function = TypeVar("_Function")
 
 def _check_callable(handler: _Function) -> _Function:
     if not callable(handler):
-        raise ConfigurationError(f"a handler is a function that takes the message, not {handler!r}")
+        raise ConfigurationError(
+            f"a handler must be a function that takes the message, not {handler!r}"
+        )
     return handler
 
 

@@ -767,7 +767,9 @@ class Node(Rotating):
 def _subject(name: str) -> str:
     check_text("subject", name, "orders")
     if not 0 < len(name.encode()) <= SUBJECT_BYTES_MAX:
-        raise ConfigurationError(f"a subject has 1 to {SUBJECT_BYTES_MAX} bytes, not {name!r}")
+        raise ConfigurationError(
+            f"a subject must have 1 to {SUBJECT_BYTES_MAX} bytes, not {name!r}"
+        )
     _check_reserved(name)
     return name
 

@@ -86,13 +86,13 @@ def release_buffers(error: BaseException) -> None:
 async def send(stream: _Stream, parts: Iterable[Buffer]) -> None:
     """Send buffers as one unit: a header, their sizes, and their concatenation in chunks."""
     if is_buffer(parts):
-        raise TypeError("parts is a list of buffers: write send_parts([buffer])")
+        raise TypeError("parts must be a list of buffers: write send_parts([buffer])")
     counted = list(islice(parts, PARTS_MAX + 1))
     if len(counted) > PARTS_MAX:
         raise LimitExceeded(
-            f"a unit has at most {PARTS_MAX} parts, and this one has more: split it"
+            f"a unit must have at most {PARTS_MAX} parts, and this one has more: split it"
         )
-    views = [contiguous_view(part, "parts are") for part in counted]
+    views = [contiguous_view(part, "parts must be") for part in counted]
     sizes = [view.nbytes for view in views]
     header = HEAD.pack(MAGIC, len(sizes), sum(sizes)) + struct.pack(f"<{len(sizes)}Q", *sizes)
     chunks = _chunks([memoryview(header), *views])
@@ -172,7 +172,7 @@ async def receive(
     """Receive the buffers of one `send_parts` call, or `None` if the peer has finished instead."""
     check_range("bytes_max", bytes_max, 0, (1 << 64) - 1)
     if not callable(allocate):
-        raise ConfigurationError(f"allocate is a function that takes a size, not {allocate!r}")
+        raise ConfigurationError(f"allocate must be a function that takes a size, not {allocate!r}")
     if (first := await anext(stream, None)) is None:
         return None
     try:
@@ -200,7 +200,7 @@ async def receive(
 
 def _target(part: Any, size: int) -> memoryview:
     """Return the memory that ``allocate`` has supplied as a flat view of bytes."""
-    view = contiguous_view(part, "allocate returns") if is_buffer(part) else None
+    view = contiguous_view(part, "allocate must return") if is_buffer(part) else None
     if view is None or view.nbytes != size or (size and (view.readonly or not view.c_contiguous)):
         wanted = f"a writable, C-contiguous buffer of exactly {size} bytes"
         text = f"allocate({size}) must return {wanted}, such as a bytearray"

@@ -37,7 +37,7 @@ _DEEP_KEY: Final = re.compile(
 def check_path(name: str, path: object) -> None:
     """Refuse a path that is empty, or that is a key itself: errors and logs quote paths."""
     if not isinstance(path, str | os.PathLike):
-        raise ConfigurationError(f"{name} is the path of a file, not a {type(path).__name__}")
+        raise ConfigurationError(f"{name} must be the path of a file, not {type(path).__name__}")
     text = os.fspath(path)
     if not text.strip():
         raise ConfigurationError(f"{name} is empty: give a path")

@@ -26,7 +26,7 @@ def size(given: object) -> int:
     """Parse a size in bytes, such as 4096, 4k, 4KiB, or 4kB for 4,000. Raises `ValueError`."""
     check_unambiguous(given, normalised(given))
     if (value := parse(given, SIZES)) is None or value.denominator != 1:
-        raise ValueError(f"is a whole number of bytes, not {given}: write 128, 4k or 64MiB")
+        raise ValueError(f"must be a whole number of bytes, not {given}: write 128, 4k or 64MiB")
     return int(value)
 
 

@@ -461,7 +461,7 @@ def _key_bytes(key: object) -> bytes:
         return key.encode(errors="surrogatepass")
     if isinstance(key, bytes | bytearray | memoryview):
         return bytes(key)
-    raise TypeError(f"key is bytes or a str, not {type(key).__name__}: write key=str(value)")
+    raise TypeError(f"key must be bytes or a str, not {type(key).__name__}: write key=str(value)")
 
 
 def check_node(node: object, kind: type) -> None:

@@ -37,7 +37,7 @@ def source_of(source: object, where: Where | None) -> Source:
     """Validate the ``source`` and ``where`` of ``open_group``, and return the matching source."""
     if isinstance(source, Cluster):
         if where is not None and not callable(where):
-            raise ConfigurationError(f"where is a function that takes a member, not {where!r}")
+            raise ConfigurationError(f"where must be a function that takes a member, not {where!r}")
         return Members(source, where)
     if where is not None:
         raise ConfigurationError("where selects members of a Cluster: omit it for addresses")
@@ -45,7 +45,7 @@ def source_of(source: object, where: Where | None) -> Source:
         return Names([_checked(source)])
     if isinstance(source, bytes) or not isinstance(source, Iterable):
         kinds = 'a list of addresses, a name such as "store:9000", or a Cluster'
-        raise ConfigurationError(f"a group's source is {kinds}, not a {type(source).__name__}")
+        raise ConfigurationError(f"a group's source must be {kinds}, not {type(source).__name__}")
     if not (addresses := [_checked(address) for address in source]):
         raise ConfigurationError("a group's list of addresses is empty: give at least one")
     return Addresses(addresses)
@@ -68,8 +68,10 @@ def _checked(address: object) -> str:
             return address
         if (parsed := parse(address)) and parsed.port:
             return str(parsed)
-    forms = "host:port, [v6]:port or unix:path, and several go into a list"
-    raise ConfigurationError(f"an address is {forms}; {address!r} is none")
+    forms = "host:port, [v6]:port or unix:path"
+    raise ConfigurationError(
+        f"an address must be {forms}, not {address!r}: put several into a list"
+    )
 
 
 def _label(addresses: Sequence[str]) -> str:

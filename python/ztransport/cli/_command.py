@@ -71,7 +71,9 @@ def run_with_settings(
         if zeebe_role is not None:
             _zeebe.add_zeebe(settings, zeebe_role)
         elif settings.zeebe_files:
-            raise ConfigurationError("--config is TOML here: only broker and gateway read YAML")
+            raise ConfigurationError(
+                "--config must be TOML here: only broker and gateway read YAML"
+            )
         settings.check_required()
         with ExitStack() as stack:
             stack.callback(is_command.reset, is_command.set(True))

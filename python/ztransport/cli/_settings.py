@@ -116,7 +116,7 @@ class Setting:
 
     def _parse_one(self, value: object) -> Any:
         if self.kind.parse is str and not isinstance(value, str):
-            raise ValueError("is one string, in quotation marks")
+            raise ValueError("must be one string, in quotation marks")
         return self.kind.parse(_text(value))
 
 
@@ -228,7 +228,7 @@ class Settings:
             found[name] = setting.parse(value, setting.flag)
             if setting.kind is _values.PASSWORD and not value.startswith(("env:", "file:")):
                 raise ConfigurationError(
-                    f"{setting.flag} is env:NAME or file:PATH: other users can see arguments"
+                    f"{setting.flag} must be env:NAME or file:PATH: other users can see arguments"
                 )
             if redacted(str(value)) != str(value):
                 raise ConfigurationError(f"{setting.flag} holds PEM or a key: give a file")

@@ -40,7 +40,7 @@ def _quantity(text: str, units: Mapping[str, int], expected: str) -> Fraction:
 
 
 def _whole(text: str, units: Mapping[str, int], what: str, example: str) -> int:
-    expected = f"is a whole number{what}, not {text}: write, for example, {example}"
+    expected = f"must be a whole number{what}, not {text}: write, for example, {example}"
     if (value := _quantity(text, {"": 1, **units}, expected)).denominator != 1:
         raise ValueError(expected)
     return int(value)
@@ -49,7 +49,7 @@ def _whole(text: str, units: Mapping[str, int], what: str, example: str) -> int:
 def _seconds(text: str) -> float:
     if text.lower() in ("inf", "infinity"):
         return float(text)
-    expected = f"is a number of seconds, not {text}: write, for example, 5, 5s or 250ms"
+    expected = f"must be a number of seconds, not {text}: write, for example, 5, 5s or 250ms"
     return float(_quantity(text, {"": 1_000, **_TIMES}, expected) / 1_000)
 
 
@@ -62,20 +62,20 @@ def _show_size(size: int) -> str:
 
 def _flag(text: str) -> bool:
     if (word := text.strip().lower()) not in TRUTHS | FALSEHOODS:
-        raise ValueError(f"is true or false, not {text!r}")
+        raise ValueError(f"must be true or false, not {text!r}")
     return word in TRUTHS
 
 
 def _pair(text: str) -> tuple[str, str]:
     name, _, value = text.partition("=")
     if not name.strip() or not value.strip():
-        raise ValueError("has the form NAME=VALUE")
+        raise ValueError("must have the form NAME=VALUE")
     return name.strip(), value.strip()
 
 
 def _host_and_port(text: str) -> addresses.Address:
     if (parsed := addresses.parse(text)) is None:
-        raise ValueError(f"is HOST:PORT, such as 127.0.0.1:9600, not {text!r}")
+        raise ValueError(f"must be HOST:PORT, such as 127.0.0.1:9600, not {text!r}")
     return parsed
 
 
@@ -83,7 +83,7 @@ def _advertised(text: str) -> str:
     if addresses.is_unix(text):
         return text
     if (parsed := addresses.parse(text)) is None:
-        raise ValueError(f"is HOST:PORT, with port 0 for the bound port, not {text!r}")
+        raise ValueError(f"must be HOST:PORT, with port 0 for the bound port, not {text!r}")
     return str(parsed)
 
 
@@ -92,7 +92,7 @@ def choice(*choices: str) -> Kind:
 
     def parse(text: str) -> str:
         if (word := text.strip().lower()) not in choices:
-            raise ValueError(f"is one of {', '.join(choices)}, not {text!r}")
+            raise ValueError(f"must be one of {', '.join(choices)}, not {text!r}")
         return word
 
     return Kind(f"{{{','.join(choices)}}}", parse)

@@ -198,7 +198,7 @@ def tls_check_command(
     from ztransport.cli import tls_check
 
     if password is not None and not password.startswith(("env:", "file:")):
-        raise ConfigurationError("--password is env:NAME or file:PATH: others see arguments")
+        raise ConfigurationError("--password must be env:NAME or file:PATH: others see arguments")
     chosen = tls_check.Choices(
         profile=profile,  # type: ignore[arg-type]
         trust=tuple(trust or ()),

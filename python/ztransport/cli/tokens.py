@@ -51,5 +51,5 @@ def rotate(
     except ValueError as error:
         raise ConfigurationError(f"--after {error}") from None
     if delay > DAY_MS / 1000:
-        raise ConfigurationError("--after is at most one day")
+        raise ConfigurationError("--after must be at most one day")
     typer.echo(keys.rotate(file, delay, revoke=revoke))

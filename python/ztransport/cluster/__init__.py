@@ -99,9 +99,9 @@ async def open_cluster(
             yield zeebe
         return
     if protocol != "zt/1":
-        raise ConfigurationError(f"protocol is 'zt/1' or 'zeebe', not {protocol!r}")
+        raise ConfigurationError(f"protocol must be 'zt/1' or 'zeebe', not {protocol!r}")
     if transport not in ("udp", "tcp"):
-        raise ConfigurationError(f"transport is 'udp' or 'tcp', not {transport!r}")
+        raise ConfigurationError(f"transport must be 'udp' or 'tcp', not {transport!r}")
     check_range("key_epoch", key_epoch, 0, 0xFF)
     node._check_own_port()
     advertised = await _names.places(node._advertised()[0], node._driver.look_up)

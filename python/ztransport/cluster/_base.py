@@ -328,7 +328,7 @@ def encoded(properties: Mapping[str, bytes | str] | None) -> Mapping[str, bytes]
     """
     given = {} if properties is None else properties
     if not isinstance(given, Mapping):
-        raise ConfigurationError(f"properties are a mapping, not a {type(given).__name__}")
+        raise ConfigurationError(f"properties must be a mapping, not {type(given).__name__}")
     pairs = {key: _value(key, value) for key, value in given.items()}
     return MappingProxyType(dict(sorted(pairs.items())))
 
@@ -342,7 +342,9 @@ def _value(key: object, value: object) -> bytes:
     except UnicodeEncodeError:
         raise ConfigurationError(f"property {key!r} is a text that UTF-8 cannot hold") from None
     kinds = f"{type(key).__name__} and {type(value).__name__}"
-    text = f"property {key!r} is a pair of {kinds}: a key is a text, a value a text or bytes"
+    text = (
+        f"property {key!r} is a pair of {kinds}: a key must be a text, and a value a text or bytes"
+    )
     raise ConfigurationError(text)
 
 
@@ -350,7 +352,7 @@ def seed_list(seeds: Sequence[str]) -> list[str]:
     """Validate seed addresses and return them as a list. Raises `ConfigurationError`."""
     given = list(seeds)  # An iterator can be read only once.
     if isinstance(seeds, str) or not all(isinstance(seed, str) for seed in given):
-        raise ConfigurationError(f'seeds is a list such as ["host:port"], not {seeds!r}')
+        raise ConfigurationError(f'seeds must be a list such as ["host:port"], not {seeds!r}')
     for seed in given:
         host_port(seed)
     return [engine_form(seed) for seed in given]
@@ -361,4 +363,4 @@ def key_bytes(key: object) -> bytes:
     if isinstance(key, bytes | bytearray | memoryview):
         return bytes(key)
     kind = type(key).__name__
-    raise ConfigurationError(f"a key is 32 bytes, not a {kind}: convert hex with bytes.fromhex")
+    raise ConfigurationError(f"a key must be 32 bytes, not {kind}: convert hex with bytes.fromhex")

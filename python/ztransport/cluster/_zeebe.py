@@ -345,4 +345,4 @@ def _texts(properties: Mapping[str, bytes | str] | None) -> dict[str, str]:
     try:
         return {key: value.decode() for key, value in membership.encoded(properties).items()}
     except UnicodeDecodeError:
-        raise ConfigurationError("properties of a Zeebe member are texts in UTF-8") from None
+        raise ConfigurationError("properties of a Zeebe member must be texts in UTF-8") from None

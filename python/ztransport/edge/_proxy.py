@@ -68,7 +68,7 @@ class Proxy:
                 "a Proxy needs peers, and identity_header, certificate_header or address_header"
             )
         if wrong := [name for name in headers if name != name.lower()]:
-            raise ConfigurationError(f"gRPC headers are lower-case: write {wrong[0].lower()!r}")
+            raise ConfigurationError(f"gRPC headers must be lower-case: write {wrong[0].lower()!r}")
         if wrong := [name for name in headers if not re.fullmatch(r"[a-z0-9._-]+", name)]:
             raise ConfigurationError(f"{wrong[0]!r} is not a header name, such as x-identity")
         for peer in self.peers:

@@ -88,7 +88,9 @@ class Rule:
                     "list what is allowed"
                 )
         if self.patterns.keys().isdisjoint(("callers", *MEMBERSHIPS)):
-            raise zt.ConfigurationError("a rule has callers, groups, roles or scopes: add one")
+            raise zt.ConfigurationError(
+                "a rule must have callers, groups, roles or scopes: add one"
+            )
         for source in self.sources:
             check_choice("each of sources", source, (*get_args(Source), "*"))
         for call in self.calls:
@@ -307,8 +309,8 @@ def _rule(file: Path, number: int, given: dict[str, Any]) -> Rule:
     try:
         return Rule(**given)
     except TypeError:
-        text = "a rule has callers (or groups, roles or scopes), calls, and perhaps resources, "
-        text += "tenants, physical_tenants, sources, issuers, unknown_jobs and name; "
+        text = "a rule must have callers (or groups, roles or scopes) and calls, and may have "
+        text += "resources, tenants, physical_tenants, sources, issuers, unknown_jobs and name; "
         text += f"this one has {', '.join(given)}"
     except zt.ConfigurationError as error:
         text = error.text

@@ -191,7 +191,7 @@ def _read(place: object, checks: Iterable[_Check], file: Path) -> tuple[Rule, ..
 def _given(rules: object) -> tuple[Rule, ...]:
     found: tuple[Any, ...] = tuple(rules) if isinstance(rules, Iterable) else (rules,)
     if not all(isinstance(rule, Rule) for rule in found):
-        raise zt.ConfigurationError("rules is the path of a file, or a tuple of Rule")
+        raise zt.ConfigurationError("rules must be the path of a file, or a tuple of Rule")
     warn("Access", found)
     return found
 

@@ -102,7 +102,9 @@ class Front(ABC):
     ) -> AsyncIterator[None]:
         """Listen on ``address`` and report gRPC health while the ``async with`` block runs."""
         if not all(map(callable, rest)):
-            raise zt.ConfigurationError('access is an interceptor, such as Access("access.toml")')
+            raise zt.ConfigurationError(
+                'access must be an interceptor, such as Access("access.toml")'
+            )
         first = [step for step in (audit, authentication) if step is not None]
         self.serve([*first, self.find_resource, *rest])
         if type(authentication) is Authentication and (logins := authentication._logins()):

@@ -129,9 +129,11 @@ class Tokens:
         if not (algorithms and types and names and all(names)):
             raise ConfigurationError("algorithms, types and names each need at least one item")
         if not 0 <= check_seconds("leeway", leeway) < math.inf:
-            raise ConfigurationError("leeway is a finite number of seconds, 0 or more")
+            raise ConfigurationError("leeway must be a finite number of seconds, 0 or more")
         if not 0 < check_seconds("timeout", timeout) <= TIMEOUT_SECONDS_MAX:
-            raise ConfigurationError("the provider's timeout is above 0, and at most 5 minutes")
+            raise ConfigurationError(
+                "the provider's timeout must be above 0, and at most 5 minutes"
+            )
         if unsafe := set(algorithms) - _SIGNATURES.keys():
             offered = ", ".join(sorted(_SIGNATURES))
             raise ConfigurationError(f"algorithms: no {', '.join(unsafe)}; choose from {offered}")
@@ -269,7 +271,9 @@ class Tokens:
 
 def _required(claims: Mapping[str, str | float] | None) -> dict[str, str]:
     if not isinstance(claims, Mapping | None):
-        raise ConfigurationError('required_claims is a mapping, such as {"token_use": "access"}')
+        raise ConfigurationError(
+            'required_claims must be a mapping, such as {"token_use": "access"}'
+        )
     found: dict[str, Any] = {name: as_text(value) for name, value in (claims or {}).items()}
     for text in (*found, *found.values()):
         check_given("each name and value of required_claims", text)

@@ -318,7 +318,7 @@ class Context(BaseContext):
         """Send a response, waiting for the client's flow-control credit."""
         self._check_active()
         if not (isinstance(self._call, Stream) or self._method.response_streaming):
-            raise grpc.aio.UsageError("a unary method returns its response")
+            raise grpc.aio.UsageError("a unary method must return its response")
         payload = self._method.serialize(message)
         self._prepare_message()
         if not isinstance(self._call, Stream):
@@ -407,7 +407,7 @@ class Requests:
 def encoding_of(compression: grpc.Compression | None) -> str | None:
     """Return the value of ``grpc-encoding``. Raises `ConfigurationError`."""
     if compression is not None and compression not in ENCODINGS:
-        raise ConfigurationError(f"compression is a grpc.Compression, not {compression!r}")
+        raise ConfigurationError(f"compression must be a grpc.Compression, not {compression!r}")
     return None if compression is None else ENCODINGS[compression]
 
 

@@ -55,5 +55,7 @@ def _pem(given: object) -> bytes:
     if isinstance(given, str):
         return given.encode()
     if not isinstance(given, bytes):
-        raise ConfigurationError(f"keys and certificates are PEM bytes, not {type(given).__name__}")
+        raise ConfigurationError(
+            f"keys and certificates must be PEM bytes, not {type(given).__name__}"
+        )
     return given

@@ -98,7 +98,7 @@ class Services:
 
     def _attach(self, node: Node) -> None:
         if not isinstance(node, Node):
-            raise ConfigurationError("servicers are mounted on a node of ztransport.open_node")
+            raise ConfigurationError("servicers must be mounted on a node of ztransport.open_node")
         node._check_grpc("a servicer")
         if not self._nodes:
             self._shared = Shared(Portal(node), self._encoding, self._expose_errors)

@@ -113,7 +113,7 @@ def timeout(seconds: float) -> Iterator[None]:
     if not isinstance(_limit, threading.local):  # gevent has replaced that class since the import.
         _limit = _new_limit()
     if check_seconds("a timeout", seconds) < 0:
-        raise ConfigurationError(f"a timeout is a number of seconds from 0, not {seconds!r}")
+        raise ConfigurationError(f"a timeout must be at least 0 seconds, not {seconds!r}")
     deadlines, ends_at = _limit.deadlines, time.monotonic() + seconds
     try:
         deadlines.append(ends_at)

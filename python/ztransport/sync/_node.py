@@ -505,7 +505,7 @@ class Node(Opened[awaited.Node]):
             register(subject)  # This only validates the subject.
             return functools.partial(self._register, register, subject, kind=kind)
         if not callable(handler) or inspect.iscoroutinefunction(handler):
-            text = f"a handler of ztransport.sync is a plain function, not {handler!r}"
+            text = f"a handler of ztransport.sync must be a plain function, not {handler!r}"
             raise ConfigurationError(text)
 
         if kind is Stream and self._warns_of_streams:

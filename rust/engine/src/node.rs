@@ -168,7 +168,9 @@ impl NodeSettings {
     /// Fails if the roles exceed their limits, or if a TLS mode is set without TLS material.
     pub(crate) fn check(&self) -> Result<(), Failure> {
         if !are_valid_roles(&self.roles) {
-            let text = format!("roles are at most {ROLES_MAX} of 1 to {ROLE_BYTES_MAX} bytes each");
+            let text = format!(
+                "there must be at most {ROLES_MAX} roles, of 1 to {ROLE_BYTES_MAX} bytes each"
+            );
             return Err(Failure::new(FailureKind::Configuration, text));
         }
         let setting = match (self.accept, self.dial) {

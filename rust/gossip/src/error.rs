@@ -43,9 +43,9 @@ impl fmt::Display for Misuse {
                 f,
                 "unknown sealing {word:?}: choose \"cluster-key\" or \"none\""
             ),
-            Self::KeyLength(bytes) => write!(f, "a key has 32 bytes, this one has {bytes}"),
+            Self::KeyLength(bytes) => write!(f, "a key must have 32 bytes, not {bytes}"),
             Self::NameLength(bytes) => {
-                write!(f, "a name has 1 to 255 bytes, this one has {bytes}")
+                write!(f, "a name must have 1 to 255 bytes, not {bytes}")
             }
             Self::Properties(rule) => write!(f, "the properties cannot be sent: {rule}"),
             Self::OutOfRange(name, value, min, max) => {

@@ -24,13 +24,14 @@ use crate::server::Server;
 use crate::status::{ABORTED, Status, UNAVAILABLE};
 
 const INVALID_HEADER: SendError = SendError::Unsupported(
-    "metadata names have only a-z, 0-9, \"-\", \"_\" and \".\", and cannot be those of the protocol, such \
-     as grpc-status, content-type or connection; values are text unless the name ends in -bin",
+    "metadata names must have only a-z, 0-9, \"-\", \"_\" and \".\", and cannot be those of the \
+     protocol, such as grpc-status, content-type or connection; values must be text unless the \
+     name ends in -bin",
 );
 const LATE_HEADER: SendError =
     SendError::Unsupported("the headers were sent with the first message: use trailers");
 const INVALID_ENCODING: SendError =
-    SendError::Unsupported("the compression is \"gzip\", \"deflate\" or None");
+    SendError::Unsupported("the compression must be \"gzip\", \"deflate\" or None");
 
 impl CodecFactory for Server {
     fn preface(&self) -> &'static [u8] {

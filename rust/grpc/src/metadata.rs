@@ -142,7 +142,8 @@ pub(crate) fn deadline(headers: &HeaderMap, now: Time) -> Result<Option<Time>, S
     let Some(value) = headers.get("grpc-timeout") else {
         return Ok(None);
     };
-    let bad = || Status::new(INTERNAL, "grpc-timeout has at most 8 digits and a unit");
+    let rule = "grpc-timeout must have at most 8 digits and a unit";
+    let bad = || Status::new(INTERNAL, rule);
     let nanos = nanos(value.as_bytes()).ok_or_else(bad)?;
     Ok(Some(now.after_nanos(nanos)))
 }

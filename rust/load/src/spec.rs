@@ -270,7 +270,7 @@ impl Spec {
             ..tls::Options::default()
         };
         if mutual && (self.chain.is_none() || self.key.is_none()) {
-            return Err("for mtls, chain and key name the files of a certificate".to_owned());
+            return Err("for mtls, chain and key must name the files of a certificate".to_owned());
         }
         let loaded = tls::Material::load(&options);
         loaded.map(Some).map_err(|error| error.to_string())

@@ -203,7 +203,7 @@ fn profile_named(py: Python<'_>, name: &str) -> PyResult<Profile> {
         "grpcio" => Ok(Profile::Grpcio),
         other => {
             let text =
-                format!("profile is standard, strict, zeebe, spiffe or grpcio, not {other:?}");
+                format!("profile must be standard, strict, zeebe, spiffe or grpcio, not {other:?}");
             Err(errors::configuration(py, &text))
         }
     }
@@ -215,7 +215,7 @@ fn client_auth_named(py: Python<'_>, name: &str) -> PyResult<ClientAuth> {
         "optional" => Ok(ClientAuth::Optional),
         "required" => Ok(ClientAuth::Required),
         other => {
-            let text = format!("client_auth is none, optional or required, not {other:?}");
+            let text = format!("client_auth must be none, optional or required, not {other:?}");
             Err(errors::configuration(py, &text))
         }
     }

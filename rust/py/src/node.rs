@@ -682,7 +682,7 @@ fn zeebe(py: Python<'_>, protocols: &[String], compression: &str) -> PyResult<Ze
     let is_known = |name: &String| PROTOCOLS.contains(&name.as_str());
     if !protocols.iter().all(is_known) || !protocols.iter().any(|name| name == PROTOCOLS[0]) {
         let text = format!(
-            "protocols hold \"zt/1\" and may hold \"zeebe\" and \"grpc\", not {protocols:?}"
+            "protocols must hold \"zt/1\" and may hold \"zeebe\" and \"grpc\", not {protocols:?}"
         );
         return Err(errors::configuration(py, &text));
     }
@@ -691,7 +691,7 @@ fn zeebe(py: Python<'_>, protocols: &[String], compression: &str) -> PyResult<Ze
         "gzip" => Compression::Gzip,
         "snappy" => Compression::Snappy,
         other => {
-            let text = format!("zeebe_compression is none, gzip or snappy, not {other:?}");
+            let text = format!("zeebe_compression must be none, gzip or snappy, not {other:?}");
             return Err(errors::configuration(py, &text));
         }
     };
@@ -707,7 +707,7 @@ fn accepted(py: Python<'_>, name: &str) -> PyResult<Accept> {
         "permissive" => Ok(Accept::Permissive),
         "tls" => Ok(Accept::Tls),
         other => {
-            let text = format!("accept is plaintext, permissive or tls, not {other:?}");
+            let text = format!("accept must be plaintext, permissive or tls, not {other:?}");
             Err(errors::configuration(py, &text))
         }
     }
@@ -718,7 +718,7 @@ fn dialling(py: Python<'_>, name: &str) -> PyResult<Dialling> {
         "plaintext" => Ok(Dialling::Plaintext),
         "tls" => Ok(Dialling::Tls),
         other => {
-            let text = format!("dial is plaintext or tls, not {other:?}");
+            let text = format!("dial must be plaintext or tls, not {other:?}");
             Err(errors::configuration(py, &text))
         }
     }
@@ -730,7 +730,7 @@ fn dialled_protocol(py: Python<'_>, name: &str) -> PyResult<Protocol> {
         "zeebe" => Ok(Protocol::Zeebe),
         "grpc" => Ok(Protocol::Grpc),
         other => {
-            let text = format!("a protocol is \"zt/1\", \"zeebe\" or \"grpc\", not {other:?}");
+            let text = format!("a protocol must be \"zt/1\", \"zeebe\" or \"grpc\", not {other:?}");
             Err(errors::configuration(py, &text))
         }
     }

@@ -96,7 +96,8 @@ fn ipv4_flaw(pattern: &str) -> Option<&'static str> {
     let count = pattern.split('.').count();
     let is_address =
         pattern.split('.').all(is_octet) && (count == 4 || count < 4 && pattern.contains("**"));
-    (is_numeric && !is_address).then_some("an address has four parts from 0 to 255, as in 10.0.*.*")
+    (is_numeric && !is_address)
+        .then_some("an address must have four parts from 0 to 255, as in 10.0.*.*")
 }
 
 fn has_leading_zero(part: &str) -> bool {

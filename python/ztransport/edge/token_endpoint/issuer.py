@@ -62,7 +62,7 @@ class Issuer:
         for name, value, least in ("lifetime", lifetime, 1), ("leeway", leeway, 0):
             if not least <= check_seconds(name, value) <= keys.LIFETIME_SECONDS_MAX:
                 limits = f"{least} to {keys.LIFETIME_SECONDS_MAX} seconds"
-                raise ConfigurationError(f"the {name} of tokens is {limits}, not {value:g}")
+                raise ConfigurationError(f"the {name} of tokens must be {limits}, not {value:g}")
         self.clients, self.lifetime = clients, int(lifetime)
         self._audience, self._leeway, self._clock = audience, leeway, clock
         try:

@@ -291,7 +291,7 @@ async def open_token_endpoint(
     report. Raises `ConfigurationError`.
     """
     if (parsed := addresses.parse(address)) is None:
-        raise ConfigurationError(f"the token endpoint's address is HOST:PORT, not {address!r}")
+        raise ConfigurationError(f"the token endpoint's address must be HOST:PORT, not {address!r}")
     if tls is not None:
         no_peers: dict[str, Any] = {"node_identities": {}, "role_identities": {}}
         tls = replace(tls, client_auth="none", allowed_identities=(), **no_peers)

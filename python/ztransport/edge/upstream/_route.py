@@ -163,7 +163,7 @@ class UpstreamRoute(Route[Attempts]):
     async def choose(self, call: Call, seconds: float) -> Attempts:
         """Choose the first upstream to try. Raises `Rejected`."""
         if not is_method(call.method):
-            raise Rejected(Status.UNIMPLEMENTED, "the path of a call is /Service/Method")
+            raise Rejected(Status.UNIMPLEMENTED, "the path of a call must be /Service/Method")
         attempts = Attempts(self._upstreams, call, seconds)
         attempts.chosen = attempts.pick() or await attempts.wait()
         if attempts.left() <= 0:

@@ -51,8 +51,9 @@ impl IdleStrategy {
     pub(crate) fn check(self) -> Result<(), Failure> {
         match self {
             IdleStrategy::Spin { max_us } if max_us == 0 || max_us > SPIN_MICROS_MAX => {
-                let text =
-                    format!("an idle spin lasts 1 to {SPIN_MICROS_MAX} microseconds, not {max_us}");
+                let text = format!(
+                    "an idle spin must last 1 to {SPIN_MICROS_MAX} microseconds, not {max_us}"
+                );
                 Err(Failure::new(FailureKind::Configuration, text))
             }
             _ => Ok(()),

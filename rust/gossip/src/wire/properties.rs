@@ -84,7 +84,7 @@ impl<'a> Properties<'a> {
 }
 
 fn put_pair(out: &mut Vec<u8>, key: &str, value: &[u8]) -> Result<(), Misuse> {
-    let long = |_| Misuse::Properties("a key has at most 255 bytes, a value at most 65,535");
+    let long = |_| Misuse::Properties("a key must have at most 255 bytes, a value at most 65,535");
     out.push(u8::try_from(key.len()).map_err(long)?);
     out.extend_from_slice(&u16::try_from(value.len()).map_err(long)?.to_le_bytes());
     out.extend_from_slice(key.as_bytes());

@@ -16,7 +16,7 @@ use super::call::Call;
 use super::connection::Connection;
 
 const INVALID_METHOD: SendError =
-    SendError::Unsupported("a gRPC method is named by its path, as in package.Service/Method");
+    SendError::Unsupported("a gRPC method must be named by its path, as in package.Service/Method");
 
 impl fmt::Debug for Connection {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {

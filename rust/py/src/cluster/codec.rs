@@ -40,7 +40,7 @@ pub(crate) fn gossip_encode<'py>(
     let bytes_max = DATAGRAM_BYTES_CEILING - ENVELOPE_BYTES;
     if out.len() > bytes_max {
         let text = format!(
-            "a body has at most {bytes_max} bytes, this one {}",
+            "a body must have at most {bytes_max} bytes, not {}",
             out.len()
         );
         return Err(errors::error(py, "LimitExceeded", &text, None));
@@ -133,7 +133,7 @@ fn put_rare(code: u8, given: &Bound<'_, PyTuple>, out: &mut Vec<u8>) -> PyResult
             let (_, half, buckets): (u8, u8, PyBackedBytes) = given.extract()?;
             let buckets: &[u8; BUCKETS * 4] = (&*buckets)
                 .try_into()
-                .map_err(|_| errors::configuration(py, "a digest has 1,024 bytes"))?;
+                .map_err(|_| errors::configuration(py, "a digest must have 1,024 bytes"))?;
             Message::Digest { half, buckets }.encode(out);
         }
         11 => {
@@ -185,7 +185,7 @@ fn put_alive(given: &Bound<'_, PyTuple>, out: &mut Vec<u8>) -> PyResult<()> {
     let address: SocketAddr = fields
         .8
         .parse()
-        .map_err(|_| errors::configuration(py, "an address is an IP address and a port"))?;
+        .map_err(|_| errors::configuration(py, "an address must be an IP address and a port"))?;
     let properties = encoded(py, &fields.10)?;
     let properties =
         Properties::new(&properties).map_err(|error| errors::configuration(py, error.0))?;
@@ -227,8 +227,9 @@ fn put_summaries(given: &Bound<'_, PyTuple>, out: &mut Vec<u8>) -> PyResult<()> 
     let mut bytes = Vec::new();
     for (sid, name, incarnation, version) in fields {
         let state = STATES.into_iter().find(|state| state_name(*state) == name);
-        let state = state
-            .ok_or_else(|| errors::configuration(py, "a state is alive, suspect, dead or left"))?;
+        let state = state.ok_or_else(|| {
+            errors::configuration(py, "a state must be alive, suspect, dead or left")
+        })?;
         let summary = Summary {
             sid,
             state,

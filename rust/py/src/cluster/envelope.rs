@@ -43,15 +43,15 @@ pub(crate) fn gossip_seal<'py>(
     let Some((_, kind)) = kind else {
         return Err(errors::configuration(
             py,
-            "kind is sealed, hello or hello_reply",
+            "kind must be sealed, hello or hello_reply",
         ));
     };
     if sender == 0 || !(1..=COUNTER_MAX).contains(&counter) {
-        let text = format!("sender is not 0 and counter is 1 to {COUNTER_MAX}");
+        let text = format!("sender must not be 0, and counter must be 1 to {COUNTER_MAX}");
         return Err(errors::configuration(py, &text));
     }
     if body.len() + ENVELOPE_BYTES > DATAGRAM_BYTES_CEILING {
-        let text = format!("a datagram has at most {DATAGRAM_BYTES_CEILING} bytes");
+        let text = format!("a datagram must have at most {DATAGRAM_BYTES_CEILING} bytes");
         return Err(errors::error(py, "LimitExceeded", &text, None));
     }
     let keyring = keyring(py, key.as_deref(), cluster, sender, epoch, cipher)?;
@@ -120,7 +120,7 @@ fn keyring(
             "chacha20-poly1305" => Cipher::ChaCha20Poly1305,
             "aes-256-gcm" => Cipher::Aes256Gcm,
             _ => {
-                let text = "cipher is chacha20-poly1305 or aes-256-gcm";
+                let text = "cipher must be chacha20-poly1305 or aes-256-gcm";
                 return Err(errors::configuration(py, text));
             }
         };

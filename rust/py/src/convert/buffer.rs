@@ -41,8 +41,8 @@ impl<'py> Buffer<'py> {
 fn as_bytes<'py>(object: &Bound<'py, PyAny>, key: Option<&str>) -> PyResult<Bound<'py, PyAny>> {
     let py = object.py();
     let what = key.map_or_else(
-        || "messages are".to_owned(),
-        |key| format!("metadata[{key:?}] is"),
+        || "messages must be".to_owned(),
+        |key| format!("metadata[{key:?}] must be"),
     );
     py.import(intern!(py, "ztransport._buffers"))?
         .call_method1(intern!(py, "byte_buffer"), (object, what))

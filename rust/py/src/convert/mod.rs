@@ -93,7 +93,10 @@ fn metadata_of(mapping: &Bound<'_, PyAny>) -> PyResult<Vec<u8>> {
         return encode(pairs.copy()?.into_iter().map(Ok));
     }
     let Ok(pairs) = mapping.cast::<PyMapping>() else {
-        let text = format!("metadata maps str to bytes; it is not {}", mapping.repr()?);
+        let text = format!(
+            "metadata must be a mapping of str to bytes, not {}",
+            mapping.repr()?
+        );
         return Err(PyTypeError::new_err(text));
     };
     block_of(pairs.items()?.as_any())
@@ -125,7 +128,7 @@ fn encode<'py>(
             .ok()
             .and_then(|key| key.to_str().ok())
         else {
-            let text = format!("the keys of metadata are str, not {}", name.repr()?);
+            let text = format!("the keys of metadata must be str, not {}", name.repr()?);
             return Err(PyTypeError::new_err(text));
         };
         let mut held = None;
@@ -199,7 +202,7 @@ pub(crate) fn check_subject(py: Python<'_>, name: &str) -> PyResult<()> {
         return Ok(());
     }
     let length = name.len();
-    let text = format!("a subject has 1 to {SUBJECT_NAME_BYTES_MAX} bytes, not {length}");
+    let text = format!("a subject must have 1 to {SUBJECT_NAME_BYTES_MAX} bytes, not {length}");
     Err(errors::configuration(py, &text))
 }
 

@@ -165,6 +165,6 @@ pub(crate) fn fault(
 }
 
 pub(crate) fn already_answered(py: Python<'_>) -> PyErr {
-    let text = "a request is answered, deferred or forwarded exactly once";
+    let text = "a request must be answered, deferred or forwarded exactly once";
     errors::error(py, "AlreadyAnswered", text, None)
 }

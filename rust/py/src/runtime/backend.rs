@@ -267,7 +267,7 @@ impl Backend {
     ) -> PyResult<f64> {
         let own = timeout.unwrap_or(f64::INFINITY);
         if own.is_nan() {
-            let text = "timeout is a number of seconds, not nan";
+            let text = "timeout must be a number of seconds, not nan";
             return Err(errors::configuration(task.py(), text));
         }
         let deadline = match &self.kind {

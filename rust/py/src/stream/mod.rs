@@ -670,7 +670,7 @@ fn oversize(peer_handle: &PeerHandle, subject: &Bound<'_, PyString>, limit: u64)
         return peer_handle.refused_call(py, &Refusal::Oversize { limit }, "stream", &subject);
     }
     let text =
-        format!("a stream opens with a payload of at most {limit} bytes: send the rest on it");
+        format!("a stream must open with a payload of at most {limit} bytes: send the rest on it");
     let error = errors::limit_exceeded(py, "opening_payload", &text);
     peer_handle.annotate(py, error, "stream", &subject)
 }
