@@ -213,7 +213,7 @@ def test_a_failing_user_handler_stops_the_run_with_its_error_and_records_no_meas
 @pytest.mark.parametrize(
     ("given", "cause"),
     [
-        ({"size": "4XB"}, "--size is a whole number of bytes"),
+        ({"size": "4XB"}, "--size must be a whole number of bytes"),
         ({"size": "5MiB"}, "0 to 4,194,304 bytes"),
         ({"size": 8, "pattern": "publish"}, "16 to"),
         ({"size": 8, "payload": "order.json"}, "the payload has"),

@@ -221,7 +221,7 @@ def ztransport(*arguments: str) -> subprocess.CompletedProcess[str]:
         (["--workload", "nothing"], "there is no workload nothing: choose among request-"),
         (["--profile", "nothing"], "there is no profile nothing: choose among quick, standard"),
         (["--without", "nothing"], "there is no nothing to leave out: see bench list"),
-        (["--seconds", "nan"], "--seconds is a number of seconds, not nan"),
+        (["--seconds", "nan"], "--seconds must be a number of seconds, not nan"),
         (["--blocks", "1001"], "--blocks 1001: give a number from 1 to 1,000"),
         (["--seed", "-1"], "--seed -1: give a number from 0 to"),
         (["--blocks", "few"], "--blocks few: give a number"),

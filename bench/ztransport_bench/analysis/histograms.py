@@ -113,7 +113,7 @@ class Histogram:
     def curve(self, quantiles: Sequence[float]) -> list[int]:
         """Return `value_at` of every one of `quantiles`."""
         if not all(0 <= one <= 1 for one in quantiles):
-            raise ValueError(f"a quantile is 0 to 1, not {quantiles}")
+            raise ValueError(f"a quantile must be 0 to 1, not {quantiles}")
         below = np.cumsum(self._counts)
         if not below[-1]:
             return [0] * len(quantiles)

@@ -52,7 +52,9 @@ def rate(flag: str, given: object, high: float) -> float:
 def seconds(flag: str, given: object) -> float:
     """Parse a duration into seconds, such as 2, 0.5s, 20ms or 500us."""
     if (value := quantities.parse(given, TIMES)) is None:
-        raise BenchError(f"{flag} is a number of seconds, not {given}: write 5s, 250ms or 500us")
+        raise BenchError(
+            f"{flag} must be a number of seconds, not {given}: write 5s, 250ms or 500us"
+        )
     return float(value)
 
 

@@ -379,7 +379,9 @@ def _size(given: Number | None, payload: bytes | Bodies | None, pattern: str) ->
             has = f"{sizes[0]:,} bytes" if len(sizes) == 1 else "sizes of its own"
             raise BenchError(f"--size {given}: the payload has {has}; leave one out")
     if not all(low <= size <= high for size in sizes):
-        raise BenchError(f"--size {given or max(sizes)}: a message has {low} to {high:,} bytes")
+        raise BenchError(
+            f"--size {given or max(sizes)}: a message must have {low} to {high:,} bytes"
+        )
     return sum(sizes) // max(1, len(sizes))
 
 

@@ -147,7 +147,7 @@ def _tables(given: Given) -> dict[str, Table]:
     for name, value in pairs:
         if not NAME.fullmatch(str(name)) or not value:
             raise BenchError(
-                f"--target: write NAME=URL, {EXAMPLE}; a name has up to 40 letters, digits, "
+                f"--target: write NAME=URL, {EXAMPLE}; a name must have up to 40 letters, digits, "
                 "dots and dashes"
             )
         if name in tables:
@@ -164,7 +164,7 @@ def _table(given: Mapping[str, Any]) -> Table:
     table: Table = {str(key).replace("-", "_"): value for key, value in given.items()}
     for name in TABLES:
         if not isinstance(table.setdefault(name, {}), Mapping):
-            raise BenchError(f"{name} is a table of keys and values")
+            raise BenchError(f"{name} must be a table of keys and values")
         table[name] = dict(table[name])
     table["url"], _, query = str(table.get("url", "")).partition("?")
     for option in filter(None, query.split("&")):
@@ -201,7 +201,7 @@ def _target(name: str, table: Table) -> Target:
         host=host,
         port=port,
         pems=tuple(
-            (one, formats.read_bytes(_path(one, table[one]), f"{one} names a PEM file"))
+            (one, formats.read_bytes(_path(one, table[one]), f"{one} must name a PEM file"))
             for one in PEMS
             if one in table
         ),

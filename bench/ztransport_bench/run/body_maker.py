@@ -30,7 +30,7 @@ def _bodies(function: Callable[[int], Any], numbers: range) -> Iterator[bytes]:
         if not isinstance(made, bytes | bytearray | memoryview):
             raise TypeError(f"it must return bytes, not {type(made).__name__}")
         if len(body := bytes(made)) > most:
-            raise ValueError(f"a body has at most {most:,} bytes, not {len(body):,}")
+            raise ValueError(f"a body must have at most {most:,} bytes, not {len(body):,}")
         yield body
         if (total := total + len(body)) >= payloads.BYTES_MAX:
             return
