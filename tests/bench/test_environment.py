@@ -24,7 +24,7 @@ from ztransport_bench.analysis.record import open_run
 from ztransport_bench.host import environment, interface, machine, tls_settings
 
 ROOT = Path(__file__).resolve().parents[2]
-KEPT = ROOT / "tests/compat/record-b3e305a"
+KEPT = ROOT / "tests/compat/record-0.1.0.dev0"
 
 
 def schema() -> dict[str, object]:

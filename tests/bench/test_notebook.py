@@ -19,7 +19,8 @@ NOTEBOOK = Path(__file__).parents[2] / "notebooks" / "tls_or_proxy.ipynb"
 def test_the_notebook_summarises_the_latest_run_and_recommends_a_variant_for_a_latency_budget(
     tmp_path,
 ):
-    shutil.copytree(NOTEBOOK.parents[1] / "tests/compat/record-b3e305a", tmp_path / "results/old")
+    oldest = NOTEBOOK.parents[1] / "tests/compat/record-0.1.0.dev0"
+    shutil.copytree(oldest, tmp_path / "results/old")
     newest = swept(tmp_path / "results/new")
     (tmp_path / "notebooks").mkdir()
     notebook = nbformat.read(NOTEBOOK, as_version=4)

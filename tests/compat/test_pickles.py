@@ -1,6 +1,6 @@
 """Exceptions that a release has pickled still load.
 
-Each errors-COMMIT.pickle maps the name of every exception class of that release to an instance.
+Each errors-VERSION.pickle maps the name of every exception class of that version to an instance.
 """
 
 import pickle
@@ -12,7 +12,7 @@ import ztransport as zt
 from ztransport import _errors
 
 
-@pytest.mark.parametrize("release", ["80b5ab7", "8e1dee56"])
+@pytest.mark.parametrize("release", ["0.3.0", "0.4.0.dev0"])
 def test_pickled_exceptions_load_with_their_class_and_fields(release):
     stored = Path(__file__).with_name(f"errors-{release}.pickle").read_bytes()
     assert b"ztransport._errors" in stored

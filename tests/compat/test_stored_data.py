@@ -255,7 +255,7 @@ def test_a_stored_benchmark_file_describes_the_same_run(stored, expected):
 
 
 def test_a_stored_benchmark_record_loads_completely_and_produces_a_report(tmp_path):
-    record = shutil.copytree(HERE / "record-b3e305a", tmp_path / "record")
+    record = shutil.copytree(HERE / "record-0.1.0.dev0", tmp_path / "record")
     lines = [json.loads(line) for line in (record / "windows.jsonl").read_text().splitlines()]
     runs = load(record)
     assert runs.run.windows == lines

@@ -9,11 +9,12 @@ from contextlib import ExitStack
 
 import pytest
 
+import ztransport
 from tests.support.tree import ROOT
+from tests.support.versions import RELEASED
 
 pytestmark = pytest.mark.stress
 
-RELEASES = ("c871384", "4f754d6", "e7ae581", "80b5ab7", "47785ea", "e57572f", "4d16345")
 NODE = ROOT / "tests/stress/mixed_versions/node.py"
 MEMBERS = ROOT / "tests/stress/mixed_versions/members.py"
 PIPES = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
@@ -23,6 +24,10 @@ ROLES = [("client", "server"), ("client", "gateway", "server")]
 
 def build_release(release):
     """Install the released commit into an environment of its own, once; return its interpreter."""
+    commit = RELEASED[release]
+    verify = ["git", "rev-parse", "--quiet", "--verify", commit]
+    if release == ztransport.__version__ and subprocess.run(verify, cwd=ROOT).returncode:
+        pytest.skip(f"the tag {commit} does not exist yet")
     folder = ROOT / "target" / f"release-{release}"
     python, stamp = folder / "venv/bin/python", folder / "installed"
     if not stamp.exists():
@@ -30,7 +35,7 @@ def build_release(release):
         folder.mkdir(parents=True, exist_ok=True)
         source = folder / "source.tar"
         for command in (
-            ["git", "archive", "--prefix=source/", f"--output={source}", release],
+            ["git", "archive", "--prefix=source/", f"--output={source}", commit],
             [sys.executable, "-m", "venv", folder / "venv"],
             [python, "-m", "pip", "install", "--quiet", source],
         ):
@@ -59,14 +64,14 @@ def exchange(client, *others):
 
 
 def pytest_generate_tests(metafunc):
-    metafunc.parametrize("old", metafunc.config.getoption("old") or RELEASES)
+    metafunc.parametrize("old", metafunc.config.getoption("old") or list(RELEASED))
 
 
 @pytest.mark.parametrize("roles", ROLES, ids="-".join)
 def test_scenarios_that_pass_with_only_old_nodes_pass_with_any_mix_of_old_and_new(
     old, roles, checks
 ):
-    pythons = {"old": build_release(old) if old in RELEASES else old, "new": sys.executable}
+    pythons = {"old": build_release(old) if old in RELEASED else old, "new": sys.executable}
     baseline = None
     for builds in itertools.product(
         pythons, repeat=len(roles)
@@ -114,7 +119,7 @@ class MixedCluster:
 
 @pytest.mark.part("rotation")
 def test_a_cluster_of_old_and_new_members_rotates_its_key(old, checks, tmp_path):
-    pythons = {"old": build_release(old) if old in RELEASES else old, "new": sys.executable}
+    pythons = {"old": build_release(old) if old in RELEASED else old, "new": sys.executable}
     # The longest names and properties make the largest descriptions.
     names = [f"{build}-{number}".ljust(255, "x") for number in range(3) for build in pythons]
     *right, mistyped = names
