@@ -418,6 +418,16 @@ class _MessageStalled(ConnectionLost, ProtocolError):
     """
 
 
+class _MetadataTooLarge(ConfigurationError, LimitExceeded):
+    """A metadata value is larger than any limit allows. Catch it as a `LimitExceeded`.
+
+    It is also a `ConfigurationError`, which is what programs for earlier releases catch.
+    """
+
+    # If it escapes from a handler, the fault is the handler's, and its caller has exceeded nothing.
+    fault_code = ConfigurationError.fault_code
+
+
 class ListenFailed(ConfigurationError, OSError):
     """An address could not be bound. Catch it as an `OSError`, whose ``errno`` has the reason."""
 

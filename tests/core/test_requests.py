@@ -91,6 +91,15 @@ async def test_metadata_that_cannot_be_encoded_is_refused(backend: Backend) -> N
 
 
 @every_backend
+async def test_a_metadata_value_of_any_excessive_size_exceeds_a_limit(backend: Backend) -> None:
+    async with pair(backend) as (_, peer):
+        for size in (65_535, 65_536, 1 << 20):
+            with pytest.raises(backend.zt.LimitExceeded) as caught:
+                await peer.request("s", b"", metadata={"k": bytes(size)})
+            assert caught.value.retry_safe
+
+
+@every_backend
 async def test_a_server_can_send_requests_to_a_client_that_does_not_listen(
     backend: Backend,
 ) -> None:

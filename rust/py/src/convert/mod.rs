@@ -77,7 +77,7 @@ pub(crate) fn body_of_bytes<'a>(bytes: &'a Bound<'_, PyBytes>) -> Body<'a> {
 /// block.
 ///
 /// # Errors
-/// `ConfigurationError` if a key is empty, or a key or value is too long.
+/// `ConfigurationError` if a key is empty or too long, and `LimitExceeded` if a value is too long.
 #[inline(always)]
 pub(crate) fn metadata_block(mapping: Option<&Bound<'_, PyAny>>) -> PyResult<Vec<u8>> {
     match mapping {
@@ -133,12 +133,16 @@ fn encode<'py>(
         };
         let mut held = None;
         let value = body_under(&value, Some(key), &mut held)?;
-        let is_short = u16::try_from(value.size()).is_ok();
-        if !(is_short && metadata::append(&mut block, key.as_bytes(), value.as_slice())) {
+        if u16::try_from(value.size()).is_err() {
             let text = format!(
-                "the metadata pair {key:?} has an empty key or is too long: a key must be 1 to \
-                 255 bytes, and a value at most 65,535; send large data in the payload"
+                "metadata[{key:?}] must have at most 65,535 bytes, not {}: send large data in \
+                 the payload",
+                value.size()
             );
+            return Err(errors::error(name.py(), "_MetadataTooLarge", &text, None));
+        }
+        if !metadata::append(&mut block, key.as_bytes(), value.as_slice()) {
+            let text = format!("the metadata key {key:?} must have 1 to 255 bytes");
             return Err(errors::configuration(name.py(), &text));
         }
     }
