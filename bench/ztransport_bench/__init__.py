@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from ztransport_bench import _lazy
-from ztransport_bench._moved import Aliases
+from ztransport_bench._compat.moved import Aliases
 from ztransport_bench.host.errors import BenchError as BenchError
 
 __all__ = ["answer", "latest", "load", "measure", "results"]

@@ -262,9 +262,6 @@ class Rejected(Error):
         return type(self), (self.code, self.text), self.__dict__
 
 
-Reject = Rejected
-
-
 class ConnectionLost(Error, ConnectionError):
     """The connection closed before the reply arrived.
 

@@ -1,5 +1,6 @@
 """The names that `ztransport` and `ztransport.sync` share: those that never wait."""
 
+from ztransport._compat.names import Reject
 from ztransport._core.grpc_reply import GrpcReply
 from ztransport._errors import (
     ALPNRefused,
@@ -27,7 +28,6 @@ from ztransport._errors import (
     PlaintextPeer,
     ProtocolError,
     ProtocolVersionRefused,
-    Reject,
     Rejected,
     ShuttingDown,
     TLSError,

@@ -17,13 +17,14 @@ import threading
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias
 
 import sniffio
 from prometheus_client import Metric
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
 from prometheus_client.registry import Collector as PrometheusCollector
 
+from ztransport._compat.names import Result as Result
 from ztransport._core import expiry
 from ztransport._core.node import Node
 from ztransport._core.peer import Peer
@@ -98,8 +99,6 @@ HISTOGRAMS: Final = {
     "grpc_call_seconds": ("Time from a gRPC call's headers to its status", ("method",)),
 }
 KINDS: Final = ("requests", "replies", "faults", "sends", "streams")
-
-Result = TypeVar("Result")  # unused, but earlier releases exported this name
 
 
 class Collector(PrometheusCollector):

@@ -22,10 +22,10 @@ from ztransport import _lazy
 from ztransport._errors import ConfigurationError
 from ztransport._formats import files as _files
 from ztransport._formats import updates
+from ztransport._formats.updates import OTHERS_MAY_WRITE as OTHERS_MAY_WRITE
 
 __all__ = ["read", "users"]
 
-OTHERS_MAY_WRITE = updates.OTHERS_MAY_WRITE
 PASSWORD_LENGTH_MAX = 4_096
 _PASSWORDS_MAX = 2
 

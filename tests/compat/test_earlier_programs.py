@@ -12,7 +12,7 @@ import ztransport as zt
 import ztransport_bench
 from tests.support import tree
 from tests.support.backends import TrioBackend, pair
-from ztransport._moved import MOVED
+from ztransport._compat.moved import MOVED
 
 IGNORED = [
     "request_window_bytes",

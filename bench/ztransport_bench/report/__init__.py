@@ -5,8 +5,10 @@ The names here are released API. The modules of this package import from each ot
 
 from __future__ import annotations
 
-from ztransport_bench.analysis.statistics import Comparison, Scene, Summary
-from ztransport_bench.report import _variant_tables, answer, words
+import importlib
+from typing import TYPE_CHECKING
+
+from ztransport_bench.report import answer as answer
 from ztransport_bench.report.markdown import grid_text, quantity, table, whole
 from ztransport_bench.report.verbose import details, reasons, tables
 from ztransport_bench.report.words import Grid, estimate
@@ -27,23 +29,11 @@ __all__ = [
     "whole",
 ]
 
-
-def key_grids(summary: Summary) -> list[Grid]:
-    """Return the summary's tables: the main workload in closed and open loop, and the others."""
-    found = answer.of(summary)
-    return [grid for grid in (found.table, found.at_rate, found.others) if grid.rows]
-
-
-def cost_grid(scene: Scene) -> Grid:
-    """Tabulate each variant's speed, CPU time, failed messages and usable repetitions."""
-    return _variant_tables.costs(scene)
-
-
-def part_grid(scene: Scene) -> Grid:
-    """Tabulate the cost of encryption, of the extra hop through a proxy, and of both together."""
-    return _variant_tables.parts(scene)
-
-
-def ratio(one: Comparison | None) -> str:
-    """Format a comparison as a percentage change with its interval, a tie, or inconclusive."""
-    return words.change(one)
+if TYPE_CHECKING:
+    from ztransport_bench._compat.report import cost_grid, key_grids, part_grid, ratio
+else:
+    # The deprecated functions load on first use, because their module imports this package.
+    def __getattr__(name):
+        if name not in __all__:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        return getattr(importlib.import_module("ztransport_bench._compat.report"), name)

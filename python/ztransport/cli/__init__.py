@@ -17,7 +17,7 @@ try:
     import ztransport as zt
     from ztransport import serving
     from ztransport._checks import check_given
-    from ztransport._moved import NO_BENCH
+    from ztransport._compat.moved import NO_BENCH
     from ztransport.cli import audit as audit_commands
     from ztransport.cli import members
     from ztransport.cli import tls as tls_commands

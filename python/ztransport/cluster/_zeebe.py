@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ztransport._backends.udp import Datagrams, host_port
 from ztransport._core.stream import Done
-from ztransport._errors import ConfigurationError, Error, NotSupported, Reject
+from ztransport._errors import ConfigurationError, Error, NotSupported, Rejected
 from ztransport._ztransport import ZeebeMembers
 from ztransport.cluster import _base as membership
 from ztransport.cluster._base import LEAVE_TIMEOUT_SECONDS, KeyRotation
@@ -257,7 +257,7 @@ class ZeebeCluster(membership.Cluster):
         try:
             return self._machine.handle_request(time.monotonic(), subject, message.payload)
         except ValueError as error:
-            raise Reject(REFUSED_CODE, str(error)) from None
+            raise Rejected(REFUSED_CODE, str(error)) from None
         finally:
             self._step()
 

@@ -9,7 +9,10 @@ from importlib.machinery import ModuleSpec
 from types import CodeType, ModuleType
 from typing import Any
 
+_PACKAGE = "ztransport_bench"
+
 MOVED = {
+    "_moved": "_compat.moved",
     "belief": "analysis.coverage",
     "blocks": "run.blocks",
     "bootstrap": "analysis.bootstrap",
@@ -67,8 +70,8 @@ MOVED = {
 
 def _target(name: str) -> str | None:
     for old, new in MOVED.items():
-        if f"{name}.".startswith(f"{__package__}.{old}."):
-            return f"{__package__}.{new}{name.removeprefix(f'{__package__}.{old}')}"
+        if f"{name}.".startswith(f"{_PACKAGE}.{old}."):
+            return f"{_PACKAGE}.{new}{name.removeprefix(f'{_PACKAGE}.{old}')}"
     return None
 
 

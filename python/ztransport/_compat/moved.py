@@ -9,6 +9,7 @@ from importlib.machinery import ModuleSpec
 from types import ModuleType
 
 MOVED = {
+    "ztransport._moved": "ztransport._compat.moved",
     "ztransport.audit_commands": "ztransport.cli.audit",
     "ztransport.broker_info": "ztransport.cluster._broker_info",
     "ztransport.members": "ztransport.cli.members",

@@ -1,0 +1,28 @@
+"""The deprecated functions of `ztransport_bench.report`: use `ztransport_bench.answer`."""
+
+from __future__ import annotations
+
+from ztransport_bench.analysis.statistics import Comparison, Scene, Summary
+from ztransport_bench.report import _variant_tables, answer, words
+from ztransport_bench.report.words import Grid
+
+
+def key_grids(summary: Summary) -> list[Grid]:
+    """Return the summary's tables: the main workload in closed and open loop, and the others."""
+    found = answer.of(summary)
+    return [grid for grid in (found.table, found.at_rate, found.others) if grid.rows]
+
+
+def cost_grid(scene: Scene) -> Grid:
+    """Tabulate each variant's speed, CPU time, failed messages and usable repetitions."""
+    return _variant_tables.costs(scene)
+
+
+def part_grid(scene: Scene) -> Grid:
+    """Tabulate the cost of encryption, of the extra hop through a proxy, and of both together."""
+    return _variant_tables.parts(scene)
+
+
+def ratio(one: Comparison | None) -> str:
+    """Format a comparison as a percentage change with its interval, a tie, or inconclusive."""
+    return words.change(one)
