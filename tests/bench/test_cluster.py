@@ -284,7 +284,7 @@ def test_the_summary_says_that_time_was_up_only_if_planned_blocks_are_missing():
     for kept, said in ((9, False), (8, True)):
         own = Run(Path("made"), run.manifest, [one for one in windows if one["block"] < kept])
         text = " ".join(str(answer.of(statistics.summarise(own))).split())
-        assert ("Time was up" in text, "after 8 of 9 blocks" in text) == (said, said)
+        assert ("time limit ended" in text, "after 8 of 9 blocks" in text) == (said, said)
 
 
 def test_the_summary_follows_the_placement_and_names_smt_and_throttling():

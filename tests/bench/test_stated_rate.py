@@ -7,11 +7,12 @@ import pytest
 
 from tests.support.bench_runs import manifest, window
 from ztransport_bench.analysis import statistics
+from ztransport_bench.analysis.intervals import Estimate
 from ztransport_bench.analysis.record import Run
 from ztransport_bench.comparisons import update_docs
 from ztransport_bench.host.placement import assigned
 from ztransport_bench.plan import workloads
-from ztransport_bench.report import answer, budget, compare, export, provisional
+from ztransport_bench.report import _added_costs, answer, budget, compare, export, provisional
 
 NAMES = ("plain", "tls", "proxy-tls:nginx", "proxy-sidecars:nginx")
 STATED, LARGE = ("cluster-echo", 2_000), ("cluster-64k", 400)
@@ -239,3 +240,45 @@ def test_a_run_at_a_rate_has_its_concurrency_only_above_the_table_of_throughput(
     found = answer.of(statistics.summarise(run))
     assert found.title == "cluster on 64 connections"
     assert found.sections[1].grid.headers[0] == "with 256 in flight"
+
+
+def published(run):
+    run.manifest["environment"]["commit"] = "0123456789"
+    sections = update_docs._sections_of_run(Path("new"), statistics.summarise(run))
+    return "\n".join(text for _, text in sections)
+
+
+def test_publishing_refuses_a_run_in_which_any_table_has_too_few_blocks_for_a_verdict():
+    run = run_of()
+    assert "TLS in the process is cheapest" in published(run)
+    run.windows[:] = [
+        one for one in run.windows if (one["workload"], one["block"]) != (LARGE[0], 5)
+    ]
+    with pytest.raises(SystemExit, match=r"too few blocks .* cluster-64k has 5 .* --blocks 12"):
+        published(run)
+
+
+def test_publishing_refuses_an_unfinished_run():
+    run = run_of()
+    run.manifest["complete"] = False
+    with pytest.raises(SystemExit, match="not finished"):
+        published(run)
+
+
+def test_a_cost_whose_interval_includes_zero_is_no_measurable_cost_with_its_upper_bound():
+    run = run_of({STATED: (150, 150.5, 150.5, 330), ("cluster-echo", None): (15, 15, 60, 80)})
+    text, page = text_of(run), published(run)
+    assert "no measurable cost in server CPU time: at most 2.3 µs on top of plaintext's" in text
+    assert "It has no measurable cost in latency: at most" in text
+    assert "behind it has no measurable cost in CPU time (at most 2.3 µs)" in text
+    assert "The nginx mesh adds 180 ±4 µs" in text
+    assert "has no measurable cost in CPU time, and has no measurable cost in throughput" in page
+    row = next(line for line in page.splitlines() if line.startswith("| TLS in the process"))
+    assert ("no measurable cost (≤ 2.3)" in row, "cost (≤ 2 %)" in row) == (True, True)
+    assert "±" not in row
+
+
+@pytest.mark.parametrize(("high", "shown"), [(45, "+40 ±10"), (90, "+30 to +90")])
+def test_a_measurable_cost_is_never_shown_with_an_interval_that_reaches_zero(high, shown):
+    more = Estimate(40, 30, high, blocks=6, generations=6)
+    assert (_added_costs.ceiling(more), _added_costs.amount(more, "+")) == (None, shown)

@@ -120,6 +120,19 @@ def test_a_record_that_is_not_of_a_clean_commit_is_not_published(
         update_docs.main(["new.json"])
 
 
+def test_a_comparison_with_too_few_rounds_for_an_interval_is_not_published(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    write_record({"tables": {}, "rounds": 5})
+    with pytest.raises(SystemExit, match=r"too few rounds .* --rounds 6"):
+        update_docs.main(["new.json"])
+
+
+def test_every_stored_record_is_cited_by_a_page():
+    kept = ROOT / "bench/records"
+    stored = [*kept.glob("*.json"), *(one.parent for one in kept.rglob("manifest.json"))]
+    assert sorted(str(one.relative_to(ROOT)) for one in stored) == RECORDS
+
+
 def test_a_table_names_its_failed_checks_and_the_tests_that_may_have_left_out_rows(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -8,28 +8,28 @@ from ztransport_bench.analysis import _choice, intervals
 from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis.sweep import Sweep, paired
 from ztransport_bench.report import _added_costs, words
+from ztransport_bench.report._added_costs import NO_COST
 
 SIMILAR_SHARE = 0.1
-"""CPU times that differ by at most this share are called about the same."""
+"""Two CPU times are called about the same if their whole interval is within this share."""
 
 
 def cheapest(sweep: Sweep, subject: str = "small messages") -> str:
-    """Name the encrypted setups that need the least CPU time."""
+    """Name the encrypted variants that need the least CPU time."""
     names = [*map(words.named, _cheapest(sweep))]
     verdict = "show no clear difference in CPU time" if names[1:] else "is cheapest"
     return f"**For {subject}, {words.listed(names)} {verdict}.**"
 
 
 def small(sweep: Sweep) -> Iterator[str]:
-    """Say which setup is cheapest, and what TLS costs."""
+    """Say which variant is cheapest, and what TLS costs."""
     yield cheapest(sweep)
     yield from _cost_of_tls(sweep, "It" if _cheapest(sweep) == [st.TLS] else words.named(st.TLS))
 
 
 def handler(sweep: Sweep) -> Iterator[str]:
-    """Say how much CPU time each setup adds to a handler that works."""
-    if added := _additions(sweep, st.SERVER_CPU):
-        yield f"On the server's CPU, encrypting an order takes {added}."
+    """Say how much CPU time each variant adds to a handler that works."""
+    return _additions(sweep, st.SERVER_CPU, "In server CPU time, encrypting an order")
 
 
 def large(sweep: Sweep) -> Iterator[str]:
@@ -39,15 +39,13 @@ def large(sweep: Sweep) -> Iterator[str]:
 
 
 def publishing(sweep: Sweep) -> Iterator[str]:
-    """Say how much later each setup delivers a message."""
-    if delays := _additions(sweep, st.P50):
-        yield f"A typical message is delayed by {delays}."
+    """Say how much later each variant delivers a message."""
+    return _additions(sweep, st.P50, "In the time to deliver a typical message, encryption")
 
 
 def connections(sweep: Sweep) -> Iterator[str]:
     """Say what a handshake costs."""
-    if costs := _additions(sweep, st.SERVER_CPU):
-        yield f"In server CPU time, a handshake costs {costs}."
+    return _additions(sweep, st.SERVER_CPU, "In server CPU time, a handshake")
 
 
 def proxy_instead(sweep: Sweep) -> Iterator[str]:
@@ -56,17 +54,17 @@ def proxy_instead(sweep: Sweep) -> Iterator[str]:
     if not (found := paired(sweep.stated or sweep.closed, proxy, st.TLS, st.SERVER_CPU)):
         return
     change, link = found.ratio.median - 1, "but"
-    if abs(change) <= SIMILAR_SHARE:
+    if max(1 - found.ratio.low, found.ratio.high - 1) <= SIMILAR_SHARE:
         cost = "needs about the same CPU time"
     elif found.finding == intervals.DIFFERENCE:
-        way, link = ("more", "and") if change > 0 else ("less", "but")
-        cost = f"needs {abs(100 * change):.0f} % {way} CPU time than TLS in the process"
+        than, link = ("more", "and") if change > 0 else ("less", "but")
+        cost = f"needs {abs(100 * change):.0f} % {than} CPU time than TLS in the process"
     else:
-        cost = "shows no clear difference in CPU time"
+        cost = f"shows no clear difference in CPU time {words.bounds(found.ratio)}"
     yield f"{words.named(proxy)} {cost}, {link} leaves the hop to the broker unencrypted."
 
 
-def _main_setups(sweep: Sweep) -> list[str]:
+def _main_variants(sweep: Sweep) -> list[str]:
     return [own for own in sweep.columns if sweep.is_encrypted(own) and own != st.MTLS]
 
 
@@ -78,20 +76,27 @@ def _cheapest(sweep: Sweep) -> list[str]:
 def _cost_of_tls(sweep: Sweep, subject: str) -> Iterator[str]:
     cpu = sweep.stated and _added_costs.addition(sweep.stated, st.TLS, st.SERVER_CPU)
     rate = paired(sweep.closed, st.TLS, st.PLAIN, st.THROUGHPUT)
-    if cpu and rate and sweep.closed:
-        held = f" with {own}" if (own := words.concurrency(sweep.closed)) else ""
-        yield (
-            f"{subject} needs {cpu.share} more CPU time than plaintext, "
-            f"and keeps {words.percent(rate.ratio.median)} of the throughput{held}."
-        )
+    if not (cpu and rate and sweep.closed):
+        return
+    needs = f"needs {cpu.share} more CPU time than plaintext"
+    keeps = f"keeps {words.percent(rate.ratio.median)} of the throughput"
+    held = f" with {own}" if (own := words.concurrency(sweep.closed)) else ""
+    yield (
+        f"{subject} {needs if cpu.share else f'has {NO_COST} in CPU time'}, and "
+        f"{keeps if rate.ratio.excludes_one else f'has {NO_COST} in throughput'}{held}."
+    )
 
 
-def _additions(sweep: Sweep, metric: str) -> str:
-    scene = sweep.stated or sweep.closed
-    amounts = []
-    for own in _main_setups(sweep):
-        if more := _added_costs.of(scene, own, metric):
-            is_clear = not more.low <= 0 <= more.high
-            amount = f"{_added_costs.text(more, '')} µs" if is_clear else "no measurable time"
-            amounts.append(f"{amount} with {words.named(own)}")
-    return words.listed(amounts)
+def _additions(sweep: Sweep, metric: str, subject: str) -> Iterator[str]:
+    """State what each main variant adds to plaintext, in one sentence."""
+    amounts, unclear = [], []
+    for own in _main_variants(sweep):
+        if more := _added_costs.of(sweep.stated or sweep.closed, own, metric):
+            if _added_costs.ceiling(more):
+                unclear.append(words.named(own))
+            else:
+                amounts.append(f"{_added_costs.amount(more)} µs with {words.named(own)}")
+    clauses = [f"has {NO_COST} with {' or '.join(unclear)}"] if unclear else []
+    clauses += [f"costs {words.listed(amounts)}"] if amounts else []
+    if clauses:
+        yield f"{subject} {', but '.join(clauses)}."

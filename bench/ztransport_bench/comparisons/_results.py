@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterator, Sequence
 
 from ztransport_bench.analysis import statistics as st
@@ -28,6 +29,7 @@ from ztransport_bench.report import (
     markdown,
     words,
 )
+from ztransport_bench.report._added_costs import NO_COST
 
 QUESTIONS = {
     "handler": (CLUSTER_JSON, "request", _answers.handler),
@@ -39,7 +41,7 @@ QUESTIONS = {
 
 
 def first_screen(summary: Summary) -> list[str]:
-    """Return the README's paragraphs: the main setups, the verdict and the conditions."""
+    """Return the README's paragraphs: the main variants, the verdict and the conditions."""
     sweep, large = main_sweep(summary), sweep_of(summary, CLUSTER_LARGE)
     names = [name for name in sweep.columns if name != st.MTLS]
     at_size = (f"At 64 KiB, {text}" for text in _answers.proxy_instead(large))
@@ -59,11 +61,11 @@ def question(
     """Return the paragraphs for one workload: its answer, and the table."""
     if not sweep.variants:
         return ["The published run did not measure this; `make bench` does."]
-    return [" ".join(answer(sweep)), *setups(sweep, unit, more)]
+    return [" ".join(answer(sweep)), *captioned_table(sweep, unit, more)]
 
 
-def setups(sweep: Sweep, unit: str, more: Scene | None = None) -> list[str]:
-    """Return a workload's table of all setups but the controls, and the caption below it."""
+def captioned_table(sweep: Sweep, unit: str, more: Scene | None = None) -> list[str]:
+    """Return a workload's table of all variants but the controls, and the caption below it."""
     names, remarks = [name for name in sweep.variants if name not in TWINS], [*_load(sweep, unit)]
     bound = (
         name
@@ -144,7 +146,7 @@ def _load(sweep: Sweep, unit: str) -> Iterator[str]:
 
 
 def _table(sweep: Sweep, names: Sequence[str], more: Scene | None) -> str:
-    columns = {"Setup": [words.way(name) for name in names]}
+    columns = {"Variant": [words.way(name) for name in names]}
     if sweep.is_cluster:
         columns["Encrypts"] = [_hops(sweep, name) for name in names]
     texts = range(len(columns))
@@ -153,13 +155,30 @@ def _table(sweep: Sweep, names: Sequence[str], more: Scene | None) -> str:
         ("Median latency, µs", sweep.stated, st.P50),
     ):
         if scene:
-            columns[title] = [_added_costs.cell(scene, name, metric) for name in names]
+            columns[title] = [_added(scene, name, metric) for name in names]
     for closed in filter(None, (sweep.closed, more)):
-        rates = (
-            _workload_tables.change(closed, name) + "/s" * (name == st.PLAIN) for name in names
-        )
-        columns[words.with_concurrency("Throughput", closed)] = list(rates)
+        title = words.with_concurrency("Throughput", closed)
+        columns[title] = [_throughput(closed, name) for name in names]
     return markdown._table(list(columns), list(zip(*columns.values(), strict=True)), texts)
+
+
+def _added(scene: Scene, variant: str, metric: str) -> str:
+    if (more := _added_costs.of(scene, variant, metric)) is None or variant == st.PLAIN:
+        return _added_costs.cell(scene, variant, metric)
+    most = _added_costs.ceiling(more)
+    return f"{NO_COST} (≤ {most})" if most else _added_costs.amount(more, "+")
+
+
+def _throughput(scene: Scene, variant: str) -> str:
+    found = scene.between(variant, st.PLAIN, st.THROUGHPUT)
+    if found is None or not found.ratio.has_verdict:
+        return _workload_tables.change(scene, variant) + "/s" * (variant == st.PLAIN)
+    ratio = found.ratio
+    if not ratio.excludes_one:
+        return f"{NO_COST} (≤ {math.ceil(100 * (1 - ratio.low))} %)"
+    # The longer side of an interval, as ±, must not make a clear change look like none.
+    is_clear = math.ceil(100 * words._reach(ratio)) < abs(round(100 * (ratio.median - 1)))
+    return words.with_reach(ratio) if is_clear else words.bounds(ratio).strip("()")
 
 
 def _hops(sweep: Sweep, variant: str) -> str:

@@ -14,28 +14,31 @@ from ztransport_bench.comparisons.contenders.plan import NATS, PEERS, TRIO, UVLO
 from ztransport_bench.comparisons.contenders.processes import SLEEP, TLS, Cell
 from ztransport_bench.comparisons.zeebe import plan as zeebe
 from ztransport_bench.report.markdown import quantities
-from ztransport_bench.report.words import supported_interval
+from ztransport_bench.report.words import listed, supported_interval
 
 LOADS = {
     works.PING: "one request in flight",
     works.EACH: "one-way messages",
+    works.ITERATED: "one-way messages to `async for`",
     works.BULK_1M: "messages of 1 MiB",
 }
+BROKER_LOADS = {works.LONE: "single messages", works.GATEWAY: "bursts through a gateway"}
 
 
 def request_rates(record: Record) -> str:
     """Our rate of pipelined requests against the fastest other transport, and where rivals win."""
     samples = tables.samples_of(record)
     best, *others = _fastest_first(samples, works.CALLS)
-    trio, uvloop = (
-        _ratio(samples[Cell(one, works.CALLS)], samples[best]) for one in (TRIO, UVLOOP)
+    synchronous, coroutine = (
+        _ratio(samples[Cell(TRIO, work)], samples[best]) for work in (works.CALLS, works.ASYNC)
     )
     lead = (
-        f"With 64 in flight, it completes {trio} times as many requests under Trio as "
-        f"{_name(best.contender)}, the fastest of {1 + len(others)} other Python transports, "
-        f"and {uvloop} times as many on uvloop."
+        f"With 64 in flight and a synchronous handler, it completes {synchronous} times as many "
+        f"requests as {_name(best.contender)}, the fastest of {1 + len(others)} other Python "
+        f"transports. With an `async def` handler that never waits, the figure is {coroutine}."
     )
-    return " ".join([lead, *_where_rivals_win(samples)])
+    rivals = [*_of_transports(samples), *_of_waiting_handlers(samples), *_of_brokers(samples)]
+    return " ".join([lead, *rivals])
 
 
 def _fastest_first(samples: tables.Samples, work: str) -> list[Cell]:
@@ -43,19 +46,42 @@ def _fastest_first(samples: tables.Samples, work: str) -> list[Cell]:
     return sorted(cells, key=lambda cell: -_level(samples[cell]).median)
 
 
-def _where_rivals_win(samples: tables.Samples) -> Iterator[str]:
+def _of_transports(samples: tables.Samples) -> Iterator[str]:
     """Name the loads in which ztransport under Trio is not measurably ahead."""
-    clauses: dict[str, list[str]] = {}
+    loads: dict[str, dict[str, list[str]]] = {}
     for work, load in LOADS.items():
-        best, *_ = _fastest_first(samples, work)
-        found = rounds.ratio(samples[Cell(TRIO, work)], samples[best], rounds.rate)
-        if found and found.low <= 1:
-            speed = "faster" if found.high < 1 else "about as fast"
-            clauses.setdefault(_name(best.contender), []).append(f"{speed} for {load}")
-    yield from (f"{name} is {', and '.join(own)}." for name, own in clauses.items())
-    ours, nats = (samples.get(Cell(name, works.LONE), []) for name in (TRIO, NATS))
-    if (lone := rounds.ratio(ours, nats, rounds.per_server_second)) and lone.high < 1:
-        yield "For one message at a time, nats-server needs less CPU time than our broker."
+        for best in _fastest_first(samples, work)[:1]:
+            found = rounds.ratio(samples[Cell(TRIO, work)], samples[best], rounds.rate)
+            if found and found.low <= 1:
+                speed = "faster" if found.high < 1 else "about as fast"
+                loads.setdefault(_name(best.contender), {}).setdefault(speed, []).append(load)
+    for name, by_speed in loads.items():
+        clauses = (f"{speed} for {listed(own)}" for speed, own in by_speed.items())
+        yield f"{name} is {', and '.join(clauses)}."
+
+
+def _of_waiting_handlers(samples: tables.Samples) -> Iterator[str]:
+    loops = [
+        title
+        for ours, title in tables.LOOPS.items()
+        if any(_is_dearer(samples, work, ours, tables.TASK_RIVALS[ours]) for work in tables.WAITING)
+    ]
+    if loops:
+        yield f"For handlers that wait, a bare task per request can be cheaper on {listed(loops)}."
+
+
+def _of_brokers(samples: tables.Samples) -> Iterator[str]:
+    if lost := [
+        text for work, text in BROKER_LOADS.items() if _is_dearer(samples, work, TRIO, NATS)
+    ]:
+        yield f"nats-server needs less CPU time than our broker for {listed(lost)}."
+
+
+def _is_dearer(samples: tables.Samples, work: str, ours: str, rival: str) -> bool:
+    """Whether our server measurably needs more CPU time than the rival's."""
+    own, other = (samples.get(Cell(name, work), []) for name in (ours, rival))
+    found = rounds.ratio(own, other, rounds.per_server_second)
+    return found is not None and found.high < 1
 
 
 def rates_without_polling(record: Record) -> str:
@@ -79,8 +105,8 @@ def zeebe_rates(record: Record) -> str:
         return _ratio(own, real)
 
     return (
-        f"Under Trio, it completes {compared(works.CALLS)} times as many requests as Zeebe's own "
-        f"Java messaging with 64 in flight, and {compared(works.PING)} times as many with one."
+        f"With a synchronous handler, it completes {compared(works.CALLS)} times as many requests "
+        f"as Zeebe's Java messaging with 64 in flight, and {compared(works.PING)} times with one."
     )
 
 

@@ -2,7 +2,8 @@
 
 A record is a run's folder, or a comparison's JSON file. The text between two marks in README.md
 and docs is replaced, and the charts are redrawn. A test compares that text with the record that the
-first mark names. A record must be of a clean commit, and a table whose check failed says so.
+first mark names. A record must be of a clean commit, and have enough blocks for a verdict. A table
+whose check failed says so.
 A run of several rates, or of gRPC alone, replaces only its own section of the results.
 """
 
@@ -19,15 +20,15 @@ from typing import TYPE_CHECKING, Any
 from ztransport_bench.analysis import record as records
 from ztransport_bench.analysis import statistics
 from ztransport_bench.analysis.record import open_run
-from ztransport_bench.analysis.statistics import Summary
+from ztransport_bench.analysis.statistics import Scene, Summary
 from ztransport_bench.analysis.sweep import grpc_scene, main_sweep, sweep_of
-from ztransport_bench.comparisons import _answers, _results, readme
+from ztransport_bench.comparisons import _answers, _publishable, _results, readme
 from ztransport_bench.comparisons.contenders import _published, tables
 from ztransport_bench.comparisons.membership import table as membership_table
 from ztransport_bench.comparisons.sim import overview as sim_overview
 from ztransport_bench.comparisons.zeebe import table as zeebe_table
 from ztransport_bench.host.errors import BenchError
-from ztransport_bench.report import _comparison_sentences, conditions
+from ztransport_bench.report import _comparison_sentences
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
@@ -82,7 +83,7 @@ def grpc(record: Path, summary: Summary) -> str:
     chart = f"![CPU time of a gRPC call for each place where TLS can end]({GRPC_CHART.name})"
     sweep = replace(sweep_of(summary, scene.workload), stated=None)
     answer = f"{_answers.cheapest(sweep, 'gRPC')} {_comparison_sentences.of_grpc(scene)}"
-    table = _results.setups(sweep, "call")
+    table = _results.captioned_table(sweep, "call")
     origin = " ".join([_results.origin(summary), *_results.proxies(summary)])
     return _paragraphs("grpc", record, [answer, *table, chart, origin])
 
@@ -148,7 +149,7 @@ def sections(record: Path) -> list[tuple[Path, str]]:
 
 
 def _sections_of_comparison(record: Path, found: records.Record) -> list[tuple[Path, str]]:
-    _check_commit(record, found["environment"])
+    _publishable.check_comparison(record, found)
     if "tables" in found:
         return [_stored_table(record, found, name) for name in found["tables"]]
     origin = f"Measured {readme.machine(found)}."
@@ -215,17 +216,8 @@ def _missed(finding: Mapping[str, str]) -> str:
     return f"{finding['what']} was {finding['measured']}, but must be {finding['bound']}"
 
 
-def _check_commit(record: Path, environment: Mapping[str, Any]) -> None:
-    """Refuse a record that nobody can measure again from the Git history."""
-    if not environment.get("commit") or environment.get("commit_is_dirty"):
-        remedy = "commit or remove what `git status` lists, and measure again in the checkout"
-        raise SystemExit(f"{record} is not of a clean commit: {remedy}")
-
-
 def _sections_of_run(record: Path, summary: Summary) -> list[tuple[Path, str]]:
-    if conditions.is_emulated(summary.manifest):
-        raise SystemExit(f"{record} is of an emulated processor: measure on real hardware")
-    _check_commit(record, summary.manifest["environment"])
+    _publishable.check_run(record, summary, _shown(summary))
     if _is_ladder(summary):
         from ztransport_bench.report.charts import MARKS
 
@@ -246,6 +238,16 @@ def _sections_of_run(record: Path, summary: Summary) -> list[tuple[Path, str]]:
         (PAGE, _paragraphs("origin", record, origin)),
         *found,
     ]
+
+
+def _shown(summary: Summary) -> list[Scene]:
+    """List the results behind a run's tables. Of several rates, only the lowest must be valid."""
+    main = main_sweep(summary)
+    if _is_ladder(summary):
+        return [*main.rates[:1]]
+    sweeps = [main, *(sweep_of(summary, workload) for workload, *_ in _results.QUESTIONS.values())]
+    scenes = [scene for sweep in sweeps for scene in (sweep.stated, sweep.closed)]
+    return list(filter(None, [*scenes, _results.deep(summary), grpc_scene(summary)]))
 
 
 def _is_ladder(summary: Summary) -> bool:

@@ -35,7 +35,7 @@ def text() -> str:
     _, missing = proxies.found()
     parts = [
         _table(["profile", "variants", "workloads", "blocks", "minutes"], _profiles()),
-        _table(["variant", "way", "protocols", "measurable here"], _variants(missing)),
+        _table(["variant", "path", "protocols", "measurable here"], _variants(missing)),
         'What reports call the "mesh" is proxy-sidecars. They call proxy-mesh a "pair".',
         _table(["workload", "what", "payload B"], _workloads()),
         *(f"missing: {reason}" for reason in missing.values()),

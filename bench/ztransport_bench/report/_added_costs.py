@@ -11,6 +11,7 @@ from ztransport_bench.analysis.statistics import Scene
 from ztransport_bench.report import words
 
 TITLES = {st.SERVER_CPU: "server CPU time", st.P50: "median latency", st.P90: "90th percentile"}
+NO_COST = "no measurable cost"
 
 
 def level(scene: Scene, variant: str, metric: str) -> Estimate | None:
@@ -37,12 +38,33 @@ def text(more: Estimate | None, sign: str = "+") -> str:
         return words.UNKNOWN
     if more.generations < 2:
         return f"about {float(f'{more.median:.2g}'):{sign},.10g}"
+    value, reach, digits = _rounded(more)
+    return f"{value:{sign},.{digits}f} ±{reach:,.{digits}f}"
+
+
+def _rounded(more: Estimate) -> tuple[float, float, int]:
+    """Return a difference, the longer side of its interval, and the decimals to show."""
     reach = max(more.high - more.median, more.median - more.low, abs(more.median) / 1e3, 1e-3)
     # A reach that begins with 1 or 2 keeps a second digit, unless the figure then has too many.
     decimals = -math.floor(math.log10(max(reach / 3, abs(more.median) / 30, 0.01)))
-    unit, digits = 10.0**-decimals, max(0, decimals)
-    value, reach = round(more.median, decimals) or 0.0, math.ceil(reach / unit) * unit
-    return f"{value:{sign},.{digits}f} ±{reach:,.{digits}f}"
+    unit = 10.0**-decimals
+    return round(more.median, decimals) or 0.0, math.ceil(reach / unit) * unit, max(0, decimals)
+
+
+def ceiling(more: Estimate) -> str | None:
+    """Format the upper bound of a difference whose interval includes zero; None if it does not."""
+    if more.generations < 2 or not more.low <= 0 <= more.high:
+        return None
+    unit = 10.0 ** math.floor(math.log10(max(more.high, 0.1)) - 1)
+    return f"{math.ceil(more.high / unit) * unit:,.10g}"
+
+
+def amount(more: Estimate, sign: str = "") -> str:
+    """Format a measurable difference: like `text`, but as a range if ± would reach zero."""
+    value, reach, _ = _rounded(more)
+    if more.generations < 2 or reach < abs(value):
+        return text(more, sign)
+    return " to ".join(f"{float(f'{end:.2g}'):{sign},.10g}" for end in (more.low, more.high))
 
 
 def cell(scene: Scene, variant: str, metric: str) -> str:
@@ -56,11 +78,14 @@ def cell(scene: Scene, variant: str, metric: str) -> str:
 
 
 class Addition(NamedTuple):
-    """What a variant adds, plaintext's own figure, and the former's share of the latter."""
+    """What a variant adds, plaintext's own figure, and the former's share of the latter.
+
+    If the cost is not measurable, `share` is None, and `amount` is its upper bound.
+    """
 
     amount: str
     base: str
-    share: str
+    share: str | None
 
 
 def addition(scene: Scene, variant: str, metric: str) -> Addition | None:
@@ -68,5 +93,8 @@ def addition(scene: Scene, variant: str, metric: str) -> Addition | None:
     more, base = of(scene, variant, metric), level(scene, st.PLAIN, metric)
     if more is None or base is None:
         return None
+    plain = f"{cell(scene, st.PLAIN, metric)} µs"
+    if most := ceiling(more):
+        return Addition(f"at most {most} µs", plain, None)
     share = words.signed(1 + more.median / base.median).removeprefix("+")
-    return Addition(f"{text(more, '')} µs", f"{cell(scene, st.PLAIN, metric)} µs", share)
+    return Addition(f"{amount(more)} µs", plain, share)

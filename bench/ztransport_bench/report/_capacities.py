@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 
 from ztransport_bench.analysis import _points, _reasons, _staircase
@@ -10,6 +11,7 @@ from ztransport_bench.analysis._ladder import Limit, Step
 from ztransport_bench.analysis.statistics import Costs
 from ztransport_bench.analysis.sweep import Sweep
 from ztransport_bench.report import _sustained_load, words
+from ztransport_bench.report._added_costs import NO_COST
 from ztransport_bench.report.words import UNKNOWN, Grid
 
 STAIRCASE = (
@@ -33,6 +35,12 @@ def shares(search: Search) -> Iterator[str]:
         parts = [f"{name} carries {first}", *map(" ".join, others)]
         whole = f"{words.way(search.baseline)}'s capacity{within(search.sweep)}"
         yield f"Of {whole}, {words.listed(parts)}."
+    if equal := [words.named(name) for name, own in found.items() if _may_be_equal(own)]:
+        yield f"For {words.listed(equal)}, the interval includes 100 %: {NO_COST}."
+
+
+def _may_be_equal(own: Capacity) -> bool:
+    return (own.share_low or math.inf) <= 1 <= (own.share_high or 0)
 
 
 def share(own: Capacity) -> str:

@@ -12,6 +12,7 @@ from ztransport_bench.analysis.statistics import Scene, Summary
 from ztransport_bench.analysis.sweep import CLUSTER_ECHO, MAIN_WORKLOADS, Sweep
 from ztransport_bench.plan.variants import EDGE
 from ztransport_bench.report import _added_costs, _capacities, _sustained_load, words
+from ztransport_bench.report._added_costs import NO_COST, Addition
 
 EXPOSED = "with plaintext behind it"
 TOO_LITTLE = "No recommendation: too little was measured."
@@ -143,16 +144,30 @@ def _additions(sweep: Sweep, scene: Scene, chosen: str, subject: str) -> Iterato
                 less = f"{words.percent(share)} less server CPU time"
                 yield f"{load} {subject} needs {less} than {_named(sweep, name)}."
         return
-    yield (
-        f"{load} {subject} adds {cpu.amount} of server CPU time to a {sweep.noun[:-1]}: "
-        f"{cpu.share} on top of plaintext's {cpu.base}."
-    )
+    yield f"{load} {subject} {_of_cpu(cpu, sweep.noun[:-1])} on top of plaintext's {cpu.base}."
     if latency := _added_costs.addition(scene, chosen, st.P50):
-        yield f"It adds {latency.amount} to a median latency of {latency.base}."
+        yield f"It {_of_latency(latency)} {latency.base}."
     for name in rivals:
         if theirs := _added_costs.addition(scene, name, st.SERVER_CPU):
-            rival = words.capitalised(_named(sweep, name))
-            yield f"{rival} adds {theirs.amount} of CPU time ({theirs.share})."
+            yield f"{words.capitalised(_named(sweep, name))} {_of_rival(theirs)}."
+
+
+def _of_cpu(cpu: Addition, unit: str) -> str:
+    if cpu.share is None:
+        return f"has {NO_COST} in server CPU time: {cpu.amount}"
+    return f"adds {cpu.amount} of server CPU time to a {unit}: {cpu.share}"
+
+
+def _of_latency(latency: Addition) -> str:
+    if latency.share is None:
+        return f"has {NO_COST} in latency: {latency.amount} on a median of"
+    return f"adds {latency.amount} to a median latency of"
+
+
+def _of_rival(cpu: Addition) -> str:
+    if cpu.share is None:
+        return f"has {NO_COST} in CPU time ({cpu.amount})"
+    return f"adds {cpu.amount} of CPU time ({cpu.share})"
 
 
 def _tie(exposed: Sequence[str]) -> str:

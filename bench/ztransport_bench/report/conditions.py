@@ -200,7 +200,7 @@ def _of_length(summary: Summary) -> Iterator[str]:
     if not summary.manifest["complete"]:
         yield f"The run is not finished: {blocks} of {planned} blocks."
     elif blocks < planned:
-        yield f"Time was up after {blocks} of {planned} blocks."
+        yield f"The time limit ended the run after {blocks} of {planned} blocks."
     elif blocks < intervals.BLOCKS_MIN:
         yield f"Intervals and verdicts need --blocks {intervals.BLOCKS_MIN} or more."
 

@@ -67,7 +67,7 @@ def setup_colour(variant: str) -> str:
 
 
 def distinct_colours(variants: Iterable[str]) -> dict[str, str]:
-    """Give each curve of a chart its setup's colour, or a spare one if that is taken."""
+    """Give each curve of a chart its variant's colour, or a spare one if that is taken."""
     colours: dict[str, str] = {}
     for variant in variants:
         choices = (setup_colour(variant), *SPARE_COLOURS)

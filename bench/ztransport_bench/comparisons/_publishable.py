@@ -1,0 +1,48 @@
+"""Refuses the records whose figures the manual must not publish."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from pathlib import Path
+
+from ztransport_bench.analysis import coverage
+from ztransport_bench.analysis.intervals import BLOCKS_MIN
+from ztransport_bench.analysis.record import Record
+from ztransport_bench.analysis.statistics import Scene, Summary
+from ztransport_bench.plan.variants import TWINS
+from ztransport_bench.report import conditions
+
+
+def check_run(record: Path, summary: Summary, shown: Iterable[Scene]) -> None:
+    """Raise SystemExit unless a run is valid, and each row of `shown` can give a verdict."""
+    if conditions.is_emulated(summary.manifest):
+        raise SystemExit(f"{record} is of an emulated processor: measure on real hardware")
+    _check_commit(record, summary.manifest)
+    for scene in shown:
+        for costs in scene.costs:
+            if costs.variant not in TWINS and costs.blocks_counted < BLOCKS_MIN:
+                raise SystemExit(
+                    f"{record} has too few blocks for a verdict: {costs.variant} in "
+                    f"{scene.workload} has {costs.blocks_counted} usable, and needs {BLOCKS_MIN}. "
+                    f"Measure again on an idle machine, with --blocks {2 * BLOCKS_MIN}"
+                )
+    if fault := coverage.fault(summary):
+        raise SystemExit(f"{record} cannot be published: {fault}")
+
+
+def check_comparison(record: Path, found: Record) -> None:
+    """Raise SystemExit unless a comparison is reproducible, and has 95 % intervals."""
+    _check_commit(record, found)
+    if (rounds := found.get("rounds", BLOCKS_MIN)) < BLOCKS_MIN:
+        raise SystemExit(
+            f"{record} has too few rounds for a verdict: it has {rounds}, and needs {BLOCKS_MIN}. "
+            f"Measure again with --rounds {BLOCKS_MIN}"
+        )
+
+
+def _check_commit(record: Path, found: Record) -> None:
+    """Refuse a record that nobody can measure again from the Git history."""
+    environment = found["environment"]
+    if not environment.get("commit") or environment.get("commit_is_dirty"):
+        remedy = "commit or remove what `git status` lists, and measure again in the checkout"
+        raise SystemExit(f"{record} is not of a clean commit: {remedy}")
