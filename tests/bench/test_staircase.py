@@ -90,6 +90,12 @@ def test_the_answer_leads_with_the_shares_and_plans_only_with_a_sustained_rate()
     assert "% of plaintext's capacity" in page.render(run, summary)
 
 
+def test_a_share_whose_interval_includes_plaintexts_capacity_is_no_measurable_cost():
+    run = searched(CAPACITIES | {"tls": 50_000, "mtls": 25_000}, stalls=0.05)
+    text = budget.recommendation(statistics.summarise(run))
+    assert "For TLS in the process, the interval includes 100 %: no measurable cost." in text
+
+
 def test_there_is_no_rate_to_plan_with_if_sustained_load_always_fails():
     summary = sustain(searched(), lambda _: 10)
     assert (decide(summary).recommended, decide(summary).sustained_rate) == (("tls",), None)
