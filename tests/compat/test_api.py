@@ -1,30 +1,31 @@
 """Programs and scripts written for a release keep working.
 
-Each api-COMMIT.json lists that release's names, signatures, extras, commands and flags.
+api.jsonl lists the released names, signatures, extras, commands and flags; see snapshot.py.
 """
 
 import dataclasses
 import inspect
-import json
-import os
 import pkgutil
 import re
 import subprocess
 import sys
 from importlib import metadata
-from pathlib import Path
 
 import pytest
 
-from ztransport_bench._moved import MOVED
+from tests.compat import snapshot
+from tests.support.versions import RELEASED as VERSIONS
+from ztransport_bench._compat.moved import MOVED
 
-RELEASED = [
-    entry
-    for path in sorted(Path(__file__).parent.glob("api-*.json"))
-    for entry in json.loads(path.read_text()).items()
-]
-COMMANDS = {name: facts for name, facts in RELEASED if facts["kind"] == "command"}
+ENTRIES = snapshot.read()
+RELEASED = [(entry["name"], entry) for entry in ENTRIES]
+COMMANDS = sorted({name for name, facts in RELEASED if facts["kind"] == "command"})
 MODULES = {name for name, facts in RELEASED if facts["kind"] == "module"}
+
+
+def test_the_snapshot_has_each_entry_once_with_the_version_of_a_release():
+    assert {entry["since"] for entry in ENTRIES} <= VERSIONS.keys()
+    assert len({repr(sorted({**entry, "since": ""}.items())) for entry in ENTRIES}) == len(ENTRIES)
 
 
 def resolve(name):
@@ -88,7 +89,7 @@ def test_every_name_of_an_earlier_release_still_exists_and_accepts_the_same_argu
             try:
                 check_name(name, facts)
             except (AssertionError, AttributeError, ImportError, KeyError, TypeError) as error:
-                broken.append(f"{name}: {error!r}")
+                broken.append(f"{name} of {facts['since']}: {error!r}")
     assert MODULES
     assert not broken, "\n".join(broken)
 
@@ -112,18 +113,13 @@ def test_the_pip_extras_of_earlier_releases_still_exist(name):
 @pytest.mark.slow
 @pytest.mark.parametrize("command", COMMANDS)
 def test_released_commands_keep_their_flags(command):
-    words = command.split()[2:]
-    separators = ["--", "--"] if words == ["bench", "contenders"] else []
-    program = [Path(sys.executable).with_name("ztransport"), *words, *separators]
-    variables = {**os.environ, "TYPER_USE_RICH": "0", "COLUMNS": "200"}
-    text = subprocess.check_output([*program, "--help"], env=variables, text=True)
-    if "--help-all" in text:
-        text = subprocess.check_output([*program, "--help-all"], env=variables, text=True)
+    text = snapshot.help_of(command)
     offered = set(re.findall(r"[\w-]+", text))
     for name, facts in RELEASED:
         if name.startswith(f"{command} -"):
             assert {name.split()[-1], *facts.get("choices", ())} <= offered
-    assert text.count("[required]") <= len(COMMANDS[command]["needs"])
+        elif name == command:
+            assert text.count("[required]") <= len(facts["needs"])
 
 
 @pytest.mark.slow
@@ -138,3 +134,23 @@ def test_moved_benchmark_modules_import_under_their_released_names():
 def test_moved_benchmark_programs_run_under_their_released_names(name):
     command = [sys.executable, "-m", f"ztransport_bench.{name}", "--help"]
     assert subprocess.check_output(command, text=True).startswith("usage: ")
+
+
+def test_a_release_adds_its_documented_names_and_parameters_but_nothing_twice():
+    topics = "ztransport.topics.Topics"
+    documented = {topics: "class", "ztransport.topics._hidden": "function"}
+    before = [entry for entry in ENTRIES if entry["since"].startswith("0.1.")]
+    entries = list(snapshot.name_entries(documented, before))
+    (added,) = snapshot.additions(entries, before)
+    assert added["name"] == topics
+    assert ["subscribers", "KEYWORD_ONLY", "..."] in added["parameters"]
+    assert not list(snapshot.additions(entries, [*before, added]))
+
+
+@pytest.mark.slow
+def test_a_release_adds_the_new_flags_of_a_command():
+    before = [entry for entry in ENTRIES if not entry["name"].endswith("broker --subscriber")]
+    entries = list(snapshot.command_entries("$ ztransport broker"))
+    added = {entry["name"]: entry["kind"] for entry in snapshot.additions(entries, before)}
+    assert added["$ ztransport broker --subscriber"] == "option"
+    assert "$ ztransport broker --listen" not in added

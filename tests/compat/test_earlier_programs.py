@@ -34,6 +34,19 @@ EFFECTIVE = {
 }
 """Limits of earlier releases that still take effect, each with an out-of-range value."""
 
+REEXPORTED = {
+    "ztransport.edge.authentication": "FORWARDED_MAX REMEMBERED_MAX Remembered Value",
+    "ztransport.edge.jobs": "FAIL STREAM",
+    "ztransport.edge.role": "STREAMS_MAX",
+    "ztransport.edge.signed_log": "ED25519 KEY_BYTES NOTE_BYTES_MAX PRIVATE SIGNATURE_BYTES STATE",
+    "ztransport.users": "OTHERS_MAY_WRITE",
+    "ztransport.zeebe_settings": "SETTINGS_BYTES_MAX",
+    "ztransport_bench.analysis.bootstrap": "NOT_RESOLVED RESOLVED TOO_FEW",
+    "ztransport_bench.host.processes": "HandlerError InvalidMeasurement Progress",
+    "ztransport_bench.report.budget": "FAILED MEETS OVERLOADED UNSURE",
+}
+"""Internal names that are defined elsewhere now. Their released modules still import them."""
+
 
 def python(*arguments):
     return subprocess.run([sys.executable, *arguments], capture_output=True, text=True, timeout=60)
@@ -45,11 +58,24 @@ def test_a_moved_module_is_the_same_under_its_old_path(old, new):
     assert callable(zt.broker_info)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("module", REEXPORTED)
+def test_a_name_that_has_moved_is_still_in_its_released_module(module):
+    assert set(REEXPORTED[module].split()) <= vars(importlib.import_module(module)).keys()
+
+
 @pytest.mark.parametrize("name", ["", ".report", ".figures", ".record", ".proxies.nginx"])
 def test_the_benchmark_package_is_still_importable_as_ztransport_dot_bench(name):
     old = importlib.import_module(f"ztransport.bench{name}")
     assert old is importlib.import_module(f"ztransport_bench{name}")
     assert zt.bench is ztransport_bench
+
+
+@pytest.mark.slow
+def test_a_deprecated_report_function_loads_from_a_pickle_in_a_new_process():
+    pickles = [b"cztransport_bench._compat.report\nratio\n.", b"cztransport_bench.report\nratio\n."]
+    done = python("-c", f"import pickle; print(len(set(map(pickle.loads, {pickles}))))")
+    assert done.stdout == "1\n", done.stderr
 
 
 def test_an_unknown_module_of_the_benchmark_is_not_found():
