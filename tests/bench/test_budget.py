@@ -255,6 +255,12 @@ def test_shed_and_slow_requests_use_up_the_budget_together():
         assert decide(summary).recommended == recommended
 
 
+def test_without_a_budget_a_few_shed_requests_leave_the_p99_as_measured():
+    check = measured("tls", 5, 1_000, [1] * 994 + [900] * 6, seconds=20) | {"unbroken": True}
+    summary = summary_of(ONE_RATE, check | {"rejected": 120, "shed": 120}, budget_s=None)
+    assert summary.scenes[0].of("tls").unbroken.p99_us == pytest.approx(1_000, rel=0.01)
+
+
 def test_the_shares_of_listed_rates_are_bounded_by_the_steps_between_them():
     found = decide(summary_of(LADDER))
     nginx = found.capacity[NGINX]
@@ -262,10 +268,17 @@ def test_the_shares_of_listed_rates_are_bounded_by_the_steps_between_them():
     assert (found.recommended, found.ruled_out[NGINX].cause) == (("tls",), "less capacity")
 
 
-def test_the_cpu_time_of_a_users_workload_includes_its_rare_costly_messages():
-    def costly(one):
-        is_hit = (one["variant"], one["block"]) == ("tls", 3)
-        return one | {"cpu_us": one["cpu_us"] | {"broker": 624}} if is_hit else one
+def costly(one):
+    is_hit = (one["variant"], one["block"]) == ("tls", 3)
+    return one | {"cpu_us": one["cpu_us"] | {"broker": 624}} if is_hit else one
 
+
+@pytest.mark.parametrize("custom", [{"handler": None}, {"handler": None, "bodies_sha256": None}])
+def test_the_cpu_time_of_an_echo_stays_a_geometric_mean_in_records_of_every_release(custom):
+    tls = summary_of(ONE_RATE, change=costly, custom=custom).scenes[0].of("tls")
+    assert tls.server_cpu_us.median == pytest.approx((24**5 * 624) ** (1 / 6))
+
+
+def test_the_cpu_time_of_a_users_workload_includes_its_rare_costly_messages():
     tls = summary_of(ONE_RATE, change=costly).scenes[0].of("tls")
     assert (tls.server_cpu_us.median, tls.added_server_cpu_us.median) == pytest.approx((124, 104))

@@ -25,8 +25,8 @@ class Tail:
     were completed, and `lost` ones failed, were shed or got no reply. The percentiles are those of
     the completed requests, however few; `p99_interval` needs 1,000.
 
-    Of the completed requests, the handler answered `shed` with `Overloaded`. Up to `LATE_SHARE`,
-    they count as the slowest in the p99. Beyond that, no budget is met.
+    Of the completed requests, the handler answered `shed` with `Overloaded`. If the run has a
+    budget, up to `LATE_SHARE` of them count as the slowest in the p99. Beyond that, none is met.
     """
 
     seconds: float
@@ -59,7 +59,8 @@ def of(windows: Sequence[Record], manifest: Record) -> Tail | None:
     parts = histograms.by_generation(windows, generations)
     whole, blocks = histograms.merged(parts), len({window["block"] for window in windows})
     count, refused = sum(window["count"] for window in windows), sum(map(shed, windows))
-    share = 0.99 + (refused / count if 0 < refused <= LATE_SHARE * count else 0)
+    are_late = manifest.get("p99_budget_s") and 0 < refused <= LATE_SHARE * count
+    share = 0.99 + (refused / count if are_late else 0)
     shares = [0.5, min(1, share), 1]
     p50, p99, slowest = (ns / 1e3 for ns in whole.curve(shares)) if whole else [None] * 3
     resampled = intervals.percentiles(parts, [0.99], blocks, manifest["seed"]).get(0.99)

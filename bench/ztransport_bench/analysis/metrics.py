@@ -89,8 +89,8 @@ def _counts(windows: Sequence[Record], metric: str, manifest: Record) -> dict[Ro
     A user's handler or bodies may make rare messages costly, which a geometric mean of short
     windows hides. An echo of one payload has none, and there that mean gives a stall less weight.
     """
-    custom = manifest["scenario"].get("custom") or {}
-    is_echo = custom.get("bodies_sha256", "") is None and not custom.get("handler")
+    custom = manifest["scenario"].get("custom")
+    is_echo = custom and not (custom.get("handler") or custom.get("bodies_sha256"))
     if metric not in SUMMED or not windows or windows[0]["workload"] != CUSTOM or is_echo:
         return None
     found: dict[Round, list[int]] = {}
