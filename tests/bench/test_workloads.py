@@ -9,7 +9,7 @@ from itertools import groupby
 import pytest
 
 from ztransport_bench.host.processes import BenchError
-from ztransport_bench.plan import options, variants, workloads
+from ztransport_bench.plan import listing, options, variants, workloads
 from ztransport_bench.plan.settings import Settings, profile_of
 from ztransport_bench.proxies import KINDS, Tool
 from ztransport_bench.run import blocks, calibration
@@ -117,6 +117,11 @@ def test_only_variants_that_are_compared_with_each_other_share_a_seed_for_arriva
 
 def test_the_default_run_ends_within_four_and_a_half_minutes():
     assert QUICK.seconds_max <= 255
+
+
+def test_the_list_gives_a_profiles_minutes_with_calibration_and_connecting():
+    rows = {name: minutes for name, *_, minutes in listing._profiles()}
+    assert (rows["brief"], rows["quick"]) == ("2", "4")
 
 
 def test_the_brief_run_ends_within_150_seconds_with_six_blocks_of_every_workload():

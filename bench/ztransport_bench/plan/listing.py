@@ -66,7 +66,7 @@ def _profiles() -> list[list[str]]:
             str(len(one.variants)),
             str(len(one.workloads)),
             str(one.blocks),
-            f"{one.seconds_expected / 60:.0f}",
+            f"{one.seconds_max / 60:.0f}",
         ]
         for one in workloads.load_profiles().values()
     ]
