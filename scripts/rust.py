@@ -3,6 +3,9 @@
 Usage: rust.py FOLDER
 """
 
+# A free-threaded Python's environment has no py-rattler.
+# mypy: disable-error-code="import-not-found"
+
 from __future__ import annotations
 
 import asyncio
@@ -71,6 +74,9 @@ def main(folder: Path) -> None:
     system = f"{platform.machine()}-{platform.libc_ver()[0] or 'musl'}"
     if system not in pins:
         sys.exit(f"No Rust toolchain is pinned for {system}.")
+    if "t" in sys.abiflags:
+        # pip would compile py-rattler, which takes the very Rust that is missing.
+        sys.exit("Rust cannot be downloaded with a free-threaded Python: py-rattler has no wheel.")
     packages = [Package(**entry) for entry in pins[system]]
     print(
         f"This machine has no usable Rust, so make downloads Rust {pins['version']}:\n"

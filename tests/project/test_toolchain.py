@@ -17,6 +17,7 @@ import pytest
 
 from scripts import build_backend, rust
 from tests.support import tree
+from tests.support.threads import IS_FREE_THREADED
 
 pytestmark = pytest.mark.slow
 
@@ -24,6 +25,8 @@ pytestmark = pytest.mark.slow
 @pytest.fixture
 def channel(tmp_path, monkeypatch):
     """Serve `tmp_path` as a conda channel. The tests' environment already has the client."""
+    if IS_FREE_THREADED:
+        pytest.skip("py-rattler has no wheel for a free-threaded Python")
     monkeypatch.setattr(rust, "install_client", lambda venv: venv.mkdir(parents=True))
     monkeypatch.setenv("NO_PROXY", "127.0.0.1")
     handler = functools.partial(http.server.SimpleHTTPRequestHandler, directory=tmp_path)
@@ -72,6 +75,16 @@ def test_a_processor_without_a_pin_is_named(tmp_path, monkeypatch):
         rust.main(tmp_path / "rust")
 
 
+def test_a_free_threaded_python_does_not_try_to_compile_the_client(tmp_path, monkeypatch):
+    monkeypatch.setattr(platform, "machine", lambda: "x86_64")
+    monkeypatch.setattr(platform, "libc_ver", lambda: ("glibc", "2.36"))
+    monkeypatch.setattr(sys, "abiflags", "t")
+    monkeypatch.setenv("PIP_NO_INDEX", "1")
+    with pytest.raises(SystemExit, match="free-threaded"):
+        rust.main(tmp_path / "rust")
+    assert not list(tmp_path.iterdir())
+
+
 def test_the_pinned_rust_is_the_one_of_ci_and_the_container():
     pins = tomllib.loads(tree.text_of("requirements/rust.toml"))
     assert all(f"-{pins['version']}-" in entry["path"] for entry in pins["x86_64-glibc"])
@@ -100,7 +113,8 @@ def test_a_usable_rust_is_kept(tmp_path):
 def test_a_failed_download_was_announced_and_ends_with_the_advice_on_rustup(tmp_path):
     done = check_offline(tmp_path, "cargo", "cargo 1.87.0")
     assert done.returncode == 2
-    assert "MB from conda-forge" in done.stdout or "No Rust toolchain is pinned" in done.stderr
+    cause = "free-threaded" if IS_FREE_THREADED else "MB from conda-forge"
+    assert cause in done.stdout + done.stderr or "No Rust toolchain is pinned" in done.stderr
     assert "rustup" in done.stderr.splitlines()[-2]
     assert not list(tmp_path.glob(".venv/*"))
 
