@@ -12,7 +12,7 @@ FORBIDDEN = {
     r"pypi\.or" + r"g|pythonhosted\.or" + r"g|(index|static)\.crates\.i" + "o": "a registry host",
     r"-----BEGIN [A-Z ]*PRIVATE KEY-----\s*\n[A-Za-z0-9+/=]{40}": "a private key",
 }
-TEXT = (".rs", ".py", ".pyi", ".md", ".toml", ".sh", ".yml", ".yaml", ".in", ".txt", ".json")
+TEXT = (".rs", ".py", ".pyi", ".md", ".mk", ".toml", ".sh", ".yml", ".yaml", ".in", ".txt", ".json")
 
 
 @pytest.mark.slow

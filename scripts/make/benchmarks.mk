@@ -1,0 +1,30 @@
+# The profile that `make bench` runs, the profile-guided build, and comparisons with other systems.
+
+# Any other option may choose a profile, or a workload or variant that the profile `brief` lacks.
+BRIEF_OPTIONS := --blocks --cipher --csv --directory --hosts --label --p99 --place --port --remote-python \
+    --rtt --scheduler --seconds --seed --tls-ca-file --tls-cert --tls-key --verbose --without
+BENCH_PROFILE = $(if $(filter-out $(BRIEF_OPTIONS),$(filter --%,$(subst =, ,$(BENCH_ARGS)))),,--profile brief)
+
+COMPARISONS := contenders grpc_calls grpc_servicers grpc_sync_servicers membership sim zeebe
+
+.PHONY: pgo compare $(COMPARISONS:%=compare-%) simulators
+
+# It lasts until the next change of the Rust sources.
+pgo: $(BUILD_STAMP) $(RUNTIME_STAMP) ## make the library's build profile-guided, which is faster (12 minutes)
+	$(BIN)/python -m scripts.pgo
+	@scripts/fix_launchers.sh $(VENV)
+
+compare: ## compare ztransport with other systems: NAME=contenders ARGS=--help
+	@$(MAKE) --no-print-directory --jobs=1 $(addprefix compare-,$(call chosen,$(COMPARISONS)))
+
+$(COMPARISONS:%=compare-%): compare-%: build
+	$(if $(filter $(MAY_FAIL),$*),-)$(BIN)/python -m ztransport_bench.comparisons.$* $(ARGS) $(args.$*)
+
+compare-contenders: $(CONTENDERS)/bin/nats-server
+compare-sim: simulators
+compare-zeebe: interop
+
+# The gossip simulation must give the same trace in both profiles.
+simulators:
+	cargo build --locked --quiet -p ztransport-sim
+	cargo build --release --locked --quiet -p ztransport-sim

@@ -1,0 +1,111 @@
+# How the test targets run and what they select, the rarer tests, and the programs that tests need.
+
+FUZZ_SECONDS ?= 60
+EXPLORE_ARGS ?=
+# Tests wait for sockets and child processes much of the time, so a core serves two workers.
+PYTEST_WORKERS ?= $(shell cores=$$(nproc); echo $$((cores < 4 ? 2 * cores : 8)))
+CARGO_FUZZ_VERSION := 0.13.2
+
+TOOLS := target/tools
+INTEROP := target/interop
+GRPC_CLIENTS := target/grpc-clients
+
+# Importing grpcio would turn the GIL on. Without bytecode, each process would compile the sources.
+PYTEST = PYTHONDONTWRITEBYTECODE= $(if $(FREE_THREADED),PYTHON_GIL=0) $(BIN)/python -m pytest \
+    --numprocesses=$(PYTEST_WORKERS)
+OWN_TESTS := --dist=worksteal --ignore=tests/bench --ignore=tests/interop --ignore=tests/stress
+# The binding has no Rust tests. The other two crates have the simulators and loom, which changes
+# a feature of h2's dependencies, so that Cargo would compile much of the extension again.
+QUICK_CRATES := --workspace $(addprefix --exclude=ztransport-,py handoff sim)
+# Model checkers and simulators are much faster with the code that they explore optimised.
+# The load generator is listed for its features, which the crates were compiled with.
+SLOW_NAMES := gossip handoff proto sim tls
+SLOW_CRATES := $(addprefix --package=ztransport-,$(SLOW_NAMES) load) \
+    $(foreach crate,engine gossip handoff proto sim,--config=profile.dev.package.ztransport-$(crate).opt-level=1) \
+    --config=profile.dev.package.loom.opt-level=1
+OTHER_CRATES := --workspace $(addprefix --exclude=ztransport-,py $(SLOW_NAMES))
+# A Rust test has no watchdog of its own.
+CARGO_TEST := timeout --foreground --verbose 30m cargo test --locked
+
+FUZZ_TARGETS = $(patsubst rust/fuzz/fuzz_targets/%.rs,%,$(wildcard rust/fuzz/fuzz_targets/*.rs))
+STRESS_TESTS := $(sort $(patsubst tests/stress/%/,%,$(dir $(wildcard tests/stress/*/test_*.py))))
+STRESS_NAMES := $(STRESS_TESTS) explorer storm fuzz
+
+.PHONY: repeat test-tools test-oldest test-trios explore stress stress-all $(STRESS_NAMES:%=stress-%)
+.PHONY: edge-interop proxies edge-tools interop licences grpc-clients scanner
+
+repeat: develop ## run tests 50 times beside busy processes: ARGS="FILE -k NAME"
+	scripts/under_load.sh env $(PYTEST) --count=50 $(or $(ARGS),$(error name the tests: ARGS="FILE -k NAME"))
+
+# A toolchain that is not installed skips its tests; one that is installed and fails is an error.
+test-tools: develop interop scanner grpc-clients # the tests of the benchmark, and with other programs
+	@$(BIN)/python scripts/proxies.py
+	$(PYTEST) --dist=loadfile -m tools $(PYTEST_ARGS)
+
+test-oldest: develop grpc-clients # test with every dependency at its lower bound; needs Python 3.11
+	scripts/test_oldest.sh $(VENV) target/oldest --numprocesses=$(PYTEST_WORKERS) $(PYTEST_ARGS)
+
+test-trios: develop # test each release of Trio whose tasks the extension writes to
+	scripts/test_trios.sh $(BIN)/python target/trios $(PYTEST_ARGS)
+
+explore: develop # disturb a seeded sample of scenarios; EXPLORE_ARGS="--minutes 20" or --help
+	$(BIN)/python -m tests.explorer $(EXPLORE_ARGS)
+
+# The tests run one after another, also under `make -j`, because they measure times.
+stress: ## run all long tests, or one: NAME=abuse ARGS=--help
+	@$(MAKE) --no-print-directory --jobs=1 --keep-going \
+	    $(addprefix stress-,$(if $(NAME)$(ARGS),$(call chosen,$(STRESS_NAMES)),$(STRESS_NAMES)))
+
+$(STRESS_TESTS:%=stress-%) stress-all: stress-%: build
+	$(BIN)/python -m tests.stress $* $(ARGS) $(args.$*) $(STRESS_ARGS)
+
+stress-edge_sessions: edge-tools
+stress-edge_upstream: edge-tools $(if $(ARGS)$(EDGE_ARGS),,edge-interop)
+stress-group_load: $(CONTENDERS)/bin/nats-server
+stress-known_answers: proxies
+stress-zeebe_members: interop
+args.group_load = --contenders $(CONTENDERS)
+
+# With all tools built, these files run the cases that `make test-all` skips.
+edge-interop: build edge-tools
+	$(BIN)/python -m pytest tests/interop/test_grpc_client.py tests/interop/test_edge_upstreams.py
+
+stress-explorer: build
+	$(BIN)/python -m tests.explorer $(or $(ARGS),$(EXPLORE_ARGS),--minutes 20)
+
+stress-storm:
+	cargo build --release --locked --quiet -p ztransport-sim
+	@mkdir -p results
+	target/release/ztransport-storm --record=results/storm.json $(or $(ARGS),$(STORM_ARGS),--minutes=1)
+
+$(TOOLS)/bin/cargo-fuzz:
+	cargo install --quiet --locked --root $(TOOLS) --version $(CARGO_FUZZ_VERSION) cargo-fuzz
+
+# New inputs are saved in target/fuzz; the stored corpus only seeds the fuzzer.
+stress-fuzz: prerequisites $(TOOLS)/bin/cargo-fuzz
+	@test -n "$(FUZZ_TARGETS)" || { echo "no fuzz target in rust/fuzz/fuzz_targets" >&2; exit 2; }
+	@for target in $(FUZZ_TARGETS); do \
+	    echo "fuzzing $$target for $(FUZZ_SECONDS) s"; \
+	    mkdir -p target/fuzz/$$target; \
+	    RUSTC_BOOTSTRAP=1 PATH=$(call absolute,$(TOOLS)/bin):"$$PATH" cargo fuzz run --fuzz-dir rust/fuzz -s none $$target \
+	        target/fuzz/$$target rust/fuzz/corpus/$$target \
+	        -- -max_total_time=$(FUZZ_SECONDS) -max_len=65536 -print_final_stats=1; \
+	done
+
+proxies: develop
+	@$(BIN)/python scripts/proxies.py
+
+edge-tools: proxies
+	@$(BIN)/python scripts/grpc_clients.py $(GRPC_CLIENTS) --all
+
+interop:
+	@scripts/interop.sh $(INTEROP)
+
+licences: interop # list the Java code that the tests run as Zeebe, with its licences
+	@cat $(INTEROP)/licences.md
+
+grpc-clients: $(VENV_STAMP)
+	@$(BIN)/python scripts/grpc_clients.py $(GRPC_CLIENTS)
+
+# sslyze cannot be installed for a free-threaded Python. Its tests are then skipped.
+scanner: $(if $(findstring t,$(call abi_flags,$(BASE_PYTHON))),,$(SCANNER)/.installed)
