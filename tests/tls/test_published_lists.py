@@ -291,6 +291,16 @@ def test_a_list_file_may_also_hold_comments_certificates_and_keys(root, load):
     assert (material.warnings, leaf.refusal(material)) == ([], "")
 
 
+def test_a_list_file_may_end_with_the_terminator_of_a_c_string(root, load):
+    good, bad = Issued("leaf", root), Issued("leaf", root)
+    material = load(root.crl([bad.serial]), b"\0")
+    assert good.refusal(material) == ""
+    assert "revoked" in bad.refusal(material)
+    for rest in (bytes(512), b"\0" + root.crl() + b"\0"):
+        with pytest.raises(zt.ConfigurationError, match="binary data"):
+            load(root.crl(), rest)
+
+
 async def test_a_new_list_applies_although_the_rest_of_its_file_is_refused(root, tmp_path):
     leaf = Issued("leaf", root)
     (file := tmp_path / "all.crl").write_bytes(root.crl(age=2))

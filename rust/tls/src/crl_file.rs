@@ -42,7 +42,8 @@ pub(crate) fn split(bytes: &[u8]) -> Vec<Result<Vec<u8>, &'static str>> {
         return vec![whole_der(bytes)];
     }
     let (mut crls, mut defect) = (Vec::new(), None);
-    for part in pem::parts(bytes) {
+    // A program in C may write its string's terminator too. More zeros may have overwritten a list.
+    for part in pem::parts(bytes.strip_suffix(b"\0").unwrap_or(bytes)) {
         let found = match part {
             Ok(Part::Section(section)) if section.label == LABEL => {
                 crls.push(Ok(section.der.to_vec()));
