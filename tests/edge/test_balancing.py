@@ -119,6 +119,25 @@ async def test_an_idle_gateway_gets_only_its_share_of_job_streams_and_of_calls_t
                 call.cancel()
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("status", [b"3", b"5", b"6", b"9"])
+async def test_commands_that_zeebe_rejects_send_no_calls_to_a_busier_gateway(status):
+    def serve(request):
+        return b"" if b"result" in request.body else request.echo({b"grpc-status": status})
+
+    with scripted(serve) as (one, first), scripted(serve) as (other, second):
+        async with edge(one, other) as (_, client):
+            method = client.channel.unary_unary(f"/{zeebe.SERVICE}/CreateProcessInstance")
+            slow = zeebe.CreateProcessInstanceRequest(bpmnProcessId="result")
+            waiting = method.future(slow.SerializeToString())
+            await until(lambda: first or second)
+            for _ in range(4):
+                unknown = zeebe.CreateProcessInstanceRequest(bpmnProcessId="unknown")
+                await in_thread(client.refused, "CreateProcessInstance", unknown)
+            assert sorted(map(len, (first, second))) == [1, 4]
+            waiting.cancel()
+
+
 def test_only_the_latest_failures_are_remembered():
     load, upstream = _load.StreamLoad(), Endpoint("a")
     calls = [Call(f"a.B/C{number}", b"", {}, None) for number in range(_load.FAILURES_MAX + 1)]

@@ -43,6 +43,11 @@ REPEATABLE: Final = frozenset((zeebe.ACTIVATE, zeebe.STREAM, zeebe.TOPOLOGY))
 activated but not delivered time out and are offered again.
 """
 
+_BROKER_REJECTIONS: Final = frozenset(
+    (Status.INVALID_ARGUMENT, Status.NOT_FOUND, Status.ALREADY_EXISTS, Status.FAILED_PRECONDITION)
+)
+"""The statuses with which Zeebe rejects a command. Any other gateway would reply the same."""
+
 WAIT_SECONDS: Final = 5.0
 """How long a call waits for a connection that is being opened, or for a free stream."""
 
@@ -211,7 +216,11 @@ class UpstreamRoute(Route[Attempts]):
 
     def status(self, call: Call, error: Error) -> Error:
         """Return an upstream's status unchanged, and choose one for any other error."""
-        self._upstreams.load.failed(call)
+        is_rejection = isinstance(error, Rejected) and error.code in _BROKER_REJECTIONS
+        if is_rejection and call.method in ZEEBE_METHODS:
+            self._upstreams.load.succeeded(call)
+        else:
+            self._upstreams.load.failed(call)
         if isinstance(error, Rejected) and error.retry != "unknown":
             return error
         is_late = call.deadline is not None and trio.current_time() >= call.deadline
