@@ -521,7 +521,7 @@ async def open_gateway(
     ):
         gateway = Gateway(node, known, relays_max)
         if node._limits.request_window_count > window:
-            node.handle_prefix("", Overflow(known.forward, known.of, window, known._tasks).forward)
+            node.handle_prefix("", Overflow(known.of, window, waiting_max, known._tasks).forward)
         try:
             yield gateway
         finally:

@@ -1,6 +1,7 @@
 """A gateway keeps serving a client's other partitions while one of its brokers is frozen."""
 
 from contextlib import asynccontextmanager
+from unittest import mock
 
 import pytest
 import trio
@@ -8,7 +9,7 @@ import trio
 import ztransport as zt
 from tests.support import roles
 from tests.support.links import linked
-from tests.support.waiting import until
+from tests.support.waiting import block_until, until
 from ztransport._broker import overflow, servers
 from ztransport.pubsub import publish
 from ztransport.topics import Topics
@@ -36,6 +37,10 @@ def running(gateway):
     return sum(peer.statistics().requests_running for peer in gateway.node.peers)
 
 
+def received(gateway):
+    return gateway.node.statistics().received.requests.messages
+
+
 @asynccontextmanager
 async def burst(peer, count, size=0):
     """Publish to the second broker during the block, whose exit awaits the results."""
@@ -58,7 +63,7 @@ async def test_other_partitions_take_messages_however_many_wait_for_a_frozen_bro
     async with deployed() as (odd, link, gateway, peer):
         link.stall()
         async with burst(peer, count) as results:
-            await until(lambda: gateway.node.statistics().received.requests.messages == count)
+            await until(lambda: received(gateway) == count)
             await until(lambda: running(gateway) <= WINDOW + WAITING_MAX // 2)
             assert await publish(peer, "jobs", b"", partition=0) == 0
             if count > WINDOW:
@@ -89,9 +94,39 @@ async def test_a_long_burst_waits_for_a_healthy_broker_and_keeps_its_order(monke
     async with deployed() as (_, link, gateway, peer):
         link.stall()
         async with burst(peer, 3 * WINDOW) as results:
-            await until(lambda: running(gateway) > 2 * WINDOW)
+            await until(lambda: running(gateway) == gateway.node._limits.request_window_count)
             link.restore()
     assert [int.from_bytes(one, "little") for one in results] == list(range(3 * WINDOW))
+
+
+@pytest.mark.slow
+async def test_a_new_request_forwards_the_waiting_ones_without_a_poll(monkeypatch):
+    monkeypatch.setattr(overflow, "_POLL_SECONDS", 3_600)
+    async with deployed() as (_, link, gateway, peer):
+        link.stall()
+        async with burst(peer, count := WINDOW + WAITING_MAX) as results:
+            await until(lambda: running(gateway) == count)
+            link.restore()
+            await until(lambda: running(gateway) == WAITING_MAX // 2)
+            assert await publish(peer, "jobs", b"", partition=1) == count
+    assert [int.from_bytes(one, "little") for one in results] == list(range(count))
+
+
+@pytest.mark.slow
+async def test_the_wide_windows_of_a_few_clients_get_no_other_client_refused(monkeypatch):
+    monkeypatch.setattr(overflow, "_SILENCE_SECONDS", 3_600)
+    async with (
+        deployed(waiting_max=3 * WINDOW) as (_, link, gateway, peer),
+        roles.client(gateway.node.address, "other") as other,
+    ):
+        link.stall()
+        async with burst(peer, 3 * WINDOW) as first:
+            wide, broker = gateway.node._limits.request_window_count, gateway.brokers.peers[1]
+            await until(lambda: broker._running_requests >= wide - overflow._SPARE_COUNT)
+            async with burst(other, WINDOW) as second:
+                await until(lambda: received(gateway) == wide + WINDOW)
+                link.restore()
+    assert not any(isinstance(one, zt.Error) for one in first + second)
 
 
 @pytest.mark.slow
@@ -117,12 +152,26 @@ async def test_requests_that_a_lost_broker_never_got_are_retry_safe(monkeypatch)
     async with deployed() as (_, link, gateway, peer):
         link.stall()
         async with burst(peer, count := 2 * WINDOW) as results:
-            await until(lambda: gateway.node.statistics().received.requests.messages == count)
+            await until(lambda: received(gateway) == count)
             link.cut()
             await until(lambda: running(gateway) <= WAITING_MAX)
             link.restore()
     assert not any(one.retry_safe for one in results[:WINDOW])
     assert all(one.retry_safe for one in results[WINDOW + WAITING_MAX :])
+
+
+async def test_a_broker_is_not_frozen_while_its_bytes_are_unread():
+    async def time_out(*_, **__):
+        """End the ping as a busy event loop would, before it has read the broker's bytes."""
+        broker.node.peers[0].send_nowait("news", b"")
+        broker.node.engine.settle()
+        block_until(lambda: peer._has_unread_input)
+        raise zt.DeadlineExceeded("no reply")
+
+    async with roles.served() as (broker, peer):
+        await peer.request("epoch", b"")
+        with mock.patch.object(zt.Peer, "request", time_out):
+            assert not await overflow._is_frozen(peer)
 
 
 async def test_a_client_within_the_ordinary_window_is_shed_at_once():
@@ -139,9 +188,9 @@ async def test_a_client_within_the_ordinary_window_is_shed_at_once():
     ("brokers", "window", "waiting_max", "expected"),
     [
         (1, 1_024, 8_192, 1_024),
-        (2, 1_024, 8_192, 6_144),
+        (2, 1_024, 8_192, 5_248),
         (2, 1_023, 8_192, 1_023),
-        (3, 2_048, 100, 4_146),
+        (3, 2_048, 100, 2_226),
         (2, 1_024, 1 << 20, 65_536),
     ],
 )

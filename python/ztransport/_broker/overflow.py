@@ -5,6 +5,10 @@ with several brokers advertises a window that is larger than what one broker can
 in its queue. That alone would turn a long burst for a healthy broker into `Overloaded` errors,
 where it should wait. The requests that only the larger window has admitted therefore wait here,
 in order, and are refused only while their broker is frozen.
+
+A request that waits here needs a task, and costs several times as much as one in the engine's
+queue. So the window exceeds that queue only a little, and each new request first forwards the
+waiting ones that fit by now. Most of a burst then goes straight to the engine.
 """
 
 from __future__ import annotations
@@ -19,9 +23,13 @@ import trio
 
 import ztransport as zt
 from ztransport._broker import wire
+from ztransport._ztransport import Notifier
 
 _WINDOW_COUNT_MAX: Final = 65_536
 """The highest ``request_window_count`` that the protocol allows."""
+
+_SPARE_COUNT: Final = 128
+"""The requests that a client can have running at other brokers while one is frozen and full."""
 
 _SILENCE_SECONDS: Final = 1.0
 """A broker counts as frozen if it sends nothing for this long after a ping."""
@@ -31,14 +39,14 @@ _POLL_SECONDS: Final = 0.005
 
 
 def client_limits(limits: zt.Limits, waiting_max: int, brokers: int) -> zt.Limits:
-    """Widen the request window by all that one broker can hold, if there are others.
+    """Widen the request window beyond all that one broker can hold, if there are others.
 
     A window below the default is kept, because it was set to bound the memory for each client.
     """
     window = limits.request_window_count
     if brokers == 1 or window < zt.Limits.request_window_count:
         return limits
-    widened = min(2 * window + waiting_max // 2, _WINDOW_COUNT_MAX)
+    widened = min(window + waiting_max // 2 + _SPARE_COUNT, _WINDOW_COUNT_MAX)
     return dataclasses.replace(limits, request_window_count=widened)
 
 
@@ -47,59 +55,87 @@ class _Waiting:
 
     def __init__(self, message: zt.Message) -> None:
         self.message = message
-        self.settled = trio.Event()
+        self.settled = Notifier(message.peer._engine)  # It wakes a task without Trio's Python code.
         self.error: zt.Error | None = None
 
 
-_Queue = OrderedDict[_Waiting, None]
+class _Queue(OrderedDict[_Waiting, None]):
+    """The waiting messages of one client for one broker."""
+
+    refused_at = 0
+    """The broker's load at the last refusal. Until it is lower, an attempt would only raise."""
+
+    def add(self, message: zt.Message) -> Awaitable[None]:
+        # Tasks start in any order, so the message takes its turn before its task exists.
+        self[waiting := _Waiting(message)] = None
+        return self._settled(waiting)
+
+    async def _settled(self, waiting: _Waiting) -> None:
+        try:
+            if waiting in self:
+                await waiting.settled.wait()
+        finally:
+            self.pop(waiting, None)
+        if waiting.error is not None:
+            raise waiting.error.passed_on()  # The broker has not seen it, so a retry is safe.
 
 
 class Overflow:
-    """Wraps a gateway's handler ``forward``, which sends a message to the broker of its ``route``.
+    """A gateway's handler, which forwards each message to the broker of its ``route``.
 
-    A client with at most ``window`` running requests is refused as soon as the queue is full.
+    ``window`` is the request window before it was widened, and ``waiting_max`` bounds the engine's
+    queue for each broker.
     """
 
     def __init__(
         self,
-        forward: Callable[[zt.Message], None],
         route: Callable[[dict[str, bytes]], zt.Peer],
         window: int,
+        waiting_max: int,
         tasks: trio.Nursery,
     ) -> None:
-        self._forward, self._route, self._window, self._tasks = forward, route, window, tasks
+        self._route, self._window, self._tasks = route, window, tasks
+        self._clients_max = waiting_max // window
+        """The number of clients that cannot fill a broker's queue with ordinary windows."""
         self._queues: dict[zt.Peer, dict[zt.Peer, _Queue]] = {}
         """The waiting messages, by broker and client. Each broker in here has a task."""
         self._frozen: set[zt.Peer] = set()
 
     def forward(self, message: zt.Message) -> Awaitable[None] | None:
         """Forward a message, or return an awaitable that ends once it is forwarded or refused."""
-        if self._queues and (queue := self._queue_ahead_of(message)):
-            return self._enqueue(queue, message)
         try:
-            self._forward(message)
-        except zt.Overloaded:
             broker = self._route(message.metadata)
+        except zt.Error:
+            message._note_refused()  # A one-way message counts as undelivered.
+            raise
+        if self._queues and (queue := self._queues.get(broker, {}).get(message.peer)):
+            if broker._running_requests < queue.refused_at:
+                self._flush(queue, broker)
+            if queue:
+                return queue.add(message)
+        try:
+            message.forward(broker)
+        except zt.Overloaded:
             if broker in self._frozen:
                 raise _frozen_error(broker).passed_on() from None
-            if message.peer.statistics().requests_running <= self._window:
+            if not self._may_wait(message.peer, broker):
                 raise
-            if broker not in self._queues:
-                self._queues[broker] = {}
-                self._tasks.start_soon(self._serve, broker)
-            return self._enqueue(self._queues[broker].setdefault(message.peer, _Queue()), message)
+            return self._new_queue(message.peer, broker).add(message)
         return None
 
-    def _queue_ahead_of(self, message: zt.Message) -> _Queue | None:
-        try:
-            return self._queues[self._route(message.metadata)][message.peer]
-        except (KeyError, zt.Error):
-            return None
+    def _may_wait(self, client: zt.Peer, broker: zt.Peer) -> bool:
+        """Whether a broker's queue is full only because this client or a few have wide windows."""
+        if broker in self._queues and len(self._queues[broker]) < self._clients_max:
+            return True
+        return client.statistics().requests_running > self._window
 
-    def _enqueue(self, queue: _Queue, message: zt.Message) -> Awaitable[None]:
-        # Tasks start in any order, so the message takes its turn before its task exists.
-        queue[waiting := _Waiting(message)] = None
-        return _settled(queue, waiting)
+    def _new_queue(self, client: zt.Peer, broker: zt.Peer) -> _Queue:
+        if broker not in self._queues:
+            self._queues[broker] = {}
+            self._tasks.start_soon(self._serve, broker)
+        queue = self._queues[broker][client] = _Queue()
+        queue.refused_at = broker._running_requests
+        return queue
 
     async def _serve(self, broker: zt.Peer) -> None:
         """Forward what waits for a broker, and watch the broker, until all is back to normal."""
@@ -120,24 +156,18 @@ class Overflow:
         while queue:
             waiting = next(iter(queue))
             try:
-                self._forward(waiting.message)
+                # The route raises if the broker has become unreachable.
+                waiting.message.forward(self._route(waiting.message.metadata))
             except zt.Overloaded:
                 if broker not in self._frozen:
+                    queue.refused_at = broker._running_requests
                     return
                 waiting.error = _frozen_error(broker)
             except zt.Error as error:
+                waiting.message._note_refused()
                 waiting.error = error.with_traceback(None)
             del queue[waiting]
-            waiting.settled.set()
-
-
-async def _settled(queue: _Queue, waiting: _Waiting) -> None:
-    try:
-        await waiting.settled.wait()
-    finally:
-        queue.pop(waiting, None)
-    if waiting.error is not None:
-        raise waiting.error.passed_on()  # The broker has not seen it, so a retry is safe.
+            waiting.settled.notify()
 
 
 async def _is_frozen(broker: zt.Peer) -> bool:
@@ -147,7 +177,9 @@ async def _is_frozen(broker: zt.Peer) -> bool:
         try:
             await broker.request("zt/ping", b"", timeout=_SILENCE_SECONDS)
         except zt.DeadlineExceeded:
-            return broker.is_up and broker.statistics().bytes_received == before
+            # A busy event loop runs the timer before it has read what the broker sent.
+            is_silent = broker.statistics().bytes_received == before
+            return broker.is_up and is_silent and not broker._has_unread_input
     return False
 
 
