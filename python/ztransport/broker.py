@@ -244,7 +244,8 @@ class Broker:
             ):
                 start = subscription.offset
                 with _releasing(stream, start, partition.acknowledge, subscription):
-                    await stream.send(self._first_message(stream, start))
+                    age = partition._skipped_age(subscription)
+                    await stream.send(self._first_message(stream, start, age))
                     async with serving.tasks() as tasks:
                         tasks.start_soon(_until_finished, stream, tasks.cancel_scope)
                         tasks.start_soon(self._watch, stream, partition, subscription)
@@ -252,12 +253,14 @@ class Broker:
             with _releasing(stream, start, partition._acknowledge_late, subscription):
                 await _finish(stream)
 
-    def _first_message(self, stream: zt.Stream, start: int) -> bytes:
+    def _first_message(self, stream: zt.Stream, start: int, age: float) -> bytes:
         first, metadata = OFFSET.pack(start), stream.metadata
         if wire.POSITION_KEY in metadata:
             first += self.topics.epoch
         if wire.PARTITIONS_KEY in metadata:
             first += wire.PARTITIONS.pack(self.topics.partitions)
+        if wire.AGE_KEY in metadata:
+            first += wire.AGE.pack(age)
         return first
 
     @contextmanager

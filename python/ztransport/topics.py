@@ -21,6 +21,7 @@ from __future__ import annotations
 import math
 import os
 import sys
+import time
 import zlib
 from bisect import bisect_left, insort
 from collections import Counter
@@ -111,6 +112,8 @@ class Partition:
         """Caches the total bytes of the messages before each place's offset."""
         self._timers = Timers()
         self._places = Places(begin, self._timers.cancel)
+        self._consumed, self._consumed_at = begin, -math.inf
+        """The offset up to which messages are consumed, and the time at which it last advanced."""
         self._declared: tuple[str, ...] = ()
         """The declared subscribers, until the partition's first use gives them their places.
 
@@ -352,6 +355,10 @@ class Partition:
         """
         return None if self._history is None or self._places.knows(name) else 0
 
+    def _skipped_age(self, subscription: Subscription) -> float:
+        """Return the seconds since others last consumed a message that a new subscription skips."""
+        return math.inf if subscription._has_resumed else time.monotonic() - self._consumed_at
+
     def _restore(self, offset: int) -> int:
         """Queue the history from ``offset`` on again, and return the first such offset kept."""
         if offset > self.end:
@@ -439,6 +446,8 @@ class Partition:
 
     def _release(self) -> None:
         """Drop the messages that all subscribers, including disconnected ones, have consumed."""
+        if self._places.consumed != self._consumed:
+            self._consumed, self._consumed_at = self._places.consumed, time.monotonic()
         begin = self._places.oldest()
         if begin != self.begin:
             self._drop_before(begin)
@@ -552,6 +561,8 @@ class Topics:
         """The highest end offset of any removed topic. New topics start here, so no offset is
         reused.
         """
+        self._forgotten_at = -math.inf
+        """The last time at which a message of any removed topic was consumed."""
         self._keeps_history = False
         self._reports = Reports()
         self._budget = Budget(memory.queues_limit(), memory.Headroom())
@@ -604,6 +615,8 @@ class Topics:
             del self._topics[name]
             ends = (partition.end for partition in topic.partitions)
             self._forgotten_end = max(self._forgotten_end, *ends)
+            times = (partition._consumed_at for partition in topic.partitions)
+            self._forgotten_at = max(self._forgotten_at, *times)
 
     def _unlist(self, name: bytes) -> None:
         topic = self._topics[name]
@@ -641,7 +654,7 @@ class Topics:
         # Offset 0 shows a subscriber that arrives late that it has missed nothing.
         begin = 0 if name in self._unused else self._forgotten_end
         made = Partition(*self._bounds, begin, label=label, on_place_lost=tidy)
-        made._declared = self._declared.get(name, ())
+        made._declared, made._consumed_at = self._declared.get(name, ()), self._forgotten_at
         made._budget, made._reports = self._budget, self._reports
         made._measure, made._find_memory = self._measure, partial(self._find_memory, name)
         made._keep_history(self._keeps_history)

@@ -7,10 +7,11 @@ import pytest
 import trio
 import trio.testing
 
+import ztransport as zt
 from tests.support import roles
 from tests.support.links import linked
 from tests.support.waiting import until
-from ztransport._broker import servers
+from ztransport._broker import servers, wire
 from ztransport.pubsub import subscribe
 from ztransport.topics import Topics
 
@@ -20,9 +21,10 @@ both_kinds = pytest.mark.parametrize("partition", [0, "all"])
 
 @pytest.fixture(autouse=True)
 def clock(monkeypatch):
-    """The clock by which a start counts as late. Only the test advances it."""
+    """The clock that times starts and the consumption of messages. Only the test advances it."""
     stopped = SimpleNamespace(now=0.0, monotonic=lambda: stopped.now)
     monkeypatch.setattr(servers, "time", stopped)
+    monkeypatch.setattr("ztransport.topics.time", stopped)
     monkeypatch.setattr("ztransport.pubsub._PAUSE_SECONDS_MAX", 0.02)
     monkeypatch.setattr("ztransport.gateway.REDIAL_SECONDS", 0.02)
     return stopped
@@ -114,6 +116,78 @@ async def test_a_slow_start_that_is_known_to_miss_nothing_reports_no_gap(partiti
     assert seen == [b"first"]
 
 
+@both_kinds
+@pytest.mark.parametrize("is_removed", [False, True])
+@pytest.mark.parametrize(("called_at", "gaps"), [(0, [None]), (0.001, [])])
+async def test_a_late_start_reports_a_gap_only_if_others_have_consumed_since_the_call(
+    partition, is_removed, called_at, gaps, clock
+):
+    async with (
+        roles.broker(topics := Topics()) as broker,
+        linked(broker.node.address) as link,
+        roles.client(link.address) as peer,
+    ):
+        topics._tidy()
+        with topics.using(b"jobs", {}) as queue, queue.subscribe() as other:
+            queue.append([b"first"])
+            queue.acknowledge(other, queue.end)
+            if not is_removed:
+                topics.partition(b"jobs", {})
+        assert bool(list(topics)) != is_removed
+        clock.now = called_at
+        link.stall()
+        async with starting(peer, partition) as seen:
+            topics.partition(b"jobs", {}).append([b"last"])
+            clock.now = 3
+            link.restore()
+    assert seen == [*gaps, b"last"]
+
+
+@both_kinds
+@pytest.mark.parametrize(
+    ("reason", "expected"),
+    [("kept", [b"first"]), ("evicted", [None, b"last"]), ("old broker", [None, b"first"])],
+)
+async def test_a_late_restart_reports_no_gap_if_the_broker_confirms_its_place(
+    partition, reason, expected, clock, monkeypatch
+):
+    if reason == "old broker":
+        monkeypatch.setattr(wire, "AGE_KEY", "unknown to the broker")
+    async with roles.broker(topics := Topics()) as broker, linked(broker.node.address) as link:
+        topics._tidy()
+        queue = read_by_another(topics, b"earlier")
+        async with roles.client(link.address) as peer, subscribe(peer, "jobs"):
+            pass
+        await until(lambda: queue.absent_count)
+        if reason == "evicted":
+            queue.release_places("a test")
+        async with roles.client(link.address) as peer:
+            link.stall()
+            async with starting(peer, partition) as seen:
+                read_by_another(topics, b"first").append([b"last"])
+                clock.now = 3
+                link.restore()
+    assert seen == expected
+
+
+@both_kinds
+async def test_the_place_of_a_failed_attempt_does_not_hide_a_gap(partition):
+    async def lose_the_first_reply(stream):
+        if wire.is_partitions_query(stream.metadata) or queue.absent_count:
+            return await broker._subscribe(stream)
+        read_by_another(topics, b"first").append([b"last"])
+        with broker._subscribed(stream, queue, "client"):
+            raise zt.ShuttingDown("the reply is lost")
+
+    async with roles.served(topics := Topics()) as (broker, peer):
+        broker.node.handle_stream("subscribe", lose_the_first_reply)
+        topics._tidy()
+        queue = topics.partition(b"jobs", {})
+        async with starting(peer, partition) as seen:
+            pass
+    assert seen == [None, b"last"]
+
+
 async def test_only_the_partitions_of_the_silent_broker_have_a_gap(monkeypatch):
     async def accept_late(stream):
         if stream.metadata["partition"] == b"1":
@@ -132,10 +206,11 @@ async def test_only_the_partitions_of_the_silent_broker_have_a_gap(monkeypatch):
             assert ((await anext(jobs)).payload, gaps) == (b"last", [None])
 
 
-async def test_a_stored_position_still_waits_for_a_partition_that_it_never_reached():
+async def test_a_stored_position_still_waits_for_a_partition_that_it_never_reached(clock):
     async with roles.served(topics := Topics(partitions=2)) as (_, peer):
         topics._tidy()
         read_by_another(topics, b"first", 1).append([b"last"])
+        clock.now = 60
         position = b"*" + bytes(8) + topics.epoch + b"\xff" * 16
         async with starting(peer, "all", position=position) as seen:
             pass
@@ -151,6 +226,8 @@ async def test_many_partitions_may_take_longer_to_open_but_only_while_they_are_r
         broker.node.handle_stream("subscribe", accept_slowly)
         topics._tidy()
         for partition, gaps in (("all", []), (0, [None])):
+            await until(lambda: not any(one.subscribers_count for one in topics))
+            topics.partition(b"jobs", {}).release_places("a test")
             read_by_another(topics, b"first").append([b"last"])
             async with starting(peer, partition) as seen:
                 pass

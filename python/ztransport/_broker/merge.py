@@ -140,7 +140,8 @@ async def open_merge(
     """Subscribe to all partitions during the block."""
     positions = _split(position)
     # A stored position that lacks a partition is of a subscription that still waits for it.
-    source.has_waited = b"" in positions or not source.is_up
+    source.is_continued = b"" in positions
+    source.has_waited = source.is_continued or not source.is_up
     count = source.partitions_read = await _count_partitions(source)
     if len(positions) > count:
         text = f"the position is of {len(positions)} partitions, but the topic has {count}"

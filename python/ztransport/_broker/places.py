@@ -58,6 +58,9 @@ class Subscription:
     _block: Block | None = field(default=None, init=False, repr=False)
     _connection: object = field(default=None, init=False, repr=False)
 
+    _has_resumed: bool = field(default=False, init=False, repr=False)
+    """Whether its reader began at a place, and so has skipped nothing."""
+
     _passed_over: int = field(default=0, init=False, repr=False)
     """How many replays have left this place unclaimed."""
 
@@ -114,8 +117,9 @@ class Places:
         earlier = [one for one in self._namesakes(name) if _is_of_block(one, block)]
         if earlier:
             start = min(map(_OFFSET, earlier)) if position is None else position
+            has_resumed = all(one._has_resumed for one in earlier)
         else:
-            start = self._claim(name, position, block)
+            start, has_resumed = self._claim(name, position, block)
         for other in (*earlier, *self._anonymous_elsewhere(name, connection)):
             if other in self.absent:
                 self.remove(other)
@@ -123,6 +127,8 @@ class Places:
                 other._replaced_at = max(other.offset, start)
         joined = self._create(start, name, block)
         joined._connection = connection
+        # An anonymous stream may have claimed the place that its own failed attempt has left.
+        joined._has_resumed = has_resumed and block is not None
         self.connected.add(joined)
         self._at_needed += start == self.needed
         if start < self.needed or not self._at_needed:
@@ -223,8 +229,10 @@ class Places:
         shared = {place.name for place in self.absent if len(self._by_name[place.name]) > 1}
         return {place for name in shared for place in self.superseded(name)}
 
-    def _claim(self, name: str | None, position: int | None, block: Block | None) -> int:
-        """Return a new reader's starting offset, and remove the place that it resumes."""
+    def _claim(
+        self, name: str | None, position: int | None, block: Block | None
+    ) -> tuple[int, bool]:
+        """Remove the place that a new reader resumes. Return its start, and whether it had one."""
         if block is not None:
             self._end_outlived(name, block)
             self._inherit(name, position, block)
@@ -233,9 +241,9 @@ class Places:
         if position is not None:
             if places:
                 self.remove(_last_reached(places, position) or min(places, key=_OFFSET))
-            return position
+            return position, bool(places)
         if not places:
-            return min([self.needed, *map(_OFFSET, self._relatives(name, block))])
+            return min([self.needed, *map(_OFFSET, self._relatives(name, block))]), False
         fewest = min(place._passed_over for place in places)
         freshest = sorted((one for one in places if one._passed_over == fewest), key=_OFFSET)
         self.remove(freshest[-1])
@@ -243,7 +251,7 @@ class Places:
             for place in places:
                 place._passed_over += 1
         # A connected candidate may be this reader's own stream, whose loss is not noticed yet.
-        return min(map(_OFFSET, (freshest[0], *self.connected.intersection(candidates))))
+        return min(map(_OFFSET, (freshest[0], *self.connected.intersection(candidates)))), True
 
     def _relatives(self, name: str | None, block: Block | None) -> list[Subscription]:
         """Return the subscriptions that may belong to the same process as ``block``."""

@@ -10,7 +10,15 @@ from contextlib import asynccontextmanager, closing, suppress
 import ztransport as zt
 from ztransport._backends import base as _loop
 from ztransport._broker.servers import INTERRUPTED, Source, abandon, now
-from ztransport._broker.wire import LATE_KEY, PARTITIONS, PARTITIONS_KEY, POSITION, POSITION_KEY
+from ztransport._broker.wire import (
+    AGE,
+    AGE_KEY,
+    LATE_KEY,
+    PARTITIONS,
+    PARTITIONS_KEY,
+    POSITION,
+    POSITION_KEY,
+)
 from ztransport._ztransport import Notifier
 
 
@@ -25,6 +33,8 @@ class Feed:
         """The offset of the first message that is no duplicate."""
         self.is_finished = False
         """Whether the client has finished its side of the stream, which unsubscribes."""
+        self.may_skip = self.start > 0
+        """Whether others may have consumed earlier messages since `subscribe` was called."""
 
     def has_ended(self) -> bool:
         """Whether nothing more will arrive. Messages may still be unread."""
@@ -38,7 +48,7 @@ class Reader:
 
     A reader without a position cannot count what it has missed. If it reaches its broker *late*,
     others may have consumed messages that were queued after `subscribe` was called. It then asks
-    for the oldest message that is kept, and reports a gap unless it gets offset 0.
+    for the oldest message that is kept, and reports a gap unless the broker rules one out.
     """
 
     def __init__(
@@ -219,7 +229,11 @@ class Reader:
 
     def _metadata(self) -> dict[str, bytes]:
         metadata = {**self._route, POSITION_KEY: self.position, PARTITIONS_KEY: b""}
-        return {**metadata, LATE_KEY: b""} if self._is_late and not self.position else metadata
+        if not self.position:
+            metadata[AGE_KEY] = b""
+            if self._is_late:
+                metadata[LATE_KEY] = b""
+        return metadata
 
     async def _adopt(self, opening: Awaitable[tuple[zt.Stream, bytes]]) -> Feed:
         """Wait for a stream to open, and make it the successor of `feed`."""
@@ -230,9 +244,13 @@ class Reader:
         if len(first) < POSITION.size:
             abandon(stream)
             raise zt.NotSupported("the broker is too old to report its epoch: upgrade it")
-        if len(first) == POSITION.size + PARTITIONS.size:
-            self._source.check_partitions(*PARTITIONS.unpack_from(first, POSITION.size))
-        self._set_successor(successor := Feed(stream, first))
+        successor, rest = Feed(stream, first), first[POSITION.size :]
+        if len(rest) == PARTITIONS.size + AGE.size:
+            successor.may_skip &= self._source.has_overlapped(*AGE.unpack(rest[-AGE.size :]))
+            rest = rest[: -AGE.size]
+        if len(rest) == PARTITIONS.size:
+            self._source.check_partitions(*PARTITIONS.unpack(rest))
+        self._set_successor(successor)
         if self._is_closed and not self._is_leaving:  # The reader was closed meanwhile.
             self._drop_streams()
         return successor
@@ -240,7 +258,7 @@ class Reader:
     def _missed(self, feed: Feed) -> int | None:
         """Return the number of messages between the position and a stream; `None` if unknown."""
         if not self.position:
-            return None if self._is_late and feed.start > 0 else 0
+            return None if self._is_late and feed.may_skip else 0
         offset, epoch = POSITION.unpack(self.position)
         return max(0, int(feed.start - offset)) if epoch == feed.epoch else None
 

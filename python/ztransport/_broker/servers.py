@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import logging
+import math
 import random
 import time
 from collections import deque
@@ -129,6 +130,8 @@ class Source:
         """Whether `subscribe` has returned its subscriber."""
         self.has_waited = False
         """Whether the subscription was held up before it could open any partition's stream."""
+        self.is_continued = False
+        """Whether it continues an earlier subscription, which never reached some partition."""
         self._began, self._readers = time.monotonic(), 0
         self.has_default_partition = False
         self.partitions_read: int | None = None
@@ -158,6 +161,10 @@ class Source:
         """Whether a partition's first stream would no longer be part of an ordinary start."""
         allowed = _PROMPT_SECONDS + _PROMPT_SECONDS_PER_PARTITION * _readers.get(self.server, 0)
         return self.is_established or self.has_waited or time.monotonic() - self._began > allowed
+
+    def has_overlapped(self, age: float) -> bool:
+        """Whether something that is ``age`` seconds old can have happened since the call began."""
+        return age < math.inf if self.is_continued else age <= time.monotonic() - self._began
 
     @property
     def is_up(self) -> bool:

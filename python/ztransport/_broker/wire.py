@@ -12,6 +12,10 @@ POSITION: Final = Struct("<Q8s")
 PARTITIONS: Final = Struct("<I")
 """The number of partitions of each topic."""
 
+AGE: Final = Struct("<d")
+"""The seconds since others last consumed a message that a new stream skips, or infinity."""
+
+AGE_KEY: Final = "with_age"
 POSITION_KEY: Final = "with_epoch"
 PARTITIONS_KEY: Final = "with_partitions"
 BLOCK_KEY: Final = "subscriber_block"
