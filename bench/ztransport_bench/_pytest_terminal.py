@@ -41,19 +41,21 @@ def without_timeouts(config: pytest.Config) -> Iterator[None]:
             item, settings = running
             config.hook.pytest_timeout_cancel_timer(item=item)
             afterwards.callback(config.hook.pytest_timeout_set_timer, item=item, settings=settings)
-        if config.pluginmanager.has_plugin("faulthandler"):
+        # Without pytest's own timeout, a timer of faulthandler's belongs to the user.
+        has_plugin = config.pluginmanager.has_plugin("faulthandler")
+        if has_plugin and (seconds := float(config.getini("faulthandler_timeout") or 0)) > 0:
             faulthandler.cancel_dump_traceback_later()
-            afterwards.callback(_start_faulthandler, config)
+            afterwards.callback(_start_faulthandler, config, seconds)
         yield
 
 
-def _start_faulthandler(config: pytest.Config) -> None:
+def _start_faulthandler(config: pytest.Config, seconds: float) -> None:
     """Start pytest's own timer as pytest does. It has no public way to do that."""
     plugin, exits = config.pluginmanager.getplugin("faulthandler"), False
     key = getattr(plugin, "fault_handler_stderr_fd_key", None)
     with suppress(ValueError):  # an older pytest lacks this setting
         exits = config.getini("faulthandler_exit_on_timeout")
-    if key and (seconds := float(config.getini("faulthandler_timeout") or 0)) > 0:
+    if key:
         faulthandler.dump_traceback_later(seconds, file=config.stash[key], exit=exits)
 
 

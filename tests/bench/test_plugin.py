@@ -365,6 +365,20 @@ def test_a_timeout_spares_the_measurement_but_not_the_test_after_it(limit, tmp_p
     assert len(re.findall(r"^block 1/1, \d:\d\d left$", done.stdout, re.MULTILINE)) == 1
 
 
+@pytest.mark.slow
+def test_a_measurement_leaves_the_users_own_faulthandler_timer_running(tmp_path):
+    (tmp_path / "test_own.py").write_text(
+        "import faulthandler, time\n"
+        "from ztransport_bench._pytest_terminal import without_timeouts\n"
+        "def test_hangs(pytestconfig):\n"
+        "    faulthandler.dump_traceback_later(0.5, file=open('dump', 'w'), exit=True)\n"
+        "    with without_timeouts(pytestconfig):\n"
+        "        time.sleep(60)\n"
+    )
+    assert run_pytest(tmp_path).returncode == 1
+    assert "test_hangs" in (tmp_path / "dump").read_text()
+
+
 SHEDDING = """
 import math, pytest, ztransport as zt
 
