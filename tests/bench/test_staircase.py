@@ -158,6 +158,16 @@ def test_the_decision_is_one_immutable_value_in_json_and_in_the_answer(tmp_path,
     assert not any(load(tmp_path).where(staircase=True)["counts"])
 
 
+def test_json_has_the_sustained_load_at_a_rate_that_no_other_variant_had():
+    summary = sustain(searched(blocks=2))
+    scenes, rate = summary.as_json()["scenes"], decide(summary).sustained_rate
+    found = [
+        (one["rate"], own["variant"]) for one in scenes for own in one["costs"] if own["unbroken"]
+    ]
+    assert found == [(rate, "tls")]
+    assert [one["rate"] for one in scenes] == sorted([rate, *(one.rate for one in summary.scenes)])
+
+
 @pytest.mark.parametrize(("pauses", "regressions"), [(False, 0), (True, 1)])
 def test_compare_finds_a_new_pause_but_not_a_slower_machine_near_its_capacity(pauses, regressions):
     before = searched(blocks=2)
@@ -179,6 +189,18 @@ def test_compare_finds_a_new_pause_but_not_a_slower_machine_near_its_capacity(pa
 )
 def test_the_variants_share_a_few_rates_that_other_runs_have_too(most, rates):
     assert _search.shared_rates(most) == rates
+
+
+@pytest.mark.parametrize(("peak", "lowest_of_0_6_0"), [(480, 180), (950, 350), (1_900, 710)])
+def test_a_slow_server_shares_a_rate_with_its_ladder_of_0_6_0(peak, lowest_of_0_6_0):
+    profile = profile_of(Settings(rate="auto", p99="10ms", variant="tls", size=64))
+
+    def offer(place, seconds):
+        return measured("tls", 0, place.cell.rate, seconds, 100 * (place.cell.rate >= peak))
+
+    made = {"scenario": {"staircase_budget_s": 0.01}}
+    shared, _ = _search.start(profile, "custom", FOUND, peak, offer, made)
+    assert lowest_of_0_6_0 <= shared[-1] < peak
 
 
 def test_the_search_ends_even_if_nothing_fails():
@@ -205,6 +227,8 @@ def test_a_search_records_its_rates_and_resumes_only_with_the_same_budget(tmp_pa
     assert offered == run.manifest["scenario"]["rates_asked"]
     assert sum("staircase" in one for one in run.windows) >= _search.ROUNDS_MIN
     assert run.windows[-1]["unbroken"]
+    # Release 0.6.0 refuses version 2, and so cannot mistake the steps for shared rates.
+    assert all(one["schema_version"] == 1 + ("staircase" in one) for one in run.windows)
 
     def differs(**more):
         profile = profile_of(Settings(**given, size="16KiB", **more))

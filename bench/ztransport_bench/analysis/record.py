@@ -49,6 +49,10 @@ __all__ = [
 
 KIND = "ztransport bench"
 MANIFEST, WINDOWS = "manifest.json", "windows.jsonl"
+_STAIRCASE_VERSION = 2
+"""The schema version of a staircase's windows. A reader of version 1 must refuse them: it would
+take each for a rate that all variants share, and name a capacity that is far too high.
+"""
 BROKEN = "windows.broken"
 """The file to which a resumed run moves the unreadable lines of `WINDOWS`, so that nothing is
 discarded.
@@ -286,9 +290,10 @@ def _int(text: str) -> int:
 
 def _require_known_version(place: str, found: Record) -> None:
     version = found.get("schema_version")
-    if isinstance(version, int) and version > SCHEMA_VERSION:
+    known = _STAIRCASE_VERSION if found.get("staircase") else SCHEMA_VERSION
+    if isinstance(version, int) and version > known:
         raise BenchError(
-            f"{place}: schema version {version} is newer than {SCHEMA_VERSION}: update ztransport"
+            f"{place}: schema version {version} is newer than {known}: update ztransport"
         )
 
 

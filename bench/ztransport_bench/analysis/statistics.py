@@ -244,8 +244,16 @@ class Summary:
     """The sustained loads at rates that no scene has, each for one variant."""
 
     def as_json(self) -> dict[str, Any]:
-        """Return the summary as dictionaries and lists, ready for JSON."""
-        return {name: value for name, value in asdict(self).items() if not name.startswith("_")}
+        """Return the summary as dictionaries and lists, ready for JSON.
+
+        As in the CSV file, a sustained load at a rate of its own is a scene with one variant.
+        """
+        scenes = sorted(
+            [*self.scenes, *self._checks],
+            key=lambda one: _scene_order(self.manifest, one.workload, one.load, one.rate),
+        )
+        found = asdict(replace(self, scenes=scenes, _steps=[], _checks=[]))
+        return {name: value for name, value in found.items() if not name.startswith("_")}
 
 
 def summarise(run: Run) -> Summary:
@@ -253,10 +261,7 @@ def summarise(run: Run) -> Summary:
     groups: dict[tuple[str, str, float | None], list[Record]] = {}
     for one in (windows := measured(run)):
         groups.setdefault(scene_key(one), []).append(one)
-    workloads = run.manifest["scenario"]["workloads"]
-    known = sorted(
-        groups, key=lambda key: (_sort_key(workloads, key[0]), key[1] != "open", key[2] or 0)
-    )
+    known = sorted(groups, key=lambda key: _scene_order(run.manifest, *key))
     scenes = [_scene(run, groups[key]) for key in known]
     invalid = sum(not validity.counts(one, rough=False) for one in windows)
     disturbed = sum(_is_disturbed(one, run.manifest) for one in windows)
@@ -281,6 +286,11 @@ def _is_in_round(window: Record) -> bool:
 def scene_key(window: Record) -> tuple[str, str, float | None]:
     """Return the key that groups measurements into a `Scene`: workload, load and offered rate."""
     return window["workload"], window["load"], window["rate_asked"]
+
+
+def _scene_order(manifest: Record, workload: str, load: str, rate: float | None) -> tuple[Any, ...]:
+    """Sort by workload, and within one by ascending rate, with the closed loop last."""
+    return _sort_key(manifest["scenario"]["workloads"], workload), load != "open", rate or 0
 
 
 def _scene(run: Run, windows: Sequence[Record]) -> Scene:

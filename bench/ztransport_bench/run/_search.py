@@ -39,7 +39,7 @@ BASE_RATE = 1_000.0
 """The rates that all variants share are this one times a power of two, so runs share them too."""
 
 Offer = Callable[[Place, float], Record]
-"""Measures a window of so many seconds, without recording it."""
+"""Measures a window of at most so many seconds, without recording it."""
 
 
 def start(
@@ -52,7 +52,6 @@ def start(
     rounds = count()
 
     def passes(variant: str, rate: float, seconds: float) -> bool:
-        seconds = min(seconds, calibration._sends_max(profile.custom) / rate)
         place = Place(0, 0, Cell(variant, name, OPEN, rate), next(rounds))
         return _staircase.step(offer(place, seconds), manifest).failure is None
 
@@ -63,8 +62,11 @@ def start(
     first = min(START_RATE, min(peak, found.least_rate or peak) / 2)
     names = [variant.name for variant in profile.variants_of(name)]
     rates = {own: _doubled(first, partial(probe, own)) for own in names}
-    seconds = window_s(profile, found, min(rates.values()))
-    shared = [one for one in shared_rates(min(rates.values())) if _has_sends(profile, one)]
+    seconds = window_s(profile, found, slowest := min(rates.values()))
+    # A slow server's `first` is half its throughput. Its shared rates reach above a third of that
+    # throughput, where the ladders of 0.6.0 began, so that `compare` finds a rate in both runs.
+    most = max(slowest, min(slowest, first) * math.sqrt(2))
+    shared = [one for one in shared_rates(most) if _has_sends(profile, one)]
     rates = {own: rate * math.sqrt(2) for own, rate in rates.items()}
     for _ in range(SETTLING_ROUNDS):
         for own, rate in rates.items():
@@ -144,8 +146,7 @@ class Search:
             size = STEP * drawn.uniform(0.5, 1.5)
             for name in drawn.sample(names, len(names)):
                 order, rate = _next("order", windows, block), self._rate(name, windows, size)
-                seconds = min(self._seconds, calibration._sends_max(self._profile.custom) / rate)
-                yield Place(block, order, Cell(name, self._name, OPEN, rate), number), seconds
+                yield Place(block, order, Cell(name, self._name, OPEN, rate), number), self._seconds
 
     def _steps(self, windows: Sequence[Record]) -> list[Record]:
         return [one for one in windows if _staircase.is_step(one) and one["workload"] == self._name]

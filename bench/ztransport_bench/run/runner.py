@@ -9,10 +9,16 @@ from dataclasses import asdict, replace
 from itertools import chain, groupby, pairwise
 from pathlib import Path
 
-from ztransport_bench.analysis import validity
+from ztransport_bench.analysis import statistics, validity
 from ztransport_bench.analysis.histograms import decoded
 from ztransport_bench.analysis.intervals import BLOCKS_MIN
-from ztransport_bench.analysis.record import SCHEMA_VERSION, Record, RunDirectory, timestamp
+from ztransport_bench.analysis.record import (
+    _STAIRCASE_VERSION,
+    SCHEMA_VERSION,
+    Record,
+    RunDirectory,
+    timestamp,
+)
 from ztransport_bench.host import environment, tls_settings
 from ztransport_bench.host.cpu import unmeasured
 from ztransport_bench.plan import variants
@@ -147,8 +153,7 @@ class _Run:
 
     def _measure_blocks(self, schedule: Schedule, *, is_opening: bool) -> None:
         self._schedule, profile = schedule, self._profile
-        windows = self._record.windows
-        short = (one for one in windows if not (one.get("unbroken") or one.get("staircase")))
+        short = filter(statistics._is_in_round, self._record.windows)
         done = {(one["block"], one.get("round", 0), _cell(one)) for one in short}
         left = [one for one in schedule.places() if (one.block, one.round, one.cell) not in done]
         blocks = [list(places) for _, places in groupby(left, lambda place: place.block)]
@@ -203,7 +208,8 @@ class _Run:
             for place, seconds in search.places(block, self._record.windows, end):
                 self._tell(place)
                 spec = self._schedule.step(place, self._peak(place.cell), seconds)
-                self._record.append({**self._measured(place, spec), "staircase": True})
+                marks = {"schema_version": _STAIRCASE_VERSION, "staircase": True}
+                self._record.append(self._measured(place, spec) | marks)
 
     def _expected_s(self, place: Place) -> float:
         return self._schedule.expected_s(place.cell) + (0 if place.order else self._start_s)

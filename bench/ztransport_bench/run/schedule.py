@@ -110,10 +110,12 @@ class Schedule:
         )
 
     def step(self, place: Place, peak: float, seconds: float) -> Asked:
-        """Specify a window of the search for capacity.
+        """Specify a window of the search for capacity, shortened if it would send too much.
 
         Its seed does not follow its rate, so that it keeps the topic and connections of its block.
         """
+        assert place.cell.rate is not None  # the search has only open loops
+        seconds = min(seconds, calibration._sends_max(self._profile.custom) / place.cell.rate)
         seed = blocks.schedule_seed(replace(place, cell=replace(place.cell, rate=None)), self._seed)
         warm_up_s = max(self._profile.warm_up_s, seconds * KEPT_WARM_UP_SHARE)
         return replace(self.asked(place, peak), seconds=seconds, warm_up_s=warm_up_s, seed=seed)
