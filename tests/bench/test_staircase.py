@@ -227,8 +227,7 @@ def test_a_search_records_its_rates_and_resumes_only_with_the_same_budget(tmp_pa
     assert offered == run.manifest["scenario"]["rates_asked"]
     assert sum("staircase" in one for one in run.windows) >= _search.ROUNDS_MIN
     assert run.windows[-1]["unbroken"]
-    # Release 0.6.0 refuses version 2, and so cannot mistake the steps for shared rates.
-    assert all(one["schema_version"] == 1 + ("staircase" in one) for one in run.windows)
+    assert all(one["schema_version"] == 1 for one in run.windows)
 
     def differs(**more):
         profile = profile_of(Settings(**given, size="16KiB", **more))

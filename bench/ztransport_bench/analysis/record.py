@@ -49,10 +49,6 @@ __all__ = [
 
 KIND = "ztransport bench"
 MANIFEST, WINDOWS = "manifest.json", "windows.jsonl"
-_STAIRCASE_VERSION = 2
-"""The schema version of a staircase's windows. A reader of version 1 must refuse them: it would
-take each for a rate that all variants share, and name a capacity that is far too high.
-"""
 BROKEN = "windows.broken"
 """The file to which a resumed run moves the unreadable lines of `WINDOWS`, so that nothing is
 discarded.
@@ -290,10 +286,9 @@ def _int(text: str) -> int:
 
 def _require_known_version(place: str, found: Record) -> None:
     version = found.get("schema_version")
-    known = _STAIRCASE_VERSION if found.get("staircase") else SCHEMA_VERSION
-    if isinstance(version, int) and version > known:
+    if isinstance(version, int) and version > SCHEMA_VERSION:
         raise BenchError(
-            f"{place}: schema version {version} is newer than {known}: update ztransport"
+            f"{place}: schema version {version} is newer than {SCHEMA_VERSION}: update ztransport"
         )
 
 

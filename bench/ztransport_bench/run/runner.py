@@ -12,13 +12,7 @@ from pathlib import Path
 from ztransport_bench.analysis import statistics, validity
 from ztransport_bench.analysis.histograms import decoded
 from ztransport_bench.analysis.intervals import BLOCKS_MIN
-from ztransport_bench.analysis.record import (
-    _STAIRCASE_VERSION,
-    SCHEMA_VERSION,
-    Record,
-    RunDirectory,
-    timestamp,
-)
+from ztransport_bench.analysis.record import SCHEMA_VERSION, Record, RunDirectory, timestamp
 from ztransport_bench.host import environment, tls_settings
 from ztransport_bench.host.cpu import unmeasured
 from ztransport_bench.plan import variants
@@ -208,8 +202,7 @@ class _Run:
             for place, seconds in search.places(block, self._record.windows, end):
                 self._tell(place)
                 spec = self._schedule.step(place, self._peak(place.cell), seconds)
-                marks = {"schema_version": _STAIRCASE_VERSION, "staircase": True}
-                self._record.append(self._measured(place, spec) | marks)
+                self._record.append({**self._measured(place, spec), "staircase": True})
 
     def _expected_s(self, place: Place) -> float:
         return self._schedule.expected_s(place.cell) + (0 if place.order else self._start_s)
