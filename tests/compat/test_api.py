@@ -136,6 +136,16 @@ def test_moved_benchmark_programs_run_under_their_released_names(name):
     assert subprocess.check_output(command, text=True).startswith("usage: ")
 
 
+@pytest.mark.slow
+def test_the_submodules_that_came_with_the_report_package_are_still_its_attributes():
+    program = (
+        "from ztransport_bench import report\n"
+        "report.budget.advice, report.claims, report.grids, report.overview, report.sweep\n"
+        "assert not hasattr(report, 'other')"
+    )
+    subprocess.run([sys.executable, "-c", program], check=True)
+
+
 def test_a_release_adds_its_documented_names_and_parameters_but_nothing_twice():
     topics = "ztransport.topics.Topics"
     documented = {topics: "class", "ztransport.topics._hidden": "function"}

@@ -5,7 +5,7 @@ The names here are released API. The modules of this package import from each ot
 
 from __future__ import annotations
 
-import importlib
+import importlib.util
 from typing import TYPE_CHECKING
 
 from ztransport_bench.report import answer as answer
@@ -33,7 +33,10 @@ if TYPE_CHECKING:
     from ztransport_bench._compat.report import cost_grid, key_grids, part_grid, ratio
 else:
     # The deprecated functions load on first use, because their module imports this package.
+    # So do submodules, which earlier releases had imported along with it.
     def __getattr__(name):
-        if name not in __all__:
-            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        return getattr(importlib.import_module("ztransport_bench._compat.report"), name)
+        if name in __all__:
+            return getattr(importlib.import_module("ztransport_bench._compat.report"), name)
+        if name.isidentifier() and importlib.util.find_spec(f"{__name__}.{name}"):
+            return importlib.import_module(f"{__name__}.{name}")
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
