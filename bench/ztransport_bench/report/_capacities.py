@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterator
 
 from ztransport_bench.analysis import _points, _reasons, _staircase
@@ -35,12 +34,13 @@ def shares(search: Search) -> Iterator[str]:
         parts = [f"{name} carries {first}", *map(" ".join, others)]
         whole = f"{words.way(search.baseline)}'s capacity{within(search.sweep)}"
         yield f"Of {whole}, {words.listed(parts)}."
-    if equal := [words.named(name) for name, own in found.items() if _may_be_equal(own)]:
+    if equal := [words.named(name) for name in found if _may_be_equal(search, name)]:
         yield f"For {words.listed(equal)}, the interval includes 100 %: {NO_COST}."
 
 
-def _may_be_equal(own: Capacity) -> bool:
-    return (own.share_low or math.inf) <= 1 <= (own.share_high or 0)
+def _may_be_equal(search: Search, variant: str) -> bool:
+    ratio = _staircase.ratio(search.steps[variant], search.steps.get(search.baseline, []))
+    return ratio is not None and ratio.has_verdict and not ratio.excludes_one
 
 
 def share(own: Capacity) -> str:
