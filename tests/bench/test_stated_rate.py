@@ -258,6 +258,14 @@ def test_publishing_refuses_a_run_in_which_any_table_has_too_few_blocks_for_a_ve
         published(run)
 
 
+def test_no_published_cpu_time_needs_more_than_the_servers_core_at_its_rate():
+    page = published(run_of({STATED: (150, 168, 215, 540)}))
+    row = next(line for line in page.splitlines() if line.startswith("| nginx mesh"))
+    assert row.count("saturated") == 2
+    assert "That rate needs more than the servers' core with the nginx mesh." in page
+    assert "saturated" not in published(run_of({STATED: (150, 168, 215, 480)}))
+
+
 def test_publishing_refuses_an_unfinished_run():
     run = run_of()
     run.manifest["complete"] = False

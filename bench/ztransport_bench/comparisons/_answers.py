@@ -64,6 +64,17 @@ def proxy_instead(sweep: Sweep) -> Iterator[str]:
     yield f"{words.named(proxy)} {cost}, {link} leaves the hop to the broker unencrypted."
 
 
+def is_saturated(sweep: Sweep, variant: str) -> bool:
+    """Whether a variant needs more CPU time at the stated rate than the servers' cores have.
+
+    Its queues then drain between the short windows, so its figures hold for no steady load.
+    """
+    if not (sweep.stated and sweep.proxy_shares_core):
+        return False
+    cpu_us = _added_costs.level(sweep.stated, variant, st.SERVER_CPU)
+    return bool(cpu_us and cpu_us.median * (sweep.stated.rate or 0) > 1e6 * sweep.cores)
+
+
 def _main_variants(sweep: Sweep) -> list[str]:
     return [own for own in sweep.columns if sweep.is_encrypted(own) and own != st.MTLS]
 
@@ -91,6 +102,8 @@ def _additions(sweep: Sweep, metric: str, subject: str) -> Iterator[str]:
     """State what each main variant adds to plaintext, in one sentence."""
     amounts, unclear = [], []
     for own in _main_variants(sweep):
+        if is_saturated(sweep, own):
+            continue
         if more := _added_costs.of(sweep.stated or sweep.closed, own, metric):
             if _added_costs.ceiling(more):
                 unclear.append(words.named(own))

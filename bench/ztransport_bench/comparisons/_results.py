@@ -45,7 +45,8 @@ def first_screen(summary: Summary) -> list[str]:
     sweep, large = main_sweep(summary), sweep_of(summary, CLUSTER_LARGE)
     names = [name for name in sweep.columns if name != st.MTLS]
     at_size = (f"At 64 KiB, {text}" for text in _answers.proxy_instead(large))
-    remarks = [*_load(sweep, "request"), *_machine(summary), *_disturbance(summary)]
+    remarks = [*_load(sweep, "request"), *_machine(summary)]
+    remarks += _disturbance(summary) if summary.throttled else ()
     table = _table(sweep, names, deep(summary))
     return [table, " ".join([_answers.cheapest(sweep), *at_size]), " ".join(remarks)]
 
@@ -72,6 +73,8 @@ def captioned_table(sweep: Sweep, unit: str, more: Scene | None = None) -> list[
         for name in names
         if sweep.closed and _workload_tables.is_generator_bound(sweep.closed, name)
     )
+    if full := [words.named(name) for name in names if _answers.is_saturated(sweep, name)]:
+        remarks.append(f"That rate needs more than the servers' core with {words.listed(full)}.")
     if limited := words.listed([words.brief_way(name) for name in bound]):
         remarks.append(f"The load generator, not the server, limited the rate of {limited}.")
     return [_table(sweep, names, more), " ".join(remarks)]
@@ -129,7 +132,8 @@ def _disturbance(summary: Summary) -> Iterator[str]:
     if summary.throttled:
         yield "A CPU quota throttled the run."
     elif conditions._is_busy(summary):
-        yield "The machine was busy."
+        share = words.percent(summary.disturbed / summary.windows)
+        yield f"Other load disturbed {share} of the windows."
 
 
 def _load(sweep: Sweep, unit: str) -> Iterator[str]:
@@ -155,7 +159,10 @@ def _table(sweep: Sweep, names: Sequence[str], more: Scene | None) -> str:
         ("Median latency, µs", sweep.stated, st.P50),
     ):
         if scene:
-            columns[title] = [_added(scene, name, metric) for name in names]
+            columns[title] = [
+                "saturated" if _answers.is_saturated(sweep, name) else _added(scene, name, metric)
+                for name in names
+            ]
     for closed in filter(None, (sweep.closed, more)):
         title = words.with_concurrency("Throughput", closed)
         columns[title] = [_throughput(closed, name) for name in names]

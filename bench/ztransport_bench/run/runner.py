@@ -139,7 +139,7 @@ class _Run:
         place = Place(last[0], last[1] + 1, cell)
         spec = self._schedule.unbroken(place, self._peak(cell))
         self._progress(
-            f"watching {cell.variant} at {spec.rate:.0f}/s for {spec.seconds:.3g} s without a break"
+            f"watching {cell.variant} at {spec.rate:.0f}/s: {spec.seconds:.3g} s of sustained load"
         )
         # Otherwise the idle connections of earlier windows would time out during this one.
         self._session.start_generators()
