@@ -401,7 +401,7 @@ def test_an_open_node_argument_of_the_wrong_type_is_named_in_the_error(
     wrong: dict[str, Any],
 ) -> None:
     chosen: dict[str, Any] = {"cluster": "c", "node_id": "n", "tls": None, **wrong}
-    with pytest.raises(ztransport.ConfigurationError, match=f"^{next(iter(wrong))} is "):
+    with pytest.raises(ztransport.ConfigurationError, match=f"^{next(iter(wrong))} must be "):
         ztransport.open_node(None, **chosen)
 
 
