@@ -57,8 +57,8 @@ def proxy_instead(sweep: Sweep) -> Iterator[str]:
     if max(1 - found.ratio.low, found.ratio.high - 1) <= SIMILAR_SHARE:
         cost = "needs about the same CPU time"
     elif found.finding == intervals.DIFFERENCE:
-        than, link = ("more", "and") if change > 0 else ("less", "but")
-        cost = f"needs {abs(100 * change):.0f} % {than} CPU time than TLS in the process"
+        direction, link = ("more", "and") if change > 0 else ("less", "but")
+        cost = f"needs {abs(100 * change):.0f} % {direction} CPU time than TLS in the process"
     else:
         cost = f"shows no clear difference in CPU time {words.bounds(found.ratio)}"
     yield f"{words.named(proxy)} {cost}, {link} leaves the hop to the broker unencrypted."
@@ -89,13 +89,13 @@ def _cost_of_tls(sweep: Sweep, subject: str) -> Iterator[str]:
     rate = paired(sweep.closed, st.TLS, st.PLAIN, st.THROUGHPUT)
     if not (cpu and rate and sweep.closed):
         return
-    needs = f"needs {cpu.share} more CPU time than plaintext"
-    keeps = f"keeps {words.percent(rate.ratio.median)} of the throughput"
+    of_cpu, of_rate = f"has {NO_COST} in CPU time", f"has {NO_COST} in throughput"
+    if cpu.share:
+        of_cpu = f"needs {cpu.share} more CPU time than plaintext"
+    if rate.ratio.excludes_one:
+        of_rate = f"keeps {words.percent(rate.ratio.median)} of the throughput"
     held = f" with {own}" if (own := words.concurrency(sweep.closed)) else ""
-    yield (
-        f"{subject} {needs if cpu.share else f'has {NO_COST} in CPU time'}, and "
-        f"{keeps if rate.ratio.excludes_one else f'has {NO_COST} in throughput'}{held}."
-    )
+    yield f"{subject} {of_cpu}, and {of_rate}{held}."
 
 
 def _additions(sweep: Sweep, metric: str, subject: str) -> Iterator[str]:

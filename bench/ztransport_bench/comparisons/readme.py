@@ -50,11 +50,12 @@ def _of_transports(samples: tables.Samples) -> Iterator[str]:
     """Name the loads in which ztransport under Trio is not measurably ahead."""
     loads: dict[str, dict[str, list[str]]] = {}
     for work, load in LOADS.items():
-        for best in _fastest_first(samples, work)[:1]:
-            found = rounds.ratio(samples[Cell(TRIO, work)], samples[best], rounds.rate)
-            if found and found.low <= 1:
-                speed = "faster" if found.high < 1 else "about as fast"
-                loads.setdefault(_name(best.contender), {}).setdefault(speed, []).append(load)
+        if not (rivals := _fastest_first(samples, work)):
+            continue
+        found = rounds.ratio(samples[Cell(TRIO, work)], samples[rivals[0]], rounds.rate)
+        if found and found.low <= 1:
+            speed = "faster" if found.high < 1 else "about as fast"
+            loads.setdefault(_name(rivals[0].contender), {}).setdefault(speed, []).append(load)
     for name, by_speed in loads.items():
         clauses = (f"{speed} for {listed(own)}" for speed, own in by_speed.items())
         yield f"{name} is {', and '.join(clauses)}."

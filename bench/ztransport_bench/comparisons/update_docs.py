@@ -244,7 +244,7 @@ def _shown(summary: Summary) -> list[Scene]:
     """List the results behind a run's tables. Of several rates, only the lowest must be valid."""
     main = main_sweep(summary)
     if _is_ladder(summary):
-        return [*main.rates[:1]]
+        return main.rates[:1]
     sweeps = [main, *(sweep_of(summary, workload) for workload, *_ in _results.QUESTIONS.values())]
     scenes = [scene for sweep in sweeps for scene in (sweep.stated, sweep.closed)]
     return list(filter(None, [*scenes, _results.deep(summary), grpc_scene(summary)]))
