@@ -279,3 +279,57 @@ async def test_each_node_of_a_loop_has_its_own_context_variables(
                     assert await peer.request("who", b"") == expected
         peer = await a.connect(a.address)
         assert await peer.request("who", b"") == b"first nobody"
+
+
+class Incomparable:
+    def __eq__(self, other):
+        pytest.fail("the values of context variables must not be compared")
+
+    __hash__ = None
+
+
+@every_backend
+@pytest.mark.parametrize("kind", ["def", "async def", "decorated"])
+@pytest.mark.parametrize("make", [list, Incomparable])
+@pytest.mark.parametrize("others", [0, 20])
+async def test_a_value_that_equals_the_nodes_reaches_no_other_call(backend, kind, make, others):
+    def replace(_):
+        is_own = notes.get() is original
+        notes.set(make())
+        return b"%d" % is_own
+
+    async def replace_in_task(message):
+        return replace(message)
+
+    async def read(reply):
+        assert notes.get() is not original
+        return reply
+
+    handlers = {
+        "def": replace,
+        "async def": replace_in_task,
+        "decorated": lambda message: read(replace(message)),
+    }
+    (notes := ContextVar("notes")).set(original := make())
+    for number in range(others):
+        ContextVar("other").set(number)
+    async with pair(backend) as (server, peer):
+        server.handle("replace", handlers[kind])
+        assert [await peer.request("replace", b"") for _ in range(5)] == [b"1"] * 5
+        assert await peer.request_many("replace", [b""] * 20) == [b"1"] * 20
+
+
+@pytest.mark.asyncio
+async def test_a_variable_that_a_task_factory_sets_reaches_no_other_call():
+    def factory(loop, coroutine, **settings):
+        TENANT.set(TENANT.get() + b"+")
+        return asyncio.Task(coroutine, loop=loop, **settings)
+
+    async def whose(_):
+        return TENANT.get()
+
+    TENANT.set(b"opener")
+    async with pair(AsyncioBackend()) as (server, peer):
+        server.handle("whose", whose)
+        asyncio.get_running_loop().set_task_factory(factory)
+        assert await peer.request_many("whose", [b""] * 3) == [b"opener+"] * 3

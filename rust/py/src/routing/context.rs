@@ -27,6 +27,8 @@ fn copy_context(py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
 /// copy.
 pub(crate) struct Context {
     context: Py<PyAny>,
+    /// The context's variables, each with its value.
+    items: Vec<(Py<PyAny>, Py<PyAny>)>,
     /// A spare copy of the context that no handler has changed. The next synchronous handler runs
     /// in it, which saves making a new copy.
     copy: Mutex<Option<Py<PyAny>>>,
@@ -35,8 +37,11 @@ pub(crate) struct Context {
 impl Context {
     /// Captures the current context variables.
     pub(crate) fn here(py: Python<'_>) -> PyResult<Context> {
+        let context = copy_context(py)?;
+        let items = context.call_method0("items")?.try_iter()?;
         Ok(Context {
-            context: copy_context(py)?.unbind(),
+            items: items.map(|item| item?.extract()).collect::<PyResult<_>>()?,
+            context: context.unbind(),
             copy: Mutex::default(),
         })
     }
@@ -83,28 +88,32 @@ impl Context {
         Ok(None)
     }
 
-    /// Calls a function that creates a task inside the node's context, so that the task inherits a
-    /// copy. `arguments` is the function followed by its arguments.
+    /// Calls a function that creates a task in a copy of the node's context, which the task
+    /// inherits. `arguments` is the function followed by its arguments. The node's own context is
+    /// never entered, because a task factory may set variables.
     pub(crate) fn start<'py>(
         &self,
         py: Python<'py>,
         arguments: impl PyCallArgs<'py>,
     ) -> PyResult<()> {
-        let context = self.context.bind(py);
-        context
-            .call_method1(intern!(py, "run"), arguments)
-            .map(drop)
+        let copy = self.lend(py)?;
+        copy.call_method1(intern!(py, "run"), arguments)?;
+        self.give_back(copy);
+        Ok(())
     }
 
-    /// Whether the running task's context variables still equal the node's.
+    /// Whether the running task's context variables are still the node's.
     pub(crate) fn is_here(&self, py: Python<'_>) -> PyResult<bool> {
         Ok(self.is_like(&copy_context(py)?))
     }
 
-    /// Whether `other` has the same values as the node's context. An unchanged copy compares in
-    /// constant time. A comparison that raises counts as a difference.
+    /// Whether `other` holds the very objects that the node's context holds. Equal ones are not
+    /// enough: one call's empty list equals another's.
+    #[inline]
     fn is_like(&self, other: &Bound<'_, PyAny>) -> bool {
-        other.eq(&self.context).unwrap_or(false)
+        other.len().is_ok_and(|count| count == self.items.len())
+            && (self.items.iter())
+                .all(|(variable, value)| other.get_item(variable).is_ok_and(|own| own.is(value)))
     }
 
     fn copy(&self) -> MutexGuard<'_, Option<Py<PyAny>>> {
