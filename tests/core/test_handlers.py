@@ -236,3 +236,30 @@ async def test_a_synchronous_handler_that_reads_a_cancelled_future_fails(backend
         with pytest.raises(zt.HandlerFailure):
             await peer.request("read", b"")
         assert server.statistics().handler_failures == 1
+
+
+@every_backend
+@pytest.mark.parametrize("change", ["replace", "remove", "subscribe"])
+async def test_a_handler_that_changes_its_route_gets_no_more_of_its_burst(backend, change):
+    burst, first, rest = [b"%d" % number for number in range(20)], [], []
+
+    def handle(message):
+        nonlocal subscription
+        first.append(message.payload)
+        if len(first) == 10:
+            server.remove_handler("note")
+            if change == "replace":
+                server.handle("note", lambda message: rest.append(message.payload))
+            elif change == "subscribe":
+                subscription = server.subscribe("note")
+
+    subscription = None
+    async with pair(backend) as (server, peer):
+        server.handle("note", handle)
+        server.handle("end", lambda _: None)
+        await peer.send_many("note", burst)
+        await peer.request("end", b"")
+        if subscription is not None:
+            rest = [(await anext(subscription)).payload for _ in range(10)]
+        assert (first, rest) == (burst[:10], [] if change == "remove" else burst[10:])
+        assert server.statistics().unroutable == 10 * (change == "remove")

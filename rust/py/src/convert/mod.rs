@@ -199,6 +199,16 @@ pub(crate) fn is_awaitable(result: &Bound<'_, PyAny>) -> PyResult<bool> {
     result.hasattr(intern!(result.py(), "__await__"))
 }
 
+/// Returns an object's reference count.
+#[inline]
+#[expect(
+    deprecated,
+    reason = "its replacement is unsafe, and `sys.getrefcount` is slower"
+)]
+pub(crate) fn references(object: &Bound<'_, PyAny>) -> isize {
+    object.get_refcnt()
+}
+
 /// Raises `ConfigurationError` if a subject is empty or too long.
 #[inline]
 pub(crate) fn check_subject(py: Python<'_>, name: &str) -> PyResult<()> {

@@ -6,6 +6,7 @@
 
 mod application_thread;
 mod backlog;
+mod calls;
 mod long_waits;
 mod oneway;
 mod order;
@@ -192,7 +193,12 @@ impl Turn<'_, '_> {
                     metadata.take(),
                     batch.bytes(payload),
                 ),
-                _ => self.handle(batch, std::mem::replace(event, Event::HandshakeComplete)),
+                Event::Send { subject, .. } | Event::Request { subject, .. }
+                    if self.repeats_route(*subject) =>
+                {
+                    self.call_run(batch, event, &mut rest)
+                }
+                _ => self.handle(batch, event),
             };
             self.defer_error(delivered);
         }
@@ -221,22 +227,14 @@ impl Turn<'_, '_> {
         Ok(())
     }
 
-    fn handle(&mut self, batch: &Batch, event: Event) -> PyResult<()> {
-        match event {
-            Event::Send {
-                subject,
-                metadata,
-                payload,
-            } => {
-                let envelope = Envelope {
-                    from: self.from,
-                    request: None,
-                    number: subject,
-                    deadline: None,
-                    metadata,
-                };
-                self.send(envelope, batch.bytes(&payload))
-            }
+    fn handle(&mut self, batch: &Batch, event: &mut Event) -> PyResult<()> {
+        if let Some((envelope, payload)) = self.open(batch, event) {
+            return match envelope.request {
+                Some(id) => self.request(id, envelope, payload),
+                None => self.send(envelope, payload),
+            };
+        }
+        match std::mem::replace(event, Event::HandshakeComplete) {
             Event::Reply { token, payload } => {
                 let message = PyBytes::new(self.py, batch.bytes(&payload));
                 let value = match &self.peer_handle {
@@ -252,22 +250,6 @@ impl Turn<'_, '_> {
             } => {
                 self.response = ResponseMetadata { headers, trailers };
                 Ok(())
-            }
-            Event::Request {
-                id,
-                subject,
-                deadline,
-                metadata,
-                payload,
-            } => {
-                let envelope = Envelope {
-                    from: self.from,
-                    request: Some(id),
-                    number: subject,
-                    deadline,
-                    metadata,
-                };
-                self.request(id, envelope, batch.bytes(&payload))
             }
             other => self.handle_rare(batch, other),
         }

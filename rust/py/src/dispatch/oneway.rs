@@ -113,6 +113,7 @@ impl<'py> Turn<'_, 'py> {
 
     /// Records that a one-way message was consumed. Credit for consecutive messages of one subject
     /// is returned in one step.
+    #[inline]
     pub(crate) fn consume(&mut self, subject: u16, bytes: u64) -> PyResult<()> {
         match &mut self.consumed {
             Some((number, count, sum)) if *number == subject => {

@@ -1,13 +1,9 @@
-//! The state of one turn, in which the engine is polled and its events are delivered, and the
-//! invocation of handlers from it.
+//! The state of one turn, in which the engine is polled and its events are delivered.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use pyo3::exceptions::PyException;
-use pyo3::exceptions::asyncio::CancelledError;
-use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use ztransport_engine::{Batch, ConnectionKey};
@@ -15,21 +11,18 @@ use ztransport_handoff::schedule::HANDLER_SLICE_NANOS;
 use ztransport_proto::event::Payload;
 use ztransport_proto::fault::{FaultCode, Retry};
 
-use crate::convert;
 use crate::faults::Fault;
 use crate::handlers::inbox::Run;
 use crate::handlers::message::{Envelope, Message, Received};
-use crate::handlers::threads::InThread;
-use crate::handlers::workers::stopped_fault;
-use crate::handlers::{drain, outcome, pool, reply};
+use crate::handlers::reply;
 use crate::peer::handle::PeerHandle;
 use crate::peer::reply::ResponseMetadata;
-use crate::routing::routes::{Handler, Route};
+use crate::routing::routes::Route;
 use crate::runtime::core::Engine;
 
 /// After a synchronous handler returns, the engine checks whether pending output is overdue for
 /// writing. This is the minimum time between two such checks.
-const OVERDUE_CHECK: Duration = Duration::from_micros(40);
+pub(super) const OVERDUE_CHECK: Duration = Duration::from_micros(40);
 
 /// The state that is carried from one event to the next during a turn (the engine's part of one
 /// loop iteration).
@@ -48,7 +41,8 @@ pub(crate) struct Turn<'a, 'py> {
     /// Consumed one-way messages whose credit is not returned yet: subject number, count and bytes.
     pub(crate) consumed: Option<(u16, u32, u64)>,
     pub(crate) handler_began: Instant,
-    pub(crate) overdue_checked: Instant,
+    /// When to look for overdue output again.
+    pub(crate) next_check: Instant,
     /// When the time slice of the synchronous handlers ends.
     pub(crate) slice_end: Instant,
     /// Whether messages go to the backlog, because the slice is over or others wait there.
@@ -73,7 +67,7 @@ impl<'a, 'py> Turn<'a, 'py> {
             response: ResponseMetadata::default(),
             consumed: None,
             handler_began: now,
-            overdue_checked: now,
+            next_check: now + OVERDUE_CHECK,
             slice_end: now,
             is_behind: false,
             is_draining: false,
@@ -114,6 +108,7 @@ impl<'a, 'py> Turn<'a, 'py> {
         Ok(route)
     }
 
+    #[inline(always)]
     pub(crate) fn message(
         &self,
         peer_handle: &Py<PeerHandle>,
@@ -173,108 +168,4 @@ impl<'a, 'py> Turn<'a, 'py> {
         let message = self.message(peer_handle, route, envelope, payload)?;
         self.call(route, handler, &message).map(drop)
     }
-
-    /// Passes a message to its handler. A synchronous handler runs now, and any other is queued.
-    /// Returns whether the handler has finished.
-    pub(crate) fn call(
-        &mut self,
-        route: &Route,
-        handler: &Arc<Handler>,
-        message: &Bound<'py, Message>,
-    ) -> PyResult<bool> {
-        if handler.is_async {
-            pool::begin_message(self.engine, handler, message)?;
-            return Ok(false);
-        }
-        if let Ok(handler) = handler.function.bind(self.py).cast_exact::<InThread>() {
-            return handler.get().begin(message).map(|()| false);
-        }
-        match self.is_draining || route.is_stopped {
-            true => self.call_in_shutdown(route, handler, message),
-            false => self.call_now(route, handler, message),
-        }
-    }
-
-    /// Runs a synchronous handler of a draining node, which may call other peers only while a
-    /// handler is counted. If the node has stopped, the message is refused.
-    #[cold]
-    fn call_in_shutdown(
-        &mut self,
-        route: &Route,
-        handler: &Arc<Handler>,
-        message: &Bound<'py, Message>,
-    ) -> PyResult<bool> {
-        let (py, engine, own) = (self.py, self.engine.get(), message.get());
-        if !engine.with(py, |core| core.count_handler(own.node(), own.is_one_way()))? {
-            own.fault(py, &stopped_fault())?;
-            return drain::abandon(py, own).map(|()| false);
-        }
-        let called = self.call_now(route, handler, message);
-        engine.with(py, |core| core.end_handler(own.node(), own.is_one_way()))?;
-        called
-    }
-
-    #[inline]
-    fn call_now(
-        &mut self,
-        route: &Route,
-        handler: &Arc<Handler>,
-        message: &Bound<'py, Message>,
-    ) -> PyResult<bool> {
-        let context = handler.context.lend(self.py)?;
-        match context.call_method1(intern!(self.py, "run"), (&handler.function, message)) {
-            Ok(result) if convert::is_awaitable(&result)? => {
-                let rest = handler.continuation(result, context)?;
-                pool::begin_message(self.engine, &rest, message)?;
-                return self.after_handler(route).map(|()| false);
-            }
-            Ok(result) => outcome::reply_in(&context, message, &result)?,
-            Err(error) if is_failure(self.py, &error) => {
-                outcome::reply_error_in(&context, message, error)?;
-            }
-            Err(error) => {
-                message.get().fault(self.py, &Fault::handler_failure())?;
-                self.fatal = Some(error);
-            }
-        }
-        handler.context.give_back(context);
-        self.after_handler(route).map(|()| true)
-    }
-
-    /// Runs after each synchronous handler. Counts and logs the handler if it exceeded its time
-    /// budget, and flushes overdue output, so that a reply does not wait for all the other handlers
-    /// of this loop iteration.
-    fn after_handler(&mut self, route: &Route) -> PyResult<()> {
-        let now = Instant::now();
-        let took_ns = (now - self.handler_began).as_nanos() as u64;
-        // The next handler starts about now, so this clock reading is both the end of this handler
-        // and the start of the next.
-        self.handler_began = now;
-        self.is_behind |= self.engine.get().slice.runs_out_by_seed();
-        if now - self.overdue_checked < OVERDUE_CHECK {
-            return Ok(());
-        }
-        self.overdue_checked = now;
-        self.is_behind |= now >= self.slice_end;
-        let subject = route.subject.bind(self.py).to_str()?;
-        let counted = self.engine.get().with(self.py, |core| {
-            if core.engine.flush_overdue() {
-                core.engine.flush();
-            }
-            let node = core.node(self.peer_handle.as_ref()?.get().node)?;
-            (took_ns > node.handler_budget_ns).then(|| node.counters.count_slow(subject, took_ns))
-        })?;
-        if counted.is_none() {
-            return Ok(());
-        }
-        let took = (&route.subject, took_ns / 1_000_000);
-        self.engine.get().backend().log(self.py, "slow", took)
-    }
-}
-
-/// Whether an exception is a failure of a synchronous handler, and no request to exit. Such a
-/// handler cannot be cancelled, so a `CancelledError` is the result of a future that it has read.
-#[cold]
-fn is_failure(py: Python<'_>, error: &PyErr) -> bool {
-    error.is_instance_of::<PyException>(py) || error.is_instance_of::<CancelledError>(py)
 }

@@ -418,8 +418,16 @@ impl Message {
 
     /// Replies with a handler's return value, unless the request was deferred or forwarded. A value
     /// that is neither bytes-like nor `None` is logged as a handler failure.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn reply_with(&self, result: &Bound<'_, PyAny>) -> PyResult<()> {
+        if self.is_one_way() {
+            self.state.store(CLAIMED, Ordering::Relaxed);
+            return Ok(());
+        }
+        self.reply_to_request(result)
+    }
+
+    fn reply_to_request(&self, result: &Bound<'_, PyAny>) -> PyResult<()> {
         let py = result.py();
         let Some(key) = self.claim_request() else {
             return Ok(());

@@ -7,15 +7,22 @@ use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 
-static COPY_CONTEXT: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
-static GETREFCOUNT: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
-/// The value that [`references`] returns for an object that only its caller refers to.
-static UNSHARED_REFERENCES: PyOnceLock<usize> = PyOnceLock::new();
+use crate::convert;
 
-fn references(object: &Bound<'_, PyAny>) -> PyResult<usize> {
-    let count = GETREFCOUNT.import(object.py(), "sys", "getrefcount")?;
-    count.call1((object,))?.extract()
+static COPY_CONTEXT: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
+
+/// With more variables than this, checking that a copy is unchanged costs more than a new copy.
+const REUSED_VARIABLES_MAX: usize = 3;
+
+/// A copy of a node's context, in which one synchronous handler runs at a time.
+pub(crate) struct Loan<'py> {
+    pub(crate) copy: Bound<'py, PyAny>,
+    /// The copy's method `run`.
+    pub(crate) run: Bound<'py, PyAny>,
 }
+
+/// The fields of a [`Loan`] that is not in use.
+type Spare = [Py<PyAny>; 2];
 
 fn copy_context(py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
     COPY_CONTEXT
@@ -31,7 +38,7 @@ pub(crate) struct Context {
     items: Vec<(Py<PyAny>, Py<PyAny>)>,
     /// A spare copy of the context that no handler has changed. The next synchronous handler runs
     /// in it, which saves making a new copy.
-    copy: Mutex<Option<Py<PyAny>>>,
+    spare: Mutex<Option<Spare>>,
 }
 
 impl Context {
@@ -42,7 +49,7 @@ impl Context {
         Ok(Context {
             items: items.map(|item| item?.extract()).collect::<PyResult<_>>()?,
             context: context.unbind(),
-            copy: Mutex::default(),
+            spare: Mutex::default(),
         })
     }
 
@@ -54,38 +61,43 @@ impl Context {
     /// Returns a copy of the node's context for one call of a synchronous handler, reusing the
     /// spare if there is one.
     #[inline]
-    pub(crate) fn lend<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
-        let copy = self.copy().take();
-        copy.map_or_else(|| self.fresh(py), |copy| Ok(copy.into_bound(py)))
+    pub(crate) fn lend<'py>(&self, py: Python<'py>) -> PyResult<Loan<'py>> {
+        if let Some(spare) = self.spare().take() {
+            let [copy, run] = spare.map(|field| field.into_bound(py));
+            return Ok(Loan { copy, run });
+        }
+        let copy = self.fresh(py)?;
+        let run = copy.getattr(intern!(py, "run"))?;
+        Ok(Loan { copy, run })
     }
 
-    /// Keeps the context copy that `lend` returned as the spare for the next call, unless the
-    /// handler has changed it.
+    /// Returns `loan` if it can serve another call, because no handler has changed it.
     #[inline]
-    pub(crate) fn give_back(&self, copy: Bound<'_, PyAny>) {
-        let replaced = self
-            .is_like(&copy)
-            .then(|| self.copy().replace(copy.unbind()));
-        drop(replaced);
+    pub(crate) fn if_reusable<'py>(&self, loan: Loan<'py>) -> Option<Loan<'py>> {
+        (self.items.len() <= REUSED_VARIABLES_MAX && self.is_like(&loan.copy)).then_some(loan)
     }
 
-    /// Decides whether a handler that began in the context `copy` and returned an awaitable must
+    /// Keeps an unchanged copy as the spare.
+    #[inline]
+    pub(crate) fn give_back(&self, loan: Option<Loan<'_>>) {
+        if let Some(Loan { copy, run }) = loan {
+            let _replaced = self.spare().replace([copy.unbind(), run.unbind()]);
+        }
+    }
+
+    /// Decides whether a handler that began in `loan` and returned an awaitable must
     /// continue in that same copy. Returns it if so; otherwise keeps it for reuse and returns
     /// `None`.
     ///
     /// Unchanged values are not enough for reuse: a `contextvars.Token` refers to its context and
     /// can reset only that one, so the reference count must be unchanged too.
-    pub(crate) fn unless_interchangeable(
-        &self,
-        copy: Bound<'_, PyAny>,
-    ) -> PyResult<Option<Py<PyAny>>> {
-        let py = copy.py();
-        let unshared = UNSHARED_REFERENCES.get_or_try_init(py, || references(&self.fresh(py)?))?;
-        if !self.is_like(&copy) || references(&copy)? != *unshared {
-            return Ok(Some(copy.unbind()));
+    pub(crate) fn unless_interchangeable(&self, loan: Loan<'_>) -> Option<Py<PyAny>> {
+        // Each field of the loan is one reference.
+        if !self.is_like(&loan.copy) || convert::references(&loan.copy) != 2 {
+            return Some(loan.copy.unbind());
         }
-        self.give_back(copy);
-        Ok(None)
+        self.give_back(Some(loan));
+        None
     }
 
     /// Calls a function that creates a task in a copy of the node's context, which the task
@@ -96,9 +108,9 @@ impl Context {
         py: Python<'py>,
         arguments: impl PyCallArgs<'py>,
     ) -> PyResult<()> {
-        let copy = self.lend(py)?;
-        copy.call_method1(intern!(py, "run"), arguments)?;
-        self.give_back(copy);
+        let loan = self.lend(py)?;
+        loan.run.call1(arguments)?;
+        self.give_back(self.if_reusable(loan));
         Ok(())
     }
 
@@ -116,7 +128,7 @@ impl Context {
                 .all(|(variable, value)| other.get_item(variable).is_ok_and(|own| own.is(value)))
     }
 
-    fn copy(&self) -> MutexGuard<'_, Option<Py<PyAny>>> {
-        self.copy.lock().unwrap_or_else(PoisonError::into_inner)
+    fn spare(&self) -> MutexGuard<'_, Option<Spare>> {
+        self.spare.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

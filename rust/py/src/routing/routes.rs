@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use pyo3::prelude::*;
 use pyo3::types::PyString;
 
-use crate::routing::context::Context;
+use crate::routing::context::{Context, Loan};
 
 /// The prefix of the subjects that ztransport reserves for itself.
 pub(crate) const RESERVED_PREFIX: &str = "zt/";
@@ -36,14 +36,14 @@ impl Handler {
     pub(crate) fn continuation(
         &self,
         awaitable: Bound<'_, PyAny>,
-        begun_in: Bound<'_, PyAny>,
+        begun_in: Loan<'_>,
     ) -> PyResult<Arc<Handler>> {
         let py = awaitable.py();
         let function = Py::new(py, Awaited(awaitable.unbind(), AtomicBool::new(false)))?.into_any();
         Ok(Arc::new(Handler {
             function,
             is_async: true,
-            call_context: self.context.unless_interchangeable(begun_in)?,
+            call_context: self.context.unless_interchangeable(begun_in),
             is_continuation: true,
             context: Arc::clone(&self.context),
         }))
