@@ -18,6 +18,7 @@ _Buffer = TypeVar("_Buffer", bound=Payload)
 
 __all__ = [
     "GRPC_RETRIES_MAX",
+    "AsyncioTasks",
     "Backend",
     "CallQueue",
     "Engine",
@@ -40,6 +41,7 @@ __all__ = [
     "TrioTasks",
     "Waiter",
     "Wakeup",
+    "Watch",
     "Worker",
     "ZeebeMembers",
     "audit_fields",
@@ -422,19 +424,17 @@ class Waiter:
 class Worker:
     """The state of one pooled task that runs async handlers."""
 
-    def start(self, cancel: Callable[[], object]) -> tuple[Any, Any, Context | None] | None:
-        """Register the function that cancels this new task, and take a call as `woken` does."""
-    def woken(self) -> tuple[Any, Any, Context | None] | None:
-        """Take the oldest handler call that a task was woken for; `None` if this task must end.
+    def attach(self, task: object, scope: object, watch: Watch | None) -> None:
+        """Register the new task, which ``scope.cancel()`` cancels. It is reused only if watched."""
+    def advance(self, result: object) -> Awaitable[object] | None:
+        """Take the result of the task's last ``await``, and return what it awaits next.
 
-        A call is a handler, its argument, and the context to run it in (`None` for the task's own).
+        After `None`, the task ends, unless there is a `next_context`.
         """
-    def finish(self, result: Any) -> None:
-        """Complete the task's current request or stream with its handler's return value."""
-    def fail(self, error: BaseException) -> None:
-        """Complete the task's current request or stream with its handler's exception."""
-    def next(self) -> tuple[Any, Any, Context | None] | Waiter | None:
-        """Return the next handler call, a waiter to await before `woken`, or `None` to end."""
+    def next_context(self) -> Context | None:
+        """Return the context in which a Trio task must call `advance` again, or `None`."""
+    def fail(self, error: BaseException) -> bool:
+        """Complete the task's request or stream with an exception; `False` if it has none."""
     def call_of(self, node: NodeCore) -> Message | StreamCore | None:
         """Return the message or stream of this node that the task is handling, or `None`."""
     def end(self) -> None:
@@ -442,6 +442,41 @@ class Worker:
 
         A handler call that it did not complete gets a fault; one it never took is queued again.
         """
+
+@final
+class Watch:
+    """Detects changes to the tasks of one class, in one event loop."""
+
+    def __new__(
+        cls,
+        kind: type,
+        probes: Sequence[Callable[[Any], object]],
+        observer: Callable[[], object],
+        settle: Callable[[], Awaitable[None]] | None = None,
+    ) -> Self: ...
+    def notices(self, task: object, change: Callable[[], object]) -> bool:
+        """For the self-test: return whether ``task`` looks changed after a call of ``change``."""
+
+@final
+class AsyncioTasks:
+    """Creates and ends the handler tasks of one asyncio loop."""
+
+    def __new__(
+        cls,
+        event_loop: object,
+        *,
+        work: Callable[[Worker], Awaitable[None]],
+        create_in: Callable[[Any, Context], object],
+        current_task: Callable[[Any], object],
+        workers: dict[Any, Worker | None],
+        forget: Callable[[Any], None],
+    ) -> Self: ...
+    def spawn(self, worker: Worker, context: Context | None) -> None:
+        """Create the task of a worker, in ``context`` or else in a copy of the current one."""
+    def start(self, worker: Worker, watch: Watch | None) -> Awaitable[object] | None:
+        """Like `Worker.attach`, followed by `Worker.advance`. The task must then call `end`."""
+    def end(self, worker: Worker) -> None:
+        """Like `Worker.end`, for a task that has started."""
 
 def audit_fields(
     call: object, result: str, status: str, first: int, details: dict[str, object]

@@ -10,7 +10,7 @@ from tests.support.backends import HANG_SECONDS, TrioBackend, pair, trio_only
 
 
 @contextmanager
-def ctrl_c_after(name):
+def ctrl_c_after(name, when=lambda: True):
     """Raise `KeyboardInterrupt` once, as a function returns: Python runs signal handlers there.
 
     A Python function is named by its own name, or by the class that it initialises.
@@ -24,7 +24,7 @@ def ctrl_c_after(name):
             is_due = type(frame.f_locals.get("self")).__name__ == name
         else:
             is_due = event == "return" and frame.f_code.co_name == name
-        if is_due:
+        if is_due and when():
             raised.append(name)
             raise KeyboardInterrupt  # This also removes the profile function.
 
@@ -77,12 +77,18 @@ async def test_a_subscription_can_be_read_after_an_interrupted_read(backend):
 
 def test_a_handler_task_that_is_interrupted_as_it_goes_idle_gets_no_more_calls(monkeypatch):
     monkeypatch.delenv("ZTRANSPORT_SAFE_MODE", raising=False)
-    replies = []
+    replies, handled = [], []
+
+    async def echo(message):
+        handled.append(message.payload)
+        return message.payload
 
     async def main():
         async with pair(TrioBackend()) as (server, peer):
             server.handle("echo", echo)
-            with trio.CancelScope(shield=True), ctrl_c_after("Worker.next") as raised:
+            await peer.request("echo", b"")  # The first task may only run the self-test.
+            ctrl_c = ctrl_c_after("Worker.advance", lambda: b"1" in handled)
+            with trio.CancelScope(shield=True), ctrl_c as raised:
                 while len(replies) < 10:
                     replies.append(await peer.request("echo", b"1", timeout=HANG_SECONDS))
             assert raised
@@ -91,6 +97,19 @@ def test_a_handler_task_that_is_interrupted_as_it_goes_idle_gets_no_more_calls(m
     with pytest.raises(KeyboardInterrupt):
         TrioBackend().run(main)
     assert replies == [b"1"] * 10
+
+
+def test_a_handler_that_is_interrupted_before_its_first_step_is_closed_without_a_warning(recwarn):
+    async def main():
+        async with pair(TrioBackend()) as (server, peer):
+            server.handle("echo", echo)
+            with ctrl_c_after("Worker.advance"):
+                await peer.send("echo", b"")
+                await trio.sleep_forever()
+
+    with pytest.raises(KeyboardInterrupt):
+        TrioBackend().run(main)
+    assert not [one for one in recwarn if "'echo' was never awaited" in str(one.message)]
 
 
 def test_a_sender_that_looks_for_its_cancellation_does_not_swallow_ctrl_c():

@@ -46,11 +46,11 @@ def spawned(monkeypatch):
     workers = []
     for loop in (on_asyncio.Loop, on_trio.Loop):
 
-        def spawn(self, worker, context, spawn=loop._spawn):
+        def work(self, worker, work=loop._work):
             workers.append(worker)
-            spawn(self, worker, context)
+            return work(self, worker)
 
-        monkeypatch.setattr(loop, "_spawn", spawn)
+        monkeypatch.setattr(loop, "_work", work)
     return workers
 
 
@@ -137,8 +137,8 @@ async def test_tasks_are_not_watched_while_every_handler_prevents_their_reuse(
 ):
     if not is_reused(backend):
         pytest.skip("no task is reused")
-    watched, validated = itertools.count(), reuse.validated
-    monkeypatch.setattr(reuse, "validated", lambda watch: (next(watched), validated(watch))[1])
+    watched, scan = itertools.count(), reuse.get_referents
+    monkeypatch.setattr(reuse, "get_referents", lambda task: (next(watched), scan(task))[1])
 
     async def swap(message):
         before = CALLER.get()

@@ -8,19 +8,17 @@ import functools
 import math
 import socket
 from concurrent.futures import Future
-from gc import get_referents
-from sys import getrefcount
 from typing import TYPE_CHECKING, Any, Final, TypeVar
-from weakref import WeakKeyDictionary, getweakrefcount
+from weakref import WeakKeyDictionary
 
 from ztransport._backends import resolver as _names
 from ztransport._backends.awaiting import with_awaiters
-from ztransport._backends.reuse import AsyncioReuse
+from ztransport._backends.reuse import AsyncioWatch, has_failed, validated
 from ztransport._backends.safe_mode import is_safe_mode
 from ztransport._backends.threads import start_thread
 from ztransport._errors import ConfigurationError
 from ztransport._log import INTERVAL_SECONDS, Log
-from ztransport._ztransport import Backend, Engine, Waiter
+from ztransport._ztransport import AsyncioTasks, Backend, Engine
 from ztransport.config import SPINS
 
 if TYPE_CHECKING:
@@ -28,7 +26,7 @@ if TYPE_CHECKING:
     from contextvars import Context
     from typing import Self
 
-    from ztransport._ztransport import PeerRef, Worker
+    from ztransport._ztransport import PeerRef, Waiter, Watch, Worker
     from ztransport.config import IdleStrategy
 
 Loaded = TypeVar("Loaded")
@@ -236,15 +234,27 @@ class Loop:
     """The engine of one asyncio loop and the tasks it has started, shared by all its nodes."""
 
     def __init__(self, idle: IdleStrategy) -> None:
-        self._reuse = AsyncioReuse(is_enabled=not is_safe_mode())
+        self._may_reuse = not is_safe_mode() and AsyncioWatch.is_supported
+        self._watch: Watch | None = None
         self._loop = asyncio.get_running_loop()
+        self._tasks: dict[asyncio.Task[None], Worker | None] = {}
+        # One object, because adding and removing a bound method as a callback takes twice as long.
+        self._forget = functools.partial(_forget, self._tasks)
+        self._pool = AsyncioTasks(
+            self._loop,
+            work=self._work,
+            create_in=self._create_in,
+            current_task=asyncio.current_task,
+            workers=self._tasks,
+            forget=self._forget,
+        )
         self.log = Log(functools.partial(self._loop.call_later, INTERVAL_SECONDS))
         backend = Backend.asyncio(
             create_future=self._loop.create_future,
             wake_flusher=self._flush_soon,
             pause=_pause,
             clock=self._loop.time,
-            spawn=self._spawn,
+            spawn=self._pool.spawn,
             resolve=self._resolve_soon,
             log=self.log,
             soon=self._loop.call_soon_threadsafe,
@@ -254,9 +264,6 @@ class Loop:
         self.engine = Engine(backend, SPINS[idle], getattr(self._loop, "ztransport_lock", None))
         self.users = 0
         self._is_turn_scheduled = False
-        self._tasks: dict[asyncio.Task[None], Worker | None] = {}
-        # One object, because adding and removing a bound method as a callback takes twice as long.
-        self._forget = functools.partial(_forget, self._tasks)
         self._loop.add_reader(self.engine.fileno(), self._turn)
 
     # Entering and leaving are methods, not an `asynccontextmanager`. At shutdown, asyncio closes
@@ -293,7 +300,8 @@ class Loop:
         self.engine.clear()
         # The engine's callbacks refer to this object. Break that reference cycle, which would keep
         # the engine's memory allocated.
-        del self.engine
+        del self.engine, self._pool
+        self._watch = None
 
     def block(self) -> contextlib.AbstractContextManager[None]:
         """Wrap a node's ``async with`` block. Only Trio's backend has to interrupt it."""
@@ -361,77 +369,41 @@ class Loop:
         task.add_done_callback(self._forget)
         return task
 
-    def _spawn(self, worker: Worker, context: Context | None) -> None:
-        coroutine = self._work(worker)
-        if context is None:
-            task = self._loop.create_task(coroutine)
-        else:
-            try:
-                task = self._loop.create_task(coroutine, context=context)
-            except TypeError:
-                # A task factory from before Python 3.11 takes no context, and copies the current
-                # one.
-                task = context.run(self._loop.create_task, coroutine)
-        self._tasks[task] = worker
-        task.add_done_callback(self._forget)
+    def _create_in(
+        self, coroutine: Coroutine[Any, Any, None], context: Context
+    ) -> asyncio.Task[None]:
+        try:
+            return self._loop.create_task(coroutine, context=context)
+        except TypeError:
+            # A task factory from before Python 3.11 takes no context, and copies the current one.
+            return context.run(self._loop.create_task, coroutine)
 
-    async def _work(self, worker: Worker) -> None:  # noqa: C901 - the hot path, in one frame
+    async def _work(self, worker: Worker) -> None:
         """Run handlers in one pooled task, for as long as the task may be reused.
 
         Cancelling a request cancels this task, and the pool creates another when it needs one.
         """
-        task = asyncio.current_task(self._loop)  # Without the loop, Python 3.11 calls `getpid`.
-        assert task is not None
-        self._tasks[task] = worker  # An eager task gets here before `_spawn` has recorded it.
-        # From here on, the `finally` below cleans up. Removing the done callback saves running it
-        # in a later loop iteration.
-        task.remove_done_callback(self._forget)
+        pool = self._pool
         try:
-            reuse, factory = self._reuse, self._loop.get_task_factory
-            step: Any = worker.start(task.cancel)  # A handler call, or a waiter while idle.
-            if is_watched := reuse.should_watch(task):
-                strong, weak, held = getrefcount(task), getweakrefcount(task), get_referents(task)
+            if self._watch is None and self._may_reuse and self._loop.get_task_factory() is None:
+                self._watch = validated(AsyncioWatch(_current_task()))
+                self._may_reuse = not has_failed(type(_current_task()))
+            step = pool.start(worker, self._watch)
             while step is not None:
-                if is_idle := type(step) is Waiter:
-                    try:
-                        # This is faster than awaiting the waiter. Under asyncio, it has a future.
-                        await step.future  # type: ignore[misc]
-                    except asyncio.CancelledError:
-                        step.cancel()
+                try:
+                    step = worker.advance(await step)
+                    continue
+                except (Exception, asyncio.CancelledError) as error:
+                    if _is_own_cancellation(error) or not worker.fail(error):
                         raise
-                else:
-                    try:
-                        result = await step[0](step[1])
-                    except (Exception, asyncio.CancelledError) as error:
-                        # Unless this task was cancelled, something that the handler awaited was.
-                        if isinstance(error, asyncio.CancelledError) and task.cancelling():
-                            raise
-                        worker.fail(error)
-                    else:
-                        worker.finish(result)
-                        del result
-                if not is_watched:
-                    return
-                # This is `AsyncioWatch.is_untouched`.
-                if (
-                    getrefcount(task) != strong
-                    or getweakrefcount(task) != weak
-                    or get_referents(task) != held
-                    or task.cancelling()
-                    or factory() is not None
-                ):
-                    step = None
-                else:
-                    step = worker.woken() if is_idle else worker.next()
-                if not is_idle:
-                    reuse.misses = reuse.misses + 1 if step is None else 0
+                step = worker.advance(None)
         finally:
-            self._tasks.pop(task, None)
-            worker.end()
-            # Break a reference cycle: a cancelled task holds its exception, which holds this frame
-            # and so the handler's message.
-            del task
-            held = []
+            pool.end(worker)
+
+
+def _is_own_cancellation(error: BaseException) -> bool:
+    """Whether the current task was cancelled, rather than something that it has awaited."""
+    return isinstance(error, asyncio.CancelledError) and _current_task().cancelling() > 0
 
 
 def _forget(tasks: dict[asyncio.Task[None], Worker | None], task: asyncio.Task[None]) -> None:

@@ -19,20 +19,24 @@ from __future__ import annotations
 
 import sys
 import weakref
+from contextlib import ExitStack
+from functools import partial
 from gc import get_referents
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 from weakref import getweakrefcount
 
+from ztransport._ztransport import Watch
+
 if TYPE_CHECKING:
     import asyncio
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Callable, Iterator, Mapping
 
     import trio
 
-_IS_CPYTHON: Final = sys.implementation.name == "cpython"
+    Changes = Iterator[Callable[[], object]]
 
-_MISSES_MAX: Final = 8
-_TASKS_PER_PROBE: Final = 64
+_IS_CPYTHON: Final = sys.implementation.name == "cpython"
 
 _is_watchable: dict[type, bool] = {}
 """For each task class, whether a self-test has shown that `Watch` detects every kind of change to
@@ -40,106 +44,34 @@ such a task.
 """
 
 
-class Watch:
-    """Detects changes to the running task. This base class never allows reuse."""
-
-    __slots__ = ()
-
-    def begin(self) -> None:
-        """Record the task's state.
-
-        No caller may hold a temporary reference to the task, which would distort its reference
-        count.
-        """
-
-    def is_untouched(self) -> bool:
-        """Whether the task is unchanged since `begin`."""
-        return False
-
-    def touch(self) -> Iterator[None]:
-        """For the self-test: change the task in one way before each ``yield``, then undo that."""
-        yield from ()
-
-
-NO_REUSE: Final = Watch()
-
-
-class AsyncioWatch(Watch):
-    """Watches an asyncio task, whose referents include its callbacks, name and attributes.
-
-    This class serves the self-test. `asyncio.Loop._work` makes the same check inline, because two
-    method calls would add 4 % to the cost of a request whose handler waits.
-    """
-
-    __slots__ = ("_factory", "_referents", "_strong", "_task", "_weak")
+class AsyncioWatch:
+    """How to watch an asyncio task, whose referents include its callbacks, name and attributes."""
 
     # Free-threaded builds are excluded, because there `get_referents` stops all other threads.
     is_supported = _IS_CPYTHON and "t" not in sys.abiflags
 
     def __init__(self, task: asyncio.Task[Any]) -> None:
-        self._task, self._factory = task, task.get_loop().get_task_factory
+        self.task = task
 
-    def begin(self) -> None:
-        """Record the task's state."""
-        self._strong, self._weak = sys.getrefcount(self._task), getweakrefcount(self._task)
-        self._referents = get_referents(self._task)
+    def begin(self) -> Watch:
+        """Return the watch for all tasks of this class and loop."""
+        kind = type(self.task)
+        probes = (getweakrefcount, get_referents, kind.cancelling)
+        return Watch(kind, probes, self.task.get_loop().get_task_factory)
 
-    def is_untouched(self) -> bool:
-        """Whether the task is unchanged, swallowed no cancellation, and no task factory is set."""
-        return (
-            sys.getrefcount(self._task) == self._strong
-            and getweakrefcount(self._task) == self._weak
-            and get_referents(self._task) == self._referents
-            and not self._task.cancelling()
-            and self._factory() is None
-        )
-
-    def touch(self) -> Iterator[None]:
-        """For the self-test: reference the task, then add a callback, a name and an attribute."""
-        yield from _refer_to(self)
-        self._task.add_done_callback(id)
-        yield
-        self._task.remove_done_callback(id)
-        name = self._task.get_name()
-        self.begin()
-        self._task.set_name(f"{name}'")
-        yield
-        self._task.set_name(name)
-        self.begin()
-        self._task.trial = True  # type: ignore[attr-defined]
-        yield
-        del self._task.trial  # type: ignore[attr-defined]
+    def changes(self, undo: ExitStack) -> Changes:
+        """For the self-test: give the task a callback, a name and an attribute."""
+        task = self.task
+        yield partial(task.add_done_callback, id)
+        undo.callback(task.remove_done_callback, id)
+        undo.callback(task.set_name, task.get_name())
+        yield partial(task.set_name, "trial")
+        yield partial(setattr, task, "trial", None)
+        undo.callback(delattr, task, "trial")
 
 
-class AsyncioReuse:
-    """Decides which new asyncio tasks are watched. The others run a single handler.
-
-    Watching costs nearly as much as creating a task, and is wasted if the task cannot be reused, as
-    after every handler that sets a context variable. So after `_MISSES_MAX` such tasks in a row,
-    only one in `_TASKS_PER_PROBE` is watched, until one can be reused again.
-    """
-
-    __slots__ = ("_is_enabled", "_unwatched", "misses")
-
-    def __init__(self, *, is_enabled: bool) -> None:
-        self._is_enabled = is_enabled
-        self._unwatched = 0
-        self.misses = 0
-        """How many handlers in a row have ended a watched task."""
-
-    def should_watch(self, task: asyncio.Task[Any]) -> bool:
-        """Whether to watch a new task, so that it may run further handlers."""
-        if self.misses >= _MISSES_MAX:
-            self._unwatched += 1
-            if self._unwatched % _TASKS_PER_PROBE:
-                return False
-        return self._is_enabled and validated(AsyncioWatch(task)) is not NO_REUSE
-
-
-class TrioWatch(Watch):
-    """Watches a Trio task, which has no callbacks and accepts no new attributes."""
-
-    __slots__ = ("_instruments", "_name", "_strong", "_task", "_weak")
+class TrioWatch:
+    """How to watch a Trio task, which has no callbacks and accepts no new attributes."""
 
     is_supported = _IS_CPYTHON
 
@@ -147,48 +79,36 @@ class TrioWatch(Watch):
     """Instrument classes that do not observe tasks, and so do not prevent reuse."""
 
     def __init__(self, task: trio.lowlevel.Task, instruments: Mapping[object, None]) -> None:
-        self._task, self._instruments = task, instruments
+        self.task, self._instruments = task, instruments
 
-    def begin(self) -> None:
-        """Record the task's state."""
-        self._strong, self._weak = sys.getrefcount(self._task), getweakrefcount(self._task)
-        self._name = self._task.name
-
-    def is_untouched(self) -> bool:
-        """Whether the task is unchanged, and no Trio instrument observes tasks."""
-        return (
-            sys.getrefcount(self._task) == self._strong
-            and getweakrefcount(self._task) == self._weak
-            and self._task.name is self._name
-            and (not self._instruments or self.harmless.issuperset(map(type, self._instruments)))
-        )
-
-    def may_recover(self) -> bool:
-        """Whether the task has new references, which may pass, and no instrument observes it."""
-        is_observed = not self.harmless.issuperset(map(type, self._instruments))
-        return sys.getrefcount(self._task) > self._strong and not is_observed
-
-    def touch(self) -> Iterator[None]:
-        """For the self-test: reference the task, rename it, and add a Trio instrument."""
+    def begin(self) -> Watch:
+        """Return the watch for all tasks of this run."""
         import trio
 
-        yield from _refer_to(self)
-        if hasattr(self._task, "__dict__"):
+        instruments, harmless = self._instruments, self.harmless
+
+        def is_observed() -> bool:
+            return not harmless.issuperset(map(type, instruments))
+
+        return Watch(
+            type(self.task),
+            (getweakrefcount, attrgetter("name")),
+            # Most runs have no instrument, and then the check needs no Python frame.
+            is_observed if instruments else partial(bool, instruments),
+            # `trio.sleep` ends with a `Cancelled`, whose frames refer to the task during that step.
+            settle=trio.lowlevel.cancel_shielded_checkpoint,
+        )
+
+    def changes(self, undo: ExitStack) -> Changes:
+        """For the self-test: rename the task, and add a Trio instrument."""
+        import trio
+
+        if hasattr(self.task, "__dict__"):
             raise AttributeError("attributes would go unnoticed")
-        name, self._task.name = self._task.name, ""
-        yield
-        self._task.name = name
-        self.begin()
-        trio.lowlevel.add_instrument(instrument := trio.abc.Instrument())
-        yield
-        trio.lowlevel.remove_instrument(instrument)
-
-
-def _refer_to(watch: AsyncioWatch | TrioWatch) -> Iterator[None]:
-    for reference in (lambda task: [task], weakref.ref):
-        kept = reference(watch._task)
-        yield
-        del kept
+        undo.callback(setattr, self.task, "name", self.task.name)
+        yield partial(setattr, self.task, "name", "trial")
+        yield partial(trio.lowlevel.add_instrument, instrument := trio.abc.Instrument())
+        undo.callback(trio.lowlevel.remove_instrument, instrument)
 
 
 def has_failed(kind: type) -> bool:
@@ -196,24 +116,32 @@ def has_failed(kind: type) -> bool:
     return _is_watchable.get(kind) is False
 
 
-def validated(watch: AsyncioWatch | TrioWatch) -> Watch:
-    """Return ``watch`` if it is known to detect all changes to its task, and else `NO_REUSE`.
+def validated(plan: AsyncioWatch | TrioWatch) -> Watch | None:
+    """Return the watch of ``plan`` if it is known to detect all changes to such a task.
 
     The first task of each class runs a self-test to find that out, and is not reused itself.
     """
-    if not watch.is_supported:
-        return NO_REUSE
-    if (is_watchable := _is_watchable.get(kind := type(watch._task))) is not None:
-        return watch if is_watchable else NO_REUSE
+    if not plan.is_supported:
+        return None
+    if (is_watchable := _is_watchable.get(kind := type(plan.task))) is not None:
+        return plan.begin() if is_watchable else None
     try:
-        watch.begin()
+        notices = partial(plan.begin().notices, plan.task)
         # A task factory or instrument makes every task look changed. While one is installed, leave
         # the self-test to a later task.
-        if watch.is_untouched():
-            noticed = [not watch.is_untouched() for _ in watch.touch()]
+        if not notices(lambda: None):
+            with ExitStack() as undo:
+                noticed = list(map(notices, _all_changes(plan, undo)))
             _is_watchable[kind] = all(noticed)
     except Exception:
         _is_watchable[kind] = False
     # Never reuse the task that ran the self-test: it may be left in a state that hides a handler's
     # changes.
-    return NO_REUSE
+    return None
+
+
+def _all_changes(plan: AsyncioWatch | TrioWatch, undo: ExitStack) -> Changes:
+    kept: list[object] = []
+    yield lambda: kept.append(plan.task)
+    yield lambda: kept.append(weakref.ref(plan.task))
+    yield from plan.changes(undo)

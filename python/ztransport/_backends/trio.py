@@ -13,7 +13,6 @@ from trio.lowlevel import (
     Abort,
     RunVar,
     add_instrument,
-    cancel_shielded_checkpoint,
     checkpoint,
     current_clock,
     current_task,
@@ -29,13 +28,13 @@ from trio.lowlevel import (
 
 from ztransport._backends import resolver as _names
 from ztransport._backends import trio_fallbacks, trio_internals, trio_poller
-from ztransport._backends.reuse import NO_REUSE, TrioWatch, Watch, has_failed, validated
+from ztransport._backends.reuse import TrioWatch, has_failed, validated
 from ztransport._backends.safe_mode import is_safe_mode
 from ztransport._backends.threads import start_thread
 from ztransport._backends.trio_internals import trap as _trap
 from ztransport._errors import ConfigurationError
 from ztransport._log import INTERVAL_SECONDS, Log
-from ztransport._ztransport import Backend, Engine, Waiter
+from ztransport._ztransport import Backend, Engine
 from ztransport.config import SPINS
 
 if TYPE_CHECKING:
@@ -44,13 +43,10 @@ if TYPE_CHECKING:
     from contextlib import AbstractContextManager
     from contextvars import Context
 
-    from ztransport._ztransport import PeerRef, Worker
+    from ztransport._ztransport import PeerRef, Waiter, Watch, Worker
     from ztransport.config import IdleStrategy
 
-    Job = tuple[Any, Any, Context | None]
-
 Loaded = TypeVar("Loaded")
-Result = TypeVar("Result")
 
 now = trio.current_time
 sleep = trio.sleep
@@ -387,12 +383,12 @@ class Loop:
         trio_fallbacks.log_once(self.fallbacks)
         self._tested.set()
 
-    def _watch(self) -> Watch:
+    def _watch(self) -> Watch | None:
         """Return what decides whether the current task may run another handler."""
         if self._instruments is None:
-            return NO_REUSE
+            return None
         watch = validated(TrioWatch(current_task(), self._instruments))
-        if watch is NO_REUSE and has_failed(trio.lowlevel.Task):
+        if watch is None and has_failed(trio.lowlevel.Task):
             self._instruments = None
             self._fall_back(["task reuse"])
         return watch
@@ -472,13 +468,10 @@ class Loop:
         try:
             self._workers[current_task()] = worker
             with trio.CancelScope() as scope:
-                watch = self._watch()
-                watch.begin()
-                job = worker.start(scope.cancel)
-                while job is not None:
-                    context, steps = job[2], _handle(worker, job, watch)
-                    del job  # The task may idle for long, and must not keep the message.
-                    job = await (steps if context is None else _run_in(context, steps))
+                worker.attach(current_task(), scope, self._watch())
+                await _handle(worker)
+                while (context := worker.next_context()) is not None:
+                    await _run_in(context, _handle(worker))
         except Exception as error:
             if not scope.cancel_called:
                 raise
@@ -516,48 +509,21 @@ async def _within(scope: trio.CancelScope, task: Callable[[], Awaitable[None]]) 
 
 
 @disable_ki_protection
-async def _handle(worker: Worker, job: Job | None, watch: Watch) -> Job | None:
-    """Run handler calls (jobs) one after another in this pooled task.
-
-    Returns `None` when the task should end, or the first job that needs another `contextvars`
-    context.
-    """
-    while job is not None:
+async def _handle(worker: Worker) -> None:
+    """Run handlers one after another, until the task must end or enter another context."""
+    step = worker.advance(None)
+    while step is not None:
         try:
-            result = await job[0](job[1])
+            step = worker.advance(await step)
+            continue
         except Exception as error:
-            worker.fail(error)
-        else:
-            worker.finish(result)
-        if watch.is_untouched():
-            following = worker.next()
-        else:
-            job = result = None
-            following = worker.next() if await _recovers(watch) else None
-        if type(following) is Waiter:
-            job = result = None
-            await following
-            del following  # The waiter refers to this task, which would prevent reuse.
-            following = worker.woken() if watch.is_untouched() else None
-        job = following
-        if job is not None and job[2] is not None:
-            break
-    return job
-
-
-async def _recovers(watch: Watch) -> bool:
-    """Whether a task that looks changed is unchanged at its next step.
-
-    `trio.sleep` ends with a `Cancelled`, whose frames refer to the task until this step has ended.
-    """
-    if not (isinstance(watch, TrioWatch) and watch.may_recover()):
-        return False
-    await cancel_shielded_checkpoint()
-    return watch.is_untouched()
+            if not worker.fail(error):
+                raise
+        step = worker.advance(None)
 
 
 @types.coroutine
-def _run_in(context: Context, steps: Coroutine[Any, Any, Result]) -> Generator[Any, Any, Result]:
+def _run_in(context: Context, steps: Coroutine[Any, Any, None]) -> Generator[Any, Any, None]:
     """Run ``steps`` in ``context``, which becomes the current task's context immediately.
 
     Trio would enter a newly assigned context only at the task's next step, so the first step is run
@@ -575,9 +541,8 @@ def _run_in(context: Context, steps: Coroutine[Any, Any, Result]) -> Generator[A
                 traps.append(steps.throw(error))
             else:
                 traps.append(steps.send(outcome))
-    except StopIteration as end:
-        result: Result = end.value
-        return result
+    except StopIteration:
+        return
 
 
 @enable_ki_protection

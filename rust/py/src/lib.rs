@@ -67,6 +67,8 @@ mod _ztransport {
     #[pymodule_export]
     use crate::faults::grpc_status;
     #[pymodule_export]
+    use crate::handlers::asyncio_tasks::AsyncioTasks;
+    #[pymodule_export]
     use crate::handlers::inbox::Inbox;
     #[pymodule_export]
     use crate::handlers::message::Message;
@@ -78,6 +80,8 @@ mod _ztransport {
     use crate::handlers::threads::CallQueue;
     #[pymodule_export]
     use crate::handlers::threads::InThread;
+    #[pymodule_export]
+    use crate::handlers::watch::Watch;
     #[pymodule_export]
     use crate::handlers::workers::Worker;
     #[pymodule_export]

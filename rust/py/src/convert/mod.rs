@@ -199,6 +199,14 @@ pub(crate) fn is_awaitable(result: &Bound<'_, PyAny>) -> PyResult<bool> {
     result.hasattr(intern!(result.py(), "__await__"))
 }
 
+/// Closes `awaitable` if it is a coroutine, so that Python does not warn that it was never awaited.
+pub(crate) fn close_coroutine(awaitable: &Bound<'_, PyAny>) {
+    let py = awaitable.py();
+    if awaitable.getattr(intern!(py, "cr_frame")).is_ok() {
+        awaitable.call_method0(intern!(py, "close")).ok();
+    }
+}
+
 /// Returns an object's reference count.
 #[inline]
 #[expect(

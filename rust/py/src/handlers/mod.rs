@@ -1,6 +1,7 @@
 //! The consumers of incoming messages: handlers with their task pool and threads, and
 //! subscriptions.
 
+pub(crate) mod asyncio_tasks;
 pub(crate) mod backlog;
 pub(crate) mod by_connection;
 pub(crate) mod drain;
@@ -16,4 +17,5 @@ pub(crate) mod stop;
 mod task;
 pub(crate) mod threads;
 pub(crate) mod unread;
+pub(crate) mod watch;
 pub(crate) mod workers;

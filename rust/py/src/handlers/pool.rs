@@ -290,10 +290,8 @@ impl Core {
     /// Wakes the most recently parked idle task of a node, and returns its worker.
     fn wake_idle(&mut self, node: NodeKey) -> Option<Py<Worker>> {
         let idle = &mut Workers::of(&mut self.workers).idle;
-        // A task that Ctrl-C has ended just before it slept has left its waiter behind.
-        let found = std::iter::from_fn(|| idle.pop(node)).find(|one| {
-            self.waiters.get(one.token).is_some() && !one.worker.get().state.lock().has_ended
-        })?;
+        let found = std::iter::from_fn(|| idle.pop(node))
+            .find(|one| self.waiters.get(one.token).is_some())?;
         self.wake([found.token]);
         Some(found.worker)
     }

@@ -1,81 +1,67 @@
-//! The methods that a pooled task calls to run async handlers: take a handler call (job), report
-//! its outcome, and get the next.
+//! The loop of a pooled task, which makes one call into the extension for each `await`.
+//!
+//! The task repeats `step = worker.advance(await step)`. That call replies with the last handler's
+//! result, checks that the task may be reused, and returns the next handler's coroutine, or else
+//! what an idle task sleeps on.
 
+use std::mem::{replace, take};
+
+use pyo3::exceptions::PyTypeError;
+use pyo3::intern;
 use pyo3::prelude::*;
-use pyo3::{IntoPyObjectExt, intern};
 
+use crate::convert;
 use crate::handlers::outcome::{reply_with_error, sole_error};
 use crate::handlers::pool::Taken;
-use crate::handlers::workers::{Job, PendingJob, Worker, cancelled_fault, closed_fault};
+use crate::handlers::watch::{Snapshot, Watch};
+use crate::handlers::workers::{
+    Job, PendingJob, Phase, Progress, Worker, cancelled_fault, closed_fault,
+};
+use crate::routing::routes::Handler;
+use crate::runtime::guarded::Guarded;
 use crate::runtime::node::NodeCore;
+
+/// What a task awaits next; `None` ends its loop.
+pub(super) type Step<'py> = PyResult<Option<Bound<'py, PyAny>>>;
 
 #[pymethods]
 impl Worker {
-    /// Register the function that cancels this new task, and take a call as `woken` does.
-    fn start(slf: &Bound<'_, Self>, cancel: Py<PyAny>) -> PyResult<Option<Py<PyAny>>> {
-        slf.get().state.lock().cancel = Some(cancel);
-        Worker::woken(slf)
+    /// Register the new task, which ``scope.cancel()`` cancels. It is reused only if watched.
+    pub(super) fn attach(
+        &self,
+        task: Py<PyAny>,
+        scope: Py<PyAny>,
+        watch: Option<Py<Watch>>,
+    ) -> PyResult<()> {
+        self.state.lock().scope = Some(scope);
+        let mut progress = self.progress()?;
+        (progress.task, progress.phase) = (Some(task), Phase::New(watch));
+        Ok(())
     }
 
-    /// Take the oldest handler call that a task was woken for; `None` if this task must end.
+    /// Take the result of the task's last ``await``, and return what it awaits next.
     ///
-    /// A call is a handler, its argument, and the context to run it in (`None` for the task's own).
-    fn woken(slf: &Bound<'_, Self>) -> PyResult<Option<Py<PyAny>>> {
-        let (py, own) = (slf.py(), slf.get());
-        match (own.engine.get()).with(py, |core| core.take_assigned(slf))? {
-            Some(Taken::Wanted(pending, _replaced)) => own.accept(py, pending, None).map(Some),
-            Some(Taken::Cancelled(pending)) => {
-                pending.job.refuse(py, &cancelled_fault()).map(|()| None)
-            }
-            None => Ok(None),
-        }
+    /// After `None`, the task ends, unless there is a `next_context`.
+    pub(super) fn advance<'py>(slf: &Bound<'py, Self>, result: &Bound<'py, PyAny>) -> Step<'py> {
+        slf.get().progress()?.advance(slf, result)
     }
 
-    /// Complete the task's current request or stream with its handler's return value.
-    fn finish(&self, result: &Bound<'_, PyAny>) -> PyResult<()> {
-        match self.take_job(result.py())? {
-            Some(Job::Message(message)) => message.get().reply_with(result),
-            Some(Job::Stream(stream)) => stream.finish(result.py()),
-            None => Ok(()),
-        }
+    /// Return the context in which a Trio task must call `advance` again, or `None`.
+    fn next_context(&self, py: Python<'_>) -> PyResult<Option<Py<PyAny>>> {
+        Ok(match &self.progress()?.phase {
+            Phase::Switching(_, context) => Some(context.clone_ref(py)),
+            _ => None,
+        })
     }
 
-    /// Complete the task's current request or stream with its handler's exception.
-    fn fail(&self, py: Python<'_>, error: Bound<'_, PyAny>) -> PyResult<()> {
+    /// Complete the task's request or stream with an exception; `False` if it has none.
+    fn fail(&self, py: Python<'_>, error: Bound<'_, PyAny>) -> PyResult<bool> {
         match self.take_job(py)? {
-            Some(Job::Message(message)) => reply_with_error(message.get(), error),
-            Some(Job::Stream(stream)) => stream.fail(&sole_error(error)?),
-            None => Ok(()),
+            Some(Job::Message(message)) => reply_with_error(message.get(), error)?,
+            Some(Job::Stream(stream)) => stream.fail(&sole_error(error)?)?,
+            None => return Ok(false),
         }
-    }
-
-    /// Return the next handler call, a waiter to await before `woken`, or `None` to end.
-    fn next(slf: &Bound<'_, Self>) -> PyResult<Option<Py<PyAny>>> {
-        let (py, own) = (slf.py(), slf.get());
-        let engine = own.engine.get();
-        // A task that was cancelled is not reused, so that its cancellation cannot hit the next
-        // handler. The next handler must also not see context variables that the last one has set,
-        // which is checked below.
-        if own.state.lock().cancelled {
-            return Ok(None);
-        }
-        let context = match own.context.is_here(py)? {
-            true => None,
-            // The last handler has set a context variable, and an asyncio task cannot switch to a
-            // fresh context, so this task ends.
-            false if engine.backend().has_futures() => return Ok(None),
-            false => Some(own.context.fresh(py)?),
-        };
-        if let Some((pending, _replaced)) = engine.with(py, |core| core.chain(slf))? {
-            return own.accept(py, pending, context).map(Some);
-        }
-        let sleeper = engine.backend().sleeper(py)?;
-        if let Some(context) = context {
-            // Trio enters a task's new `context` at its next step, which is when it wakes up.
-            sleeper.setattr(py, intern!(py, "context"), context)?;
-        }
-        let waiter = engine.with(py, |core| core.park_idle(slf, sleeper))??;
-        Ok(waiter.map(Py::into_any))
+        Ok(true)
     }
 
     /// Return the message or stream of this node that the task is handling, or `None`.
@@ -87,11 +73,31 @@ impl Worker {
     ///
     /// A handler call that it did not complete gets a fault; one it never took is queued again.
     pub(crate) fn end(&self, py: Python<'_>) -> PyResult<()> {
-        if std::mem::replace(&mut self.state.lock().has_ended, true) {
+        // Dropping the scope and the progress breaks reference cycles: they refer to the task, whose
+        // last exception may refer to this `Worker`.
+        let ended = self.state.with(|state| {
+            let is_cancelled = state.cancelled && !state.is_stopped;
+            (!replace(&mut state.has_ended, true)).then(|| {
+                (
+                    state.job.take(),
+                    state.cancelled_job,
+                    is_cancelled,
+                    state.scope.take(),
+                )
+            })
+        });
+        let Some((job, cancelled_job, is_cancelled, _scope)) = ended else {
             return Ok(());
+        };
+        let progress = take(&mut *self.progress()?);
+        match &progress.phase {
+            Phase::Idle(token) => self.engine.get().abort(py, *token)?,
+            // Ctrl-C may have come between `advance` and the `await`.
+            Phase::Running(awaitable) | Phase::Settling(awaitable) => {
+                convert::close_coroutine(awaitable.bind(py))
+            }
+            _ => {}
         }
-        let (job, cancelled_job) =
-            (self.state).with(|state| (state.job.take(), state.cancelled_job));
         let key = job.as_ref().map(Job::key);
         let _references = self.engine.get().with(py, |core| {
             if let Some(key) = cancelled_job {
@@ -102,35 +108,27 @@ impl Worker {
             }
             (key.map(|key| core.end_job(key)), core.end_task(self))
         })?;
-        // Drop the stored `cancel` callback to break a reference cycle: it refers to the task,
-        // whose last exception may refer to this `Worker`.
-        let (cancelled, _) = self
-            .state
-            .with(|state| (state.cancelled && !state.is_stopped, state.cancel.take()));
-        let chosen = if cancelled {
-            cancelled_fault()
-        } else {
-            closed_fault()
-        };
-        job.map_or(Ok(()), |job| job.refuse(py, &chosen))
+        job.map_or(Ok(()), |job| match is_cancelled {
+            true => job.refuse(py, &cancelled_fault()),
+            false => job.refuse(py, &closed_fault()),
+        })
     }
 }
 
 impl Worker {
-    /// Records `pending` as the handler call that this task runs, and returns it to Python as
-    /// (handler, argument, context).
+    /// Completes the task's request or stream with its handler's return value.
     #[inline]
-    fn accept<'py>(
-        &self,
-        py: Python<'py>,
-        pending: PendingJob,
-        fresh: Option<Bound<'py, PyAny>>,
-    ) -> PyResult<Py<PyAny>> {
-        let begun = pending.handler.call_context.as_ref();
-        let context = begun.map(|context| context.bind(py).clone()).or(fresh);
-        let job = (&pending.handler.function, pending.job.argument(py), context).into_py_any(py);
-        self.state.lock().job = Some(pending.job);
-        job
+    fn finish(&self, result: &Bound<'_, PyAny>) -> PyResult<()> {
+        match self.take_job(result.py())? {
+            Some(Job::Message(message)) => message.get().reply_with(result),
+            Some(Job::Stream(stream)) => stream.finish(result.py()),
+            None => Ok(()),
+        }
+    }
+
+    #[inline]
+    fn is_on_asyncio(&self) -> bool {
+        self.engine.get().backend().has_futures()
     }
 
     /// Takes the call whose handler has returned or raised, and frees its place in the pool.
@@ -146,5 +144,174 @@ impl Worker {
             core.end_job(key)
         })?;
         Ok(Some(job))
+    }
+}
+
+impl Progress {
+    #[inline]
+    fn advance<'py>(
+        &mut self,
+        worker: &Bound<'py, Worker>,
+        result: &Bound<'py, PyAny>,
+    ) -> Step<'py> {
+        let (py, own) = (worker.py(), worker.get());
+        match take(&mut self.phase) {
+            Phase::New(watch) => {
+                // A snapshot would be wasted if this handler sets a variable, as the last one did.
+                let is_doomed = own.is_on_asyncio() && own.context.was_changed();
+                if let (Some(watch), Some(task), false) = (watch, &self.task, is_doomed) {
+                    self.snapshot = Snapshot::take(watch.bind(py), task.bind(py))?;
+                }
+                self.take_assigned(worker)
+            }
+            Phase::Running(_) => {
+                own.finish(result)?;
+                self.after_handler(worker, true)
+            }
+            Phase::Settling(_) => self.after_handler(worker, false),
+            // Under Trio, the waiter that was awaited still refers to the task.
+            Phase::Idle(_)
+                if self.new_references(py)? == Some(isize::from(!own.is_on_asyncio())) =>
+            {
+                self.take_assigned(worker)
+            }
+            Phase::Switching(handler, _) => {
+                (own.call(py)).map_or(Ok(None), |argument| self.call(&handler, argument))
+            }
+            Phase::Idle(_) | Phase::Ended => Ok(None),
+        }
+    }
+
+    /// Counts the references that the task has gained. Returns `None` if it has changed in another
+    /// way, or is not watched.
+    #[inline]
+    fn new_references(&self, py: Python<'_>) -> PyResult<Option<isize>> {
+        let (Some(snapshot), Some(task)) = (&self.snapshot, &self.task) else {
+            return Ok(None);
+        };
+        let task = task.bind(py);
+        Ok(snapshot
+            .matches(task)?
+            .then(|| snapshot.new_references(task)))
+    }
+
+    /// Takes the oldest job that a task was woken or created for.
+    #[inline]
+    fn take_assigned<'py>(&mut self, worker: &Bound<'py, Worker>) -> Step<'py> {
+        let py = worker.py();
+        match (worker.get().engine.get()).with(py, |core| core.take_assigned(worker))? {
+            Some(Taken::Wanted(pending, _replaced)) => self.accept(worker, pending, None),
+            Some(Taken::Cancelled(pending)) => {
+                (pending.job.refuse(py, &cancelled_fault())).map(|()| None)
+            }
+            None => Ok(None),
+        }
+    }
+
+    /// Ends the task unless the next handler could not tell it from a new one.
+    #[inline]
+    fn after_handler<'py>(&mut self, worker: &Bound<'py, Worker>, may_settle: bool) -> Step<'py> {
+        let (py, own) = (worker.py(), worker.get());
+        let has_set_variable = own.context.note_changes(py)?;
+        // An asyncio task cannot switch to a fresh context, and a cancellation must not hit the
+        // next handler.
+        if (has_set_variable && own.is_on_asyncio()) || own.state.lock().cancelled {
+            return Ok(None);
+        }
+        let settle = (self.snapshot.as_ref()).and_then(|of| of.watch.get().settle.as_ref());
+        match (self.new_references(py)?, settle) {
+            (Some(0), _) => {
+                let fresh = has_set_variable
+                    .then(|| own.context.fresh(py))
+                    .transpose()?;
+                self.chain_or_sleep(worker, fresh.map(Bound::unbind))
+            }
+            (Some(1..), Some(settle)) if may_settle => {
+                let checkpoint = settle.bind(py).call0()?;
+                self.phase = Phase::Settling(checkpoint.clone().unbind());
+                Ok(Some(checkpoint))
+            }
+            _ => Ok(None),
+        }
+    }
+
+    /// Takes a waiting job, or else goes idle. A Trio task continues in the context `fresh`.
+    #[inline]
+    fn chain_or_sleep<'py>(
+        &mut self,
+        worker: &Bound<'py, Worker>,
+        fresh: Option<Py<PyAny>>,
+    ) -> Step<'py> {
+        let (py, engine) = (worker.py(), worker.get().engine.get());
+        if let Some((pending, _replaced)) = engine.with(py, |core| core.chain(worker))? {
+            return self.accept(worker, pending, fresh);
+        }
+        let sleeper = engine.backend().sleeper(py)?.into_bound(py);
+        if let Some(context) = fresh {
+            // Trio enters a task's new `context` at its next step, which is when it wakes up.
+            sleeper.setattr(intern!(py, "context"), context)?;
+        }
+        let parked = engine.with(py, |core| core.park_idle(worker, sleeper.clone().unbind()))??;
+        let Some(waiter) = parked else {
+            return Ok(None);
+        };
+        self.phase = Phase::Idle(waiter.get().token());
+        Ok(Some(match worker.get().is_on_asyncio() {
+            // Awaiting the future is faster than awaiting its waiter.
+            true => sleeper,
+            false => waiter.into_bound(py).into_any(),
+        }))
+    }
+
+    /// Records `pending` as the job that this task runs.
+    #[inline]
+    fn accept<'py>(
+        &mut self,
+        worker: &Bound<'py, Worker>,
+        pending: PendingJob,
+        fresh: Option<Py<PyAny>>,
+    ) -> Step<'py> {
+        let (py, own) = (worker.py(), worker.get());
+        let PendingJob { handler, job, .. } = pending;
+        let argument = job.argument(py);
+        own.state.lock().job = Some(job);
+        // An asyncio task was created in the context that its call has begun in.
+        let begun_in = (handler.call_context.as_ref()).filter(|_| !own.is_on_asyncio());
+        match begun_in.map(|context| context.clone_ref(py)).or(fresh) {
+            Some(context) => {
+                self.phase = Phase::Switching(handler, context);
+                Ok(None)
+            }
+            None => self.call(&handler, argument),
+        }
+    }
+
+    /// Calls an async handler, and returns what to await for its outcome.
+    #[inline]
+    fn call<'py>(&mut self, handler: &Handler, argument: Bound<'py, PyAny>) -> Step<'py> {
+        let py = argument.py();
+        let raising =
+            |error| Bound::new(py, Raised(Guarded::new(Some(error)))).map(Bound::into_any);
+        let awaitable = match handler.function.bind(py).call1((argument,)) {
+            Ok(awaitable) if !awaitable.is_none() => awaitable,
+            Ok(_) => raising(PyTypeError::new_err(
+                "an async handler must return an awaitable, not None",
+            ))?,
+            Err(error) => raising(error)?,
+        };
+        self.phase = Phase::Running(awaitable.clone().unbind());
+        Ok(Some(awaitable))
+    }
+}
+
+/// Raises the exception of a handler's call when it is awaited, so that a task meets all failures of
+/// its handlers in one place.
+#[pyclass(frozen)]
+struct Raised(Guarded<Option<PyErr>>);
+
+#[pymethods]
+impl Raised {
+    fn __await__(&self) -> PyResult<()> {
+        self.0.with(Option::take).map_or(Ok(()), Err)
     }
 }

@@ -5,7 +5,10 @@ use std::hash::BuildHasher;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use pyo3::exceptions::PyRuntimeError;
+use pyo3::intern;
 use pyo3::prelude::*;
+use try_lock::{Locked, TryLock};
 use ztransport_engine::{ConnectionKey, NodeKey};
 use ztransport_handoff::schedule::Queued;
 use ztransport_proto::fault::{FaultCode, Retry};
@@ -13,6 +16,7 @@ use ztransport_proto::fault::{FaultCode, Retry};
 use crate::faults::{Fault, NOT_STARTED};
 use crate::handlers::drain::abandon;
 use crate::handlers::message::Message;
+use crate::handlers::watch::{Snapshot, Watch};
 use crate::peer::handle::PeerHandle;
 use crate::routing::context::Context;
 use crate::routing::routes::Handler;
@@ -223,13 +227,46 @@ pub(crate) struct State {
     pub(crate) job: Option<Job>,
     pub(crate) expected: Option<Expected>,
     pub(crate) has_ended: bool,
-    /// The Python callable that cancels the task.
-    pub(crate) cancel: Option<Py<PyAny>>,
+    /// The object whose method `cancel` cancels the task, once that has started.
+    pub(crate) scope: Option<Py<PyAny>>,
     pub(crate) cancelled: bool,
     /// Whether the task was cancelled because its node has stopped.
     pub(crate) is_stopped: bool,
     /// The request or stream whose cancellation has cancelled this task.
     pub(crate) cancelled_job: Option<JobKey>,
+}
+
+/// Where a task is in its loop.
+#[derive(Default)]
+pub(super) enum Phase {
+    /// It has not taken a job yet.
+    New(Option<Py<Watch>>),
+    /// It awaits what a handler's call has returned.
+    Running(Py<PyAny>),
+    /// It awaits a checkpoint after a handler, to see whether new references to it pass.
+    Settling(Py<PyAny>),
+    /// It sleeps on the waiter with this token.
+    Idle(u64),
+    /// It has taken a job, whose handler is called once the task has entered this context.
+    Switching(Arc<Handler>, Py<PyAny>),
+    #[default]
+    Ended,
+}
+
+/// The part of a task's state that only the task itself uses, so that Python code may run while it
+/// is locked.
+#[derive(Default)]
+pub(super) struct Progress {
+    pub(super) phase: Phase,
+    pub(super) task: Option<Py<PyAny>>,
+    /// `None` if the task runs only one handler.
+    pub(super) snapshot: Option<Snapshot>,
+}
+
+impl Progress {
+    pub(super) fn is_new(&self) -> bool {
+        matches!(self.phase, Phase::New(_))
+    }
 }
 
 /// The state of one pooled task that runs async handlers.
@@ -242,6 +279,7 @@ pub(crate) struct Worker {
     /// The task's index in the pool.
     pub(crate) slot: usize,
     pub(crate) state: Guarded<State>,
+    progress: TryLock<Progress>,
 }
 
 impl Worker {
@@ -257,7 +295,17 @@ impl Worker {
             context: Arc::clone(context),
             slot,
             state: Guarded::default(),
+            progress: TryLock::new(Progress {
+                phase: Phase::New(None),
+                ..Progress::default()
+            }),
         }
+    }
+
+    #[inline]
+    pub(super) fn progress(&self) -> PyResult<Locked<'_, Progress>> {
+        let locked = self.progress.try_lock();
+        locked.ok_or_else(|| PyRuntimeError::new_err("a handler task cannot be re-entered"))
     }
 
     /// Cancels the task if it still runs the handler for the request or stream `key`, and returns
@@ -288,16 +336,18 @@ impl Worker {
 
     /// Cancels the task. One that is already cancelled is left to finish its cleanup.
     fn cancel(&self, py: Python<'_>) -> PyResult<()> {
-        let cancel = self.state.with(|state| {
+        let scope = self.state.with(|state| {
             if std::mem::replace(&mut state.cancelled, true) {
                 return None;
             }
             if let Some(Job::Message(message)) = &state.job {
                 message.get().is_cancelled.store(true, Ordering::Relaxed);
             }
-            state.cancel.as_ref().map(|cancel| cancel.clone_ref(py))
+            state.scope.as_ref().map(|scope| scope.clone_ref(py))
         });
-        cancel.map_or(Ok(()), |cancel| cancel.call0(py).map(drop))
+        scope.map_or(Ok(()), |scope| {
+            scope.call_method0(py, intern!(py, "cancel")).map(drop)
+        })
     }
 }
 

@@ -1,5 +1,6 @@
 //! Runs each handler in its own copy of its node's `contextvars` context.
 
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use pyo3::call::PyCallArgs;
@@ -39,6 +40,7 @@ pub(crate) struct Context {
     /// A spare copy of the context that no handler has changed. The next synchronous handler runs
     /// in it, which saves making a new copy.
     spare: Mutex<Option<Spare>>,
+    was_changed: AtomicBool,
 }
 
 impl Context {
@@ -50,6 +52,7 @@ impl Context {
             items: items.map(|item| item?.extract()).collect::<PyResult<_>>()?,
             context: context.unbind(),
             spare: Mutex::default(),
+            was_changed: AtomicBool::new(false),
         })
     }
 
@@ -114,9 +117,18 @@ impl Context {
         Ok(())
     }
 
-    /// Whether the running task's context variables are still the node's.
-    pub(crate) fn is_here(&self, py: Python<'_>) -> PyResult<bool> {
-        Ok(self.is_like(&copy_context(py)?))
+    /// Returns whether the running task's context variables differ from the node's.
+    #[inline]
+    pub(crate) fn note_changes(&self, py: Python<'_>) -> PyResult<bool> {
+        let is_changed = !self.is_like(&copy_context(py)?);
+        self.was_changed.store(is_changed, Relaxed);
+        Ok(is_changed)
+    }
+
+    /// Returns the last result of [`note_changes`](Context::note_changes).
+    #[inline]
+    pub(crate) fn was_changed(&self) -> bool {
+        self.was_changed.load(Relaxed)
     }
 
     /// Whether `other` holds the very objects that the node's context holds. Equal ones are not

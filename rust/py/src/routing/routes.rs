@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use pyo3::prelude::*;
 use pyo3::types::PyString;
 
+use crate::convert;
 use crate::routing::context::{Context, Loan};
 
 /// The prefix of the subjects that ztransport reserves for itself.
@@ -64,17 +65,14 @@ impl Awaited {
 }
 
 impl Drop for Awaited {
-    /// Closes a coroutine whose call was cancelled before a task took it. Otherwise Python would
-    /// warn that it was never awaited.
+    /// Closes a coroutine whose call was cancelled before a task took it.
     fn drop(&mut self) {
         if *self.1.get_mut() {
             return;
         }
         Python::attach(|py| {
             let raised = PyErr::take(py);
-            if self.0.getattr(py, "cr_frame").is_ok() {
-                self.0.call_method0(py, "close").ok();
-            }
+            convert::close_coroutine(self.0.bind(py));
             if let Some(raised) = raised {
                 raised.restore(py);
             }

@@ -184,12 +184,16 @@ impl Engine {
         core.is_flush_due |= wants_flush;
         let flusher = core.flusher.take_if(|_| wants_flush);
         let flusher = flusher.and_then(|token| core.waiters.take_signal(token));
-        let woken = std::mem::take(&mut core.woken);
+        // Most often there is one waiter, and the list keeps its memory.
+        let (sole, woken) = match core.woken.len() {
+            0 | 1 => (core.woken.pop(), Vec::new()),
+            _ => (None, std::mem::take(&mut core.woken)),
+        };
         drop(core);
         if wants_flush {
             self.backend().wake_flusher(py)?;
         }
-        let mut waiters = flusher.into_iter().chain(woken);
+        let mut waiters = flusher.into_iter().chain(sole).chain(woken);
         waiters.try_for_each(|waiter| waiter.get().resume(py, Ok(py.None())))
     }
 
