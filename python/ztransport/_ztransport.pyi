@@ -2,7 +2,7 @@
 """The interface of the Rust extension. `Node`, `Peer`, `Stream` and `Subscription` build on it."""
 
 from asyncio import Future
-from collections.abc import Awaitable, Callable, Generator, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Generator, Iterable, Mapping, Sequence, Sized
 from contextvars import Context
 from os import PathLike
 from typing import Any, Protocol, Self, TypeVar, final
@@ -38,7 +38,9 @@ __all__ = [
     "Ticket",
     "TlsFilter",
     "Tree",
+    "TrioSchedule",
     "TrioTasks",
+    "TrioWait",
     "Waiter",
     "Wakeup",
     "Watch",
@@ -154,6 +156,46 @@ class TrioTasks:
         """Return the earliest deadline of the cancel scopes around ``task``."""
 
 @final
+class TrioSchedule:
+    """The runnable tasks, deadlines and observers of one Trio run."""
+
+    def __new__(
+        cls, runner: object, instruments: Sized, current_time: Callable[[], float]
+    ) -> Self: ...
+
+@final
+class TrioWait:
+    """Waits for the I/O of a Trio run and of its engine."""
+
+    def __new__(
+        cls,
+        engine: Engine,
+        *,
+        duplicate: Callable[[int], object],
+        registered: Sized,
+        run_context: object,
+        turn: Callable[[Engine], bool],
+        survives: Callable[[BaseException], bool],
+        schedule: TrioSchedule | None,
+    ) -> Self: ...
+    def get_events(self, seconds: float) -> list[tuple[int, int]] | None:
+        """Like `wait`, but run the engine meanwhile, until Trio has something to do.
+
+        Returns `None` if that is because of a turn, and no event is left.
+        """
+    def wait(self, seconds: float) -> list[tuple[int, int]]:
+        """Flush the engine's output, and wait for I/O as Trio's own ``get_events`` does."""
+    def serve(self) -> None:
+        """Run one turn of the engine, outside of any task."""
+    @property
+    def has_more(self) -> bool:
+        """Whether the last turn has left work."""
+    def abandon_engine(self) -> None:
+        """From now on, wait only for Trio's own descriptors."""
+    def close(self) -> None:
+        """Leave the waits to Trio again, and close this object's descriptor."""
+
+@final
 class Backend:
     """The hooks through which the extension calls into its event loop, Trio or asyncio."""
 
@@ -219,7 +261,7 @@ class Engine:
     def flush(self) -> None:
         """Write the output that calls have queued since `turn` last ran."""
     def flush_due(self) -> None:
-        """Like `flush`, but only if output was queued, for a loop that calls it every iteration."""
+        """Like `flush`, but only if output was queued."""
     def call(self, method: Callable[..., Any], *arguments: Any) -> Any:
         """Call a non-blocking method of the extension from a thread other than the event loop's.
 

@@ -18,7 +18,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 import trio.testing
-from trio._core import _io_epoll, _run
+from trio._core import _run
 
 import ztransport as zt
 from tests.support import tree
@@ -122,12 +122,16 @@ def in_next_wait(monkeypatch):
     """Return a function that has its argument called during this thread's next wait for I/O."""
     due, thread = [], threading.current_thread()
 
-    def get_events(manager, timeout, former=_io_epoll.EpollIOManager.get_events):
-        if due and threading.current_thread() is thread:
-            due.pop()()
-        return former(manager, timeout)
+    class Watched:
+        def __init__(self, *arguments, make=trio_poller.TrioWait, **keywords):
+            self.inner = make(*arguments, **keywords)
 
-    monkeypatch.setattr(_io_epoll.EpollIOManager, "get_events", get_events)
+        def __getattr__(self, name):
+            if name in {"wait", "get_events"} and due and threading.current_thread() is thread:
+                due.pop()()
+            return getattr(self.inner, name)
+
+    monkeypatch.setattr(trio_poller, "TrioWait", Watched)
     return due.append
 
 
@@ -350,7 +354,7 @@ def exit_during_the_wait(address):
             await peer.request("hang", b"", timeout=None)
 
     def interrupt(_frame, event, function):
-        if event == "c_call" and function.__name__ == "poll":
+        if event == "c_call" and function.__name__ == "wait":
             sys.exit(7)
 
     trio_poller._LONE_SECONDS_MAX = 3600

@@ -262,6 +262,7 @@ PRIVATE_NAMES = [
     "_cancel_status",
     "_deadline",
     "_epoll",
+    "_heap",
     "_next_send_fn",
     "_parent",
     "_registered",

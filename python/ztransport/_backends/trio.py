@@ -359,10 +359,10 @@ class Loop:
             if not self._is_safe_mode:
                 await trio_poller.drive(
                     self.engine,
-                    self._turn,
-                    spins=self.idle != "sleep",
+                    _interruptible,
                     is_real_time=is_real_time(),
                     knows_tasks=self._knows_tasks,
+                    interrupted=self._fail,
                     failed=self._break,
                     began=self._fall_back,
                 )

@@ -12,6 +12,8 @@ import re
 from collections import deque
 from collections.abc import Sized
 from contextlib import closing
+from functools import partial
+from operator import attrgetter, is_
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final
 
@@ -33,6 +35,8 @@ TESTED_VERSIONS: Final = frozenset(f"0.{minor}.0" for minor in range(27, 36))
 """The releases that `make test-trios` runs. A task's private fields are written only there and in
 their patch releases, because a self-test cannot show all that Trio's scheduler expects of them.
 """
+
+_SCHEDULE: Final = attrgetter("runq", "waiting_for_idle", "deadlines")
 
 
 def is_admitted() -> bool:
@@ -150,13 +154,22 @@ def poller_context() -> Any:
             not runner.is_guest
             and type(manager) is EpollIOManager
             and _is_replaceable(runner)
-            and hasattr(manager._epoll, "register")
-            and hasattr(manager._registered, "default_factory")
+            and manager._epoll.fileno() >= 0
+            and hasattr(manager._registered, "__len__")
+            and _only_polls(EpollIOManager)
             and runner.deadlines.expire(-math.inf) is False
         )
         return context if is_known else None
 
     return _attempt(self_test)
+
+
+def _only_polls(manager_class: Any) -> bool:
+    """Whether Trio's wait is a bare call of epoll, which the extension can make in its place."""
+    epoll = SimpleNamespace(poll=lambda timeout, _: [(7, timeout)])
+    return bool(
+        manager_class.get_events(SimpleNamespace(_epoll=epoll, _registered={}), 1) == [(7, 1)]
+    )
 
 
 def checkpoint_counts() -> Any:
@@ -202,10 +215,18 @@ async def watch_iteration(stand_in: SimpleNamespace, runner: Any) -> tuple[bool,
     calls: list[tuple[str, object]] = []
     shown: list[object] = []
     task, soon = current_task(), trio.current_time() + 3600
+    # The extension keeps these objects, so Trio must not replace them.
+    kept = _attempt(partial(_SCHEDULE, runner))
 
     def shows_its_work() -> bool:
-        has_deadline: bool = runner.deadlines.next_deadline() <= soon
-        return has_deadline and task in runner.runq and isinstance(runner.waiting_for_idle, Sized)
+        run_queue, waiting_for_idle, deadlines = kept
+        return (
+            all(map(is_, kept, _SCHEDULE(runner)))
+            and task in run_queue
+            and isinstance(waiting_for_idle, Sized)
+            and isinstance(deadlines._heap, list)
+            and soon >= deadlines.next_deadline() == deadlines._heap[0][0]
+        )
 
     def watched(name: str, method: Any) -> Callable[..., Any]:
         def call(*arguments: Any, **keywords: Any) -> Any:

@@ -1,5 +1,6 @@
 """Drives an engine from inside Trio's I/O step, which saves a loop iteration for each message.
 
+The wait itself runs in the extension (`TrioWait`), and returns only when Trio has something to do.
 It relies on Trio's private I/O manager. If `trio_internals` finds that to be different, `drive`
 returns immediately. The backend then uses only tasks and public functions.
 
@@ -11,13 +12,17 @@ its reply, the task yields after all, and Trio's I/O step continues with what th
 from __future__ import annotations
 
 import math
+import os
 import select
+from contextlib import closing
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 import trio
-from trio.lowlevel import current_clock, current_task, enable_ki_protection
+from trio.lowlevel import current_clock, enable_ki_protection
 
 from ztransport._backends import trio_internals
+from ztransport._ztransport import TrioSchedule, TrioWait
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -25,8 +30,6 @@ if TYPE_CHECKING:
     from ztransport._ztransport import Engine
 
 Events = list[tuple[int, int]]
-
-_WAIT_SECONDS_MAX: Final = 3600.0
 
 _LONE_SECONDS_MAX: Final = 0.01
 """A lone caller yields at least this often. Trio then prunes its heap of deadlines, and a debugger
@@ -41,11 +44,11 @@ pay for a task that makes no requests, or whose peer is served by the same loop.
 
 async def drive(
     engine: Engine,
-    turn: Callable[[], bool],
+    turn: Callable[[Engine], bool],
     *,
-    spins: bool,
     is_real_time: bool,
     knows_tasks: bool,
+    interrupted: Callable[[BaseException], None],
     failed: Callable[[BaseException], None],
     began: Callable[[list[str]], None],
 ) -> None:
@@ -53,11 +56,12 @@ async def drive(
 
     Synchronous handlers see the task that called this as Trio's current task. ``knows_tasks`` says
     whether a task's private fields may be used. Once the self-test has passed, ``began`` gets the
-    further uses of Trio's internals that have failed theirs.
+    further uses of Trio's internals that have failed theirs. ``interrupted`` gets a handler's
+    Ctrl-C or `sys.exit`, and ``failed`` an error that stops the engine.
     """
     if (context := trio_internals.poller_context()) is None:
         return
-    runner, descriptor = context.runner, engine.fileno()
+    runner = context.runner
     manager = runner.io_manager
     runner.io_manager = stand_in = trio_internals.copy_of(manager)
     try:
@@ -70,29 +74,14 @@ async def drive(
         # A mock clock jumps when Trio's own loop finds that it is idle.
         stays = shows_its_work and is_real_time
         if is_called:
-            manager._epoll.register(descriptor, select.EPOLLIN)
-            # Looking the descriptor up adds it to this defaultdict. That is needed because Trio
-            # asks epoll for only as many events as the dictionary has entries.
-            manager._registered[descriptor]
-            try:
-                poller = _Poller(
-                    manager,
-                    context,
-                    engine,
-                    turn,
-                    failed,
-                    spins=spins,
-                    stays=stays,
-                    yield_trap=trap,
-                )
+            poller = _Poller(
+                manager, context, engine, turn, interrupted, failed, stays=stays, yield_trap=trap
+            )
+            with closing(poller):
                 stand_in.get_events = poller.get_events
                 stand_in.process_events = poller.process_events
                 began(fallbacks)
                 await trio.sleep_forever()
-            finally:
-                engine.set_lone_wait(None)
-                del manager._registered[descriptor]
-                manager._epoll.unregister(descriptor)
     finally:
         runner.io_manager = manager
 
@@ -109,24 +98,32 @@ class _Poller:
         manager: Any,
         context: Any,
         engine: Engine,
-        turn: Callable[[], bool],
+        turn: Callable[[Engine], bool],
+        interrupted: Callable[[BaseException], None],
         failed: Callable[[BaseException], None],
         *,
-        spins: bool,
         stays: bool,
         yield_trap: object,
     ) -> None:
-        self._manager, self._context, self._runner = manager, context, context.runner
-        self._engine, self._flush, self._spins = engine, engine.flush_due, spins
-        self._turn, self._failed = turn, failed
-        self._task, self._clock = current_task(), current_clock()
-        self._instruments = trio_internals.instruments()
-        self._stays = stays and self._instruments is not None
+        self._manager, self._runner, self._engine = manager, context.runner, engine
+        self._interrupted, self._failed = interrupted, failed
+        self._clock, self._instruments = current_clock(), trio_internals.instruments()
+        schedule = None
+        if stays and self._instruments is not None:
+            schedule = TrioSchedule(self._runner, self._instruments, self._clock.current_time)
+        self._wait = TrioWait(
+            engine,
+            duplicate=partial(os.dup2, manager._epoll.fileno(), inheritable=False),
+            registered=manager._registered,
+            run_context=context,
+            turn=turn,
+            survives=self._survives,
+            schedule=schedule,
+        )
         self._readable = (engine.fileno(), select.EPOLLIN)
         # `_served` has an event, so that Trio does not take the run to be idle.
         self._alone, self._served = [self._readable], [self._readable]
-        self._has_more = True
-        self._served_at = 0.0
+        self._alone_since = 0.0
         self._yield_trap, self._lone_backoff = yield_trap, 0
         self._lone_step: tuple[float, int, int] | None = None
         """While a task runs alone: until when that is certain, and the ids of its context and
@@ -135,82 +132,59 @@ class _Poller:
         self._found: Events | BaseException | None = None
         """The outcome of a lone caller's wait, if the task has left it to Trio's I/O step."""
 
+    def close(self) -> None:
+        """Leave the waits to Trio again."""
+        self._engine.set_lone_wait(None)
+        self._wait.close()
+        del self._wait  # It refers to this object, and the garbage collector cannot see that.
+
     def get_events(self, timeout: float) -> Events:
-        """Flush the engine's output, and wait for I/O."""
-        found = self._end_lone_step() if self._lone_step else None
-        self._flush()
-        manager, runner = self._manager, self._runner
-        events: Events
-        while found or (timeout > 0 and not self._has_more):
-            events, found = found or self._wait(timeout), None
-            if (
-                not self._stays
-                or events != self._alone
-                or self._instruments
-                or runner.waiting_for_idle
-            ):
-                return events
-            has_more = self._serve()
-            self._flush()
-            if runner.runq or has_more or self._instruments:
-                if self._lone_backoff:
-                    self._lone_backoff -= 1
-                elif len(runner.runq) == 1 and not has_more and self._yield_trap is not None:
-                    self._begin_lone_step()
-                return self._served
-            timeout = runner.deadlines.next_deadline() - self._clock.current_time()
-            if timeout > _WAIT_SECONDS_MAX:  # `min` would cost a call.
-                timeout = _WAIT_SECONDS_MAX
-        events = manager.get_events(0)
-        if self._has_more and self._readable not in events:
-            return [*events, self._readable]
-        return events
+        """Flush the engine's output, and wait until Trio has something to do."""
+        if self._lone_step and (found := self._end_lone_step()):
+            return found
+        if (events := self._wait.get_events(timeout)) is not None:
+            return events
+        if self._lone_backoff:
+            self._lone_backoff -= 1
+        elif len(self._runner.runq) == 1 and not (self._wait.has_more or self._yield_trap is None):
+            self._begin_lone_step()
+        return self._served
 
     def process_events(self, events: Events) -> None:
-        """Pass Trio its own events, and run the engine if it has work."""
-        if self._readable not in events:
+        """Pass Trio its own events, and run the engine if the last event says that it has work."""
+        if events is self._served or not events:
+            return
+        if events[-1] != self._readable:
             self._manager.process_events(events)
-        elif events is not self._served:
-            if len(events) > 1:
-                self._manager.process_events([one for one in events if one != self._readable])
-            self._serve()
-
-    def _wait(self, timeout: float) -> Events:
-        """Wait for I/O, and busy-poll first if the engine's idle strategy allows it."""
-        wait: Callable[[float], Events] = self._manager.get_events
-        if not (self._spins and self._engine.may_spin()):
-            return wait(timeout)
-        # Check Trio's descriptors while the peer works, rather than after its message has arrived.
-        return wait(0) or (self._alone if self._engine.spin(timeout) else wait(timeout))
-
-    def _serve(self) -> bool:
-        """Run one turn of the engine, and return whether it has more work."""
+            return
+        if len(events) > 1:
+            self._manager.process_events(events[:-1])
         # Expire Trio's cancel scopes before the engine runs. Otherwise a call inside an expired
         # scope would raise the engine's own timeout instead of being cancelled.
-        self._served_at = self._clock.current_time()
-        self._runner.deadlines.expire(self._served_at)
-        self._context.task = self._task
-        try:
-            self._has_more = self._turn()
-        except BaseException as error:
-            self._break(error)
-        finally:
-            del self._context.task
-        return self._has_more
+        self._runner.deadlines.expire(self._clock.current_time())
+        self._wait.serve()
+
+    def _survives(self, error: BaseException) -> bool:
+        """Report the exception of a turn, and return whether the engine still works."""
+        if isinstance(error, KeyboardInterrupt | SystemExit):
+            self._interrupted(error)
+            return True
+        self._break(error)
+        return False
 
     def _break(self, error: BaseException) -> None:
         """Stop using an engine that has raised ``error``."""
-        self._has_more = False
-        self._flush, self._spins, self._yield_trap = lambda: None, False, None
+        self._yield_trap = None
         self._engine.set_lone_wait(None)
-        self._manager._epoll.modify(self._readable[0], 0)
+        self._wait.abandon_engine()
         self._failed(error)
 
     def _begin_lone_step(self) -> None:
         """Let the only runnable task wait for replies itself during its next step."""
         # Trio expires deadlines before that step. The tasks that they wake join its batch, which
         # the run queue does not show. So the task is known to be alone only until the next one.
-        runner, until = self._runner, self._served_at + _LONE_SECONDS_MAX
+        self._alone_since = self._clock.current_time()
+        runner, until = self._runner, self._alone_since + _LONE_SECONDS_MAX
         deadline, task = runner.deadlines.next_deadline(), runner.runq[0]
         # A reference to the task or its context would prevent their reuse.
         self._lone_step = min(until, deadline), id(task.context), id(task.coro)
@@ -233,14 +207,14 @@ class _Poller:
         """
         trap = self._yield_trap
         try:
-            self._flush()
+            self._engine.flush_due()
             until, now = self._alone_until(task), self._clock.current_time
             # A patched clock may have gone back, which would make the wait last for years.
-            if not self._served_at <= (began := now()) < until:
+            if not self._alone_since <= (began := now()) < until:
                 return trap
             task._schedule_points += 1
             task._cancel_points += 1
-            self._found = self._wait(until - began)
+            self._found = self._wait.wait(until - began)
             if self._found == self._alone and now() < until and not self._deliver_replies():
                 self._found = None
         except RecursionError:

@@ -177,6 +177,14 @@ impl<O: Os> Engine<O> {
         self.turn.connections.reactor.read_clock();
     }
 
+    /// Returns a bound on the nanoseconds until the timer makes the engine's descriptor readable;
+    /// `None` if it is not set.
+    #[must_use]
+    pub fn timer_nanos(&self) -> Option<u64> {
+        let timer_at = self.turn.connections.reactor.timer_at();
+        timer_at.map(|at| at.saturating_since(self.now()))
+    }
+
     /// Returns the nanoseconds for which the event loop should busy-poll now; `None` if it should
     /// sleep.
     #[must_use]

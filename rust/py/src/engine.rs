@@ -126,7 +126,7 @@ impl Engine {
         }
     }
 
-    /// Like `flush`, but only if output was queued, for a loop that calls it every iteration.
+    /// Like `flush`, but only if output was queued.
     #[pyo3(name = "flush_due")]
     fn flush_if_due(&self, py: Python<'_>) -> PyResult<()> {
         self.slice.renew();
@@ -222,10 +222,7 @@ impl Engine {
         let Ok(Some(bound_ns)) = self.with(py, |core| core.engine.spin_nanos()) else {
             return Ok(false);
         };
-        let bound_ns = (seconds_max * 1e9).min(bound_ns as f64) as u64;
-        let (took_ns, found) = self.spin_for(py, bound_ns);
-        self.with(py, |core| core.engine.note_spin(took_ns, found))?;
-        Ok(found)
+        self.spin_and_note(py, (seconds_max * 1e9).min(bound_ns as f64) as u64)
     }
 
     /// Shrinks the pool of handler tasks to `count`, for tests.

@@ -7,7 +7,7 @@
 //! 5. `handlers`: incoming messages, the task pool of async handlers, and subscriptions.
 //! 6. `stream`, `cluster`, `listener` and `node`.
 //! 7. `dispatch`: the turn, which polls the engine and delivers its events to the layers above.
-//! 8. `blocking`, `call_queue` and `engine`: the entry points for threads and the event loop.
+//! 8. `blocking`, `call_queue`, `engine`, `trio_wait`: the entry points for threads and event loops.
 //!
 //! A doc comment on an item that Python sees is its docstring. If `_ztransport.pyi` documents the
 //! item, both texts must be identical, so they use reStructuredText rather than rustdoc markup.
@@ -33,6 +33,7 @@ mod routing;
 mod runtime;
 mod statistics;
 mod stream;
+mod trio_wait;
 
 /// The extension module of ztransport.
 ///
@@ -114,6 +115,10 @@ mod _ztransport {
     use crate::runtime::wakeup::Wakeup;
     #[pymodule_export]
     use crate::stream::state::StreamCore;
+    #[pymodule_export]
+    use crate::trio_wait::TrioWait;
+    #[pymodule_export]
+    use crate::trio_wait::schedule::TrioSchedule;
 
     #[pymodule_export]
     const GRPC_RETRIES_MAX: u8 = ztransport_grpc::RETRIES_MAX;

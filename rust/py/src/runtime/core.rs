@@ -216,6 +216,13 @@ impl Engine {
         (began.elapsed().as_nanos() as u64, found)
     }
 
+    /// Busy-polls like [`spin_for`](Engine::spin_for), and reports the outcome to the idle strategy.
+    pub(crate) fn spin_and_note(&self, py: Python<'_>, bound_ns: u64) -> PyResult<bool> {
+        let (took_ns, found) = self.spin_for(py, bound_ns);
+        self.with(py, |core| core.engine.note_spin(took_ns, found))?;
+        Ok(found)
+    }
+
     /// Like [`with`](Engine::with), for the state of one node. Returns `None` if the node is
     /// closed.
     #[inline]
