@@ -117,6 +117,13 @@ impl<J: Queued> Scheduler<J> {
         self.waiting.len()
     }
 
+    /// Whether no job waits or runs.
+    #[inline]
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.busy() == 0 && self.waiting.is_empty()
+    }
+
     /// The jobs for which a task has been woken or created, but has not run yet.
     pub fn assigned(&self) -> impl Iterator<Item = &J> {
         self.assigned.iter()

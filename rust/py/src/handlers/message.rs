@@ -420,24 +420,36 @@ impl Message {
     /// that is neither bytes-like nor `None` is logged as a handler failure.
     #[inline(always)]
     pub(crate) fn reply_with(&self, result: &Bound<'_, PyAny>) -> PyResult<()> {
+        self.reply_as(result, false)
+    }
+
+    /// Like `reply_with`. See [`reply`] for `is_last`.
+    #[inline(always)]
+    pub(crate) fn reply_as(&self, result: &Bound<'_, PyAny>, is_last: bool) -> PyResult<()> {
         if self.is_one_way() {
             self.state.store(CLAIMED, Ordering::Relaxed);
             return Ok(());
         }
-        self.reply_to_request(result)
+        self.reply_to_request(result, is_last)
     }
 
-    fn reply_to_request(&self, result: &Bound<'_, PyAny>) -> PyResult<()> {
+    fn reply_to_request(&self, result: &Bound<'_, PyAny>, is_last: bool) -> PyResult<()> {
         let py = result.py();
         let Some(key) = self.claim_request() else {
             return Ok(());
         };
         if result.is_none() {
-            return reply(py, self.peer_handle.get(), key, Body::Borrowed(&[]));
+            return reply(
+                py,
+                self.peer_handle.get(),
+                key,
+                Body::Borrowed(&[]),
+                is_last,
+            );
         }
         let mut held = None;
         match convert::deferred_body(result, &mut held) {
-            Ok(body) => reply(py, self.peer_handle.get(), key, body),
+            Ok(body) => reply(py, self.peer_handle.get(), key, body, is_last),
             Err(error) => {
                 fault(py, self.peer_handle.get(), key, &Fault::handler_failure())?;
                 self.report(py, error)

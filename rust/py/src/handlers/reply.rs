@@ -71,7 +71,13 @@ impl Reply {
         if !self.claim(payload.py())? {
             return Ok(());
         }
-        reply(payload.py(), self.peer_handle.get(), self.request, body)
+        reply(
+            payload.py(),
+            self.peer_handle.get(),
+            self.request,
+            body,
+            false,
+        )
     }
 
     /// Reply with an `Error`, or with the code and text of a rejection.
@@ -129,17 +135,22 @@ impl Drop for Reply {
 }
 
 /// Sends a reply. It is no error if the caller has gone; a reply that is too large becomes a fault.
+/// If it `is_last` for now, the output is written without waiting for the event loop's flush.
 #[inline]
 pub(crate) fn reply(
     py: Python<'_>,
     peer_handle: &PeerHandle,
     key: Key,
     body: Body<'_>,
+    is_last: bool,
 ) -> PyResult<()> {
-    let sent = peer_handle
-        .engine
-        .get()
-        .with(py, |core| core.engine.reply(key.0, key.1, body))?;
+    let sent = peer_handle.engine.get().with(py, |core| {
+        let sent = core.engine.reply(key.0, key.1, body);
+        if is_last {
+            core.flush();
+        }
+        sent
+    })?;
     let Err(refusal @ Refusal::Oversize { .. }) = sent else {
         return Ok(());
     };

@@ -57,8 +57,8 @@ impl Worker {
     /// Complete the task's request or stream with an exception; `False` if it has none.
     fn fail(&self, py: Python<'_>, error: Bound<'_, PyAny>) -> PyResult<bool> {
         match self.take_job(py)? {
-            Some(Job::Message(message)) => reply_with_error(message.get(), error)?,
-            Some(Job::Stream(stream)) => stream.fail(&sole_error(error)?)?,
+            Some((Job::Message(message), _)) => reply_with_error(message.get(), error)?,
+            Some((Job::Stream(stream), _)) => stream.fail(&sole_error(error)?)?,
             None => return Ok(false),
         }
         Ok(true)
@@ -120,8 +120,8 @@ impl Worker {
     #[inline]
     fn finish(&self, result: &Bound<'_, PyAny>) -> PyResult<()> {
         match self.take_job(result.py())? {
-            Some(Job::Message(message)) => message.get().reply_with(result),
-            Some(Job::Stream(stream)) => stream.finish(result.py()),
+            Some((Job::Message(message), is_last)) => message.get().reply_as(result, is_last),
+            Some((Job::Stream(stream), _)) => stream.finish(result.py()),
             None => Ok(()),
         }
     }
@@ -132,18 +132,24 @@ impl Worker {
     }
 
     /// Takes the call whose handler has returned or raised, and frees its place in the pool.
+    ///
+    /// Also returns whether no other reply can join its reply. Writing it at once then saves the loop
+    /// iteration that asyncio needs for a flush.
     #[inline]
-    fn take_job(&self, py: Python<'_>) -> PyResult<Option<Job>> {
+    fn take_job(&self, py: Python<'_>) -> PyResult<Option<(Job, bool)>> {
         let Some(job) = self.state.lock().job.take() else {
             return Ok(None);
         };
         let key = job.key();
-        let _reference = self.engine.get().with(py, |core| {
+        let (_reference, is_last) = self.engine.get().with(py, |core| {
             core.end_task_excuse(self.node, || job.argument(py));
             job.end(py, core);
-            core.end_job(key)
+            let reference = core.end_job(key);
+            // An eager task runs inside the turn, where more requests may follow.
+            let is_alone = core.workers().scheduler.is_empty() && core.batch.is_some();
+            (reference, is_alone && !core.is_flush_due)
         })?;
-        Ok(Some(job))
+        Ok(Some((job, is_last && self.is_on_asyncio())))
     }
 }
 
