@@ -10,6 +10,8 @@ import subprocess
 import sys
 import time
 from contextlib import contextmanager
+from functools import partial
+from itertools import product
 from pathlib import Path
 from urllib.request import HTTPSHandler, ProxyHandler, build_opener
 
@@ -25,7 +27,7 @@ from ztransport.edge import Access, Caller
 from ztransport.edge.passwords import Passwords
 from ztransport.edge.signed_log import SigningKey, VerifierKey, verify
 from ztransport.topics import Topics
-from ztransport_bench import load, results
+from ztransport_bench import answer, load, results
 
 pytestmark = pytest.mark.slow
 
@@ -58,6 +60,7 @@ def ztransport(*words):
 @contextmanager
 def server(folder, authority, *words):
     """Run a server with new certificates in `folder`/pki, and yield its first line as JSON."""
+    shutil.rmtree(folder / "pki", ignore_errors=True)
     (folder / "pki").mkdir()
     authority.write(folder / "pki")
     authority.issue(["127.0.0.1"]).write(folder / "pki", "server")
@@ -178,6 +181,31 @@ def test_a_stored_broker_configuration_sets_the_same_name_rules_and_limits(
                 publish(wanted["partitions"])
 
 
+async def first_delivery(address, tls, name, topic, partition):
+    """Subscribe as `name`, and publish that name. Consume the first message, and return it."""
+    async with open_node(None, cluster="shop", node_id=name, tls=tls) as node:
+        peer = await node.connect(address)
+        async with pubsub.subscribe(peer, topic, partition=partition) as messages:
+            await pubsub.publish(peer, topic, name.encode(), partition=partition)
+            return (await anext(messages)).payload.decode()
+
+
+@releases_with("subscribers")
+async def test_a_stored_broker_configuration_keeps_messages_for_only_its_declared_subscribers(
+    stored, expected, authority
+):
+    leaf = authority.issue(["client.shop.example"])
+    tls = zt.TLSConfig(certificate_chain=leaf.chain_pem, private_key=leaf.key_pem)
+    for file, declared in expected["subscribers"].items():
+        everyone = sorted({"undeclared"}.union(*declared.values()))
+        with server(stored, authority, "broker", "--config", file) as ready:
+            first = partial(first_delivery, ready["address"], tls)
+            for topic, partition in product(declared, range(2)):
+                assert await first("early", topic, partition) == "early"
+                kept = {name for name in everyone if await first(name, topic, partition) == "early"}
+                assert kept == set(declared[topic]), (file, topic, partition)
+
+
 @releases_with("edge")
 def test_a_stored_edge_configuration_and_token_keys_issue_the_same_tokens(
     stored, expected, authority
@@ -289,3 +317,30 @@ def test_a_stored_ladder_keeps_the_p99_of_each_rate_and_of_its_sustained_load(st
     for variant, rate, p99 in wanted["unbroken"]:
         assert rows[variant, rate]["unbroken_p99_us"] == pytest.approx(p99, rel=0.01)
     assert list(runs.where(unbroken=True)["counts"]) == [False] * len(wanted["unbroken"])
+
+
+@releases_with("staircase")
+def test_a_stored_capacity_search_keeps_its_steps_rejections_and_sustained_load(stored, expected):
+    runs, wanted = load(stored / "record"), expected["staircase"]
+    for variant, rates in wanted["rates"].items():
+        steps = runs.where(variant=variant, staircase=True)
+        assert list(steps["rate_asked"]) == rates
+        assert not any(steps["counts"])
+    assert sum(runs["rejected"]) == wanted["rejected"]
+    rows = {(row["variant"], row["offered_rate"]): row for row in results(runs)}
+    for variant, rate, p99 in wanted["sustained"]:
+        assert rows[variant, rate]["unbroken_p99_us"] == pytest.approx(p99, rel=0.01)
+
+
+@releases_with("staircase")
+def test_a_stored_capacity_search_gives_the_same_decision_in_python_and_json(stored, expected):
+    record, wanted = stored / "record", expected["staircase"]
+    printed = json.loads(ztransport("bench", "report", record, "--json").stdout)["decision"]
+    for decision, field in ((answer(load(record)).decision, getattr), (printed, dict.get)):
+        assert list(field(decision, "recommended")) == wanted["recommended"]
+        assert field(decision, "sustained_rate") == wanted["plan"]
+        for variant, figures in wanted["capacity"].items():
+            found = {name: field(field(decision, "capacity")[variant], name) for name in figures}
+            assert found == pytest.approx(figures, rel=0.01)
+    done = ztransport("bench", "report", record, "--p99", "5ms")
+    assert done.returncode in (0, 3), done.stderr  # Status 3: too few windows for a verdict.

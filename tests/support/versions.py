@@ -6,5 +6,5 @@ from tests.support import tree
 
 _TABLE = tomllib.loads(tree.text_of("tests/compat/versions.toml"))
 RELEASED = _TABLE["released"]
-"""The commit or tag of each release, by version."""
+"""The commit of each release, by version."""
 KNOWN = RELEASED | _TABLE["development"]

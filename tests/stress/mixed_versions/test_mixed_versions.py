@@ -9,7 +9,6 @@ from contextlib import ExitStack
 
 import pytest
 
-import ztransport
 from tests.support.tree import ROOT
 from tests.support.versions import RELEASED
 
@@ -25,9 +24,6 @@ ROLES = [("client", "server"), ("client", "gateway", "server")]
 def build_release(release):
     """Install the released commit into an environment of its own, once; return its interpreter."""
     commit = RELEASED[release]
-    verify = ["git", "rev-parse", "--quiet", "--verify", commit]
-    if release == ztransport.__version__ and subprocess.run(verify, cwd=ROOT).returncode:
-        pytest.skip(f"the tag {commit} does not exist yet")
     folder = ROOT / "target" / f"release-{release}"
     python, stamp = folder / "venv/bin/python", folder / "installed"
     if not stamp.exists():
