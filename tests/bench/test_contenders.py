@@ -35,6 +35,7 @@ from ztransport_bench.comparisons.contenders.protocol import (
     SPACED,
     STREAMED,
     WAITING,
+    WAKING,
     Sample,
 )
 
@@ -304,7 +305,7 @@ def test_every_contender_completes_messages_in_each_of_its_workloads(
         pytest.skip("`make compare NAME=contenders` installs it")
     kept = tmp_path / "record.json"
     works = f"ping,calls64,each128,oneway128,many64-waits,connections256,{PARTS}"
-    works += f",bulk1m,{ITERATED},{','.join((*PUBLISHING, *WAITING))}"
+    works += f",bulk1m,{ITERATED},{','.join((*PUBLISHING, *WAITING, *WAKING))}"
     options = ["--only", contender, "--works", works, "--placements", "cross"]
     options += ["--environment", str(ROOT / ENVIRONMENT), "--record", str(kept)]
     assert main([*options, "--rounds", "1", "--seconds", "0.1"]) == 0

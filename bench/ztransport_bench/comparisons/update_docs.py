@@ -4,7 +4,8 @@ A record is a run's folder, or a comparison's JSON file. The text between two ma
 and docs is replaced, and the charts are redrawn. A test compares that text with the record that the
 first mark names. A record must be of a clean commit, and have enough blocks for a verdict. A table
 whose check failed says so.
-A run of several rates, or of gRPC alone, replaces only its own section of the results.
+A run of several rates, or of gRPC alone, replaces only its own section of the results. So does a
+comparison of only the workloads with one request for each wake-up.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from ztransport_bench.analysis.statistics import Scene, Summary
 from ztransport_bench.analysis.sweep import grpc_scene, main_sweep, sweep_of
 from ztransport_bench.comparisons import _answers, _publishable, _results, readme
 from ztransport_bench.comparisons.contenders import _published, tables
+from ztransport_bench.comparisons.contenders.protocol import WAKING
 from ztransport_bench.comparisons.membership import table as membership_table
 from ztransport_bench.comparisons.sim import overview as sim_overview
 from ztransport_bench.comparisons.zeebe import table as zeebe_table
@@ -111,16 +113,32 @@ def speeds(record: Path) -> str:
 def ratios(record: Path) -> str:
     """Build the ratio table of docs/benchmarks/comparisons.md, between its marker comments."""
     found = records.read(record)
-    origin = (
+    origin = _origin_of_contenders(record, found)
+    guided = _guided_cells(found)
+    current = tables.samples_of({"cells": found["cells"], "cells_before": guided})
+    builds = tables.ratios(current, ("profile-guided", "plain build")) if guided else ""
+    return _paragraphs("ratios", record, [_published.transports(current), builds, origin])
+
+
+def _origin_of_contenders(record: Path, found: records.Record) -> str:
+    return (
         f"Measured {readme.machine(found)}, in {found['rounds']} rounds of "
         f"{found['seconds']:g} s, against {', '.join(found['versions'])}. "
         f"`ztransport bench contenders --show {record}` prints every cell, with "
         "latencies and CPU time."
     )
-    guided = _guided_cells(found)
-    current = tables.samples_of({"cells": found["cells"], "cells_before": guided})
-    builds = tables.ratios(current, ("profile-guided", "plain build")) if guided else ""
-    return _paragraphs("ratios", record, [_published.transports(current), builds, origin])
+
+
+def _wakeups(record: Path, found: records.Record) -> list[tuple[Path, str]]:
+    """Build the section on one request for each wake-up, if the record has that load."""
+    if not any(cell["work"] in WAKING for cell in found["cells"]):
+        return []
+    parts = [_published.wakeups(tables.samples_of(found)), _origin_of_contenders(record, found)]
+    return [(COMPARISONS, _paragraphs("wakeups", record, parts))]
+
+
+def _is_only_wakeups(found: records.Record) -> bool:
+    return all(cell["work"] in WAKING for cell in found["cells"])
 
 
 def _guided_cells(found: records.Record) -> list[dict[str, Any]]:
@@ -154,6 +172,8 @@ def _sections_of_comparison(record: Path, found: records.Record) -> list[tuple[P
         return [_stored_table(record, found, name) for name in found["tables"]]
     origin = f"Measured {readme.machine(found)}."
     match found["kind"]:
+        case "contenders" if _is_only_wakeups(found):
+            return _wakeups(record, found)
         case "contenders":
             chart = [f"![{CONTENDERS_TITLE}]({CONTENDERS_CHART.name})", ""]
             caption, samples = readme.rates_without_polling(found), tables.samples_of(found)
@@ -164,6 +184,7 @@ def _sections_of_comparison(record: Path, found: records.Record) -> list[tuple[P
                 (COMPARISONS, ratios(record)),
                 (COMPARISONS, _marked("brokers", record, [_published.brokers(samples)])),
                 (COMPARISONS, _marked("handlers", record, [_published.handlers(samples)])),
+                *_wakeups(record, found),
             ]
         case "zeebe":
             begin, end = (f"<!-- {zeebe_table.MARK} {edge} -->" for edge in ("begin", "end"))
@@ -313,7 +334,7 @@ def _publish(record: Path) -> None:
     if record.suffix == ".json":
         for page, written in sections(record):
             _write(page, written)
-        if (found := records.read(record))["kind"] == "contenders":
+        if (found := records.read(record))["kind"] == "contenders" and not _is_only_wakeups(found):
             from ztransport_bench.comparisons.contenders import figure
 
             figure.draw(found, CONTENDERS_CHART)

@@ -80,6 +80,8 @@ def _installed(options: argparse.Namespace) -> dict[str, str]:
     """
     found = {}
     for name in options.only or [*plan.OURS, *plan.PEERS, *plan.BASELINES]:
+        if not options.only and plan.CONTENDERS[name].works.isdisjoint(options.works):
+            continue
         if (version := plan.version_of(name, options.environment)) is not None:
             found[name] = version
             continue

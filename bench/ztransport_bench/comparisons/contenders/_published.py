@@ -1,4 +1,4 @@
-"""The documentation's tables of ratios: one each for transports, brokers and handlers."""
+"""The documentation's tables of ratios: one each for transports, wake-ups, brokers and handlers."""
 
 from __future__ import annotations
 
@@ -6,7 +6,16 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from ztransport_bench.comparisons.contenders import protocol as works
 from ztransport_bench.comparisons.contenders import rounds, tables
-from ztransport_bench.comparisons.contenders.plan import CONTENDERS, NATS, SYNC, TRIO, UVLOOP
+from ztransport_bench.comparisons.contenders.plan import (
+    AIOFASTNET,
+    CONTENDERS,
+    NATS,
+    PICOWS,
+    SYNC,
+    TRIO,
+    TRIO_TASKS,
+    UVLOOP,
+)
 from ztransport_bench.comparisons.contenders.processes import CROSS, SAME, SLEEP, Cell
 from ztransport_bench.comparisons.contenders.tables import NONE, Comparison, Samples
 from ztransport_bench.report.markdown import _table, table
@@ -45,6 +54,13 @@ HANDLERS = {
     works.MANY_CONTEXT: "`async def` that sets a context variable",
     works.MANY_WAITS: "`async def` that waits once",
 }
+WAKING_SERVERS = {
+    TRIO: "**ztransport** on Trio",
+    UVLOOP: "**ztransport** on uvloop",
+    PICOWS: "picows on uvloop",
+    AIOFASTNET: "aiofastnet on uvloop",
+    TRIO_TASKS: "Trio's streams",
+}
 MEASURES: dict[rounds.Figure, str] = {
     rounds.rate: "second",
     rounds.per_cpu_second: "CPU second",
@@ -76,6 +92,37 @@ def _remarks(samples: Samples) -> Iterator[str]:
     )
     if idle := samples.get(Cell(TRIO, works.KEEPALIVE)):
         yield f"A server with 10,000 idle connections uses {tables._percent(idle)} of a core."
+
+
+def wakeups(samples: Samples) -> str:
+    """Tabulate the CPU time of a request that wakes its server, and the ratios to each rival.
+
+    Raises KeyError if one of the servers was not measured.
+    """
+
+    def micros(name: str, work: str) -> str:
+        return tables.cpu_micros(samples.get(Cell(name, work), []), "server_cpu_s")
+
+    def gain(name: str, rival: str, work: str) -> str:
+        own, base = samples[Cell(name, work)], samples[Cell(rival, work)]
+        return tables.ratio_text(rounds.ratio(own, base, rounds.per_server_second))
+
+    times = [
+        [title, *(micros(name, work) for work in tables._WAKING)]
+        for name, title in WAKING_SERVERS.items()
+    ]
+    gains = [
+        [handler, WAKING_SERVERS[rival], gain(TRIO, rival, work), gain(UVLOOP, rival, work)]
+        for work, (handler, rivals) in tables._WAKING.items()
+        for rival in rivals
+    ]
+    titles = [handler for handler, _ in tables._WAKING.values()]
+    parts = [
+        table(["Server CPU µs per request", *titles], times),
+        "The next table divides the rival's CPU time by ours, so ztransport is ahead above 1.",
+        _table(["Handler", "Rival", "ztransport on Trio", "ztransport on uvloop"], gains, range(2)),
+    ]
+    return "\n\n".join(parts)
 
 
 def brokers(samples: Samples) -> str:

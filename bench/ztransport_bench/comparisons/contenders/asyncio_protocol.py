@@ -9,12 +9,15 @@ from collections.abc import AsyncIterator, Callable
 from functools import partial
 from typing import Any, cast
 
-from ztransport_bench.comparisons.contenders import awaiting, frames, waiting
+from ztransport_bench.comparisons.contenders import _waking, awaiting, frames, waiting
 from ztransport_bench.comparisons.contenders.protocol import (
     EACH,
     EVERY_WORK,
     ITERATED,
     WAITING,
+    WAKE_ASYNC,
+    WAKE_TIMER,
+    WAKING,
     Config,
     Sample,
     measure_calls,
@@ -99,6 +102,7 @@ class Server(_Reader):
         self._tally = tally
         self._handlers = {frames.TASK_MODES[work]: own for work, own in (handlers or {}).items()}
         self._reader: asyncio.Task[None] | None = None
+        self._replying: asyncio.Task[None] | None = None
         self._rest = b""
         self._receive = self._choose
 
@@ -121,10 +125,26 @@ class Server(_Reader):
             return self._start_reader()
         return {
             frames.CALLS_MODE: self._echo,
+            frames.WAKE_MODES[WAKE_ASYNC]: self._echo_in_task(0),
+            frames.WAKE_MODES[WAKE_TIMER]: self._echo_in_task(waiting.TIMER_S),
             frames.SINK_MODE: frames.Walker(self._tally).feed,
             frames.EACH_MODE: frames.Splitter(self._tally).feed,
             frames.MESSAGES_MODE: frames.Assembler(self._tally).feed,
         }[mode]
+
+    def _echo_in_task(self, sleep_s: float) -> Callable[[bytes], None]:
+        """Reply from the task itself. Joining replies, as `Tasks` does, costs a loop iteration."""
+        create_task, write = asyncio.get_running_loop().create_task, self._transport.write
+
+        async def reply(data: bytes) -> None:
+            if sleep_s:
+                await asyncio.sleep(sleep_s)
+            write(data)
+
+        def feed(data: bytes) -> None:
+            self._replying = create_task(reply(data))
+
+        return feed
 
     def _start_reader(self) -> Callable[[bytes], None]:
         inbox, tally = Inbox(), self._tally
@@ -150,7 +170,8 @@ class Server(_Reader):
 class Calls(_Reader):
     """A client connection with a future for each call in flight."""
 
-    def __init__(self) -> None:
+    def __init__(self, mode: bytes = frames.CALLS_MODE) -> None:
+        self._mode = mode
         self._loop = asyncio.get_running_loop()
         self._waiters: dict[int, asyncio.Future[bytes]] = {}
         self._identities = itertools.count()
@@ -159,7 +180,7 @@ class Calls(_Reader):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast("asyncio.Transport", transport)
-        self.transport.write(frames.CALLS_MODE)
+        self.transport.write(self._mode)
 
     async def call(self, payload: bytes, identity: int | None = None) -> bytes:
         """Send one request and wait for its reply."""
@@ -296,6 +317,8 @@ async def _connect(config: Config, protocol: Callable[[], asyncio.BaseProtocol])
 async def _drive(config: Config) -> Sample:
     if config.work in WAITING:
         return await _drive_batches(config)
+    if config.work in WAKING:
+        return await _drive_waking(config)
     calls: Calls = await _connect(config, Calls)
     if EVERY_WORK[config.work].callers:
         sample = await awaiting.measure_calls(config, calls.call)
@@ -313,6 +336,21 @@ async def _drive_batches(config: Config) -> Sample:
     sample = await measure_calls(config, partial(repeat, call), work.batch)
     sample.negotiated = negotiated_by_ssl(batches.transport.get_extra_info("ssl_object"))
     batches.transport.abort()
+    return sample
+
+
+async def _drive_waking(config: Config) -> Sample:
+    transports = []
+
+    async def connect() -> _waking.Call:
+        calls: Calls = await _connect(config, partial(Calls, frames.WAKE_MODES[config.work]))
+        transports.append(calls.transport)
+        return calls.call
+
+    sample = await _waking.measure(config, connect)
+    sample.negotiated = negotiated_by_ssl(transports[0].get_extra_info("ssl_object"))
+    for transport in transports:
+        transport.abort()
     return sample
 
 

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Protocol
 
-from ztransport_bench.comparisons.contenders.protocol import WAITING
+from ztransport_bench.comparisons.contenders.protocol import WAITING, WAKE, WAKE_ASYNC, WAKE_TIMER
 
 HEADER = struct.Struct("!IQ")
 HEADER_BYTES = HEADER.size
@@ -22,6 +22,8 @@ MESSAGES_MODE = b"m"
 EACH_MODE = b"e"
 ITERATED_MODE = b"i"
 TASK_MODES = {work: b"%d" % number for number, work in enumerate(WAITING)}
+WAKE_MODES = {WAKE: CALLS_MODE, WAKE_ASYNC: b"a", WAKE_TIMER: b"t"}
+"""The modes for one request at a time. In the last two, a task echoes each read unparsed."""
 COUNT_ID = 2**64 - 1
 MESSAGES_PER_BLOB = 64
 BULK_BYTES_MIN = 65_536

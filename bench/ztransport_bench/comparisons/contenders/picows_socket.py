@@ -11,11 +11,12 @@ from typing import Any
 import picows
 import uvloop
 
-from ztransport_bench.comparisons.contenders import awaiting
+from ztransport_bench.comparisons.contenders import _waking, awaiting
 from ztransport_bench.comparisons.contenders.frames import Tally
 from ztransport_bench.comparisons.contenders.protocol import (
     EVERY_WORK,
     SPREAD,
+    WAKE,
     Config,
     Sample,
     measure_sends,
@@ -109,12 +110,17 @@ async def _drive(config: Config) -> Sample:
         clients.append((await picows.ws_connect(Client, url, ssl_context=context))[1])
         return clients[-1]
 
+    async def connect_caller() -> Any:
+        return (await connect("echo")).call
+
     try:
+        if config.work == WAKE:
+            return await _waking.measure(config, connect_caller)
         if config.work == SPREAD:
-            calls = [(await connect("echo")).call for _ in range(EVERY_WORK[SPREAD].callers)]
+            calls = [await connect_caller() for _ in range(EVERY_WORK[SPREAD].callers)]
             return await awaiting.measure_callers(config, calls)
         if EVERY_WORK[config.work].callers:
-            return await awaiting.measure_calls(config, (await connect("echo")).call)
+            return await awaiting.measure_calls(config, await connect_caller())
         count = partial((await connect("count")).call, b"")
         return await measure_sends(config, (await connect("each")).send, count)
     finally:

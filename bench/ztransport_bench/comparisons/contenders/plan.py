@@ -36,7 +36,7 @@ class Entry:
 
 FRAMED = frozenset(works.WORKS)
 COMMON = frozenset({works.PING, works.CALLS, works.EACH, works.BULK_64K, works.BULK_1M})
-ON_PROTOCOL = FRAMED | COMMON | {works.ITERATED, *works.WAITING}
+ON_PROTOCOL = FRAMED | COMMON | {works.ITERATED, *works.WAITING, *works.WAKING}
 AWAITED = frozenset(works.ALL_WORKS)
 TRIO_ONLY = frozenset({works.FANOUT, works.KEEPALIVE, *works.PUBLISHING})
 TRIO, UVLOOP, SYNC = "zt-trio", "zt-uvloop", "zt-sync"
@@ -51,7 +51,7 @@ OURS = {
 }
 PEERS = {
     AIOFASTNET: Entry("aiofastnet, own framing", ON_PROTOCOL, "aiofastnet"),
-    PICOWS: Entry("picows", COMMON | {works.SPREAD}, "picows"),
+    PICOWS: Entry("picows", COMMON | {works.SPREAD, works.WAKE}, "picows"),
     ZMQ: Entry("pyzmq, blocking", COMMON | {works.FANOUT}, "pyzmq"),
     "zenoh": Entry("zenoh", COMMON, "eclipse-zenoh"),
     NATS: Entry("nats-py", COMMON | {*works.PUBLISHING}, "nats-py", "nats-server"),
@@ -59,7 +59,10 @@ PEERS = {
 }
 BASELINES = {
     SSL: Entry("blocking `ssl`", frozenset({works.PARTS})),
-    TRIO_TASKS: Entry("Trio's streams, a task for each request", frozenset(works.WAITING)),
+    TRIO_TASKS: Entry(
+        "Trio's streams, a task for each request",
+        frozenset({*works.WAITING, works.WAKE_ASYNC, works.WAKE_TIMER}),
+    ),
 }
 """Transports that are measured in a single kind of workload only, as its baseline."""
 REFERENCES = {
@@ -84,6 +87,7 @@ DEFAULT_WORKS = (
     works.MANY_CONTEXT,
     works.MANY_WAITS,
     *works.WAITING,
+    *works.WAKING,
     works.FANOUT,
     *works.PUBLISHING,
     works.SPREAD,

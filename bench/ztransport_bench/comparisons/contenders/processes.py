@@ -20,6 +20,7 @@ from ztransport_bench.comparisons.contenders.protocol import (
     PUBLISHING,
     THROUGH_GATEWAY,
     WAITING,
+    WAKING,
     Config,
     Sample,
     write_trust,
@@ -192,8 +193,9 @@ class Stage:
 
     def _server(self, cell: Cell, upstream_port: int = 0) -> Role:
         # Workloads share a server unless they give it other `Config.cores`, or need its database,
-        # whose socket would be one more for the others to poll.
-        work = next((kind[0] for kind in (PUBLISHING, WAITING) if cell.work in kind), PING)
+        # whose socket would be one more for the others to poll. At the low rate of `WAKING`, the
+        # timers that other workloads leave behind would distort the CPU time.
+        work = next((kind[0] for kind in (PUBLISHING, WAITING, WAKING) if cell.work in kind), PING)
         key = replace(cell, work=work)
         if key not in self._servers:
             config = replace(self._config(cell), port=upstream_port, work=work)

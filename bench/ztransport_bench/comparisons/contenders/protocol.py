@@ -43,6 +43,10 @@ QUERY = "query64"
 QUERY_CONTEXT = "query64-context"
 TIMER = "timer512"
 WAITING = (QUERY, QUERY_CONTEXT, TIMER)
+WAKE = "wake"
+WAKE_ASYNC = "wake-async"
+WAKE_TIMER = "wake-timer"
+WAKING = (WAKE, WAKE_ASYNC, WAKE_TIMER)
 FANOUT = "fanout500"
 SPREAD = "connections256"
 PARTS = "parts100m"
@@ -102,6 +106,9 @@ ALL_WORKS = WORKS | {
     QUERY: Work(128, callers=1, subject=QUERY, batch=64),
     QUERY_CONTEXT: Work(128, callers=1, subject=QUERY_CONTEXT, batch=64),
     TIMER: Work(128, callers=1, subject=TIMER, window_s=LONG_WINDOW_S, batch=512),
+    WAKE: Work(128, callers=1),
+    WAKE_ASYNC: Work(128, callers=1, subject="async"),
+    WAKE_TIMER: Work(128, callers=1, subject="sleeps"),
     FANOUT: Work(128, callers=1, window_s=LONG_WINDOW_S),
     STREAMED: Work(128, callers=1, window_s=LONG_WINDOW_S),
     CONFIRMED: Work(128, callers=64, window_s=LONG_WINDOW_S),

@@ -47,6 +47,12 @@ WAITING = {
     works.QUERY_CONTEXT: "sets a context variable and waits for a query, 64 in flight",
     works.TIMER: "sleeps for 1 ms, 512 in flight",
 }
+_WAKING = {
+    works.WAKE: ("`def`", (PICOWS, AIOFASTNET)),
+    works.WAKE_ASYNC: ("`async def` that never waits", (AIOFASTNET, TRIO_TASKS)),
+    works.WAKE_TIMER: ("`async def` that sleeps for 1 ms", (AIOFASTNET, TRIO_TASKS)),
+}
+"""The handler and the rivals of each workload with one request for each wake-up."""
 LOOPS = {TRIO: "Trio", UVLOOP: "uvloop"}
 TASK_RIVALS = {TRIO: TRIO_TASKS, UVLOOP: AIOFASTNET}
 """The server with a task for each request that ztransport is compared with, on each event loop."""
@@ -68,6 +74,7 @@ def _comparisons() -> Iterator[Comparison]:
         base = "pyzmq, per CPU second"
         yield Comparison(title, Cell(SYNC, work), base, [Cell(ZMQ, work)], rounds.per_cpu_second)
     yield from _comparisons_of_handlers()
+    yield from _comparisons_of_wakeups()
     for title, work, placement, base_work in (
         ("1 request in flight", works.PING, CROSS, works.PING),
         ('1 request in flight, `idle="sleep"`', works.PING, SLEEP, works.PING),
@@ -113,6 +120,14 @@ def _comparisons_of_handlers() -> Iterator[Comparison]:
             base, rival = "tasks on {}, per server CPU second", [Cell(TASK_RIVALS[name], work)]
             cell, row = Cell(name, work), f"handler that {title}, {loop}"
             yield Comparison(row, cell, base, rival, rounds.per_server_second)
+
+
+def _comparisons_of_wakeups() -> Iterator[Comparison]:
+    for work, (handler, rivals) in _WAKING.items():
+        base, peers = "{}, per server CPU second", [Cell(rival, work) for rival in rivals]
+        for name, loop in LOOPS.items():
+            title = f"one request for each wake-up, {handler}, {loop}"
+            yield Comparison(title, Cell(name, work), base, peers, rounds.per_server_second)
 
 
 def _comparisons_with_nats() -> Iterator[Comparison]:

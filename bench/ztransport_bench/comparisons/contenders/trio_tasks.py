@@ -1,4 +1,4 @@
-"""The rival for waiting handlers under Trio: a task for each request, on Trio's streams."""
+"""The rival for `async def` handlers under Trio: a task for each request, on Trio's streams."""
 
 from __future__ import annotations
 
@@ -8,9 +8,13 @@ from functools import partial
 import trio
 
 from ztransport_bench.comparisons.contenders import frames, trio_streams, waiting
+from ztransport_bench.comparisons.contenders.asyncio_protocol import ProtocolContender
 from ztransport_bench.comparisons.contenders.protocol import (
     ALL_WORKS,
     WAITING,
+    WAKE_ASYNC,
+    WAKE_TIMER,
+    WAKING,
     Config,
     Sample,
     measure_calls,
@@ -29,16 +33,22 @@ def serve(config: Config, ready: Callable[[int], None]) -> None:
 
 def drive(config: Config) -> Sample:
     """Run the client for the workload in `config`, and return its last measurement."""
+    if config.work in WAKING:
+        return ProtocolContender().drive(config)  # Only the server is compared.
     return trio.run(_drive, config)
 
 
 async def _serve(config: Config, ready: Callable[[int], None]) -> None:
     database = TrioDatabase()
     handlers = waiting.handlers(database.query, trio.sleep)
-    by_mode = {frames.TASK_MODES[work]: handlers[work] for work in WAITING}
+    by_mode = {
+        **{frames.TASK_MODES[one]: partial(_start_tasks, handler=handlers[one]) for one in WAITING},
+        frames.WAKE_MODES[WAKE_ASYNC]: partial(_echo_in_tasks, sleep_s=0),
+        frames.WAKE_MODES[WAKE_TIMER]: partial(_echo_in_tasks, sleep_s=waiting.TIMER_S),
+    }
 
     async def serve_stream(stream: Stream) -> None:
-        await _start_tasks(stream, by_mode[bytes(await stream.receive_some(1))])
+        await by_mode[bytes(await stream.receive_some(1))](stream)
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(database.serve)
@@ -71,6 +81,19 @@ async def _start_tasks(stream: Stream, handler: waiting.Handler) -> None:
             for identity, payload in requests:
                 nursery.start_soon(answer, identity, payload)
         nursery.cancel_scope.cancel()
+
+
+async def _echo_in_tasks(stream: Stream, sleep_s: float) -> None:
+    """Reply from each request's task. With one request at a time, sending needs no lock."""
+
+    async def reply(data: bytes | bytearray) -> None:
+        if sleep_s:
+            await trio.sleep(sleep_s)
+        await stream.send_all(data)
+
+    async with trio.open_nursery() as nursery:
+        while data := await stream.receive_some():
+            nursery.start_soon(reply, data)
 
 
 async def _drive(config: Config) -> Sample:

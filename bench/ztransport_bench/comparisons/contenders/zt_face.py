@@ -9,6 +9,7 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack
 from contextvars import ContextVar
+from dataclasses import replace
 from functools import partial
 from typing import Any, Protocol, cast
 
@@ -16,7 +17,7 @@ import ztransport as zt
 from ztransport.broker import CREDIT_TIMEOUT_SECONDS, Broker
 from ztransport.topics import Topics
 from ztransport_bench.comparisons import windows
-from ztransport_bench.comparisons.contenders import waiting
+from ztransport_bench.comparisons.contenders import _waking, waiting
 from ztransport_bench.comparisons.contenders.frames import Tally
 from ztransport_bench.comparisons.contenders.protocol import (
     ALL_WORKS,
@@ -34,6 +35,7 @@ from ztransport_bench.comparisons.contenders.protocol import (
     SUBSCRIBERS,
     THROUGH_GATEWAY,
     WAITING,
+    WAKING,
     Config,
     Sample,
     array,
@@ -120,15 +122,12 @@ class FaceContender:
 
         sleep = self._loop.sleep
 
-        async def echo_later(message: zt.Message) -> bytes:
-            await sleep(0)
-            return message.payload
-
         async with zt.open_node(**settings(config, is_server=True)) as node:
             node.handle("echo", lambda message: message.payload)
             node.handle("async", _echo)
             node.handle("context", _echo_in_context)
-            node.handle("waits", echo_later)
+            node.handle("waits", _echo_after(sleep, 0))
+            node.handle("sleeps", _echo_after(sleep, waiting.TIMER_S))
             node.handle_stream("parts", _receive_arrays)
             node.handle("count", tally.reply)
             node.handle("each", take)
@@ -175,6 +174,16 @@ async def _echo_in_context(message: zt.Message) -> bytes:
     return message.payload
 
 
+def _echo_after(
+    sleep: Callable[[float], Awaitable[object]], seconds: float
+) -> Callable[[zt.Message], Awaitable[bytes]]:
+    async def echo(message: zt.Message) -> bytes:
+        await sleep(seconds)
+        return message.payload
+
+    return echo
+
+
 async def _receive_arrays(stream: zt.Stream) -> None:
     target = array(PARTS)
     while await stream.receive_parts(bytes_max=len(target), allocate=lambda _: target):
@@ -182,6 +191,8 @@ async def _receive_arrays(stream: zt.Stream) -> None:
 
 
 async def _drive(loop: Face, config: Config) -> Sample:
+    if config.work in WAKING:
+        return await _drive_waking(config)
     async with zt.open_node(**settings(config, is_server=False)) as node:
         address = f"{config.host}:{config.port}"
         if config.work in (CONNECT, CONNECT_8):
@@ -312,6 +323,17 @@ async def _drive_spread(loop: Face, config: Config, node: Any, address: str) -> 
         await loop.together([partial(repeat, call, phase) for call in calls])
 
     return await measure_calls(config, run)
+
+
+async def _drive_waking(config: Config) -> Sample:
+    # A client that busy-polls would spare its server the cost of waking it, which the rivals pay.
+    async with zt.open_node(**settings(replace(config, idle="sleep"), is_server=False)) as node:
+
+        async def connect() -> _waking.Call:
+            peer = await node.connect(f"{config.host}:{config.port}", pooled=False)
+            return partial(peer.request, EVERY_WORK[config.work].subject)
+
+        return await _waking.measure(config, connect)
 
 
 async def _drive_parts(config: Config, peer: Any) -> Sample:
