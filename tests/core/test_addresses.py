@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import shutil
 import socket
 import subprocess
@@ -12,7 +13,7 @@ import pytest
 import trio
 
 import ztransport as zt
-from tests.support.backends import Backend, TrioBackend, every_backend, open_node
+from tests.support.backends import AsyncioBackend, Backend, TrioBackend, every_backend, open_node
 from tests.support.ipv6 import needs_ipv6
 from tests.support.zeebe_cluster import member, until
 from ztransport import sync
@@ -254,3 +255,17 @@ async def test_a_dial_waits_while_the_backlog_of_a_unix_socket_is_full(tmp_path_
             with (await listener.accept())[0] as dialled:
                 assert await dialled.recv(4) == b"ZT/1"
                 nursery.cancel_scope.cancel()
+
+
+@pytest.mark.asyncio
+async def test_a_dial_survives_the_cancellation_of_its_name_lookup():
+    async def cancelled_once(*_, **__):
+        del asyncio.get_running_loop().getaddrinfo
+        asyncio.current_task().cancel()
+        await asyncio.Event().wait()
+
+    async with open_node(AsyncioBackend()) as node:
+        node.handle("echo", lambda message: message.payload)
+        asyncio.get_running_loop().getaddrinfo = cancelled_once
+        peer = await node.connect(node.address.replace("127.0.0.1", "localhost"))
+        assert await peer.request("echo", b"x") == b"x"

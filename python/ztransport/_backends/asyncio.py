@@ -361,7 +361,13 @@ class Loop:
         return next(filter(None, map(self._tasks.get, tasks)), None)
 
     def _resolve_soon(self, peer_ref: PeerRef, host: str, port: int) -> None:
-        self._start(_names.resolve_for_engine(peer_ref, functools.partial(look_up, host, port)))
+        def repeat_if_cancelled(task: asyncio.Task[None]) -> None:
+            # The program has cancelled all tasks, but the engine still waits for the addresses.
+            if task.cancelled() and self.users:
+                self._resolve_soon(peer_ref, host, port)
+
+        resolving = _names.resolve_for_engine(peer_ref, functools.partial(look_up, host, port))
+        self._start(resolving).add_done_callback(repeat_if_cancelled)
 
     def _start(self, coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = self._loop.create_task(coroutine)
