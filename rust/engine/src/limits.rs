@@ -11,7 +11,7 @@ pub const TURN_BYTES_MAX: usize = 1024 * 1024;
 pub const TURN_MESSAGES_MAX: usize = 4_096;
 /// Handler tasks that the application may start before `poll` yields, so that they can reply before
 /// more requests are delivered.
-pub const TURN_TASKS_MAX: usize = 32;
+pub const TURN_TASKS_MAX: usize = 64;
 /// Messages delivered in one batch.
 pub const BATCH_MESSAGES_MAX: usize = 1_024;
 /// While only one connection is active, it is read again without a call of the poller for up to
