@@ -1,4 +1,4 @@
-//! Waits on Trio's epoll instance and the engine's at once, by nesting one in the other.
+//! Waits on Trio's epoll instance and the engine's at once, by nesting the latter in the former.
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
