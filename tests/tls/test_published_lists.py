@@ -240,7 +240,7 @@ def test_the_error_for_an_unusable_file_names_its_cause(root, load):
     for content, words in [
         (b"<html>Not found</html>", "neither PEM nor complete DER"),
         (der[:-1], "neither PEM nor complete DER"),
-        (base64.b64encode(der), "neither PEM nor complete DER"),
+        (base64.b64encode(der), "neither PEM nor complete DER, but bare base64.*base64 -d"),
         (root.der, "a certificate, not a revocation list"),
         (root.crl(extensions=[x509.DeltaCRLIndicator(1)]), "a delta list.*full list"),
     ]:

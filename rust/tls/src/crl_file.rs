@@ -20,6 +20,8 @@ const BASE64_LINE_MIN: usize = 60;
 const NO_SECTION: &str = "holds no PEM section X509 CRL";
 const NOT_A_CRL: &str = "is neither PEM nor complete DER, so perhaps an error page or a malformed \
      download; fetch the list again";
+const BARE_BASE64: &str = "is neither PEM nor complete DER, but bare base64, as cfssl gencrl prints \
+     it; decode it with base64 -d";
 const AFTER_DER: &str = "holds more data after a list in DER; give each list its own file, or \
      convert them to PEM with openssl crl -inform DER before you join them";
 const BINARY: &str = "holds binary data outside its PEM sections, perhaps a list in DER or UTF-16; \
@@ -68,6 +70,7 @@ fn whole_der(bytes: &[u8]) -> Result<Vec<u8>, &'static str> {
         Some(der) if der == bytes => Ok(der.to_vec()),
         Some(der) if is_crl(der) => Err(AFTER_DER),
         _ if pem::is_utf16(bytes) => Err(pem::UTF16),
+        _ if bytes.get(..BASE64_LINE_MIN).is_some_and(is_base64_der) => Err(BARE_BASE64),
         _ => Err(NOT_A_CRL),
     }
 }
@@ -82,15 +85,19 @@ fn contains_crl(der: AnyRef<'_>, depth: usize) -> bool {
             || depth > 0 && elements(der).any(|inner| contains_crl(inner, depth - 1)))
 }
 
+/// Whether `text` may be the start of a CRL in base64, which always begins with "MI".
+fn is_base64_der(text: &[u8]) -> bool {
+    let is_base64 = |byte: &u8| byte.is_ascii_alphanumeric() || b"+/".contains(byte);
+    text.starts_with(b"MI") && text.iter().all(is_base64)
+}
+
 /// Fails if a line between PEM sections may be part of a CRL.
 fn check_comment(line: &[u8]) -> Result<(), &'static str> {
-    // Every CRL in DER has a zero byte before its signature, and in base64 it begins with "MI".
-    let is_base64 = |byte: &u8| byte.is_ascii_alphanumeric() || b"+/".contains(byte);
-    let begins_der = |text: &[u8]| text.starts_with(b"MI") && text.iter().all(is_base64);
+    // Every CRL in DER has a zero byte before its signature.
     match line {
         _ if line.contains(&0) => Err(BINARY),
         [b'#', ..] => Ok(()),
-        _ if pem::is_end(line) || line.windows(BASE64_LINE_MIN).any(begins_der) => Err(UNMARKED),
+        _ if pem::is_end(line) || line.windows(BASE64_LINE_MIN).any(is_base64_der) => Err(UNMARKED),
         _ => Ok(()),
     }
 }
