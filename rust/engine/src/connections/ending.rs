@@ -25,6 +25,10 @@ const EXPIRED: &str = "the certificate has expired";
 /// The remedy for a dial that the listener ends before it has sent a byte.
 const TURNED_AWAY: &str = "the server sent nothing, so it may be full (Limits.connections_max), \
     stopping, or behind a proxy that cannot reach it: check its log";
+/// The same for a plaintext dial, which many TLS servers end without an alert.
+const TURNED_AWAY_PLAINTEXT: &str = "the server sent nothing, so it may be full \
+    (Limits.connections_max), stopping, or behind a proxy that cannot reach it, or expect TLS: \
+    check its log";
 
 impl Graceful {
     /// Whether the text of a GOAWAY says that its sender stays, and expects a new connection.
@@ -319,7 +323,10 @@ impl<O: Os> Connection<O> {
     fn explained(&self, failure: Failure) -> Failure {
         let has_left = self.has_input_ended() || failure.is_connection_lost();
         if has_left && self.role == Role::Dialer && self.bytes_received == 0 {
-            return failure.with_remedy(TURNED_AWAY);
+            return failure.with_remedy(match self.filter {
+                Filter::Plain(_) => TURNED_AWAY_PLAINTEXT,
+                _ => TURNED_AWAY,
+            });
         }
         let is_symptom = self.shutdown <= Shutdown::ByPeer
             && matches!(
