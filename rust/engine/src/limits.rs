@@ -72,9 +72,12 @@ pub const HANDSHAKE_PROGRESS_NANOS: u64 = 100_000_000;
 /// message may be evicted after this time multiplied by the number of pending handshakes. A backlog
 /// of silent sockets is thus cleared at 5,000 a second, whatever the limit is.
 pub const SILENT_NANOS_PER_HANDSHAKE: u64 = 200_000;
-/// The maximum number of redials started after one call of the poller. While ready handshakes are
-/// being postponed for lack of time, only one is started.
-pub const REDIALS_PER_POLL: usize = 16;
+/// The number of queued dials that begin after one call of the poller. While ready handshakes are
+/// being deferred for lack of time, only one begins.
+pub const DIALS_PER_POLL: usize = 16;
+/// The same number while handshakes have extra processing time left, and the number of new dials
+/// that bypass the queue. Each causes up to four readiness events, so the poller can keep up.
+pub const DIALS_PER_POLL_MAX: usize = READY_MAX / 4;
 /// The maximum number of sockets that are checked for unread input in one search for a stalled
 /// handshake to evict.
 pub const HANDSHAKE_PEEKS_MAX: usize = 8;

@@ -20,6 +20,8 @@ pub(crate) struct HandshakeBudget {
     /// Whether a ready handshake or listener was left for the next poll. If so, the event loop
     /// cannot have slept since, and all the elapsed time counts as waiting time.
     has_deferred: bool,
+    /// Whether dials were left for the next poll. Their waiting time counts in the same way.
+    pub(crate) has_queued_dials: bool,
     nanos_left: u64,
     steps: usize,
     is_busy: bool,
@@ -28,7 +30,8 @@ pub(crate) struct HandshakeBudget {
 impl HandshakeBudget {
     /// Resets the budget after a poll. `is_busy` means that established connections are ready too.
     pub(crate) fn renew(&mut self, now: Time, is_busy: bool) {
-        let since = self.served_at.filter(|_| self.has_deferred);
+        let has_waited = self.has_deferred || self.has_queued_dials;
+        let since = self.served_at.filter(|_| has_waited);
         let waited = since.map_or(0, |since| now.saturating_since(since));
         *self = HandshakeBudget {
             nanos_left: (waited / 100 * HANDSHAKE_SHARE_PERCENT).min(HANDSHAKE_SHARE_NANOS_MAX),
@@ -104,6 +107,15 @@ mod tests {
         assert_eq!(steps(0), [1, 1, 1]);
         assert_eq!(steps(40), [1, 80, 80]);
         assert_eq!(steps(60_000), [1, 1_000, 1_000]);
+    }
+
+    #[test]
+    fn queued_dials_earn_a_share_of_the_elapsed_time() {
+        let mut budget = HandshakeBudget::default();
+        budget.spend(Time::ZERO, Time::ZERO);
+        budget.has_queued_dials = true;
+        budget.renew(Time::ZERO.after_millis(40), true);
+        assert!(budget.has_time());
     }
 
     #[test]

@@ -95,6 +95,8 @@ pub(super) enum Attempt {
     Idle,
     /// The event loop is resolving the host name.
     Resolving,
+    /// The attempt waits in the `DialQueue` to dial these addresses.
+    Queued(VecDeque<SockAddr>),
     /// Connections to one or more addresses are being opened.
     Racing(Race),
     /// The next attempt starts at this time.
@@ -176,9 +178,9 @@ impl Peers {
         peer.redials += u64::from(dial.was_up);
         dial.began_at = connections.reactor.now();
         match dial.address.clone() {
-            Address::Ip(address) => self.race(connections, nodes, key, [address.into()].into()),
+            Address::Ip(address) => self.pace(connections, nodes, key, [address.into()].into()),
             Address::Unix(path) => match SockAddr::unix(&path) {
-                Ok(address) => self.race(connections, nodes, key, [address].into()),
+                Ok(address) => self.pace(connections, nodes, key, [address].into()),
                 Err(error) => {
                     let failure = Failure::unreachable(&dial.address.to_string(), &error);
                     self.attempt_failed(connections, nodes, key, failure);
@@ -207,11 +209,49 @@ impl Peers {
             return;
         }
         match addresses {
-            Ok(addresses) => self.race(connections, nodes, key, interleave_families(addresses)),
+            Ok(addresses) => self.pace(connections, nodes, key, interleave_families(addresses)),
             Err(text) => {
                 let text = format!("the host of {} is not known: {text}", dial.address);
                 let failure = Failure::new(FailureKind::ConnectFailed, text);
                 self.attempt_failed(connections, nodes, key, failure);
+            }
+        }
+    }
+
+    /// Dials a host's addresses now, or queues them. This comes after the name lookup, because
+    /// thousands of lookups may end together.
+    ///
+    /// A redial after a backoff is always queued, so that an outage does not delay new dials.
+    fn pace<O: Os>(
+        &mut self,
+        connections: &mut Connections<O>,
+        nodes: &mut Nodes<O>,
+        key: PeerKey,
+        candidates: VecDeque<SockAddr>,
+    ) {
+        if self.dial_mut(key).is_some_and(|dial| dial.failures == 0) && self.dials.take_bypass() {
+            self.race(connections, nodes, key, candidates);
+        } else if let Some(dial) = self.dial_mut(key) {
+            dial.attempt = Attempt::Queued(candidates);
+            if self.dials.is_empty() {
+                connections.reactor.wake();
+            }
+            self.dials.push(key);
+        }
+    }
+
+    /// Begins the dial that has been queued longest, if there is one.
+    pub(crate) fn dial_next<O: Os>(
+        &mut self,
+        connections: &mut Connections<O>,
+        nodes: &mut Nodes<O>,
+    ) {
+        while let Some(key) = self.dials.pop() {
+            if let Some(dial) = self.dial_mut(key)
+                && let Attempt::Queued(candidates) = &mut dial.attempt
+            {
+                let candidates = std::mem::take(candidates);
+                return self.race(connections, nodes, key, candidates);
             }
         }
     }
@@ -492,7 +532,7 @@ impl Peers {
         }
     }
 
-    /// Handles a peer's timer: queues a redial whose backoff is over, or dials the host's next
+    /// Handles a peer's timer: starts a redial whose backoff is over, or dials the host's next
     /// address if the previous ones are taking too long. The timer may be stale.
     pub(crate) fn due<O: Os>(
         &mut self,
@@ -504,7 +544,7 @@ impl Peers {
         let Ok(peer) = self.get(key) else { return };
         match peer.dial.as_ref().map(|dial| &dial.attempt) {
             Some(Attempt::BackingOff(until)) if *until <= now => {
-                self.redials_due.push_back(key);
+                self.begin(connections, nodes, key);
             }
             Some(Attempt::Resting) => self.begin(connections, nodes, key),
             Some(Attempt::Racing(race)) if race.next_at <= now && !race.candidates.is_empty() => {
@@ -512,23 +552,6 @@ impl Peers {
             }
             _ => {}
         }
-    }
-
-    /// Dials the peer whose backoff ended first. Returns whether there was one.
-    pub(crate) fn redial_next<O: Os>(
-        &mut self,
-        connections: &mut Connections<O>,
-        nodes: &mut Nodes<O>,
-    ) -> bool {
-        let now = connections.reactor.now();
-        let is_due = |dial: &mut Dial| matches!(dial.attempt, Attempt::BackingOff(at) if at <= now);
-        while let Some(key) = self.redials_due.pop_front() {
-            if self.dial_mut(key).is_some_and(is_due) {
-                self.begin(connections, nodes, key);
-                return true;
-            }
-        }
-        false
     }
 
     pub(crate) fn drop_attempt<O: Os>(&mut self, connections: &mut Connections<O>, key: PeerKey) {

@@ -11,6 +11,7 @@ mod handshakes;
 mod listening;
 mod names;
 mod nodes;
+mod pacing;
 
 use std::collections::{HashMap, VecDeque};
 
@@ -37,6 +38,7 @@ use crate::node::{PeerInfo, PeerStatistics};
 use crate::os::Os;
 use crate::value::Value;
 use dial::{Attempt, Dial};
+use pacing::DialQueue;
 
 /// A peer and its connections.
 pub(crate) struct Peer {
@@ -132,8 +134,7 @@ pub(crate) struct Peers {
     peers: Slab<Peer>,
     /// The peers that `connect` calls share, by node index and `Dial::pool_name`.
     pool: HashMap<(u32, String), PeerKey>,
-    /// Peers whose backoff is over, oldest first. Some may have been dialled or closed since.
-    pub(crate) redials_due: VecDeque<PeerKey>,
+    pub(crate) dials: DialQueue,
     /// Removed peers, queued until `Turn::settle` fails their calls and reports them.
     pub(crate) gone: VecDeque<Gone>,
 }

@@ -19,8 +19,8 @@ use crate::connections::{ConnectionEvent, Connections, HandshakeBudget, Used, Ve
 use crate::error::Failure;
 use crate::keys::{CallKey, ConnectionKey, PeerKey};
 use crate::limits::{
-    ACCEPTS_PER_TURN, READ_AHEAD_NANOS, READY_MAX, REDIALS_PER_POLL, TURN_BYTES_MAX,
-    TURN_MESSAGES_MAX, TURN_NANOS_MAX, TURN_TASKS_MAX,
+    ACCEPTS_PER_TURN, READ_AHEAD_NANOS, READY_MAX, TURN_BYTES_MAX, TURN_MESSAGES_MAX,
+    TURN_NANOS_MAX, TURN_TASKS_MAX,
 };
 use crate::members::Members;
 use crate::os::{Idle, IdleStrategy, Os, Owner, Reactor, Ready, Source};
@@ -48,8 +48,6 @@ pub(crate) struct Turn<O: Os> {
     ready: VecDeque<Ready>,
     found: Vec<Ready>,
     handshakes: HandshakeBudget,
-    /// The number of redials that may still begin before the poller is next called.
-    redials_left: usize,
     stalls: Stalls,
     /// The connection whose batch of events the application is handling. At the next poll, its
     /// codec is notified that those messages have been delivered.
@@ -87,7 +85,6 @@ impl<O: Os> Turn<O> {
             ready: VecDeque::new(),
             found: Vec::new(),
             handshakes: HandshakeBudget::default(),
-            redials_left: 0,
             delivering: None,
             last_active: ConnectionKey::default(),
             sole_reader: (None, Time::ZERO),
@@ -173,7 +170,7 @@ impl<O: Os> Turn<O> {
         self.members.note_loop_alive();
         (self.stalls).probe(&mut self.connections.reactor, &self.nodes);
         self.connections.reactor.end_turn();
-        if !self.nodes.events.is_empty() || !self.peers.redials_due.is_empty() {
+        if !self.nodes.events.is_empty() || !self.peers.dials.is_empty() {
             self.connections.reactor.wake();
         }
     }
@@ -221,8 +218,8 @@ impl<O: Os> Turn<O> {
     }
 
     /// Performs one unit of work, and returns `false` if there is none. Expired timers come first,
-    /// then connections with unparsed input, then ready sockets, then redials. The poller is called
-    /// at most once in a turn (loop iteration).
+    /// then connections with unparsed input, then ready sockets, then queued dials. The poller is
+    /// called at most once in a turn (loop iteration).
     fn advance(&mut self, batch: &mut Batch) -> Result<bool, Failure> {
         if let Some(owner) = self.connections.reactor.pop_due() {
             self.due(owner, batch);
@@ -233,7 +230,7 @@ impl<O: Os> Turn<O> {
             self.handle_input(connection, verdict, batch);
             return Ok(true);
         }
-        if self.ready.is_empty() && self.redial() {
+        if self.ready.is_empty() && self.dial_next() {
             return Ok(true);
         }
         if self.ready.is_empty() && !self.polled {
@@ -244,7 +241,7 @@ impl<O: Os> Turn<O> {
             self.wait_ready()?;
         }
         let Some(ready) = self.ready.pop_front() else {
-            return Ok(self.redial());
+            return Ok(self.dial_next());
         };
         match self.priority(ready) {
             Priority::Established => self.serve(ready, batch),
@@ -253,20 +250,20 @@ impl<O: Os> Turn<O> {
         Ok(true)
     }
 
-    /// Starts one redial that is due. Redials come after the ready sockets, because thousands of
-    /// them would otherwise starve the connections that they have already opened.
+    /// Begins one queued dial, if the pace allows it. Dials come after the ready sockets, because
+    /// thousands of them would otherwise starve the connections that they have already opened.
     #[inline]
-    fn redial(&mut self) -> bool {
-        if self.peers.redials_due.is_empty() || self.redials_left == 0 {
+    fn dial_next(&mut self) -> bool {
+        if self.peers.dials.is_empty() || !self.peers.dials.take_step(&self.handshakes) {
             return false;
         }
-        self.redials_left = match self.handshakes.has_deferred() {
-            true => 0,
-            false => self.redials_left - 1,
-        };
-        let has_begun = (self.peers).redial_next(&mut self.connections, &mut self.nodes);
+        let began = self.connections.reactor.read_clock();
+        (self.peers).dial_next(&mut self.connections, &mut self.nodes);
         self.settle();
-        has_begun
+        let now = self.connections.reactor.read_clock();
+        self.extra_nanos += self.handshakes.spend(began, now);
+        self.handshakes.has_queued_dials = !self.peers.dials.is_empty();
+        true
     }
 
     fn priority(&self, ready: Ready) -> Priority {
@@ -353,8 +350,9 @@ impl<O: Os> Turn<O> {
         waited.map_err(|error| Failure::os("the poller failed", &error))?;
         let mut found = std::mem::take(&mut self.found);
         self.connections.note_hangups(&found);
+        self.peers.dials.renew(&self.handshakes);
         let is_established = |ready: &Ready| self.priority(*ready) == Priority::Established;
-        if found.iter().all(is_established) {
+        if found.iter().all(is_established) && self.peers.dials.is_empty() {
             self.handshakes = HandshakeBudget::default();
         } else {
             let is_busy = found.iter().any(is_established);
@@ -362,7 +360,6 @@ impl<O: Os> Turn<O> {
             self.handshakes.renew(now, is_busy);
             found.sort_by_cached_key(|ready| self.priority(*ready));
         }
-        self.redials_left = REDIALS_PER_POLL;
         self.ready.extend(&found);
         self.found = found;
         let sole_reader = match self.found[..] {

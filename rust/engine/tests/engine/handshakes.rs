@@ -1,8 +1,8 @@
-//! Listeners at their limits of handshakes and connections, and redialling on demand.
+//! Listeners at their limits of handshakes and connections, and the pace of dials.
 
-use std::net::TcpStream;
+use std::net::{TcpListener, TcpStream};
 
-use ztransport_engine::{ConnectionLimits, DialOptions, NodeStatistics, PeerEvent};
+use ztransport_engine::{ConnectionLimits, DialOptions, NodeStatistics, PeerEvent, PeerKey};
 use ztransport_proto::Limits;
 
 use crate::pair::raw::{connect, send};
@@ -100,6 +100,61 @@ fn a_node_at_connections_max_reports_that_it_refused_a_further_connection() {
             matches!(event, PeerEvent::Refused { error } if error.reason() == "connections_max")
         })
     });
+}
+
+/// Starts `count` unpooled dials. The name in `name` resolves to `address` for all of them at once.
+fn dial_many(client: &mut Side, name: &str, address: &str, count: usize) -> Vec<PeerKey> {
+    let mut dial = |_| (client.engine).connect(client.node, name, &DialOptions::default());
+    let peers: Vec<_> = (0..count).map(|index| dial(index).unwrap()).collect();
+    for peer in &peers {
+        (client.engine).resolved(*peer, Ok(vec![address.parse().unwrap()]));
+    }
+    peers
+}
+
+fn sockets(side: &Side) -> usize {
+    side.engine.connections(side.node).len()
+}
+
+#[test]
+fn most_of_a_burst_of_dials_is_queued_and_all_connect() {
+    for host in ["127.0.0.1", "localhost"] {
+        let (mut sides, address) = sides(ConnectionLimits::default());
+        let name = address.replace("127.0.0.1", host);
+        let peers = dial_many(&mut sides[1], &name, &address, 200);
+        assert_eq!(sockets(&sides[1]), 64);
+        drive(&mut sides, |sides| {
+            peers.iter().all(|peer| sides[1].engine.is_up(*peer))
+        });
+        assert_eq!(statistics(&sides[1]).dialled, 200);
+    }
+}
+
+#[test]
+fn dials_that_get_no_response_delay_no_other() {
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let unresponsive = silent.local_addr().unwrap().to_string();
+    let (mut sides, address) = sides(ConnectionLimits::default());
+    let client = &mut sides[1];
+    dial_many(client, &unresponsive, &unresponsive, 200);
+    let last = dial_many(client, &address, &address, 1)[0];
+    while statistics(client).dialled == 0 {
+        client.turn();
+    }
+    let before = sockets(client);
+    dial_many(client, &address, &address, 1);
+    assert!(before < 200 && sockets(client) == before + 1);
+    drive(&mut sides, |sides| sides[1].engine.is_up(last));
+    assert_eq!(sockets(&sides[1]), 202);
+}
+
+#[test]
+fn a_peer_that_is_closed_while_its_dial_is_queued_is_not_dialled() {
+    let (mut sides, address) = sides(ConnectionLimits::default());
+    let peers = dial_many(&mut sides[1], &address, &address, 66);
+    sides[1].engine.close_peer(peers[64]);
+    drive(&mut sides, |sides| sides[1].engine.is_up(peers[65]));
+    assert_eq!(sockets(&sides[1]), 65);
 }
 
 #[test]
