@@ -46,6 +46,8 @@ class Endpoint:
         """Calls in flight, counted by the caller."""
         self.failures = 0
         """Failures since the last success. It is not 0 while the endpoint is ejected."""
+        self.is_failing = False
+        """Whether to give the endpoint no call out of turn. One that fails at once looks idle."""
         self.is_connected = False
         self.is_ejected = False
         self.is_responsive = True
@@ -113,7 +115,7 @@ class Balancer(Generic[Item]):
         if not best.running:
             return best
         for endpoint in healthy:  # For a few endpoints, this is twice as fast as `min` with a key.
-            if endpoint.running < best.running:
+            if endpoint.running < best.running and not endpoint.is_failing:
                 best = endpoint
         return best
 
@@ -139,7 +141,11 @@ class Balancer(Generic[Item]):
     def _pick_degraded(self, now: float, key: bytes | None, tried: Collection[Item]) -> Item | None:
         if not (candidates := self._candidates(now, key, tried)):
             return None
-        return _chosen(min(candidates, key=_LOAD) if key is None else _owner(candidates, key), now)
+        if key is not None:
+            return _chosen(_owner(candidates, key), now)
+        if not candidates[0].is_ejected:  # Ejected peers have no turns.
+            candidates[1:] = [each for each in candidates[1:] if not each.is_failing]
+        return _chosen(min(candidates, key=_LOAD), now)
 
     def _candidates(self, now: float, key: bytes | None, tried: Collection[Item]) -> list[Item]:
         """Return the peers that are equally eligible for a call, in round-robin order."""

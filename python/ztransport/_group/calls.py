@@ -372,5 +372,5 @@ async def ask(
         raise
     finally:
         replica.running -= 1
-    pool.balancer.succeeded(replica)
+    pool.succeeded(replica)
     return reply

@@ -211,8 +211,8 @@ class Group:
                         waiter.throw(cause)  # It explains a future that belongs to another loop.
                     raise
                 else:
-                    if replica.failures:
-                        pool.balancer.succeeded(replica)
+                    if replica.failures or pool.is_grpc:
+                        pool.succeeded(replica)
                     return reply
                 finally:
                     replica.running -= 1
@@ -495,8 +495,8 @@ def open_group(
             the group. Default: all do.
         name: The group's label in errors, logs and metrics. Default: taken from the source.
         protocol: With ``"grpc"``, the replicas are gRPC servers, as for `Node.connect`. Each gets a
-            health check every second. One that is ``NOT_SERVING`` or silent gets calls only if no
-            other can. Default: ``"zt/1"``.
+            health check every second. One that is ``NOT_SERVING`` or answers nothing gets calls
+            only if no other can. Default: ``"zt/1"``.
 
     Raises:
         ConfigurationError: An argument is invalid, such as an empty list.

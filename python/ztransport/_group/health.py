@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import re
 from typing import TYPE_CHECKING, Final, Literal
 
@@ -15,10 +16,14 @@ if TYPE_CHECKING:
     from ztransport._types import Metadata
     from ztransport._ztransport import Waiter
 
-Health = Literal["serving", "not serving", "unavailable", "silent"]
+Health = Literal["serving", "not serving", "unavailable", "stalled", "silent"]
 """The verdict on a server. A check of an unavailable one ends with ``UNAVAILABLE`` or HTTP 502 to
-504: its proxy cannot reach it, or does not forward health checks.
+504: its proxy cannot reach it, is full, or does not forward health checks. A stalled server answers
+nothing although its connection is alive: it is frozen behind a proxy, or busy with long calls.
 """
+
+DOUBTFUL: Final = ("unavailable", "stalled")
+"""The verdicts that a working server can get too. They eject it only while another is serving."""
 
 CHECK_SECONDS: Final = 1.0
 """The time between two checks."""
@@ -31,17 +36,44 @@ live server acknowledges even if its handlers are busy.
 FIRST_REPLY_SECONDS: Final = 0.5
 """The longest time that a new connection stays unused while its first health check runs."""
 
+ANSWER_SECONDS: Final = 1.0
+"""For this long after a server has answered a call, a refusal only shows that its proxy is full."""
+
+STALL_SECONDS: Final = 6.0
+"""How long a server may send nothing while a check waits, before it counts as stalled."""
+
+STALL_DECAY: Final = 0.99
+"""The factor by which each reply to a check shortens that time, after a long call has raised it."""
+
+LOST_SECONDS: Final = 10.0
+LOST_SECONDS_DOWN: Final = 2.0
+LOST_SECONDS_MAX: Final = 60.0
+"""The age at which a check without a reply is replaced. It doubles until one has a reply. It starts
+lower for a server that has failed its last check, and so needs another to return.
+"""
+
+QUEUED_SECONDS: Final = 600.0
+"""The same age for a check that may be queued behind a long call."""
+
+_DEADLINE_EXCEEDED: Final = 4
+_RESOURCE_EXHAUSTED: Final = 8
+_INTERNAL: Final = 13
 _UNAVAILABLE: Final = 14
+
+_APPLICATION_STATUSES: Final = frozenset((3, 5, 6, 9, 10, 11, 15))
+"""The statuses that gRPC's libraries never generate, such as ``NOT_FOUND``. A proxy may send any
+other without reaching its server.
+"""
 
 _BAD_GATEWAY: Final = re.compile("the server answered HTTP 50[234]")
 """The gRPC client's errors for these responses, which have the class of a lost connection."""
 
 
 class Check:
-    """One health check. It has no deadline.
+    """One health check. It has no deadline, and `Activity` decides when it is replaced.
 
     A busy server keeps a call in its queue even after the caller has given up. Checks that timed
-    out and were repeated would thus take the places of real calls.
+    out every few seconds would thus take the places of real calls.
     """
 
     def __init__(self, node: Node, peer: Peer) -> None:
@@ -61,7 +93,7 @@ class Check:
                 self.found = "not serving" if waiter.unwrap().startswith(NOT_SERVING) else "serving"
         except Error as error:
             if self.is_outstanding and self.peer._takes_calls:
-                self.found = "unavailable" if _is_unavailable(error) else "serving"
+                self.found = "unavailable" if is_unavailable(error) else "serving"
         finally:
             self.is_outstanding, self._waiter = False, None
             self._ended.notify()
@@ -91,9 +123,81 @@ class Check:
         return "silent" if probes[0] and probes[0] == probes[1] else "serving"
 
 
-def _is_unavailable(error: Error) -> bool:
+class Activity:
+    """When a server has responded, which decides what a refused or unanswered check means.
+
+    These rules do no I/O, and take the time as an argument.
+    """
+
+    def __init__(self) -> None:
+        self.answered_at = self._streamed_at = self._check_began_at = -math.inf
+        self._waiting_since = -math.inf
+        """The start of the outstanding check, or of the first of those that it has replaced."""
+        self._stream_messages = 0
+        self._stall_seconds = STALL_SECONDS
+        self._lost_seconds = 0.0
+
+    def count_stream_messages(self, now: float, count: int) -> None:
+        """Note the total of the server's open connections. A new one counts from 0."""
+        if count not in (0, self._stream_messages):
+            self._streamed_at = now
+        self._stream_messages = count
+
+    def is_answering(self, now: float, *, with_streams: bool) -> bool:
+        """Whether the server has just answered a call."""
+        last = max(self.answered_at, self._streamed_at) if with_streams else self.answered_at
+        return now - last < ANSWER_SECONDS
+
+    def while_unanswered(self, now: float, before: Health | None) -> Health | None:
+        """Judge a server whose check waits on a live connection; `None` keeps ``before``."""
+        if before not in (None, "serving", "silent"):
+            return None  # A proxy's acknowledgements are no sign that its server is back.
+        return "stalled" if self._quiet_seconds(now) > self._stall_seconds else "serving"
+
+    def was_only_busy(self, now: float) -> None:
+        """Allow for long calls, because a server that seemed frozen has answered one."""
+        self._stall_seconds = max(self._stall_seconds, 2 * self._quiet_seconds(now))
+
+    def check_began(self, now: float) -> None:
+        """Note that a check was sent."""
+        self._check_began_at = now
+        if not self._lost_seconds:
+            self._waiting_since = now
+
+    def check_ended(self) -> None:
+        """Note that a check has had a reply or a refusal."""
+        self._stall_seconds = max(STALL_SECONDS, STALL_DECAY * self._stall_seconds)
+        self._lost_seconds = 0.0
+
+    def gives_up_check(self, now: float, verdict: Health | None, *, has_calls: bool) -> bool:
+        """Decide whether to replace the outstanding check."""
+        is_down = verdict in ("unavailable", "not serving")
+        limit = self._lost_seconds or (LOST_SECONDS_DOWN if is_down else LOST_SECONDS)
+        if has_calls and not is_down and self._quiet_seconds(now) > ANSWER_SECONDS:
+            limit = QUEUED_SECONDS
+        if is_lost := now - self._check_began_at > limit:
+            self._lost_seconds = min(2 * limit, LOST_SECONDS_MAX)
+        return is_lost
+
+    def _quiet_seconds(self, now: float) -> float:
+        return now - max(self._waiting_since, self.answered_at, self._streamed_at)
+
+
+def is_answer(error: Error) -> bool:
+    """Whether an error shows that the server's application has handled the call."""
+    return isinstance(error, Rejected) and error.code in _APPLICATION_STATUSES
+
+
+def is_server_error(error: Error) -> bool:
+    """Whether an error is about the server's state, so that another might have succeeded."""
+    is_own = isinstance(error, Rejected) and error.code in (_RESOURCE_EXHAUSTED, _INTERNAL)
+    return is_own or is_unavailable(error)
+
+
+def is_unavailable(error: Error) -> bool:
+    """Whether an error may be that of a proxy that is full, or has given up on its server."""
     if isinstance(error, Rejected):
-        return error.code == _UNAVAILABLE
+        return error.code in (_UNAVAILABLE, _DEADLINE_EXCEEDED)
     return isinstance(error, ConnectionLost) and _BAD_GATEWAY.match(error.cause) is not None
 
 

@@ -108,8 +108,10 @@ class Pool:
         """Returns the metadata for a health check."""
         self.log: Log | None = node._log
         """The log for outages and ejections; `None` if the pool's owner logs them itself."""
-        self.failures: tuple[type[Error], ...] = PEER_FAILURES
-        """The errors that count towards an ejection."""
+        self.is_shared = False
+        """Whether the calls are those of other programs, as at the edge. Their failures then affect
+        no replica, because any client could cause them. The owner reports the answers to streams.
+        """
         self.is_upstream_error: Callable[[Error], bool] = lambda _: False
         """Whether an error may be that of a server behind the peer, and so ejects nobody."""
         self.connections_max = 1
@@ -262,8 +264,33 @@ class Pool:
         self._disconnected(replica)
         raise self.unreachable(replica)
 
+    def succeeded(self, replica: Replica) -> None:
+        """Update a replica's health after it has answered a call."""
+        if replica.failures:
+            self.balancer.succeeded(replica)
+        if replica.health in health.DOUBTFUL:
+            self._end_doubt(replica)
+        replica.activity.answered_at, replica.is_failing = self.now(), False
+
+    def _end_doubt(self, replica: Replica) -> None:
+        is_stalled = replica.health == "stalled"
+        if is_stalled and replica.is_unhealthy:
+            replica.activity.was_only_busy(self.now())
+        # A server that is in service stays unavailable. Otherwise a proxy that refuses all checks
+        # would make it flap with the traffic.
+        if is_stalled or replica.is_unhealthy:
+            self._note_health(replica, "serving")
+
+    def _is_answering(self, replica: Replica) -> bool:
+        # A group does not see which message of a stream is the first, so each counts as an answer.
+        return replica.activity.is_answering(self.now(), with_streams=not self.is_shared)
+
     def report(self, replica: Replica, error: Error) -> None:
         """Update a replica's counters and health after a call to it has failed."""
+        if self.is_grpc and not self.is_shared:
+            replica.is_failing |= health.is_server_error(error)
+            if health.is_answer(error):
+                self.succeeded(replica)
         if isinstance(error, Rejected) and not error.retry_safe:
             # A rejection comes from the application, so the peer works.
             self.balancer.succeeded(replica)
@@ -278,7 +305,10 @@ class Pool:
         if is_excused and isinstance(error, DeadlineExceeded):
             is_excused = not replica.times_out_alone(self.replicas.values())
             self.probe(replica)  # This ejects the peer if it is the one that is frozen.
-        if isinstance(error, self.failures) and not is_excused:
+        if self.is_grpc and health.is_unavailable(error):
+            # A full proxy holds other calls, whereas one whose server is down fails them all.
+            is_excused = replica.running > 1 and self._is_answering(replica)
+        if isinstance(error, PEER_FAILURES) and not is_excused and not self.is_shared:
             self._count_failure(replica, error)
 
     def is_blameless(self, error: Error) -> bool:
@@ -341,26 +371,41 @@ class Pool:
     async def _check(self, replica: Replica, seconds: float) -> health.Health | None:
         if (peer := replica.connection()) is None:
             return None
+        replica.poll_streams(self.now())
         if not peer._has_capacity:  # Long-lived streams would otherwise starve every check.
             self.widen(replica)
-        elif replica.check is None:
+        elif replica.check is None or not replica.check.is_outstanding:
             replica.check = health.Check(self.node, peer)
+            replica.activity.check_began(self.now())
             self.tasks.start(self._run_check, replica, replica.check, self.check_metadata())
         if (check := replica.check) is None:
             return None
         found = await check.result(peer, seconds)
-        if found == "silent" and peer._has_unread_input:
-            return None  # A busy event loop has not reached the server's acknowledgement yet.
-        if found == "serving" and check.is_outstanding and replica.health == "unavailable":
-            return None  # A proxy's acknowledgement is no sign that its server is back.
+        if found == "serving" and check.is_outstanding:
+            found = self._judge_unanswered(replica, check)
+        if found in ("silent", "stalled") and peer._has_unread_input:
+            return None  # A busy event loop has not reached the server's bytes yet.
         return found
+
+    def _judge_unanswered(self, replica: Replica, check: health.Check) -> health.Health | None:
+        """Judge a server whose check still waits, and cancel the check if it seems lost."""
+        replica.poll_streams(now := self.now())
+        # A stream may be an idle watch, which must not delay the return of an ejected server.
+        with_streams = not replica.is_unhealthy
+        has_calls = replica.running > 0 or self._is_used(check.peer, with_streams=with_streams)
+        if replica.activity.gives_up_check(now, replica.health, has_calls=has_calls):
+            check.cancel()
+        return replica.activity.while_unanswered(now, replica.health)
 
     async def _run_check(
         self, replica: Replica, check: health.Check, metadata: Metadata | None
     ) -> None:
         with self._checking(check.peer):
             await check.run(metadata)
-        replica.check = None
+        if replica.check is check:
+            replica.check = None
+        if check.found is not None:
+            replica.activity.check_ended()
         # A proxy may fail the check only at its own timeout, when nobody waits for the result.
         if check.found is not None and replica.is_connected and check.peer._takes_calls:
             self._note_health(replica, check.found)
@@ -385,23 +430,27 @@ class Pool:
             await self.sleep(health.CHECK_SECONDS)
 
     def _note_health(self, replica: Replica, found: health.Health) -> None:
+        if found == "unavailable" and replica.health == "serving" and self._is_answering(replica):
+            found = "serving"
         is_new, replica.health = found != replica.health, found
-        if found != "unavailable":
+        if found not in health.DOUBTFUL:
             self._apply_health(replica, is_healthy=found == "serving", is_new=is_new)
+        else:
+            replica.is_responsive = True  # If failed calls have ejected it, it may get its trial.
         if is_new:
-            self._review_unavailable()
+            self._review_doubtful()
             self.changed.notify()
 
-    def _review_unavailable(self) -> None:
-        """Keep unavailable servers out of service while another is serving, and otherwise use them.
+    def _review_doubtful(self) -> None:
+        """Keep doubtful servers out of service while another is serving, and otherwise use them.
 
-        Their proxies may refuse only the health checks. A serving one that reconnects still counts.
+        A serving one that reconnects still counts.
         """
         replicas = self.replicas.values()
         has_serving = any(
             each.health == "serving" and (each.is_connected or each.is_pending) for each in replicas
         )
-        for replica in [each for each in replicas if each.health == "unavailable"]:
+        for replica in [each for each in replicas if each.health in health.DOUBTFUL]:
             is_new = has_serving != replica.is_unhealthy
             self._apply_health(replica, is_healthy=not has_serving, is_new=is_new)
 
@@ -497,7 +546,7 @@ class Pool:
         if self.is_grpc:
             first = await self._check(replica, health.FIRST_REPLY_SECONDS)
             if first is None or first == "silent":
-                first = "unavailable" if replica.health == "unavailable" else "serving"
+                first = replica.health if replica.health in health.DOUBTFUL else "serving"
             self._note_health(replica, first)
             self.tasks.start(self._follow_health, replica, peer)
         if not replica.is_removed:
@@ -507,7 +556,7 @@ class Pool:
     def _end_pending(self, replica: Replica) -> None:
         replica.is_pending = False
         if self.is_grpc:
-            self._review_unavailable()
+            self._review_doubtful()
         replica.dialled.notify()
         self.changed.notify()
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
 from ztransport._errors import ConnectFailed, Error
@@ -42,6 +43,7 @@ class Replica(Endpoint):
         """The verdict of the last health check; `None` before the first."""
         self.check: health.Check | None = None
         """The health check that is outstanding, on any of the replica's connections."""
+        self.activity = health.Activity()
         self.is_pending = True
         """Whether the replica's first dial, or its first since a lost connection, is still running.
         """
@@ -61,6 +63,14 @@ class Replica(Endpoint):
             usable = (each for each in self.spares if each._takes_calls and each._has_capacity)
             return next(usable, self.peer)
         return self.peer
+
+    def poll_streams(self, now: float) -> None:
+        """Update `activity` with the messages that have arrived on streams."""
+        count = 0
+        for peer in filter(None, (self.peer, *self.spares)):
+            with suppress(Error):  # The connection has ended.
+                count += peer.statistics().received.streams.messages
+        self.activity.count_stream_messages(now, count)
 
     def note_error(self, error: Error) -> None:
         """Keep a copy of the last error."""

@@ -23,7 +23,7 @@ Sample: TypeAlias = tuple[str, tuple[str, ...], float]
 
 METRICS: Final = {
     "ready": ("1 while the edge is ready for calls", ()),
-    "upstream_up": ("1 while an upstream gets calls", ("upstream",)),
+    "upstream_up": ("1 while an upstream is reachable and healthy", ("upstream",)),
     "upstream_token_expiry_timestamp_seconds": ("When the edge's own token expires", ()),
     "certificate_expiry_timestamp_seconds": ("When a certificate expires", ("certificate",)),
     "audit_failing": ("1 while the audit log cannot be written", ()),

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -29,8 +29,13 @@ class StreamLoad:
         self._unary: dict[str, None] = {}
         self._waiting: dict[str, dict[Call, Endpoint | None]] = {}
         """By method, the calls that have had no reply, and their upstreams once they are chosen."""
-        self._failed: dict[tuple[str, object], None] = {}
-        """Each method and name of an upstream whose last call has failed."""
+        self._failed: dict[tuple[str, object, object], None] = {}
+        """Each method, name of an upstream and caller whose last call has failed."""
+        self._newly_failed: dict[tuple[str, object], int] = {}
+        """By method and upstream, how many callers have begun to fail since anyone's last success.
+
+        If each caller had to find that out, a broken upstream would get all occasional callers.
+        """
         self._turns: dict[str, str] = {}
         """By method, the name of the upstream that has had the last turn."""
 
@@ -40,7 +45,10 @@ class StreamLoad:
         Streams add no load, and neither do calls that fail at once, so one upstream would get all.
         """
         is_unary = call.stream is None or call.method in self._unary
-        return is_unary and (call.method, least_busy.name) not in self._failed
+        if not (is_unary and self._failed):
+            return is_unary
+        is_broken = self._newly_failed.get((call.method, least_busy.name), 0) > 1
+        return not is_broken and (call.method, least_busy.name, _caller(call)) not in self._failed
 
     def next_in_turn(self, method: str, healthy: Sequence[Item]) -> Item:
         """Return the next upstream in a method's own round robin.
@@ -52,20 +60,24 @@ class StreamLoad:
             later = [each for each in healthy if each.name > last]
             chosen = min(later or healthy, key=attrgetter("name"))
         self._turns[method] = chosen.name
-        if len(self._turns) > METHODS_MAX:
-            del self._turns[next(iter(self._turns))]
+        _trim(self._turns, METHODS_MAX)
         return chosen
 
     def failed(self, call: Call) -> None:
         """Record that a call has failed at its upstream."""
-        self._failed[call.method, call.details["upstream"]] = None
-        if len(self._failed) > FAILURES_MAX:
-            del self._failed[next(iter(self._failed))]
+        place = call.method, call.details["upstream"]
+        if (own := (*place, _caller(call))) not in self._failed:
+            self._failed[own] = None
+            self._newly_failed[place] = self._newly_failed.get(place, 0) + 1
+            _trim(self._failed, FAILURES_MAX)
+            _trim(self._newly_failed, FAILURES_MAX)
 
     def succeeded(self, call: Call) -> None:
         """Record that a call has succeeded at its upstream."""
         if self._failed:
-            self._failed.pop((call.method, call.details["upstream"]), None)
+            method, upstream = place = call.method, call.details["upstream"]
+            self._failed.pop((method, upstream, _caller(call)), None)
+            self._newly_failed.pop(place, None)
 
     def add(self, call: Call) -> None:
         """Track a call until `remove`."""
@@ -101,3 +113,13 @@ class StreamLoad:
             del self._unary[method]
         if len(self._unary) > METHODS_MAX:
             self.classify(next(iter(self._unary)), is_unary=False)
+
+
+def _caller(call: Call) -> object:
+    """Identify a caller by its name, and an anonymous one by its connection."""
+    return call.caller.name or id(call.peer)
+
+
+def _trim(remembered: dict[Any, Any], count_max: int) -> None:
+    if len(remembered) > count_max:
+        del remembered[next(iter(remembered))]

@@ -18,6 +18,10 @@ _UNAVAILABLE: Final = (
     "fails its health check with UNAVAILABLE or HTTP 502 to 504, so it gets calls only while no "
     "other is serving: check the server behind its proxy, or let that forward grpc.health.v1.Health"
 )
+_STALLED: Final = (
+    "answers neither calls nor health checks, so it gets calls only while no other is serving: "
+    "check whether it is frozen behind its proxy, or all its workers are busy"
+)
 
 _TLS_REMEDIES: Final[dict[type[errors.Error], str]] = {
     errors.UntrustedIssuer: "give its CA with --upstream-trust",
@@ -43,6 +47,8 @@ def problem_of(replica: Replica, *, has_tls: bool) -> str:
         return "reports NOT_SERVING: look into its log"
     if replica.health == "unavailable":
         return _UNAVAILABLE
+    if replica.health == "stalled" and replica.is_unhealthy:
+        return _STALLED
     return ""
 
 

@@ -18,6 +18,7 @@ from ztransport._errors import (
     Rejected,
 )
 from ztransport._group import calls as group
+from ztransport._group.health import is_answer
 from ztransport._ztransport import GRPC_RETRIES_MAX
 from ztransport.edge import zeebe
 from ztransport.edge._forwarding import Route
@@ -216,6 +217,8 @@ class UpstreamRoute(Route[Attempts]):
 
     def status(self, call: Call, error: Error) -> Error:
         """Return an upstream's status unchanged, and choose one for any other error."""
+        if is_answer(error):
+            self._upstreams.answered(call)
         is_rejection = isinstance(error, Rejected) and error.code in _BROKER_REJECTIONS
         if is_rejection and call.method in ZEEBE_METHODS:
             self._upstreams.load.succeeded(call)

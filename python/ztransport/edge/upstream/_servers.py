@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 
     from ztransport.config import IdleStrategy
     from ztransport.edge._own_token import OwnToken
+    from ztransport.edge.calls import Call
 
 CALLS_MAX: Final = 4_096
 """Limit of the concurrent unary calls on one upstream connection. Streams have a separate limit of
@@ -47,6 +48,14 @@ class Upstreams:
     def __init__(self, pool: Pool, names: Names) -> None:
         self.pool, self._names = pool, names
         self.load = StreamLoad()
+
+    def answered(self, call: Call) -> None:
+        """Record a call's first message or its result, which show that its upstream accepts calls.
+
+        Other messages do not: a server that is full of streams, or is stopping, sends them too.
+        """
+        if replica := self.pool.replicas.get(str(call.details["upstream"])):
+            self.pool.succeeded(replica)
 
     def problems(self, name: str) -> dict[str, str]:
         """Return for each address of an upstream why it is down, or ``""`` if it is up."""
@@ -147,9 +156,7 @@ async def open_upstreams(
     ) as node:
         pool = Pool(node, "upstreams", "grpc")
         pool.connections_max = CONNECTIONS_MAX
-        # Failed calls must not take an upstream out of service: clients choose the deadlines, so
-        # any client could cause timeouts.
-        pool.failures, pool.log = (), None
+        pool.is_shared, pool.log = True, None
         if token is not None:
             pool.check_metadata = lambda: {"authorization": token.header}
         try:

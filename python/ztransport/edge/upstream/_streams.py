@@ -17,15 +17,15 @@ if TYPE_CHECKING:
 
     import ztransport as zt
     from ztransport.edge.calls import Call
-    from ztransport.edge.upstream._load import StreamLoad
+    from ztransport.edge.upstream._servers import Upstreams
 
 
 class StreamForwarder(Forwarder[Attempts]):
     """Also forwards streams. One that an upstream does not process is retried at another."""
 
-    def __init__(self, route: UpstreamRoute, load: StreamLoad) -> None:
+    def __init__(self, route: UpstreamRoute, upstreams: Upstreams) -> None:
         super().__init__(route)
-        self._load = load
+        self._upstreams, self._load = upstreams, upstreams.load
 
     async def open(self, call: Call, first: bytes) -> zt.Stream:
         """Open the stream on which a call is forwarded. The caller must close it."""
@@ -54,6 +54,7 @@ class StreamForwarder(Forwarder[Attempts]):
             load.remove(call)
             if onward is not None:
                 onward.close()
+        self._upstreams.answered(call)
         load.succeeded(call)
         load.classify(call.method, is_unary=client.sent_count == onward.sent_count == 1)
         return b""
@@ -110,6 +111,8 @@ class StreamForwarder(Forwarder[Attempts]):
                 await onward._readable()
                 continue
             self._load.remove(call)
+            if not call.has_replies:
+                self._upstreams.answered(call)
             # The sole reply of a finished call may be a unary one, which must not be repeated.
             if len(messages) > 1 or not onward.is_peer_finished:
                 note_reply(call, client)

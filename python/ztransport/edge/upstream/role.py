@@ -36,7 +36,7 @@ class UpstreamEdge(Front):
     ) -> None:
         super().__init__(node)
         node._set_edge_policy()
-        self._upstreams, self._forwarder = upstreams, StreamForwarder(route, upstreams.load)
+        self._upstreams, self._forwarder = upstreams, StreamForwarder(route, upstreams)
         self._jobs = JobRelay(self._forwarder, tasks, self._admit_tenant)
 
     def upstreams(self) -> list[dict[str, str]]:

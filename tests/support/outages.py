@@ -1,0 +1,276 @@
+"""Simulates an outage among three gRPC servers, in virtual time.
+
+Only the event loop, the connections and the servers are models. The pool, its health checks, the
+balancer, `Group.request` and the edge's route are the real ones.
+"""
+
+import itertools
+import random
+from collections import deque
+from dataclasses import dataclass, field
+from types import SimpleNamespace
+from typing import NamedTuple
+
+import pytest
+
+import ztransport as zt
+from tests.support.virtual_time import Loop, Notifier, Waiter
+from ztransport._core.health import CHECK, NOT_SERVING, SERVING
+from ztransport._core.redial import Backoff
+from ztransport._group.pool import Pool
+from ztransport._group.replica import Target
+from ztransport.edge import Call, Caller, zeebe
+from ztransport.edge.upstream._route import UpstreamRoute
+from ztransport.edge.upstream._servers import Upstreams
+from ztransport.grpc import Status
+
+METHOD = f"{zeebe.SERVICE}/CreateProcessInstance"
+NAMES = "abc"
+ROUND_TRIP_SECONDS = 0.002
+DENIED = "denied"
+"""The caller whose calls every server rejects."""
+
+
+class State(NamedTuple):
+    """How a server behaves for a while."""
+
+    slowdown: float = 1.0
+    queue: int = 4
+    """The calls and checks that may wait for a worker. The server or its sidecar refuses more."""
+    shed: float = 0.0
+    """The share of calls that are refused at random. A sidecar refuses checks too."""
+    status: Status | None = None
+    """The status with which every call ends at once, while checks pass."""
+    is_down: bool = False
+    is_frozen: bool = False
+    loses_checks: bool = False
+    has_health_service: bool = True
+
+
+class Situation(NamedTuple):
+    """The states that the affected servers go through, by their start, and the traffic."""
+
+    states: dict[float, State]
+    workers: int = 4
+    call_seconds: float = 0.4
+    timeout: float = 3.0
+    seconds: float = 22.0
+
+
+class Row(NamedTuple):
+    """The circumstances of one run."""
+
+    has_sidecar: bool
+    affected: int
+    load: float
+    """The ordinary calls, as a share of what three healthy servers can do."""
+
+
+@dataclass
+class Outcome:
+    """What has happened to the ordinary calls, and to the servers."""
+
+    calls: int = 0
+    failed: int = 0
+    changes: dict[str, list[float]] = field(default_factory=lambda: {name: [] for name in NAMES})
+    """By server, the times at which health checks took it out of service and back, in turn."""
+
+
+class Server:
+    """Workers and a queue, which keeps the place of a call even after its caller has given up."""
+
+    def __init__(self, loop, workers, has_sidecar, seed):
+        self.state, self.has_sidecar = State(), has_sidecar
+        self._loop, self._idle, self._random = loop, workers, random.Random(seed)
+        self._queue, self._postponed = deque(), []
+
+    def change(self, state):
+        self.state = state
+        for arguments in self._postponed:
+            self._loop.call_later(0.0, *arguments)
+        self._postponed.clear()
+
+    def receive(self, waiter, subject, payload):
+        state = self.state
+        if state.is_frozen:
+            self._postponed.append((self.receive, waiter, subject, payload))
+        elif subject == CHECK and state.loses_checks:
+            pass
+        elif (refusal := self._refusal(subject == CHECK, payload)) is not None:
+            waiter.end(refusal)
+        else:
+            self._queue.append((waiter, float(payload or 0)))
+            self._work()
+
+    def _refusal(self, is_check, payload):
+        state = self.state
+        is_shed = self._random.random() < state.shed
+        is_full = not self._idle and len(self._queue) >= state.queue
+        if self.has_sidecar and (state.is_down or is_shed or is_full):
+            return zt.ConnectionLost("the server answered HTTP 503", "unknown")
+        if is_check and state.is_down:
+            return NOT_SERVING
+        reasons = [
+            (state.is_down, Status.UNAVAILABLE),
+            (is_check and not state.has_health_service, Status.UNIMPLEMENTED),
+            (is_full or (is_shed and not is_check), Status.RESOURCE_EXHAUSTED),
+            (state.status and not is_check, state.status),
+            (payload == DENIED.encode(), Status.PERMISSION_DENIED),
+        ]
+        return next((zt.Rejected(code) for applies, code in reasons if applies), None)
+
+    def _work(self):
+        while self._idle and self._queue:
+            waiter, seconds = self._queue.popleft()
+            if waiter.outcome is None:
+                self._idle -= 1
+                self._loop.call_later(seconds * self.state.slowdown, self._finish, waiter)
+
+    def _finish(self, waiter):
+        if self.state.is_frozen:
+            self._postponed.append((self._finish, waiter))
+            return
+        waiter.end(zt.Rejected(Status.UNAVAILABLE) if self.state.is_down else SERVING)
+        self._idle += 1
+        self._work()
+
+
+class Connection:
+    """What a pool uses of a `Peer`."""
+
+    node_id = ""
+    _takes_calls = _has_capacity = True
+    is_away = _has_unread_input = False
+
+    def __init__(self, loop, server):
+        self._loop, self._server, self._closed, self._calls = loop, server, Waiter(), []
+
+    def _request(self, subject, payload, timeout, _metadata):
+        self._calls.append(waiter := Waiter())
+        self._loop.call_later(ROUND_TRIP_SECONDS, self._server.receive, waiter, subject, payload)
+        if timeout is not None:
+            self._loop.call_later(timeout, self._expire, waiter)
+        return waiter
+
+    def _expire(self, waiter):
+        if waiter.outcome is None:
+            waiter.end(zt.DeadlineExceeded("no reply", "unknown"))
+
+    @property
+    def _load(self):
+        return sum(each.outcome is None for each in self._calls), 0
+
+    def statistics(self):
+        acknowledges = self._server.has_sidecar or not self._server.state.is_frozen
+        received = SimpleNamespace(pings=int(acknowledges), streams=SimpleNamespace(messages=0))
+        return SimpleNamespace(sent=SimpleNamespace(pings=1), received=received)
+
+    def _retiring(self):
+        return self._closed
+
+    def _close(self):
+        self._closed.end(zt.Closed("closed"))
+
+    _retire = _close
+    _interrupt = staticmethod(Waiter.end)
+    _opening = _name = staticmethod(lambda *_: None)
+
+
+def round_robin(pool):
+    """The baseline, which ignores load, failures and health."""
+    connections = [pool.node._new_peer(name) for name in NAMES]
+    ordinary, denied = itertools.cycle(connections), itertools.cycle(connections)
+
+    def request(caller, payload, timeout):
+        return next(denied if caller == DENIED else ordinary)._request(METHOD, payload, timeout, ())
+
+    return request
+
+
+def group(pool):
+    pool.update({name: Target(name) for name in NAMES})
+    opened = zt.Group(pool)
+    return lambda _, payload, timeout: opened.request(METHOD, payload, timeout=timeout)
+
+
+def edge(pool):
+    names = SimpleNamespace(targets={name: {name: Target(name)} for name in NAMES})
+    route = UpstreamRoute(Upstreams(pool, names), None, forward_credentials=False)
+    pool.is_shared = True
+    pool.update({name: Target(name) for name in NAMES})
+
+    async def request(caller, payload, timeout):
+        call = Call(METHOD, payload, {}, None, caller=Caller(caller, "client", "token"))
+        choice = await route.choose(call, timeout)
+        try:
+            await route.request(choice, call, ())
+        except zt.Error as error:
+            raise route.status(call, error) from None
+
+    return request
+
+
+def _pool(loop, servers, patch):
+    for module in ("pool", "health", "hedging"):
+        patch.setattr(f"ztransport._group.{module}.Notifier", Notifier)
+    patch.setattr("ztransport._group.balancer._RANDOM", random.Random(0))
+    patch.setattr("ztransport._group.group.before_failing", loop.raise_if_cancelled)
+    patch.setattr("ztransport._backends.base.running", lambda: loop)
+    node = SimpleNamespace(
+        **dict.fromkeys(["engine", "_log", "_node_token"]),
+        **dict.fromkeys(["_is_draining", "_is_closed", "_dials_tls"], False),
+        _driver=loop,
+        _begin=loop.start,
+        _memberships=set(),
+        _backoff=lambda: Backoff(zt.Limits(), loop.now),
+        _new_peer=lambda name, *_, **__: Connection(loop, servers[name]),
+    )
+    pool = Pool(node, "simulated", "grpc")
+    pool.is_real_time = True  # The connections time calls out, as the engine does.
+    return pool
+
+
+def _arrivals(situation, row, callers):
+    """Yield the time, caller and payload of each call. The payload is its seconds of work."""
+    chance, now = random.Random(0), 0.1
+    rate = row.load * len(NAMES) * situation.workers / situation.call_seconds
+    while (now := now + chance.expovariate(rate)) < situation.seconds:
+        caller, work = chance.choice("xyz"), chance.uniform(0.5, 1.5) * situation.call_seconds
+        yield now, str(now) if callers == "many" else caller, b"%f" % work
+        other_at = chance.uniform(0.1, situation.seconds)
+        if callers == DENIED:
+            yield other_at, DENIED, DENIED.encode()
+
+
+def simulate(front, situation, row, callers):
+    """Make a row's calls through ``front``: `round_robin`, `group` or `edge`.
+
+    ``callers`` is ``few``, ``many`` with one call each, or ``denied``: a few, and that one too.
+    """
+    loop, outcome = Loop(), Outcome()
+    servers = {name: Server(loop, situation.workers, row.has_sidecar, name) for name in NAMES}
+    for name, (at, state) in itertools.product(NAMES[: row.affected], situation.states.items()):
+        loop.call_later(at, servers[name].change, state)
+
+    async def call(caller, payload):
+        try:
+            await request(caller, payload, situation.timeout)
+        except zt.Error:
+            outcome.failed += caller != DENIED
+        outcome.calls += caller != DENIED
+
+    async def watch():
+        while await pool.changed.wait() and not pool.is_closed:
+            for name, replica in pool.replicas.items():
+                if replica.is_unhealthy != len(outcome.changes[name]) % 2:
+                    outcome.changes[name].append(round(loop.now(), 3))
+
+    with pytest.MonkeyPatch.context() as patch:
+        request = front(pool := _pool(loop, servers, patch))
+        loop.start(watch)
+        for at, caller, payload in _arrivals(situation, row, callers):
+            loop.start(call, caller, payload, after=at)
+        loop.run_until(situation.seconds + situation.timeout)
+        pool.close()
+        loop.run_until(loop.now() + 1)
+    return outcome
