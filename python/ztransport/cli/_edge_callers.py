@@ -236,6 +236,8 @@ def _tokens(settings: Settings) -> Authenticator:
         allow_http="issuer_allow_http",
         timeout="issuer_timeout",
     )
+    if settings["issuer_trust"] and (settings["jwks_url"] or "").startswith(("file:", "http:")):
+        _logger.warning("--issuer-trust has no effect, as --jwks-url does not begin with https")
     claims = mapping(settings, "required_claim")
     return Tokens(
         settings["issuer"], settings["audience"], required_claims=claims, **same, **renamed

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 import ztransport as zt
 from ztransport._ztransport import Material
 from ztransport.cli._settings import Setting, under
+from ztransport.cli._unused_tls import IDENTITIES
 from ztransport.cli._values import ADDRESS, FILE, FLAG, NAME, PASSWORD, Kind
 from ztransport.security import read_password
 
@@ -33,9 +34,6 @@ _TLS: Final = (
 
 _RESTRICTIONS: Final = ("verify_hostname", "cipher_suites", "groups", "close_at_expiry")
 """The listener's settings that apply to upstreams unchanged, whichever CAs verify them."""
-
-IDENTITIES: Final = ("allowed_identity", "node_identity", "role_identity")
-"""The listener's options that refuse peers by the names in their certificates."""
 
 _logger = logging.getLogger("ztransport")
 

@@ -14,6 +14,7 @@ from ztransport import serving
 from ztransport.cli._node import node_arguments
 from ztransport.cli._service import Service
 from ztransport.cli._settings import Setting, under
+from ztransport.cli._unused_tls import warn_of_unused_tls
 from ztransport.cli._values import ADDRESS, ADVERTISED, COUNT, FLAG, HOST_AND_PORT, SECONDS
 from ztransport.config import DRAIN_TIMEOUT_SECONDS
 
@@ -59,7 +60,9 @@ def server_arguments(settings: Settings) -> dict[str, Any]:
     own = {name: settings[name] for name in ("advertise", "drain_timeout")}
     if settings.given.get("workers", 1) > 1:
         own["reuse_port"] = True
-    return {"address": settings["listen"], **own, **node_arguments(settings)}
+    arguments = node_arguments(settings)
+    warn_of_unused_tls(settings)
+    return {"address": settings["listen"], **own, **arguments}
 
 
 async def serve(settings: Settings, service: zt.Node | Service, **more: object) -> None:

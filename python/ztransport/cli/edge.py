@@ -13,11 +13,12 @@ from ztransport.cli import _edge_callers
 from ztransport.cli._command import run_with_settings
 from ztransport.cli._edge_callers import CALLERS, authentication_of, proxies_of
 from ztransport.cli._edge_service import EdgeService
-from ztransport.cli._edge_upstream import IDENTITIES, UPSTREAM, upstream_arguments
+from ztransport.cli._edge_upstream import UPSTREAM, upstream_arguments
 from ztransport.cli._node import node_table
 from ztransport.cli._output import LineCopy, Output
 from ztransport.cli._server import BROKERS, SERVER, serve, server_arguments
 from ztransport.cli._settings import Setting, Settings, under
+from ztransport.cli._unused_tls import IDENTITIES
 from ztransport.cli._values import FILE, FLAG, Kind, choice
 from ztransport.cli._workers import WORKERS
 from ztransport.edge import Access, Edge, UpstreamEdge, open_edge, open_upstream_edge

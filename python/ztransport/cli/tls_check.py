@@ -98,8 +98,17 @@ def check(targets: Sequence[str], choices: Choices) -> list[Finding]:
     """Check one listener, if the only target is ``host:port``, or else files."""
     check_choice("profile", choices.profile, get_args(Profile))
     if len(targets) == 1 and _ADDRESS.fullmatch(targets[0]) and not Path(targets[0]).exists():
-        return check_listener(targets[0], choices)
-    return check_files([Path(target) for target in targets], choices)
+        found = check_listener(targets[0], choices)
+        if choices.password and not choices.trust:
+            found.append(
+                Finding("warning", "--password", "has no effect without a file", "omit it")
+            )
+        return found
+    found = check_files([Path(target) for target in targets], choices)
+    if not choices.verify_hostname:
+        remedy = "give HOST:PORT to check a server"
+        found.append(Finding("warning", "--no-verify-hostname", "has no effect on files", remedy))
+    return found
 
 
 def check_files(paths: Sequence[Path], choices: Choices) -> list[Finding]:
