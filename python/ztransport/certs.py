@@ -8,9 +8,11 @@ from __future__ import annotations
 
 import datetime
 import ipaddress
+import os
 import re
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Literal
@@ -52,11 +54,10 @@ class Leaf:
     def write(self, directory: Path, name: str) -> tuple[Path, Path]:
         """Write ``name``.chain.pem and ``name``.key.pem into ``directory``; the key with mode 0600.
 
-        Files of these names are replaced.
+        Files of these names are replaced by renaming, so a running node never reads half of one.
         """
         chain, key = directory / f"{name}.chain.pem", directory / f"{name}.key.pem"
-        chain.write_bytes(self.chain_pem)
-        _write_private(key, self.key_pem)
+        _write_pair(chain, self.chain_pem, key, self.key_pem)
         return chain, key
 
 
@@ -117,8 +118,7 @@ class Authority:
     def write(self, directory: Path) -> tuple[Path, Path]:
         """Write ca.pem and, with mode 0600, ca.key into ``directory``."""
         certificate, key = (directory / name for name in AUTHORITY_NAMES)
-        certificate.write_bytes(self.certificate_pem)
-        _write_private(key, _key_pem(self._key))
+        _write_pair(certificate, self.certificate_pem, key, _key_pem(self._key))
         return certificate, key
 
 
@@ -171,16 +171,30 @@ def read_certificates(path: Path) -> list[x509.Certificate]:
         raise ConfigurationError(f"{path}: holds a malformed certificate") from None
 
 
-def _write_private(path: Path, content: bytes) -> None:
-    """Write a key to a new file with mode 0600, and rename that into place.
+def _write_pair(public: Path, public_pem: bytes, key: Path, key_pem: bytes) -> None:
+    """Write certificates and their key to new files, and then rename both into place.
 
-    An existing file is not overwritten, because other users could already have it open.
+    The certificates keep their file's mode, owner and symbolic link. The key inherits nothing,
+    because other users may have had access to the old file.
     """
-    with tempfile.TemporaryDirectory(dir=path.parent, prefix=".key-") as folder:
+    public = public.resolve()
+    with _staged(public, public_pem, 0o666) as new_public, _staged(key, key_pem, 0o600) as new_key:
+        with suppress(FileNotFoundError, PermissionError):
+            old = public.stat()
+            new_public.chmod(old.st_mode & 0o777)
+            os.chown(new_public, old.st_uid, old.st_gid)
+        new_public.replace(public)
+        new_key.replace(key)
+
+
+@contextmanager
+def _staged(path: Path, content: bytes, mode: int) -> Iterator[Path]:
+    """Yield a temporary file with this content, on the file system of ``path``."""
+    with tempfile.TemporaryDirectory(dir=path.parent, prefix=".new-") as folder:
         new = Path(folder, path.name)
-        new.touch(mode=0o600)
+        new.touch(mode=mode)
         new.write_bytes(content)
-        new.replace(path)
+        yield new
 
 
 def _new_key(kind: KeyKind) -> PrivateKey:

@@ -71,6 +71,18 @@ def test_written_certificate_files_load_and_the_key_has_mode_600(
     assert key.stat().st_mode & 0o777 == 0o600
 
 
+def test_a_chain_is_renamed_into_place_and_keeps_its_mode_and_link(authority, tmp_path) -> None:
+    old, new = authority.issue(["old"]), authority.issue(["new"])
+    chain, key = old.write(tmp_path, "node")
+    (target := chain.rename(tmp_path / "target")).chmod(0o640)
+    chain.symlink_to(target)
+    with chain.open("rb") as reader:
+        new.write(tmp_path, "node")
+        assert reader.read() == old.chain_pem
+    assert (target.read_bytes(), target.stat().st_mode & 0o777) == (new.chain_pem, 0o640)
+    assert set(tmp_path.iterdir()) == {chain, key, target}
+
+
 def test_a_leafs_repr_omits_its_private_key(authority: certs.Authority) -> None:
     assert "PRIVATE" not in repr(authority.issue(["localhost"]))
 
