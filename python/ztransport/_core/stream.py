@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import functools
 import sys
 from collections import deque
@@ -122,6 +123,9 @@ class Stream(StreamCore):
             await self._open_in_time()
         except Error as final:
             self._give_up(final)
+        except asyncio.CancelledError:  # The program has cancelled all tasks, but may still read.
+            self._give_up(error)
+            raise
 
     async def _open_in_time(self) -> None:
         if not self._open_again():

@@ -81,6 +81,7 @@ class Call:
     def __enter__(self) -> Self:
         if self.pool.is_closing:
             raise self.final(self.pool.closed_error())
+        self.pool.resume()
         self.pool.running += 1
         return self
 

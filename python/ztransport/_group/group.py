@@ -111,6 +111,8 @@ class Group:
             Closed: The group is closed.
         """
         pool, hashed = self._pool, _key_bytes(key)
+        if pool.cancelled:
+            pool.resume()
         while not pool.is_closing and (replica := pool.balancer.owner(pool.now(), hashed)):
             with suppress(Error):  # If its connection has just ended, the key moves on.
                 return pool.usable(replica)
@@ -173,6 +175,8 @@ class Group:
         if pool.is_closing:
             await before_failing(pool.node.engine)
             raise self._call(subject, key, None).final(pool.closed_error())
+        if pool.cancelled:
+            pool.resume()
         pool.budget.calls += 1
         now = pool.now()
         replica = pool.balancer.pick(now, key)
@@ -307,7 +311,7 @@ class Group:
         """
         pool = self._pool
         key = key if key is None or type(key) is bytes else _key_bytes(key)
-        replica = None if pool.is_closing else pool.balancer.pick(pool.now(), key)
+        replica = None if pool.is_closing or pool.cancelled else pool.balancer.pick(pool.now(), key)
         try:
             if timeout is not REQUEST_TIMEOUT_SECONDS and timeout is not None:
                 check_seconds("timeout", timeout)

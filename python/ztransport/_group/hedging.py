@@ -72,7 +72,7 @@ class Hedger:
         """
         self._scan_at = math.inf
         self._rescheduled = Notifier(pool.node.engine)
-        pool.tasks.start(self._run)
+        pool.keep_running(self._run)
 
     def watch(self, waiter: Waiter, attempt: Attempt) -> None:
         """Schedule a duplicate of this request for when half of its timeout has passed."""

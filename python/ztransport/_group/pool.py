@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import itertools
 import math
 import time
@@ -123,6 +124,8 @@ class Pool:
         self.balancer: Balancer[Replica] = Balancer(self._log_restoration)
         self.budget = RetryBudget(self.now())
         self.tasks = Tasks(node)
+        self.cancelled: list[Callable[[], None]] = []
+        """The functions that restart the tasks which the program has cancelled."""
         self.changed = Notifier(node.engine)
         """Wakes its waiters when a dial ends, the replicas or their health change, or the pool
         closes.
@@ -140,6 +143,36 @@ class Pool:
         """The connection of each probe or health check that is outstanding."""
         node._memberships.add(self)
 
+    def keep_running(
+        self, function: Callable[..., Awaitable[None]], *arguments: Any, is_joined: bool = True
+    ) -> None:
+        """Start a task that the group cannot do without. Closing waits for it if ``is_joined``.
+
+        An asyncio program may cancel all tasks, wait for them to end, and still make calls. So the
+        task does end, and starts again when the group is next used.
+        """
+
+        async def run() -> None:
+            try:
+                await function(*arguments)
+            except asyncio.CancelledError:
+                if not self.is_closed:
+                    restart = partial(self.keep_running, function, *arguments, is_joined=is_joined)
+                    self.cancelled.append(restart)
+                    if self.running or self.is_closing:
+                        self.resume()
+                raise
+
+        if is_joined:
+            self.tasks.start(run)
+        else:
+            self.node._begin(run)
+
+    def resume(self) -> None:
+        """Restart the tasks that the program has cancelled."""
+        while self.cancelled:
+            self.cancelled.pop()()
+
     def update(self, targets: Mapping[str, Target]) -> None:
         """Dial the targets that are new, and remove the replicas that are no longer among them."""
         for replica in list(self.replicas.values()):
@@ -148,7 +181,7 @@ class Pool:
         for name, target in targets.items():
             if name not in self.replicas and not self.is_closed:
                 replica = self.replicas[name] = Replica(name, target, Notifier(self.node.engine))
-                self.tasks.start(self._keep_connected, replica)
+                self.keep_running(self._keep_connected, replica)
         self.changed.notify()
 
     def _remove(self, replica: Replica) -> None:
@@ -179,7 +212,7 @@ class Pool:
             idle.notify()
 
         if self._is_busy():
-            self.tasks.start(until_idle)
+            self.keep_running(until_idle)
             await _outlast(self.node, idle, self.node._drain_timeout)
 
     def _is_busy(self) -> bool:
@@ -202,6 +235,7 @@ class Pool:
             return
         self.is_closed = self.is_closing = True
         self.node._memberships.discard(self)
+        self.cancelled.clear()
         self.balancer.clear()
         self.update({})
         for peer in list(self._peers):
@@ -350,7 +384,7 @@ class Pool:
         """Check in the background that a peer's event loop responds; if not, stop using it."""
         if replica.is_connected and not replica.is_probed and not self.is_grpc:
             replica.is_probed = True
-            self.tasks.start(self._probe, replica)
+            self.keep_running(self._probe, replica)
 
     async def _probe(self, replica: Replica) -> None:
         try:
@@ -508,7 +542,8 @@ class Pool:
             self._log_failed_dial(replica, place, error, pause)
 
         while not replica.is_removed:
-            await backoff.retry(partial(self._dial, replica), failed, self.sleep)
+            if not replica.is_connected:  # It may be, if this task was restarted.
+                await backoff.retry(partial(self._dial, replica), failed, self.sleep)
             assert replica.peer is not None
             who = "a gRPC server" if self.is_grpc else replica.peer.node_id
             place, began, calls = f"{who} at {replica.target.address}", self.now(), replica.calls
@@ -548,7 +583,7 @@ class Pool:
             if first is None or first == "silent":
                 first = replica.health if replica.health in health.DOUBTFUL else "serving"
             self._note_health(replica, first)
-            self.tasks.start(self._follow_health, replica, peer)
+            self.keep_running(self._follow_health, replica, peer)
         if not replica.is_removed:
             self.balancer.connected(replica)
         self._end_pending(replica)
@@ -563,18 +598,19 @@ class Pool:
     async def _serve(self, replica: Replica) -> bool:
         """Wait until the connection accepts no new calls. Returns whether it ended gracefully."""
         assert replica.peer is not None
+        is_graceful = True
         try:
             while (waiter := replica.peer._retiring()) is not None:
                 await waiter
-            self.tasks.start(self._release, replica.peer)
+            self.keep_running(self._release, replica.peer)
         except Error as error:
             is_unexplained = isinstance(error, Closed)
             replica.note_error(ConnectionLost("the connection ended") if is_unexplained else error)
-            return False
-        finally:
-            self._disconnected(replica)
-            replica.peer = None
-        return True
+            is_graceful = False
+        # A cancellation of this task must leave the connection in service.
+        self._disconnected(replica)
+        replica.peer = None
+        return is_graceful
 
     async def _release(self, peer: Peer) -> None:
         """Keep a retired connection open for its forwarded calls, which hold no reference to it."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import functools
 import logging
 from collections import ChainMap
 from collections.abc import Iterable
@@ -113,9 +112,8 @@ class Names:
     def start(self, pool: Pool) -> None:
         """Resolve the names until the pool closes."""
         for name in self.targets:
-            # Run this as a task of the node, not of the pool: closing the pool waits for its tasks,
-            # and must not wait for a name server.
-            pool.node._begin(functools.partial(self._follow, pool, name))
+            # Closing the pool must not wait for a name server.
+            pool.keep_running(self._follow, pool, name, is_joined=False)
 
     async def _follow(self, pool: Pool, name: str) -> None:
         while not pool.is_closed:
@@ -170,7 +168,7 @@ class Members:
         If the membership ends first, the pool keeps its last peers.
         """
         self._update(pool, self._where)  # only here does an error in `where` reach the caller
-        pool.tasks.start(self._follow, pool)
+        pool.keep_running(self._follow, pool)
 
     async def _follow(self, pool: Pool) -> None:
         while not pool.is_closed and not self._cluster._ended:
