@@ -147,6 +147,20 @@ def test_only_the_latest_failures_are_remembered():
     assert [call for call in calls if load.may_divert(call, upstream)] == calls[:1]
 
 
+def test_failures_steer_other_callers_only_while_several_have_just_begun_to_fail():
+    load, upstream = _load.StreamLoad(), Endpoint("a")
+    one, two, other = (Call(PLACE, b"", {}, object(), details={"upstream": "a"}) for _ in range(3))
+    for call in (one, one):
+        load.failed(call)
+    assert [load.may_divert(call, upstream) for call in (one, other)] == [False, True]
+    load.failed(two)
+    assert not load.may_divert(other, upstream)
+    load.succeeded(other)
+    for call in (one, two):
+        load.failed(call)
+    assert [load.may_divert(call, upstream) for call in (one, other)] == [False, True]
+
+
 async def test_a_retried_call_counts_at_the_upstream_that_processes_it():
     with scripted(Request.reset) as (refusing, refused), scripted(respond) as (address, requests):
         async with edge(refusing, address) as (opened, client):

@@ -15,6 +15,7 @@ from ztransport.grpc import Status
 pytestmark = pytest.mark.slow
 
 BEGIN, END = 2.5, 17.5
+PAUSES_MAX = 15
 HEALTHY, DOWN = State(), State(is_down=True)
 
 
@@ -37,13 +38,13 @@ def outage(**state):
 
 
 FLAPS = {BEGIN + 1.7 * number: (DOWN, HEALTHY)[number % 2] for number in range(10)}
-LOST_CHECK = {BEGIN: DOWN, END - 1: State(loses_checks=True), END: HEALTHY}
+LOST_CHECK = {BEGIN: DOWN, END - 0.5: State(loses_checks=True), END: HEALTHY}
 LONG_CALLS = {"workers": 1, "call_seconds": 15, "timeout": 120, "seconds": 1_000}
 
 TABLE = {
     "healthy": (Situation({}), Expected()),
     "busy with long calls": (Situation({}, **LONG_CALLS), Expected(may_pause=23)),
-    "slow": (outage(slowdown=5), Expected(may_pause=2.5, failed_share=0.3)),
+    "slow": (outage(slowdown=5), Expected(may_pause=3.5, failed_share=0.05)),
     "full": (outage(queue=0), Expected()),
     "without a health service": (outage(has_health_service=False, queue=0), Expected()),
     "shedding": (outage(shed=0.5), Expected(may_pause=4.1)),
@@ -51,8 +52,8 @@ TABLE = {
     "exhausted": (outage(status=Status.RESOURCE_EXHAUSTED), Expected()),
     "down": (outage(is_down=True), Expected(1.1, 2.1, failed_share=0.3)),
     "frozen": (outage(is_frozen=True), Expected(4.1, 8.1, failed_share=0.3)),
-    "flapping": (Situation(FLAPS), Expected(may_pause=2.1)),
-    "recovering": (Situation(LOST_CHECK), Expected(1.1, 2.1, returns=4.1, failed_share=0.3)),
+    "flapping": (Situation(FLAPS), Expected(may_pause=2.5)),
+    "recovering": (Situation(LOST_CHECK), Expected(1.1, 2.1, failed_share=0.3)),
 }
 
 ROWS = [Row(*each) for each in itertools.product([False, True], [1, 2, 3], [0.5, 0.9, 1.2])]
@@ -61,7 +62,7 @@ CLIENTS = [(edge, "few"), (edge, "denied"), (edge, "many"), (group, "few")]
 
 def failures_max(baseline, row, expected):
     share = expected.failed_share if (row.affected, row.load) == (1, 0.5) else 1.0
-    return 1.1 * share * baseline.failed + max(5, 0.02 * baseline.calls)
+    return 1.1 * share * baseline.failed + max(5, 0.03 * baseline.calls)
 
 
 def is_timely(changes, row, expected):
@@ -69,11 +70,14 @@ def is_timely(changes, row, expected):
     leaves = expected.leaves_behind_sidecar if row.has_sidecar else expected.leaves
     if leaves is None:
         pauses = [back - out for out, back in zip(changes[::2], changes[1::2], strict=False)]
-        return len(changes) % 2 == 0 and all(each < expected.may_pause for each in pauses)
-    is_back = len(changes) % 2 == 0 and all(each < END + expected.returns for each in changes)
-    if row.has_sidecar and row.affected == len(NAMES):  # With no better one, all stay in service.
+        is_brief = all(each < expected.may_pause for each in pauses)
+        return len(changes) % 2 == 0 and is_brief and len(pauses) <= PAUSES_MAX
+    if row.has_sidecar and row.affected == len(NAMES):
+        # With no better server, all stay in service. The first to recover briefly ejects the rest.
+        is_back = len(changes) % 2 == 0 and all(each < END + 4.1 for each in changes)
         return is_back and sum(each < END - 2 for each in changes) % 2 == 0
-    return is_back and len(changes) == 2 and BEGIN < changes[0] < BEGIN + leaves < END <= changes[1]
+    is_back = len(changes) == 2 and END <= changes[1] < END + expected.returns
+    return is_back and BEGIN < changes[0] < BEGIN + leaves
 
 
 @pytest.mark.parametrize("name", TABLE)

@@ -1,7 +1,9 @@
 """Upstreams and gRPC replicas whose proxies fail their health checks."""
 
+from contextlib import suppress
 from unittest import mock
 
+import grpc
 import pytest
 import trio
 
@@ -9,6 +11,7 @@ import ztransport as zt
 from tests.support.backends import TrioBackend, open_node
 from tests.support.edges import in_thread
 from tests.support.scripted_http2 import (
+    DATA,
     END_STREAM,
     WINDOW_UPDATE,
     Request,
@@ -17,7 +20,7 @@ from tests.support.scripted_http2 import (
     scripted,
 )
 from tests.support.upstreams import edge
-from tests.support.waiting import block_until, until
+from tests.support.waiting import HANG_SECONDS, block_until, until
 from ztransport._group import health
 from ztransport.edge import zeebe
 
@@ -123,6 +126,91 @@ async def test_a_check_that_a_proxy_fails_only_at_its_timeout_counts(monkeypatch
             await trio.sleep(0.1)  # The second check outlasts several waits for its reply.
             assert verdicts(opened, found[0]) == ["unavailable"]
             assert await shares(client, first, found[1]) == [4, 0]
+
+
+def event(request):
+    return request.begin() + frame(DATA, request.stream, request.body)
+
+
+@pytest.mark.parametrize(
+    ("method", "respond", "verdict"),
+    [
+        (TOPOLOGY, Request.echo, "serving"),
+        (PLACE, Request.echo, "serving"),
+        (PLACE, event, "serving"),
+        (PLACE, ending(5), "serving"),
+        (PLACE, ending(7), "unavailable"),
+        (PLACE, ending(503), "unavailable"),
+    ],
+)
+async def test_a_refused_check_does_not_count_after_an_answer(
+    method, respond, verdict, monkeypatch
+):
+    def check(request):
+        if not has_called:
+            return request.echo()
+        refused.append(request)
+        return ending(503)(request)
+
+    monkeypatch.setattr(health, "ANSWER_SECONDS", HANG_SECONDS)
+    has_called, refused = False, []
+    with scripted(respond, check=check) as (address, _):
+        async with edge(address) as (opened, client):
+            with suppress(grpc.RpcError):
+                await in_thread(next, client.channel.unary_stream(f"/{method}")(MESSAGE))
+            has_called = True
+            await until(lambda: len(refused) > 1)
+            assert verdicts(opened, address) == [verdict]
+
+
+async def test_an_upstream_that_answers_nothing_leaves_until_a_new_check_passes(
+    monkeypatch, caplog
+):
+    for name in ("REPLY_SECONDS", "STALL_SECONDS", "LOST_SECONDS", "LOST_SECONDS_MAX"):
+        monkeypatch.setattr(health, name, 0.05)
+    checks = [lambda _: b""]
+    with (
+        scripted(Request.echo) as (good, _),
+        scripted(Request.echo, check=lambda request: checks[-1](request)) as (bad, _),
+    ):
+        async with edge(good, bad) as (opened, _):
+            await until(lambda: f"upstream {bad} answers neither calls nor" in caplog.text)
+            checks.append(Request.echo)
+            await until(lambda: verdicts(opened, bad) == ["serving"])
+
+
+@pytest.mark.parametrize(
+    ("is_down", "has_calls", "ages"),
+    [
+        (False, False, [11, 21, 41, 61, 61]),
+        (True, True, [1, 2, 3, 6, 12, 23, 45, 61]),
+        (False, True, [601, 601]),
+    ],
+)
+def test_every_unanswered_check_is_replaced_but_ever_later(is_down, has_calls, ages):
+    activity, now = health.Activity(), 0
+    for age in ages:
+        activity.check_began(now)
+        now += age
+        assert not activity.gives_up_check(now - 1, is_down=is_down, has_calls=has_calls)
+        assert activity.gives_up_check(now, is_down=is_down, has_calls=has_calls)
+
+
+def test_messages_of_old_streams_show_that_a_server_is_not_frozen_but_are_no_answers():
+    (activity := health.Activity()).check_began(0)
+    activity.count_stream_messages(5, 1)
+    assert not activity.is_answering(5, with_streams=False)
+    activity.count_stream_messages(9, 1)
+    assert [activity.while_unanswered(now, "serving") for now in (11, 12)] == ["serving", "stalled"]
+
+
+def test_a_long_call_raises_the_time_until_a_stall_for_a_while():
+    (activity := health.Activity()).check_began(0)
+    activity.was_only_busy(15)
+    assert [activity.while_unanswered(now, "serving") for now in (30, 31)] == ["serving", "stalled"]
+    for _ in range(180):
+        activity.check_ended()
+    assert activity.while_unanswered(7, "serving") == "stalled"
 
 
 async def test_a_group_ejects_an_unavailable_server_unless_it_is_the_last(caplog):

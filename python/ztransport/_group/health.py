@@ -28,6 +28,11 @@ DOUBTFUL: Final = ("unavailable", "stalled")
 CHECK_SECONDS: Final = 1.0
 """The time between two checks."""
 
+DOWN_SHARE: Final = 0.25
+"""The share of the usual waits for a server that a failed check has ejected. Until its recovery is
+noticed, the others carry its load.
+"""
+
 REPLY_SECONDS: Final = 3.0
 """How long to wait for a check's reply before judging the server by the engine's probes, which a
 live server acknowledges even if its handlers are busy.
@@ -42,14 +47,15 @@ ANSWER_SECONDS: Final = 1.0
 STALL_SECONDS: Final = 6.0
 """How long a server may send nothing while a check waits, before it counts as stalled."""
 
+STALL_SECONDS_MAX: Final = 60.0
 STALL_DECAY: Final = 0.99
-"""The factor by which each reply to a check shortens that time, after a long call has raised it."""
+"""Long calls raise that time up to this maximum. Each check that ends lowers it by this factor."""
 
 LOST_SECONDS: Final = 10.0
-LOST_SECONDS_DOWN: Final = 2.0
+LOST_SECONDS_DOWN: Final = 0.7
 LOST_SECONDS_MAX: Final = 60.0
 """The age at which a check without a reply is replaced. It doubles until one has a reply. It starts
-lower for a server that has failed its last check, and so needs another to return.
+lower for a server that a failed check has ejected, which needs another to return.
 """
 
 QUEUED_SECONDS: Final = 600.0
@@ -148,15 +154,15 @@ class Activity:
         last = max(self.answered_at, self._streamed_at) if with_streams else self.answered_at
         return now - last < ANSWER_SECONDS
 
-    def while_unanswered(self, now: float, before: Health | None) -> Health | None:
-        """Judge a server whose check waits on a live connection; `None` keeps ``before``."""
-        if before not in (None, "serving", "silent"):
-            return None  # A proxy's acknowledgements are no sign that its server is back.
+    def while_unanswered(self, now: float, before: Health | None) -> Health:
+        """Judge a server whose check waits on a live connection, given its last verdict."""
+        if before is not None and before not in ("serving", "silent"):
+            return before  # A proxy's acknowledgements are no sign that its server is back.
         return "stalled" if self._quiet_seconds(now) > self._stall_seconds else "serving"
 
     def was_only_busy(self, now: float) -> None:
         """Allow for long calls, because a server that seemed frozen has answered one."""
-        self._stall_seconds = max(self._stall_seconds, 2 * self._quiet_seconds(now))
+        self._stall_seconds = min(2 * self._quiet_seconds(now), STALL_SECONDS_MAX)
 
     def check_began(self, now: float) -> None:
         """Note that a check was sent."""
@@ -169,9 +175,8 @@ class Activity:
         self._stall_seconds = max(STALL_SECONDS, STALL_DECAY * self._stall_seconds)
         self._lost_seconds = 0.0
 
-    def gives_up_check(self, now: float, verdict: Health | None, *, has_calls: bool) -> bool:
+    def gives_up_check(self, now: float, *, is_down: bool, has_calls: bool) -> bool:
         """Decide whether to replace the outstanding check."""
-        is_down = verdict in ("unavailable", "not serving")
         limit = self._lost_seconds or (LOST_SECONDS_DOWN if is_down else LOST_SECONDS)
         if has_calls and not is_down and self._quiet_seconds(now) > ANSWER_SECONDS:
             limit = QUEUED_SECONDS

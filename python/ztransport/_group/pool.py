@@ -421,13 +421,13 @@ class Pool:
             return None  # A busy event loop has not reached the server's bytes yet.
         return found
 
-    def _judge_unanswered(self, replica: Replica, check: health.Check) -> health.Health | None:
+    def _judge_unanswered(self, replica: Replica, check: health.Check) -> health.Health:
         """Judge a server whose check still waits, and cancel the check if it seems lost."""
         replica.poll_streams(now := self.now())
         # A stream may be an idle watch, which must not delay the return of an ejected server.
         with_streams = not replica.is_unhealthy
         has_calls = replica.running > 0 or self._is_used(check.peer, with_streams=with_streams)
-        if replica.activity.gives_up_check(now, replica.health, has_calls=has_calls):
+        if replica.activity.gives_up_check(now, is_down=replica.is_down, has_calls=has_calls):
             check.cancel()
         return replica.activity.while_unanswered(now, replica.health)
 
@@ -458,10 +458,13 @@ class Pool:
         while replica.peer is peer and replica.is_connected:
             if replica.check is not None and self.node._is_draining:
                 replica.check.cancel()  # The drain would wait for it as for a running call.
-            found = await self._check(replica, health.REPLY_SECONDS)
-            if found is not None and replica.peer is peer:
-                self._note_health(replica, found)
-            await self.sleep(health.CHECK_SECONDS)
+            else:
+                # An older check has a probe under way, which must get its full time.
+                share = health.DOWN_SHARE if replica.is_down and replica.check is None else 1
+                found = await self._check(replica, share * health.REPLY_SECONDS)
+                if found is not None and replica.peer is peer:
+                    self._note_health(replica, found)
+            await self.sleep((health.DOWN_SHARE if replica.is_down else 1) * health.CHECK_SECONDS)
 
     def _note_health(self, replica: Replica, found: health.Health) -> None:
         if found == "unavailable" and replica.health == "serving" and self._is_answering(replica):

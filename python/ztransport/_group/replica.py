@@ -57,6 +57,11 @@ class Replica(Endpoint):
         self._others_at_timeout: tuple[int, int] | None = None
         """The other replicas' replies and timeouts, as counted at this one's last timeout."""
 
+    @property
+    def is_down(self) -> bool:
+        """Whether a failed check has ejected the server, as opposed to an unanswered one."""
+        return self.is_unhealthy and self.health in ("unavailable", "not serving")
+
     def connection(self) -> Peer | None:
         """Return the connection for the next call."""
         if self.spares and self.peer is not None and not self.peer._has_capacity:
