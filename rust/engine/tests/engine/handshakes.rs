@@ -102,6 +102,21 @@ fn a_node_at_connections_max_reports_that_it_refused_a_further_connection() {
     });
 }
 
+#[test]
+fn only_a_plaintext_dialer_is_told_that_a_server_which_sent_nothing_may_expect_tls() {
+    for tls in [None, Some(certificates().client)] {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let (is_plain, mut sides) = (tls.is_none(), [Side::new("client", tls)]);
+        dial_many(&mut sides[0], &address, &address, 1);
+        drop(listener.accept().unwrap());
+        drive(&mut sides, |sides| !sides[0].peer_events().is_empty());
+        let text = format!("{:?}", sides[0].peer_events());
+        assert!(text.contains("may be full"), "{text}");
+        assert_eq!(text.contains("or expect TLS"), is_plain, "{text}");
+    }
+}
+
 /// Starts `count` unpooled dials. The name in `name` resolves to `address` for all of them at once.
 fn dial_many(client: &mut Side, name: &str, address: &str, count: usize) -> Vec<PeerKey> {
     let mut dial = |_| (client.engine).connect(client.node, name, &DialOptions::default());
