@@ -40,6 +40,17 @@ _RANDOM: Final = random.SystemRandom()
 class Endpoint:
     """The balancer's state for one peer: its load, failures and ejection."""
 
+    # Every call uses these, and a replica has more attributes than CPython stores inline.
+    __slots__ = (
+        "__dict__",
+        "__weakref__",
+        "failures",
+        "is_ejected",
+        "is_failing",
+        "name",
+        "running",
+    )
+
     def __init__(self, name: str) -> None:
         self.name = name
         self.running = 0
