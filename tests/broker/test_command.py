@@ -7,6 +7,9 @@ import ztransport as zt
 from tests.support import roles
 from tests.support.servers import PLAINTEXT, refused, running_server
 from tests.support.tree import ROOT
+from ztransport.cli import edge
+from ztransport.cli._node import node_table
+from ztransport.cli._server import SERVER
 from ztransport.cli._settings import Settings
 from ztransport.cli.broker import DECLARED
 from ztransport.pubsub import publish, subscribe
@@ -98,3 +101,53 @@ def test_a_declaration_that_is_overridden_is_no_security_warning(monkeypatch, ca
 def test_a_bad_declaration_stops_the_start_with_its_cause(given, cause, refused, config):
     arguments = config(given) if given.startswith("[") else ("--subscriber", given)
     assert cause in refused("broker", *PLAINTEXT, *arguments)
+
+
+@pytest.mark.parametrize("table", ["subscribers", "node_identities", "tls.role-identity"])
+@pytest.mark.parametrize(
+    "line",
+    [
+        'client_auth = "required"',
+        'client-auth = "yes"',
+        'TLS_CLIENT_AUTH = "required"',
+        'allowed_identities = ["gate.example"]',
+        'crl = "revoked.pem"',
+    ],
+)
+def test_a_security_setting_below_a_table_of_names_is_refused(table, line, refused, config):
+    error = refused("broker", *config(f'[{table}]\norders = "billing"\n{line}'))
+    assert f"{line.split()[0]} has no effect" in error
+    assert "move it above the first table" in error
+
+
+@pytest.mark.parametrize("line", ['private_key_password = "hunter2"', 'group = "X25519"'])
+def test_a_security_setting_is_no_required_claim(line, config, capsys):
+    with pytest.raises(SystemExit):
+        edge.main(config(f'[required_claim]\ngroups = "admins"\n{line}'))
+    error = capsys.readouterr().err
+    assert f"{line.split()[0]} has no effect" in error
+    assert "hunter2" not in error
+
+
+def declared(config, text, **options):
+    table = [DECLARED, *SERVER, *node_table("broker")]
+    return Settings(table, {"config": [config(text)[1]], **options})["subscriber"]
+
+
+@pytest.mark.parametrize(
+    ("text", "topic"),
+    [
+        ('[subscribers]\nprofile = ["billing"]', "profile"),
+        ('[subscribers]\nmetrics = "billing"', "metrics"),
+        ('subscribers = { client_auth = ["billing"] }', "client_auth"),
+        ('subscribers.trust = ["billing"]', "trust"),
+        ('subscriber = ["trust=billing"]', "trust"),
+    ],
+)
+def test_a_topic_may_have_the_name_of_a_setting(text, topic, config, caplog):
+    assert (declared(config, text), caplog.messages) == (((topic, "billing"),), [])
+
+
+def test_another_setting_below_a_table_is_logged(config, caplog):
+    assert declared(config, '[subscribers]\ndrain_timeout = "9s"') == (("drain_timeout", "9s"),)
+    assert "drain_timeout has no effect" in caplog.text

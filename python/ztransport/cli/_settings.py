@@ -17,7 +17,7 @@ import typer
 from ztransport._backends import safe_mode
 from ztransport._checks import as_text
 from ztransport._errors import ConfigurationError, redacted
-from ztransport._formats.files import check_path, read_toml
+from ztransport._formats.files import check_path, read_text, read_toml
 from ztransport.cli import _values
 from ztransport.security import is_pem
 from ztransport.zeebe_settings import FALSEHOODS
@@ -46,6 +46,8 @@ _NOT_SECURITY: Final = re.compile(
     r"|subscribers?|.*_(max|ms|count|bytes|timeout|grace)"
 )
 """Settings that do not affect security. Any other is logged when it is overridden."""
+
+_KEY_EXCHANGE: Final = re.compile(r"(?i)x25519|secp\d|mlkem")
 
 _KUBERNETES: Final = re.compile(r"(^|_)(service_(host|port.*)|port(_\d+_.*)?)$")
 """Variables that Kubernetes sets for a service whose name starts with ``ztransport``."""
@@ -244,8 +246,40 @@ class Settings:
                 if isinstance(value, dict):
                     hint = "write keys at the top level, or under [tls] and [limits]"
                 raise ConfigurationError(f"{file}: there is no setting {key!r}: {hint}")
+            if isinstance(value, dict):
+                self._check_free_keys(file, key, value)
             _add(found, setting, value, file)
         return found
+
+    def _check_free_keys(self, file: str, table: str, entries: Mapping[str, object]) -> None:
+        """Find settings below a heading such as ``[subscribers]``, where TOML makes them entries.
+
+        One that affects security is refused, and any other is logged.
+        """
+        for key, value in entries.items():
+            if (setting := self._resembled(key, value)) is None or _is_inline(file, table):
+                continue
+            text = (
+                f"{file}: {key} has no effect as a setting below [{table}]: move it above the first"
+                f" table. If it is an entry of {table}, write {table} = {{ {key} = ... }} there"
+            )
+            if not _NOT_SECURITY.fullmatch(setting.name):
+                raise ConfigurationError(text)
+            _logger.warning("%s", text)
+
+    def _resembled(self, key: str, value: object) -> Setting | None:
+        """Return the setting that a table's entry was probably meant to be."""
+        name = key.lower().replace("-", "_")
+        setting = self._by_key.get(name) or self._by_key.get(_SECURITY.sub("", name))
+        if name in {"group", "groups"} and not _KEY_EXCHANGE.search(str(value)):
+            return None  # This is a common claim, and the setting parses any name.
+        if setting is not None and "_" not in name:
+            # A single word, such as "profile", is also a likely topic. Its value tells them apart.
+            try:
+                setting.parse(value, key)
+            except ConfigurationError:
+                return None
+        return setting
 
     def _from_environment(self, chosen: Mapping[str, Any]) -> dict[str, Any]:
         found: dict[str, Any] = {}
@@ -334,6 +368,13 @@ def _is_typo(word: str, name: str) -> bool:
 def _is_yaml(file: str) -> bool:
     """Whether a file name is that of a YAML file, also as Zeebe's ``broker.yaml.template``."""
     return Path(file.lower().removesuffix(".template")).suffix in YAML
+
+
+def _is_inline(file: str, table: str) -> bool:
+    """Whether a table is written without a heading, so that no later line can fall into it."""
+    text = read_text(file, "") if Path(file).is_file() else ""  # A pipe can be read only once.
+    assignment, heading = rf"(?m)^[ \t]*{table}[ \t]*[=.]", rf"(?m)^[ \t]*\[[^]]*{table}"
+    return bool(re.search(assignment, text)) and not re.search(heading, text)
 
 
 def _keys_of(document: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:
